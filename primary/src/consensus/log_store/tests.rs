@@ -105,7 +105,8 @@ async fn while_a_segment_begins_writers_go_on_and_readers_wait() {
     let options = options(directory.path());
     let open = || LogStore::open(&options, None, Fence::default(), Failure::new()).expect("opens");
     let mut log = open();
-    let append = |mut log: LogStore, index| async move {
+    #[expect(clippy::async_yields_async, reason = "the flush is awaited later")]
+    let append = async |mut log: LogStore, index| {
         let (callback, appended) = Cell::oneshot();
         let callback = IOFlushed::signal(callback);
         log.append([blank(index)], callback).await.expect("taken");
