@@ -15,12 +15,13 @@
 use std::fs::File;
 use std::io::{self, Read};
 use std::os::unix::fs::FileExt;
-use std::path::{Path, PathBuf};
+use std::path::Path;
 
 use tidemark_protocol::{DatabaseId, PAGE_SIZE, PageNo, Position, StateChecksum};
 
 use crate::ffi;
 use crate::files::{DAMAGED, MAIN, MAIN_NEW, POSITIONS, WAL, is_marked};
+use crate::finding::{Finding, Severity};
 use crate::genesis;
 use crate::hash::{LOCK_PAGE, page_hash};
 use crate::journal::{self, Survey};
@@ -28,32 +29,6 @@ use crate::journal::{self, Survey};
 mod wal;
 
 use wal::Frames;
-
-/// What is wrong with a file.
-#[derive(Clone, PartialEq, Eq, Debug)]
-pub struct Finding {
-    /// How bad it is.
-    pub severity: Severity,
-    /// In which file.
-    pub path: PathBuf,
-    /// Where in it, in bytes; 0 also for what is wrong with the whole.
-    pub offset: u64,
-    /// What is there.
-    pub found: String,
-    /// What should be.
-    pub expected: String,
-}
-
-/// How bad something is that was found.
-#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
-pub enum Severity {
-    /// What a process leaves that was killed. The next start mends it.
-    Unfinished,
-    /// It could not be read.
-    Unread,
-    /// It is not what was written.
-    Damage,
-}
 
 /// How well SQLite's own structures are looked at.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -77,41 +52,6 @@ pub struct Inspection {
     pub covered: u32,
     /// In the order of the files.
     pub findings: Vec<Finding>,
-}
-
-impl Finding {
-    /// Damage at a place.
-    pub fn damage(
-        path: &Path,
-        offset: u64,
-        found: impl Into<String>,
-        expected: impl Into<String>,
-    ) -> Self {
-        Self {
-            severity: Severity::Damage,
-            path: path.to_owned(),
-            offset,
-            found: found.into(),
-            expected: expected.into(),
-        }
-    }
-
-    /// A file that could not be read.
-    pub fn unread(path: &Path, error: &io::Error) -> Self {
-        Self {
-            severity: Severity::Unread,
-            ..Self::damage(path, 0, error.to_string(), "to be readable")
-        }
-    }
-
-    /// The same as what a crash leaves.
-    #[must_use]
-    pub fn unfinished(self) -> Self {
-        Self {
-            severity: Severity::Unfinished,
-            ..self
-        }
-    }
 }
 
 /// Looks at the database in `directory`, which nobody may have open. Reads all of it; needs room for a copy of it there

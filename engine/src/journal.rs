@@ -34,7 +34,7 @@ use tidemark_protocol::{DatabaseId, Epoch, Position, Seq, StateChecksum};
 
 use crate::error::{EngineError, OpenError};
 use crate::files::{self, POSITIONS, at};
-use crate::inspect::Finding;
+use crate::finding::Finding;
 
 const MAGIC: [u8; 4] = *b"TMPO";
 const VERSION: u16 = 1;

@@ -2,17 +2,15 @@
 
 use std::fmt;
 use std::sync::Arc;
-use std::time::Duration;
 
 use prometheus_client::registry::Registry;
 use tidemark_net::Connector;
-use tidemark_protocol::contract::STATEMENTS_DEADLINE_DEFAULT;
-use tidemark_protocol::d1::QueryBounds;
 use tidemark_protocol::env::{Clock, Random};
 use tidemark_protocol::node::Role;
 use tidemark_protocol::{NodeId, Region};
 
 use crate::access::{AuditTrail, Keyring};
+use crate::limits::Limits;
 use crate::metrics::Metrics;
 use crate::transit::Spool;
 
@@ -34,45 +32,6 @@ impl fmt::Display for Identity {
             Role::Replica => "replica",
         };
         write!(f, "{}/{role}/{}", self.region, self.node)
-    }
-}
-
-/// Bounds on what one request, and all of them together, may take.
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub struct Limits {
-    /// Bytes of one request's body. 32 MiB.
-    pub body_bytes_max: usize,
-    /// Bytes of all bodies that are being held. Over it: 429. 512 MiB.
-    pub bodies_bytes_max: usize,
-    /// Requests at a time, forwarded ones included. Over it: 429. 4096.
-    pub requests_max: usize,
-    /// Requests of one token at a time. Over it: 429. None: as many as of all.
-    pub token_requests_max: Option<usize>,
-    /// Rows a second that are read for one token. Over it: 429. None: as many as there are.
-    pub token_rows_max: Option<u64>,
-    /// Rows a second that are read of one database. Over it: 429. None: as many as there are.
-    pub database_rows_max: Option<u64>,
-    /// Time that SQLite may work on the statements of one request. Over it: 408. None: until its deadline.
-    pub sql_time_max: Option<Duration>,
-    /// Bounds within one query.
-    pub query: QueryBounds,
-    /// Time that statements may take whose request names none. 30 s.
-    pub statements_deadline: Duration,
-}
-
-impl Default for Limits {
-    fn default() -> Self {
-        Self {
-            body_bytes_max: 32 << 20,
-            bodies_bytes_max: 512 << 20,
-            requests_max: 4096,
-            token_requests_max: None,
-            token_rows_max: None,
-            database_rows_max: None,
-            sql_time_max: None,
-            query: QueryBounds::default(),
-            statements_deadline: STATEMENTS_DEADLINE_DEFAULT,
-        }
     }
 }
 

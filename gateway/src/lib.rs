@@ -59,8 +59,9 @@ mod trace;
 mod transit;
 
 pub use access::{AuditEntry, AuditTrail, Claims, KeyError, Keyring, SigningKey, TokenKeys};
-pub use config::{GatewayConfig, Handles, Identity, Limits};
+pub use config::{GatewayConfig, Handles, Identity};
 pub use dispatch::Dispatch;
+pub use limits::Limits;
 pub use metrics::Metrics;
 pub use openapi::DESCRIPTION;
 pub use router::{router, routes};

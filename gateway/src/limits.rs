@@ -12,12 +12,13 @@ use axum::http::HeaderMap;
 use axum::http::header::CONTENT_LENGTH;
 use bytes::{Bytes, BytesMut};
 use futures_util::StreamExt;
+use tidemark_protocol::contract::STATEMENTS_DEADLINE_DEFAULT;
+use tidemark_protocol::d1::QueryBounds;
 use tidemark_protocol::{Failure, FailureKind};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use tokio::time::{Instant, timeout_at};
 
 use crate::ask::deadline_passed;
-use crate::config::Limits;
 use crate::guard;
 
 /// Body bytes are counted in units of this.
@@ -29,6 +30,45 @@ const UNCOUNTED_BYTES_MAX: usize = 16 << 10;
 const DISCARDED_BYTES_MAX: usize = 64 << 20;
 /// How long a client should wait that met a full house.
 const OVERLOADED_WAIT: Duration = Duration::from_secs(1);
+
+/// Bounds on what one request, and all of them together, may take.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub struct Limits {
+    /// Bytes of one request's body. 32 MiB.
+    pub body_bytes_max: usize,
+    /// Bytes of all bodies that are being held. Over it: 429. 512 MiB.
+    pub bodies_bytes_max: usize,
+    /// Requests at a time, forwarded ones included. Over it: 429. 4096.
+    pub requests_max: usize,
+    /// Requests of one token at a time. Over it: 429. None: as many as of all.
+    pub token_requests_max: Option<usize>,
+    /// Rows a second that are read for one token. Over it: 429. None: as many as there are.
+    pub token_rows_max: Option<u64>,
+    /// Rows a second that are read of one database. Over it: 429. None: as many as there are.
+    pub database_rows_max: Option<u64>,
+    /// Time that SQLite may work on the statements of one request. Over it: 408. None: until its deadline.
+    pub sql_time_max: Option<Duration>,
+    /// Bounds within one query.
+    pub query: QueryBounds,
+    /// Time that statements may take whose request names none. 30 s.
+    pub statements_deadline: Duration,
+}
+
+impl Default for Limits {
+    fn default() -> Self {
+        Self {
+            body_bytes_max: 32 << 20,
+            bodies_bytes_max: 512 << 20,
+            requests_max: 4096,
+            token_requests_max: None,
+            token_rows_max: None,
+            database_rows_max: None,
+            sql_time_max: None,
+            query: QueryBounds::default(),
+            statements_deadline: STATEMENTS_DEADLINE_DEFAULT,
+        }
+    }
+}
 
 /// The bounds, and what is left of them.
 pub(crate) struct Gate {

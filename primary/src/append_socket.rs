@@ -22,8 +22,9 @@ use tokio_tungstenite::tungstenite::{self, Message};
 
 use crate::consensus::{AnswerError, Channel, Consensus, IN_FLIGHT_COUNT_MAX};
 use crate::peer_http::chain;
-use crate::transport::ANSWER_BYTES_MAX;
 
+/// Largest answer. All are a few dozen bytes.
+pub(crate) const ANSWER_BYTES_MAX: usize = 64 << 10;
 /// Where voters append.
 pub(crate) const APPEND_PATH: &str = "/tidemark/v1/raft/append";
 /// Time without a message after which a connection is closed.

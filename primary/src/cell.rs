@@ -10,116 +10,48 @@
 //!
 //! How the cell begins, and who is in it, is the affair of [`crate::members`].
 
+mod catalogue;
+
 use std::sync::{Arc, OnceLock, PoisonError, RwLock};
 use std::time::Duration;
 
 use futures_util::future::join_all;
 use prometheus_client::registry::Registry;
-use tidemark_engine::{Control, Database, Threads};
-use tidemark_net::Connector;
-use tidemark_protocol::catalogue::{
-    BOOKMARK_KEY, CHANGES_SCHEMA, CatalogueReader, CatalogueReading, PRIMARY_REGION, SCHEMA,
-};
-use tidemark_protocol::env::{Clock, Random};
-use tidemark_protocol::render::{RowShape, ServedBy, ValueForm};
-use tidemark_protocol::{
-    Catalogue, DatabaseId, Execute, Failure, FailureKind, Freshness, Node, OnMiss, Position,
-    ReadContract, RequestId, Rights, Rules, Seq, Statement, Term, Value,
-};
+use tidemark_protocol::render::ServedBy;
+use tidemark_protocol::{Catalogue, DatabaseId, Failure, FailureKind, Node, Position, Seq, Term};
 use tokio::sync::{Notify, Semaphore, watch};
 use tokio::task::JoinHandle;
 use tokio_util::sync::CancellationToken;
 
+pub(crate) use self::catalogue::read_with;
 use crate::archive::Archive;
 use crate::chain::ChainFile;
 use crate::config::PrimaryConfig;
-use crate::consensus::{Consensus, ConsensusConfig, ConsensusError, Disk, SlowDisk};
+use crate::consensus::{Consensus, ConsensusConfig, Disk};
 use crate::contact::Contact;
 use crate::databases::{Databases, DatabasesError};
 use crate::embedded::Embedded;
+use crate::environment::Environment;
+use crate::error::PrimaryError;
+use crate::failures::no_database;
 use crate::install::Installer;
 use crate::machine::CellMachine;
-use crate::members::{Members, MembersError, first_members};
-use crate::metrics::{ConsensusCollector, Metrics, ReplicaCollector};
+use crate::members::Members;
+use crate::metrics::{ConsensusCollector, Metrics};
 use crate::node::{EXPORTS_MAX, Makings};
-use crate::offsite::{self, OffsiteError};
+use crate::offsite::{self};
 use crate::pipeline::{Line, OpenTransactions, PipelineContext, Room};
+use crate::recent::Recent;
 use crate::restored;
-use crate::ship::Followers;
 use crate::ship::listed::Listed;
-use crate::ship::recent::Recent;
 use crate::ship::session::ShipContext;
+use crate::ship::{Followers, ReplicaCollector};
 use crate::transport::HttpTransport;
 
-/// Time for one write to the catalogue.
-const CATALOGUE_DEADLINE: Duration = Duration::from_secs(10);
 /// How often the growth of the log is looked at.
 const PERSIST_CHECK: Duration = Duration::from_secs(1);
 /// Time for the last checkpoint at a graceful stop.
 const STOP_DEADLINE: Duration = Duration::from_secs(20);
-
-/// What a node takes from the world.
-#[derive(Clone)]
-pub struct Environment {
-    /// Threads that run SQL.
-    pub threads: Arc<dyn Threads>,
-    /// Wall time.
-    pub clock: Arc<dyn Clock>,
-    /// Randomness.
-    pub random: Arc<dyn Random>,
-    /// Reaches the other nodes of the cell.
-    pub connector: Arc<dyn Connector>,
-    /// Decides when the log is flushed, in a simulation. `None`: nobody need decide.
-    pub slow_disk: Option<Arc<dyn SlowDisk>>,
-}
-
-impl std::fmt::Debug for Environment {
-    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.write_str("Environment")
-    }
-}
-
-/// A primary cannot start, or cannot go on.
-#[derive(Debug, thiserror::Error)]
-#[non_exhaustive]
-pub enum PrimaryError {
-    /// The databases.
-    #[error(transparent)]
-    Databases(#[from] DatabasesError),
-    /// The log or the group.
-    #[error("consensus")]
-    Consensus(#[source] Box<dyn std::error::Error + Send + Sync>),
-    /// The folder of past states.
-    #[error("open the history")]
-    History(#[source] std::io::Error),
-    /// No copy of them is safe there.
-    #[error("copy the history elsewhere")]
-    Offsite(#[source] OffsiteError),
-    /// The file that says where the databases stood when the log began.
-    #[error("read the file chain")]
-    Chain(#[source] std::io::Error),
-    /// A database's files failed while committed transactions were written to them.
-    #[error("files failed: {0}")]
-    Files(String),
-    /// The catalogue could not be written or read.
-    #[error("the catalogue: {0}")]
-    Catalogue(String),
-    /// What `tidemark restore` left in this directory.
-    #[error("begin with what was restored")]
-    Restored(#[source] std::io::Error),
-    /// The note that this node joins a cell.
-    #[error("read or write the file joining")]
-    Joining(#[source] std::io::Error),
-    /// This node cannot be part of its cell.
-    #[error(transparent)]
-    Members(Arc<MembersError>),
-}
-
-impl From<ConsensusError> for PrimaryError {
-    fn from(error: ConsensusError) -> Self {
-        Self::Consensus(Box::new(error))
-    }
-}
 
 /// A voter of a cell.
 #[derive(Debug)]
@@ -151,15 +83,6 @@ pub struct Primary {
     tasks: std::sync::Mutex<Vec<JoinHandle<()>>>,
 }
 
-/// What came of a newer catalogue.
-struct Adopted {
-    new: Arc<Catalogue>,
-    /// Databases that were in the last one and are not in this one.
-    gone: Vec<DatabaseId>,
-    /// Databases in this one that may be new.
-    listed: Vec<DatabaseId>,
-}
-
 impl Primary {
     /// Recovers from the node's files and takes part in the cell.
     pub async fn start(
@@ -182,9 +105,9 @@ impl Primary {
             },
             answer: config.answer,
             writes_in_flight_max: config.writes_in_flight_max,
+            inline_steps_max: config.inline_steps_max,
             room: Room::new(config.committed_bytes_max),
             open: Arc::new(OpenTransactions::default()),
-            readers_max: config.engine.readers_max,
             metrics: Arc::clone(&metrics),
         });
         let databases = Databases::new(
@@ -387,19 +310,11 @@ impl Primary {
         let _ = tokio::time::timeout(within, led).await;
     }
 
-    /// The catalogue as of its newest committed state known here.
-    pub(crate) fn catalogue(&self) -> Option<Arc<Catalogue>> {
-        self.catalogue
-            .read()
-            .unwrap_or_else(PoisonError::into_inner)
-            .clone()
-    }
-
     /// The line of a database that the catalogue lists.
     pub(crate) async fn line(&self, database: DatabaseId) -> Result<Arc<Line>, Failure> {
         let line = self.databases.open(database).await.map_err(|error| {
             if let DatabasesError::Gone { database } = error {
-                return crate::node::no_database(&database.to_string());
+                return no_database(&database.to_string());
             }
             if let DatabasesError::Replacing { .. } = error {
                 return Failure::new(FailureKind::Unavailable, error.to_string())
@@ -415,123 +330,6 @@ impl Primary {
             ));
         }
         Ok(line)
-    }
-
-    /// Writes to the catalogue.
-    pub(crate) async fn write_catalogue(
-        &self,
-        statements: Vec<Statement>,
-        request: Option<RequestId>,
-        term: Term,
-    ) -> Result<crate::pipeline::Written, Failure> {
-        let line = self.line(DatabaseId::CATALOGUE).await?;
-        let request = Execute {
-            database: DatabaseId::CATALOGUE,
-            statements,
-            request,
-            read: ReadContract::Primary,
-            freshness: Freshness::Any,
-            deadline: CATALOGUE_DEADLINE,
-            on_miss: OnMiss::Error,
-            shape: RowShape::Objects.into(),
-            form: ValueForm::D1,
-            rules: Rules::Request,
-            rights: Rights::ALL,
-            run_max: None,
-        };
-        let expires = tokio::time::Instant::now() + CATALOGUE_DEADLINE;
-        line.write(request, Seq::ZERO, term, expires).await
-    }
-
-    /// Reads what is new in the catalogue, and drops the databases that it lists no more. On a follower too, which
-    /// looks up there what it hands on. Nothing happens as long as nobody has written it.
-    pub(crate) async fn refresh_catalogue(&self) -> Result<(), PrimaryError> {
-        let mut read_at = self.refreshing.lock().await;
-        let line = match self.databases.open(DatabaseId::CATALOGUE).await {
-            // It is read again when that is done.
-            Err(DatabasesError::Replacing { .. }) => return Ok(()),
-            opened => opened?,
-        };
-        if line.is_damaged() {
-            // It may be an old one, by which databases would go that were made since.
-            return Err(PrimaryError::Catalogue(
-                "this node's copy of it is damaged".to_owned(),
-            ));
-        }
-        // Before the read: a catalogue read earlier lists nothing of what is taken over meanwhile.
-        let taken_over = self.databases.take_taken_over();
-        let known = self.catalogue();
-        let known = known.and_then(|known| Some(((*read_at)?, known.changes()?)));
-        let (position, reading) = match read_catalogue(&line, known) {
-            Ok(Some(read)) => read,
-            unread => {
-                self.databases.put_back_taken_over(taken_over);
-                return unread.map(drop);
-            }
-        };
-        let Adopted { new, gone, listed } = self.adopt_catalogue(reading);
-        *read_at = Some(position);
-        for database in gone {
-            self.drop_database(database);
-        }
-        // What was taken over from a peer is in no list before, and in this one unless it was deleted.
-        let unlisted = |database: &DatabaseId| {
-            *database != DatabaseId::CATALOGUE && new.get(*database).is_none()
-        };
-        for database in taken_over.into_iter().filter(unlisted) {
-            self.drop_database(database);
-        }
-        // Replicas ask for a new database before anybody writes to it.
-        for database in listed {
-            self.databases.list(database);
-        }
-        Ok(())
-    }
-
-    /// Everybody sees the newer catalogue from now on.
-    fn adopt_catalogue(&self, reading: CatalogueReading) -> Adopted {
-        let mut held = self
-            .catalogue
-            .write()
-            .unwrap_or_else(PoisonError::into_inner);
-        match (reading, &mut *held) {
-            (CatalogueReading::Changes(changes), Some(held)) => {
-                self.ship.listed.change(&changes);
-                Arc::make_mut(held).apply(&changes);
-                let (listed, gone): (Vec<_>, Vec<_>) =
-                    changes.databases().partition(|(_, entry)| entry.is_some());
-                let ids = |of: Vec<(DatabaseId, _)>| of.into_iter().map(|(id, _)| id).collect();
-                Adopted {
-                    new: Arc::clone(held),
-                    gone: ids(gone),
-                    listed: ids(listed),
-                }
-            }
-            (CatalogueReading::Whole(new), held) => {
-                let new = Arc::new(new);
-                self.ship.listed.adopt(&new);
-                let old = held.replace(Arc::clone(&new));
-                let before = old.iter().flat_map(|old| old.entries());
-                let gone = before.filter(|entry| new.get(entry.uuid).is_none());
-                Adopted {
-                    gone: gone.map(|entry| entry.uuid).collect(),
-                    listed: new.entries().map(|entry| entry.uuid).collect(),
-                    new,
-                }
-            }
-            (CatalogueReading::Changes(_) | CatalogueReading::Lost, _) => {
-                unreachable!(
-                    "changes are read of a known catalogue, and the whole if they are lost"
-                )
-            }
-        }
-    }
-
-    /// Its files go when nobody uses them any more: see [`Databases::remove`].
-    fn drop_database(&self, database: DatabaseId) {
-        tracing::info!(%database, "database deleted");
-        self.followers.dropped(database);
-        self.databases.remove(database);
     }
 
     async fn follow_leadership(self: Arc<Self>) {
@@ -611,66 +409,6 @@ impl Primary {
         Ok(())
     }
 
-    async fn write_first_catalogue(&self, term: Term) -> Result<(), PrimaryError> {
-        let key = self.environment.random.bytes16().to_vec();
-        let insert = "INSERT INTO settings(key, value) VALUES (?, ?), (?, ?)";
-        let settings = vec![
-            Value::Text(BOOKMARK_KEY.to_owned()),
-            Value::Blob(key),
-            Value::Text(PRIMARY_REGION.to_owned()),
-            Value::Text(self.config.region.to_string()),
-        ];
-        let mut statements = vec![
-            Statement {
-                sql: SCHEMA.to_owned(),
-                params: vec![],
-            },
-            Statement {
-                sql: insert.to_owned(),
-                params: settings,
-            },
-        ];
-        let members = self.consensus.members().members;
-        statements.extend(first_members(&members, &self.timestamp()));
-        let written = self.write_catalogue(statements, None, term).await;
-        written
-            .map_err(|failure| PrimaryError::Catalogue(failure.to_string()))
-            .map(drop)
-    }
-
-    async fn number_changes(&self, term: Term) -> Result<(), PrimaryError> {
-        let statement = Statement {
-            sql: CHANGES_SCHEMA.to_owned(),
-            params: vec![],
-        };
-        let written = self.write_catalogue(vec![statement], None, term).await;
-        written.map_err(|failure| PrimaryError::Catalogue(failure.to_string()))?;
-        self.refresh_catalogue().await
-    }
-
-    /// Files of databases whose deletion was committed while this node was down.
-    async fn remove_leftovers(&self) -> Result<(), PrimaryError> {
-        let Some(catalogue) = self.catalogue() else {
-            return Ok(());
-        };
-        for database in self.databases.on_disk()? {
-            if database != DatabaseId::CATALOGUE && catalogue.get(database).is_none() {
-                self.drop_database(database);
-            }
-        }
-        Ok(())
-    }
-
-    async fn follow_catalogue(self: Arc<Self>) {
-        loop {
-            if let Err(error) = self.refresh_catalogue().await {
-                tracing::error!(%error, "cannot read the catalogue");
-            }
-            self.remove_unfinished().await;
-            self.context.catalogue_changed.notified().await;
-        }
-    }
-
     async fn persist_as_the_log_grows(self: Arc<Self>) {
         let mut tick = tokio::time::interval(PERSIST_CHECK);
         tick.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
@@ -689,37 +427,4 @@ impl Primary {
             }
         }
     }
-}
-
-/// The catalogue as its readers see it: what changed since the `known` one, read at that position with so many
-/// changes, or the whole. `None` as long as nobody has written it.
-fn read_catalogue(
-    line: &Line,
-    known: Option<(Position, u64)>,
-) -> Result<Option<(Position, CatalogueReading)>, PrimaryError> {
-    let position = line.database().position();
-    if position.is_none_or(|position| position.seq == Seq::ZERO) {
-        return Ok(None);
-    }
-    if let Some((read_at, changes)) = known {
-        let (position, reading) = read_with(line.database(), CatalogueReader::since(changes))?;
-        let same_history = position.epoch == read_at.epoch;
-        if same_history && !matches!(reading, CatalogueReading::Lost) {
-            return Ok(Some((position, reading)));
-        }
-    }
-    read_with(line.database(), CatalogueReader::default()).map(Some)
-}
-
-pub(crate) fn read_with(
-    database: &Database,
-    mut reader: CatalogueReader,
-) -> Result<(Position, CatalogueReading), PrimaryError> {
-    let unreadable = |error: &dyn std::fmt::Display| PrimaryError::Catalogue(error.to_string());
-    let control = Control::until(std::time::Instant::now() + CATALOGUE_DEADLINE);
-    let position = database
-        .read(&reader.statements(), &control, &mut reader)
-        .map_err(|error| unreadable(&error))?;
-    let read = reader.finish().map_err(|error| unreadable(&error))?;
-    Ok((position, read))
 }

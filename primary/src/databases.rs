@@ -21,9 +21,9 @@ use tidemark_engine::{
 use tidemark_protocol::{DatabaseId, Position};
 use tokio::sync::{Mutex, oneshot};
 
+pub(crate) use self::slot::Asleep;
 use self::slot::Slot;
-pub(crate) use self::slot::{Asleep, HighestProposed};
-use crate::pipeline::{Line, PipelineContext, adopt_fetched};
+use crate::pipeline::{HighestProposed, Line, PipelineContext, adopt_fetched};
 
 /// Longest that a database to be replaced or removed waits for its readers, who have deadlines of their own.
 const READERS_WAIT: Duration = Duration::from_secs(120);

@@ -25,6 +25,9 @@ mod consensus;
 mod contact;
 mod databases;
 mod embedded;
+mod environment;
+mod error;
+mod failures;
 mod files;
 #[cfg(feature = "fuzzing")]
 pub mod fuzzing;
@@ -37,19 +40,22 @@ mod node;
 mod offsite;
 mod peer_http;
 mod pipeline;
+mod recent;
 mod restored;
 mod routes;
 mod ship;
 mod transport;
 
 pub use archive::history_is_whole;
-pub use cell::{Environment, Primary, PrimaryError};
+pub use cell::Primary;
 pub use config::{
     COMMITTED_BYTES_MAX, HEARTBEAT, HISTORY, IDLE_WAIT, INLINE_STEPS_MAX, Join, OPEN_MAX,
     PERSIST_EVERY_BYTES, PrimaryConfig, RECENT_BYTES_MAX, Voter, WRITES_IN_FLIGHT_MAX,
 };
 pub use consensus::{Flush, SlowDisk};
 pub use databases::DatabasesError;
+pub use environment::Environment;
+pub use error::PrimaryError;
 pub use inspect::{VoterFiles, inspect, inspect_requests};
 pub use members::MembersError;
 pub use offsite::{Fetch, Offsite, OffsiteError};

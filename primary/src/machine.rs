@@ -24,8 +24,8 @@ use crate::chain::{Chain, ChainFile};
 use crate::consensus::{Command, Committed, LogIndex, Machine, MachineError, Persisting};
 use crate::databases::{Databases, DatabasesError};
 use crate::install::Installer;
+use crate::recent::Recent;
 use crate::ship::Followers;
-use crate::ship::recent::Recent;
 
 /// The databases of a cell, as consensus sees them.
 #[derive(Debug)]

@@ -1,11 +1,9 @@
 //! What a primary counts. Names start with `tidemark_primary_`, those of the log with `tidemark_log_`.
 //!
 //! Labels are of bounded cardinality: stages are fixed words, only the first [`METERED_DATABASES_MAX`] databases
-//! that are open get a counter of their own and the others share one, and of replicas the first [`METERED_REPLICAS_MAX`] that
-//! are connected are shown.
+//! that are open get a counter of their own and the others share one.
 
 use std::collections::HashMap;
-use std::sync::atomic::AtomicU64;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
@@ -19,12 +17,9 @@ use prometheus_client::registry::Registry;
 use tidemark_protocol::DatabaseId;
 
 use crate::consensus::{Consensus, LogIndex};
-use crate::ship::followers::Followers;
 
 /// Databases with a counter of commits of their own.
 const METERED_DATABASES_MAX: usize = 64;
-/// Replicas with gauges of their own.
-const METERED_REPLICAS_MAX: usize = 256;
 /// How a wait for a bookmark ended.
 const MET: &str = "met";
 const MISSED: &str = "missed";
@@ -32,7 +27,6 @@ const MISSED: &str = "missed";
 const OTHER_DATABASES: &str = "other";
 
 type DatabaseLabel = [(&'static str, String); 1];
-type ReplicaLabels = [(&'static str, String); 2];
 
 /// What a write waits for, one after the other.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -358,52 +352,6 @@ impl Drop for DatabaseMeter {
     }
 }
 
-/// How far each connected replica is, asked for when somebody looks.
-#[derive(Debug)]
-pub(crate) struct ReplicaCollector(pub(crate) Arc<Followers>);
-
-impl Collector for ReplicaCollector {
-    fn encode(&self, mut encoder: DescriptorEncoder<'_>) -> Result<(), std::fmt::Error> {
-        let replicas = self.0.status();
-        let seconds = Family::<ReplicaLabels, Gauge<f64, AtomicU64>>::default;
-        let (lag, round_trip) = (seconds(), seconds());
-        let behind = Family::<ReplicaLabels, Gauge>::default();
-        for replica in replicas.iter().take(METERED_REPLICAS_MAX) {
-            let labels = [
-                ("region", replica.region.to_string()),
-                ("node", replica.node.to_string()),
-            ];
-            lag.get_or_create(&labels)
-                .set(replica.confirm_lag_ms as f64 / 1e3);
-            behind
-                .get_or_create(&labels)
-                .set(i64::try_from(replica.behind).unwrap_or(i64::MAX));
-            if let Some(us) = replica.round_trip_us {
-                round_trip.get_or_create(&labels).set(us as f64 / 1e6);
-            }
-        }
-        let mut put = |name: &str, help: &str, metric: &dyn Encode| {
-            let name = format!("tidemark_primary_replica_{name}");
-            metric.encode_into(&mut encoder, &name, help)
-        };
-        put(
-            "confirm_lag_seconds",
-            "Age of the oldest transaction that the replica has not confirmed; 0: it has all",
-            &lag,
-        )?;
-        put(
-            "behind_transactions",
-            "Transactions that the replica has not confirmed",
-            &behind,
-        )?;
-        put(
-            "round_trip_seconds",
-            "Time that the newest message which the replica answered took there and back",
-            &round_trip,
-        )
-    }
-}
-
 /// What consensus says of itself, asked for when somebody looks.
 #[derive(Debug)]
 pub(crate) struct ConsensusCollector(pub(crate) Consensus);
@@ -519,7 +467,7 @@ fn gauge(value: u64) -> ConstGauge<i64> {
 }
 
 /// [`EncodeMetric`] behind a reference to any of the constant metrics.
-trait Encode {
+pub(crate) trait Encode {
     fn encode_into(
         &self,
         encoder: &mut DescriptorEncoder<'_>,

@@ -21,13 +21,14 @@ use std::path::Path;
 use bytes::Bytes;
 use tidemark_protocol::{DatabaseId, Epoch, Position, RequestId, Term};
 
+use crate::Primary;
 use crate::chain::{Chain, ChainFile};
 use crate::config::PrimaryConfig;
 use crate::consensus::{ConsensusConfig, Disk, FOUNDED, found};
+use crate::error::PrimaryError;
 use crate::files;
 use crate::members::MembersError;
 use crate::pipeline::{AGE_MAX_MS, Remembered};
-use crate::{Primary, PrimaryError};
 
 const FILE: &str = "restored";
 

@@ -29,8 +29,6 @@ pub(crate) const VOTER: &str = "tidemark-voter";
 pub(crate) const INCARNATION: &str = "tidemark-incarnation";
 /// Largest message: one entry of the log, or several small ones, or a manifest, and what is around them.
 pub(crate) const MESSAGE_BYTES_MAX: usize = (64 << 20) + (8 << 20);
-/// Largest answer. All are a few dozen bytes.
-pub(crate) const ANSWER_BYTES_MAX: usize = 64 << 10;
 /// Kept connections per voter. Appends, heartbeats and votes may be on their way at once.
 const IDLE_CONNECTIONS_MAX: usize = 4;
 
@@ -144,7 +142,9 @@ async fn exchange(
     body: Bytes,
     within: Duration,
 ) -> Result<Bytes, String> {
-    let answer = client.exchange(head, body, within, ANSWER_BYTES_MAX).await;
+    let answer = client
+        .exchange(head, body, within, append_socket::ANSWER_BYTES_MAX)
+        .await;
     let answer = answer.map_err(|error| error.to_string())?;
     let status = answer.status();
     let body = answer.into_body();

@@ -21,7 +21,6 @@
 
 use std::collections::HashMap;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use tidemark_engine::{EngineError, Snapshot, page_hash};
@@ -31,6 +30,7 @@ use tokio_util::sync::CancellationToken;
 
 use crate::copy::{Copy, Item, Open};
 use crate::core::Core;
+use crate::metrics::AuditAge;
 use crate::old_pages::{OldPages, OldPagesError};
 use crate::standing::Condition;
 
@@ -42,35 +42,6 @@ const SNAPSHOT_MAX: Duration = Duration::from_secs(30);
 const COPIES_PER_SECOND_MAX: u32 = 50;
 /// Longest pause before the copies are listed again.
 const LIST_EVERY: Duration = Duration::from_secs(10);
-
-/// How long ago the copy was looked at that was looked at longest ago; read at each scrape.
-#[derive(Debug)]
-pub(crate) struct AuditAge {
-    started: Instant,
-    /// Milliseconds after `started`.
-    oldest_ms: AtomicU64,
-}
-
-impl AuditAge {
-    pub(crate) fn new() -> Self {
-        Self {
-            started: Instant::now(),
-            oldest_ms: AtomicU64::new(0),
-        }
-    }
-
-    /// Seconds since then, or since the start if there was none.
-    pub(crate) fn seconds(&self) -> u64 {
-        let oldest = Duration::from_millis(self.oldest_ms.load(Ordering::Relaxed));
-        self.started.elapsed().saturating_sub(oldest).as_secs()
-    }
-
-    fn set(&self, oldest: Instant) {
-        let after = oldest.saturating_duration_since(self.started).as_millis();
-        let after = u64::try_from(after).unwrap_or(u64::MAX);
-        self.oldest_ms.store(after, Ordering::Relaxed);
-    }
-}
 
 /// What a look at a copy came to.
 #[derive(Debug)]
@@ -296,17 +267,5 @@ mod tests {
         let pages = 1 << 20; // 4 GiB
         let all = slice_wait(pages, mib) * (pages / SLICE_PAGES);
         assert!(all <= SNAPSHOT_MAX, "{all:?}");
-    }
-
-    #[test]
-    fn age_is_that_of_the_oldest_and_else_that_of_the_node() {
-        let ago = |seconds| Instant::now() - Duration::from_secs(seconds);
-        let age = AuditAge {
-            started: ago(100),
-            oldest_ms: AtomicU64::new(0),
-        };
-        assert_eq!(age.seconds(), 100);
-        age.set(ago(7));
-        assert_eq!(age.seconds(), 7);
     }
 }

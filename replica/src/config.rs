@@ -25,6 +25,10 @@ pub const BACKOFF_MIN: Duration = Duration::from_millis(50);
 pub const BACKOFF_MAX: Duration = Duration::from_secs(2);
 /// Time beyond three heartbeats after which a silent connection is given up.
 pub const SILENCE_SLACK: Duration = Duration::from_millis(500);
+/// Time for opening a database that sleeps.
+pub(crate) const WAKE_WAIT: Duration = Duration::from_secs(10);
+/// Time in which a cell that has lost its leader should have another, and this replica have found it.
+pub(crate) const SUCCESSOR_WAIT: Duration = Duration::from_secs(3);
 
 /// Time without use after which a small database closes its files.
 pub const IDLE_WAIT: Duration = Duration::from_secs(30);

@@ -8,9 +8,9 @@ use tidemark_protocol::dump::{DumpOptions, DumpOutput};
 use tidemark_protocol::{Bookmark, DatabaseId, Exported, Failure, FailureKind};
 use tokio::time::{Instant, timeout_at};
 
+use crate::config::WAKE_WAIT;
 use crate::copy::{Copy, Open};
 use crate::core::Core;
-use crate::node::WAKE_WAIT;
 
 /// Exports at a time. Each keeps a thread, a connection, and the WAL of its database from starting over.
 pub(crate) const EXPORTS_MAX: usize = 4;

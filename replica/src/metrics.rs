@@ -3,6 +3,8 @@
 //! Labels are of bounded cardinality: reasons and outcomes are fixed words, and only the first
 //! [`METERED_DATABASES_MAX`] databases that are here get a gauge of their own.
 
+mod audit_age;
+
 use std::collections::HashMap;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -18,7 +20,7 @@ use prometheus_client::registry::Registry;
 use tidemark_protocol::{DatabaseId, Position};
 use tokio::sync::Semaphore;
 
-use crate::audit::AuditAge;
+pub(crate) use self::audit_age::AuditAge;
 
 /// Databases with an `applied_seq` gauge of their own.
 pub(crate) const METERED_DATABASES_MAX: usize = 64;

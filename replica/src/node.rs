@@ -16,16 +16,13 @@ use tidemark_protocol::{
 };
 use tokio::time::Instant;
 
+use crate::config::{SUCCESSOR_WAIT, WAKE_WAIT};
 use crate::copy::Copy;
 use crate::core::Core;
 use crate::export;
 use crate::read;
 use crate::replica::Replica;
 
-/// Time for opening a database that sleeps.
-pub(crate) const WAKE_WAIT: Duration = Duration::from_secs(10);
-/// Time in which a cell that has lost its leader should have another, and this replica have found it.
-pub(crate) const SUCCESSOR_WAIT: Duration = Duration::from_secs(3);
 /// The position of a copy that has none.
 const NOWHERE: Position = Position {
     epoch: Epoch(0),

@@ -29,9 +29,9 @@ use tokio::time::sleep_until;
 use tracing::field::{self, Empty};
 use tracing::{Instrument, Span, debug_span};
 
+use crate::config::SUCCESSOR_WAIT;
 use crate::copy::{Copy, Item, Open};
 use crate::core::Core;
-use crate::node::SUCCESSOR_WAIT;
 use crate::standing::Standing;
 use crate::wait::{Miss, Outlook, Verdict, Wish, judge, shortfall};
 

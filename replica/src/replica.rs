@@ -15,14 +15,14 @@ use tokio::task::JoinHandle;
 use tokio::time::{Instant, timeout_at};
 use tokio_util::sync::CancellationToken;
 
-use crate::audit::{AuditAge, audit};
+use crate::audit::audit;
 use crate::catalogue_reader::{keep_catalogue, read_catalogue_once};
 use crate::config::{Environment, ReplicaConfig};
 use crate::copy::Item;
 use crate::core::Core;
 use crate::export::EXPORTS_MAX;
 use crate::follow::Follower;
-use crate::metrics::{AtScrape, HeartbeatAge, Metrics};
+use crate::metrics::{AtScrape, AuditAge, HeartbeatAge, Metrics};
 use crate::site::Site;
 use crate::soundings::Soundings;
 use crate::sources::Sources;

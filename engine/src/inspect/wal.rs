@@ -21,7 +21,8 @@ use std::path::Path;
 
 use tidemark_protocol::{PAGE_SIZE, PageNo};
 
-use super::{Finding, hex};
+use super::hex;
+use crate::finding::Finding;
 
 const HEADER_BYTES: usize = 32;
 const FRAME_HEADER_BYTES: usize = 24;

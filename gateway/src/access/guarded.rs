@@ -32,7 +32,7 @@ use tidemark_protocol::{
 
 use super::audit::{Audit, Object, Who};
 use super::{Leave, Pace};
-use crate::config::Limits;
+use crate::limits::Limits;
 
 tokio::task_local! {
     static ASKING: Asking;

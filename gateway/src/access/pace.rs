@@ -14,7 +14,7 @@ use tidemark_protocol::{DatabaseId, Failure, FailureKind};
 use tokio::time::Instant;
 
 use super::audit::Who;
-use crate::config::Limits;
+use crate::limits::Limits;
 
 /// How much time's rows may be read at once.
 const BURST: Duration = Duration::from_secs(1);

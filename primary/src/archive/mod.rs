@@ -54,10 +54,10 @@ use self::proof::Proofs;
 pub use self::reach::history_is_whole;
 
 use self::reach::Reach;
-use crate::cell::Environment;
 use crate::config::PrimaryConfig;
 use crate::consensus::LogIndex;
 use crate::databases::Databases;
+use crate::environment::Environment;
 use crate::files;
 use crate::pipeline::Line;
 

@@ -30,8 +30,8 @@ use super::idle::standing;
 use super::retention::folders;
 use super::{Archive, HistoryError, PAGES};
 use crate::databases::Databases;
+use crate::environment::timestamp;
 use crate::files;
-use crate::node::timestamp;
 
 /// File in the folder of a history that cannot be proved. It says why.
 const UNPROVED: &str = "unproved";

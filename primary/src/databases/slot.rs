@@ -1,11 +1,10 @@
 //! What a node holds of one database while its files are closed, or open.
 
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU64, Ordering};
 
-use tidemark_protocol::{Position, Seq};
+use tidemark_protocol::Position;
 
-use crate::pipeline::Line;
+use crate::pipeline::{HighestProposed, Line};
 
 /// A database of this node.
 #[derive(Clone, Debug)]
@@ -25,20 +24,4 @@ pub(crate) struct Asleep {
     pub(crate) durable: Position,
     /// See [`HighestProposed`].
     pub(crate) proposed: HighestProposed,
-}
-
-/// Highest sequence number proposed for a database. None is used twice, not even after what had it was
-/// refused, so that a position names one proposal. Outlives the writer that counts it up.
-#[derive(Clone, Debug, Default)]
-pub(crate) struct HighestProposed(Arc<AtomicU64>);
-
-impl HighestProposed {
-    pub(crate) fn get(&self) -> Seq {
-        Seq(self.0.load(Ordering::Acquire))
-    }
-
-    /// Only the one writer of the database says so.
-    pub(crate) fn set(&self, seq: Seq) {
-        self.0.store(seq.0, Ordering::Release);
-    }
 }

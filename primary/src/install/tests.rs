@@ -21,15 +21,15 @@ use tokio::sync::{Notify, watch};
 
 use super::Installer;
 use super::serve::DELETED;
-use crate::cell::Environment;
 use crate::chain::Chain;
 use crate::config::PrimaryConfig;
 use crate::consensus::LogIndex;
 use crate::databases::{Databases, DatabasesError};
+use crate::environment::Environment;
 use crate::metrics::Metrics;
 use crate::pipeline::{OpenTransactions, PipelineContext, Room, keep_fetched};
+use crate::recent::Recent;
 use crate::ship::Followers;
-use crate::ship::recent::Recent;
 
 const DATABASE: DatabaseId = DatabaseId::from_bytes([7; 16]);
 const OTHER: DatabaseId = DatabaseId::from_bytes([8; 16]);
@@ -148,9 +148,9 @@ impl Receiver {
             },
             answer: config.answer,
             writes_in_flight_max: config.writes_in_flight_max,
+            inline_steps_max: config.inline_steps_max,
             room: Room::new(config.committed_bytes_max),
             open: Arc::new(OpenTransactions::default()),
-            readers_max: config.engine.readers_max,
             metrics: Arc::new(Metrics::new(&mut Registry::default())),
         });
         let root = directory.join("databases");

@@ -41,7 +41,7 @@ use tidemark_protocol::NodeId;
 use tidemark_protocol::cell::CellVoter;
 use tokio::sync::{Mutex, watch as channel};
 
-use crate::cell::{Primary, PrimaryError};
+use crate::cell::Primary;
 use crate::config::PrimaryConfig;
 use crate::consensus::Member;
 use crate::files;
@@ -51,6 +51,7 @@ pub(crate) use self::record::first_members;
 pub(crate) use self::routes::{routes_of_nodes, routes_of_operators};
 
 use self::peers::Peers;
+use crate::error::PrimaryError;
 
 /// In the directory of a node that joins a cell, from before it asks.
 const JOINING_FILE: &str = "joining";

@@ -7,8 +7,10 @@
 use tidemark_protocol::cell::{CellRefusal, CellRefusalCode, JoinRequest};
 use tidemark_protocol::{Failure, NodeId, Statement, Term, Value};
 
-use crate::cell::{Primary, PrimaryError};
+use crate::cell::Primary;
 use crate::consensus::MemberStatus;
+use crate::environment::timestamp;
+use crate::error::PrimaryError;
 
 const INSERT: &str = "INSERT INTO members(node, incarnation, url, joined_at) VALUES (?, ?, ?, ?)";
 const LEAVE: &str =
@@ -108,7 +110,7 @@ impl Primary {
     }
 
     pub(crate) fn timestamp(&self) -> String {
-        crate::node::timestamp(self.environment.clock.unix_ms())
+        timestamp(self.environment.clock.unix_ms())
     }
 }
 

@@ -13,10 +13,10 @@ use tidemark_protocol::{
     Term, Value,
 };
 
-use super::no_database;
 use super::reading::read_failure;
 use crate::cell::Primary;
-use crate::pipeline::not_leading;
+use crate::environment::timestamp;
+use crate::failures::{no_database, not_leading};
 
 impl Primary {
     /// Makes a database.
@@ -217,11 +217,4 @@ pub(super) fn name_taken(failure: Failure, name: &str) -> Failure {
 pub(super) fn exists(name: &str) -> Failure {
     let text = format!("Database with name '{name}' already exists");
     Failure::new(FailureKind::DatabaseExists, text)
-}
-
-/// ISO 8601 in UTC with milliseconds.
-pub(crate) fn timestamp(unix_ms: u64) -> String {
-    let ms = i64::try_from(unix_ms).unwrap_or(i64::MAX);
-    let time = jiff::Timestamp::from_millisecond(ms).unwrap_or(jiff::Timestamp::MAX);
-    format!("{time:.3}")
 }

@@ -6,9 +6,8 @@ use tokio::time::Instant;
 
 use super::history::present;
 use super::making::{New, Plan, check_size};
-use super::no_database;
 use crate::cell::Primary;
-use crate::pipeline::not_leading;
+use crate::failures::{no_database, not_leading};
 
 impl Primary {
     pub(super) async fn branch_database(&self, branch: Branch) -> Result<DatabaseInfo, Failure> {

@@ -26,8 +26,9 @@ use tokio::time::{Instant, timeout_at};
 use super::exporting::while_open;
 use crate::cell::Primary;
 use crate::embedded::{Due, Track};
-use crate::pipeline::{Line, not_leading};
-use crate::ship::recent::After;
+use crate::failures::not_leading;
+use crate::pipeline::Line;
+use crate::recent::After;
 
 /// Bytes in front of a page in a frame: its number, the pages of the database if it is the last of its transaction, and sixteen that
 /// no client looks at.

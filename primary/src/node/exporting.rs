@@ -10,9 +10,9 @@ use tokio::sync::OwnedSemaphorePermit;
 use tokio::time::timeout_at;
 
 use super::reading::read_failure;
-use super::{deadline, no_database};
 use crate::cell::Primary;
-use crate::pipeline::{Line, not_leading};
+use crate::failures::{deadline, no_database, not_leading};
+use crate::pipeline::Line;
 
 /// Exports, and previews of restores, at a time. Each keeps a thread, a connection, and the WAL of its database from starting over.
 pub(crate) const EXPORTS_MAX: usize = 4;

@@ -10,11 +10,11 @@ use tidemark_protocol::{
 };
 use tokio::time::{Instant, timeout_at};
 
-use super::admin::timestamp;
-use super::{deadline, no_database};
 use crate::archive::{Archive, Copy, HistoryError, PAGES, room};
 use crate::cell::Primary;
-use crate::pipeline::{Line, not_leading};
+use crate::environment::timestamp;
+use crate::failures::{deadline, no_database, not_leading, shut_down};
+use crate::pipeline::Line;
 
 /// How long to stay away while an image cannot be begun.
 const BUSY_WAIT: Duration = Duration::from_secs(1);
@@ -86,7 +86,7 @@ impl<'c> Names<'c> {
             HistoryError::Archive(ArchiveError::Unknown { .. }) => {
                 self.not_kept(what, &Kept::default())
             }
-            HistoryError::Stopped => crate::pipeline::shut_down(),
+            HistoryError::Stopped => shut_down(),
             error @ (HistoryError::Archive(_)
             | HistoryError::Engine(_)
             | HistoryError::Open(_)

@@ -7,9 +7,8 @@ use tidemark_protocol::node::{Answer, Import};
 use tidemark_protocol::{Bookmark, Delivered, Failure, FailureKind};
 use tokio::time::{Instant, timeout_at};
 
-use super::deadline;
 use crate::cell::Primary;
-use crate::pipeline::not_leading;
+use crate::failures::{deadline, not_leading};
 
 impl Primary {
     pub(super) async fn import_file(&self, import: Import) -> Result<Answer, Failure> {

@@ -11,10 +11,10 @@ use tidemark_protocol::{
 use tokio::time::{Instant, timeout_at};
 
 use super::reading::Read;
-use super::{deadline, no_database};
 use crate::cell::Primary;
 use crate::consensus::ConfirmError;
-use crate::pipeline::{Line, Until, Written, not_leading};
+use crate::failures::{deadline, no_database, not_leading};
+use crate::pipeline::{Line, Until, Written};
 
 /// A request, and what was found out about it.
 struct Task {

@@ -22,10 +22,10 @@ use tidemark_protocol::{
 };
 use tokio::time::{Instant, timeout_at};
 
-use super::admin::{exists, name_taken, timestamp};
-use super::deadline;
+use super::admin::{exists, name_taken};
 use crate::cell::Primary;
-use crate::pipeline::not_leading;
+use crate::environment::timestamp;
+use crate::failures::{deadline, not_leading};
 
 /// What a request for a database with content comes to.
 pub(super) enum Plan {

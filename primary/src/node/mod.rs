@@ -40,12 +40,11 @@ use tidemark_protocol::{
 };
 use tokio::time::Instant;
 
-pub(crate) use self::admin::timestamp;
 pub(crate) use self::exporting::EXPORTS_MAX;
 pub(crate) use self::making::Makings;
 use crate::cell::Primary;
 use crate::consensus::Leader;
-use crate::pipeline::{not_leading, shut_down};
+use crate::failures::{no_database, not_leading, shut_down};
 
 /// How long to stay away when no majority can be reached.
 const OUTAGE_WAIT: Duration = Duration::from_secs(1);
@@ -345,19 +344,4 @@ impl Primary {
     fn serves(&self) -> bool {
         self.serving.borrow().is_some()
     }
-}
-
-/// A request ran out of time before anything came of it.
-pub(crate) fn deadline(limit: Duration) -> Failure {
-    Failure::new(
-        FailureKind::Deadline,
-        format!("the statements did not end within the deadline of {limit:?}; nothing happened"),
-    )
-}
-
-pub(crate) fn no_database(name: &str) -> Failure {
-    Failure::new(
-        FailureKind::NoDatabase,
-        format!("The database {name} could not be found"),
-    )
 }

@@ -9,10 +9,9 @@ use tidemark_protocol::render::Renderer;
 use tidemark_protocol::{Bookmark, Delivered, Execute, Failure, FailureKind};
 use tokio::time::{Instant, timeout_at};
 
-use super::deadline;
 use super::reading::{Read, read_outcome};
 use crate::cell::Primary;
-use crate::pipeline::not_leading;
+use crate::failures::{deadline, not_leading};
 
 impl Primary {
     /// Runs statements on a past state, until `expires`. The answer's bookmark is that of the state.

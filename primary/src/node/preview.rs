@@ -7,12 +7,11 @@ use tidemark_protocol::node::{Past, Preview};
 use tidemark_protocol::{Bookmark, DatabaseId, Failure};
 use tokio::time::{Instant, timeout_at};
 
-use super::deadline;
 use super::exporting::leaving;
 use super::history::present;
 use super::reading::read_failure;
 use crate::cell::Primary;
-use crate::pipeline::not_leading;
+use crate::failures::{deadline, not_leading};
 
 impl Primary {
     pub(super) async fn preview_restore(

@@ -13,9 +13,9 @@ use tidemark_protocol::render::{AnswerBounds, Rendered, Renderer, ServedBy};
 use tidemark_protocol::{Execute, Failure, FailureKind, Position};
 use tokio::sync::oneshot;
 
-use super::deadline;
 use crate::cell::Primary;
-use crate::pipeline::{Line, shut_down};
+use crate::failures::{deadline, shut_down};
+use crate::pipeline::Line;
 
 /// How long a read may hold the thread that received it, waiting for a reader included.
 pub(super) const INLINE_PATIENCE: Duration = Duration::from_micros(500);

@@ -5,7 +5,7 @@ use tidemark_protocol::node::RevokedToken;
 use tidemark_protocol::{Failure, FailureKind, Statement, Value};
 
 use crate::cell::Primary;
-use crate::pipeline::not_leading;
+use crate::failures::not_leading;
 
 /// Those that have expired are refused without it.
 const FORGET: &str = "DELETE FROM settings WHERE substr(key, 1, ?) = ? AND value BETWEEN 1 AND ?";

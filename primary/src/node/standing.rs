@@ -16,9 +16,9 @@ use tidemark_protocol::{
 use tokio::time::Instant;
 
 use super::leading::check_bookmark;
-use super::no_database;
 use crate::cell::Primary;
-use crate::pipeline::{Begun, Finished, Line, Outcome, Start, Taken, Until, not_leading};
+use crate::failures::{no_database, not_leading};
+use crate::pipeline::{Begun, Finished, Line, Outcome, Start, Taken, Until};
 
 mod reading;
 

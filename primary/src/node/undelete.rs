@@ -14,9 +14,8 @@ use tidemark_protocol::{
 use tokio::time::{Instant, sleep, timeout};
 
 use super::making::{New, Plan, check_size};
-use super::no_database;
 use crate::cell::{Primary, read_with};
-use crate::pipeline::not_leading;
+use crate::failures::{no_database, not_leading};
 
 /// Longest wait for the catalogue to list a database that is there.
 const CATALOGUE_WAIT: Duration = Duration::from_secs(30);

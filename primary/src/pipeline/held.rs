@@ -13,8 +13,8 @@ use tracing::Span;
 
 use super::line::Line;
 use super::spans;
-use super::writer::PipelineContext;
 use crate::consensus::{Command, Proposed, Refusal};
+use crate::pipeline::PipelineContext;
 
 /// Transactions that are proposed together at most: the first of them waits for the others.
 const TOGETHER_MAX: usize = 8;

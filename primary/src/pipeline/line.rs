@@ -28,10 +28,10 @@ use super::reading::Reading;
 use super::remembered::Remembered;
 use super::room::Share;
 use super::spans::Spans;
-use super::writer::{Admitted, PipelineContext, Waiter, Writer};
-use crate::config::INLINE_STEPS_MAX;
-use crate::databases::HighestProposed;
+use super::writer::{Admitted, Waiter, Writer};
+use crate::failures::{shut_down, unknown};
 use crate::metrics::Stage;
+use crate::pipeline::{HighestProposed, PipelineContext};
 
 /// How much longer than its deadline a request waits for a definite outcome once it has begun: SQL
 /// stops at the deadline by itself and says so a moment later.
@@ -82,7 +82,7 @@ impl Claim {
 
 /// Where a write runs.
 #[derive(Clone, Copy, PartialEq, Eq)]
-enum Place {
+enum RunsOn {
     /// On the thread that brings it, if the writer has nothing to do: to wake another takes longer than most writes.
     Here,
     /// On a SQL thread.
@@ -126,8 +126,6 @@ pub(crate) struct Line {
     context: Arc<PipelineContext>,
     permits: Arc<Semaphore>,
     reading: Reading,
-    /// Reads that run on SQL threads: as many as there are readers.
-    long_reads: Semaphore,
     writes_known: Mutex<HashSet<u64, RandomState>>,
     proposed: HighestProposed,
     /// The look at idle databases before which it was used last.
@@ -153,7 +151,6 @@ impl Line {
         let writes_in_flight_max = context.writes_in_flight_max;
         let shared = Arc::clone(&context);
         let permits = Arc::new(Semaphore::new(writes_in_flight_max));
-        let long_reads = Semaphore::new(context.readers_max);
         let threads = Arc::clone(&context.environment.threads);
         let id = database.id();
         Ok(Arc::new_cyclic(|line| {
@@ -185,7 +182,6 @@ impl Line {
                 context: shared,
                 permits,
                 reading: Reading::default(),
-                long_reads,
                 writes_known: Mutex::default(),
                 proposed,
                 used_at: AtomicU64::new(0),
@@ -235,11 +231,6 @@ impl Line {
         &self.reading
     }
 
-    /// Held by each read that runs on a SQL thread.
-    pub(crate) fn long_reads(&self) -> &Semaphore {
-        &self.long_reads
-    }
-
     /// Runs statements as one transaction and answers once that is committed. Only under `term`, in which
     /// the request was let in, and until `expires`. Dropped before it has begun, it does not happen.
     pub(crate) async fn write(
@@ -251,22 +242,22 @@ impl Line {
     ) -> Result<Written, Failure> {
         let (name, limit) = (request.request, request.deadline);
         let is_alone = self.permits.available_permits() == self.context.writes_in_flight_max;
-        let place = if is_alone && request.rules == Rules::Request {
-            Place::Here
+        let runs_on = if is_alone && request.rules == Rules::Request {
+            RunsOn::Here
         } else {
-            Place::Thread
+            RunsOn::Thread
         };
         let admitted = Admitted {
             after,
             term,
             deadline: expires.into_std(),
-            steps_max: (place == Place::Here).then_some(INLINE_STEPS_MAX),
+            steps_max: (runs_on == RunsOn::Here).then_some(self.context.inline_steps_max),
         };
         self.submit(
             name,
             term,
             (limit, expires),
-            place,
+            runs_on,
             move |writer, waiter, spans| writer.execute(request, admitted, waiter, spans),
         )
         .await
@@ -278,7 +269,7 @@ impl Line {
         name: Option<RequestId>,
         term: Term,
         (limit, expires): (Duration, Instant),
-        place: Place,
+        runs_on: RunsOn,
         write: impl FnOnce(&mut Writer, Waiter, Spans) + Send + 'static,
     ) -> Result<Written, Failure> {
         let nothing_happened = || {
@@ -312,9 +303,9 @@ impl Line {
             }
         };
         let job = move |writer: &mut Writer| writer.in_turn(job);
-        let posted = match place {
-            Place::Here => self.strand.post_here(job),
-            Place::Thread => self.strand.try_post(job),
+        let posted = match runs_on {
+            RunsOn::Here => self.strand.post_here(job),
+            RunsOn::Thread => self.strand.try_post(job),
         };
         match posted {
             Ok(()) => {}
@@ -625,19 +616,4 @@ fn overloaded() -> Failure {
         "D1 DB is overloaded. Too many requests queued.",
     )
     .retry_after(Duration::from_millis(200))
-}
-
-pub(crate) fn shut_down() -> Failure {
-    Failure::new(FailureKind::Unavailable, "this node is shutting down")
-        .retry_after(Duration::from_secs(1))
-}
-
-pub(crate) fn unknown(request: Option<tidemark_protocol::RequestId>, why: &str) -> Failure {
-    let name = request.map_or_else(String::new, |request| format!(" of request {request}"));
-    Failure::new(
-        FailureKind::Unknown,
-        format!(
-            "the outcome{name} is unknown: {why} after the write was sent to the cell; retry with the same request id"
-        ),
-    )
 }

@@ -29,11 +29,11 @@
 //! built on the refused state; the writer then waits for what was proposed before, discards the rest
 //! and starts again from what is committed.
 
+mod context;
 mod held;
-// `Line::long_reads` waits for its removal: the engine bounds long reads itself.
-#[allow(dead_code)]
 mod line;
 mod open;
+mod proposed;
 mod reading;
 mod remembered;
 mod room;
@@ -42,8 +42,10 @@ mod spans;
 pub(crate) mod tests;
 mod writer;
 
-pub(crate) use line::{Finished, Line, Until, Written, shut_down};
+pub(crate) use context::PipelineContext;
+pub(crate) use line::{Finished, Line, Until, Written};
 pub(crate) use open::OpenTransactions;
+pub(crate) use proposed::HighestProposed;
 pub(crate) use reading::{AtWork, Begun, Placed, Taken, lock};
 #[cfg(feature = "fuzzing")]
 pub(crate) use remembered::again as requests_again;
@@ -51,4 +53,4 @@ pub(crate) use remembered::{
     AGE_MAX_MS, Remembered, TABLE_BYTES_MAX, adopt as adopt_fetched, keep_fetched,
 };
 pub(crate) use room::Room;
-pub(crate) use writer::{Outcome, PipelineContext, Start, check_unchanged, not_leading};
+pub(crate) use writer::{Outcome, Start, check_unchanged};

@@ -28,9 +28,10 @@ use tidemark_protocol::{Failure, FailureKind, Position, RequestId, Seq};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, SemaphorePermit};
 use tokio::time::{Instant, timeout_at};
 
-use super::line::{Until, shut_down};
+use super::line::Until;
 use super::open::Listed;
 use super::writer::overdue;
+use crate::failures::shut_down;
 
 /// Readers that stay open, of one database.
 const PLACES: usize = 32;

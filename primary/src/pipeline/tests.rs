@@ -25,11 +25,13 @@ use tokio::task::JoinHandle;
 use tokio::time::Instant;
 
 use super::Line;
-use crate::cell::{Environment, Primary, PrimaryError};
+use crate::cell::Primary;
 use crate::config::{COMMITTED_BYTES_MAX, PrimaryConfig};
 use crate::consensus::{Command, Proposed, close_fence, depose, wait_until};
+use crate::environment::Environment;
+use crate::error::PrimaryError;
 use crate::install::tests::Gate;
-use crate::ship::recent::After;
+use crate::recent::After;
 
 /// Longest that anything here may take.
 const DEADLINE: Duration = Duration::from_secs(20);

@@ -8,34 +8,28 @@ mod standing;
 
 use std::collections::VecDeque;
 use std::path::PathBuf;
-use std::sync::{Arc, Mutex, MutexGuard, OnceLock, Weak};
+use std::sync::{Arc, Mutex, MutexGuard, Weak};
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use tidemark_engine::{ApplyError, Control, Database, EngineError, ExecuteError, Owner, Stamp};
-use tidemark_protocol::render::{
-    AnswerBounds, Rendered, Renderer, ResultSink, ScriptRenderer, ServedBy, Tally,
-};
+use tidemark_protocol::render::{Rendered, Renderer, ResultSink, ScriptRenderer, Tally};
 use tidemark_protocol::{
     DatabaseId, Execute, Failure, FailureKind, PAGE_SIZE, PageNo, Position, RequestId, Rules, Seq,
     Term, Transaction,
 };
-use tokio::sync::{Notify, OwnedSemaphorePermit, oneshot, watch};
+use tokio::sync::{OwnedSemaphorePermit, oneshot};
 
 use self::checkpoints::Checkpoints;
 use self::standing::Turns;
 pub(crate) use self::standing::{Begin, Outcome, Start, check_unchanged, overdue};
 use super::held::Held;
-use super::line::{Arrived, Line, Written, unknown};
-use super::open::OpenTransactions;
+use super::line::{Arrived, Line, Written};
 use super::remembered::Remembered;
-use super::room::Room;
 use super::spans::Spans;
-use crate::cell::Environment;
-use crate::consensus::Consensus;
-use crate::databases::HighestProposed;
-use crate::metrics::{DatabaseMeter, Metrics, Stage};
-use crate::ship::recent::Recent;
+use crate::failures::{deadline, no_database, not_leading, unknown};
+use crate::metrics::{DatabaseMeter, Stage};
+use crate::pipeline::{HighestProposed, PipelineContext};
 
 /// The `result` array of a repeated request whose first answer was too long to keep.
 const NOT_KEPT: Bytes = Bytes::from_static(b"[]");
@@ -43,46 +37,6 @@ const NOT_KEPT: Bytes = Bytes::from_static(b"[]");
 const SHORT_MAX: Duration = Duration::from_micros(500);
 /// Wait before a client should retry what a moment will mend.
 const SOON: Duration = Duration::from_millis(50);
-
-/// What all writers of a node share.
-#[derive(Debug)]
-pub(crate) struct PipelineContext {
-    /// Set once consensus has started, which needs the databases first.
-    pub(crate) consensus: OnceLock<Consensus>,
-    /// Rung when the catalogue changed.
-    pub(crate) catalogue_changed: Notify,
-    /// Why this node's process has to exit and recover from its files, once it has to.
-    pub(crate) fatal: watch::Sender<Option<String>>,
-    pub(crate) recent: Arc<Recent>,
-    pub(crate) environment: Environment,
-    pub(crate) served_by: ServedBy,
-    pub(crate) answer: AnswerBounds,
-    pub(crate) writes_in_flight_max: usize,
-    pub(crate) room: Room,
-    pub(crate) open: Arc<OpenTransactions>,
-    pub(crate) readers_max: usize,
-    pub(crate) metrics: Arc<Metrics>,
-}
-
-impl PipelineContext {
-    /// This node cannot go on: what it holds in memory and what is in its files may differ.
-    pub(crate) fn give_up(&self, reason: String) {
-        tracing::error!(reason, "this node cannot go on");
-        self.fatal.send_if_modified(|fatal| {
-            let first = fatal.is_none();
-            fatal.get_or_insert(reason);
-            first
-        });
-    }
-
-    /// The term in which this node leads, and knows everything committed before.
-    fn term(&self) -> Option<Term> {
-        let consensus = self.consensus.get()?;
-        let leadership = consensus.leadership();
-        let leadership = leadership.borrow();
-        leadership.leading.then_some(leadership.term)
-    }
-}
 
 /// Who waits for the answer to a write, and the write's place among those of its database, free once it has it.
 #[derive(Debug)]
@@ -324,7 +278,7 @@ impl Writer {
     /// Whether a write that was let in under `term` may begin now.
     fn may_run(&self, term: Term) -> Result<(), Failure> {
         if self.deleted {
-            return Err(crate::node::no_database(&self.database.id().to_string()));
+            return Err(no_database(&self.database.id().to_string()));
         }
         if self.retired || self.context.term() != Some(term) {
             // Let in under a leadership that is over; what it knew may be gone.
@@ -594,7 +548,7 @@ impl Writer {
                 waiter.send(entry.answer.clone());
             }
         }
-        self.settle();
+        self.end_stall();
     }
 
     /// See [`Line::refused`].
@@ -620,7 +574,7 @@ impl Writer {
         self.deleted = true;
         self.lose_lease();
         let database = self.database.id().to_string();
-        self.fail_all(|_| crate::node::no_database(&database));
+        self.fail_all(|_| no_database(&database));
     }
 
     /// See [`Line::retire`].
@@ -656,7 +610,7 @@ impl Writer {
         if self.owner.tip() != self.owner.position() {
             self.stalled = true;
         }
-        self.settle();
+        self.end_stall();
     }
 
     fn drop_from(&mut self, next: Position, failure: impl Fn(&InFlight) -> Failure) {
@@ -666,7 +620,7 @@ impl Writer {
         };
         self.stalled = true;
         self.fail_after(at, failure);
-        self.settle();
+        self.end_stall();
     }
 
     fn fail_all(&mut self, failure: impl Fn(&InFlight) -> Failure) {
@@ -685,7 +639,7 @@ impl Writer {
     }
 
     /// Ends a stall once nothing is in flight any more.
-    fn settle(&mut self) {
+    fn end_stall(&mut self) {
         if !self.stalled || !self.in_flight.is_empty() {
             return;
         }
@@ -743,15 +697,7 @@ fn opens_gate_early() -> bool {
     false
 }
 
-pub(crate) fn not_leading() -> Failure {
-    Failure::new(
-        FailureKind::Unavailable,
-        "this node does not lead its cell, or not yet",
-    )
-    .retry_after(Duration::from_millis(200))
-}
-
-fn execute_failure(error: ExecuteError, deadline: Duration) -> Failure {
+fn execute_failure(error: ExecuteError, limit: Duration) -> Failure {
     match error {
         ExecuteError::Sql(error) => Failure {
             text: error.text,
@@ -759,7 +705,7 @@ fn execute_failure(error: ExecuteError, deadline: Duration) -> Failure {
         },
         ExecuteError::Answer(limit) => limit.into(),
         ExecuteError::Forbidden { right } => Failure::lacks(right),
-        ExecuteError::Deadline => crate::node::deadline(deadline),
+        ExecuteError::Deadline => deadline(limit),
         // The process is about to end; another voter, or its next start, will do it.
         error @ ExecuteError::Storage(EngineError::Poisoned { .. }) => {
             Failure::new(FailureKind::Unavailable, error.to_string()).retry_after(SOON)

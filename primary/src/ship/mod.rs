@@ -5,13 +5,14 @@
 //! the position it sent last, as fast as its connection takes it. A slow replica therefore costs no
 //! memory; one that is too far behind gets the pages that differ.
 //!
-//! Sources, in order: [`recent`] transactions in memory, [`image`] by page hashes.
+//! Sources, in order: [recent](crate::recent) transactions in memory, [`image`] by page hashes.
 
 pub(crate) mod followers;
 pub(crate) mod image;
 pub(crate) mod listed;
-pub(crate) mod recent;
+mod metrics;
 mod sender;
 pub(crate) mod session;
 
 pub(crate) use followers::Followers;
+pub(crate) use metrics::ReplicaCollector;

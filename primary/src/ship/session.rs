@@ -36,12 +36,12 @@ use tokio_util::sync::CancellationToken;
 use super::followers::{Follower, Followers};
 use super::image::{self, HashesError, HashesInProgress};
 use super::listed::Listed;
-use super::recent::{After, Recent};
 use super::sender::Sender;
-use crate::cell::Environment;
 use crate::consensus::Consensus;
 use crate::databases::Databases;
+use crate::environment::Environment;
 use crate::metrics::Metrics;
+use crate::recent::{After, Recent};
 
 /// Bytes sent of one database before another gets its turn.
 const TURN_BYTES_MAX: usize = 1 << 20;

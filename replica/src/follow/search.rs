@@ -14,8 +14,8 @@ use tokio::time::{Instant, sleep};
 use super::Follower;
 use super::dial::{Welcomed, dial};
 use crate::backoff::Backoff;
+use crate::config::SUCCESSOR_WAIT;
 use crate::lost::Lost;
-use crate::node::SUCCESSOR_WAIT;
 
 /// Time for one node to let this one in before the next is tried as well.
 const ALONE_WAIT: Duration = Duration::from_millis(400);

@@ -12,12 +12,9 @@ use tidemark_protocol::{
 use tokio::time::timeout_at;
 
 use crate::cell::Primary;
-use crate::node::deadline;
+use crate::failures::{deadline, not_leading, shut_down};
 use crate::node::reading::{INLINE_PATIENCE, read_failure};
-use crate::pipeline::{
-    AtWork, Begun, Line, Outcome, Placed, Start, Until, check_unchanged, lock, not_leading,
-    shut_down,
-};
+use crate::pipeline::{AtWork, Begun, Line, Outcome, Placed, Start, Until, check_unchanged, lock};
 
 /// Statements with the rights of whoever sent them, and the form of their answer.
 type Run = ((Rights, Vec<Statement>), (AnswerShape, ValueForm));

@@ -7,7 +7,7 @@ use tidemark_engine::SqlFile;
 use tidemark_protocol::{Failure, RequestId, Rights, Term};
 use tokio::time::Instant;
 
-use super::{Line, Place, Written};
+use super::{Line, RunsOn, Written};
 
 impl Line {
     /// Runs a file as one transaction, as [`Line::write`] does statements.
@@ -24,7 +24,7 @@ impl Line {
             Some(request),
             term,
             (limit, expires),
-            Place::Thread,
+            RunsOn::Thread,
             move |writer, waiter, spans| {
                 writer.import(&file, rights, request, term, until, waiter, spans);
             },

@@ -7,7 +7,7 @@ use tidemark_archive::State;
 use tidemark_protocol::{Failure, Position, RequestId, Term};
 use tokio::time::Instant;
 
-use super::{Line, Place, Written};
+use super::{Line, RunsOn, Written};
 
 impl Line {
     /// Brings the database to a past state as one transaction, as [`Line::write`] does statements. The answer is what
@@ -24,7 +24,7 @@ impl Line {
             request,
             term,
             (limit, expires),
-            Place::Thread,
+            RunsOn::Thread,
             move |writer, waiter, spans| {
                 writer.restore(&past, answer, request, term, waiter, spans);
             },

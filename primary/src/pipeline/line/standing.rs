@@ -9,7 +9,8 @@ use tidemark_protocol::{Failure, FailureKind, Position, RequestId, Rights, Seq, 
 use tokio::sync::oneshot;
 use tokio::time::{Instant, timeout_at};
 
-use super::{Asked, Claim, GRACE, Line, Written, shut_down, unknown};
+use super::{Asked, Claim, GRACE, Line, Written};
+use crate::failures::{deadline, shut_down, unknown};
 use crate::pipeline::spans::Spans;
 use crate::pipeline::writer::{Begin, Outcome, Start, Writer};
 
@@ -95,7 +96,7 @@ impl Line {
             Ok(outcome) => outcome.map_err(|_| shut_down()),
             Err(_elapsed) => {
                 self.give_up(name);
-                Err(crate::node::deadline(limit))
+                Err(deadline(limit))
             }
         }
     }

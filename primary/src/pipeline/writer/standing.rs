@@ -49,7 +49,8 @@ use tidemark_protocol::{
 use tokio::sync::{OwnedSemaphorePermit, oneshot};
 use tokio::time;
 
-use super::{InFlight, NOT_KEPT, Waiter, Writer, execute_failure, not_leading};
+use super::{InFlight, NOT_KEPT, Waiter, Writer, execute_failure};
+use crate::failures::not_leading;
 use crate::pipeline::line::{Claim, Written};
 use crate::pipeline::open::Listed;
 use crate::pipeline::spans::Spans;
