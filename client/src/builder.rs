@@ -16,8 +16,6 @@ use crate::error::Error;
 use crate::nodes::Nodes;
 #[cfg(feature = "tls")]
 use crate::tls;
-#[cfg(not(feature = "tls"))]
-use crate::transport::chain;
 
 /// Account in the paths when none is given. A cluster serves one account whatever its name.
 pub const ACCOUNT_DEFAULT: &str = "tidemark";
@@ -237,9 +235,12 @@ impl ClientBuilder {
             tls::build(http, self.root_certificates.as_deref(), need)?
         };
         #[cfg(not(feature = "tls"))]
-        let http = http()
-            .build()
-            .map_err(|error| Error::config(format!("set up HTTP: {}", chain(&error))))?;
+        let http = http().build().map_err(|error| {
+            Error::config(format!(
+                "set up HTTP: {}",
+                tidemark_protocol::with_causes(&error)
+            ))
+        })?;
         Ok(Client::new(Settings {
             http,
             nodes: if self.nearest {

@@ -87,6 +87,8 @@
 //! `tls`: `https://` URLs, through rustls, with the system's root certificates or those that
 //! `ClientBuilder::root_certificates` is given. Off by default.
 
+#![warn(missing_docs)]
+
 mod admin;
 mod answer;
 mod atlas;

@@ -3,9 +3,9 @@
 use reqwest::{Certificate, Client, ClientBuilder};
 use rustls::crypto::CryptoProvider;
 use rustls::crypto::ring::default_provider;
+use tidemark_protocol::with_causes;
 
 use crate::error::Error;
-use crate::transport::chain;
 
 /// Which authorities a client needs that is given none.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -31,7 +31,10 @@ pub(crate) fn build(
         (Some(pem), _) => {
             let roots = Certificate::from_pem_bundle(pem);
             let roots = roots.map_err(|error| {
-                let text = format!("the root certificates cannot be read: {}", chain(&error));
+                let text = format!(
+                    "the root certificates cannot be read: {}",
+                    with_causes(&error)
+                );
                 Error::config(text)
             })?;
             if roots.is_empty() {
@@ -43,7 +46,7 @@ pub(crate) fn build(
         (None, Need::Perhaps) => http().build().or_else(|_| without()),
         (None, Need::None) => without(),
     };
-    built.map_err(|error| Error::config(format!("set up HTTP: {}", chain(&error))))
+    built.map_err(|error| Error::config(format!("set up HTTP: {}", with_causes(&error))))
 }
 
 /// reqwest leaves the choice to the process. Respects one that was made.

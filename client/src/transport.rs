@@ -30,7 +30,7 @@ use serde::de::value::{Error as ValueError, StrDeserializer};
 use serde::de::{DeserializeOwned, IntoDeserializer as _};
 use tidemark_protocol::contract::DEADLINE_MAX;
 use tidemark_protocol::headers::{BOOKMARK, DEADLINE, FAILURE, REQUEST_ID};
-use tidemark_protocol::{FailureKind, RequestId};
+use tidemark_protocol::{FailureKind, RequestId, with_causes};
 use tokio::time::{Instant, timeout};
 
 use crate::atlas::NodeUrl;
@@ -239,14 +239,14 @@ impl Client {
             let mut response = match self.request(call, &node, left).send().await {
                 Ok(response) => response,
                 Err(error) if error.is_builder() => {
-                    let reason = format!("write request: {}", chain(&error));
+                    let reason = format!("write request: {}", with_causes(&error));
                     return Err(miss(Reach::Nobody, Error::config(reason)));
                 }
                 Err(error) if error.is_connect() => {
-                    let error = Error::failed(FailureKind::Unavailable, chain(&error));
+                    let error = Error::failed(FailureKind::Unavailable, with_causes(&error));
                     return Err(miss(Reach::Nobody, error));
                 }
-                Err(error) => return Err(lost(chain(&error))),
+                Err(error) => return Err(lost(with_causes(&error))),
             };
             let status = response.status();
             let headers = response.headers().clone();
@@ -352,7 +352,7 @@ impl Client {
                 Ok(Some(chunk)) if chunk.len() > max - body.len() => return Err(too_long()),
                 Ok(Some(chunk)) => body.extend_from_slice(&chunk),
                 Ok(None) => return Ok((body.freeze(), true)),
-                Err(error) => return Err(ReadError::Broken(chain(&error))),
+                Err(error) => return Err(ReadError::Broken(with_causes(&error))),
             }
         }
         Ok((body.freeze(), false))
@@ -464,16 +464,4 @@ fn retry_after(error: &Error) -> Duration {
         | Error::Decode { .. }
         | Error::Config { .. } => Duration::ZERO,
     }
-}
-
-/// An error with its causes, as one sentence.
-pub(crate) fn chain(error: &dyn std::error::Error) -> String {
-    let mut text = error.to_string();
-    let mut cause = error.source();
-    while let Some(error) = cause {
-        text.push_str(": ");
-        text.push_str(&error.to_string());
-        cause = error.source();
-    }
-    text
 }

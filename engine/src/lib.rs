@@ -41,6 +41,7 @@ mod probe;
 mod readers;
 mod rebuild;
 mod registry;
+mod sabotage;
 mod settled;
 mod shared;
 mod snapshot;

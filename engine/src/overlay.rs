@@ -27,6 +27,7 @@ use tidemark_protocol::transaction::{ANSWER_BYTES_MAX, RECORD_BYTES_MAX, TRANSAC
 use tidemark_protocol::{PAGE_SIZE, PageNo, Seq, Transaction, TransactionBuilder};
 
 use crate::ffi::{CheckpointCall, Code, InnerWal, PageList, VirtualWal, WalKey};
+use crate::sabotage;
 use crate::spill::Spill;
 
 /// Frame numbers with this bit are ours.
@@ -321,17 +322,9 @@ fn write_frames(
     pages: &[(PageNo, &[u8; PAGE_SIZE])],
     pages_after: u32,
 ) -> Result<(), Code> {
-    // For a test that wants to see that it is noticed: what was verified is not what is written. The pages stay as
-    // they are, in frames of their own; where no frame comes, readers stay at the state that they have, and say so.
-    fail::fail_point!("sabotage::frames", |_| {
-        let mut images = vec![[0; PAGE_SIZE]; pages.len()];
-        for ((page, _), image) in pages.iter().zip(&mut images) {
-            inner.read_page(*page, image)?;
-        }
-        let numbers = pages.iter().map(|(page, _)| *page);
-        let same: Vec<_> = numbers.zip(&images).collect();
-        inner.write_commit(&same, pages_after)
-    });
+    if sabotage::keeps_old_pages() {
+        return sabotage::write_old_pages(inner, pages, pages_after);
+    }
     inner.write_commit(pages, pages_after)
 }
 

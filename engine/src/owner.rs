@@ -41,7 +41,6 @@ mod taking;
 
 use std::cell::Cell;
 use std::collections::VecDeque;
-use std::error::Error;
 use std::io;
 use std::marker::PhantomData;
 use std::sync::{Arc, Mutex, MutexGuard};
@@ -53,7 +52,7 @@ use tidemark_protocol::transaction::{
 };
 use tidemark_protocol::{
     PAGE_SIZE, PageNo, Position, Right, Rights, Rules, Seq, Statement, Transaction,
-    TransactionBuilder,
+    TransactionBuilder, with_causes,
 };
 
 pub use self::checkpoint::{CheckpointMode, CheckpointReport};
@@ -619,10 +618,7 @@ impl Owner {
 
     fn poison(&mut self, error: EngineError) -> EngineError {
         tracing::error!(database = %self.shared.id, %error, "database closed to writes");
-        self.poison.get_or_insert_with(|| {
-            let causes = std::iter::successors(error.source(), |&cause| cause.source());
-            causes.fold(error.to_string(), |text, cause| format!("{text}: {cause}"))
-        });
+        self.poison.get_or_insert_with(|| with_causes(&error));
         error
     }
 

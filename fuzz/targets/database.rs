@@ -1,6 +1,6 @@
 //! libFuzzer's door to `tidemark_fuzz::database`.
 
 #![no_main]
-#![allow(unsafe_code, missing_docs, reason = "what the macro makes")]
+#![allow(unsafe_code, reason = "what the macro makes")]
 
 libfuzzer_sys::fuzz_target!(|bytes: &[u8]| tidemark_fuzz::database::check(bytes));

@@ -13,6 +13,7 @@ use axum::http::HeaderMap;
 use bytes::Bytes;
 use futures_util::{SinkExt, StreamExt, stream};
 use tidemark_net::{Address, Connector, Io};
+use tidemark_protocol::with_causes;
 use tokio::sync::mpsc;
 use tokio::time::timeout;
 use tokio_tungstenite::WebSocketStream;
@@ -21,7 +22,6 @@ use tokio_tungstenite::tungstenite::protocol::WebSocketConfig;
 use tokio_tungstenite::tungstenite::{self, Message};
 
 use crate::consensus::{AnswerError, Channel, Consensus, IN_FLIGHT_COUNT_MAX};
-use crate::peer_http::chain;
 
 /// Largest answer. All are a few dozen bytes.
 pub(crate) const ANSWER_BYTES_MAX: usize = 64 << 10;
@@ -40,7 +40,7 @@ pub(crate) async fn open(
     base: &str,
     headers: HeaderMap,
 ) -> Result<Channel, String> {
-    let described = |error: &dyn std::error::Error| chain(error);
+    let described = |error: &dyn std::error::Error| with_causes(error);
     // http becomes ws, https becomes wss.
     let rest = base
         .strip_prefix("http")
@@ -145,7 +145,7 @@ pub(crate) async fn serve(consensus: Consensus, socket: WebSocket) {
             let answer = match answer {
                 Ok(answer) => answer,
                 Err(error @ AnswerError::Message(_)) => {
-                    let error = chain(&error);
+                    let error = with_causes(&error);
                     tracing::warn!(error, "a voter sent a message that is not understood");
                     break;
                 }

@@ -14,6 +14,7 @@ use tokio::time::{Instant, MissedTickBehavior, interval};
 use tokio_util::sync::CancellationToken;
 
 use crate::consensus::Consensus;
+use crate::sabotage;
 
 /// Time between two looks.
 const LOOK: Duration = Duration::from_millis(100);
@@ -73,9 +74,7 @@ impl Contact {
 
     /// Whether nobody can have been elected since this node last heard of a majority.
     pub(crate) fn is_fresh(&self) -> bool {
-        // For a test that wants to see that it is noticed.
-        fail::fail_point!("sabotage::lease", |_| true);
-        self.silence() < ALONE_AFTER
+        sabotage::ignores_lease() || self.silence() < ALONE_AFTER
     }
 
     /// How much longer it is worth waiting for a leader: nothing once an election should be over.

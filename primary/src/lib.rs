@@ -43,6 +43,7 @@ mod pipeline;
 mod recent;
 mod restored;
 mod routes;
+mod sabotage;
 mod ship;
 mod transport;
 

@@ -8,6 +8,7 @@ use axum::response::{IntoResponse, Response};
 use bytes::Bytes;
 use http_body_util::Full;
 use tidemark_net::{Answer, ClusterSecret, Connector, HttpClient, HttpError, HttpOptions};
+use tidemark_protocol::with_causes;
 
 /// Time for a connection to come about, in one region.
 const CONNECT_WAIT: Duration = Duration::from_secs(1);
@@ -76,17 +77,11 @@ impl PeerClient {
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum PeerHttpError {
     /// The address that is known of it is none.
-    #[error("{}", chain(.0))]
+    #[error("{}", with_causes(.0))]
     Url(#[from] axum::http::Error),
     /// It was not reached, or not to the end.
-    #[error("{}", chain(.0))]
+    #[error("{}", with_causes(.0))]
     Http(#[from] HttpError),
-}
-
-/// An error with its causes, as one sentence.
-pub(crate) fn chain(error: &dyn std::error::Error) -> String {
-    let causes = std::iter::successors(error.source(), |cause| cause.source());
-    causes.fold(error.to_string(), |text, cause| format!("{text}: {cause}"))
 }
 
 /// The answer to whoever does not know it.

@@ -15,6 +15,7 @@ use tidemark_protocol::headers::{ADVERTISED, LEADER, LEADER_NODE, STREAM};
 use tidemark_protocol::stream::{
     ASKS, ENVELOPE_BYTES, PACKED, PAYLOAD_BYTES_MAX, TOLD_VOTERS, says,
 };
+use tidemark_protocol::with_causes;
 use tokio::time::timeout;
 
 use crate::append_socket::{self, APPEND_PATH};
@@ -23,7 +24,7 @@ use crate::certified;
 use crate::consensus::AnswerError;
 use crate::install;
 use crate::members;
-use crate::peer_http::{chain, stranger};
+use crate::peer_http::stranger;
 use crate::ship::session;
 use crate::transport::{INCARNATION, MESSAGE_BYTES_MAX, RAFT_PATH, VOTER};
 
@@ -129,7 +130,7 @@ async fn raft(State(primary): State<Arc<Primary>>, request: Request) -> Response
     match primary.consensus.answer(&message).await {
         Ok(answer) => Body::from(answer).into_response(),
         Err(error @ AnswerError::Message(_)) => {
-            let causes = chain(&error);
+            let causes = with_causes(&error);
             tracing::warn!(
                 error = causes,
                 "a voter sent a message that is not understood"

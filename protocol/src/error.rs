@@ -192,3 +192,9 @@ impl Failure {
         self
     }
 }
+
+/// An error and its causes as one sentence, with colons between them.
+pub fn with_causes(error: &dyn std::error::Error) -> String {
+    let causes = std::iter::successors(error.source(), |cause| cause.source());
+    causes.fold(error.to_string(), |text, cause| format!("{text}: {cause}"))
+}

@@ -4,6 +4,8 @@
 //! This crate knows nobody: no I/O, no async runtime, no database engine. Every format that leaves a
 //! process is defined here, once, and documented as a byte table in `docs/formats.md`.
 
+#![warn(missing_docs)]
+
 pub mod bookmark;
 pub mod catalogue;
 pub mod cell;
@@ -32,7 +34,7 @@ pub mod value;
 pub use bookmark::{Bookmark, BookmarkError, BookmarkKey};
 pub use catalogue::{Catalogue, CatalogueEntry, CatalogueReader};
 pub use contract::{Delivered, Freshness, OnMiss, ReadContract, Why};
-pub use error::{Failure, FailureKind};
+pub use error::{Failure, FailureKind, with_causes};
 pub use id::{
     ClusterId, DatabaseId, Incarnation, IncarnationError, NodeId, Region, RequestId, Term,
 };

@@ -38,6 +38,7 @@ use crate::inlet::Inlet;
 use crate::lost::Lost;
 use crate::outbox::Outbox;
 use crate::progress::{Counted, Progress};
+use crate::sabotage;
 use crate::soundings::ASK_EVERY;
 use crate::sources::Source;
 
@@ -333,7 +334,7 @@ impl Drop for Down<'_> {
 /// Takes note of a term: an older one than seen before is refused, a newer one made durable.
 async fn see(core: &Arc<Core>, term: Term) -> Result<(), Lost> {
     let newest = core.terms.newest();
-    if term < newest && !takes_old_terms() {
+    if term < newest && !sabotage::takes_old_terms() {
         core.metrics().old_terms.inc();
         return Err(Lost::OldTerm { got: term, newest });
     }
@@ -399,10 +400,4 @@ async fn write(
             }
         }
     }
-}
-
-/// Never, but where a test wants to see that it is noticed.
-fn takes_old_terms() -> bool {
-    fail::fail_point!("sabotage::term", |_| true);
-    false
 }

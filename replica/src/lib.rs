@@ -37,6 +37,7 @@ mod progress;
 mod read;
 mod replica;
 mod resync;
+mod sabotage;
 mod site;
 mod soundings;
 mod sources;

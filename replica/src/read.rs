@@ -32,6 +32,7 @@ use tracing::{Instrument, Span, debug_span};
 use crate::config::SUCCESSOR_WAIT;
 use crate::copy::{Copy, Item, Open};
 use crate::core::Core;
+use crate::sabotage;
 use crate::standing::Standing;
 use crate::wait::{Miss, Outlook, Verdict, Wish, judge, shortfall};
 
@@ -107,7 +108,7 @@ pub(crate) async fn execute(core: &Core, request: Execute) -> Result<Executed, F
         catalogue,
         copy,
         request,
-        wanted: wanted.filter(|_| !loses_bookmark()),
+        wanted: wanted.filter(|_| !sabotage::loses_bookmark()),
         begun,
         deadline,
         delivered: Delivered::default(),
@@ -119,12 +120,6 @@ pub(crate) async fn execute(core: &Core, request: Execute) -> Result<Executed, F
 /// Whether nobody has written to it, as far as this copy knows.
 fn is_empty(standing: &Standing) -> bool {
     standing.position.is_some_and(|at| at.seq == Seq::ZERO)
-}
-
-/// Never, but where a test wants to see that it is noticed.
-fn loses_bookmark() -> bool {
-    fail::fail_point!("sabotage::bookmark", |_| true);
-    false
 }
 
 fn forward(core: &Core, why: Why) -> Executed {

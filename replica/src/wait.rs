@@ -13,6 +13,7 @@ use std::time::Duration;
 
 use tidemark_protocol::{OnMiss, Position};
 
+use crate::sabotage;
 use crate::standing::{Condition, Standing};
 
 /// What to do with a read.
@@ -138,10 +139,9 @@ pub(crate) fn judge(standing: &Standing, wish: &Wish, outlook: Option<&Outlook>)
     if matches!(standing.condition, Condition::Dropped | Condition::Closed) {
         return Verdict::Miss(Miss::Gone);
     }
-    // For a test that wants to see that it is noticed.
-    fail::fail_point!("sabotage::wait", standing.position.is_some(), |_| {
-        Verdict::Read
-    });
+    if standing.position.is_some() && sabotage::skips_wait() {
+        return Verdict::Read;
+    }
     let patient = outlook.is_some();
     let may_forward = wish.on_miss == OnMiss::Forward;
     // Forwarding costs one trip: waiting is worth it only while the next state is near. Without

@@ -9,6 +9,7 @@ use crate::error::{ApplyError, EngineError};
 use crate::ffi::{Code, WalKey};
 use crate::hash::{Ahead, Change};
 use crate::overlay::Overlay;
+use crate::sabotage;
 
 impl Owner {
     /// Flushes all transactions up to `up_to` as one merged WAL transaction: readers see them now.
@@ -70,8 +71,8 @@ impl Owner {
         if count > 0 {
             return Err(ApplyError::Pending { database, count });
         }
-        let kept =
-            transactions.len() - usize::from(!transactions.is_empty() && loses_transaction());
+        let kept = transactions.len()
+            - usize::from(!transactions.is_empty() && sabotage::loses_transaction());
         let transactions = &transactions[..kept];
         let Some(last) = transactions.last() else {
             return Ok(current);
@@ -205,10 +206,4 @@ impl Owner {
         fail_point!("engine-after-inject");
         Ok(())
     }
-}
-
-/// Never, but where a test wants to see that it is noticed: a transaction is lost on its way.
-fn loses_transaction() -> bool {
-    fail_point!("sabotage::transaction", |_| true);
-    false
 }

@@ -3,6 +3,7 @@
 use std::fmt;
 use std::sync::Arc;
 
+use tidemark_protocol::with_causes;
 use tokio::sync::watch;
 
 /// Set once, by whoever fails first: the log, the machine, the core task.
@@ -62,6 +63,5 @@ impl Failure {
 
 /// `what`, the error and its causes, as one sentence.
 pub(super) fn describe(what: &str, error: &(dyn std::error::Error + 'static)) -> String {
-    let causes = std::iter::successors(Some(error), |error| error.source());
-    causes.fold(what.to_owned(), |text, cause| format!("{text}: {cause}"))
+    format!("{what}: {}", with_causes(error))
 }

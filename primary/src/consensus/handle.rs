@@ -35,6 +35,7 @@ use super::{
     AnswerError, ConfirmError, ConsensusConfig, ConsensusError, Fence, Flushes, Leadership,
     LogIndex, Machine, Member, Refusal, Transport, WaitError, leadership, members,
 };
+use crate::sabotage;
 
 /// Pause before a persist is asked for again that an earlier one may have kept from being heard.
 const PERSIST_AGAIN: Duration = Duration::from_millis(100);
@@ -341,8 +342,9 @@ impl Consensus {
     /// The same from memory, while a quorum has answered within the lease: without a round trip, trusting
     /// that clocks of voters run at about the same speed.
     pub(crate) async fn confirm_by_lease(&self, within: Duration) -> Result<(), ConfirmError> {
-        // For a test that wants to see that it is noticed.
-        fail::fail_point!("sabotage::lease", |_| Ok(()));
+        if sabotage::ignores_lease() {
+            return Ok(());
+        }
         self.confirm_by(ReadPolicy::LeaseRead, within).await
     }
 

@@ -59,13 +59,14 @@ use super::records::{Records, StoredLogId, StoredPayload, StoredVote, damaged};
 use super::synced::Synced;
 
 pub(super) use self::flushing::OnFlushed;
-use self::flushing::{Flushed, Waiting, forgets_fsync};
+use self::flushing::{Flushed, Waiting};
 pub(super) use self::opening::LogOptions;
 use self::opening::{
     ahead_bytes_max, begins_where_purged, create_directory, identify, raft_log_config,
     synced_before,
 };
 use self::segment::{PutOff, full_at};
+use crate::sabotage;
 
 /// Most bytes read from the log in one go, unless a single entry is larger: what one message to a follower
 /// carries. An entry is hardly larger, see [`super::ConsensusConfig::entry_bytes_max`].
@@ -445,7 +446,7 @@ impl State {
         let log = self.log.as_mut().ok_or_else(closed)?;
         let waiting = std::mem::take(&mut self.waiting);
         let end = shared.ends.load(Ordering::Relaxed);
-        if forgets_fsync() {
+        if sabotage::forgets_fsync() {
             waiting.complete(&Ok(()));
             shared.flushed(end);
             return Ok(());

@@ -9,8 +9,8 @@ use bytes::{Bytes, BytesMut};
 use http_body_util::BodyExt as _;
 use tidemark_engine::{Threads, wait_on};
 use tidemark_net::{Answer, ClusterSecret, Connector};
-use tidemark_protocol::DatabaseId;
 use tidemark_protocol::stream::SourceMessage;
+use tidemark_protocol::{DatabaseId, with_causes};
 use tokio::sync::mpsc;
 use tokio::time::timeout;
 
@@ -19,7 +19,7 @@ use super::assembly::{Assembly, Image, Old};
 use super::body::{Piece, Pieces};
 use super::serve::{DELETED, HASHES_MAX, image_url};
 use crate::databases::Arrival;
-use crate::peer_http::{PeerClient, chain};
+use crate::peer_http::PeerClient;
 use crate::pipeline::{Line, keep_fetched};
 
 /// Databases that are fetched at once.
@@ -166,7 +166,7 @@ async fn receive(
 /// The next bytes of the body. `None` at its end.
 async fn next_chunk(response: &mut Answer) -> Result<Option<Bytes>, String> {
     while let Some(frame) = response.body_mut().frame().await {
-        let frame = frame.map_err(|error| chain(&error))?;
+        let frame = frame.map_err(|error| with_causes(&error))?;
         // There are no trailers that mean anything.
         if let Ok(data) = frame.into_data() {
             return Ok(Some(data));

@@ -12,7 +12,7 @@ use std::collections::HashMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-use tidemark_protocol::{DatabaseId, Node};
+use tidemark_protocol::{DatabaseId, Node, with_causes};
 use tokio::time::{Instant, MissedTickBehavior, interval};
 
 use crate::cell::Primary;
@@ -76,7 +76,7 @@ impl Primary {
         for database in damaged {
             tracing::warn!(%database, source, "a damaged copy is fetched anew");
             if let Err(error) = self.consensus.repair(*database, source.clone()).await {
-                let error = crate::peer_http::chain(&error);
+                let error = with_causes(&error);
                 tracing::error!(%database, error, "a damaged copy is not repaired");
                 return false;
             }

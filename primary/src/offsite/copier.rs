@@ -16,7 +16,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use tidemark_protocol::DatabaseId;
+use tidemark_protocol::{DatabaseId, with_causes};
 use tokio::time::{Instant, sleep};
 use tokio_util::sync::CancellationToken;
 
@@ -28,7 +28,6 @@ use super::names::{
 use super::{Offsite, OffsiteError, io};
 use crate::archive::{Archive, HistoryError, Written};
 use crate::cell::Primary;
-use crate::peer_http::chain;
 
 /// Time between two copies of what was written.
 const COPY_EVERY: Duration = Duration::from_secs(10);
@@ -64,7 +63,7 @@ pub(crate) async fn copy(
         loop {
             let copier = Copier::new(Arc::clone(&primary), Arc::clone(&archive), &offsite).await;
             let Err(error) = async { copier?.copy().await }.await;
-            let why = chain(&error);
+            let why = with_causes(&error);
             match error {
                 CopyError::History(HistoryError::Stopped) => return,
                 CopyError::Offsite(
@@ -469,7 +468,7 @@ impl Patience {
             return Err(error);
         }
         if self.tries == 0 {
-            let error = chain(&error);
+            let error = with_causes(&error);
             tracing::warn!(error, "the copy of the history waits for its store");
         }
         let wait = WAIT_MIN.saturating_mul(2_u32.saturating_pow(self.tries));

@@ -17,14 +17,13 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use tidemark_archive::{ArchiveError, History};
-use tidemark_protocol::DatabaseId;
+use tidemark_protocol::{DatabaseId, with_causes};
 use tokio::time::{sleep, timeout};
 use tokio_util::sync::CancellationToken;
 
 use super::copier::CopyError;
 use super::{Fetch, Offsite, OffsiteError};
 use crate::archive::{Archive, Folder, HistoryError, room};
-use crate::peer_http::chain;
 
 /// A start has enough to do without proofs, and its first pass may have much to copy.
 const FIRST_WAIT: Duration = Duration::from_secs(3600);
@@ -50,7 +49,7 @@ enum Unproved {
 
 impl From<OffsiteError> for Unproved {
     fn from(error: OffsiteError) -> Self {
-        let why = chain(&error);
+        let why = with_causes(&error);
         if matches!(error, OffsiteError::Damaged { .. }) {
             Self::Found(why)
         } else {
@@ -61,7 +60,7 @@ impl From<OffsiteError> for Unproved {
 
 impl From<ArchiveError> for Unproved {
     fn from(error: ArchiveError) -> Self {
-        let why = chain(&error);
+        let why = with_causes(&error);
         if matches!(error, ArchiveError::Io { .. }) {
             // Of the folder here, not of the store.
             Self::Unknown(why)
@@ -73,7 +72,7 @@ impl From<ArchiveError> for Unproved {
 
 impl From<HistoryError> for Unproved {
     fn from(error: HistoryError) -> Self {
-        Self::Unknown(chain(&error))
+        Self::Unknown(with_causes(&error))
     }
 }
 
@@ -93,7 +92,7 @@ pub(super) async fn prove(archive: Arc<Archive>, offsite: Offsite, stop: Cancell
                     continue;
                 }
                 Ok(Err(CopyError::History(HistoryError::Stopped))) => return,
-                Ok(Err(error)) => chain(&error),
+                Ok(Err(error)) => with_causes(&error),
                 Err(_) => format!("it took longer than {ROUND_MAX:?}"),
             };
             tracing::warn!(error = why, "the copy of the history cannot be proved now");
@@ -140,7 +139,7 @@ impl Prover {
         let fetch = match Fetch::some(&copy, folder.path(), Some(&files)).await {
             Err(error @ OffsiteError::Empty { .. }) => {
                 // The catalogue stands for all of it.
-                let found = Unproved::Found(chain(&error));
+                let found = Unproved::Found(with_causes(&error));
                 return self.note(DatabaseId::CATALOGUE, Err(found)).await;
             }
             fetched => fetched?,

@@ -30,6 +30,7 @@ use super::spans::Spans;
 use crate::failures::{deadline, no_database, not_leading, unknown};
 use crate::metrics::{DatabaseMeter, Stage};
 use crate::pipeline::{HighestProposed, PipelineContext};
+use crate::sabotage;
 
 /// The `result` array of a repeated request whose first answer was too long to keep.
 const NOT_KEPT: Bytes = Bytes::from_static(b"[]");
@@ -246,7 +247,7 @@ impl Writer {
     /// Answers from, or joins, an earlier try of the same request. Gives the waiter back if there is
     /// none.
     fn earlier_try(&mut self, request: Option<RequestId>, waiter: Waiter) -> Option<Waiter> {
-        let Some(request) = request.filter(|_| !forgets_requests()) else {
+        let Some(request) = request.filter(|_| !sabotage::forgets_requests()) else {
             return Some(waiter);
         };
         if let Some(outcome) = self.remembered.get(&request) {
@@ -371,7 +372,7 @@ impl Writer {
             repeated: false,
         });
         let mut waiters = vec![waiter];
-        if opens_gate_early() {
+        if sabotage::opens_gate_early() {
             for waiter in waiters.drain(..) {
                 waiter.send(answer.clone());
             }
@@ -683,18 +684,6 @@ fn run_under<S: ResultSink>(
         ..
     } = request;
     owner.execute_under(*rules, *rights, statements, stamp, control, sink)
-}
-
-/// Never, but where a test wants to see that it is noticed: a request that came before is taken for a new one.
-fn forgets_requests() -> bool {
-    fail::fail_point!("sabotage::retry", |_| true);
-    false
-}
-
-/// Never, but where a test wants to see that it is noticed: clients are answered before anything is committed.
-fn opens_gate_early() -> bool {
-    fail::fail_point!("sabotage::gate", |_| true);
-    false
 }
 
 fn execute_failure(error: ExecuteError, limit: Duration) -> Failure {

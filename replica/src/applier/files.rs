@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use tidemark_engine::{CheckpointMode, Database, Installed, OpenError, Opened, claimed_position};
 use tidemark_protocol::stream::FollowerMessage;
-use tidemark_protocol::{DatabaseId, PAGE_SIZE, Position};
+use tidemark_protocol::{DatabaseId, PAGE_SIZE, Position, with_causes};
 use tokio::sync::oneshot;
 
 use super::{
@@ -298,10 +298,4 @@ impl Applier {
         self.outbox = None;
         self.release(copy, AfterRelease::Close(done), Duration::ZERO);
     }
-}
-
-/// An error with its causes in one line: that the disk is full is one.
-fn with_causes(error: &(dyn Error + 'static)) -> String {
-    let causes = std::iter::successors(error.source(), |cause| (*cause).source());
-    causes.fold(error.to_string(), |text, cause| format!("{text}: {cause}"))
 }

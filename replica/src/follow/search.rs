@@ -9,6 +9,7 @@ use std::time::Duration;
 
 use futures_util::StreamExt;
 use futures_util::stream::FuturesUnordered;
+use tidemark_protocol::with_causes;
 use tokio::time::{Instant, sleep};
 
 use super::Follower;
@@ -80,16 +81,4 @@ impl Follower {
         tracing::warn!(upstream, reason, ?pause, "no stream");
         pause
     }
-}
-
-/// An error with its causes in one line.
-fn with_causes(error: &dyn std::error::Error) -> String {
-    let mut text = error.to_string();
-    let mut source = error.source();
-    while let Some(cause) = source {
-        text.push_str(": ");
-        text.push_str(&cause.to_string());
-        source = cause.source();
-    }
-    text
 }

@@ -50,12 +50,6 @@ pub(in crate::consensus) struct Flushed {
     pub(super) is_sent: bool,
 }
 
-/// Never, but where a test wants to see that it is noticed: nothing is made durable, and everybody is told so.
-pub(super) fn forgets_fsync() -> bool {
-    fail::fail_point!("sabotage::fsync", |_| true);
-    false
-}
-
 impl Waiting {
     /// Waits for the same flush as `later`, which was written after it.
     pub(super) fn join(&mut self, later: Self) {

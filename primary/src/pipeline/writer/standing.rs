@@ -54,6 +54,7 @@ use crate::failures::not_leading;
 use crate::pipeline::line::{Claim, Written};
 use crate::pipeline::open::Listed;
 use crate::pipeline::spans::Spans;
+use crate::sabotage;
 
 /// How long a client may do nothing within a transaction while others wait.
 const IDLE_MAX: Duration = Duration::from_secs(5);
@@ -573,16 +574,10 @@ pub(crate) fn check_unchanged(
     read: Option<Position>,
     newest: Option<Position>,
 ) -> Result<(), Failure> {
-    if read.is_none() || read == newest || writes_on_old_states() {
+    if read.is_none() || read == newest || sabotage::writes_on_old_states() {
         return Ok(());
     }
     let text = "database is locked: SQLITE_BUSY (extended: SQLITE_BUSY_SNAPSHOT): something was committed since this \
                 transaction first read; roll it back and repeat it";
     Err(Failure::new(FailureKind::Sql, text))
-}
-
-/// Never, but where a test wants to see that it is noticed: what was committed since a transaction read does not matter.
-fn writes_on_old_states() -> bool {
-    fail::fail_point!("sabotage::snapshot", |_| true);
-    false
 }

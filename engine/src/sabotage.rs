@@ -1,0 +1,35 @@
+//! Promises that a test can have this crate break, to see that the judges notice.
+//!
+//! A promise is kept unless a test has turned its point on. Other builds have no points.
+
+use fail::fail_point;
+use tidemark_protocol::{PAGE_SIZE, PageNo};
+
+use crate::ffi::{Code, InnerWal};
+
+/// A transaction is lost on its way to the files.
+pub(crate) fn loses_transaction() -> bool {
+    fail_point!("sabotage::transaction", |_| true);
+    false
+}
+
+/// The pages that are written are not those that were verified.
+pub(crate) fn keeps_old_pages() -> bool {
+    fail_point!("sabotage::frames", |_| true);
+    false
+}
+
+/// Commits the pages with their present content. Without new frames, readers would report the old position, which is true.
+pub(crate) fn write_old_pages(
+    inner: &mut InnerWal,
+    pages: &[(PageNo, &[u8; PAGE_SIZE])],
+    pages_after: u32,
+) -> Result<(), Code> {
+    let mut images = vec![[0; PAGE_SIZE]; pages.len()];
+    for ((page, _), image) in pages.iter().zip(&mut images) {
+        inner.read_page(*page, image)?;
+    }
+    let numbers = pages.iter().map(|(page, _)| *page);
+    let same: Vec<_> = numbers.zip(&images).collect();
+    inner.write_commit(&same, pages_after)
+}

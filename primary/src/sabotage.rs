@@ -1,0 +1,35 @@
+//! Promises that a test can have this crate break, to see that the judges notice.
+//!
+//! Each function returns `false` unless a test has turned its point on. Other builds have no points.
+
+use fail::fail_point;
+
+/// Clients are answered before their write is committed.
+pub(crate) fn opens_gate_early() -> bool {
+    fail_point!("sabotage::gate", |_| true);
+    false
+}
+
+/// A repeated request is taken for a new one.
+pub(crate) fn forgets_requests() -> bool {
+    fail_point!("sabotage::retry", |_| true);
+    false
+}
+
+/// The log reports as durable what it has not synced.
+pub(crate) fn forgets_fsync() -> bool {
+    fail_point!("sabotage::fsync", |_| true);
+    false
+}
+
+/// A leader answers reads without its lease.
+pub(crate) fn ignores_lease() -> bool {
+    fail_point!("sabotage::lease", |_| true);
+    false
+}
+
+/// A transaction may write although the state that it read is not the newest.
+pub(crate) fn writes_on_old_states() -> bool {
+    fail_point!("sabotage::snapshot", |_| true);
+    false
+}
