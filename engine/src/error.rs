@@ -85,6 +85,17 @@ pub struct SqlError {
     pub text: Option<usize>,
 }
 
+impl SqlError {
+    /// Whether SQLite's code speaks of the file, not of the statement. A virtual table is corrupt when its
+    /// content contradicts itself, which statements alone can bring about.
+    pub fn blames_the_file(&self) -> bool {
+        self.code != "SQLITE_CORRUPT_VTAB"
+            && ["SQLITE_CORRUPT", "SQLITE_NOTADB", "SQLITE_IOERR"]
+                .iter()
+                .any(|prefix| self.code.starts_with(prefix))
+    }
+}
+
 /// A read failed. Nothing happened, and the sink was reset.
 #[derive(Debug, thiserror::Error)]
 #[non_exhaustive]

@@ -16,6 +16,7 @@
 //! The crate is synchronous: SQL runs on threads given through [`Threads`], and [`Strand`] turns an
 //! owner into an actor on them. No libSQL type leaves this crate, and `unsafe` does not leave `ffi`.
 
+mod assembly;
 mod authorizer;
 mod blank;
 mod caches;
@@ -54,6 +55,7 @@ mod turns;
 mod verify;
 mod window;
 
+pub use assembly::{Assembled, Assembly, AssemblyError, OldPages, PageError, PageSource};
 pub use caches::{CacheFigures, cache_figures};
 pub use control::{Control, Stamp};
 pub use copier::{Copied, Copier};

@@ -24,13 +24,13 @@ mod sleep;
 use std::sync::Arc;
 use std::time::Duration;
 
-use tidemark_engine::{Database, Owner};
+use tidemark_engine::{Assembled, Database, Owner};
 use tidemark_protocol::{DatabaseId, Position};
 use tokio::sync::oneshot;
 
 use crate::copy::{Copy, Item, Released, Work};
 use crate::outbox::Outbox;
-use crate::resync::{Complete, Resync};
+use crate::resync::Resync;
 use crate::site::Site;
 use crate::standing::Condition;
 
@@ -101,7 +101,7 @@ enum Feed {
 
 #[derive(Debug)]
 enum AfterRelease {
-    Install(Complete),
+    Install(Assembled),
     Open,
     /// With whether the source sends transactions.
     Sleep {
@@ -173,13 +173,7 @@ impl Applier {
                 });
             }
             Work::Item(Item::Pages(pages, share)) => {
-                self.on_resync(copy, "pages", |resync| {
-                    if resync.has_begun() {
-                        resync.pages(&pages)
-                    } else {
-                        Ok(())
-                    }
-                });
+                self.on_resync(copy, "pages", |resync| resync.pages(&pages));
                 drop(share);
             }
             Work::Item(Item::ImageEnd) => self.on_image_end(copy),

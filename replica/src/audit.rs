@@ -23,7 +23,7 @@ use std::collections::HashMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-use tidemark_engine::{EngineError, Snapshot, page_hash};
+use tidemark_engine::{EngineError, PageError, Snapshot, page_hash};
 use tidemark_protocol::{DatabaseId, PAGE_SIZE, PageNo, Position, StateChecksum};
 use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
@@ -31,7 +31,7 @@ use tokio_util::sync::CancellationToken;
 use crate::copy::{Copy, Item, Open};
 use crate::core::Core;
 use crate::metrics::AuditAge;
-use crate::old_pages::{OldPages, OldPagesError};
+use crate::old_pages;
 use crate::standing::Condition;
 
 /// Pages that are read before the thread is given back.
@@ -132,7 +132,7 @@ enum AuditError {
     #[error(transparent)]
     Engine(#[from] EngineError),
     #[error(transparent)]
-    Pages(#[from] OldPagesError),
+    Pages(#[from] PageError),
 }
 
 /// Reads a snapshot of an open copy at the rate that is allowed.
@@ -233,20 +233,20 @@ async fn look_at_asleep(core: &Core, copy: &Arc<Copy>) -> Result<Look, AuditErro
         return Ok(Look::None);
     };
     let directory = copy.directory();
-    let hashes = core.on_thread(move || OldPages::file(&directory)?.hashes());
-    let Some(hashes) = hashes.await else {
+    let pages = core.on_thread(move || old_pages::of_file(&directory));
+    let Some(pages) = pages.await else {
         return Ok(Look::None);
     };
     // One that has awoken meanwhile had all of its pages read for that, and one that was deleted has no file.
     if copy.stands() != before {
         return Ok(Look::None);
     }
-    let hashes = hashes?;
+    let hashes = Arc::clone(pages?.hashes());
     let bytes = hashes.len() as u64 * PAGE_SIZE as u64;
     core.metrics().audited_bytes.inc_by(bytes);
     let rate = core.config.audit_rate.max(1);
     tokio::time::sleep(Duration::from_millis(bytes * 1000 / rate)).await;
-    let computed = StateChecksum(hashes.into_iter().fold(0, |sum, hash| sum ^ hash));
+    let computed = StateChecksum(hashes.iter().fold(0, |sum, hash| sum ^ hash));
     if computed == position.checksum {
         return Ok(Look::Sound);
     }

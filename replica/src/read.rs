@@ -372,7 +372,7 @@ impl Read<'_> {
         let kind = match error {
             ReadError::NotReadOnly { .. } => return Ok(forward(self.core, Why::Write)),
             ReadError::Sql(error) => {
-                if blames_the_file(error.code) {
+                if error.blames_the_file() {
                     self.copy.feed(Item::Suspect);
                     return self.damaged(&error.message);
                 }
@@ -428,13 +428,4 @@ impl Read<'_> {
         );
         Failure::new(FailureKind::Deadline, message)
     }
-}
-
-/// Whether SQLite's code speaks of the file, not of the statement. A virtual table is corrupt when its
-/// content contradicts itself, which statements alone can bring about.
-fn blames_the_file(code: &str) -> bool {
-    code != "SQLITE_CORRUPT_VTAB"
-        && ["SQLITE_CORRUPT", "SQLITE_NOTADB", "SQLITE_IOERR"]
-            .iter()
-            .any(|prefix| code.starts_with(prefix))
 }

@@ -3,7 +3,7 @@
 use std::io;
 use std::time::Duration;
 
-use tidemark_engine::{EngineError, RebuildError};
+use tidemark_engine::AssemblyError;
 use tidemark_protocol::stream::StreamError;
 use tidemark_protocol::{DatabaseId, Position};
 
@@ -80,42 +80,6 @@ pub(crate) enum InstallError {
         /// Which part.
         part: String,
     },
-    /// Pages must ascend.
-    #[error("image of database {database} has page {page} where {next} or later is due")]
-    Order {
-        /// Which.
-        database: DatabaseId,
-        /// The page sent.
-        page: u32,
-        /// The earliest page possible.
-        next: u32,
-    },
-    /// The peer left out a page whose hash was not sent to it.
-    #[error("image of database {database} leaves out page {page}, which is not here")]
-    Missing {
-        /// Which.
-        database: DatabaseId,
-        /// The page.
-        page: u32,
-    },
-    /// A page of the old file reads differently now.
-    #[error("page {page} of database {database} changed while an image came in")]
-    Changed {
-        /// Which.
-        database: DatabaseId,
-        /// The page.
-        page: u32,
-    },
-    /// More pages than any database may have.
-    #[error("image of database {database} has {got} pages, at most {max} are allowed")]
-    Pages {
-        /// Which.
-        database: DatabaseId,
-        /// Pages announced.
-        got: u32,
-        /// The bound.
-        max: u32,
-    },
     /// The peer's table of requests is none.
     #[error("image of database {database} comes with {bytes} bytes that are no table of requests")]
     Requests {
@@ -144,15 +108,6 @@ pub(crate) enum InstallError {
         /// Where the manifest has it.
         at: Position,
     },
-    /// The old copy cannot be read.
-    #[error("read database {database}")]
-    Old {
-        /// Which.
-        database: DatabaseId,
-        /// Why.
-        #[source]
-        source: EngineError,
-    },
     /// The new file failed.
     #[error("rebuild database {database}")]
     Rebuild {
@@ -160,7 +115,7 @@ pub(crate) enum InstallError {
         database: DatabaseId,
         /// Why.
         #[source]
-        source: RebuildError,
+        source: AssemblyError,
     },
     /// A file beside it failed.
     #[error("write the table of requests of database {database}")]

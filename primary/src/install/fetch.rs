@@ -7,7 +7,7 @@ use std::time::Duration;
 use axum::http::{HeaderValue, Method, StatusCode};
 use bytes::{Bytes, BytesMut};
 use http_body_util::BodyExt as _;
-use tidemark_engine::{Threads, wait_on};
+use tidemark_engine::{Assembled, Assembly, OldPages, Threads, wait_on};
 use tidemark_net::{Answer, ClusterSecret, Connector};
 use tidemark_protocol::stream::SourceMessage;
 use tidemark_protocol::{DatabaseId, with_causes};
@@ -15,8 +15,8 @@ use tokio::sync::mpsc;
 use tokio::time::timeout;
 
 use super::InstallError;
-use super::assembly::{Assembly, Image, Old};
 use super::body::{Piece, Pieces};
+use super::old_pages::old_pages;
 use super::serve::{DELETED, HASHES_MAX, image_url};
 use crate::databases::Arrival;
 use crate::peer_http::PeerClient;
@@ -56,12 +56,12 @@ impl Fetcher {
         source_url: &str,
         threads: &Arc<dyn Threads>,
         arrival: Arrival,
-    ) -> Result<Option<(Image, Arrival)>, InstallError> {
+    ) -> Result<Option<(Assembled, Arrival)>, InstallError> {
         let old = match old {
-            Some(line) => on_thread(threads, move || Old::of(&line)).await?,
-            None => Old::default(),
+            Some(line) => on_thread(threads, move || old_pages(line)).await?,
+            None => OldPages::default(),
         };
-        let Some(response) = self.ask(database, &old.hashes, source_url).await? else {
+        let Some(response) = self.ask(database, old.hashes(), source_url).await? else {
             return Ok(None);
         };
         let (to, pieces) = mpsc::channel(PIECES_AHEAD);
@@ -179,13 +179,14 @@ async fn next_chunk(response: &mut Answer) -> Result<Option<Bytes>, String> {
 fn build(
     database: DatabaseId,
     directory: &Path,
-    old: Old,
+    old: OldPages,
     mut next: impl FnMut() -> Option<Piece>,
-) -> Result<Option<Image>, InstallError> {
+) -> Result<Option<Assembled>, InstallError> {
     let unexpected = |part: &dyn std::fmt::Debug| InstallError::Unexpected {
         database,
         part: format!("{part:?}"),
     };
+    let failed = |source| InstallError::Rebuild { database, source };
     let mut old = Some(old);
     let mut assembly: Option<Assembly> = None;
     let mut image = None;
@@ -199,20 +200,22 @@ fn build(
                 page_count,
             }) if of == database => {
                 let old = old.take().ok_or_else(|| unexpected(&"second beginning"))?;
-                assembly = Some(Assembly::begin(
-                    database, directory, old, position, page_count,
-                )?);
+                let begun = Assembly::begin(database, directory, old, position, page_count);
+                assembly = Some(begun.map_err(failed)?);
             }
             Piece::Message(SourceMessage::Pages {
                 database: of,
                 pages,
-            }) if of == database => match &mut assembly {
-                Some(assembly) => assembly.pages(&pages)?,
-                None => return Err(unexpected(&"pages")),
-            },
+            }) if of == database => {
+                let assembly = assembly.as_mut().ok_or_else(|| unexpected(&"pages"))?;
+                for (page, image) in pages.iter() {
+                    assembly.receive(page, image).map_err(failed)?;
+                    fail::fail_point!("primary::image_page");
+                }
+            }
             Piece::Message(SourceMessage::ImageEnd { database: of }) if of == database => {
                 let assembly = assembly.take().ok_or_else(|| unexpected(&"end"))?;
-                image = Some(assembly.finish()?);
+                image = Some(assembly.finish().map_err(failed)?);
             }
             Piece::Message(message) => return Err(unexpected(&message)),
             Piece::Requests(table) => {

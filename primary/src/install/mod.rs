@@ -44,12 +44,12 @@
 //! messages in memory each. A side that hears nothing of the other for a while gives up; the leader tries
 //! again. The sender also gives up when its WAL, which it holds back meanwhile, grows too long.
 
-mod assembly;
 mod body;
 mod error;
 mod fetch;
 #[cfg(feature = "fuzzing")]
 pub(crate) mod fuzzing;
+mod old_pages;
 mod repair;
 mod serve;
 #[cfg(test)]
@@ -201,7 +201,7 @@ impl Installer {
             self.remove(database);
             return Ok(());
         };
-        let (position, fetched, kept) = (image.position(), image.fetched, image.kept);
+        let (position, fetched, kept) = (image.prepared.position(), image.received, image.kept);
         if !covers(position, at) {
             return Err(InstallError::Behind {
                 database,

@@ -10,10 +10,10 @@ use tidemark_protocol::{
 };
 use tokio::time::{Instant, timeout_at};
 
-use super::reading::Read;
+use super::reading::{Read, read_outcome};
 use crate::cell::Primary;
 use crate::consensus::ConfirmError;
-use crate::failures::{deadline, no_database, not_leading};
+use crate::failures::{deadline, no_database, not_leading, shut_down};
 use crate::pipeline::{Line, Until, Written};
 
 /// A request, and what was found out about it.
@@ -165,7 +165,8 @@ impl Primary {
         } = task;
         if !to_writer {
             let served_by = &self.context.served_by;
-            match self.read(line, &request, expires, served_by).await {
+            let read = self.read(line, &request, expires, served_by).await;
+            match read_outcome(read.ok_or_else(shut_down)?, request.time_max()) {
                 Ok(Read::Done(rendered, position)) => {
                     return Ok(Some(Written {
                         rendered,

@@ -32,14 +32,15 @@ pub(super) enum Read {
 }
 
 impl Primary {
-    /// Runs statements where the readers are, if SQLite says that they only read, until `expires`.
+    /// Runs statements where the readers are, if SQLite says that they only read, until `expires`. `None`: the node
+    /// is shutting down.
     pub(super) async fn read(
         &self,
         line: &Arc<Line>,
         request: &Execute,
         expires: tokio::time::Instant,
         served_by: &ServedBy,
-    ) -> Result<Read, Failure> {
+    ) -> Option<Result<Read, ReadError>> {
         let now = Instant::now();
         let deadline = expires.into_std();
         let inline = Control {
@@ -54,7 +55,7 @@ impl Primary {
                 // Boxed, like all that few requests come to: every request's future is as large as its largest part.
                 Box::pin(self.read_long(line, request, deadline, served_by)).await
             }
-            read => read_outcome(read, request.time_max()),
+            read => Some(read),
         }
     }
 
@@ -64,18 +65,16 @@ impl Primary {
         request: &Execute,
         deadline: Instant,
         served_by: &ServedBy,
-    ) -> Result<Read, Failure> {
+    ) -> Option<Result<Read, ReadError>> {
         let (source, request) = (Arc::clone(line.database()), request.clone());
         let (answer, served_by) = (self.context.answer, served_by.clone());
-        let limit = request.time_max();
         let read = move |turn: &Turn| {
             let mut sink = renderer(&request, answer, &served_by);
             let position = source.read_in(turn, request.run_max, &request.statements, &mut sink)?;
             Ok(Read::Done(sink.finish(), position))
         };
         let threads = &*self.environment.threads;
-        let read = line.database().take_turn(threads, deadline, read).await;
-        read_outcome(read.ok_or_else(shut_down)?, limit)
+        line.database().take_turn(threads, deadline, read).await
     }
 
     /// Runs what blocks on a thread for that.

@@ -16,6 +16,7 @@
 use std::cmp::Ordering;
 use std::time::Duration;
 
+use tidemark_engine::ReadError;
 use tidemark_protocol::node::Answer;
 use tidemark_protocol::render::ServedBy;
 use tidemark_protocol::trace::TARGET;
@@ -27,8 +28,9 @@ use tokio::time::{Instant, timeout_at};
 use tracing::field::{self, Empty};
 use tracing::{Instrument, debug_span};
 
-use super::reading::Read;
+use super::reading::{Read, read_outcome};
 use crate::cell::Primary;
+use crate::failures::shut_down;
 
 /// How often a read that waits makes sure that there is still something to wait for.
 const LOOK_AGAIN: Duration = Duration::from_millis(500);
@@ -88,10 +90,12 @@ impl Primary {
             primary: false,
             ..self.context.served_by.clone()
         };
-        match self
-            .read(&line, request, begun + request.deadline, &served_by)
-            .await
-        {
+        let read = self.read(&line, request, begun + request.deadline, &served_by);
+        let read = read.await.ok_or_else(shut_down)?;
+        if matches!(&read, Err(ReadError::Sql(error)) if error.blames_the_file()) {
+            return Ok(None);
+        }
+        match read_outcome(read, request.time_max()) {
             Ok(Read::Done(rendered, position)) => {
                 let behind = wanted.is_some_and(|wanted| !position.reached(&wanted));
                 let lost = wanted.is_some_and(|wanted| is_lost(position, wanted));
@@ -116,7 +120,7 @@ impl Primary {
             }
             Err(failure) if failure.kind == FailureKind::Sql => {
                 let may_ask = !self.contact.patience().is_zero();
-                if may_ask || may_be_the_states_fault(request, wanted, &failure) {
+                if may_ask || may_be_the_states_fault(request, wanted) {
                     return Ok(None);
                 }
                 Err(failure)
@@ -187,14 +191,11 @@ fn is_lost(reached: Position, wanted: Position) -> bool {
 }
 
 /// Whether the leader might not refuse what SQLite refuses here.
-fn may_be_the_states_fault(request: &Execute, wanted: Option<Position>, refused: &Failure) -> bool {
+fn may_be_the_states_fault(request: &Execute, wanted: Option<Position>) -> bool {
     // A table that is made again is refused before it is known to be a write.
     let may_be_a_retry = request.request.is_some();
     let may_be_too_old = wanted.is_none() && request.on_miss == OnMiss::Forward;
-    let blames_the_file = ["SQLITE_CORRUPT", "SQLITE_NOTADB", "SQLITE_IOERR"]
-        .iter()
-        .any(|code| refused.message.contains(code));
-    may_be_a_retry || may_be_too_old || blames_the_file
+    may_be_a_retry || may_be_too_old
 }
 
 fn stale(database: DatabaseId, reached: Option<Position>, wanted: Position) -> Failure {

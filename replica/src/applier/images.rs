@@ -3,14 +3,15 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use tidemark_engine::{Assembled, AssemblyError, OldPages};
 use tidemark_protocol::stream::FollowerMessage;
 use tokio::sync::OwnedSemaphorePermit;
 
 use super::files::Unopened;
 use super::{AfterRelease, Applier, Feed, PAUSE_MIN};
 use crate::copy::Copy;
-use crate::old_pages::OldPages;
-use crate::resync::{Complete, Resync, ResyncError};
+use crate::old_pages;
+use crate::resync::{Resync, ResyncError};
 use crate::standing::Condition;
 
 impl Applier {
@@ -62,29 +63,24 @@ impl Applier {
         tracing::info!(db = %self.id, position = ?self.position(), "a database resynchronises");
         self.publish(copy, Condition::Catching);
         let old = self.old_pages(copy);
-        let resync = Resync::begin(self.id, old, place);
-        match resync {
-            Ok(resync) => {
-                outbox.hashes(self.id, resync.hashes());
-                self.feed = Feed::Resync(resync);
-            }
-            Err(error) => self.resync_failed(copy, &error),
-        }
+        outbox.hashes(self.id, Arc::clone(old.hashes()));
+        self.feed = Feed::Resync(Resync::new(self.id, old, place));
     }
 
     /// What need not be sent: the pages of the copy as it is, whatever they are.
     pub(super) fn old_pages(&mut self, copy: &Arc<Copy>) -> OldPages {
         if self.resyncs_failed > 0 {
-            return OldPages::None;
+            return OldPages::default();
         }
         let snapshot = self.files.as_ref().map(|(_, database)| database.snapshot());
-        if let Some(Ok(snapshot)) = snapshot {
-            return OldPages::Snapshot(Box::new(snapshot));
-        }
-        // The engine does not answer for the content: take the file as it lies there.
-        OldPages::file(&copy.directory()).unwrap_or_else(|error| {
+        let old = match snapshot {
+            Some(Ok(snapshot)) => OldPages::of(snapshot).map_err(Into::into),
+            // The engine does not answer for the content: take the file as it lies there.
+            Some(Err(_)) | None => old_pages::of_file(&copy.directory()),
+        };
+        old.unwrap_or_else(|error| {
             tracing::warn!(db = %self.id, %error, "nothing of a damaged file can be used");
-            OldPages::None
+            OldPages::default()
         })
     }
 
@@ -135,7 +131,7 @@ impl Applier {
         self.site.metrics.resync("failed");
         let Some(outbox) = &self.outbox else { return };
         if error.is_of_source() {
-            outbox.complain(error.to_string());
+            outbox.complain(format!("database {}: {error}", self.id));
         } else if self.resyncs_failed == 1 {
             self.ask_for_resync(copy);
         } else {
@@ -146,20 +142,20 @@ impl Applier {
         }
     }
 
-    pub(super) fn install(&mut self, copy: &Arc<Copy>, complete: Complete) {
-        let Complete {
+    pub(super) fn install(&mut self, copy: &Arc<Copy>, complete: Assembled) {
+        let Assembled {
             prepared,
-            position,
             received,
             kept,
         } = complete;
+        let position = prepared.position();
         fail::fail_point!("replica::before_install");
         let installed = match prepared.install() {
             Ok(installed) => installed,
             Err(error) => {
                 // The old file is there, unless installing had begun.
                 if self.reopen(copy) {
-                    self.resync_failed(copy, &error.into());
+                    self.resync_failed(copy, &AssemblyError::from(error).into());
                 }
                 return;
             }

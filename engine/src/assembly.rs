@@ -1,0 +1,183 @@
+//! A new database file out of pages that a peer sends and pages that are here already.
+//!
+//! The peer is told the hash of each old page, and sends the pages that differ, in ascending order. The pages between
+//! them are copied from the old file. None is trusted: each is hashed again when it is copied, and the whole must give
+//! the checksum of the target. The old file never changes.
+
+use std::error::Error;
+use std::fmt::Debug;
+use std::path::Path;
+use std::sync::Arc;
+
+use tidemark_protocol::{DatabaseId, PAGE_SIZE, PageNo, Position};
+
+use crate::error::{EngineError, RebuildError};
+use crate::hash::{LOCK_PAGE, page_hash};
+use crate::rebuild::{Prepared, Rebuild};
+use crate::snapshot::Snapshot;
+
+/// Most pages of an image, 256 GiB. Each takes eight bytes of memory meanwhile.
+const PAGES_MAX: u32 = 1 << 26;
+
+/// Why a [`PageSource`] cannot read a page.
+pub type PageError = Box<dyn Error + Send + Sync>;
+
+/// A copy whose pages can be read, whatever state it is in.
+pub trait PageSource: Debug + Send {
+    fn read(&mut self, page: PageNo, into: &mut [u8; PAGE_SIZE]) -> Result<(), PageError>;
+}
+
+impl PageSource for Snapshot {
+    fn read(&mut self, page: PageNo, into: &mut [u8; PAGE_SIZE]) -> Result<(), PageError> {
+        Ok(self.page(page, into)?)
+    }
+}
+
+/// The pages that need not be sent. By default there are none.
+#[derive(Debug, Default)]
+pub struct OldPages {
+    source: Option<Box<dyn PageSource>>,
+    hashes: Arc<Vec<u64>>,
+}
+
+impl OldPages {
+    /// `hashes` are those of the pages of `source`, page 1 first.
+    pub fn new(source: impl PageSource + 'static, hashes: Vec<u64>) -> Self {
+        Self {
+            source: Some(Box::new(source)),
+            hashes: Arc::new(hashes),
+        }
+    }
+
+    /// The pages of a committed state. Reads all of them.
+    pub fn of(mut snapshot: Snapshot) -> Result<Self, EngineError> {
+        let hashes = snapshot.hashes()?;
+        Ok(Self::new(snapshot, hashes))
+    }
+
+    /// What the peer is told.
+    pub fn hashes(&self) -> &Arc<Vec<u64>> {
+        &self.hashes
+    }
+}
+
+/// No file came of an image.
+#[derive(Debug, thiserror::Error)]
+pub enum AssemblyError {
+    #[error("the image has {got} pages, expected 1 to {PAGES_MAX}")]
+    Size { got: u32 },
+    #[error("the image has page {page} where {next} or later is due")]
+    Order { page: u32, next: u32 },
+    #[error("the image leaves out page {page}, which is not here")]
+    Missing { page: u32 },
+    #[error("page {page} of the old copy changed while the image came in")]
+    Changed { page: u32 },
+    #[error("read the old copy")]
+    Old(#[source] PageError),
+    #[error(transparent)]
+    Rebuild(#[from] RebuildError),
+}
+
+impl AssemblyError {
+    /// Whether the peer broke the protocol. Otherwise the files here are to blame.
+    pub fn blames_the_peer(&self) -> bool {
+        matches!(
+            self,
+            Self::Size { .. } | Self::Order { .. } | Self::Missing { .. }
+        )
+    }
+}
+
+/// A new file in the making. Dropping it removes the file.
+#[derive(Debug)]
+pub struct Assembly {
+    old: OldPages,
+    rebuild: Rebuild,
+    page_count: u32,
+    /// All pages before this one are in the new file.
+    next: u32,
+    received: u64,
+    kept: u64,
+}
+
+/// The peer's state in a file of its own, verified and durable.
+#[derive(Debug)]
+pub struct Assembled {
+    pub prepared: Prepared,
+    /// Pages that came from the peer.
+    pub received: u64,
+    /// Pages that were here.
+    pub kept: u64,
+}
+
+impl Assembly {
+    /// Begins the file in the database's directory.
+    pub fn begin(
+        database: DatabaseId,
+        directory: &Path,
+        old: OldPages,
+        target: Position,
+        page_count: u32,
+    ) -> Result<Self, AssemblyError> {
+        if !(1..=PAGES_MAX).contains(&page_count) {
+            return Err(AssemblyError::Size { got: page_count });
+        }
+        Ok(Self {
+            old,
+            rebuild: Rebuild::begin(directory, database, target, page_count)?,
+            page_count,
+            next: 1,
+            received: 0,
+            kept: 0,
+        })
+    }
+
+    /// Takes the next page that differs.
+    pub fn receive(
+        &mut self,
+        PageNo(page): PageNo,
+        image: &[u8; PAGE_SIZE],
+    ) -> Result<(), AssemblyError> {
+        let next = self.next;
+        if !(next..=self.page_count).contains(&page) {
+            return Err(AssemblyError::Order { page, next });
+        }
+        self.keep_before(page)?;
+        self.rebuild.write(PageNo(page), image)?;
+        self.next = page + 1;
+        self.received += 1;
+        Ok(())
+    }
+
+    /// Completes the file once all pages that differ have come, and releases the old one.
+    pub fn finish(mut self) -> Result<Assembled, AssemblyError> {
+        self.keep_before(self.page_count + 1)?;
+        drop(self.old);
+        Ok(Assembled {
+            prepared: self.rebuild.prepare()?,
+            received: self.received,
+            kept: self.kept,
+        })
+    }
+
+    /// Copies the old pages from `next` up to but without `end`.
+    fn keep_before(&mut self, end: u32) -> Result<(), AssemblyError> {
+        let mut image = [0; PAGE_SIZE];
+        for page in (self.next..end).filter(|page| *page != LOCK_PAGE.0) {
+            let hash = self.old.hashes.get(page as usize - 1);
+            let (Some(source), Some(hash)) = (&mut self.old.source, hash) else {
+                return Err(AssemblyError::Missing { page });
+            };
+            let number = PageNo(page);
+            source
+                .read(number, &mut image)
+                .map_err(AssemblyError::Old)?;
+            if page_hash(number, &image) != *hash {
+                return Err(AssemblyError::Changed { page });
+            }
+            self.rebuild.write(number, &image)?;
+            self.kept += 1;
+        }
+        Ok(())
+    }
+}
