@@ -16,6 +16,7 @@
 //! What is done at each is in `following`, `images` and `files`; `sleep` has a copy that nobody uses: it closes
 //! its files ([`Condition::Asleep`]) and opens them for the next read or transaction. A failure of the files closes them and opens them again after a pause.
 
+mod checking;
 mod files;
 mod following;
 mod images;

@@ -387,6 +387,7 @@ impl Copy {
                 Some(work) => applier.handle(self, work),
                 None => return,
             }
+            applier.check(self);
         }
         self.schedule(); // still marked as scheduled
     }

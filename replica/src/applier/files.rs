@@ -62,9 +62,13 @@ impl Applier {
         self.feed = Feed::Idle;
         match self.open(copy, None) {
             Ok(Some(position)) => {
-                if self.outbox.is_none() {
-                    copy.publish(Some(position), Condition::Alone);
-                } // else the caller goes on to follow, and says so
+                // Perhaps an older position than before: a failed install may have taken the WAL.
+                let condition = match self.outbox {
+                    // The caller goes on to follow, and says so.
+                    Some(_) => Condition::Opening,
+                    None => Condition::Alone,
+                };
+                copy.publish(Some(position), condition);
             }
             Ok(None) => {
                 tracing::warn!(db = %self.id, "the content of a database is at no known position");

@@ -1,0 +1,48 @@
+//! What holds of a copy between any two steps of its applier.
+//!
+//! ```text
+//! published <= position that readers see = position of the owner       (while the slot is filled)
+//! ```
+//!
+//! - The slot holds the files that the applier has open, or nothing.
+//! - A damaged copy is never in the slot, and publishes no position.
+//! - Files are not open while the copy sleeps or waits for their last reads.
+//!
+//! All of it is cheap, and checked in every build.
+
+use std::sync::Arc;
+
+use super::{Applier, Feed};
+use crate::copy::Copy;
+
+impl Applier {
+    /// Panics if that does not hold. The copy is then read no more.
+    pub(crate) fn check(&self, copy: &Copy) {
+        let id = self.id;
+        let published = copy.stands_so(|standing| standing.position);
+        let slot = copy.peek();
+        if self.damaged.is_some() {
+            assert!(slot.is_none(), "damaged database {id} can be read");
+            assert_eq!(published, None, "position of damaged database {id}");
+        }
+        let Some((owner, database)) = &self.files else {
+            assert!(slot.is_none(), "closed database {id} can be read");
+            return;
+        };
+        assert_eq!(self.asleep, None, "database {id} sleeps with open files");
+        let is_releasing = matches!(self.feed, Feed::Releasing(_));
+        assert!(!is_releasing, "database {id} is released with open files");
+        if let Some(slot) = slot {
+            let is_same = Arc::ptr_eq(&slot.database, database);
+            assert!(is_same, "readers of database {id} have former files");
+            let applied = owner.position();
+            assert_eq!(database.position(), applied, "readers of database {id}");
+            if let (Some(published), Some(applied)) = (published, applied) {
+                assert!(
+                    applied.reached(&published),
+                    "database {id} published {published} at {applied}"
+                );
+            }
+        }
+    }
+}
