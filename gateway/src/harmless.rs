@@ -3,63 +3,39 @@
 //! Only SQLite knows what a statement does, and only with the schema. Its first word is enough to know of most that they
 //! only read; of all others it is not said here.
 
-use sqlparser::dialect::SQLiteDialect;
-use sqlparser::keywords::Keyword;
-use sqlparser::tokenizer::{Token, Tokenizer};
+use tidemark_protocol::sql::{Token, TokenKind, tokens};
+
+const READS: &[&str] = &["SELECT", "VALUES"];
+const WRITES: &[&str] = &["INSERT", "REPLACE", "UPDATE", "DELETE"];
 
 /// Whether all statements of this text certainly only read.
 pub(crate) fn only_reads(sql: &str) -> bool {
-    let tokens = Tokenizer::new(&SQLiteDialect {}, sql).tokenize();
-    tokens.is_ok_and(|tokens| {
-        let mut statements = tokens.split(|token| *token == Token::SemiColon);
-        statements.all(is_read)
-    })
+    let tokens: Vec<_> = tokens(sql).collect();
+    let is_closed = tokens
+        .last()
+        .is_none_or(|last| last.kind != TokenKind::Unclosed);
+    is_closed && tokens.split(|token| token.ends_statement).all(is_read)
 }
 
-/// The same for one statement. None at all reads nothing.
-fn is_read(statement: &[Token]) -> bool {
-    let mut significant = statement
-        .iter()
-        .filter(|token| !matches!(token, Token::Whitespace(_)))
-        .peekable();
-    match significant.peek().map(|first| keyword(first)) {
-        None => true,
-        Some(Keyword::SELECT | Keyword::VALUES) => true,
-        Some(Keyword::WITH) => {
-            // What is done with the tables that it names comes behind their parentheses.
-            let mut depth = 0_usize;
-            let verb = significant.find_map(|token| {
-                if *token == Token::LParen {
-                    depth += 1;
-                } else if *token == Token::RParen {
-                    depth = depth.saturating_sub(1);
-                }
-                Some(keyword(token)).filter(|word| depth == 0 && VERBS.contains(word))
-            });
-            matches!(verb, Some(Keyword::SELECT | Keyword::VALUES))
+/// Whether one statement only reads. An empty one does.
+fn is_read(statement: &[Token<'_>]) -> bool {
+    let Some(first) = statement.first() else {
+        return true;
+    };
+    if !first.is("WITH") {
+        return first.is_any(READS);
+    }
+    // The verb comes behind the parentheses of the tables.
+    let mut depth = 0_usize;
+    let verb = statement.iter().find(|token| {
+        if token.is("(") {
+            depth += 1;
+        } else if token.is(")") {
+            depth = depth.saturating_sub(1);
         }
-        Some(_) => false,
-    }
-}
-
-/// What may follow the tables of a `WITH`.
-const VERBS: [Keyword; 6] = [
-    Keyword::SELECT,
-    Keyword::VALUES,
-    Keyword::INSERT,
-    Keyword::REPLACE,
-    Keyword::UPDATE,
-    Keyword::DELETE,
-];
-
-fn keyword(token: &Token) -> Keyword {
-    if let Token::Word(word) = token
-        && word.quote_style.is_none()
-    {
-        word.keyword
-    } else {
-        Keyword::NoKeyword
-    }
+        depth == 0 && (token.is_any(READS) || token.is_any(WRITES))
+    });
+    verb.is_some_and(|verb| verb.is_any(READS))
 }
 
 #[cfg(test)]

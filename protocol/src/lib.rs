@@ -25,6 +25,7 @@ pub mod position;
 pub mod regions;
 pub mod render;
 mod rights;
+pub mod sql;
 pub mod standing;
 pub mod stream;
 pub mod trace;

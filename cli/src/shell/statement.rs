@@ -1,35 +1,15 @@
-//! Whether typed text is a complete statement, or more lines belong to it.
-//!
-//! The rules are those of SQLite's own shell (`sqlite3_complete`): the text ends with a semicolon
-//! outside of quotes and comments, and is not the beginning of a CREATE TRIGGER, which ends at
-//! `; END ;`. Nothing else about SQL is known here: the server has the real parser.
+//! Typed text as statements. The node has the real parser.
 
-/// Whether `text` can be sent. Text without any statement is not.
-pub(crate) fn is_complete(text: &str) -> bool {
-    let mut state = State::Nothing;
-    let mut tokens = Tokens { rest: text };
-    loop {
-        match tokens.next() {
-            Next::Token(token) => state = state.after(token),
-            Next::End => return state == State::Start,
-            Next::Unterminated => return false,
-        }
-    }
-}
+pub(crate) use tidemark_protocol::sql::is_complete;
+use tidemark_protocol::sql::tokens;
 
 /// The statements of `text`, each with the remarks before it and its semicolon. The last may lack one.
 pub(crate) fn split(text: &str) -> Vec<&str> {
     let mut statements = Vec::new();
-    let mut state = State::Nothing;
-    let mut tokens = Tokens { rest: text };
     let mut start = 0;
-    while let Next::Token(token) = tokens.next() {
-        state = state.after(token);
-        if state == State::Start {
-            let end = text.len() - tokens.rest.len();
-            statements.push(text[start..end].trim());
-            start = end;
-        }
+    for semicolon in tokens(text).filter(|token| token.ends_statement) {
+        statements.push(text[start..semicolon.end()].trim());
+        start = semicolon.end();
     }
     let last = text[start..].trim();
     if !skip_blank(last).is_empty() {
@@ -72,138 +52,6 @@ fn first_word(statement: &str) -> String {
         .chars()
         .take_while(char::is_ascii_alphabetic);
     letters.collect::<String>().to_ascii_lowercase()
-}
-
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
-enum Token {
-    Semicolon,
-    Explain,
-    Create,
-    Temporary,
-    Trigger,
-    End,
-    Other,
-}
-
-/// Where the text stands after the tokens so far.
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
-enum State {
-    /// Nothing but space and comments yet.
-    Nothing,
-    /// A statement has just ended.
-    Start,
-    /// In a statement that ends at the next semicolon.
-    Statement,
-    /// After EXPLAIN, which may stand before a CREATE TRIGGER too.
-    Explain,
-    /// After CREATE, perhaps TEMP.
-    Create,
-    /// In a CREATE TRIGGER.
-    Trigger,
-    /// In a CREATE TRIGGER, after a semicolon.
-    TriggerSemicolon,
-    /// In a CREATE TRIGGER, after `; END`.
-    TriggerEnd,
-}
-
-impl State {
-    fn after(self, token: Token) -> Self {
-        match (self, token) {
-            (Self::Trigger | Self::TriggerSemicolon, Token::Semicolon) => Self::TriggerSemicolon,
-            (Self::TriggerSemicolon, Token::End) => Self::TriggerEnd,
-            (Self::Trigger | Self::TriggerSemicolon, _) => Self::Trigger,
-            // Of an END that ends nothing, as in `; END IF`.
-            (Self::TriggerEnd, token) if token != Token::Semicolon => Self::Trigger,
-            (_, Token::Semicolon) => Self::Start,
-            (Self::Nothing | Self::Start, Token::Explain) => Self::Explain,
-            (Self::Nothing | Self::Start | Self::Explain, Token::Create) => Self::Create,
-            // EXPLAIN QUERY PLAN.
-            (Self::Explain, Token::Other) => Self::Explain,
-            (Self::Create, Token::Temporary) => Self::Create,
-            (Self::Create, Token::Trigger) => Self::Trigger,
-            _ => Self::Statement,
-        }
-    }
-}
-
-enum Next {
-    Token(Token),
-    End,
-    /// In a quote or a comment that does not close.
-    Unterminated,
-}
-
-struct Tokens<'a> {
-    rest: &'a str,
-}
-
-impl Tokens<'_> {
-    fn next(&mut self) -> Next {
-        loop {
-            let mut characters = self.rest.chars();
-            let Some(first) = characters.next() else {
-                return Next::End;
-            };
-            let after = characters.as_str();
-            if first.is_ascii_whitespace() {
-                self.rest = after;
-            } else if self.rest.starts_with("--") {
-                self.rest = self.rest.split_once('\n').map_or("", |(_, rest)| rest);
-            } else if let Some(comment) = self.rest.strip_prefix("/*") {
-                let Some((_, rest)) = comment.split_once("*/") else {
-                    return Next::Unterminated;
-                };
-                self.rest = rest;
-            } else if let Some(quote) = closing_quote(first) {
-                // A doubled quote reads as two quoted texts side by side, which ends at the same place.
-                let Some((_, rest)) = after.split_once(quote) else {
-                    return Next::Unterminated;
-                };
-                self.rest = rest;
-                return Next::Token(Token::Other);
-            } else if in_word(first) {
-                let word = self.rest;
-                let end = word.find(|c| !in_word(c)).unwrap_or(word.len());
-                self.rest = &word[end..];
-                return Next::Token(keyword(&word[..end]));
-            } else {
-                self.rest = after;
-                return Next::Token(match first {
-                    ';' => Token::Semicolon,
-                    _ => Token::Other,
-                });
-            }
-        }
-    }
-}
-
-fn closing_quote(opening: char) -> Option<char> {
-    match opening {
-        '\'' | '"' | '`' => Some(opening),
-        '[' => Some(']'),
-        _ => None,
-    }
-}
-
-fn in_word(character: char) -> bool {
-    character.is_ascii_alphanumeric() || matches!(character, '_' | '$') || !character.is_ascii()
-}
-
-fn keyword(word: &str) -> Token {
-    let is = |keyword: &str| word.eq_ignore_ascii_case(keyword);
-    if is("explain") {
-        Token::Explain
-    } else if is("create") {
-        Token::Create
-    } else if is("temp") || is("temporary") {
-        Token::Temporary
-    } else if is("trigger") {
-        Token::Trigger
-    } else if is("end") {
-        Token::End
-    } else {
-        Token::Other
-    }
 }
 
 #[cfg(test)]

@@ -42,3 +42,40 @@ pub(crate) use statement::{Prepared, Step};
 pub(crate) use temporary::keep_temporary_files_in;
 pub(crate) use text::tail;
 pub(crate) use virtual_wal::{CheckpointCall, PageList, VirtualWal};
+
+#[cfg(test)]
+mod tests {
+    use std::ffi::CString;
+
+    /// The gateway and the shell split SQL without SQLite. Every sequence of up to five pieces is tried, also in a trigger.
+    #[test]
+    fn statements_end_where_sqlite_ends_them() {
+        let pieces = [
+            "",
+            ";",
+            " explain ",
+            " create ",
+            " temp ",
+            " trigger ",
+            " end ",
+            "'",
+            "/*",
+            "*/",
+            "--",
+            "\n",
+        ];
+        let count = pieces.len();
+        for number in 0..count.pow(5) {
+            let text: String = (0..5)
+                .map(|at| pieces[number / count.pow(at) % count])
+                .collect();
+            for sql in [format!("create trigger {text}"), text] {
+                let ours = tidemark_protocol::sql::is_complete(&sql);
+                let sql = CString::new(sql).expect("no zero");
+                // SAFETY: the text ends with a zero, and is only read.
+                let theirs = unsafe { libsql_ffi::sqlite3_complete(sql.as_ptr()) };
+                assert_eq!(ours, theirs == 1, "{sql:?}");
+            }
+        }
+    }
+}

@@ -1,9 +1,7 @@
 //! What has to be known of SQL before SQLite sees it: where statements end, which of them are about transactions or
 //! settings, and which parameters they have.
-//!
-//! The tokens are SQLite's. The end of a CREATE TRIGGER, which has semicolons inside, is found as its shell finds it
-//! (`sqlite3_complete`). Everything else is left to SQLite.
 
+use tidemark_protocol::sql::{Token, TokenKind, tokens};
 use tidemark_protocol::standing::Mode;
 
 /// SQLite's bound on the number of a parameter. One beyond it is refused when it is compiled.
@@ -58,8 +56,8 @@ pub(super) struct Statement<'t> {
 pub(super) fn statements(sql: &str) -> Vec<Statement<'_>> {
     let mut all = Vec::new();
     let mut open: Option<Open<'_>> = None;
-    for token in (Tokens { sql, at: 0 }) {
-        if token.text == ";" && !open.as_mut().is_some_and(Open::goes_on) {
+    for token in tokens(sql) {
+        if token.ends_statement {
             all.extend(open.take().map(Open::close));
             continue;
         }
@@ -74,17 +72,6 @@ pub(super) fn statements(sql: &str) -> Vec<Statement<'_>> {
 struct Open<'t> {
     statement: Statement<'t>,
     head: Vec<&'t str>,
-    trigger: Trigger,
-}
-
-/// How far a CREATE TRIGGER is.
-#[derive(Clone, Copy, PartialEq, Eq)]
-enum Trigger {
-    /// It is none.
-    No,
-    Inside,
-    AfterSemicolon,
-    AfterEnd,
 }
 
 impl<'t> Open<'t> {
@@ -97,37 +84,16 @@ impl<'t> Open<'t> {
                 parameters: Vec::new(),
             },
             head: Vec::with_capacity(HEAD_TOKENS),
-            trigger: Trigger::No,
         }
     }
 
     fn take(&mut self, token: &Token<'t>) {
-        self.statement.end = token.start + token.text.len();
-        if token.is_parameter {
+        self.statement.end = token.end();
+        if token.kind == TokenKind::Parameter {
             parameter(&mut self.statement.parameters, token.text);
         }
-        self.trigger = match self.trigger {
-            trigger if token.text == ";" => trigger,
-            Trigger::No => Trigger::No,
-            Trigger::AfterSemicolon if is(token.text, "END") => Trigger::AfterEnd,
-            Trigger::Inside | Trigger::AfterSemicolon | Trigger::AfterEnd => Trigger::Inside,
-        };
         if self.head.len() < HEAD_TOKENS {
             self.head.push(token.text);
-            if self.trigger == Trigger::No && begins_trigger(&self.head) {
-                self.trigger = Trigger::Inside;
-            }
-        }
-    }
-
-    /// Whether it goes on behind a semicolon.
-    fn goes_on(&mut self) -> bool {
-        match self.trigger {
-            Trigger::No | Trigger::AfterEnd => false,
-            Trigger::Inside | Trigger::AfterSemicolon => {
-                self.trigger = Trigger::AfterSemicolon;
-                true
-            }
         }
     }
 
@@ -141,18 +107,6 @@ impl<'t> Open<'t> {
 
 fn is(token: &str, word: &str) -> bool {
     token.eq_ignore_ascii_case(word)
-}
-
-fn begins_trigger(head: &[&str]) -> bool {
-    let mut words = head.iter().copied().peekable();
-    if words.next_if(|word| is(word, "EXPLAIN")).is_some()
-        && words.next_if(|word| is(word, "QUERY")).is_some()
-    {
-        words.next_if(|word| is(word, "PLAN"));
-    }
-    let creates = words.next_if(|word| is(word, "CREATE")).is_some();
-    words.next_if(|word| is(word, "TEMP") || is(word, "TEMPORARY"));
-    creates && words.next().is_some_and(|word| is(word, "TRIGGER"))
 }
 
 fn kind(head: &[&str]) -> Kind {
@@ -191,7 +145,7 @@ fn mode(rest: &[&str]) -> Mode {
 
 /// Whether a statement cannot write, as far as its words tell. SQLite knows better, and says so when it is run.
 pub(super) fn certainly_reads(sql: &str) -> bool {
-    let mut words = (Tokens { sql, at: 0 }).map(|token| token.text);
+    let mut words = tokens(sql).map(|token| token.text);
     let first = words.next().unwrap_or_default();
     let writes = ["INSERT", "UPDATE", "DELETE", "REPLACE"];
     is(first, "SELECT")
@@ -237,88 +191,6 @@ fn parameter<'t>(parameters: &mut Vec<Option<&'t str>>, text: &'t str) {
         Some(Err(_)) => parameters.push(None),
         None if parameters.contains(&Some(text)) => {}
         None => parameters.push(Some(text)),
-    }
-}
-
-struct Token<'t> {
-    start: usize,
-    text: &'t str,
-    is_parameter: bool,
-}
-
-struct Tokens<'t> {
-    sql: &'t str,
-    at: usize,
-}
-
-impl<'t> Iterator for Tokens<'t> {
-    type Item = Token<'t>;
-
-    fn next(&mut self) -> Option<Token<'t>> {
-        loop {
-            let rest = &self.sql[self.at..];
-            let first = rest.chars().next()?;
-            let second = rest.as_bytes().get(1).copied();
-            let (bytes, is_blank, is_parameter) = match first {
-                ' ' | '\t' | '\n' | '\r' | '\x0c' | '\u{feff}' => (first.len_utf8(), true, false),
-                '-' if second == Some(b'-') => (until(rest, 2, "\n"), true, false),
-                '/' if second == Some(b'*') => (until(rest, 2, "*/"), true, false),
-                // A doubled quote reads as two quoted texts side by side, which end at the same place.
-                '\'' | '"' | '`' => (until(rest, 1, &rest[..1]), false, false),
-                '[' => (until(rest, 1, "]"), false, false),
-                '?' => (1 + digits(&rest[1..]), false, true),
-                '$' | '@' | ':' => variable(rest),
-                first if in_word(first) => (word(rest), false, false),
-                _ => (first.len_utf8(), false, false),
-            };
-            let start = self.at;
-            self.at += bytes;
-            if !is_blank {
-                return Some(Token {
-                    start,
-                    text: &rest[..bytes],
-                    is_parameter,
-                });
-            }
-        }
-    }
-}
-
-/// Bytes up to the end of `end`, which is sought from `from` on. What does not end reaches to the end of the text.
-fn until(rest: &str, from: usize, end: &str) -> usize {
-    let found = rest[from..].find(end);
-    found.map_or(rest.len(), |at| from + at + end.len())
-}
-
-fn digits(rest: &str) -> usize {
-    rest.bytes().take_while(u8::is_ascii_digit).count()
-}
-
-fn in_word(character: char) -> bool {
-    character.is_ascii_alphanumeric() || matches!(character, '_' | '$') || !character.is_ascii()
-}
-
-fn word(rest: &str) -> usize {
-    rest.find(|character| !in_word(character))
-        .unwrap_or(rest.len())
-}
-
-/// `:a`, `@a` or `$a`; SQLite also takes `$a::b` and `$a(b)` for one name. Bytes, whether blank, whether a parameter.
-fn variable(rest: &str) -> (usize, bool, bool) {
-    let mut bytes = 1;
-    loop {
-        bytes += word(&rest[bytes..]);
-        let after = &rest[bytes..];
-        if after.starts_with("::") {
-            bytes += 2;
-        } else if bytes > 1 && after.starts_with('(') {
-            let end = after.find(|c: char| c == ')' || c.is_ascii_whitespace());
-            let closes = end.is_some_and(|at| after.as_bytes()[at] == b')');
-            bytes += end.unwrap_or(after.len()) + usize::from(closes);
-            return (bytes, false, true);
-        } else {
-            return (bytes, false, bytes > 1);
-        }
     }
 }
 

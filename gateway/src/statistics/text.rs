@@ -5,10 +5,8 @@
 //! comparison, within `VALUES` and `IN` lists) and where it does not look like a name; a qualifier on either side
 //! and the words that tables follow make it a name.
 
-use sqlparser::dialect::SQLiteDialect;
-use sqlparser::keywords::Keyword;
-use sqlparser::tokenizer::{Token, TokenWithSpan, Tokenizer};
 use tidemark_protocol::Statement;
+use tidemark_protocol::sql::{Token, TokenKind, tokens};
 
 /// Longest text that is kept, in bytes.
 const TEXT_BYTES_MAX: usize = 2048;
@@ -50,12 +48,12 @@ fn replaced(sql: &str, budget: &mut usize) -> String {
     if looked_at.len() < sql.len() {
         *budget = 0;
     }
-    let mut tokens = Vec::new();
-    // On failure, what was read before the first thing that is no SQL.
-    let read =
-        Tokenizer::new(&SQLiteDialect {}, looked_at).tokenize_with_location_into_buf(&mut tokens);
+    let tokens: Vec<_> = tokens(looked_at).collect();
+    let is_closed = tokens
+        .last()
+        .is_none_or(|last| last.kind != TokenKind::Unclosed);
     // The last of a text that was cut may be a part of something else.
-    let whole = read.is_ok() && looked_at.len() == sql.len();
+    let whole = is_closed && looked_at.len() == sql.len();
     let count = tokens.len().saturating_sub(usize::from(!whole));
     let mut text = write(&tokens[..count], looked_at.len());
     if !whole {
@@ -65,48 +63,21 @@ fn replaced(sql: &str, budget: &mut usize) -> String {
     text.to_owned()
 }
 
-fn write(tokens: &[TokenWithSpan], bytes: usize) -> String {
+fn write(tokens: &[Token<'_>], bytes: usize) -> String {
     let mut text = String::with_capacity(bytes);
-    let significant: Vec<&Token> = tokens
-        .iter()
-        .map(|token| &token.token)
-        .filter(|token| !matches!(token, Token::Whitespace(_)))
-        .collect();
-    let mut place = 0_usize;
     let mut values = Values::default();
-    for token in tokens {
-        if let Token::Whitespace(_) = token.token {
-            if !text.is_empty() && !text.ends_with(' ') {
-                text.push(' ');
-            }
-            continue;
+    for (index, token) in tokens.iter().enumerate() {
+        let (before, after) = (tokens[..index].last(), tokens.get(index + 1));
+        if before.is_some_and(|before| before.end() < token.start) {
+            text.push(' ');
         }
-        let before = place.checked_sub(1).map(|before| significant[before]);
-        let after = significant.get(place + 1).copied();
-        place += 1;
-        values.pass(&token.token, before);
-        let string = matches!(&token.token, Token::Word(word) if word.quote_style == Some('"')
-            && !is_name(&word.value, before, after, values.inside()));
-        if string || is_literal(&token.token) {
-            text.push('?');
-        } else {
-            text.push_str(&token.token.to_string());
-        }
+        values.pass(token, before);
+        let is_string = token.text.starts_with('"')
+            && !is_name(token.text.trim_matches('"'), before, after, values.inside());
+        let is_hidden = is_string || token.kind == TokenKind::Literal;
+        text.push_str(if is_hidden { "?" } else { token.text });
     }
     text
-}
-
-fn is_literal(token: &Token) -> bool {
-    matches!(
-        token,
-        Token::Number(..)
-            | Token::SingleQuotedString(_)
-            | Token::HexStringLiteral(_)
-            | Token::NationalStringLiteral(_)
-            | Token::EscapedStringLiteral(_)
-            | Token::UnicodeStringLiteral(_)
-            | Token::DoubleQuotedString(_)
-    )
 }
 
 /// Lists of values that are open: how deep in parentheses each began.
@@ -120,21 +91,20 @@ struct Values {
 
 impl Values {
     fn pass(&mut self, token: &Token, before: Option<&Token>) {
-        const ROWS_END: [Keyword; 3] = [Keyword::ON, Keyword::RETURNING, Keyword::SELECT];
-        if *token == Token::LParen {
+        if token.is("(") {
             self.depth += 1;
-            let is_in = before.is_some_and(|before| is_keyword(before, &[Keyword::IN]));
+            let is_in = before.is_some_and(|before| before.is("IN"));
             if is_in || self.rows {
                 self.lists.push(self.depth);
             }
-        } else if *token == Token::RParen {
+        } else if token.is(")") {
             self.lists.pop_if(|began| *began == self.depth);
             self.depth = self.depth.saturating_sub(1);
-        } else if *token == Token::SemiColon {
+        } else if token.is(";") {
             *self = Self::default();
-        } else if is_keyword(token, &[Keyword::VALUES]) {
+        } else if token.is("VALUES") {
             self.rows = true;
-        } else if is_keyword(token, &ROWS_END) {
+        } else if token.is_any(&["ON", "RETURNING", "SELECT"]) {
             self.rows = false;
         }
     }
@@ -145,45 +115,14 @@ impl Values {
 }
 
 fn is_name(word: &str, before: Option<&Token>, after: Option<&Token>, in_values: bool) -> bool {
-    const TABLES_FOLLOW: [Keyword; 6] = [
-        Keyword::FROM,
-        Keyword::INTO,
-        Keyword::JOIN,
-        Keyword::TABLE,
-        Keyword::UPDATE,
-        Keyword::EXISTS,
-    ];
-    let qualified = before == Some(&Token::Period) || after == Some(&Token::Period);
-    if qualified || before.is_some_and(|before| is_keyword(before, &TABLES_FOLLOW)) {
+    const NAMES_FOLLOW: &[&str] = &[".", "FROM", "INTO", "JOIN", "TABLE", "UPDATE", "EXISTS"];
+    const COMPARISONS: &[&str] = &["=", "<", ">", "LIKE", "GLOB", "MATCH", "IS", "BETWEEN"];
+    let follows = |words| before.is_some_and(|before| before.is_any(words));
+    if follows(NAMES_FOLLOW) || after.is_some_and(|after| after.is(".")) {
         return true;
     }
-    let compared = before.is_some_and(|before| {
-        matches!(
-            before,
-            Token::Eq
-                | Token::DoubleEq
-                | Token::Neq
-                | Token::Lt
-                | Token::Gt
-                | Token::LtEq
-                | Token::GtEq
-        ) || is_keyword(
-            before,
-            &[
-                Keyword::LIKE,
-                Keyword::GLOB,
-                Keyword::MATCH,
-                Keyword::IS,
-                Keyword::BETWEEN,
-            ],
-        )
-    });
     let plain = |byte: u8| byte.is_ascii_alphanumeric() || byte == b'_';
-    !compared && !in_values && word.len() <= 64 && word.bytes().all(plain)
-}
-
-fn is_keyword(token: &Token, keywords: &[Keyword]) -> bool {
-    matches!(token, Token::Word(word) if word.quote_style.is_none() && keywords.contains(&word.keyword))
+    !follows(COMPARISONS) && !in_values && word.len() <= 64 && word.bytes().all(plain)
 }
 
 #[cfg(test)]
