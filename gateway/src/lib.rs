@@ -28,6 +28,7 @@ mod access;
 mod ask;
 mod audit;
 mod auth;
+mod call;
 mod cluster;
 mod config;
 mod console;

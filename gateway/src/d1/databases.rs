@@ -9,7 +9,6 @@ use axum::extract::rejection::{PathRejection, QueryRejection};
 use axum::extract::{Path, Query, Request, State};
 use axum::http::Uri;
 use axum::response::Response;
-use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 use tidemark_protocol::d1::{CreateBody, Database, DatabaseSummary, EditBody, ResultInfo};
@@ -17,11 +16,12 @@ use tidemark_protocol::node::{CreateDatabase, EditDatabase, ListDatabases};
 use tidemark_protocol::{DatabaseId, Failure, FailureKind, Node};
 
 use crate::ask::Ask;
+use crate::call::Call;
 use crate::envelope;
 use crate::gateway::Gateway;
 use crate::handover::settled;
 use crate::metrics::Route;
-use crate::names::{self, DatabasePath, missing, no_database, resolved};
+use crate::names::{self, DatabasePath, missing, no_database};
 use crate::primary::{Primary, ask_primary, at_primary, looked};
 
 /// D1's own figures.
@@ -57,21 +57,29 @@ pub(crate) async fn delete<N: Node>(
     path: DatabasePath,
     request: Request,
 ) -> Response {
-    let (head, _) = request.into_parts();
+    let (head, body) = request.into_parts();
     let work = async {
-        let database = names::database(path)?;
-        let ask = Ask::read(&head.headers)?;
-        if let Some(response) = at_primary(&gateway, &head, &Bytes::new(), &ask).await? {
+        let call = Call::read(&gateway, path, &head, body).await?;
+        if let Some(response) = call.at_primary().await? {
             return Ok(response);
         }
-        let known = gateway.node.resolve(&database);
+        let known = gateway.node.resolve(&call.database);
         // Perhaps an earlier try of this request deleted it: the node knows.
-        let gone = || database.parse().ok().filter(|_| ask.request.is_some());
+        let gone = || {
+            call.database
+                .parse()
+                .ok()
+                .filter(|_| call.ask.request.is_some())
+        };
         match known.or_else(gone) {
-            Some(DatabaseId::CATALOGUE) => Err(no_database(&database)),
-            None => Err(missing(&gateway.node, &database)),
+            Some(DatabaseId::CATALOGUE) => Err(no_database(&call.database)),
+            None => Err(missing(&gateway.node, &call.database)),
             Some(id) => {
-                settled(ask.remaining()?, gateway.node.delete(id, ask.request)).await?;
+                settled(
+                    call.ask.remaining()?,
+                    gateway.node.delete(id, call.ask.request),
+                )
+                .await?;
                 Ok(envelope::success(&(), None))
             }
         }
@@ -105,26 +113,24 @@ async fn change<N: Node>(
 ) -> Response {
     let (head, body) = request.into_parts();
     let work = async {
-        let database = names::database(path)?;
-        let ask = Ask::read(&head.headers)?;
-        let body = gateway.gate.read(&head.headers, body, ask.expires).await?;
-        let edit = EditBody::parse(&body.bytes)?;
+        let call = Call::read(gateway, path, &head, body).await?;
+        let edit = EditBody::parse(call.body())?;
         let named = edit.clone();
         let edit = edit.validate(whole)?;
-        if let Some(response) = at_primary(gateway, &head, &body.bytes, &ask).await? {
+        if let Some(response) = call.at_primary().await? {
             return Ok(response);
         }
-        let id = resolved(&gateway.node, &database)?;
+        let id = call.resolved()?;
         if named.name.is_some()
-            && let Some(info) = looked(&ask, gateway.node.database(&database)).await?
+            && let Some(info) = looked(&call.ask, gateway.node.database(&call.database)).await?
         {
             named.check_name(&info.name)?;
         }
         let edit = EditDatabase {
-            request: ask.request,
+            request: call.ask.request,
             ..edit
         };
-        let edited = settled(ask.remaining()?, gateway.node.edit(id, edit)).await?;
+        let edited = settled(call.ask.remaining()?, gateway.node.edit(id, edit)).await?;
         Ok(envelope::success(&Database::from(edited), None))
     };
     gateway.answer(Route::Edit, &head, work).await
@@ -136,22 +142,21 @@ pub(crate) async fn get<N: Node>(
     path: DatabasePath,
     request: Request,
 ) -> Response {
-    let (head, _) = request.into_parts();
+    let (head, body) = request.into_parts();
     let work = async {
-        let database = names::database(path)?;
-        let ask = Ask::read(&head.headers)?;
-        let gone = match ask_primary(&gateway, &head, &ask).await? {
+        let call = Call::read(&gateway, path, &head, body).await?;
+        let gone = match ask_primary(&gateway, &head, &call.ask).await? {
             Primary::Said(response) => return Ok(response),
             Primary::Gone(failure) => Some(failure),
             Primary::Here => None,
         };
-        match looked(&ask, gateway.node.database(&database)).await? {
+        match looked(&call.ask, gateway.node.database(&call.database)).await? {
             Some(info) => Ok(envelope::success(
                 &shown(&Database::from(info), &head.uri),
                 None,
             )),
             // What is not in this copy of the catalogue may well be in the primary's.
-            None => Err(gone.unwrap_or_else(|| missing(&gateway.node, &database))),
+            None => Err(gone.unwrap_or_else(|| missing(&gateway.node, &call.database))),
         }
     };
     gateway.answer(Route::Get, &head, work).await

@@ -9,20 +9,20 @@ use axum::http::request::Parts;
 use axum::response::Response;
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
-use tidemark_protocol::contract::DEADLINE_MAX;
 use tidemark_protocol::d1::{BranchBody, Database, UndeleteBody};
 use tidemark_protocol::node::{Branch, Difference, Past, Restore, Undelete};
 use tidemark_protocol::render::RowShape;
 use tidemark_protocol::{Bookmark, Failure, FailureKind, Node, ReadContract};
 
 use crate::ask::Ask;
+use crate::call::Call;
 use crate::envelope;
 use crate::forward::Effect;
 use crate::gateway::Gateway;
 use crate::handover::settled;
 use crate::metrics::Route;
 use crate::names::{self, DatabasePath, resolved};
-use crate::primary::{Primary, ask_primary, at_primary};
+use crate::primary::{Primary, ask_primary};
 use crate::query::{Job, Ran, any_read};
 
 /// Digits of a time in seconds. With any other number of them it is in milliseconds: so does wrangler take it.
@@ -118,22 +118,20 @@ pub(crate) async fn restore<N: Node>(
     path: DatabasePath,
     request: Request,
 ) -> Response {
-    let (head, _) = request.into_parts();
+    let (head, body) = request.into_parts();
     let work = async {
-        let database = names::database(path)?;
+        let call = Call::read_long(&gateway, path, &head, body).await?;
         let to = wanted(asked(&head.uri)?)?;
-        // It reads all of the database.
-        let ask = Ask::read_within(DEADLINE_MAX, &head.headers)?;
-        if let Some(response) = at_primary(&gateway, &head, &Bytes::new(), &ask).await? {
+        if let Some(response) = call.at_primary().await? {
             return Ok(response);
         }
         let restore = Restore {
-            database: resolved(&gateway.node, &database)?,
+            database: call.resolved()?,
             to,
-            request: ask.request,
-            deadline: ask.remaining()?,
+            request: call.ask.request,
+            deadline: call.ask.remaining()?,
         };
-        let restored = settled(ask.remaining()?, gateway.node.restore(restore)).await?;
+        let restored = settled(call.ask.remaining()?, gateway.node.restore(restore)).await?;
         let (past, previous) = (restored.past, restored.previous);
         let message = if restored.bookmark == previous {
             format!("The database is at bookmark {past} already: nothing was changed.")
@@ -166,19 +164,17 @@ pub(crate) async fn preview<N: Node>(
     path: DatabasePath,
     request: Request,
 ) -> Response {
-    let (head, _) = request.into_parts();
+    let (head, body) = request.into_parts();
     let work = async {
-        let database = names::database(path)?;
+        let call = Call::read_long(&gateway, path, &head, body).await?;
         let to = wanted(asked(&head.uri)?)?;
-        // It reads all of the database, twice.
-        let ask = Ask::read_within(DEADLINE_MAX, &head.headers)?;
-        match ask_primary(&gateway, &head, &ask).await? {
+        match ask_primary(&gateway, &head, &call.ask).await? {
             Primary::Said(response) => return Ok(response),
             Primary::Gone(failure) => return Err(failure),
             Primary::Here => {}
         }
-        let id = resolved(&gateway.node, &database)?;
-        let preview = gateway.node.preview(id, to, ask.remaining()?).await?;
+        let id = call.resolved()?;
+        let preview = gateway.node.preview(id, to, call.ask.remaining()?).await?;
         let previewed = Previewed {
             bookmark: preview.past.to_string(),
             present_bookmark: preview.present.to_string(),
@@ -197,24 +193,20 @@ pub(crate) async fn undelete<N: Node>(
 ) -> Response {
     let (head, body) = request.into_parts();
     let work = async {
-        let database = names::database(path)?;
-        let ask = Ask::read_within(DEADLINE_MAX, &head.headers)?;
-        let body = gateway.gate.read(&head.headers, body, ask.expires).await?;
-        let UndeleteBody { new_name } = UndeleteBody::parse(&body.bytes)?;
-        if let Some(response) = at_primary(&gateway, &head, &body.bytes, &ask).await? {
+        let call = Call::read_long(&gateway, path, &head, body).await?;
+        let UndeleteBody { new_name } = UndeleteBody::parse(call.body())?;
+        if let Some(response) = call.at_primary().await? {
             return Ok(response);
         }
         // The name of a deleted database may be another's by now.
-        let id = database
-            .parse()
-            .or_else(|_| resolved(&gateway.node, &database))?;
+        let id = call.database.parse().or_else(|_| call.resolved())?;
         let undelete = Undelete {
             database: id,
             new_name,
-            request: ask.request,
-            deadline: ask.remaining()?,
+            request: call.ask.request,
+            deadline: call.ask.remaining()?,
         };
-        let made = settled(ask.remaining()?, gateway.node.undelete(undelete)).await?;
+        let made = settled(call.ask.remaining()?, gateway.node.undelete(undelete)).await?;
         Ok(envelope::success(&Database::from(made), None))
     };
     gateway.answer(Route::Create, &head, work).await
@@ -228,11 +220,8 @@ pub(crate) async fn branch<N: Node>(
 ) -> Response {
     let (head, body) = request.into_parts();
     let work = async {
-        let source = names::database(path)?;
-        // It reads and writes all of the database.
-        let ask = Ask::read_within(DEADLINE_MAX, &head.headers)?;
-        let body = gateway.gate.read(&head.headers, body, ask.expires).await?;
-        let asked = BranchBody::parse(&body.bytes)?;
+        let call = Call::read_long(&gateway, path, &head, body).await?;
+        let asked = BranchBody::parse(call.body())?;
         let name = asked.name()?.to_owned();
         let BranchBody {
             bookmark,
@@ -243,17 +232,17 @@ pub(crate) async fn branch<N: Node>(
             timestamp,
             bookmark,
         })?;
-        if let Some(response) = at_primary(&gateway, &head, &body.bytes, &ask).await? {
+        if let Some(response) = call.at_primary().await? {
             return Ok(response);
         }
         let branch = Branch {
-            source: resolved(&gateway.node, &source)?,
+            source: call.resolved()?,
             at,
             name,
-            request: ask.request,
-            deadline: ask.remaining()?,
+            request: call.ask.request,
+            deadline: call.ask.remaining()?,
         };
-        let made = settled(ask.remaining()?, gateway.node.branch(branch)).await?;
+        let made = settled(call.ask.remaining()?, gateway.node.branch(branch)).await?;
         Ok(envelope::success(&Database::from(made), None))
     };
     gateway.answer(Route::TimeTravel, &head, work).await

@@ -17,17 +17,18 @@ use tokio::time::Instant;
 use tracing::{info, warn};
 
 use super::link::{Link, Purpose};
-use super::opening::{Opened, Opening};
+use super::opening::{Opened, open};
 use super::report::{Kind, Outcome, Refused, Report};
 use super::{BROKEN, OnDrop, RUN_MAX};
 use crate::access::guarded::carry;
 use crate::ask::Ask;
+use crate::call::Call;
 use crate::envelope;
 use crate::forward::Effect;
 use crate::gateway::Gateway;
 use crate::handover::settled;
 use crate::metrics::Route;
-use crate::names::{self, DatabasePath};
+use crate::names::DatabasePath;
 use crate::transit::Secret;
 use crate::transit::jobs::{Busy, JobId, Told};
 use crate::transit::shelf::Download;
@@ -139,18 +140,9 @@ pub(crate) async fn export<N: Node>(
 ) -> Response {
     let (head, body) = request.into_parts();
     let work = async {
-        let database = names::database(path)?;
-        let ask = Ask::read(&head.headers)?;
-        let body = gateway.gate.read(&head.headers, body, ask.expires).await?;
-        let wish = Wish::parse(&body.bytes)?;
-        let opening = Opening {
-            head: &head,
-            body: &body.bytes,
-            ask: &ask,
-            database: &database,
-            effect: wish.effect(),
-        };
-        let (database, at) = match opening.open(&gateway).await? {
+        let call = Call::read(&gateway, path, &head, body).await?;
+        let wish = Wish::parse(call.body())?;
+        let (database, at) = match open(&call, wish.effect()).await? {
             Opened::Elsewhere(response) => return Ok(response),
             Opened::Here(database, at) => (database, at),
         };
@@ -168,7 +160,7 @@ pub(crate) async fn export<N: Node>(
                 state.exports.named(database, &at, Instant::now())
             }
         };
-        let answer = told(&gateway.transfers, job, &ask, &link).await?;
+        let answer = told(&gateway.transfers, job, &call.ask, &link).await?;
         Ok(envelope::success(&answer, None))
     };
     gateway.answer(Route::Export, &head, work).await

@@ -24,17 +24,18 @@ use tokio::time::Instant;
 use tracing::{info, warn};
 
 use super::link::{Link, Purpose};
-use super::opening::{Opened, Opening};
+use super::opening::{Opened, open};
 use super::report::{Kind, Outcome, Refused, Report};
 use super::{BROKEN, OnDrop, RUN_MAX, file_name, text};
 use crate::access::guarded::carry;
 use crate::ask::Ask;
+use crate::call::Call;
 use crate::envelope;
 use crate::forward::Effect;
 use crate::gateway::Gateway;
 use crate::handover::settled;
 use crate::metrics::Route;
-use crate::names::{self, DatabasePath};
+use crate::names::DatabasePath;
 use crate::transit::jobs::{Busy, JobId, Stage};
 use crate::transit::shelf::{Place, Upload};
 use crate::transit::spool::Spooled;
@@ -127,18 +128,9 @@ pub(crate) async fn import<N: Node>(
 ) -> Response {
     let (head, body) = request.into_parts();
     let work = async {
-        let database = names::database(path)?;
-        let ask = Ask::read(&head.headers)?;
-        let body = gateway.gate.read(&head.headers, body, ask.expires).await?;
-        let action = Action::parse(&body.bytes)?;
-        let opening = Opening {
-            head: &head,
-            body: &body.bytes,
-            ask: &ask,
-            database: &database,
-            effect: action.effect(),
-        };
-        let (database, at) = match opening.open(&gateway).await? {
+        let call = Call::read(&gateway, path, &head, body).await?;
+        let action = Action::parse(call.body())?;
+        let (database, at) = match open(&call, action.effect()).await? {
             Opened::Elsewhere(response) => return Ok(response),
             Opened::Here(database, at) => (database, at),
         };
@@ -154,7 +146,7 @@ pub(crate) async fn import<N: Node>(
                 } else {
                     Step::Ingest
                 };
-                match begin(&gateway, database, etag, step, &ask, at)? {
+                match begin(&gateway, database, etag, step, &call.ask, at)? {
                     Begun::Job(job) => Some(job),
                     Begun::Busy => return Ok(refusal(Refused::new(Kind::Import, BUSY))),
                     Begun::NoFile if step == Step::Init => {
@@ -165,7 +157,7 @@ pub(crate) async fn import<N: Node>(
                 }
             }
         };
-        let answer = told(&gateway.transfers, job, &ask).await?;
+        let answer = told(&gateway.transfers, job, &call.ask).await?;
         Ok(envelope::success(&answer, None))
     };
     gateway.answer(Route::Import, &head, work).await
