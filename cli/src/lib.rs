@@ -78,6 +78,9 @@ enum Command {
     Import(transfer::ImportArgs),
     /// Write a database to a file: SQL, a SQLite file, CSV or JSON
     Export(transfer::ExportArgs),
+    /// Convert a file for the node that started this process
+    #[command(hide = true)]
+    Convert,
     /// Compare positions and checksums of all databases on several nodes, or look at the files of one that does not run
     Verify(verify::Args),
     /// Write past states of databases as SQLite files, out of the history that a voter keeps
@@ -104,6 +107,7 @@ struct NodeArgs {
 /// Runs the program of this process's command line.
 pub fn main() -> ExitCode {
     tidemark_net::choose_cryptography();
+    transfer::convert::offer();
     let CommandLine { command } = CommandLine::parse();
     match run(command) {
         Ok(()) => ExitCode::SUCCESS,
@@ -137,6 +141,7 @@ fn run(command: Option<Command>) -> anyhow::Result<()> {
             Some(Command::Shell(args)) => shell::run(args).await,
             Some(Command::Import(args)) => transfer::import(args).await,
             Some(Command::Export(args)) => transfer::export(args).await,
+            Some(Command::Convert) => transfer::convert::run(),
             Some(Command::Verify(args)) => verify::run(args).await,
             Some(Command::Restore(args)) => restore::run(args).await,
             Some(Command::Token(args)) => signing::run(args).await,

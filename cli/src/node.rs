@@ -16,7 +16,7 @@ use prometheus_client::metrics::info::Info;
 use prometheus_client::registry::Registry;
 use tidemark_engine::{Options, Threads};
 use tidemark_gateway::{
-    AuditTrail, Dispatch, GatewayConfig, Handles, Identity, ServeConfig, Spool,
+    AuditTrail, Dispatch, GatewayConfig, Handles, Identity, ServeConfig, Spool, SpoolConfig,
 };
 use tidemark_net::{Connector, Listen, TlsConnector, TlsListener};
 use tidemark_primary::{Join, Offsite, Primary, PrimaryConfig, Voter};
@@ -326,7 +326,10 @@ impl Face<'_> {
         let listed = self.config.voters.iter();
         let listed = listed.filter(|voter| voter.node == node_id);
         let own = listed.map(|voter| &voter.url).chain(&self.config.advertise);
-        let spool = Spool::open(self.config.spool(self.home.directory()));
+        let spool = Spool::open(SpoolConfig {
+            converter: crate::transfer::convert::program(),
+            ..self.config.spool(self.home.directory())
+        });
         let spool = spool.context("empty the folder of files in transit")?;
         let audit = AuditTrail::open(&self.home.directory().join(AUDIT));
         let audit = audit.context("open the audit trail")?;

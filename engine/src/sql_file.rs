@@ -43,7 +43,7 @@ impl SqlFile {
         }
     }
 
-    pub(crate) fn text(&self) -> &str {
+    pub fn text(&self) -> &str {
         self.text.text()
     }
 

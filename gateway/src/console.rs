@@ -59,6 +59,7 @@ const ASSETS: &[Asset] = &[
     asset!("chunk.js", "text/javascript; charset=utf-8", packed),
     asset!("charts.js", "text/javascript; charset=utf-8", packed),
     asset!("codemirror.js", "text/javascript; charset=utf-8", packed),
+    asset!("upload.js", "text/javascript; charset=utf-8", packed),
     asset!("console.css", "text/css; charset=utf-8", packed),
     asset!("icon.svg", "image/svg+xml", packed),
     asset!("sans-400.woff2", "font/woff2"),

@@ -11,6 +11,7 @@ pub mod catalogue;
 pub mod cell;
 pub mod cluster;
 pub mod contract;
+pub mod convert;
 pub mod d1;
 pub mod dump;
 pub mod embedded;

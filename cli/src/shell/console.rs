@@ -245,7 +245,9 @@ impl Console {
             {
                 bail!("a transaction has begun: end it with COMMIT or ROLLBACK first");
             }
-            Directive::Dump(_) | Directive::Import(_) if self.past.is_some() => {
+            Directive::Dump(_) | Directive::Export(_) | Directive::Import(_)
+                if self.past.is_some() =>
+            {
                 bail!("this works only in the present: .at alone returns to it");
             }
             Directive::At(past) => {
@@ -262,6 +264,7 @@ impl Console {
             Directive::Drop(name) => self.ask_to_drop(&name, out).await?,
             Directive::Dump(table) => self.dump(table, out).await?,
             Directive::Explain(sql) => self.explain(&sql, out).await?,
+            Directive::Export(words) => self.export(&words, out).await?,
             Directive::Help => writeln!(out, "{HELP}")?,
             Directive::Import(words) => self.import(&words, out).await?,
             Directive::Mode(None) => writeln!(out, "rows look like {}", self.mode.name())?,

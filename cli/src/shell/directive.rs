@@ -19,6 +19,7 @@ pub(crate) const HELP: &str = "\
 .drop NAME            Delete a database; asks for its name
 .dump [TABLE]         The database, or one table, as SQL
 .explain SQL          How SQLite would run a statement
+.export FILE [TABLE]  Write a file: SQL, a SQLite file, CSV or JSON; --help tells more
 .help                 This text
 .import FILE [TABLE]  Bring in a file: SQL, a SQLite file, CSV or JSON; --help tells more
 .mode [MODE]          How rows look: table, csv, json, line or markdown
@@ -65,6 +66,8 @@ pub(crate) enum Directive {
     Drop(String),
     Dump(Option<String>),
     Explain(String),
+    /// The words behind it.
+    Export(Vec<String>),
     Help,
     /// The words behind it.
     Import(Vec<String>),
@@ -163,6 +166,11 @@ impl FromStr for Directive {
             "off" => Ok(Some(false)),
             _ => Err(wrong(name, "on or off")),
         };
+        let words = |name| match shlex::split(argument) {
+            Some(words) if !words.is_empty() => Ok(words),
+            Some(_) => Err(wrong(name, "a file")),
+            None => Err(wrong(name, "words with closed quotes")),
+        };
         let perhaps = || (!argument.is_empty()).then(|| argument.to_owned());
         match name.as_str() {
             ".at" if argument.is_empty() => Ok(Self::At(None)),
@@ -189,11 +197,8 @@ impl FromStr for Directive {
                 .map(Self::Explain)
                 .ok_or_else(|| wrong(".explain", "a statement")),
             ".help" | "help" => nothing(".help", Self::Help),
-            ".import" => match shlex::split(argument) {
-                Some(words) if !words.is_empty() => Ok(Self::Import(words)),
-                Some(_) => Err(wrong(".import", "a file")),
-                None => Err(wrong(".import", "words with closed quotes")),
-            },
+            ".export" => words(".export").map(Self::Export),
+            ".import" => words(".import").map(Self::Import),
             ".mode" if argument.is_empty() => Ok(Self::Mode(None)),
             ".mode" => Mode::from_str(argument, true)
                 .map(|mode| Self::Mode(Some(mode)))

@@ -120,7 +120,7 @@ impl Completer for Rules {
         _context: &Context<'_>,
     ) -> rustyline::Result<(usize, Vec<Pair>)> {
         let typed = &line[..at];
-        if typed.starts_with(".import ") {
+        if typed.starts_with(".import ") || typed.starts_with(".export ") {
             return self.files.complete_path(line, at);
         }
         if typed.starts_with(".read ") {

@@ -224,15 +224,15 @@ struct Row {
 
 impl Rows<'_> {
     fn next(&mut self) -> anyhow::Result<Option<Row>> {
-        let place = |reader: &Reader<&[u8]>| {
+        let endpoint = |reader: &Reader<&[u8]>| {
             usize::try_from(reader.position().byte()).unwrap_or(usize::MAX)
         };
-        let start = place(&self.reader);
+        let start = endpoint(&self.reader);
         let mut record = ByteRecord::new();
         if !self.reader.read_byte_record(&mut record)? {
             return Ok(None);
         }
-        let raw = &self.text[start..place(&self.reader)];
+        let raw = &self.text[start..endpoint(&self.reader)];
         // What ends the row before may be at the beginning.
         let start = start + raw.len() - raw.trim_start_matches(['\r', '\n']).len();
         let passed = &self.text[self.counted..start];

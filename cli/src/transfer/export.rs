@@ -1,17 +1,20 @@
 //! `tidemark export`: a database, or tables of it, as a file of one state.
 
+use std::ffi::OsStr;
 use std::io::{BufWriter, ErrorKind, Write as _};
 use std::path::{Path, PathBuf};
 
 use anyhow::{Context as _, bail};
+use clap::Parser;
 use tempfile::{NamedTempFile, TempDir};
-use tidemark_engine::SqliteFile;
+use tidemark_engine::{SqlFile, SqliteFile};
+use tidemark_protocol::convert::FileFormat;
 use tidemark_protocol::dump::DumpOptions;
 use tokio::task::spawn_blocking;
 
 use super::script::name as quoted;
 use super::write::{Form, Rows};
-use super::{Format, Place, Target, spinner};
+use super::{Endpoint, Format, Target, spinner};
 
 /// What to export.
 #[derive(clap::Args, Debug)]
@@ -19,6 +22,13 @@ pub(crate) struct Args {
     #[command(flatten)]
     target: Target,
 
+    #[command(flatten)]
+    destination: Destination,
+}
+
+/// What to write, and where.
+#[derive(clap::Args, Debug)]
+pub(crate) struct Destination {
     /// File to write [default: standard output]
     #[arg(long, short, value_name = "FILE")]
     output: Option<PathBuf>,
@@ -36,10 +46,67 @@ pub(crate) struct Args {
     force: bool,
 }
 
+impl Destination {
+    /// As typed in the shell: a file, perhaps tables, and the options of `tidemark export`.
+    pub(crate) fn typed(words: &[String]) -> Result<Self, clap::Error> {
+        #[derive(Parser, Debug)]
+        #[command(name = ".export", no_binary_name = true)]
+        struct Command {
+            #[command(flatten)]
+            destination: Destination,
+
+            /// The same as --output
+            #[arg(required_unless_present = "output", conflicts_with = "output")]
+            file: Option<PathBuf>,
+
+            /// The same as --table
+            #[arg(value_name = "TABLE")]
+            only: Vec<String>,
+        }
+
+        let Command {
+            destination,
+            file,
+            only,
+        } = Command::try_parse_from(words)?;
+        Ok(Self {
+            output: file.or(destination.output),
+            tables: [destination.tables, only].concat(),
+            ..destination
+        })
+    }
+
+    fn format(&self) -> FileFormat {
+        let output = self.output.as_deref();
+        let ending = output
+            .and_then(Path::extension)
+            .map(OsStr::to_ascii_lowercase);
+        match self.format.or_else(|| Format::of_name(output?)) {
+            None | Some(Format::Sql) => FileFormat::Sql,
+            Some(Format::Sqlite) => FileFormat::Sqlite,
+            Some(Format::Csv)
+                if ending
+                    .as_ref()
+                    .is_some_and(|end| end == "tsv" || end == "tab") =>
+            {
+                FileFormat::Tsv
+            }
+            Some(Format::Csv) => FileFormat::Csv,
+            Some(Format::Json) if ending.is_none_or(|end| end == "json") => FileFormat::Json,
+            Some(Format::Json) => FileFormat::Jsonl,
+        }
+    }
+}
+
 /// Exports what is asked for.
 pub(crate) async fn run(args: Args) -> anyhow::Result<()> {
-    let by_name = args.output.as_deref().and_then(Format::of_name);
-    let format = args.format.or(by_name).unwrap_or(Format::Sql);
+    let endpoint = args.target.connect(false).await?;
+    out_of(args.destination, &endpoint).await
+}
+
+/// Exports a database that was found.
+pub(crate) async fn out_of(args: Destination, endpoint: &Endpoint) -> anyhow::Result<()> {
+    let format = args.format();
     if let Some(output) = args
         .output
         .as_deref()
@@ -50,10 +117,9 @@ pub(crate) async fn run(args: Args) -> anyhow::Result<()> {
             output.display()
         );
     }
-    if format == Format::Sqlite && args.output.is_none() {
+    if format == FileFormat::Sqlite && args.output.is_none() {
         bail!("a SQLite file needs a place: --output FILE");
     }
-    let place = args.target.connect(false).await?;
     // Beside the file, so that it takes its place whole.
     let folder = args.output.as_deref().and_then(Path::parent);
     let folder = folder.filter(|folder| !folder.as_os_str().is_empty());
@@ -68,46 +134,60 @@ pub(crate) async fn run(args: Args) -> anyhow::Result<()> {
         tables: args.tables.clone(),
         ..DumpOptions::default()
     };
-    let request = place.client.new_request_id();
-    place.remote.export(&options, &sql, request).await?;
+    let request = endpoint.client.new_request_id();
+    endpoint.remote.export(&options, &sql, request).await?;
     spawn_blocking(move || {
-        let made = match format {
-            Format::Sql => sql,
-            Format::Sqlite => {
-                drop(built(&sql, &work)?);
-                work.path().join(BUILT)
-            }
-            Format::Csv | Format::Json => {
-                let mut file = built(&sql, &work)?;
-                let table = only_table(&mut file, &args.tables)?;
-                let form = form(format, args.output.as_deref());
-                rows(&mut file, &table, form, &work)?
-            }
-        };
+        let made = convert(&sql, format, &args.tables, work.path())?;
         deliver(&made, args.output.as_deref())
     })
     .await?
 }
 
 /// A database, or one table of it, as SQL in a temporary file.
-pub(crate) async fn dump(place: &Place, table: Option<String>) -> anyhow::Result<NamedTempFile> {
+pub(crate) async fn dump(
+    endpoint: &Endpoint,
+    table: Option<String>,
+) -> anyhow::Result<NamedTempFile> {
     let file = NamedTempFile::new().context("make a temporary file")?;
     let options = DumpOptions {
         tables: table.into_iter().collect(),
         ..DumpOptions::default()
     };
-    let request = place.client.new_request_id();
-    place.remote.export(&options, file.path(), request).await?;
+    let request = endpoint.client.new_request_id();
+    endpoint
+        .remote
+        .export(&options, file.path(), request)
+        .await?;
     Ok(file)
+}
+
+/// Writes the SQL of an export in another format, into the folder `work`. Returns the file. Blocks.
+pub(super) fn convert(
+    sql: &Path,
+    format: FileFormat,
+    tables: &[String],
+    work: &Path,
+) -> anyhow::Result<PathBuf> {
+    let form = match format {
+        FileFormat::Sql => return Ok(sql.to_owned()),
+        FileFormat::Sqlite => return built(sql, work).map(|_| work.join(BUILT)),
+        FileFormat::Csv => Form::Csv,
+        FileFormat::Tsv => Form::Tsv,
+        FileFormat::Json => Form::Json,
+        FileFormat::Jsonl => Form::JsonLines,
+    };
+    let mut file = built(sql, work)?;
+    let table = only_table(&mut file, tables)?;
+    rows(&mut file, &table, form, work)
 }
 
 /// The name of the SQLite file before it takes its place.
 const BUILT: &str = "export.db";
 
-fn built(sql: &Path, work: &TempDir) -> anyhow::Result<SqliteFile> {
+fn built(sql: &Path, work: &Path) -> anyhow::Result<SqliteFile> {
     let bar = spinner("writing");
-    let sql = std::fs::read_to_string(sql).context("read the export")?;
-    let file = SqliteFile::create(&work.path().join(BUILT), &sql)?;
+    let sql = SqlFile::open(std::fs::File::open(sql)?).context("read the export")?;
+    let file = SqliteFile::create(&work.join(BUILT), sql.text())?;
     bar.finish_and_clear();
     Ok(file)
 }
@@ -142,19 +222,8 @@ fn only_table(file: &mut SqliteFile, wanted: &[String]) -> anyhow::Result<String
     }
 }
 
-fn form(format: Format, output: Option<&Path>) -> Form {
-    let is_list = output
-        .and_then(Path::extension)
-        .is_none_or(|end| end == "json");
-    match format {
-        Format::Json if is_list => Form::Json,
-        Format::Json => Form::JsonLines,
-        Format::Csv | Format::Sql | Format::Sqlite => Form::Csv,
-    }
-}
-
-fn rows(file: &mut SqliteFile, table: &str, form: Form, work: &TempDir) -> anyhow::Result<PathBuf> {
-    let path = work.path().join("rows");
+fn rows(file: &mut SqliteFile, table: &str, form: Form, work: &Path) -> anyhow::Result<PathBuf> {
+    let path = work.join("rows");
     let out = std::fs::File::create(&path).context("write the rows")?;
     let mut rows = Rows::new(BufWriter::new(out), form);
     let read = file.read(&format!("SELECT * FROM {}", quoted(table)), &mut rows);

@@ -50,7 +50,7 @@ pub(super) fn write(
             if index > 0 {
                 line.push(b',');
             }
-            let written = Cell::read(value).map(|cell| cell.write(&mut line));
+            let written = Field::read(value).map(|cell| cell.write(&mut line));
             written.with_context(|| format!("line {at}, \"{name}\""))?;
         }
         line.extend_from_slice(b");");
@@ -77,12 +77,12 @@ fn columns(text: &str) -> anyhow::Result<Vec<Column>> {
                 types.push(None);
                 columns.len() - 1
             });
-            let seen = match Cell::read(&value).ok() {
-                None | Some(Cell::Null) => continue,
-                Some(Cell::Integer(_)) => Affinity::Integer,
-                Some(Cell::Real(_)) => Affinity::Real,
-                Some(Cell::Text(_)) => Affinity::Text,
-                Some(Cell::Bytes(_)) => Affinity::None,
+            let seen = match Field::read(&value).ok() {
+                None | Some(Field::Null) => continue,
+                Some(Field::Integer(_)) => Affinity::Integer,
+                Some(Field::Real(_)) => Affinity::Real,
+                Some(Field::Text(_)) => Affinity::Text,
+                Some(Field::Bytes(_)) => Affinity::None,
             };
             // Of two kinds each stays as it is in a column without a type.
             let known = types[index].get_or_insert(seen);
@@ -188,7 +188,7 @@ impl<'de> Deserialize<'de> for Object {
 }
 
 /// What SQLite makes of a value.
-enum Cell {
+enum Field {
     Null,
     Integer(i64),
     Real(f64),
@@ -203,7 +203,7 @@ struct Tagged {
     real: Option<String>,
 }
 
-impl Cell {
+impl Field {
     fn read(value: &RawValue) -> anyhow::Result<Self> {
         let text = value.get();
         Ok(match text.as_bytes()[0] {

@@ -9,12 +9,14 @@
 //!
 //! [`Script`] knows from which line of the source each line of SQL came, so that a refusal names a place there.
 
+pub(crate) mod convert;
 mod csv;
 mod export;
 mod import;
 mod json;
 mod remote;
 mod script;
+mod source;
 mod table;
 #[cfg(test)]
 mod tests;
@@ -29,9 +31,10 @@ use clap::ValueEnum;
 use indicatif::{ProgressBar, ProgressStyle};
 use tidemark_client::Client;
 
-pub(crate) use self::export::{Args as ExportArgs, dump, run as export};
-pub(crate) use self::import::{Args as ImportArgs, Source, into, run as import};
+pub(crate) use self::export::{Args as ExportArgs, Destination, dump, out_of, run as export};
+pub(crate) use self::import::{Args as ImportArgs, into, run as import};
 use self::remote::Remote;
+pub(crate) use self::source::Source;
 pub(crate) use self::write::{Form, Rows};
 use crate::databases::named;
 use crate::token::TokenArgs;
@@ -79,9 +82,9 @@ impl Target {
     }
 
     /// A database that is there.
-    pub(crate) fn place(&self, client: &Client, database: &str) -> anyhow::Result<Place> {
+    pub(crate) fn endpoint(&self, client: &Client, database: &str) -> anyhow::Result<Endpoint> {
         let access = self.token.access()?;
-        Ok(Place {
+        Ok(Endpoint {
             client: client.clone(),
             database: database.to_owned(),
             remote: Remote::new(self.token.http()?, &self.urls, access.token(), database)?,
@@ -90,7 +93,7 @@ impl Target {
     }
 
     /// Finds the database that is meant, or makes it.
-    async fn connect(&self, create: bool) -> anyhow::Result<Place> {
+    async fn connect(&self, create: bool) -> anyhow::Result<Endpoint> {
         let client = self.client(QUESTION_WAIT)?;
         let databases = client.list_databases().await.context("list databases")?;
         let known = |name: &str| {
@@ -119,9 +122,9 @@ impl Target {
             }
             (None, several) => bail!("say which database with --database: {}", named(several)),
         };
-        Ok(Place {
+        Ok(Endpoint {
             is_new,
-            ..self.place(&client, &database)?
+            ..self.endpoint(&client, &database)?
         })
     }
 
@@ -136,7 +139,7 @@ impl Target {
 }
 
 /// A database that was found.
-pub(crate) struct Place {
+pub(crate) struct Endpoint {
     client: Client,
     database: String,
     remote: Remote,

@@ -6,6 +6,7 @@ use anyhow::Context as _;
 use md5::{Digest as _, Md5};
 use tempfile::NamedTempFile;
 use tidemark_protocol::ValueRef;
+use tidemark_protocol::convert::{Converted, Origin};
 use tidemark_protocol::dump;
 
 /// SQL that is being written.
@@ -14,17 +15,7 @@ pub(super) struct Script {
     hash: Md5,
     bytes: u64,
     lines: u64,
-    places: Vec<Origin>,
-    /// What the user may want to know about the source.
-    notes: Vec<String>,
-    has_lines: bool,
-}
-
-/// From this line of the SQL on, each line came from one of the source.
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
-struct Origin {
-    line: u64,
-    source: u64,
+    converted: Converted,
 }
 
 /// SQL that is written.
@@ -32,9 +23,7 @@ pub(super) struct Written {
     pub(super) file: NamedTempFile,
     pub(super) md5: String,
     pub(super) bytes: u64,
-    places: Vec<Origin>,
-    /// Whether the source has lines that a message can name.
-    pub(super) has_lines: bool,
+    pub(super) converted: Converted,
 }
 
 impl Script {
@@ -45,26 +34,19 @@ impl Script {
             hash: Md5::new(),
             bytes: 0,
             lines: 0,
-            places: Vec::new(),
-            notes: Vec::new(),
-            has_lines: true,
+            converted: Converted::default(),
         })
     }
 
     /// SQL that is made of something without lines.
     pub(super) fn without_lines() -> anyhow::Result<Self> {
-        Ok(Self {
-            has_lines: false,
-            ..Self::new()?
-        })
+        let mut script = Self::new()?;
+        script.converted.origins = Some(Vec::new());
+        Ok(script)
     }
 
     pub(super) fn note(&mut self, text: String) {
-        self.notes.push(text);
-    }
-
-    pub(super) fn notes(&self) -> &[String] {
-        &self.notes
+        self.converted.notes.push(text);
     }
 
     /// Writes text of no special origin.
@@ -79,9 +61,10 @@ impl Script {
         let line = self.lines + 1;
         // Names may have line ends; values are written without.
         self.lines += 1 + text.iter().filter(|byte| **byte == b'\n').count() as u64;
-        let goes_on = |last: &Origin| source.checked_sub(last.source) == Some(line - last.line);
-        if !self.places.last().is_some_and(goes_on) {
-            self.places.push(Origin { line, source });
+        if self.converted.source_of(line) != Some(source) {
+            let source = Some(source);
+            let origins = self.converted.origins.get_or_insert_default();
+            origins.push(Origin { line, source });
         }
         self.write(text)?;
         self.write(b"\n")
@@ -94,18 +77,8 @@ impl Script {
             file: file.context("write a temporary file")?,
             md5: hash.iter().map(|byte| format!("{byte:02x}")).collect(),
             bytes: self.bytes,
-            places: self.places,
-            has_lines: self.has_lines,
+            converted: self.converted,
         })
-    }
-}
-
-impl Written {
-    /// The line of the source from which this line of the SQL came; none if it is the source.
-    pub(super) fn source_of(&self, line: u64) -> Option<u64> {
-        let after = self.places.partition_point(|origin| origin.line <= line);
-        let origin = self.places.get(after.checked_sub(1)?)?;
-        Some(origin.source + (line - origin.line))
     }
 }
 

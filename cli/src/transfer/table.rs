@@ -2,8 +2,8 @@
 
 use std::collections::HashSet;
 
-use anyhow::{Context as _, bail};
-use tidemark_client::{Client, Value};
+use anyhow::bail;
+use tidemark_protocol::convert::ColumnRow;
 
 use super::script::{Script, name as quoted};
 
@@ -74,37 +74,18 @@ impl Affinity {
 }
 
 impl Table {
-    /// What the database has under this name.
-    pub(super) async fn find(
-        client: &Client,
-        database: &str,
-        name: &str,
-    ) -> anyhow::Result<Option<Self>> {
-        const COLUMNS: &str = "SELECT s.name, x.name, x.type, x.\"notnull\" AND x.dflt_value IS NULL \
-            FROM sqlite_schema s, pragma_table_xinfo(s.name) x WHERE s.type IN ('table', 'view') \
-            AND s.name = ?1 COLLATE NOCASE AND x.hidden = 0 ORDER BY x.cid";
-        let rows = client.database(database).prepare(COLUMNS).bind(name).raw();
-        let rows = rows.await.context("read the schema")?.rows;
-        let mut found = None;
-        let mut columns = Vec::new();
-        for row in rows {
-            let [
-                Value::Text(table),
-                Value::Text(name),
-                Value::Text(declared),
-                required,
-            ] = row.as_slice()
-            else {
-                bail!("the node describes a column as {row:?}");
-            };
-            found = Some(table.clone());
-            columns.push(Column {
-                name: name.clone(),
-                affinity: Affinity::of(declared),
-                is_required: *required == Value::Integer(1),
+    /// The table that these rows describe. `None`: there is no such table.
+    pub(super) fn of(rows: Vec<ColumnRow>) -> Option<Self> {
+        let name = rows.first()?.0.clone();
+        let columns = rows
+            .into_iter()
+            .map(|(_, name, declared, required)| Column {
+                name,
+                affinity: Affinity::of(&declared),
+                is_required: required == 1,
             });
-        }
-        Ok(found.map(|name| Self { name, columns }))
+        let columns = columns.collect();
+        Some(Self { name, columns })
     }
 
     /// The columns that a header names, in its order.
@@ -158,7 +139,10 @@ pub(super) fn create(
     if columns.len() > COLUMNS_SHOWN {
         shown.push(format!("{} more", columns.len() - COLUMNS_SHOWN));
     }
-    script.note(format!("it is new, with {}", shown.join(", ")));
+    script.note(format!(
+        "the table {table} is new, with {}",
+        shown.join(", ")
+    ));
     let columns = columns
         .iter()
         .map(|column| quoted(&column.name) + column.affinity.declaration());

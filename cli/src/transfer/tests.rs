@@ -102,7 +102,7 @@ fn numbers_with_a_comma_are_kept_and_told() {
     let notes = |shape| {
         let mut script = Script::new().unwrap();
         csv::write(&mut script, text, "t", None, shape).unwrap();
-        script.notes().join("; ")
+        script.finish().unwrap().converted.notes.join("; ")
     };
     let told = notes(PLAIN);
     assert!(
@@ -114,7 +114,10 @@ fn numbers_with_a_comma_are_kept_and_told() {
         has_decimal_comma: true,
         ..PLAIN
     };
-    assert_eq!(notes(comma), "it is new, with id integer, price real");
+    assert_eq!(
+        notes(comma),
+        "the table t is new, with id integer, price real"
+    );
 }
 
 /// As spreadsheets write them where the comma is the decimal sign.
@@ -214,7 +217,7 @@ fn lines_of_the_sql_lead_back_to_those_of_the_file() {
     let text = "\n\na,b\r\n1,\"x\r\ny\"\r\n\r\n2,z\r\n";
     let (sql, script) = written(|script| csv::write(script, text, "t", None, PLAIN)).unwrap();
     assert_eq!(sql.lines().count(), 3);
-    let lines = [1, 2, 3].map(|line| script.source_of(line));
+    let lines = [1, 2, 3].map(|line| script.converted.source_of(line));
     assert_eq!(lines, [Some(3), Some(4), Some(7)]);
 }
 

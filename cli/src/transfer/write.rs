@@ -10,10 +10,22 @@ use tidemark_protocol::render::{AnswerLimit, ResultSink, StatementStatistics};
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) enum Form {
     Csv,
+    /// CSV with tabs between the cells.
+    Tsv,
     /// One list, an object a line.
     Json,
     /// An object a line and nothing else.
     JsonLines,
+}
+
+impl Form {
+    fn is_json(self) -> bool {
+        matches!(self, Self::Json | Self::JsonLines)
+    }
+
+    fn separator(self) -> u8 {
+        if self == Self::Tsv { b'\t' } else { b',' }
+    }
 }
 
 /// Writes the rows of one query.
@@ -44,12 +56,12 @@ impl<W: Write> Rows<W> {
     /// Names the columns, before the first row.
     pub(crate) fn begin(&mut self, names: Vec<String>) -> io::Result<()> {
         self.names = names;
-        if self.form != Form::Csv {
+        if self.form.is_json() {
             return Ok(());
         }
         for (index, name) in self.names.iter().enumerate() {
             if index > 0 {
-                self.line.push(b',');
+                self.line.push(self.form.separator());
             }
             cell(&mut self.line, &Value::from(name.as_str()));
         }
@@ -60,7 +72,7 @@ impl<W: Write> Rows<W> {
     /// Writes a row, a value per column.
     pub(crate) fn row(&mut self, values: &[Value]) -> io::Result<()> {
         let (before, after): (&[u8], &[u8]) = match self.form {
-            Form::Csv => (b"", b"\n"),
+            Form::Csv | Form::Tsv => (b"", b"\n"),
             Form::JsonLines => (b"{", b"}\n"),
             Form::Json if self.count == 0 => (b"[\n{", b"}"),
             Form::Json => (b",\n{", b"}"),
@@ -70,14 +82,14 @@ impl<W: Write> Rows<W> {
         for (index, value) in values.iter().enumerate() {
             let name = &self.names[index];
             // Of equal names an object has the last, as in D1's answers.
-            if self.form != Form::Csv && self.names[index + 1..].contains(name) {
+            if self.form.is_json() && self.names[index + 1..].contains(name) {
                 continue;
             }
             if !is_first {
-                self.line.push(b',');
+                self.line.push(self.form.separator());
             }
             is_first = false;
-            if self.form == Form::Csv {
+            if !self.form.is_json() {
                 cell(&mut self.line, value);
             } else {
                 json(&mut self.line, name);

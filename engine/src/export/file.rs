@@ -9,6 +9,7 @@ use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 
+use tidemark_protocol::convert::SQLITE_MAGIC;
 use tidemark_protocol::dump::{DumpOptions, DumpOutput};
 use tidemark_protocol::render::{AnswerLimit, ResultSink, StatementStatistics};
 use tidemark_protocol::{Rights, Rules, Statement, ValueRef};
@@ -20,8 +21,6 @@ use crate::ffi::{Code, Connection, InnerWal, Setup, VirtualWal};
 use crate::options::Limits;
 use crate::sql::{Access, RunError, Sql, Terms, Texts, engine_error};
 
-/// How each SQLite file begins that is not empty.
-const MAGIC: &[u8; 16] = b"SQLite format 3\0";
 /// How long another program may hold its lock.
 const LOCKED_MAX: Duration = Duration::from_secs(10);
 /// Longer than anybody waits: whoever asked is there and can end it.
@@ -73,10 +72,10 @@ impl SqliteFile {
         };
         let mut head = Vec::new();
         let file = std::fs::File::open(path).map_err(io)?;
-        file.take(MAGIC.len() as u64)
+        file.take(SQLITE_MAGIC.len() as u64)
             .read_to_end(&mut head)
             .map_err(io)?;
-        if head != MAGIC {
+        if head != SQLITE_MAGIC {
             let path = path.to_owned();
             return Err(FileError::Foreign { path });
         }

@@ -10,6 +10,7 @@ import "./databases.js";
 import "./create.js";
 import { grow } from "./query.js";
 import "./tables.js";
+import "./files.js";
 import "./stale.js";
 import "./slow.js";
 import { onLook, watch } from "./cluster.js";

@@ -1,5 +1,6 @@
 //! Files in transit, and the imports and exports that they are for: what the handlers of `transfer` share.
 
+mod converter;
 pub(crate) mod jobs;
 mod secret;
 pub(crate) mod shelf;
@@ -14,6 +15,7 @@ use tidemark_protocol::{Failure, FailureKind};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, SemaphorePermit, watch};
 use tokio::time::{Instant, sleep_until, timeout_at};
 
+use self::converter::Converter;
 use self::jobs::Jobs;
 pub(crate) use self::secret::{Etag, Secret};
 use self::shelf::Shelf;
@@ -52,6 +54,7 @@ pub(crate) struct Imported {
 pub(crate) struct Transfers {
     /// None: the node was given no place for files.
     spool: Option<Arc<Spool>>,
+    pub(crate) converter: Converter,
     running: Arc<Semaphore>,
     received: Semaphore,
     state: Mutex<Known>,
@@ -71,6 +74,7 @@ impl Transfers {
     pub(crate) fn new(spool: Option<Arc<Spool>>) -> Arc<Self> {
         Arc::new(Self {
             spool,
+            converter: Converter::default(),
             running: Arc::new(Semaphore::new(RUNNING_MAX)),
             received: Semaphore::new(RECEIVED_MAX),
             state: Mutex::default(),

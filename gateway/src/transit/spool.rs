@@ -31,6 +31,9 @@ const FILE_BYTES_MIN: u64 = 4096;
 /// How long a client should wait that met a full spool.
 const FULL_WAIT: Duration = Duration::from_secs(30);
 
+/// How the name of a folder begins in which a file is converted.
+pub(super) const WORKSHOP: &str = "converting-";
+
 /// Bounds on files in transit.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct SpoolConfig {
@@ -46,6 +49,8 @@ pub struct SpoolConfig {
     pub free_bytes_min: u64,
     /// How long a file, or a link to send one to, lasts. 1 h.
     pub age_max: Duration,
+    /// The program that converts files, see [`tidemark_protocol::convert`]. None: only SQL goes in and out.
+    pub converter: Option<PathBuf>,
 }
 
 impl SpoolConfig {
@@ -58,6 +63,7 @@ impl SpoolConfig {
             import_bytes_max: 5 << 30,
             free_bytes_min: 256 << 20,
             age_max: Duration::from_secs(3600),
+            converter: None,
         }
     }
 }
@@ -112,6 +118,9 @@ impl Spool {
             let path = entry?.path();
             if is_ours(&path) && path.is_file() {
                 std::fs::remove_file(path)?;
+            } else if is_workshop(&path) {
+                // A converter that outlived its node may still write there: then the next start removes it.
+                let _ = std::fs::remove_dir_all(path);
             }
         }
         Ok(Arc::new(Self {
@@ -175,11 +184,32 @@ impl Spool {
         }
     }
 
-    fn check_disk(&self) -> Result<(), SpoolError> {
-        let min = self.config.free_bytes_min;
+    /// Takes over a file on the same disk.
+    pub(super) fn adopt(self: &Arc<Self>, path: &Path) -> Result<Arc<Spooled>, SpoolError> {
+        let mut spooled = self.create()?.spooled;
+        spooled.bytes = path.metadata().map_err(io_at("find"))?.len();
+        spooled.counted.grow_to(spooled.bytes)?;
+        std::fs::rename(path, &spooled.path).map_err(io_at("move"))?;
+        Ok(Arc::new(spooled))
+    }
+
+    /// Bytes that more files may take now.
+    pub(super) fn room_bytes(&self) -> Result<u64, SpoolError> {
+        let used = self.used.load(Ordering::Relaxed);
+        let on_disk = self
+            .free_bytes()?
+            .saturating_sub(self.config.free_bytes_min);
+        Ok(on_disk.min(self.config.bytes_max.saturating_sub(used)))
+    }
+
+    fn free_bytes(&self) -> Result<u64, SpoolError> {
         let disk = rustix::fs::statvfs(&self.config.directory)
             .map_err(|error| io_at("look for room for")(error.into()))?;
-        let free = disk.f_bavail.saturating_mul(disk.f_frsize);
+        Ok(disk.f_bavail.saturating_mul(disk.f_frsize))
+    }
+
+    fn check_disk(&self) -> Result<(), SpoolError> {
+        let (free, min) = (self.free_bytes()?, self.config.free_bytes_min);
         if free < min.saturating_add(LOOK_EVERY_BYTES) {
             return Err(SpoolError::LowDisk { free, min });
         }
@@ -187,7 +217,12 @@ impl Spool {
     }
 }
 
-fn io_at(doing: &'static str) -> impl Fn(io::Error) -> SpoolError {
+fn is_workshop(path: &Path) -> bool {
+    let name = path.file_name().unwrap_or_default();
+    name.to_string_lossy().starts_with(WORKSHOP)
+}
+
+pub(super) fn io_at(doing: &'static str) -> impl Fn(io::Error) -> SpoolError {
     move |source| SpoolError::Io { doing, source }
 }
 

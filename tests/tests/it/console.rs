@@ -52,7 +52,7 @@ fn browser() -> Option<&'static str> {
 }
 
 /// A script that drives a browser, and says what it wants done meanwhile.
-struct Script {
+pub(crate) struct Script {
     process: Child,
     lines: BufReader<ChildStdout>,
     // Last: its files go when it has ended.
@@ -62,6 +62,11 @@ struct Script {
 impl Script {
     /// Starts it for the page at `url`. `None` where it cannot be had.
     async fn start(name: &str, url: &str) -> Option<Self> {
+        Self::start_with(name, url, &[]).await
+    }
+
+    /// Starts a script that takes more arguments.
+    pub(crate) async fn start_with(name: &str, url: &str, more: &[&Path]) -> Option<Self> {
         let browser = browser()?;
         let home = Workshop::open(SOURCES, &PARTS).await?;
         let mut command = Command::new("node");
@@ -69,6 +74,7 @@ impl Script {
             .current_dir(home.path())
             .arg(format!("test/{name}.mjs"))
             .args([url, browser])
+            .args(more)
             .stdin(Stdio::piped())
             .stdout(Stdio::piped());
         if let Some(pictures) = std::env::var_os("TIDEMARK_PICTURES") {
@@ -106,7 +112,7 @@ impl Script {
     }
 
     /// Waits until it has ended, and asserts that it ended well.
-    async fn ends(mut self) {
+    pub(crate) async fn ends(mut self) {
         let ending = spawn_blocking(move || {
             let ended = self.process.wait().expect("wait for node");
             (self, ended)

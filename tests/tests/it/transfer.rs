@@ -2,6 +2,7 @@
 //! the dump is the database, in Tidemark and in SQLite itself.
 
 mod commands;
+mod everyday;
 
 use std::fmt::Write as _;
 use std::sync::Arc;

@@ -11,7 +11,7 @@ use tidemark_client::SessionStart;
 use super::{Console, Form};
 use crate::shell::render;
 use crate::shell::transaction::TEXT_BYTES_MAX;
-use crate::transfer::{self, Place, Source};
+use crate::transfer::{self, Destination, Endpoint, Source};
 
 impl Console {
     /// Imports what these words say, as `tidemark import` does.
@@ -20,22 +20,14 @@ impl Console {
         words: &[String],
         out: &mut (dyn Write + Send),
     ) -> anyhow::Result<()> {
-        let source = match Source::typed(words) {
-            Ok(source) => source,
-            Err(error) if error.kind() == ErrorKind::DisplayHelp => {
-                write!(out, "{error}")?;
-                return Ok(());
-            }
-            Err(error) => {
-                let text = error.to_string();
-                bail!("{}", text.trim_start_matches("error: ").trim_end());
-            }
+        let Some(source) = understood(Source::typed(words), out)? else {
+            return Ok(());
         };
         if source.is_stdin() {
             bail!("the shell reads standard input itself: tidemark import takes a file from there");
         }
-        let place = self.place()?;
-        let work = transfer::into(&source, &place);
+        let endpoint = self.endpoint()?;
+        let work = transfer::into(&source, &endpoint);
         let bookmark = self
             .patiently(work, "stopped waiting; the import may still take effect")
             .await?;
@@ -51,14 +43,28 @@ impl Console {
         Ok(())
     }
 
+    /// Exports what these words say, as `tidemark export` does.
+    pub(super) async fn export(
+        &self,
+        words: &[String],
+        out: &mut (dyn Write + Send),
+    ) -> anyhow::Result<()> {
+        let Some(destination) = understood(Destination::typed(words), out)? else {
+            return Ok(());
+        };
+        let endpoint = self.endpoint()?;
+        let work = transfer::out_of(destination, &endpoint);
+        self.patiently(work, "stopped waiting").await
+    }
+
     /// Writes the database, or one table of it, as SQL.
     pub(super) async fn dump(
         &self,
         table: Option<String>,
         out: &mut (dyn Write + Send),
     ) -> anyhow::Result<()> {
-        let place = self.place()?;
-        let work = transfer::dump(&place, table);
+        let endpoint = self.endpoint()?;
+        let work = transfer::dump(&endpoint, table);
         let file = self.patiently(work, "stopped waiting").await?;
         let mut text = BufReader::new(File::open(file.path()).context("read the export")?);
         if self.form != Form::Dialogue {
@@ -71,9 +77,9 @@ impl Console {
         Ok(())
     }
 
-    fn place(&self) -> anyhow::Result<Place> {
+    fn endpoint(&self) -> anyhow::Result<Endpoint> {
         let name = self.opened()?.database.name();
-        self.target.place(&self.client, name)
+        self.target.endpoint(&self.client, name)
     }
 
     /// Waits: at a terminal until Ctrl-C, which elsewhere ends the program.
@@ -88,6 +94,21 @@ impl Console {
         tokio::select! {
             done = work => done,
             _ = tokio::signal::ctrl_c() => bail!(given_up),
+        }
+    }
+}
+
+/// The arguments of a command. `None`: its help was asked for, and is written.
+fn understood<T>(parsed: Result<T, clap::Error>, out: &mut dyn Write) -> anyhow::Result<Option<T>> {
+    match parsed {
+        Ok(arguments) => Ok(Some(arguments)),
+        Err(help) if help.kind() == ErrorKind::DisplayHelp => {
+            write!(out, "{help}")?;
+            Ok(None)
+        }
+        Err(error) => {
+            let text = error.to_string();
+            bail!("{}", text.trim_start_matches("error: ").trim_end());
         }
     }
 }

@@ -54,7 +54,12 @@ async fn sent(download: Download<Arc<Spooled>>) -> Result<Response, Failure> {
     let Download { file, name, .. } = download;
     let mut response = file.sent().await?;
     let headers = response.headers_mut();
-    headers.insert(CONTENT_TYPE, HeaderValue::from_static("application/sql"));
+    let media_type = if name.ends_with(".sql") {
+        "application/sql"
+    } else {
+        "application/octet-stream"
+    };
+    headers.insert(CONTENT_TYPE, HeaderValue::from_static(media_type));
     let disposition = format!("attachment; filename=\"{name}\"");
     let disposition = HeaderValue::try_from(disposition).expect("hex digits, dots and dashes");
     headers.insert(CONTENT_DISPOSITION, disposition);

@@ -10,6 +10,7 @@ use std::time::Duration;
 use axum::extract::{Request, State};
 use axum::response::Response;
 use serde::{Deserialize, Serialize};
+use tidemark_protocol::convert::{Conversion, FileFormat};
 use tidemark_protocol::dump::{DumpOptions, DumpOutput};
 use tidemark_protocol::{Bookmark, DatabaseId, Failure, FailureKind, Node};
 use tokio::sync::OwnedSemaphorePermit;
@@ -60,6 +61,7 @@ struct Body {
     output_format: Option<String>,
     current_bookmark: Option<String>,
     dump_options: Option<Options>,
+    file_format: Option<FileFormat>,
 }
 
 /// Which of the forms of text D1 knows is asked for does not matter: the one there is can be read by both.
@@ -72,7 +74,7 @@ struct Options {
 
 /// What is asked for.
 pub(super) enum Wish {
-    Begin(DumpOptions),
+    Begin(DumpOptions, FileFormat),
     Poll { at: String },
 }
 
@@ -83,6 +85,7 @@ impl Wish {
             output_format,
             current_bookmark,
             dump_options,
+            file_format,
         } = serde_json::from_slice(body)
             .map_err(|error| invalid(format!("The request is malformed: {error}")))?;
         match output_format.as_deref() {
@@ -122,12 +125,20 @@ impl Wish {
             );
             return Err(invalid(text));
         }
-        Ok(Self::Begin(options))
+        let format = file_format.unwrap_or_default();
+        if options.no_schema && format != FileFormat::Sql {
+            let text = format!(
+                "Invalid property: dump_options.no_schema => only for 'sql', not for '{}'",
+                format.ending()
+            );
+            return Err(invalid(text));
+        }
+        Ok(Self::Begin(options, format))
     }
 
     fn effect(&self) -> Effect {
         match self {
-            Self::Begin(_) => Effect::Writes,
+            Self::Begin(..) => Effect::Writes,
             Self::Poll { .. } => Effect::Looks,
         }
     }
@@ -148,7 +159,7 @@ pub(crate) async fn export<N: Node>(
         };
         let link = Link::back(&head.headers)?;
         let job = match wish {
-            Wish::Begin(options) => match begin(&gateway, database, options, at)? {
+            Wish::Begin(options, format) => match begin(&gateway, database, options, format, at)? {
                 Ok(job) => Some(job),
                 Err(Busy) => {
                     let refused = Outcome::<Exported>::Refused(Refused::new(Kind::Export, BUSY));
@@ -171,6 +182,7 @@ fn begin<N: Node>(
     gateway: &Arc<Gateway<N>>,
     database: DatabaseId,
     options: DumpOptions,
+    format: FileFormat,
     at: Bookmark,
 ) -> Result<Result<JobId, Busy>, Failure> {
     let transfers = &gateway.transfers;
@@ -196,7 +208,7 @@ fn begin<N: Node>(
         })
     };
     let run = async move {
-        run(&gateway, database, options, job, place).await;
+        run(&gateway, database, options, format, job, place).await;
         drop(ended);
     };
     // Let go: what goes wrong in it, a panic of the node included, is its end.
@@ -208,6 +220,7 @@ async fn run<N: Node>(
     gateway: &Gateway<N>,
     database: DatabaseId,
     options: DumpOptions,
+    format: FileFormat,
     job: JobId,
     place: Arc<OwnedSemaphorePermit>,
 ) {
@@ -215,12 +228,25 @@ async fn run<N: Node>(
     let tables = options.tables.len();
     info!(%database, no_schema, no_data, tables, "export begins");
     let transfers = &gateway.transfers;
-    let outcome = write(gateway, database, options, job, place).await;
+    let conversion = Conversion::FromSql(format, options.tables.clone());
+    let written = write(gateway, database, options, job, Arc::clone(&place));
+    let outcome = async {
+        let (sql, bookmark) = written.await?;
+        if format == FileFormat::Sql {
+            return Ok((sql, bookmark));
+        }
+        transfers.state().exports.say(job, "Converting...");
+        let (converter, spool) = (&transfers.converter, transfers.spool()?);
+        let (file, _) = converter.convert(spool, sql, conversion, RUN_MAX).await?;
+        Ok::<_, Failure>((file, bookmark))
+    };
+    let outcome = outcome.await;
+    drop(place);
     let now = Instant::now();
     let end = match outcome {
         Ok((file, bookmark)) => {
             info!(%database, bytes = file.bytes(), %bookmark, "export ended");
-            let name = format!("{database}.{bookmark}.sql");
+            let name = format!("{database}.{bookmark}.{}", format.ending());
             let secret = Secret(gateway.handles.random.bytes16());
             let age_max = transfers.spool().map(|spool| spool.config().age_max);
             let expires = now + age_max.unwrap_or_default();

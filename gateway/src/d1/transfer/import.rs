@@ -17,6 +17,7 @@ use axum::extract::{Request, State};
 use axum::response::Response;
 use serde::{Deserialize, Serialize};
 use serde_json::value::RawValue;
+use tidemark_protocol::convert::{Converted, SourceFile};
 use tidemark_protocol::node::{Answer, Import};
 use tidemark_protocol::{Bookmark, DatabaseId, Failure, FailureKind, Node, RequestId, Rights};
 use tokio::task::spawn_blocking;
@@ -26,6 +27,7 @@ use tracing::{info, warn};
 use super::link::{Link, Purpose};
 use super::opening::{Opened, open};
 use super::report::{Kind, Outcome, Refused, Report};
+use super::source::to_sql;
 use super::{BROKEN, OnDrop, RUN_MAX, file_name, text};
 use crate::access::guarded::carry;
 use crate::ask::Ask;
@@ -42,6 +44,8 @@ use crate::transit::spool::Spooled;
 use crate::transit::{Etag, Secret};
 use crate::transit::{HOLD, Imported, Known, Transfers};
 
+/// Characters of a file's name in a message.
+const NAME_SHOWN_MAX: usize = 100;
 /// D1's words for a poll that comes too late.
 const NOTHING: &str = "Not currently importing anything.";
 /// D1's words for a second import.
@@ -68,16 +72,19 @@ struct Body {
     etag: Option<String>,
     filename: Option<String>,
     current_bookmark: Option<String>,
+    source: Option<SourceFile>,
 }
 
 impl Action {
-    pub(super) fn parse(body: &[u8]) -> Result<Self, Failure> {
+    /// Also returns what the client says of a file that is to be converted.
+    pub(super) fn parse(body: &[u8]) -> Result<(Self, Option<SourceFile>), Failure> {
         let invalid = |text: String| Failure::new(FailureKind::BadRequest, text);
         let Body {
             action,
             etag,
             filename,
             current_bookmark,
+            source,
         } = serde_json::from_slice(body)
             .map_err(|error| invalid(format!("The request is malformed: {error}")))?;
         let required = |name: &str| invalid(format!("Invalid property: {name} => Required"));
@@ -86,7 +93,7 @@ impl Action {
             etag.parse()
                 .map_err(|error| invalid(format!("Invalid property: etag => {error}")))
         };
-        match action.as_deref() {
+        let action = match action.as_deref() {
             Some("init") => Ok(Self::Init(etag()?)),
             Some("ingest") => Ok(Self::Ingest {
                 etag: etag()?,
@@ -99,7 +106,8 @@ impl Action {
                 "Invalid property: action => '{other}' is none of 'init', 'ingest' and 'poll'"
             ))),
             None => Err(required("action")),
-        }
+        };
+        Ok((action?, source))
     }
 
     fn effect(&self) -> Effect {
@@ -129,7 +137,7 @@ pub(crate) async fn import<N: Node>(
     let (head, body) = request.into_parts();
     let work = async {
         let call = Call::read(&gateway, path, &head, body).await?;
-        let action = Action::parse(call.body())?;
+        let (action, source) = Action::parse(call.body())?;
         let (database, at) = match open(&call, action.effect()).await? {
             Opened::Elsewhere(response) => return Ok(response),
             Opened::Here(database, at) => (database, at),
@@ -146,7 +154,7 @@ pub(crate) async fn import<N: Node>(
                 } else {
                     Step::Ingest
                 };
-                match begin(&gateway, database, etag, step, &call.ask, at)? {
+                match begin(&gateway, database, etag, source, step, &call.ask, at)? {
                     Begun::Job(job) => Some(job),
                     Begun::Busy => return Ok(refusal(Refused::new(Kind::Import, BUSY))),
                     Begun::NoFile if step == Step::Init => {
@@ -213,6 +221,7 @@ fn begin<N: Node>(
     gateway: &Arc<Gateway<N>>,
     database: DatabaseId,
     etag: Etag,
+    source: Option<SourceFile>,
     step: Step,
     ask: &Ask,
     at: Bookmark,
@@ -256,7 +265,7 @@ fn begin<N: Node>(
         })
     };
     let run = async move {
-        run(&gateway, database, etag, upload, job).await;
+        run(&gateway, database, etag, upload, source, job).await;
         drop(ended);
         drop(place);
     };
@@ -270,6 +279,7 @@ async fn run<N: Node>(
     database: DatabaseId,
     etag: Etag,
     upload: Upload<Arc<Spooled>>,
+    source: Option<SourceFile>,
     job: JobId,
 ) {
     let Upload {
@@ -285,7 +295,12 @@ async fn run<N: Node>(
     let deadline = RUN_MAX.min(until);
     let bytes = file.bytes();
     info!(%database, bytes, %request, "import begins");
-    let outcome = execute(gateway, database, file, request, deadline).await;
+    let outcome = match source {
+        None => execute(gateway, database, file, request, deadline).await,
+        Some(source) => {
+            convert_and_execute(gateway, database, (file, source), request, deadline, job).await
+        }
+    };
     match &outcome {
         Ok(Imported { num_queries, .. }) => info!(%database, %request, num_queries, "import ended"),
         Err(failure) => {
@@ -312,6 +327,31 @@ async fn run<N: Node>(
     state.imports.end(job, end, Instant::now());
     drop(state);
     gateway.transfers.tell_end();
+}
+
+/// Imports a file that is not SQL. A failure names the place in that file.
+async fn convert_and_execute<N: Node>(
+    gateway: &Gateway<N>,
+    database: DatabaseId,
+    (file, source): (Arc<Spooled>, SourceFile),
+    request: RequestId,
+    deadline: Duration,
+    job: JobId,
+) -> Result<Imported, Failure> {
+    let begun = Instant::now();
+    let name: String = source.name.chars().take(NAME_SHOWN_MAX).collect();
+    let located = |converted: &Converted, failure: Failure| Failure {
+        message: converted.locate(&name, &failure.message),
+        ..failure
+    };
+    let sql = to_sql(gateway, database, file, source, deadline).await;
+    let (sql, converted) = sql.map_err(|failure| located(&Converted::default(), failure))?;
+    for note in &converted.notes {
+        gateway.transfers.state().imports.say(job, note);
+    }
+    let left = deadline.saturating_sub(begun.elapsed());
+    let imported = execute(gateway, database, sql, request, left).await;
+    imported.map_err(|failure| located(&converted, failure))
 }
 
 async fn execute<N: Node>(
@@ -389,7 +429,7 @@ async fn told(
 }
 
 fn missing(filename: &str) -> Refused {
-    let shown: String = filename.chars().take(100).collect();
+    let shown: String = filename.chars().take(NAME_SHOWN_MAX).collect();
     Refused::new(
         Kind::Import,
         format!("Input file {shown} missing or invalid"),

@@ -30,6 +30,7 @@ pub(crate) mod import;
 mod link;
 mod opening;
 mod report;
+mod source;
 #[cfg(test)]
 mod tests;
 mod text;

@@ -4,6 +4,7 @@ use std::fs::File;
 use std::io::{self, BufReader, Read, Seek};
 use std::sync::Arc;
 
+use tidemark_protocol::convert::SQLITE_MAGIC;
 use tidemark_protocol::{Failure, FailureKind};
 
 use crate::transit::spool::{Spool, Spooled};
@@ -16,7 +17,7 @@ const BUFFER_BYTES: usize = 64 << 10;
 /// How files begin that people take for SQL, and what to do with them.
 const OTHERS: [(&[u8], &str); 3] = [
     (
-        b"SQLite format 3\0",
+        SQLITE_MAGIC,
         "a SQLite database, not SQL: import it with `tidemark import FILE`, or write it as SQL with `sqlite3 FILE .dump`",
     ),
     (b"\x1f\x8b", "compressed with gzip: unpack it first"),
@@ -102,7 +103,7 @@ fn refused(text: String) -> Failure {
     Failure::new(FailureKind::BadRequest, text)
 }
 
-fn unreadable(error: &io::Error) -> Failure {
+pub(super) fn unreadable(error: &io::Error) -> Failure {
     let text = format!("this node cannot read the file that was uploaded: {error}");
     Failure::new(FailureKind::Internal, text)
 }

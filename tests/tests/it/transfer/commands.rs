@@ -18,7 +18,7 @@ async fn run(node: &Node, directory: &Path, words: &[&str]) -> Output {
     command.output().await.expect("run the program")
 }
 
-async fn works(node: &Node, directory: &Path, words: &[&str]) -> String {
+pub(super) async fn works(node: &Node, directory: &Path, words: &[&str]) -> String {
     let output = run(node, directory, words).await;
     let errors = String::from_utf8_lossy(&output.stderr);
     assert!(output.status.success(), "{words:?}: {errors}");
@@ -73,7 +73,14 @@ async fn files_of_each_kind_go_in_and_come_out() {
     );
 
     // All of one state, in each form; and back.
-    for name in ["out.sql", "out.sqlite", "out.csv", "out.json", "out.jsonl"] {
+    for name in [
+        "out.sql",
+        "out.sqlite",
+        "out.csv",
+        "out.tsv",
+        "out.json",
+        "out.jsonl",
+    ] {
         works(
             node,
             folder,
@@ -105,6 +112,8 @@ async fn files_of_each_kind_go_in_and_come_out() {
             "{name}"
         );
     }
+    let tabs = std::fs::read_to_string(folder.join("out.tsv")).expect("written");
+    assert!(tabs.starts_with("id\tname\tnote\n1\tZürich\t"), "{tabs}");
     let printed = works(
         node,
         folder,

@@ -1,0 +1,84 @@
+//! `tidemark convert`: the process in which a node converts a file. [`tidemark_protocol::convert`] says how it is asked.
+
+use std::fs;
+use std::path::{Path, PathBuf};
+use std::sync::OnceLock;
+
+use anyhow::{Context as _, bail};
+use rustix::process::{Resource, Rlimit, setrlimit};
+use tidemark_engine::{FileError, bound_statement_memory};
+use tidemark_protocol::convert::{Conversion, Converted, INPUT, JOB, Job, OUTPUT};
+
+use super::table::Table;
+use super::{export, source};
+
+/// Memory of the one statement that runs.
+const STATEMENT_BYTES_MAX: u64 = 128 << 20;
+/// Jumps between the lines of a source and those of its SQL that the node is told of. It holds them in memory.
+const ORIGINS_MAX: usize = 200_000;
+
+/// Unset where another program, such as a test, runs a node.
+static PROGRAM: OnceLock<PathBuf> = OnceLock::new();
+
+/// Lets the nodes of this process start its program to convert files.
+pub(crate) fn offer() {
+    // On Linux this stays the running version when an upgrade replaces the file.
+    let running = Some(PathBuf::from("/proc/self/exe")).filter(|path| path.exists());
+    if let Some(program) = running.or_else(|| std::env::current_exe().ok()) {
+        PROGRAM.get_or_init(|| program);
+    }
+}
+
+/// The program that converts files, if there is one.
+pub(crate) fn program() -> Option<PathBuf> {
+    PROGRAM.get().cloned()
+}
+
+/// Does the job in the working directory.
+pub(crate) fn run() -> anyhow::Result<()> {
+    let job = fs::read(JOB).with_context(|| format!("read {JOB}"))?;
+    let Job {
+        conversion,
+        file_bytes_max,
+    } = serde_json::from_slice(&job)?;
+    confine(file_bytes_max);
+    let input = Path::new(INPUT);
+    let mut converted = match conversion {
+        Conversion::ToSql(file, columns) => {
+            let script = source::script(&file.into(), input, Table::of(columns).as_ref());
+            // The node names the file as its client knows it.
+            if let Err(error) = &script
+                && let Some(FileError::Sqlite { reason, .. }) = error.downcast_ref()
+            {
+                bail!("{reason}");
+            }
+            let script = script?;
+            script.file.persist(OUTPUT)?;
+            script.converted
+        }
+        Conversion::FromSql(format, tables) => {
+            let made = export::convert(input, format, &tables, Path::new("."))?;
+            fs::rename(made, OUTPUT)?;
+            Converted::default()
+        }
+    };
+    if let Some(origins) = &mut converted.origins
+        && origins.len() > ORIGINS_MAX
+    {
+        origins.truncate(ORIGINS_MAX + 1);
+        origins[ORIGINS_MAX].source = None;
+    }
+    Ok(serde_json::to_writer(std::io::stdout(), &converted)?)
+}
+
+/// Keeps this process from taking the node's disk or memory.
+fn confine(file_bytes_max: u64) {
+    bound_statement_memory(STATEMENT_BYTES_MAX);
+    for (resource, max) in [(Resource::Fsize, file_bytes_max), (Resource::Core, 0)] {
+        let (current, maximum) = (Some(max), Some(max));
+        // Fails only where the limit is lower already.
+        let _ = setrlimit(resource, Rlimit { current, maximum });
+    }
+    // If memory runs out all the same, Linux ends this process first. Other systems have no such file.
+    let _ = fs::write("/proc/self/oom_score_adj", "1000");
+}

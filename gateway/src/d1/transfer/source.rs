@@ -1,0 +1,108 @@
+//! An uploaded file that is not SQL: what its conversion needs, and who may ask for it.
+
+use std::path::Path;
+use std::sync::Arc;
+use std::time::Duration;
+
+use serde::Deserialize;
+use tidemark_protocol::contract::DEADLINE_DEFAULT;
+use tidemark_protocol::convert::{
+    COLUMNS, ColumnRow, Conversion, Converted, SQLITE_MAGIC, SourceFile, table_for,
+};
+use tidemark_protocol::render::{RowShape, ValueForm};
+use tidemark_protocol::{
+    DatabaseId, Execute, Executed, Failure, FailureKind, Freshness, Node, OnMiss, ReadContract,
+    Right, Rights, Rules, Statement, Value,
+};
+use tokio::io::AsyncReadExt;
+
+use super::text::unreadable;
+use crate::gateway::Gateway;
+use crate::handover::settled;
+use crate::transit::spool::Spooled;
+
+/// Largest text that is converted. The converter holds it in memory, beside the node.
+const TEXT_BYTES_MAX: u64 = 64 << 20;
+
+/// The file as SQL for this database.
+pub(super) async fn to_sql<N: Node>(
+    gateway: &Gateway<N>,
+    database: DatabaseId,
+    file: Arc<Spooled>,
+    source: SourceFile,
+    within: Duration,
+) -> Result<(Arc<Spooled>, Converted), Failure> {
+    let bytes = file.bytes();
+    if is_sqlite(&file).await.map_err(|error| unreadable(&error))? {
+        // SQLite is C, and the converter can read the node's files: a crafted database might reach all others.
+        let allowed = gateway.node.check_everywhere(Right::Administer);
+        allowed.map_err(|refusal| {
+            let text = format!("a node opens SQLite files for administrators of the cluster alone; use `tidemark import`: {refusal}");
+            Failure::new(refusal.kind, text)
+        })?;
+    } else if bytes > TEXT_BYTES_MAX {
+        let text = format!(
+            "the file has {bytes} bytes, a node converts at most {TEXT_BYTES_MAX}: use `tidemark import`"
+        );
+        return Err(Failure::new(FailureKind::TooLarge, text));
+    }
+    let table = table_for(Path::new(&source.name), source.table.as_deref());
+    let conversion = Conversion::ToSql(source, columns(gateway, database, table).await?);
+    let (converter, spool) = (&gateway.transfers.converter, gateway.transfers.spool()?);
+    converter.convert(spool, file, conversion, within).await
+}
+
+async fn is_sqlite(file: &Spooled) -> std::io::Result<bool> {
+    let mut head = Vec::new();
+    let file = tokio::fs::File::open(file.path()).await?;
+    file.take(SQLITE_MAGIC.len() as u64)
+        .read_to_end(&mut head)
+        .await?;
+    Ok(head == SQLITE_MAGIC)
+}
+
+/// The answer to [`COLUMNS`].
+#[derive(Deserialize)]
+struct Listed {
+    results: Rows,
+}
+
+#[derive(Deserialize)]
+struct Rows {
+    rows: Vec<ColumnRow>,
+}
+
+async fn columns<N: Node>(
+    gateway: &Gateway<N>,
+    database: DatabaseId,
+    table: String,
+) -> Result<Vec<ColumnRow>, Failure> {
+    let read = gateway.node.execute(Execute {
+        database,
+        statements: vec![Statement {
+            sql: COLUMNS.to_owned(),
+            params: vec![Value::Text(table)],
+        }],
+        request: None,
+        read: ReadContract::Primary,
+        freshness: Freshness::Any,
+        deadline: DEADLINE_DEFAULT,
+        on_miss: OnMiss::Error,
+        shape: RowShape::Arrays.into(),
+        form: ValueForm::D1,
+        rules: Rules::Request,
+        rights: Rights::NONE,
+        run_max: None,
+    });
+    let Executed::Answer(answer) = settled(DEADLINE_DEFAULT, read).await? else {
+        let text = "this node does not lead its cell any more; nothing was imported";
+        return Err(Failure::new(FailureKind::Unavailable, text));
+    };
+    let [listed]: [Listed; 1] = serde_json::from_slice(&answer.results).map_err(|error| {
+        Failure::new(
+            FailureKind::Internal,
+            format!("read the columns of the table: {error}"),
+        )
+    })?;
+    Ok(listed.results.rows)
+}
