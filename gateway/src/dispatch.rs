@@ -1,7 +1,7 @@
 //! Which way a request goes: past the router, or through it.
 //!
 //! A router looks for a path among all of them, takes the names out of it piece by piece, and boxes the answer on its way
-//! back: a tenth of a point read. Nearly every request is a query, so its two paths are looked for first. What happens
+//! back: a tenth of a point read. Nearly every request is a query, so its paths are looked for first. What happens
 //! behind them is the same; what is written in another way, with encoded names for instance, takes the router's.
 
 use std::convert::Infallible;
@@ -10,7 +10,7 @@ use std::sync::Arc;
 
 use axum::Router;
 use axum::body::Body;
-use axum::extract::Request;
+use axum::extract::{Request, State};
 use axum::response::Response;
 use bytes::Bytes;
 use futures_util::future::BoxFuture;
@@ -22,23 +22,29 @@ use crate::gateway::Gateway;
 use crate::hrana;
 use crate::query::{self, Asked};
 
-type Query = dyn Fn(Asked, Request) -> BoxFuture<'static, Response> + Send + Sync;
+type Handler<P> = dyn Fn(P, Request) -> BoxFuture<'static, Response> + Send + Sync;
 
 /// The routes of a node, as [`crate::serve()`] takes them.
 #[derive(Clone)]
 pub struct Dispatch {
-    query: Arc<Query>,
+    query: Arc<Handler<Asked>>,
+    pipeline: Arc<Handler<hrana::Named>>,
     router: Router,
 }
 
 impl Dispatch {
     pub(crate) fn new<N: Node>(gateway: Arc<Gateway<N>>, router: Router) -> Self {
+        let state = State(Arc::clone(&gateway));
+        let pipeline = move |named, request| -> BoxFuture<'static, Response> {
+            Box::pin(hrana::pipeline_of(state.clone(), named, request))
+        };
         let query = move |asked, request| -> BoxFuture<'static, Response> {
             let gateway = Arc::clone(&gateway);
             Box::pin(async move { query::run(&gateway, asked, request).await })
         };
         Self {
             query: Arc::new(query),
+            pipeline: Arc::new(pipeline),
             router,
         }
     }
@@ -55,9 +61,13 @@ impl Dispatch {
     where
         B: HttpBody<Data = Bytes, Error: Into<axum::BoxError>> + Send + 'static,
     {
-        match query::asked(request.method(), request.uri().path()) {
-            Some(asked) => Ok((self.query)(asked, request.map(Body::new)).await),
-            None => self.router.call(hrana::tidied(request)).await,
+        let (method, path) = (request.method(), request.uri().path());
+        if let Some(asked) = query::asked(method, path) {
+            Ok((self.query)(asked, request.map(Body::new)).await)
+        } else if let Some(named) = hrana::asked(method, path) {
+            Ok((self.pipeline)(named, request.map(Body::new)).await)
+        } else {
+            self.router.call(hrana::tidied(request)).await
         }
     }
 }

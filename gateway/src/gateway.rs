@@ -5,7 +5,7 @@ use std::pin::Pin;
 use std::sync::Arc;
 
 use axum::http::request::Parts;
-use axum::http::{HeaderMap, HeaderName, HeaderValue};
+use axum::http::{HeaderMap, HeaderName, HeaderValue, StatusCode};
 use axum::response::Response;
 use futures_util::FutureExt;
 use tidemark_protocol::{Failure, FailureKind, Node, headers};
@@ -27,6 +27,20 @@ use crate::trace;
 use crate::transit::Transfers;
 
 const SERVED_BY: HeaderName = HeaderName::from_static(headers::SERVED_BY);
+
+/// What a request is answered with: a response, or a message on a WebSocket.
+pub(crate) trait Answer {
+    /// Adds the name of this node where there is a place for it. Returns the status for metrics and traces.
+    fn finish(&mut self, served_by: &HeaderValue) -> StatusCode;
+}
+
+impl Answer for Response {
+    fn finish(&mut self, served_by: &HeaderValue) -> StatusCode {
+        let header = self.headers_mut().entry(SERVED_BY);
+        header.or_insert_with(|| served_by.clone());
+        self.status()
+    }
+}
 
 /// The HTTP face of `node`.
 pub(crate) struct Gateway<N> {
@@ -87,13 +101,13 @@ impl<N: Node> Gateway<N> {
     }
 
     /// The same, with `refuse` to make an answer of what goes wrong.
-    pub(crate) fn answer_as(
+    pub(crate) fn answer_as<A: Answer>(
         &self,
-        refuse: fn(&Failure) -> Response,
+        refuse: fn(&Failure) -> A,
         route: Route,
         head: &Parts,
-        work: impl Future<Output = Result<Response, Failure>>,
-    ) -> impl Future<Output = Response> {
+        work: impl Future<Output = Result<A, Failure>>,
+    ) -> impl Future<Output = A> {
         let now = self.handles.clock.unix_ms();
         let is_revoked = |token: &str| self.node.is_revoked(token);
         let admitted = self.tokens.check(head, now, is_revoked);
@@ -111,15 +125,15 @@ impl<N: Node> Gateway<N> {
         self.frame(envelope::failure, route, head, admitted, Box::pin(work))
     }
 
-    async fn frame(
+    async fn frame<A: Answer>(
         &self,
-        refuse: fn(&Failure) -> Response,
+        refuse: fn(&Failure) -> A,
         route: Route,
         head: &Parts,
         (who, leave): (Who, Result<Leave, Failure>),
         // Boxed also because handlers around a node's futures nest deeper than the compiler is ready to follow.
-        work: Pin<Box<impl Future<Output = Result<Response, Failure>>>>,
-    ) -> Response {
+        work: Pin<Box<impl Future<Output = Result<A, Failure>>>>,
+    ) -> A {
         let counted = self.handles.metrics.begin(route);
         let span = trace::request(route, head, leave.is_ok());
         let admitted = async {
@@ -137,13 +151,12 @@ impl<N: Node> Gateway<N> {
                 Err(Failure::new(FailureKind::Internal, "internal error"))
             }
         };
-        let response = outcome.unwrap_or_else(|failure| {
+        let mut response = outcome.unwrap_or_else(|failure| {
             trace::failed(&span, &failure);
             note(route, &head.headers, &failure);
             refuse(&failure)
         });
-        let response = self.signed(response);
-        let status = response.status().as_u16();
+        let status = response.finish(&self.served_by).as_u16();
         trace::answered(&span, status);
         counted.answered(status);
         response
@@ -151,10 +164,7 @@ impl<N: Node> Gateway<N> {
 
     /// The response with the name of this node, unless it came from another.
     pub(crate) fn signed(&self, mut response: Response) -> Response {
-        response
-            .headers_mut()
-            .entry(SERVED_BY)
-            .or_insert_with(|| self.served_by.clone());
+        response.finish(&self.served_by);
         response
     }
 }

@@ -79,18 +79,21 @@ pub(crate) struct Gate {
 }
 
 /// One of the requests that may be going on at once.
-pub(crate) struct Place<'g>(&'g Gate);
+pub(crate) struct Admission<'g>(&'g Gate);
 
-impl Drop for Place<'_> {
+impl Drop for Admission<'_> {
     fn drop(&mut self) {
         self.0.inside.fetch_sub(1, Ordering::Relaxed);
     }
 }
 
+/// A share of the memory for bodies. `None`: too small to count.
+pub(crate) type Held = Option<OwnedSemaphorePermit>;
+
 /// A body in memory, counted as long as this lives.
 pub(crate) struct HeldBody {
     pub(crate) bytes: Bytes,
-    _counted: Option<OwnedSemaphorePermit>,
+    _counted: Held,
 }
 
 impl Gate {
@@ -108,13 +111,23 @@ impl Gate {
     }
 
     /// A place for one request, given back when dropped.
-    pub(crate) fn enter(&self) -> Result<Place<'_>, Failure> {
+    pub(crate) fn enter(&self) -> Result<Admission<'_>, Failure> {
         let before = self.inside.fetch_add(1, Ordering::Relaxed);
-        let place = Place(self);
+        let place = Admission(self);
         if before >= self.limits.requests_max {
             return Err(overloaded());
         }
         Ok(place)
+    }
+
+    /// Counts bytes that a WebSocket holds among the bodies, until the result is dropped.
+    pub(crate) fn hold(&self, bytes: usize) -> Result<Held, Failure> {
+        let mut counted = Counted {
+            units: &self.body_units,
+            permit: None,
+        };
+        counted.grow(bytes)?;
+        Ok(counted.permit)
     }
 
     /// Reads a whole body by `expires`. Of one that is refused the rest is thrown away until then: how long

@@ -1,24 +1,17 @@
-//! What libSQL's remote clients send: the requests of Hrana over HTTP, versions 2 and 3, as JSON.
+//! What libSQL's remote clients send: the requests of Hrana over HTTP and WebSockets, as JSON.
 //!
 //! Integers come as strings or as numbers, blobs with padding or without, and a list may be missing or null: each of
 //! these is what some client sends. What is not known here is passed over.
 
-use base64::Engine as _;
-use base64::alphabet::STANDARD;
-use base64::engine::{DecodePaddingMode, GeneralPurpose, GeneralPurposeConfig};
-use serde::de::{Deserializer, Error};
+mod fields;
+
 use serde::{Deserialize, Serialize};
 
+use self::fields::{Fields, MessageFields, StmtFields, ValueFields};
 use crate::value::Value;
 
-/// Takes padding and its absence.
-const BASE64: GeneralPurpose = GeneralPurpose::new(
-    &STANDARD,
-    GeneralPurposeConfig::new().with_decode_padding_mode(DecodePaddingMode::Indifferent),
-);
-
 /// The body of `pipeline`.
-#[derive(Clone, PartialEq, Debug, Deserialize)]
+#[derive(Clone, PartialEq, Debug, Deserialize, Serialize)]
 pub struct Pipeline {
     /// Which stream goes on; none: a new one begins.
     pub baton: Option<String>,
@@ -27,7 +20,7 @@ pub struct Pipeline {
 }
 
 /// The body of `cursor`.
-#[derive(Clone, PartialEq, Debug, Deserialize)]
+#[derive(Clone, PartialEq, Debug, Deserialize, Serialize)]
 pub struct Cursor {
     /// As in [`Pipeline`].
     pub baton: Option<String>,
@@ -36,8 +29,8 @@ pub struct Cursor {
 }
 
 /// One request of a stream.
-#[derive(Clone, PartialEq, Debug, Deserialize)]
-#[serde(tag = "type", rename_all = "snake_case")]
+#[derive(Clone, PartialEq, Debug, Deserialize, Serialize)]
+#[serde(tag = "type", rename_all = "snake_case", try_from = "Fields")]
 pub enum Request {
     /// End the stream.
     Close,
@@ -79,8 +72,60 @@ pub enum Request {
     GetAutocommit,
 }
 
+impl Request {
+    /// Its `type`, which is also that of its response.
+    pub fn name(&self) -> &'static str {
+        match self {
+            Self::Close => "close",
+            Self::Execute { .. } => "execute",
+            Self::Batch { .. } => "batch",
+            Self::Sequence { .. } => "sequence",
+            Self::Describe { .. } => "describe",
+            Self::StoreSql { .. } => "store_sql",
+            Self::CloseSql { .. } => "close_sql",
+            Self::GetAutocommit => "get_autocommit",
+        }
+    }
+}
+
+/// What a client sends over a WebSocket.
+#[derive(Clone, PartialEq, Debug, Deserialize)]
+#[serde(try_from = "MessageFields")]
+pub enum Message {
+    /// The token for the requests that follow.
+    Hello(Option<String>),
+    /// A request, with the number by which it is answered.
+    Request(i32, SocketRequest),
+}
+
+/// A request over a WebSocket. The client numbers its streams, texts and cursors.
+#[derive(Clone, PartialEq, Debug)]
+pub enum SocketRequest {
+    /// Begin a stream.
+    OpenStream(i32),
+    /// A request of this stream.
+    InStream(i32, Request),
+    /// Keep a text for all streams.
+    StoreSql(i32, String),
+    /// Forget a text.
+    CloseSql(i32),
+    /// Run a batch whose results are fetched in pieces.
+    OpenCursor {
+        /// The stream to run it in.
+        stream: i32,
+        /// The number of the new cursor.
+        cursor: i32,
+        /// What to run.
+        batch: Batch,
+    },
+    /// Fetch at most so many entries of a cursor.
+    FetchCursor(i32, usize),
+    /// Forget a cursor.
+    CloseCursor(i32),
+}
+
 /// SQL, or the number under which the stream keeps it.
-#[derive(Clone, PartialEq, Eq, Debug, Default, Deserialize)]
+#[derive(Clone, PartialEq, Eq, Debug, Default, Deserialize, Serialize)]
 pub struct Text {
     /// The text itself.
     pub sql: Option<String>,
@@ -89,7 +134,8 @@ pub struct Text {
 }
 
 /// A statement with its values.
-#[derive(Clone, PartialEq, Debug, Default, Deserialize)]
+#[derive(Clone, PartialEq, Debug, Default, Deserialize, Serialize)]
+#[serde(from = "StmtFields")]
 pub struct Stmt {
     /// Its text.
     #[serde(flatten)]
@@ -103,7 +149,7 @@ pub struct Stmt {
 }
 
 /// A value by name.
-#[derive(Clone, PartialEq, Debug, Deserialize)]
+#[derive(Clone, PartialEq, Debug, Deserialize, Serialize)]
 pub struct NamedArgument {
     /// The name of the parameter, with the character before it or without.
     pub name: String,
@@ -112,14 +158,14 @@ pub struct NamedArgument {
 }
 
 /// Statements under conditions.
-#[derive(Clone, PartialEq, Debug, Default, Deserialize)]
+#[derive(Clone, PartialEq, Debug, Default, Deserialize, Serialize)]
 pub struct Batch {
     /// In order.
     pub steps: Vec<Step>,
 }
 
 /// One of them.
-#[derive(Clone, PartialEq, Debug, Default, Deserialize)]
+#[derive(Clone, PartialEq, Debug, Default, Deserialize, Serialize)]
 pub struct Step {
     /// When to run it; always if there is none.
     pub condition: Option<Condition>,
@@ -128,7 +174,7 @@ pub struct Step {
 }
 
 /// What must be true of earlier steps.
-#[derive(Clone, PartialEq, Eq, Debug, Deserialize)]
+#[derive(Clone, PartialEq, Eq, Debug, Deserialize, Serialize)]
 #[serde(tag = "type", rename_all = "snake_case")]
 pub enum Condition {
     /// This one ran and did not fail.
@@ -161,55 +207,12 @@ pub enum Condition {
 }
 
 /// A value as it is sent.
-#[derive(Clone, PartialEq, Debug)]
+#[derive(Clone, PartialEq, Debug, Deserialize, Serialize)]
+#[serde(try_from = "ValueFields", into = "ValueFields")]
 pub struct Argument(pub Value);
 
-impl<'de> Deserialize<'de> for Argument {
-    fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
-        #[derive(Deserialize)]
-        #[serde(tag = "type", rename_all = "snake_case")]
-        enum Sent {
-            Null,
-            Integer { value: Integer },
-            Float { value: f64 },
-            Text { value: String },
-            Blob { base64: String },
-        }
-        #[derive(Deserialize)]
-        #[serde(untagged)]
-        enum Integer {
-            Number(i64),
-            Text(String),
-        }
-        Ok(Self(match Sent::deserialize(deserializer)? {
-            Sent::Null => Value::Null,
-            Sent::Integer {
-                value: Integer::Number(integer),
-            } => Value::Integer(integer),
-            Sent::Integer {
-                value: Integer::Text(text),
-            } => {
-                let integer = text.parse();
-                Value::Integer(integer.map_err(|error| {
-                    D::Error::custom(format!("'{text}' is no 64-bit integer: {error}"))
-                })?)
-            }
-            Sent::Float { value } => Value::Real(value),
-            Sent::Text { value } => Value::Text(value),
-            Sent::Blob { base64 } => {
-                let bytes = BASE64.decode(base64);
-                Value::Blob(
-                    bytes.map_err(|error| {
-                        D::Error::custom(format!("a blob is not base64: {error}"))
-                    })?,
-                )
-            }
-        }))
-    }
-}
-
 /// Why a statement was not run, or failed: the error of a result.
-#[derive(Clone, PartialEq, Eq, Debug, Serialize)]
+#[derive(Clone, PartialEq, Eq, Debug, Deserialize, Serialize)]
 pub struct Refusal {
     /// For people.
     pub message: String,

@@ -16,6 +16,7 @@ use tidemark_protocol::render::RowShape;
 use tidemark_protocol::standing::Mode;
 use tidemark_protocol::{Node, Statement};
 
+use super::baton::check_expanded;
 use super::stream::{Failed, JOURNAL_MODE, NOTHING, Ready, Stop, Stream, wanted};
 use super::text::{Kind, certainly_reads};
 
@@ -111,12 +112,17 @@ fn program<N: Node>(
         runs: Vec::new(),
         broken: None,
     };
+    let mut bytes = 0;
     for step in &batch.steps[begin + 1..] {
         if !runs(step, outcomes, false) {
             outcomes.push(Outcome::Skipped);
             continue;
         }
-        let Ready { kind, statement } = match stream.ready(&step.stmt) {
+        let ready = stream.ready(&step.stmt).and_then(|ready| {
+            bytes += ready.statement.sql.len();
+            check_expanded(bytes, stream.gateway.gate.limits()).map(|()| ready)
+        });
+        let Ready { kind, statement } = match ready {
             Ok(ready) => ready,
             Err(refusal) => {
                 program.broken = Some(refusal);

@@ -15,6 +15,7 @@ use tidemark_protocol::hrana::Refusal;
 use tidemark_protocol::{Bookmark, Failure, FailureKind, RequestId};
 
 use super::refusal::refusal;
+use crate::limits::Limits;
 
 const MAGIC: &str = "tidemark1";
 const NOTHING_SEEN: &str = "-";
@@ -22,6 +23,14 @@ const NOTHING_SEEN: &str = "-";
 const TEXTS_MAX: usize = 100;
 /// Bytes of all of them: they travel with each request.
 const TEXT_BYTES_MAX: usize = 256 << 10;
+
+/// Where a stream stands.
+#[derive(Clone, PartialEq, Eq, Debug, Default)]
+pub(super) struct Baton {
+    /// The newest state that it read or wrote.
+    pub(super) seen: Option<Bookmark>,
+    pub(super) kept: Kept,
+}
 
 /// What a stream keeps, beside what it saw.
 #[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
@@ -51,33 +60,61 @@ fn is_false(value: &bool) -> bool {
 
 impl Kept {
     pub(super) fn text(&self, number: i32) -> Result<&str, Refusal> {
-        self.texts.get(&number).map(String::as_str).ok_or_else(|| {
-            let text = format!("the stream has no SQL text with number {number}");
-            refusal("SQL_NOT_FOUND", text)
-        })
+        stored(&self.texts, number)
     }
 
     pub(super) fn store(&mut self, number: i32, text: &str) -> Result<(), Refusal> {
-        let others = self.texts.iter().filter(|(known, _)| **known != number);
-        let (count, bytes) = others.fold((1, text.len()), |(count, bytes), (_, text)| {
-            (count + 1, bytes + text.len())
-        });
-        if count > TEXTS_MAX {
-            let text = format!("a stream may store {TEXTS_MAX} texts of SQL");
-            return Err(refusal("SQL_STORE_TOO_MANY", text));
-        }
-        if bytes > TEXT_BYTES_MAX {
-            let text =
-                format!("a stream may store {TEXT_BYTES_MAX} bytes of SQL, it would be {bytes}");
-            return Err(refusal("SQL_STORE_TOO_LARGE", text));
-        }
-        self.texts.insert(number, text.to_owned());
-        Ok(())
+        store(
+            &mut self.texts,
+            number,
+            text.to_owned(),
+            (TEXTS_MAX, TEXT_BYTES_MAX),
+        )
     }
 
     pub(super) fn forget(&mut self, number: i32) {
         self.texts.remove(&number);
     }
+}
+
+pub(super) fn stored(texts: &BTreeMap<i32, String>, number: i32) -> Result<&str, Refusal> {
+    texts.get(&number).map(String::as_str).ok_or_else(|| {
+        let text = format!("the stream has no SQL text with number {number}");
+        refusal("SQL_NOT_FOUND", text)
+    })
+}
+
+pub(super) fn store(
+    texts: &mut BTreeMap<i32, String>,
+    number: i32,
+    text: String,
+    (count_max, bytes_max): (usize, usize),
+) -> Result<(), Refusal> {
+    let others = texts.iter().filter(|(known, _)| **known != number);
+    let (count, bytes) = others.fold((1, text.len()), |(count, bytes), (_, text)| {
+        (count + 1, bytes + text.len())
+    });
+    if count > count_max {
+        let text = format!("a stream may store {count_max} texts of SQL");
+        return Err(refusal("SQL_STORE_TOO_MANY", text));
+    }
+    if bytes > bytes_max {
+        let text = format!("a stream may store {bytes_max} bytes of SQL, it would be {bytes}");
+        return Err(refusal("SQL_STORE_TOO_LARGE", text));
+    }
+    texts.insert(number, text);
+    Ok(())
+}
+
+/// Refuses a request that is too large with its stored texts written out: a short one can name a long text many times.
+pub(super) fn check_expanded(bytes: usize, limits: &Limits) -> Result<(), Refusal> {
+    let max = limits.body_bytes_max;
+    if bytes <= max {
+        return Ok(());
+    }
+    let text =
+        format!("with its stored texts the request has {bytes} bytes or more, the limit is {max}");
+    Err(refusal("SQLITE_TOOBIG", text))
 }
 
 pub(super) fn write(seen: Option<&Bookmark>, kept: &Kept) -> String {
@@ -89,13 +126,8 @@ pub(super) fn write(seen: Option<&Bookmark>, kept: &Kept) -> String {
     format!("{MAGIC} {seen} {kept}")
 }
 
-/// Whether a transaction stays open in the stream of this baton.
-pub(super) fn is_open(baton: &str) -> bool {
-    read(baton).is_ok_and(|(_, kept)| kept.open.is_some())
-}
-
 /// What a baton says. One that this did not write is refused, as its client expects.
-pub(super) fn read(baton: &str) -> Result<(Option<Bookmark>, Kept), Failure> {
+pub(super) fn read(baton: &str) -> Result<Baton, Failure> {
     let parts = || {
         let rest = baton.strip_prefix(MAGIC)?.strip_prefix(' ')?;
         let (seen, kept) = match rest.split_once(' ') {
@@ -106,7 +138,7 @@ pub(super) fn read(baton: &str) -> Result<(Option<Bookmark>, Kept), Failure> {
             NOTHING_SEEN => None,
             bookmark => Some(bookmark.parse().ok()?),
         };
-        Some((seen, kept))
+        Some(Baton { seen, kept })
     };
     parts().ok_or_else(|| Failure::new(FailureKind::BadRequest, "Received an invalid baton"))
 }
@@ -123,12 +155,12 @@ mod tests {
         let seen: Option<Bookmark> = seen.parse().ok();
         let mut kept = Kept::default();
         for (seen, kept) in [(None, kept.clone()), (seen, kept.clone())] {
-            assert_eq!(read(&write(seen.as_ref(), &kept)), Ok((seen, kept)));
+            assert_eq!(read(&write(seen.as_ref(), &kept)), Ok(Baton { seen, kept }));
         }
         kept.store(7, "SELECT ' '").unwrap();
         kept.keyless = true;
         kept.open = Some(Open(RequestId::from_bytes([7; 16]), 3));
-        assert_eq!(read(&write(None, &kept)), Ok((None, kept)));
+        assert_eq!(read(&write(None, &kept)), Ok(Baton { seen: None, kept }));
     }
 
     #[test]

@@ -28,7 +28,8 @@ use tidemark_protocol::dump::DumpOutput;
 use tidemark_protocol::embedded::{Pull, Pulled, Wanted};
 use tidemark_protocol::{Failure, FailureKind, Node};
 
-use super::{addressed, database, refusal, refuse_key};
+use super::address::{addressed, database, refuse_key};
+use super::refusal;
 use crate::ask::Ask;
 use crate::envelope;
 use crate::forward::{Search, speaks_of_outage};

@@ -9,8 +9,9 @@ use serde::Deserialize;
 use tidemark_protocol::Node;
 use tidemark_protocol::hrana::{Batch, Stmt};
 
+use super::answers::batch_result;
 use super::stream::{Stop, Stream};
-use super::{batch, batch_result, refusal};
+use super::{batch, refusal};
 use crate::envelope;
 
 /// The body of `execute`.

@@ -3,5 +3,6 @@
 mod clients;
 mod embedded;
 mod rust;
+mod socket;
 mod transactions;
 mod wire;

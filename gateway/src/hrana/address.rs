@@ -1,0 +1,56 @@
+//! Which database a request is for.
+
+use axum::http::HeaderName;
+use axum::http::header::HOST;
+use axum::http::request::Parts;
+use tidemark_protocol::{Failure, FailureKind};
+
+/// Names the database, for clients that can send it.
+const NAMESPACE: HeaderName = HeaderName::from_static("x-namespace");
+
+/// Comes with requests to a database that its client believes to be encrypted.
+const ENCRYPTION_KEY: HeaderName = HeaderName::from_static("x-turso-encryption-key");
+
+/// The database of a request whose path has none.
+pub(super) fn database(head: &Parts) -> Result<String, Failure> {
+    if let Some(named) = head.headers.get(&NAMESPACE) {
+        let named = named.to_str().map(str::to_owned);
+        return named
+            .map_err(|_| Failure::new(FailureKind::BadRequest, "x-namespace is not plain text"));
+    }
+    let host = head.headers.get(HOST).and_then(|host| host.to_str().ok());
+    let host = host.unwrap_or_default();
+    // The last label of a name has a letter, that of an address none.
+    let (name, _) = host.rsplit_once(':').unwrap_or((host, ""));
+    let is_address = name.ends_with(|end: char| end.is_ascii_digit() || end == ']');
+    match name.split_once('.') {
+        Some((label, _)) if !is_address && !label.is_empty() => Ok(label.to_owned()),
+        _ => {
+            let text = "no database is named: put it into the URL, as in http://host/db/NAME/, or into the header \
+                        x-namespace, or before the name of the host";
+            Err(Failure::new(FailureKind::NoDatabase, text))
+        }
+    }
+}
+
+/// The head of a request with its database in the path: the name of the host does not go along to another node.
+pub(super) fn addressed(head: &Parts, name: &str) -> Parts {
+    let mut head = head.clone();
+    let path = head.uri.path();
+    if !path.starts_with("/db/") {
+        // What names a database fits into a path.
+        if let Ok(uri) = format!("/db/{name}{path}").parse() {
+            head.uri = uri;
+        }
+    }
+    head
+}
+
+/// To ignore a key would promise encryption.
+pub(super) fn refuse_key(head: &Parts) -> Result<(), Failure> {
+    if head.headers.contains_key(&ENCRYPTION_KEY) {
+        let text = "this database is not encrypted: the client sent a key for it";
+        return Err(Failure::new(FailureKind::BadRequest, text));
+    }
+    Ok(())
+}

@@ -1,0 +1,425 @@
+//! The streams, cursors and stored texts of one WebSocket.
+//!
+//! Clients do not wait for answers: a cursor is fetched from before it is open. So all that concerns a stream, its cursors
+//! included, waits in the stream's queue. Waiting requests and unfetched entries count among the node's bodies.
+
+use std::collections::{BTreeMap, VecDeque};
+use std::sync::Arc;
+
+use axum::extract::ws::close_code;
+use axum::http::HeaderValue;
+use axum::http::header::AUTHORIZATION;
+use bytes::Bytes;
+use futures_util::StreamExt;
+use futures_util::future::{BoxFuture, join_all};
+use futures_util::stream::FuturesUnordered;
+use serde_json::json;
+use tidemark_protocol::Node;
+use tidemark_protocol::hrana::{Message, Refusal, Request, SocketRequest, Text};
+
+use super::exchange::{AROUND_BYTES, Client};
+use crate::hrana::answers::write;
+use crate::hrana::baton::{self, Baton};
+use crate::hrana::job::Work;
+use crate::hrana::refusal::{of_statement, refusal};
+use crate::limits::Held;
+
+/// Requests of one connection that are not answered yet. Beyond that it is not read.
+const WAITING_MAX: usize = 128;
+/// Streams of one connection, and cursors.
+const STREAMS_MAX: usize = 1024;
+/// Bytes of the texts that a connection may store.
+const TEXT_BYTES_MAX: usize = 4 << 20;
+/// Texts that a connection may store. Clients count on 100.
+const TEXTS_MAX: usize = 1024;
+
+/// The client broke the protocol: the code to close the socket with, and why.
+pub(super) struct Violation(pub(super) u16, pub(super) String);
+
+fn violation(text: impl Into<String>) -> Violation {
+    Violation(close_code::POLICY, text.into())
+}
+
+pub(super) struct Connection<N> {
+    client: Arc<Client<N>>,
+    /// How the last `hello` was answered.
+    greeted: Option<Result<(), Refusal>>,
+    /// The streams that the client has not closed, by its numbers. `None`: it failed to open.
+    numbers: BTreeMap<i32, Option<Key>>,
+    streams: BTreeMap<Key, Stream>,
+    last_key: Key,
+    /// The stream of each cursor that the client has not closed.
+    cursors: BTreeMap<i32, Option<Key>>,
+    texts: BTreeMap<i32, String>,
+    working: FuturesUnordered<BoxFuture<'static, Done>>,
+    /// Requests that are not answered.
+    waiting: usize,
+    answers: VecDeque<String>,
+}
+
+/// Names a stream for good. A client may use the number of one again while its last requests still wait.
+type Key = u64;
+
+#[derive(Default)]
+struct Stream {
+    baton: Baton,
+    is_busy: bool,
+    /// With the number of each request.
+    queue: VecDeque<(i32, Step)>,
+    /// The entries of each cursor that were not fetched, one a line.
+    cursors: BTreeMap<i32, Result<(Bytes, Held), Refusal>>,
+}
+
+enum Step {
+    Run(Result<(Work, Held), Refusal>, Then),
+    Fetch(i32, usize),
+    CloseCursor(i32),
+}
+
+/// What becomes of the result of a job.
+#[derive(Clone, Copy)]
+enum Then {
+    Answer,
+    OpenCursor(i32),
+    CloseStream,
+}
+
+/// A job that has ended.
+struct Done {
+    key: Key,
+    id: i32,
+    then: Then,
+    baton: Baton,
+    result: Result<Bytes, Refusal>,
+}
+
+impl<N: Node> Connection<N> {
+    pub(super) fn new(client: Client<N>) -> Self {
+        Self {
+            client: Arc::new(client),
+            greeted: None,
+            numbers: BTreeMap::new(),
+            streams: BTreeMap::new(),
+            last_key: 0,
+            cursors: BTreeMap::new(),
+            texts: BTreeMap::new(),
+            working: FuturesUnordered::new(),
+            waiting: 0,
+            answers: VecDeque::new(),
+        }
+    }
+
+    /// Whether another message may be read.
+    pub(super) fn has_room(&self) -> bool {
+        self.waiting < WAITING_MAX
+    }
+
+    /// Does what a message asks for, or queues it.
+    pub(super) async fn receive(&mut self, text: &str) -> Result<(), Violation> {
+        let message = serde_json::from_str(text);
+        match message.map_err(|error| Violation(close_code::INVALID, error.to_string()))? {
+            Message::Hello(token) => Box::pin(self.hello(token)).await,
+            Message::Request(id, request) => {
+                self.waiting += 1;
+                let result = match self.greeted.clone() {
+                    None => return Err(violation("a request came before hello")),
+                    Some(Err(refused)) => Some(Err(refused)),
+                    Some(Ok(())) => self.request(id, request, text.len())?,
+                };
+                if let Some(result) = result {
+                    self.answer(id, result);
+                }
+                Ok(())
+            }
+        }
+    }
+
+    /// Works until there is something to send. `None`: nothing is at work. Safe to drop.
+    pub(super) async fn next_answer(&mut self) -> Option<String> {
+        if self.answers.is_empty() {
+            let done = self.working.next().await?;
+            self.finish(done);
+        }
+        self.answers.pop_front()
+    }
+
+    /// Undoes the transactions that the client has left open.
+    pub(super) async fn end(mut self) {
+        self.working.clear();
+        let close = Work::Message(Request::Close);
+        let mut closing = Vec::new();
+        for Stream { baton, .. } in self.streams.values_mut() {
+            if baton.kept.open.is_some() {
+                closing.push(self.client.exchange(baton, &close));
+            }
+        }
+        join_all(closing).await;
+    }
+
+    async fn hello(&mut self, token: Option<String>) -> Result<(), Violation> {
+        let mut head = self.client.head.clone();
+        head.headers.remove(AUTHORIZATION);
+        if let Some(token) = token {
+            let token = HeaderValue::try_from(format!("Bearer {token}"));
+            let token = token.map_err(|_| violation("the token is not plain text"))?;
+            head.headers.insert(AUTHORIZATION, token);
+        }
+        let client = Client {
+            gateway: Arc::clone(&self.client.gateway),
+            name: self.client.name.clone(),
+            head,
+        };
+        // Nothing is done: this asks whether it would be.
+        let nothing = Work::Requests(Vec::new());
+        let greeted = client.exchange(&mut Baton::default(), &nothing).await;
+        let answer = match &greeted {
+            Ok(_) => {
+                self.client = Arc::new(client);
+                json!({ "type": "hello_ok" })
+            }
+            Err(error) => json!({ "type": "hello_error", "error": error }),
+        };
+        self.greeted = Some(greeted.map(drop));
+        self.answers.push_back(answer.to_string());
+        Ok(())
+    }
+
+    /// Returns the result, unless the request joins the queue of a stream. `bytes` are those of its message.
+    fn request(
+        &mut self,
+        id: i32,
+        request: SocketRequest,
+        bytes: usize,
+    ) -> Result<Option<Result<Bytes, Refusal>>, Violation> {
+        let unknown = |what, number| violation(format!("{what} {number} is not open"));
+        let (key, step) = match request {
+            SocketRequest::OpenStream(number) => return self.open_stream(number).map(Some),
+            SocketRequest::StoreSql(number, sql) => return Ok(Some(self.store(number, sql))),
+            SocketRequest::CloseSql(number) => {
+                self.texts.remove(&number);
+                return Ok(Some(Ok(plain("close_sql"))));
+            }
+            SocketRequest::InStream(number, request) => {
+                let key = *self
+                    .numbers
+                    .get(&number)
+                    .ok_or_else(|| unknown("stream", number))?;
+                let then = if request == Request::Close {
+                    self.numbers.remove(&number);
+                    Then::CloseStream
+                } else {
+                    Then::Answer
+                };
+                (
+                    key,
+                    Step::Run(self.prepare(Work::Message(request), bytes), then),
+                )
+            }
+            SocketRequest::OpenCursor {
+                stream,
+                cursor,
+                batch,
+            } => {
+                let key = *self
+                    .numbers
+                    .get(&stream)
+                    .ok_or_else(|| unknown("stream", stream))?;
+                if self.cursors.len() >= STREAMS_MAX || self.cursors.insert(cursor, key).is_some() {
+                    return Err(violation(format!(
+                        "cursor {cursor} is open, or {STREAMS_MAX} are"
+                    )));
+                }
+                let work = self.prepare(Work::Cursor(batch), bytes);
+                (key, Step::Run(work, Then::OpenCursor(cursor)))
+            }
+            SocketRequest::FetchCursor(cursor, count) => {
+                let key = *self
+                    .cursors
+                    .get(&cursor)
+                    .ok_or_else(|| unknown("cursor", cursor))?;
+                (key, Step::Fetch(cursor, count))
+            }
+            SocketRequest::CloseCursor(cursor) => (
+                self.cursors.remove(&cursor).flatten(),
+                Step::CloseCursor(cursor),
+            ),
+        };
+        let Some((key, stream)) = key.and_then(|key| Some((key, self.streams.get_mut(&key)?)))
+        else {
+            return Ok(Some(step.without_stream()));
+        };
+        stream.queue.push_back((id, step));
+        self.go_on(key);
+        Ok(None)
+    }
+
+    fn open_stream(&mut self, number: i32) -> Result<Result<Bytes, Refusal>, Violation> {
+        // One that failed to open has to be closed too.
+        if self.numbers.len() >= 2 * STREAMS_MAX || self.numbers.insert(number, None).is_some() {
+            return Err(violation(format!(
+                "stream {number} is open, or too many are"
+            )));
+        }
+        if self.streams.len() >= STREAMS_MAX {
+            let text = format!("a connection may have {STREAMS_MAX} streams");
+            return Ok(Err(refusal("TOO_MANY_STREAMS", text)));
+        }
+        self.last_key += 1;
+        self.numbers.insert(number, Some(self.last_key));
+        self.streams.insert(self.last_key, Stream::default());
+        Ok(Ok(plain("open_stream")))
+    }
+
+    fn store(&mut self, number: i32, sql: String) -> Result<Bytes, Refusal> {
+        baton::store(&mut self.texts, number, sql, (TEXTS_MAX, TEXT_BYTES_MAX))?;
+        Ok(plain("store_sql"))
+    }
+
+    /// Puts the stored texts where their numbers are, since they may be gone at its turn, and counts its memory.
+    fn prepare(&self, mut work: Work, mut bytes: usize) -> Result<(Work, Held), Refusal> {
+        let gate = &self.client.gateway.gate;
+        let mut fill = |text: &mut Text| {
+            if let Some(number) = text.sql_id.take() {
+                let sql = baton::stored(&self.texts, number)?;
+                bytes += sql.len();
+                baton::check_expanded(bytes, gate.limits())?;
+                text.sql = Some(sql.to_owned());
+            }
+            Ok(())
+        };
+        match &mut work {
+            Work::Message(Request::Execute { stmt }) => fill(&mut stmt.text)?,
+            Work::Message(Request::Sequence { text } | Request::Describe { text }) => fill(text)?,
+            Work::Message(Request::Batch { batch }) | Work::Cursor(batch) => {
+                for step in &mut batch.steps {
+                    fill(&mut step.stmt.text)?;
+                }
+            }
+            Work::Message(_) | Work::Requests(_) | Work::Whole(_) => {}
+        }
+        Ok((work, self.hold(bytes)?))
+    }
+
+    fn hold(&self, bytes: usize) -> Result<Held, Refusal> {
+        let held = self.client.gateway.gate.hold(bytes);
+        held.map_err(|failure| of_statement(&failure))
+    }
+
+    /// Takes the steps of a stream, up to one that needs the node.
+    fn go_on(&mut self, key: Key) {
+        while let Some(stream) = self.streams.get_mut(&key)
+            && !stream.is_busy
+            && let Some((id, step)) = stream.queue.pop_front()
+        {
+            let result = match step {
+                Step::Fetch(cursor, count) => stream.fetch(cursor, count),
+                Step::CloseCursor(cursor) => {
+                    stream.cursors.remove(&cursor);
+                    Ok(plain("close_cursor"))
+                }
+                Step::Run(work, then) => {
+                    stream.is_busy = true;
+                    let (client, mut baton) = (Arc::clone(&self.client), stream.baton.clone());
+                    return self.working.push(Box::pin(async move {
+                        let result = match work {
+                            Ok((work, _held)) => client.exchange(&mut baton, &work).await,
+                            Err(refused) => Err(refused),
+                        };
+                        Done {
+                            key,
+                            id,
+                            then,
+                            baton,
+                            result,
+                        }
+                    }));
+                }
+            };
+            self.answer(id, result);
+        }
+    }
+
+    fn finish(&mut self, done: Done) {
+        let mut stream = self.streams.remove(&done.key).expect("it is busy");
+        (stream.baton, stream.is_busy) = (done.baton, false);
+        match done.then {
+            Then::Answer => self.answer(done.id, done.result),
+            Then::OpenCursor(cursor) => {
+                let entries = done.result.and_then(|lines| {
+                    // The batch has run: this must not read as if it could be repeated.
+                    let text = "the batch ran, but this node has no room to keep its results";
+                    let held = self
+                        .hold(lines.len())
+                        .map_err(|_| refusal("RESPONSE_TOO_LARGE", text))?;
+                    Ok((lines, held))
+                });
+                let opened = entries.as_ref().map(|_| plain("open_cursor"));
+                self.answer(done.id, opened.map_err(Refusal::clone));
+                stream.cursors.insert(cursor, entries);
+            }
+            // Whatever the node says: the client has given the stream up.
+            Then::CloseStream => {
+                self.answer(done.id, Ok(plain("close_stream")));
+                for (id, step) in stream.queue {
+                    self.answer(id, step.without_stream());
+                }
+                return;
+            }
+        }
+        self.streams.insert(done.key, stream);
+        self.go_on(done.key);
+    }
+
+    fn answer(&mut self, id: i32, result: Result<Bytes, Refusal>) {
+        self.waiting -= 1;
+        let mut out = Vec::with_capacity(result.as_ref().map_or(0, Bytes::len) + AROUND_BYTES);
+        out.extend_from_slice(br#"{"request_id":"#);
+        write(&mut out, &id);
+        match result {
+            Ok(response) => {
+                out.extend_from_slice(br#","type":"response_ok","response":"#);
+                out.extend_from_slice(&response);
+            }
+            Err(error) => {
+                out.extend_from_slice(br#","type":"response_error","error":"#);
+                write(&mut out, &error);
+            }
+        }
+        out.push(b'}');
+        self.answers
+            .push_back(String::from_utf8(out).expect("nodes write JSON"));
+    }
+}
+
+impl Stream {
+    fn fetch(&mut self, cursor: i32, count: usize) -> Result<Bytes, Refusal> {
+        let entries = self
+            .cursors
+            .get_mut(&cursor)
+            .expect("opened by an earlier step");
+        let (left, _) = entries.as_mut().map_err(|refused| refused.clone())?;
+        let lines = left.split_inclusive(|byte| *byte == b'\n').take(count);
+        let taken = left.split_to(lines.map(<[u8]>::len).sum());
+        let done = left.is_empty();
+        let entries = String::from_utf8_lossy(taken.trim_ascii_end()).replace('\n', ",");
+        Ok(format!(r#"{{"type":"fetch_cursor","entries":[{entries}],"done":{done}}}"#).into())
+    }
+}
+
+impl Step {
+    /// Its result if its stream failed to open, or is closed.
+    fn without_stream(self) -> Result<Bytes, Refusal> {
+        match self {
+            Self::Run(_, Then::CloseStream) => Ok(plain("close_stream")),
+            Self::CloseCursor(_) => Ok(plain("close_cursor")),
+            Self::Run(..) | Self::Fetch(..) => {
+                Err(refusal("STREAM_CLOSED", "the stream is not open"))
+            }
+        }
+    }
+}
+
+/// A response that has only its type.
+fn plain(name: &str) -> Bytes {
+    format!(r#"{{"type":"{name}"}}"#).into()
+}

@@ -1,0 +1,124 @@
+//! One request of a WebSocket, done as a job. Where the answer is that of HTTP, it is taken apart.
+
+use std::sync::Arc;
+
+use axum::body::to_bytes;
+use axum::http::StatusCode;
+use axum::http::request::Parts;
+use axum::response::Response;
+use bytes::Bytes;
+use serde::Deserialize;
+use serde_json::value::RawValue;
+use tidemark_protocol::Node;
+use tidemark_protocol::hrana::Refusal;
+
+use crate::ask::Ask;
+use crate::gateway::Gateway;
+use crate::hrana::answers::write_response;
+use crate::hrana::baton::{self, Baton};
+use crate::hrana::job::{Job, Reply, Work};
+use crate::hrana::refusal::{of_request, refusal};
+use crate::metrics::Route;
+
+/// Longest answer, which holds results of at most 64 MiB and one more.
+const ANSWER_BYTES_MAX: usize = 256 << 20;
+/// Room for what a response has around its value.
+pub(super) const AROUND_BYTES: usize = 64;
+
+/// What the requests of a connection have in common, from one `hello` to the next.
+pub(super) struct Client<N> {
+    pub(super) gateway: Arc<Gateway<N>>,
+    /// The name of the database.
+    pub(super) name: String,
+    pub(super) head: Parts,
+}
+
+impl<N: Node> Client<N> {
+    /// Does the work and moves the baton on. Returns the response as JSON; of a cursor the entries, one a line.
+    pub(super) async fn exchange(&self, baton: &mut Baton, work: &Work) -> Result<Bytes, Refusal> {
+        let Self {
+            gateway,
+            name,
+            head,
+        } = self;
+        let job = Job {
+            gateway,
+            head,
+            body: None,
+            name,
+            baton,
+            work,
+        };
+        let run = async { job.run(Ask::read(&head.headers)?).await };
+        let refuse = |failure: &_| Reply::Http(of_request(failure));
+        match (
+            gateway.answer_as(refuse, Route::Hrana, head, run).await,
+            work,
+        ) {
+            (Reply::Message(result, next), Work::Message(request)) => {
+                *baton = next;
+                let value = result?;
+                let mut out =
+                    Vec::with_capacity(value.as_ref().map_or(0, Bytes::len) + AROUND_BYTES);
+                write_response(&mut out, request, value);
+                Ok(out.into())
+            }
+            (Reply::Message(..), _) => unreachable!("only a message is answered with one"),
+            (Reply::Http(response), Work::Cursor(_)) => entries(&body(response).await?, baton),
+            (Reply::Http(response), _) => only_response(&body(response).await?, baton),
+        }
+    }
+}
+
+async fn body(response: Response) -> Result<Bytes, Refusal> {
+    let status = response.status();
+    let body = to_bytes(response.into_body(), ANSWER_BYTES_MAX).await;
+    let body = body.map_err(|_| broken())?;
+    if status == StatusCode::OK {
+        return Ok(body);
+    }
+    Err(serde_json::from_slice(&body).unwrap_or_else(|_| broken()))
+}
+
+/// The answer of `pipeline`, or the first line of that of `cursor`.
+#[derive(Deserialize)]
+struct Answer<'a> {
+    baton: Option<String>,
+    #[serde(borrow, default)]
+    results: Vec<Outcome<'a>>,
+}
+
+#[derive(Deserialize)]
+struct Outcome<'a> {
+    #[serde(borrow)]
+    response: Option<&'a RawValue>,
+    error: Option<Refusal>,
+}
+
+/// Reads an answer, and takes its baton.
+fn read<'a>(json: &'a [u8], baton: &mut Baton) -> Result<Vec<Outcome<'a>>, Refusal> {
+    let answer: Answer<'_> = serde_json::from_slice(json).map_err(|_| broken())?;
+    let next = answer.baton.as_deref().map(baton::read).transpose();
+    *baton = next.map_err(|_| broken())?.unwrap_or_default();
+    Ok(answer.results)
+}
+
+fn only_response(body: &Bytes, baton: &mut Baton) -> Result<Bytes, Refusal> {
+    let Some(Outcome { response, error }) = read(body, baton)?.pop() else {
+        return Ok(Bytes::new());
+    };
+    let response = response.map(|response| body.slice_ref(response.get().as_bytes()));
+    response.ok_or_else(|| error.unwrap_or_else(broken))
+}
+
+/// The lines between the baton and the proof that the answer is whole.
+fn entries(body: &Bytes, baton: &mut Baton) -> Result<Bytes, Refusal> {
+    let mut lines = body.split_inclusive(|byte| *byte == b'\n');
+    let (first, last) = lines.next().zip(lines.next_back()).ok_or_else(broken)?;
+    read(first, baton)?;
+    Ok(body.slice(first.len()..body.len() - last.len()))
+}
+
+fn broken() -> Refusal {
+    refusal("OUTCOME_UNKNOWN", "the leader's answer broke off")
+}
