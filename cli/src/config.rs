@@ -14,7 +14,7 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use serde::Deserialize;
-use tidemark_gateway::{Limits, SpoolConfig};
+use tidemark_gateway::{Limits, Origin, SpoolConfig};
 use tidemark_primary::Offsite;
 use tidemark_protocol::contract::DEADLINE_MAX;
 use tidemark_protocol::node::Role;
@@ -187,6 +187,8 @@ pub(crate) struct Config {
     pub(crate) statements_deadline: Duration,
     /// Bytes of one request's body at most. A larger one is refused with 413.
     pub(crate) body_bytes: u64,
+    /// The sites whose pages may use this node.
+    pub(crate) origins: Vec<Origin>,
     /// Requests served at a time. More are refused with 429.
     pub(crate) requests: usize,
     /// Requests of one token served at a time. More are refused with 429. `None`: as many as of all.
@@ -274,6 +276,7 @@ impl Default for Config {
             stop_deadline: STOP_DEADLINE_DEFAULT,
             statements_deadline: limits.statements_deadline,
             body_bytes: limits.body_bytes_max as u64,
+            origins: Vec::new(),
             requests: limits.requests_max,
             token_requests: limits.token_requests_max,
             token_rows: limits.token_rows_max,
@@ -310,6 +313,10 @@ pub(crate) enum Problem {
          or listen on a loopback address"
     )]
     OpenToAll { listen: SocketAddr },
+    #[error(
+        "allow-origin: * without a token lets every web page use this node: name the origins, or set token-file"
+    )]
+    OpenToAllPages,
     #[error(
         "listen: {listen} can be reached from other machines and no cluster secret is set: anybody \
          could follow the databases; set cluster-secret-file, or listen on a loopback address"
@@ -440,9 +447,13 @@ impl Config {
     pub(crate) fn validate(&self, role: Role) -> Result<(), Problems> {
         let mut problems = Vec::new();
         let listen = self.listen;
+        let is_open =
+            self.token.is_none() && self.token_file.is_none() && self.token_key_file.is_none();
+        if is_open && self.origins.iter().any(Origin::is_any) {
+            problems.push(Problem::OpenToAllPages);
+        }
         if !listen.ip().is_loopback() {
-            let token = self.token.is_some() || self.token_file.is_some();
-            if !token && self.token_key_file.is_none() {
+            if is_open {
                 problems.push(Problem::OpenToAll { listen });
             }
             let secret = self.cluster_secret.is_some() || self.cluster_secret_file.is_some();

@@ -15,6 +15,7 @@ use std::time::{Duration, Instant};
 use anyhow::{Context, bail, ensure};
 use tidemark_client::Client;
 use tidemark_deploy::{Link, Relay};
+use tidemark_gateway::Origin;
 use tidemark_protocol::Region;
 use tidemark_protocol::node::Role;
 use tokio::net::TcpListener;
@@ -47,6 +48,9 @@ pub(crate) struct Args {
     /// Directory of the cluster's files, kept between runs
     #[arg(long, value_name = "DIR", default_value = DATA_DEFAULT)]
     data: PathBuf,
+    /// Sites whose pages may use the nodes (CORS), such as `http://localhost:5173`
+    #[arg(long, value_name = "ORIGIN", value_delimiter = ',')]
+    allow_origin: Vec<Origin>,
     /// What to log: a level, or levels by module as in RUST_LOG
     #[arg(long, env = "TIDEMARK_LOG", value_name = "FILTER")]
     log: Option<String>,
@@ -58,6 +62,7 @@ impl Default for Args {
             wan: WAN_DEFAULT.parse().expect("the default is well-formed"),
             port: PORT_DEFAULT,
             data: PathBuf::from(DATA_DEFAULT),
+            allow_origin: Vec::new(),
             log: None,
         }
     }
@@ -73,6 +78,9 @@ struct Site {
 
 /// Runs a dev cluster until told to stop.
 pub(crate) async fn run(args: Args) -> anyhow::Result<()> {
+    if args.allow_origin.iter().any(Origin::is_any) {
+        anyhow::bail!("--allow-origin *: a dev cluster has no tokens, so name the origins");
+    }
     let _logging = logging::start(args.log.as_deref(), LogFormat::Human, LOG_DEFAULT, None)?;
     let stop = signal::stop_token()?;
     let started = Instant::now();
@@ -154,6 +162,7 @@ impl Cluster {
             data: args.data.join(region.as_str().to_ascii_lowercase()),
             region: region.clone(),
             upstreams: upstream.into_iter().collect(),
+            origins: args.allow_origin.clone(),
             ..Config::default()
         };
         let (stop_primary, stop_replicas) = (CancellationToken::new(), CancellationToken::new());

@@ -338,6 +338,7 @@ impl Face<'_> {
             audit: Some(audit),
             keyring: self.secrets.clients.clone(),
             urls: own.cloned().collect(),
+            origins: self.config.origins.clone(),
             limits: self.config.limits(),
             ..GatewayConfig::new(identity)
         };

@@ -23,7 +23,7 @@ use crate::access::{Keyring, Leave};
 
 /// Cloudflare's older way to name a token, beside `x-auth-email`, which says nothing here.
 const AUTH_KEY: HeaderName = HeaderName::from_static("x-auth-key");
-const SEC_FETCH_SITE: HeaderName = HeaderName::from_static("sec-fetch-site");
+pub(crate) const SEC_FETCH_SITE: HeaderName = HeaderName::from_static("sec-fetch-site");
 
 /// Who is let in.
 pub(crate) struct Tokens {

@@ -12,6 +12,7 @@ use tidemark_protocol::{NodeId, Region};
 use crate::access::{AuditTrail, Keyring};
 use crate::limits::Limits;
 use crate::metrics::Metrics;
+use crate::origins::Origin;
 use crate::transit::Spool;
 
 /// Who this node is, for `tidemark-served-by` and `tidemark-forwarded-by`.
@@ -46,6 +47,8 @@ pub struct GatewayConfig {
     /// Base URLs by which other nodes know this one. Without tokens, what reads must come to one of their hosts
     /// or to a loopback address: another name may have been made to lead here by anybody.
     pub urls: Vec<String>,
+    /// The sites whose pages may use this node.
+    pub origins: Vec<Origin>,
     /// Bounds.
     pub limits: Limits,
     /// Where files lie that are imported and exported. None: neither can be done.
@@ -61,6 +64,7 @@ impl GatewayConfig {
             identity,
             keyring: Keyring::default(),
             urls: Vec::new(),
+            origins: Vec::new(),
             limits: Limits::default(),
             spool: None,
             audit: None,
@@ -74,6 +78,7 @@ impl fmt::Debug for GatewayConfig {
             identity,
             keyring,
             urls,
+            origins,
             limits,
             spool,
             audit,
@@ -82,6 +87,7 @@ impl fmt::Debug for GatewayConfig {
             .field("identity", identity)
             .field("keyring", keyring)
             .field("urls", urls)
+            .field("origins", origins)
             .field("limits", limits)
             .field("spool", spool)
             .field("audit", audit)

@@ -20,6 +20,7 @@ use tower::Service as _;
 
 use crate::gateway::Gateway;
 use crate::hrana;
+use crate::origins::{self, Origin};
 use crate::query::{self, Asked};
 
 type Handler<P> = dyn Fn(P, Request) -> BoxFuture<'static, Response> + Send + Sync;
@@ -30,10 +31,15 @@ pub struct Dispatch {
     query: Arc<Handler<Asked>>,
     pipeline: Arc<Handler<hrana::Named>>,
     router: Router,
+    origins: Arc<[Origin]>,
 }
 
 impl Dispatch {
-    pub(crate) fn new<N: Node>(gateway: Arc<Gateway<N>>, router: Router) -> Self {
+    pub(crate) fn new<N: Node>(
+        gateway: Arc<Gateway<N>>,
+        router: Router,
+        origins: Arc<[Origin]>,
+    ) -> Self {
         let state = State(Arc::clone(&gateway));
         let pipeline = move |named, request| -> BoxFuture<'static, Response> {
             Box::pin(hrana::pipeline_of(state.clone(), named, request))
@@ -46,6 +52,7 @@ impl Dispatch {
             query: Arc::new(query),
             pipeline: Arc::new(pipeline),
             router,
+            origins,
         }
     }
 
@@ -62,7 +69,10 @@ impl Dispatch {
         B: HttpBody<Data = Bytes, Error: Into<axum::BoxError>> + Send + 'static,
     {
         let (method, path) = (request.method(), request.uri().path());
-        if let Some(asked) = query::asked(method, path) {
+        if origins::allow(&self.origins, request.headers()) {
+            let request = hrana::tidied(request).map(Body::new);
+            Box::pin(origins::answer(self.router.clone(), request)).await
+        } else if let Some(asked) = query::asked(method, path) {
             Ok((self.query)(asked, request.map(Body::new)).await)
         } else if let Some(named) = hrana::asked(method, path) {
             Ok((self.pipeline)(named, request.map(Body::new)).await)

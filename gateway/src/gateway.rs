@@ -65,6 +65,7 @@ impl<N: Node> Gateway<N> {
             identity,
             keyring,
             urls,
+            origins: _,
             limits,
             spool,
             audit,

@@ -136,6 +136,7 @@ pub fn routes<N: Node>() -> Vec<(Method, &'static str)> {
 
 /// The routes of a node. Other routers without a fallback of their own may be merged in.
 pub fn router<N: Node>(node: Arc<N>, config: GatewayConfig, handles: Handles) -> Dispatch {
+    let origins = config.origins.as_slice().into();
     let gateway = Arc::new(Gateway::new(node, config, handles));
     let add = |router: Router<_>, entry: Entry<N>| router.route(entry.path, entry.handler);
     let router = entries()
@@ -155,7 +156,7 @@ pub fn router<N: Node>(node: Arc<N>, config: GatewayConfig, handles: Handles) ->
         .fallback(no_route)
         .method_not_allowed_fallback(no_method)
         .with_state(Arc::clone(&gateway));
-    Dispatch::new(gateway, router)
+    Dispatch::new(gateway, router, origins)
 }
 
 /// A function per method that makes an [`Entry`] of a path and a handler.

@@ -9,6 +9,7 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use serde::{Deserialize, Deserializer};
+use tidemark_gateway::Origin;
 use tidemark_protocol::{Region, Regions};
 
 use super::jurisdiction::JurisdictionPlace;
@@ -195,6 +196,15 @@ pub(crate) struct Settings {
     #[arg(long, env = "TIDEMARK_REQUESTS", value_name = "COUNT")]
     pub(crate) requests: Option<usize>,
 
+    /// Sites whose pages may use this node (CORS), such as `https://app.example`; `*` for all [default: none]
+    #[arg(
+        long,
+        env = "TIDEMARK_ALLOW_ORIGIN",
+        value_name = "ORIGIN",
+        value_delimiter = ','
+    )]
+    pub(crate) allow_origin: Option<Vec<Origin>>,
+
     /// Requests of one token served at a time, so that one client does not take the node from the others
     /// [default: as many as of all]
     #[arg(long, env = "TIDEMARK_TOKEN_REQUESTS", value_name = "COUNT")]
@@ -332,6 +342,7 @@ impl Settings {
             statements_deadline,
             body_size,
             requests,
+            allow_origin,
             token_requests,
             token_rows,
             database_rows,
@@ -387,6 +398,7 @@ impl Settings {
         overwrite(&mut config.statements_deadline, statements_deadline);
         overwrite(&mut config.body_bytes, body_size);
         overwrite(&mut config.requests, requests);
+        overwrite(&mut config.origins, allow_origin);
         overwrite(&mut config.token_requests, token_requests);
         overwrite(&mut config.token_rows, token_rows);
         overwrite(&mut config.database_rows, database_rows);

@@ -12,6 +12,7 @@ mod hrana;
 mod limits;
 mod openapi;
 mod operations;
+mod origins;
 mod queries;
 mod rights;
 mod server;
