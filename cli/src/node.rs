@@ -219,7 +219,7 @@ async fn run_primary(
         registry,
     };
     let router = face
-        .router(Role::Primary, Arc::clone(&primary))?
+        .router(Role::Primary, primary.clone())?
         .merge(primary.routes());
     // Requests that come while leadership is handed over are handed on: the gateway goes last.
     let retired = CancellationToken::new();
@@ -286,7 +286,7 @@ async fn run_replica(
         secrets: door.secrets,
         registry,
     };
-    let router = face.router(Role::Replica, Arc::clone(&replica))?;
+    let router = face.router(Role::Replica, replica.clone())?;
     let served = tokio::select! {
         served = door.serve(router, stop) => served,
         () = replica.failed() => bail!("the replica failed; its log says why"),
@@ -305,7 +305,7 @@ struct Face<'a> {
 }
 
 impl Face<'_> {
-    fn router<N: Node>(mut self, role: Role, node: Arc<N>) -> anyhow::Result<Dispatch> {
+    fn router(mut self, role: Role, node: Arc<dyn Node>) -> anyhow::Result<Dispatch> {
         let node_id = self.home.identity().node;
         let identity = Identity {
             node: node_id,

@@ -6,7 +6,7 @@ use axum::extract::rejection::QueryRejection;
 use axum::extract::{Query, Request, State};
 use axum::response::Response;
 use serde::Deserialize;
-use tidemark_protocol::{Failure, FailureKind, Node, Right};
+use tidemark_protocol::{Failure, FailureKind, Right};
 
 use crate::access::trail::Wanted;
 use crate::ask::Ask;
@@ -29,8 +29,8 @@ pub(crate) struct Asked {
 }
 
 /// What this node has done and refused, the newest first; never another one's.
-pub(crate) async fn list<N: Node>(
-    State(gateway): State<Arc<Gateway<N>>>,
+pub(crate) async fn list(
+    State(gateway): State<Arc<Gateway>>,
     asked: Result<Query<Asked>, QueryRejection>,
     request: Request,
 ) -> Response {

@@ -7,7 +7,7 @@ use axum::http::request::Parts;
 use axum::response::Response;
 use bytes::Bytes;
 use tidemark_protocol::contract::{DEADLINE_DEFAULT, DEADLINE_MAX};
-use tidemark_protocol::{DatabaseId, Failure, Node};
+use tidemark_protocol::{DatabaseId, Failure};
 
 use crate::ask::Ask;
 use crate::gateway::Gateway;
@@ -16,8 +16,8 @@ use crate::names::{self, DatabasePath};
 use crate::primary::at_primary;
 
 /// A request whose path and headers are sound, and whose body has arrived.
-pub(crate) struct Call<'r, N> {
-    pub(crate) gateway: &'r Gateway<N>,
+pub(crate) struct Call<'r> {
+    pub(crate) gateway: &'r Gateway,
     pub(crate) head: &'r Parts,
     /// The name or id in the path.
     pub(crate) database: String,
@@ -25,10 +25,10 @@ pub(crate) struct Call<'r, N> {
     body: HeldBody,
 }
 
-impl<'r, N: Node> Call<'r, N> {
+impl<'r> Call<'r> {
     /// Reads a request that has just arrived.
     pub(crate) async fn read(
-        gateway: &'r Gateway<N>,
+        gateway: &'r Gateway,
         path: DatabasePath,
         head: &'r Parts,
         body: Body,
@@ -38,7 +38,7 @@ impl<'r, N: Node> Call<'r, N> {
 
     /// Reads a request that goes through a whole database. Its default deadline is the longest there is.
     pub(crate) async fn read_long(
-        gateway: &'r Gateway<N>,
+        gateway: &'r Gateway,
         path: DatabasePath,
         head: &'r Parts,
         body: Body,
@@ -48,7 +48,7 @@ impl<'r, N: Node> Call<'r, N> {
 
     async fn read_within(
         time: Duration,
-        gateway: &'r Gateway<N>,
+        gateway: &'r Gateway,
         path: DatabasePath,
         head: &'r Parts,
         body: Body,

@@ -4,7 +4,6 @@ use std::sync::Arc;
 
 use axum::extract::{Request, State};
 use axum::response::Response;
-use tidemark_protocol::Node;
 use tidemark_protocol::cluster::ClusterMap;
 
 use crate::ask::Ask;
@@ -14,10 +13,7 @@ use crate::metrics::Route;
 use crate::primary::{Primary, ask_primary, looked};
 
 /// The map as the node that leads draws it, or else what this one knows.
-pub(crate) async fn map<N: Node>(
-    State(gateway): State<Arc<Gateway<N>>>,
-    request: Request,
-) -> Response {
+pub(crate) async fn map(State(gateway): State<Arc<Gateway>>, request: Request) -> Response {
     let (head, _) = request.into_parts();
     let work = async {
         let ask = Ask::read(&head.headers)?;

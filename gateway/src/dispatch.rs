@@ -13,44 +13,26 @@ use axum::body::Body;
 use axum::extract::{Request, State};
 use axum::response::Response;
 use bytes::Bytes;
-use futures_util::future::BoxFuture;
 use http_body::Body as HttpBody;
-use tidemark_protocol::Node;
 use tower::Service as _;
 
 use crate::gateway::Gateway;
 use crate::hrana;
 use crate::origins::{self, Origin};
-use crate::query::{self, Asked};
-
-type Handler<P> = dyn Fn(P, Request) -> BoxFuture<'static, Response> + Send + Sync;
+use crate::query::{self};
 
 /// The routes of a node, as [`crate::serve()`] takes them.
 #[derive(Clone)]
 pub struct Dispatch {
-    query: Arc<Handler<Asked>>,
-    pipeline: Arc<Handler<hrana::Named>>,
+    gateway: Arc<Gateway>,
     router: Router,
     origins: Arc<[Origin]>,
 }
 
 impl Dispatch {
-    pub(crate) fn new<N: Node>(
-        gateway: Arc<Gateway<N>>,
-        router: Router,
-        origins: Arc<[Origin]>,
-    ) -> Self {
-        let state = State(Arc::clone(&gateway));
-        let pipeline = move |named, request| -> BoxFuture<'static, Response> {
-            Box::pin(hrana::pipeline_of(state.clone(), named, request))
-        };
-        let query = move |asked, request| -> BoxFuture<'static, Response> {
-            let gateway = Arc::clone(&gateway);
-            Box::pin(async move { query::run(&gateway, asked, request).await })
-        };
+    pub(crate) fn new(gateway: Arc<Gateway>, router: Router, origins: Arc<[Origin]>) -> Self {
         Self {
-            query: Arc::new(query),
-            pipeline: Arc::new(pipeline),
+            gateway,
             router,
             origins,
         }
@@ -73,9 +55,10 @@ impl Dispatch {
             let request = hrana::tidied(request).map(Body::new);
             Box::pin(origins::answer(self.router.clone(), request)).await
         } else if let Some(asked) = query::asked(method, path) {
-            Ok((self.query)(asked, request.map(Body::new)).await)
+            Ok(Box::pin(query::run(&self.gateway, asked, request.map(Body::new))).await)
         } else if let Some(named) = hrana::asked(method, path) {
-            Ok((self.pipeline)(named, request.map(Body::new)).await)
+            let state = State(Arc::clone(&self.gateway));
+            Ok(Box::pin(hrana::pipeline_of(state, named, request.map(Body::new))).await)
         } else {
             self.router.call(hrana::tidied(request)).await
         }

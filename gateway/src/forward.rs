@@ -35,12 +35,13 @@ use bytes::Bytes;
 use tidemark_net::{Answer, HttpClient, HttpError, HttpOptions};
 use tidemark_protocol::contract::DEADLINE_MAX;
 use tidemark_protocol::guard::Damaged;
-use tidemark_protocol::{Failure, FailureKind, Node, NodeId, RequestId, headers};
+use tidemark_protocol::{Failure, FailureKind, NodeId, RequestId, headers};
 use tokio::time::{sleep, timeout};
 use tower_http::timeout::TimeoutBody;
 use tracing::field::display;
 use tracing::{Instrument, Span, warn};
 
+use crate::access::Guarded;
 use crate::ask::{Ask, deadline_passed};
 use crate::config::Handles;
 use crate::envelope::FAULTS;
@@ -127,7 +128,7 @@ pub(crate) enum Passed {
 impl Passed {
     /// The answer, of whoever would give one, to a request for which `node` looks no further. Where nobody is
     /// about to lead it asks to stay away for longer than a search takes.
-    pub(crate) fn last_word<N: Node>(self, node: &N) -> Result<Response, Failure> {
+    pub(crate) fn last_word(self, node: &Guarded) -> Result<Response, Failure> {
         match self {
             Self::Answered(response) => Ok(response),
             Self::Undone(outcome) if !node.patience().is_zero() => outcome,
@@ -166,9 +167,9 @@ impl Forwarder {
 
     /// Sends `outgoing` to the node that leads, as far as `node` knows, and returns its answer, whatever
     /// it is.
-    pub(crate) async fn forward<N: Node>(
+    pub(crate) async fn forward(
         &self,
-        node: &N,
+        node: &Guarded,
         outgoing: Outgoing<'_>,
         ask: &Ask,
     ) -> Result<Passed, Failure> {
@@ -188,10 +189,10 @@ impl Forwarder {
     }
 
     /// Sends `outgoing` to `upstream`, once.
-    async fn try_at<N: Node>(
+    async fn try_at(
         &self,
         upstream: &str,
-        node: &N,
+        node: &Guarded,
         outgoing: &Outgoing<'_>,
         ask: &Ask,
     ) -> Result<Passed, Miss> {
@@ -282,7 +283,7 @@ impl Forwarder {
 
     /// Resolves once `upstream` leads no more as far as `node` knows, or nobody is about to lead, and there is no
     /// sign of life from there.
-    async fn lost<N: Node>(&self, node: &N, upstream: &str) {
+    async fn lost(&self, node: &Guarded, upstream: &str) {
         loop {
             sleep(LOOK_WAIT).await;
             let leads = node.upstream().as_deref() == Some(upstream);

@@ -43,9 +43,9 @@ impl Answer for Response {
 }
 
 /// The HTTP face of `node`.
-pub(crate) struct Gateway<N> {
+pub(crate) struct Gateway {
     /// As the request in hand may see it.
-    pub(crate) node: Guarded<N>,
+    pub(crate) node: Guarded,
     pub(crate) gate: Gate,
     pub(crate) forwarder: Forwarder,
     pub(crate) handles: Handles,
@@ -59,8 +59,8 @@ pub(crate) struct Gateway<N> {
     pub(crate) url: Option<String>,
 }
 
-impl<N: Node> Gateway<N> {
-    pub(crate) fn new(node: Arc<N>, config: GatewayConfig, handles: Handles) -> Self {
+impl Gateway {
+    pub(crate) fn new(node: Arc<dyn Node>, config: GatewayConfig, handles: Handles) -> Self {
         let GatewayConfig {
             identity,
             keyring,

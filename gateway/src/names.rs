@@ -2,7 +2,9 @@
 
 use axum::extract::Path;
 use axum::extract::rejection::PathRejection;
-use tidemark_protocol::{DatabaseId, Failure, FailureKind, Node, d1};
+use tidemark_protocol::{DatabaseId, Failure, FailureKind, d1};
+
+use crate::access::Guarded;
 
 /// Where balancers ask whether to send anybody here.
 pub(crate) const READY: &str = "/ready";
@@ -68,7 +70,7 @@ pub(crate) fn no_database(name_or_id: &str) -> Failure {
 
 /// Why a database that this node could not resolve is not served. A node that is not ready does not know
 /// what there is, and must not say that something is not: clients would believe it.
-pub(crate) fn missing<N: Node>(node: &N, name_or_id: &str) -> Failure {
+pub(crate) fn missing(node: &Guarded, name_or_id: &str) -> Failure {
     match node.ready() {
         Err(not_ready) => not_ready,
         // It became ready after it was asked.
@@ -80,7 +82,7 @@ pub(crate) fn missing<N: Node>(node: &N, name_or_id: &str) -> Failure {
 }
 
 /// The database of that name or id.
-pub(crate) fn resolved<N: Node>(node: &N, name_or_id: &str) -> Result<DatabaseId, Failure> {
+pub(crate) fn resolved(node: &Guarded, name_or_id: &str) -> Result<DatabaseId, Failure> {
     match node.resolve(name_or_id) {
         Some(DatabaseId::CATALOGUE) => Err(no_database(name_or_id)),
         None => Err(missing(node, name_or_id)),

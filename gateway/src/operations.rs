@@ -9,7 +9,7 @@ use axum::http::{HeaderMap, HeaderName, HeaderValue, StatusCode};
 use axum::response::{IntoResponse, Response};
 use prometheus_client::encoding::text;
 use serde::Deserialize;
-use tidemark_protocol::{DatabaseId, Node, headers};
+use tidemark_protocol::{DatabaseId, headers};
 
 use crate::ask::Ask;
 use crate::envelope;
@@ -24,10 +24,7 @@ const CLUSTER: HeaderName = HeaderName::from_static(headers::CLUSTER);
 const OPENMETRICS: &str = "application/openmetrics-text; version=1.0.0; charset=utf-8";
 
 /// This node's account of itself; never the primary's.
-pub(crate) async fn status<N: Node>(
-    State(gateway): State<Arc<Gateway<N>>>,
-    request: Request,
-) -> Response {
+pub(crate) async fn status(State(gateway): State<Arc<Gateway>>, request: Request) -> Response {
     let (head, _) = request.into_parts();
     let work = async {
         let ask = Ask::read(&head.headers)?;
@@ -38,8 +35,8 @@ pub(crate) async fn status<N: Node>(
 }
 
 /// Checks this node's copy; never the primary's.
-pub(crate) async fn verify<N: Node>(
-    State(gateway): State<Arc<Gateway<N>>>,
+pub(crate) async fn verify(
+    State(gateway): State<Arc<Gateway>>,
     path: Result<Path<String>, PathRejection>,
     request: Request,
 ) -> Response {
@@ -63,8 +60,8 @@ pub(crate) async fn verify<N: Node>(
 }
 
 /// How far each replica has a database, as the node that leads sees it.
-pub(crate) async fn replicas<N: Node>(
-    State(gateway): State<Arc<Gateway<N>>>,
+pub(crate) async fn replicas(
+    State(gateway): State<Arc<Gateway>>,
     path: Result<Path<String>, PathRejection>,
     request: Request,
 ) -> Response {
@@ -92,7 +89,7 @@ pub(crate) async fn health() -> &'static str {
 }
 
 /// The node can serve.
-pub(crate) async fn ready<N: Node>(State(gateway): State<Arc<Gateway<N>>>) -> Response {
+pub(crate) async fn ready(State(gateway): State<Arc<Gateway>>) -> Response {
     match gateway.node.ready() {
         // Signed: whoever was told of a node at this address sees whether it is that one, before it sends a token.
         Ok(()) => {
@@ -120,8 +117,8 @@ pub(crate) struct MetricsQuery {
 }
 
 /// The metrics of the process: as OpenMetrics, or in the older text format for clients that accept that alone.
-pub(crate) async fn metrics<N: Node>(
-    State(gateway): State<Arc<Gateway<N>>>,
+pub(crate) async fn metrics(
+    State(gateway): State<Arc<Gateway>>,
     query: Result<Query<MetricsQuery>, QueryRejection>,
     headers: HeaderMap,
 ) -> Response {

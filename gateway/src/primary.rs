@@ -3,7 +3,7 @@
 use axum::http::request::Parts;
 use axum::response::Response;
 use bytes::Bytes;
-use tidemark_protocol::{Failure, Node};
+use tidemark_protocol::Failure;
 use tokio::time::timeout;
 use tracing::warn;
 
@@ -12,8 +12,8 @@ use crate::forward::{Effect, Outgoing, Passed, Search};
 use crate::gateway::Gateway;
 
 /// Has the primary make a change, unless it is this node, or has become it in the meantime.
-pub(crate) async fn at_primary<N: Node>(
-    gateway: &Gateway<N>,
+pub(crate) async fn at_primary(
+    gateway: &Gateway,
     head: &Parts,
     body: &Bytes,
     ask: &Ask,
@@ -22,16 +22,16 @@ pub(crate) async fn at_primary<N: Node>(
 }
 
 /// Has the primary answer what nobody else can, unless it is this node, or has become it in the meantime.
-pub(crate) async fn told_by_primary<N: Node>(
-    gateway: &Gateway<N>,
+pub(crate) async fn told_by_primary(
+    gateway: &Gateway,
     head: &Parts,
     ask: &Ask,
 ) -> Result<Option<Response>, Failure> {
     done_at_primary(gateway, (head, &Bytes::new()), Effect::Looks, ask).await
 }
 
-async fn done_at_primary<N: Node>(
-    gateway: &Gateway<N>,
+async fn done_at_primary(
+    gateway: &Gateway,
     (head, body): (&Parts, &Bytes),
     effect: Effect,
     ask: &Ask,
@@ -66,8 +66,8 @@ pub(crate) enum Primary {
     Gone(Failure),
 }
 
-pub(crate) async fn ask_primary<N: Node>(
-    gateway: &Gateway<N>,
+pub(crate) async fn ask_primary(
+    gateway: &Gateway,
     head: &Parts,
     ask: &Ask,
 ) -> Result<Primary, Failure> {

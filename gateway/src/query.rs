@@ -11,7 +11,7 @@ use tidemark_protocol::d1::{BadQuery, QueryBounds};
 use tidemark_protocol::node::{Answer, Execute, Executed, Rules};
 use tidemark_protocol::render::{AnswerShape, RowShape, ValueForm};
 use tidemark_protocol::{
-    Bookmark, DatabaseId, Failure, FailureKind, Node, Rights, Statement, Why, d1, headers,
+    Bookmark, DatabaseId, Failure, FailureKind, Rights, Statement, Why, d1, headers,
 };
 use tokio::task::spawn_blocking;
 use tokio::time::Instant;
@@ -32,8 +32,8 @@ const PARSED_INLINE_BYTES_MAX: usize = 256 << 10;
 /// A body up to this is looked into before it is passed on, to see whether it only reads.
 const LOOKED_AT_BYTES_MAX: usize = 16 << 10;
 
-pub(crate) async fn query<N: Node>(
-    State(gateway): State<Arc<Gateway<N>>>,
+pub(crate) async fn query(
+    State(gateway): State<Arc<Gateway>>,
     path: DatabasePath,
     request: Request,
 ) -> Response {
@@ -41,8 +41,8 @@ pub(crate) async fn query<N: Node>(
     run(&gateway, Asked { shape, path }, request).await
 }
 
-pub(crate) async fn raw<N: Node>(
-    State(gateway): State<Arc<Gateway<N>>>,
+pub(crate) async fn raw(
+    State(gateway): State<Arc<Gateway>>,
     path: DatabasePath,
     request: Request,
 ) -> Response {
@@ -77,8 +77,8 @@ pub(crate) fn asked(method: &Method, path: &str) -> Option<Asked> {
     })
 }
 
-pub(crate) async fn run<N: Node>(
-    gateway: &Gateway<N>,
+pub(crate) async fn run(
+    gateway: &Gateway,
     Asked { shape, path }: Asked,
     request: Request,
 ) -> Response {
@@ -142,7 +142,7 @@ pub(crate) enum Ran {
 impl Job<'_> {
     /// Runs them here or has the node run them that leads, and looks again for that while an election goes
     /// on: this one may win it.
-    pub(crate) async fn run<N: Node>(&self, gateway: &Gateway<N>) -> Result<Ran, Failure> {
+    pub(crate) async fn run(&self, gateway: &Gateway) -> Result<Ran, Failure> {
         let begun = Instant::now();
         let mut search = Search::new(self.ask);
         let mut first_why = None;
@@ -191,7 +191,7 @@ impl Job<'_> {
     }
 
     /// What they do where they are passed on to. What only reads can be passed on again, whatever became of it.
-    fn effect_elsewhere<N: Node>(&self, gateway: &Gateway<N>) -> Effect {
+    fn effect_elsewhere(&self, gateway: &Gateway) -> Effect {
         let looked_at = self.effect == Effect::Unclear && self.body.len() <= LOOKED_AT_BYTES_MAX;
         let bounds = gateway.gate.limits().query;
         let only_read = |statements: Vec<Statement>| {
@@ -212,7 +212,7 @@ impl Job<'_> {
             && !self.ask.forwarded
     }
 
-    async fn run_here<N: Node>(&self, gateway: &Gateway<N>) -> Result<Executed, NotHere> {
+    async fn run_here(&self, gateway: &Gateway) -> Result<Executed, NotHere> {
         let Self { ask, .. } = *self;
         // Also when another node will run them: what is malformed need not travel.
         let bounds = gateway.gate.limits().query;

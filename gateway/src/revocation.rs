@@ -4,8 +4,8 @@ use std::sync::Arc;
 
 use axum::extract::{Request, State};
 use axum::response::Response;
+use tidemark_protocol::Right;
 use tidemark_protocol::node::RevokedToken;
-use tidemark_protocol::{Node, Right};
 
 use crate::ask::Ask;
 use crate::envelope;
@@ -15,10 +15,7 @@ use crate::metrics::Route;
 use crate::primary::at_primary;
 
 /// Those that this node knows of; a moment after the primary does.
-pub(crate) async fn list<N: Node>(
-    State(gateway): State<Arc<Gateway<N>>>,
-    request: Request,
-) -> Response {
+pub(crate) async fn list(State(gateway): State<Arc<Gateway>>, request: Request) -> Response {
     let (head, _) = request.into_parts();
     let work = async {
         gateway.node.check_everywhere(Right::Administer)?;
@@ -30,10 +27,7 @@ pub(crate) async fn list<N: Node>(
     gateway.answer(Route::Tokens, &head, work).await
 }
 
-pub(crate) async fn revoke<N: Node>(
-    State(gateway): State<Arc<Gateway<N>>>,
-    request: Request,
-) -> Response {
+pub(crate) async fn revoke(State(gateway): State<Arc<Gateway>>, request: Request) -> Response {
     let (head, body) = request.into_parts();
     let work = async {
         gateway.node.check_everywhere(Right::Administer)?;

@@ -28,10 +28,10 @@ const NO_ROUTE: u32 = 7000;
 const NO_METHOD: u32 = 7001;
 
 /// One thing that a node can be asked for.
-struct Entry<N> {
+struct Entry {
     method: Method,
     path: &'static str,
-    handler: MethodRouter<Arc<Gateway<N>>>,
+    handler: MethodRouter<Arc<Gateway>>,
 }
 
 /// The path of the databases, or one below it.
@@ -42,7 +42,7 @@ macro_rules! databases {
 }
 
 /// Every method and path, once: what is routed, and what `openapi.json` must describe.
-fn entries<N: Node>() -> Vec<Entry<N>> {
+fn entries() -> Vec<Entry> {
     vec![
         get(databases!(""), databases::list),
         post(databases!(""), databases::create),
@@ -129,16 +129,16 @@ fn entries<N: Node>() -> Vec<Entry<N>> {
 }
 
 /// The methods and paths of [`router`], as `openapi.json` has them.
-pub fn routes<N: Node>() -> Vec<(Method, &'static str)> {
-    let entries = entries::<N>().into_iter();
+pub fn routes() -> Vec<(Method, &'static str)> {
+    let entries = entries().into_iter();
     entries.map(|entry| (entry.method, entry.path)).collect()
 }
 
 /// The routes of a node. Other routers without a fallback of their own may be merged in.
-pub fn router<N: Node>(node: Arc<N>, config: GatewayConfig, handles: Handles) -> Dispatch {
+pub fn router(node: Arc<dyn Node>, config: GatewayConfig, handles: Handles) -> Dispatch {
     let origins = config.origins.as_slice().into();
     let gateway = Arc::new(Gateway::new(node, config, handles));
-    let add = |router: Router<_>, entry: Entry<N>| router.route(entry.path, entry.handler);
+    let add = |router: Router<_>, entry: Entry| router.route(entry.path, entry.handler);
     let router = entries()
         .into_iter()
         .fold(Router::new(), add)
@@ -162,9 +162,9 @@ pub fn router<N: Node>(node: Arc<N>, config: GatewayConfig, handles: Handles) ->
 /// A function per method that makes an [`Entry`] of a path and a handler.
 macro_rules! methods {
     ($($name:ident $method:ident),*) => {$(
-        fn $name<N: Node, H, T>(path: &'static str, handler: H) -> Entry<N>
+        fn $name<H, T>(path: &'static str, handler: H) -> Entry
         where
-            H: Handler<T, Arc<Gateway<N>>>,
+            H: Handler<T, Arc<Gateway>>,
             T: 'static,
         {
             Entry {
@@ -178,7 +178,7 @@ macro_rules! methods {
 
 methods!(get GET, post POST, put PUT, patch PATCH, delete DELETE);
 
-async fn no_route<N: Node>(State(gateway): State<Arc<Gateway<N>>>) -> Response {
+async fn no_route(State(gateway): State<Arc<Gateway>>) -> Response {
     let error = ErrorItem {
         code: NO_ROUTE,
         message: "No route for that URI".to_owned(),
@@ -186,7 +186,7 @@ async fn no_route<N: Node>(State(gateway): State<Arc<Gateway<N>>>) -> Response {
     refuse(&gateway, StatusCode::NOT_FOUND, &error)
 }
 
-async fn no_method<N: Node>(State(gateway): State<Arc<Gateway<N>>>, request: Request) -> Response {
+async fn no_method(State(gateway): State<Arc<Gateway>>, request: Request) -> Response {
     let message = format!("Method {} not available for that URI.", request.method());
     let error = ErrorItem {
         code: NO_METHOD,
@@ -196,7 +196,7 @@ async fn no_method<N: Node>(State(gateway): State<Arc<Gateway<N>>>, request: Req
 }
 
 /// Nothing is known of such a request, so it needs no token, and takes no place.
-fn refuse<N: Node>(gateway: &Gateway<N>, status: StatusCode, error: &ErrorItem) -> Response {
+fn refuse(gateway: &Gateway, status: StatusCode, error: &ErrorItem) -> Response {
     let counted = gateway.handles.metrics.begin(Route::Other);
     let failure = Failure::new(FailureKind::BadRequest, error.message.clone());
     let response = gateway.signed(envelope::refusal(status, error, &failure));

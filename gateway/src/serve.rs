@@ -22,13 +22,13 @@ use axum::http::header::CONNECTION;
 use axum::http::{HeaderMap, HeaderValue, StatusCode};
 use axum::response::{IntoResponse, Response};
 use futures_util::FutureExt;
+use futures_util::future::BoxFuture;
 use hyper::body::Incoming;
 use hyper::server::conn::http1;
 use hyper::service::service_fn;
 use hyper_util::rt::TokioIo;
-use tidemark_net::{Listen, Transport, Way};
+use tidemark_net::{Io, Listen, Transport, Way};
 use tidemark_protocol::{Failure, FailureKind};
-use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::sync::Semaphore;
 use tokio::time::{sleep, timeout};
 use tokio_util::sync::CancellationToken;
@@ -136,7 +136,7 @@ pub async fn serve<L: Listen>(
             cut: cut.clone(),
         };
         connections.spawn(async move {
-            connection(stream, service, ends, config).await;
+            connection(Box::new(stream), service, ends, config).await;
             drop(place);
         });
     }
@@ -154,9 +154,9 @@ pub async fn serve<L: Listen>(
     }
 }
 
-type Place = tokio::sync::OwnedSemaphorePermit;
+type Seat = tokio::sync::OwnedSemaphorePermit;
 
-async fn accept<L: Listen>(listener: &L, places: &Arc<Semaphore>) -> io::Result<(L::Io, Place)> {
+async fn accept<L: Listen>(listener: &L, places: &Arc<Semaphore>) -> io::Result<(L::Io, Seat)> {
     let place = Arc::clone(places)
         .acquire_owned()
         .await
@@ -236,12 +236,18 @@ struct Ends {
     cut: CancellationToken,
 }
 
-async fn connection(
-    stream: impl AsyncRead + AsyncWrite + Send + Unpin + 'static,
+/// Serves one connection. Boxed, so that HTTP is compiled here and once, not for each kind of listener in its user's crate.
+#[inline(never)]
+fn connection(
+    stream: Box<dyn Io>,
     service: Service,
     ends: Ends,
     config: ServeConfig,
-) {
+) -> BoxFuture<'static, ()> {
+    Box::pin(serve_http(stream, service, ends, config))
+}
+
+async fn serve_http(stream: Box<dyn Io>, service: Service, ends: Ends, config: ServeConfig) {
     let service = service_fn(move |request| service.clone().answer(request));
     let connection = http1::Builder::new()
         .timer(Clock::default())

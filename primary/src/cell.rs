@@ -15,7 +15,7 @@ mod catalogue;
 use std::sync::{Arc, OnceLock, PoisonError, RwLock};
 use std::time::Duration;
 
-use futures_util::future::join_all;
+use futures_util::future::{BoxFuture, join_all};
 use prometheus_client::registry::Registry;
 use tidemark_protocol::render::ServedBy;
 use tidemark_protocol::{Catalogue, DatabaseId, Failure, FailureKind, Node, Position, Seq, Term};
@@ -85,7 +85,17 @@ pub struct Primary {
 
 impl Primary {
     /// Recovers from the node's files and takes part in the cell.
-    pub async fn start(
+    // Boxed: an `async fn`, with all tasks that it spawns, would be compiled again in each crate that awaits it.
+    #[inline(never)]
+    pub fn start(
+        config: PrimaryConfig,
+        environment: Environment,
+        registry: &mut Registry,
+    ) -> BoxFuture<'_, Result<Arc<Self>, PrimaryError>> {
+        Box::pin(Self::recover(config, environment, registry))
+    }
+
+    async fn recover(
         config: PrimaryConfig,
         environment: Environment,
         registry: &mut Registry,

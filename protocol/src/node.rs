@@ -1,9 +1,9 @@
 //! What the HTTP face asks of a node: the one trait that primary and replica implement.
 
 use std::fs::File;
-use std::future::Future;
 use std::time::Duration;
 
+use async_trait::async_trait;
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
@@ -440,17 +440,18 @@ impl RevokedToken {
 
 /// A node, as the HTTP face sees it. Its handlers see it through a guard that knows what a request may do: a new method
 /// has to be let through there as well (`gateway/src/access/guarded.rs`).
+#[async_trait]
 pub trait Node: Send + Sync + 'static {
     /// Runs statements.
-    fn execute(&self, request: Execute) -> impl Future<Output = Result<Executed, Failure>> + Send;
+    async fn execute(&self, request: Execute) -> Result<Executed, Failure>;
 
     /// Runs a file of SQL. Only the node that leads does.
-    fn import(&self, import: Import) -> impl Future<Output = Result<Answer, Failure>> + Send;
+    async fn import(&self, import: Import) -> Result<Answer, Failure>;
 
     /// Takes a turn in a transaction that stays open between requests. Only the node that leads has such.
-    fn turn(&self, turn: Turn) -> impl Future<Output = Result<Turned, Failure>> + Send {
+    async fn turn(&self, turn: Turn) -> Result<Turned, Failure> {
         drop(turn);
-        async { Ok(Turned::Forward(Why::NotLeading)) }
+        Ok(Turned::Forward(Why::NotLeading))
     }
 
     /// Undoes a transaction that stays open: nobody is left who could go on with it.
@@ -459,10 +460,7 @@ pub trait Node: Send + Sync + 'static {
     }
 
     /// Finds a database by UUID or name. `None` when this node knows of none.
-    fn database(
-        &self,
-        name_or_id: &str,
-    ) -> impl Future<Output = Result<Option<DatabaseInfo>, Failure>> + Send;
+    async fn database(&self, name_or_id: &str) -> Result<Option<DatabaseInfo>, Failure>;
 
     /// The identifier of a database given by UUID or name, from memory. `None` when unknown here.
     fn resolve(&self, name_or_id: &str) -> Option<DatabaseId>;
@@ -474,141 +472,101 @@ pub trait Node: Send + Sync + 'static {
     }
 
     /// Lists databases by name, from the catalogue alone: sizes are those of an empty database.
-    fn databases(
-        &self,
-        list: ListDatabases,
-    ) -> impl Future<Output = Result<DatabaseList, Failure>> + Send;
+    async fn databases(&self, list: ListDatabases) -> Result<DatabaseList, Failure>;
 
     /// Makes a database. Primary only.
-    fn create(
-        &self,
-        create: CreateDatabase,
-    ) -> impl Future<Output = Result<DatabaseInfo, Failure>> + Send;
+    async fn create(&self, create: CreateDatabase) -> Result<DatabaseInfo, Failure>;
 
     /// Deletes a database, once per `request`. Primary only.
-    fn delete(
-        &self,
-        database: DatabaseId,
-        request: Option<RequestId>,
-    ) -> impl Future<Output = Result<(), Failure>> + Send;
+    async fn delete(&self, database: DatabaseId, request: Option<RequestId>)
+    -> Result<(), Failure>;
 
     /// Changes what the catalogue says of a database. Primary only.
-    fn edit(
+    async fn edit(
         &self,
         database: DatabaseId,
         edit: EditDatabase,
-    ) -> impl Future<Output = Result<DatabaseInfo, Failure>> + Send {
+    ) -> Result<DatabaseInfo, Failure> {
         let _ = edit;
-        async move {
-            let text = format!("this node cannot change database {database}");
-            Err(Failure::new(FailureKind::Unavailable, text))
-        }
+        let text = format!("this node cannot change database {database}");
+        Err(Failure::new(FailureKind::Unavailable, text))
     }
 
     /// Recomputes the checksum of a database from its pages.
-    fn verify(
-        &self,
-        database: DatabaseId,
-    ) -> impl Future<Output = Result<Verification, Failure>> + Send;
+    async fn verify(&self, database: DatabaseId) -> Result<Verification, Failure>;
 
     /// Writes a database as SQL text to `output`, all of it as of one state. Reads and writes go on meanwhile.
-    fn export(
+    async fn export(
         &self,
         database: DatabaseId,
         options: DumpOptions,
         deadline: Duration,
         output: DumpOutput,
-    ) -> impl Future<Output = Result<Exported, Failure>> + Send {
+    ) -> Result<Exported, Failure> {
         drop((options, output));
-        async move {
-            let text = format!("this node cannot export database {database} within {deadline:?}");
-            Err(Failure::new(FailureKind::Unavailable, text))
-        }
+        let text = format!("this node cannot export database {database} within {deadline:?}");
+        Err(Failure::new(FailureKind::Unavailable, text))
     }
 
     /// Writes what an embedded replica lacks to `output`. For the node that leads.
-    fn pull(
-        &self,
-        pull: Pull,
-        output: DumpOutput,
-    ) -> impl Future<Output = Result<Pulled, Failure>> + Send {
+    async fn pull(&self, pull: Pull, output: DumpOutput) -> Result<Pulled, Failure> {
         drop(output);
-        async move {
-            let text = format!("this node has no replica follow database {}", pull.database);
-            Err(Failure::new(FailureKind::Unavailable, text))
-        }
+        let text = format!("this node has no replica follow database {}", pull.database);
+        Err(Failure::new(FailureKind::Unavailable, text))
     }
 
     /// The newest state of a database at a time, in milliseconds since 1970. Primary only.
-    fn bookmark_at(
+    async fn bookmark_at(
         &self,
         database: DatabaseId,
         time_ms: u64,
         deadline: Duration,
-    ) -> impl Future<Output = Result<Bookmark, Failure>> + Send {
-        async move {
-            let text = format!(
-                "this node cannot look up within {deadline:?} where database {database} was at {time_ms}"
-            );
-            Err(Failure::new(FailureKind::Unavailable, text))
-        }
+    ) -> Result<Bookmark, Failure> {
+        let text = format!(
+            "this node cannot look up within {deadline:?} where database {database} was at {time_ms}"
+        );
+        Err(Failure::new(FailureKind::Unavailable, text))
     }
 
     /// Brings a database back to a past state. Primary only.
-    fn restore(&self, restore: Restore) -> impl Future<Output = Result<Restored, Failure>> + Send {
-        async move {
-            let text = format!("this node cannot restore database {}", restore.database);
-            Err(Failure::new(FailureKind::Unavailable, text))
-        }
+    async fn restore(&self, restore: Restore) -> Result<Restored, Failure> {
+        let text = format!("this node cannot restore database {}", restore.database);
+        Err(Failure::new(FailureKind::Unavailable, text))
     }
 
     /// Says what a restore would change, and changes nothing. Primary only.
-    fn preview(
+    async fn preview(
         &self,
         database: DatabaseId,
         to: Past,
         deadline: Duration,
-    ) -> impl Future<Output = Result<Preview, Failure>> + Send {
+    ) -> Result<Preview, Failure> {
         let _ = to;
-        async move {
-            let text = format!(
-                "this node cannot compare database {database} with its past within {deadline:?}"
-            );
-            Err(Failure::new(FailureKind::Unavailable, text))
-        }
+        let text = format!(
+            "this node cannot compare database {database} with its past within {deadline:?}"
+        );
+        Err(Failure::new(FailureKind::Unavailable, text))
     }
 
     /// Makes a deleted database again, under a new UUID. Primary only.
-    fn undelete(
-        &self,
-        undelete: Undelete,
-    ) -> impl Future<Output = Result<DatabaseInfo, Failure>> + Send {
-        async move {
-            let text = format!("this node cannot bring back database {}", undelete.database);
-            Err(Failure::new(FailureKind::Unavailable, text))
-        }
+    async fn undelete(&self, undelete: Undelete) -> Result<DatabaseInfo, Failure> {
+        let text = format!("this node cannot bring back database {}", undelete.database);
+        Err(Failure::new(FailureKind::Unavailable, text))
     }
 
     /// Makes a database out of a state of another one. Primary only.
-    fn branch(&self, branch: Branch) -> impl Future<Output = Result<DatabaseInfo, Failure>> + Send {
-        async move {
-            let text = format!(
-                "this node cannot make a branch of database {}",
-                branch.source
-            );
-            Err(Failure::new(FailureKind::Unavailable, text))
-        }
+    async fn branch(&self, branch: Branch) -> Result<DatabaseInfo, Failure> {
+        let text = format!(
+            "this node cannot make a branch of database {}",
+            branch.source
+        );
+        Err(Failure::new(FailureKind::Unavailable, text))
     }
 
     /// How far each replica has a database. For the node that leads.
-    fn replicas(
-        &self,
-        database: DatabaseId,
-    ) -> impl Future<Output = Result<DatabaseReplicas, Failure>> + Send {
-        async move {
-            let text = format!("this node does not ship database {database}");
-            Err(Failure::new(FailureKind::Unavailable, text))
-        }
+    async fn replicas(&self, database: DatabaseId) -> Result<DatabaseReplicas, Failure> {
+        let text = format!("this node does not ship database {database}");
+        Err(Failure::new(FailureKind::Unavailable, text))
     }
 
     /// Whether the signed token of this identifier was called back, from memory.
@@ -623,15 +581,13 @@ pub trait Node: Send + Sync + 'static {
     }
 
     /// Calls back a signed token. Primary only.
-    fn revoke(&self, token: RevokedToken) -> impl Future<Output = Result<(), Failure>> + Send {
-        async move {
-            let text = format!("this node cannot call back token '{}'", token.id);
-            Err(Failure::new(FailureKind::Unavailable, text))
-        }
+    async fn revoke(&self, token: RevokedToken) -> Result<(), Failure> {
+        let text = format!("this node cannot call back token '{}'", token.id);
+        Err(Failure::new(FailureKind::Unavailable, text))
     }
 
     /// A node's account of itself.
-    fn status(&self) -> impl Future<Output = NodeStatus> + Send;
+    async fn status(&self) -> NodeStatus;
 
     /// Which cluster it is of, once it knows.
     fn cluster(&self) -> Option<ClusterId> {

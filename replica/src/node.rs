@@ -3,6 +3,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use async_trait::async_trait;
 use tidemark_engine::VerifyError;
 use tidemark_protocol::catalogue::CatalogueEntry;
 use tidemark_protocol::dump::{DumpOptions, DumpOutput};
@@ -30,6 +31,7 @@ const NOWHERE: Position = Position {
     checksum: StateChecksum(0),
 };
 
+#[async_trait]
 impl Node for Replica {
     async fn execute(&self, request: Execute) -> Result<Executed, Failure> {
         read::execute(self.core(), request).await

@@ -6,6 +6,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
+use futures_util::future::BoxFuture;
 use prometheus_client::registry::Registry;
 use tidemark_engine::{IdleRule, on_thread, open_files};
 use tidemark_protocol::DatabaseId;
@@ -68,7 +69,17 @@ impl Replica {
     /// Opens what is on disk and begins to follow, with or without a source in reach. Returns once the
     /// catalogue was looked at: with a usable one the node is ready; all other databases open in the
     /// background, and reads of them wait.
-    pub async fn start(
+    // Boxed: an `async fn`, with all tasks that it spawns, would be compiled again in each crate that awaits it.
+    #[inline(never)]
+    pub fn start(
+        config: ReplicaConfig,
+        environment: Environment,
+        registry: &mut Registry,
+    ) -> BoxFuture<'_, Result<Arc<Self>, StartError>> {
+        Box::pin(Self::recover(config, environment, registry))
+    }
+
+    async fn recover(
         config: ReplicaConfig,
         environment: Environment,
         registry: &mut Registry,

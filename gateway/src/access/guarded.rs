@@ -90,17 +90,16 @@ pub(crate) fn carry<F: Future>(work: F) -> impl Future<Output = F::Output> {
 }
 
 /// See the module.
-#[derive(Debug)]
-pub(crate) struct Guarded<N> {
-    node: Arc<N>,
+pub(crate) struct Guarded {
+    node: Arc<dyn Node>,
     pub(crate) audit: Audit,
     pace: Pace,
     /// Time that SQLite may work on the statements of one request.
     sql_time_max: Option<Duration>,
 }
 
-impl<N: Node> Guarded<N> {
-    pub(crate) fn new(node: Arc<N>, limits: &Limits, audit: Audit) -> Self {
+impl Guarded {
+    pub(crate) fn new(node: Arc<dyn Node>, limits: &Limits, audit: Audit) -> Self {
         Self {
             node,
             audit,
@@ -267,10 +266,12 @@ where
     }
 }
 
-// A method that the trait provides would answer in the node's place.
-#[warn(clippy::missing_trait_methods)]
-impl<N: Node> Node for Guarded<N> {
-    fn execute(&self, request: Execute) -> impl Future<Output = Result<Executed, Failure>> + Send {
+/// The methods of [`Node`], each behind its check.
+impl Guarded {
+    pub(crate) fn execute(
+        &self,
+        request: Execute,
+    ) -> impl Future<Output = Result<Executed, Failure>> + Send {
         let rights = self.rights(request.database);
         let database = request.database;
         let allowed = if rights.has(Right::Read) {
@@ -299,7 +300,10 @@ impl<N: Node> Node for Guarded<N> {
         })
     }
 
-    fn import(&self, import: Import) -> impl Future<Output = Result<Answer, Failure>> + Send {
+    pub(crate) fn import(
+        &self,
+        import: Import,
+    ) -> impl Future<Output = Result<Answer, Failure>> + Send {
         let rights = self.rights(import.database);
         let allowed = self.check(import.database, Right::Write);
         if_allowed(allowed, move || {
@@ -311,7 +315,7 @@ impl<N: Node> Node for Guarded<N> {
 
     /// A transaction that is begun to write holds up those who write: it is for whoever may write as well. What others may do
     /// in theirs the node looks at.
-    fn turn(&self, turn: Turn) -> impl Future<Output = Result<Turned, Failure>> + Send {
+    pub(crate) fn turn(&self, turn: Turn) -> impl Future<Output = Result<Turned, Failure>> + Send {
         let database = turn.database;
         let rights = self.rights(database);
         let writes = matches!(
@@ -349,11 +353,11 @@ impl<N: Node> Node for Guarded<N> {
     }
 
     /// Whoever knows its name was let begin it, and there may be no request any more.
-    fn abandon(&self, database: DatabaseId, transaction: RequestId) {
+    pub(crate) fn abandon(&self, database: DatabaseId, transaction: RequestId) {
         self.node.abandon(database, transaction);
     }
 
-    async fn database(&self, name_or_id: &str) -> Result<Option<DatabaseInfo>, Failure> {
+    pub(crate) async fn database(&self, name_or_id: &str) -> Result<Option<DatabaseInfo>, Failure> {
         if self.may_have(name_or_id, self.node.resolve(name_or_id)) {
             self.node.database(name_or_id).await
         } else {
@@ -361,18 +365,14 @@ impl<N: Node> Node for Guarded<N> {
         }
     }
 
-    fn resolve(&self, name_or_id: &str) -> Option<DatabaseId> {
+    pub(crate) fn resolve(&self, name_or_id: &str) -> Option<DatabaseId> {
         let found = self.node.resolve(name_or_id);
         let allowed = self.may_have(name_or_id, found);
         found.filter(|_| allowed)
     }
 
-    fn name(&self, database: DatabaseId) -> Option<String> {
-        self.node.name(database)
-    }
-
     /// Only those of which the request may do anything.
-    async fn databases(&self, list: ListDatabases) -> Result<DatabaseList, Failure> {
+    pub(crate) async fn databases(&self, list: ListDatabases) -> Result<DatabaseList, Failure> {
         let sees_all = ASKING.try_with(|asking| matches!(asking.leave, Leave::Everything));
         if sees_all.unwrap_or(false) {
             return self.node.databases(list).await;
@@ -394,7 +394,7 @@ impl<N: Node> Node for Guarded<N> {
         })
     }
 
-    fn create(
+    pub(crate) fn create(
         &self,
         create: CreateDatabase,
     ) -> impl Future<Output = Result<DatabaseInfo, Failure>> + Send {
@@ -406,7 +406,7 @@ impl<N: Node> Node for Guarded<N> {
         })
     }
 
-    fn delete(
+    pub(crate) fn delete(
         &self,
         database: DatabaseId,
         request: Option<RequestId>,
@@ -417,7 +417,7 @@ impl<N: Node> Node for Guarded<N> {
         })
     }
 
-    fn edit(
+    pub(crate) fn edit(
         &self,
         database: DatabaseId,
         edit: EditDatabase,
@@ -428,7 +428,7 @@ impl<N: Node> Node for Guarded<N> {
         })
     }
 
-    fn verify(
+    pub(crate) fn verify(
         &self,
         database: DatabaseId,
     ) -> impl Future<Output = Result<Verification, Failure>> + Send {
@@ -436,7 +436,7 @@ impl<N: Node> Node for Guarded<N> {
         if_allowed(allowed, move || self.node.verify(database))
     }
 
-    fn export(
+    pub(crate) fn export(
         &self,
         database: DatabaseId,
         options: DumpOptions,
@@ -451,7 +451,7 @@ impl<N: Node> Node for Guarded<N> {
     }
 
     /// A whole copy is an export. What follows it comes every few seconds, and is no news.
-    fn pull(
+    pub(crate) fn pull(
         &self,
         pull: Pull,
         output: DumpOutput,
@@ -466,7 +466,7 @@ impl<N: Node> Node for Guarded<N> {
         })
     }
 
-    fn bookmark_at(
+    pub(crate) fn bookmark_at(
         &self,
         database: DatabaseId,
         time_ms: u64,
@@ -479,7 +479,10 @@ impl<N: Node> Node for Guarded<N> {
     }
 
     /// Rows and schema become others.
-    fn restore(&self, restore: Restore) -> impl Future<Output = Result<Restored, Failure>> + Send {
+    pub(crate) fn restore(
+        &self,
+        restore: Restore,
+    ) -> impl Future<Output = Result<Restored, Failure>> + Send {
         let allowed = self.check(restore.database, Right::Schema);
         if_allowed(allowed, move || {
             self.deed("restore", restore.database, self.node.restore(restore))
@@ -487,7 +490,7 @@ impl<N: Node> Node for Guarded<N> {
     }
 
     /// It tells what rows there are.
-    fn preview(
+    pub(crate) fn preview(
         &self,
         database: DatabaseId,
         to: Past,
@@ -497,7 +500,7 @@ impl<N: Node> Node for Guarded<N> {
         if_allowed(allowed, move || self.node.preview(database, to, deadline))
     }
 
-    fn undelete(
+    pub(crate) fn undelete(
         &self,
         undelete: Undelete,
     ) -> impl Future<Output = Result<DatabaseInfo, Failure>> + Send {
@@ -508,7 +511,10 @@ impl<N: Node> Node for Guarded<N> {
     }
 
     /// Reads one database and makes another.
-    fn branch(&self, branch: Branch) -> impl Future<Output = Result<DatabaseInfo, Failure>> + Send {
+    pub(crate) fn branch(
+        &self,
+        branch: Branch,
+    ) -> impl Future<Output = Result<DatabaseInfo, Failure>> + Send {
         let allowed = self.check(branch.source, Right::Read);
         let allowed = allowed.and_then(|()| self.may_make(&branch.name));
         let object = Object::named(&branch.name).out_of(self.node.name(branch.source));
@@ -518,7 +524,7 @@ impl<N: Node> Node for Guarded<N> {
         })
     }
 
-    fn replicas(
+    pub(crate) fn replicas(
         &self,
         database: DatabaseId,
     ) -> impl Future<Output = Result<DatabaseReplicas, Failure>> + Send {
@@ -527,11 +533,11 @@ impl<N: Node> Node for Guarded<N> {
     }
 
     /// Looked up before it is known what the request may do.
-    fn is_revoked(&self, token: &str) -> bool {
+    pub(crate) fn is_revoked(&self, token: &str) -> bool {
         self.node.is_revoked(token)
     }
 
-    fn revoked(&self) -> Vec<RevokedToken> {
+    pub(crate) fn revoked(&self) -> Vec<RevokedToken> {
         if self.check_everywhere(Right::Administer).is_ok() {
             self.node.revoked()
         } else {
@@ -539,7 +545,10 @@ impl<N: Node> Node for Guarded<N> {
         }
     }
 
-    fn revoke(&self, token: RevokedToken) -> impl Future<Output = Result<(), Failure>> + Send {
+    pub(crate) fn revoke(
+        &self,
+        token: RevokedToken,
+    ) -> impl Future<Output = Result<(), Failure>> + Send {
         let allowed = self.check_everywhere(Right::Administer);
         let object = Object::named(&token.id);
         if_allowed(allowed, move || {
@@ -549,26 +558,26 @@ impl<N: Node> Node for Guarded<N> {
     }
 
     /// Without the databases that are none of the request's business.
-    async fn status(&self) -> NodeStatus {
+    pub(crate) async fn status(&self) -> NodeStatus {
         let mut status = self.node.status().await;
         let databases = &mut status.databases;
         databases.retain(|database| self.rights(database.uuid) != Rights::NONE);
         status
     }
 
-    fn cluster(&self) -> Option<ClusterId> {
+    pub(crate) fn cluster(&self) -> Option<ClusterId> {
         self.node.cluster()
     }
 
-    fn upstream(&self) -> Option<String> {
+    pub(crate) fn upstream(&self) -> Option<String> {
         self.node.upstream()
     }
 
-    fn patience(&self) -> Duration {
+    pub(crate) fn patience(&self) -> Duration {
         self.node.patience()
     }
 
-    fn ready(&self) -> Result<(), Failure> {
+    pub(crate) fn ready(&self) -> Result<(), Failure> {
         self.node.ready()
     }
 }

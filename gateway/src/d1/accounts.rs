@@ -7,8 +7,8 @@ use axum::extract::rejection::{PathRejection, QueryRejection};
 use axum::extract::{Path, Query, Request, State};
 use axum::response::Response;
 use serde::{Deserialize, Serialize};
+use tidemark_protocol::Failure;
 use tidemark_protocol::d1::{ACCOUNT, Account, Membership, ResultInfo, TokenStatus, User};
-use tidemark_protocol::{Failure, Node};
 
 use crate::envelope;
 use crate::gateway::Gateway;
@@ -23,8 +23,8 @@ pub(crate) struct PageQuery {
 
 type Page = Result<Query<PageQuery>, QueryRejection>;
 
-pub(crate) async fn accounts<N: Node>(
-    State(gateway): State<Arc<Gateway<N>>>,
+pub(crate) async fn accounts(
+    State(gateway): State<Arc<Gateway>>,
     page: Page,
     request: Request,
 ) -> Response {
@@ -34,8 +34,8 @@ pub(crate) async fn accounts<N: Node>(
     .await
 }
 
-pub(crate) async fn account<N: Node>(
-    State(gateway): State<Arc<Gateway<N>>>,
+pub(crate) async fn account(
+    State(gateway): State<Arc<Gateway>>,
     path: Result<Path<String>, PathRejection>,
     request: Request,
 ) -> Response {
@@ -46,8 +46,8 @@ pub(crate) async fn account<N: Node>(
     .await
 }
 
-pub(crate) async fn memberships<N: Node>(
-    State(gateway): State<Arc<Gateway<N>>>,
+pub(crate) async fn memberships(
+    State(gateway): State<Arc<Gateway>>,
     page: Page,
     request: Request,
 ) -> Response {
@@ -57,28 +57,22 @@ pub(crate) async fn memberships<N: Node>(
     .await
 }
 
-pub(crate) async fn user<N: Node>(
-    State(gateway): State<Arc<Gateway<N>>>,
-    request: Request,
-) -> Response {
+pub(crate) async fn user(State(gateway): State<Arc<Gateway>>, request: Request) -> Response {
     answer(&gateway, request, async {
         Ok(envelope::success(&User::default(), None))
     })
     .await
 }
 
-pub(crate) async fn token<N: Node>(
-    State(gateway): State<Arc<Gateway<N>>>,
-    request: Request,
-) -> Response {
+pub(crate) async fn token(State(gateway): State<Arc<Gateway>>, request: Request) -> Response {
     answer(&gateway, request, async {
         Ok(envelope::success(&TokenStatus::default(), None))
     })
     .await
 }
 
-async fn answer<N: Node>(
-    gateway: &Gateway<N>,
+async fn answer(
+    gateway: &Gateway,
     request: Request,
     work: impl Future<Output = Result<Response, Failure>>,
 ) -> Response {

@@ -21,7 +21,7 @@ use jiff::Timestamp;
 use jiff::tz::TimeZone;
 use serde::Deserialize;
 use serde_json::{Map, Value, json};
-use tidemark_protocol::{DatabaseId, Failure, FailureKind, Node, Right};
+use tidemark_protocol::{DatabaseId, Failure, FailureKind, Right};
 
 use crate::ask::Ask;
 use crate::envelope;
@@ -61,10 +61,7 @@ struct Wanted {
     order: Vec<String>,
 }
 
-pub(crate) async fn graphql<N: Node>(
-    State(gateway): State<Arc<Gateway<N>>>,
-    request: Request,
-) -> Response {
+pub(crate) async fn graphql(State(gateway): State<Arc<Gateway>>, request: Request) -> Response {
     let (head, body) = request.into_parts();
     let work = async {
         let ask = Ask::read(&head.headers)?;
@@ -313,11 +310,7 @@ fn span(text: &str) -> Result<Span, String> {
 }
 
 /// Bytes of the database that the filter names.
-async fn sizes<N: Node>(
-    gateway: &Gateway<N>,
-    wanted: &Wanted,
-    ask: &Ask,
-) -> Result<Value, Failure> {
+async fn sizes(gateway: &Gateway, wanted: &Wanted, ask: &Ask) -> Result<Value, Failure> {
     let Some(database) = &wanted.database else {
         return Ok(json!([]));
     };
@@ -335,14 +328,14 @@ async fn sizes<N: Node>(
 }
 
 /// Whether the figures of a database are wanted: `None` if it is unknown here, of all if none is named.
-fn of_whom<N: Node>(gateway: &Gateway<N>, wanted: &Wanted) -> Option<Option<DatabaseId>> {
+fn of_whom(gateway: &Gateway, wanted: &Wanted) -> Option<Option<DatabaseId>> {
     match &wanted.database {
         None => Some(None),
         Some(name) => gateway.node.resolve(name).map(Some),
     }
 }
 
-fn by_hour<N: Node>(gateway: &Gateway<N>, wanted: &Wanted) -> Value {
+fn by_hour(gateway: &Gateway, wanted: &Wanted) -> Value {
     let Some(database) = of_whom(gateway, wanted) else {
         return json!([]);
     };
@@ -378,7 +371,7 @@ fn hour_group(hour: Hour, database: DatabaseId, figures: &HourFigures) -> Value 
     })
 }
 
-fn by_query<N: Node>(gateway: &Gateway<N>, wanted: &Wanted) -> Value {
+fn by_query(gateway: &Gateway, wanted: &Wanted) -> Value {
     let Some(database) = of_whom(gateway, wanted) else {
         return json!([]);
     };

@@ -21,7 +21,7 @@ use axum::extract::{Path, Request, State};
 use axum::http::{HeaderMap, HeaderName, HeaderValue, StatusCode, Uri};
 use axum::response::Response;
 use tidemark_protocol::render::{AnswerShape, Elements, RowShape};
-use tidemark_protocol::{Failure, FailureKind, Node, ReadContract, d1, headers};
+use tidemark_protocol::{Failure, FailureKind, ReadContract, d1, headers};
 
 use crate::ask::Ask;
 use crate::envelope;
@@ -33,8 +33,8 @@ use crate::query::{Job, Ran};
 
 const SESSION: HeaderName = HeaderName::from_static(headers::SESSION);
 
-pub(crate) async fn by_path<N: Node>(
-    State(gateway): State<Arc<Gateway<N>>>,
+pub(crate) async fn by_path(
+    State(gateway): State<Arc<Gateway>>,
     path: Result<Path<String>, PathRejection>,
     request: Request,
 ) -> Response {
@@ -44,10 +44,7 @@ pub(crate) async fn by_path<N: Node>(
     run(&gateway, database, request).await
 }
 
-pub(crate) async fn by_header<N: Node>(
-    State(gateway): State<Arc<Gateway<N>>>,
-    request: Request,
-) -> Response {
+pub(crate) async fn by_header(State(gateway): State<Arc<Gateway>>, request: Request) -> Response {
     let named = request.headers().get(headers::DATABASE);
     let database = named
         .and_then(|name| name.to_str().ok())
@@ -59,11 +56,7 @@ pub(crate) async fn by_header<N: Node>(
     run(&gateway, database, request).await
 }
 
-async fn run<N: Node>(
-    gateway: &Gateway<N>,
-    database: Result<String, Failure>,
-    request: Request,
-) -> Response {
+async fn run(gateway: &Gateway, database: Result<String, Failure>, request: Request) -> Response {
     let (head, body) = request.into_parts();
     let refuse: fn(&Failure) -> Response = if head.uri.path().ends_with("/execute") {
         exec_failure

@@ -13,7 +13,7 @@ use serde::{Deserialize, Serialize};
 use serde_json::Value;
 use tidemark_protocol::d1::{CreateBody, Database, DatabaseSummary, EditBody, ResultInfo};
 use tidemark_protocol::node::{CreateDatabase, EditDatabase, ListDatabases};
-use tidemark_protocol::{DatabaseId, Failure, FailureKind, Node};
+use tidemark_protocol::{DatabaseId, Failure, FailureKind};
 
 use crate::ask::Ask;
 use crate::call::Call;
@@ -28,8 +28,8 @@ use crate::primary::{Primary, ask_primary, at_primary, looked};
 const PER_PAGE_DEFAULT: u64 = 1000;
 const PER_PAGE_MAX: u64 = 10_000;
 
-pub(crate) async fn create<N: Node>(
-    State(gateway): State<Arc<Gateway<N>>>,
+pub(crate) async fn create(
+    State(gateway): State<Arc<Gateway>>,
     account: Result<Path<String>, PathRejection>,
     request: Request,
 ) -> Response {
@@ -52,8 +52,8 @@ pub(crate) async fn create<N: Node>(
     gateway.answer(Route::Create, &head, work).await
 }
 
-pub(crate) async fn delete<N: Node>(
-    State(gateway): State<Arc<Gateway<N>>>,
+pub(crate) async fn delete(
+    State(gateway): State<Arc<Gateway>>,
     path: DatabasePath,
     request: Request,
 ) -> Response {
@@ -88,8 +88,8 @@ pub(crate) async fn delete<N: Node>(
 }
 
 /// `PUT`: the body stands for all that can be changed of a database.
-pub(crate) async fn replace<N: Node>(
-    State(gateway): State<Arc<Gateway<N>>>,
+pub(crate) async fn replace(
+    State(gateway): State<Arc<Gateway>>,
     path: DatabasePath,
     request: Request,
 ) -> Response {
@@ -97,20 +97,15 @@ pub(crate) async fn replace<N: Node>(
 }
 
 /// `PATCH`.
-pub(crate) async fn edit<N: Node>(
-    State(gateway): State<Arc<Gateway<N>>>,
+pub(crate) async fn edit(
+    State(gateway): State<Arc<Gateway>>,
     path: DatabasePath,
     request: Request,
 ) -> Response {
     change(&gateway, path, request, false).await
 }
 
-async fn change<N: Node>(
-    gateway: &Gateway<N>,
-    path: DatabasePath,
-    request: Request,
-    whole: bool,
-) -> Response {
+async fn change(gateway: &Gateway, path: DatabasePath, request: Request, whole: bool) -> Response {
     let (head, body) = request.into_parts();
     let work = async {
         let call = Call::read(gateway, path, &head, body).await?;
@@ -137,8 +132,8 @@ async fn change<N: Node>(
 }
 
 /// One database, or those of its properties that `fields` names: in one list, or one by one.
-pub(crate) async fn get<N: Node>(
-    State(gateway): State<Arc<Gateway<N>>>,
+pub(crate) async fn get(
+    State(gateway): State<Arc<Gateway>>,
     path: DatabasePath,
     request: Request,
 ) -> Response {
@@ -188,8 +183,8 @@ pub(crate) struct ListQuery {
     per_page: Option<String>,
 }
 
-pub(crate) async fn list<N: Node>(
-    State(gateway): State<Arc<Gateway<N>>>,
+pub(crate) async fn list(
+    State(gateway): State<Arc<Gateway>>,
     account: Result<Path<String>, PathRejection>,
     query: Result<Query<ListQuery>, QueryRejection>,
     request: Request,

@@ -12,7 +12,7 @@ use serde::{Deserialize, Serialize};
 use tidemark_protocol::d1::{BranchBody, Database, UndeleteBody};
 use tidemark_protocol::node::{Branch, Difference, Past, Restore, Undelete};
 use tidemark_protocol::render::RowShape;
-use tidemark_protocol::{Bookmark, Failure, FailureKind, Node, ReadContract};
+use tidemark_protocol::{Bookmark, Failure, FailureKind, ReadContract};
 
 use crate::ask::Ask;
 use crate::call::Call;
@@ -49,8 +49,8 @@ struct Done {
 }
 
 /// The newest state that was acknowledged, by the primary's word, or the newest at some time.
-pub(crate) async fn bookmark<N: Node>(
-    State(gateway): State<Arc<Gateway<N>>>,
+pub(crate) async fn bookmark(
+    State(gateway): State<Arc<Gateway>>,
     path: DatabasePath,
     request: Request,
 ) -> Response {
@@ -65,11 +65,7 @@ pub(crate) async fn bookmark<N: Node>(
     gateway.answer(Route::TimeTravel, &head, work).await
 }
 
-async fn present<N: Node>(
-    gateway: &Gateway<N>,
-    head: &Parts,
-    database: &str,
-) -> Result<Response, Failure> {
+async fn present(gateway: &Gateway, head: &Parts, database: &str) -> Result<Response, Failure> {
     let ask = Ask {
         read: ReadContract::FirstPrimary,
         ..Ask::read(&head.headers)?
@@ -90,8 +86,8 @@ async fn present<N: Node>(
     }
 }
 
-async fn past<N: Node>(
-    gateway: &Gateway<N>,
+async fn past(
+    gateway: &Gateway,
     head: &Parts,
     database: &str,
     time_ms: u64,
@@ -113,8 +109,8 @@ fn named(bookmark: &Bookmark) -> Response {
 }
 
 /// Brings a database back to what it was, as one more write.
-pub(crate) async fn restore<N: Node>(
-    State(gateway): State<Arc<Gateway<N>>>,
+pub(crate) async fn restore(
+    State(gateway): State<Arc<Gateway>>,
     path: DatabasePath,
     request: Request,
 ) -> Response {
@@ -159,8 +155,8 @@ struct Previewed {
 }
 
 /// Says what a restore would change, and changes nothing.
-pub(crate) async fn preview<N: Node>(
-    State(gateway): State<Arc<Gateway<N>>>,
+pub(crate) async fn preview(
+    State(gateway): State<Arc<Gateway>>,
     path: DatabasePath,
     request: Request,
 ) -> Response {
@@ -186,8 +182,8 @@ pub(crate) async fn preview<N: Node>(
 }
 
 /// Makes a deleted database again, as it was in the end.
-pub(crate) async fn undelete<N: Node>(
-    State(gateway): State<Arc<Gateway<N>>>,
+pub(crate) async fn undelete(
+    State(gateway): State<Arc<Gateway>>,
     path: DatabasePath,
     request: Request,
 ) -> Response {
@@ -213,8 +209,8 @@ pub(crate) async fn undelete<N: Node>(
 }
 
 /// Makes a database that begins with what another one holds, or held.
-pub(crate) async fn branch<N: Node>(
-    State(gateway): State<Arc<Gateway<N>>>,
+pub(crate) async fn branch(
+    State(gateway): State<Arc<Gateway>>,
     path: DatabasePath,
     request: Request,
 ) -> Response {

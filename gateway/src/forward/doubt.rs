@@ -11,9 +11,10 @@
 
 use axum::http::header::CONTENT_LENGTH;
 use axum::response::Response;
-use tidemark_protocol::{Failure, Node, headers};
+use tidemark_protocol::{Failure, headers};
 
 use super::{Forwarder, Outgoing, Passed, Search};
+use crate::access::Guarded;
 use crate::ask::Ask;
 use crate::names::READY;
 
@@ -75,10 +76,10 @@ impl Doubt {
 
 impl Forwarder {
     /// Asks once more for what may have been done, as soon as a node leads that can be asked.
-    pub(super) async fn settle<N: Node>(
+    pub(super) async fn settle(
         &self,
         doubt: Doubt,
-        node: &N,
+        node: &Guarded,
         outgoing: &Outgoing<'_>,
         ask: &Ask,
     ) -> Result<Passed, Failure> {

@@ -2,9 +2,9 @@
 
 use std::time::Duration;
 
-use tidemark_protocol::Node;
 use tokio::time::{Instant, sleep};
 
+use crate::access::Guarded;
 use crate::ask::Ask;
 
 /// First pause between two looks; doubles up to [`PAUSE_MAX`].
@@ -32,7 +32,7 @@ impl Search {
     }
 
     /// Whether to look again, after a pause.
-    pub(crate) async fn goes_on<N: Node>(&mut self, node: &N) -> bool {
+    pub(crate) async fn goes_on(&mut self, node: &Guarded) -> bool {
         let now = Instant::now();
         let until = *self.begun.get_or_insert(now) + SEARCH_MAX;
         if node.patience().is_zero() || now + self.pause >= until.min(self.expires) {

@@ -15,13 +15,14 @@ use axum::response::Response;
 use bytes::Bytes;
 use http_body::{Frame, SizeHint};
 use tidemark_protocol::contract::DEADLINE_MAX;
-use tidemark_protocol::{Failure, FailureKind, Node};
+use tidemark_protocol::{Failure, FailureKind};
 use tokio::time::sleep;
 use tracing::{Instrument, warn};
 
 use crate::trace;
 
 use super::{Forwarder, addressed, returned, unavailable};
+use crate::access::Guarded;
 use crate::guard;
 
 /// A pause is noticed after one to two of these.
@@ -33,9 +34,9 @@ const TOTAL_MAX: Duration = Duration::from_secs(3600);
 impl Forwarder {
     /// Sends a request to the node that leads, as far as `node` knows, and returns its answer, whatever it is. For
     /// what does no harm if it is done twice.
-    pub(crate) async fn forward_stream<N: Node>(
+    pub(crate) async fn forward_stream(
         &self,
-        node: &N,
+        node: &Guarded,
         head: &Parts,
         body: Body,
     ) -> Result<Response, Failure> {

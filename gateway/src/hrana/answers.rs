@@ -6,7 +6,6 @@ use axum::http::{HeaderValue, StatusCode};
 use axum::response::Response;
 use bytes::Bytes;
 use serde::Serialize;
-use tidemark_protocol::Node;
 use tidemark_protocol::hrana::{Batch, Refusal, Request};
 
 use super::batch::Outcome;
@@ -20,8 +19,8 @@ const BODY_BYTES: usize = 1024;
 
 const PLAIN: HeaderValue = HeaderValue::from_static("text/plain");
 
-pub(super) async fn pipeline_answer<N: Node>(
-    stream: &mut Stream<'_, N>,
+pub(super) async fn pipeline_answer(
+    stream: &mut Stream<'_>,
     requests: &[Request],
 ) -> Result<Response, Stop> {
     // Written once, as it goes out: for a point read a copy counts.
@@ -59,8 +58,8 @@ pub(super) async fn pipeline_answer<N: Node>(
 }
 
 /// Runs a request. Returns the value of its response, if it has one.
-pub(super) async fn perform<N: Node>(
-    stream: &mut Stream<'_, N>,
+pub(super) async fn perform(
+    stream: &mut Stream<'_>,
     request: &Request,
 ) -> Result<Result<Option<Bytes>, Refusal>, Stop> {
     Ok(match request {
@@ -137,8 +136,8 @@ pub(super) fn write(out: &mut Vec<u8>, plain: &impl Serialize) {
     serde_json::to_writer(out, plain).expect("a Vec takes every write of plain data");
 }
 
-pub(super) async fn cursor_answer<N: Node>(
-    stream: &mut Stream<'_, N>,
+pub(super) async fn cursor_answer(
+    stream: &mut Stream<'_>,
     batch: &Batch,
 ) -> Result<Response, Stop> {
     let outcomes = batch::run(stream, batch).await?;

@@ -11,10 +11,10 @@
 //! ([`super::standing`]), and SQLite itself says what each step does.
 
 use bytes::Bytes;
+use tidemark_protocol::Statement;
 use tidemark_protocol::hrana::{Batch, Condition, Refusal, Step};
 use tidemark_protocol::render::RowShape;
 use tidemark_protocol::standing::Mode;
-use tidemark_protocol::{Node, Statement};
 
 use super::baton::check_expanded;
 use super::stream::{Failed, JOURNAL_MODE, NOTHING, Ready, Stop, Stream, wanted};
@@ -49,10 +49,7 @@ struct Program {
 }
 
 /// Runs all steps. One outcome for each.
-pub(super) async fn run<N: Node>(
-    stream: &mut Stream<'_, N>,
-    batch: &Batch,
-) -> Result<Vec<Outcome>, Stop> {
+pub(super) async fn run(stream: &mut Stream<'_>, batch: &Batch) -> Result<Vec<Outcome>, Stop> {
     let mut outcomes = Vec::with_capacity(batch.steps.len());
     while let Some(step) = batch.steps.get(outcomes.len()) {
         if !runs(step, &outcomes, stream.is_autocommit()) {
@@ -100,8 +97,8 @@ fn holds(condition: &Condition, outcomes: &[Outcome], is_autocommit: bool) -> bo
 /// The program that begins with the next step. Adds the outcomes that its steps have if none fails, up to its COMMIT or
 /// to the first that cannot run. `None`, and nothing added, if the batch does not end it with a COMMIT, or if it may write
 /// where it should not: the node that leads tells.
-fn program<N: Node>(
-    stream: &Stream<'_, N>,
+fn program(
+    stream: &Stream<'_>,
     batch: &Batch,
     mode: Mode,
     outcomes: &mut Vec<Outcome>,
@@ -151,8 +148,8 @@ fn program<N: Node>(
 }
 
 /// Has the node run a program, and corrects the outcomes that were expected of it.
-async fn transact<N: Node>(
-    stream: &mut Stream<'_, N>,
+async fn transact(
+    stream: &mut Stream<'_>,
     batch: &Batch,
     program: Program,
     outcomes: &mut Vec<Outcome>,

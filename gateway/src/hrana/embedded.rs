@@ -26,7 +26,7 @@ use axum::response::Response;
 use tidemark_protocol::contract::DEADLINE_MAX;
 use tidemark_protocol::dump::DumpOutput;
 use tidemark_protocol::embedded::{Pull, Pulled, Wanted};
-use tidemark_protocol::{Failure, FailureKind, Node};
+use tidemark_protocol::{Failure, FailureKind};
 
 use super::address::{addressed, database, refuse_key};
 use super::refusal;
@@ -49,16 +49,16 @@ const NEVER: HeaderValue = HeaderValue::from_static("private, no-store");
 /// The parts of a path, by their names in the router.
 type Parted = Result<Path<HashMap<String, String>>, PathRejection>;
 
-pub(crate) async fn info<N: Node>(
-    State(gateway): State<Arc<Gateway<N>>>,
+pub(crate) async fn info(
+    State(gateway): State<Arc<Gateway>>,
     path: Parted,
     request: Request,
 ) -> Response {
     answer(&gateway, path, request, |_| Ok(Wanted::Generation)).await
 }
 
-pub(crate) async fn export<N: Node>(
-    State(gateway): State<Arc<Gateway<N>>>,
+pub(crate) async fn export(
+    State(gateway): State<Arc<Gateway>>,
     path: Parted,
     request: Request,
 ) -> Response {
@@ -69,8 +69,8 @@ pub(crate) async fn export<N: Node>(
     answer(&gateway, path, request, wanted).await
 }
 
-pub(crate) async fn sync<N: Node>(
-    State(gateway): State<Arc<Gateway<N>>>,
+pub(crate) async fn sync(
+    State(gateway): State<Arc<Gateway>>,
     path: Parted,
     request: Request,
 ) -> Response {
@@ -87,10 +87,7 @@ pub(crate) async fn sync<N: Node>(
 }
 
 /// Pages that a client has written by itself. They would go past every check of SQL.
-pub(crate) async fn push<N: Node>(
-    State(gateway): State<Arc<Gateway<N>>>,
-    request: Request,
-) -> Response {
+pub(crate) async fn push(State(gateway): State<Arc<Gateway>>, request: Request) -> Response {
     let (head, _) = request.into_parts();
     let work = async {
         let text = "this server takes writes as SQL, not as pages: open the replica without `offline`, in Rust with \
@@ -101,8 +98,8 @@ pub(crate) async fn push<N: Node>(
     gateway.answer_as(refuse, Route::Hrana, &head, work).await
 }
 
-async fn answer<N: Node>(
-    gateway: &Gateway<N>,
+async fn answer(
+    gateway: &Gateway,
     path: Parted,
     request: Request,
     wanted: impl FnOnce(&HashMap<String, String>) -> Result<Wanted, Failure>,
@@ -134,8 +131,8 @@ fn number(parts: &HashMap<String, String>, name: &str) -> Result<u32, Failure> {
     })
 }
 
-async fn pull<N: Node>(
-    gateway: &Gateway<N>,
+async fn pull(
+    gateway: &Gateway,
     head: &Parts,
     name: &str,
     wanted: Wanted,
@@ -158,8 +155,8 @@ async fn pull<N: Node>(
     }
 }
 
-async fn pull_here<N: Node>(
-    gateway: &Gateway<N>,
+async fn pull_here(
+    gateway: &Gateway,
     name: &str,
     wanted: Wanted,
     ask: &Ask,

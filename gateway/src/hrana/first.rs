@@ -6,7 +6,6 @@ use axum::body::Body;
 use axum::http::StatusCode;
 use axum::response::Response;
 use serde::Deserialize;
-use tidemark_protocol::Node;
 use tidemark_protocol::hrana::{Batch, Stmt};
 
 use super::answers::batch_result;
@@ -32,10 +31,7 @@ pub(super) enum Whole {
     Batch(Batch),
 }
 
-pub(super) async fn answer<N: Node>(
-    stream: &mut Stream<'_, N>,
-    whole: &Whole,
-) -> Result<Response, Stop> {
+pub(super) async fn answer(stream: &mut Stream<'_>, whole: &Whole) -> Result<Response, Stop> {
     let result = match whole {
         Whole::Stmt(stmt) => {
             let ready = stream.ready(stmt);

@@ -6,7 +6,7 @@ use axum::response::Response;
 use bytes::Bytes;
 use serde_json::json;
 use tidemark_protocol::hrana::{self, Batch};
-use tidemark_protocol::{Failure, FailureKind, Freshness, Node, ReadContract, Why, headers};
+use tidemark_protocol::{Failure, FailureKind, Freshness, ReadContract, Why, headers};
 use tokio::time::Instant;
 
 use super::address::addressed;
@@ -51,8 +51,8 @@ impl Answer for Reply {
 }
 
 /// A request, read.
-pub(super) struct Job<'r, N> {
-    pub(super) gateway: &'r Gateway<N>,
+pub(super) struct Job<'r> {
+    pub(super) gateway: &'r Gateway,
     pub(super) head: &'r Parts,
     /// `None`: it came over a WebSocket.
     pub(super) body: Option<&'r Bytes>,
@@ -62,7 +62,7 @@ pub(super) struct Job<'r, N> {
     pub(super) work: &'r Work,
 }
 
-impl<N: Node> Job<'_, N> {
+impl Job<'_> {
     /// Does it here, or has the node do it that leads, and looks again for that while an election goes on.
     pub(super) async fn run(&self, mut ask: Ask) -> Result<Reply, Failure> {
         self.check_size()?;
@@ -220,7 +220,7 @@ impl<N: Node> Job<'_, N> {
         }
     }
 
-    async fn answer(&self, stream: &mut Stream<'_, N>) -> Result<Reply, Stop> {
+    async fn answer(&self, stream: &mut Stream<'_>) -> Result<Reply, Stop> {
         let mut response = match self.work {
             Work::Message(request) => {
                 let result = perform(stream, request).await?;

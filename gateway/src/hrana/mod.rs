@@ -47,7 +47,7 @@ use axum::response::{IntoResponse, Response};
 use bytes::Bytes;
 use serde::de::DeserializeOwned;
 use tidemark_protocol::hrana::{Cursor, Pipeline};
-use tidemark_protocol::{Failure, FailureKind, Node};
+use tidemark_protocol::{Failure, FailureKind};
 
 use self::address::{database, refuse_key};
 use self::first::{Several, Single, Whole};
@@ -71,30 +71,24 @@ pub(crate) async fn version_of(_: Named) -> &'static str {
     version().await
 }
 
-pub(crate) async fn pipeline<N: Node>(
-    State(gateway): State<Arc<Gateway<N>>>,
-    request: Request,
-) -> Response {
+pub(crate) async fn pipeline(State(gateway): State<Arc<Gateway>>, request: Request) -> Response {
     run(&gateway, None, request, Form::Pipeline).await
 }
 
-pub(crate) async fn pipeline_of<N: Node>(
-    State(gateway): State<Arc<Gateway<N>>>,
+pub(crate) async fn pipeline_of(
+    State(gateway): State<Arc<Gateway>>,
     named: Named,
     request: Request,
 ) -> Response {
     run(&gateway, Some(named), request, Form::Pipeline).await
 }
 
-pub(crate) async fn cursor<N: Node>(
-    State(gateway): State<Arc<Gateway<N>>>,
-    request: Request,
-) -> Response {
+pub(crate) async fn cursor(State(gateway): State<Arc<Gateway>>, request: Request) -> Response {
     run(&gateway, None, request, Form::Cursor).await
 }
 
-pub(crate) async fn cursor_of<N: Node>(
-    State(gateway): State<Arc<Gateway<N>>>,
+pub(crate) async fn cursor_of(
+    State(gateway): State<Arc<Gateway>>,
     named: Named,
     request: Request,
 ) -> Response {
@@ -102,15 +96,12 @@ pub(crate) async fn cursor_of<N: Node>(
 }
 
 /// A statement, by version 1.
-pub(crate) async fn execute<N: Node>(
-    State(gateway): State<Arc<Gateway<N>>>,
-    request: Request,
-) -> Response {
+pub(crate) async fn execute(State(gateway): State<Arc<Gateway>>, request: Request) -> Response {
     run(&gateway, None, request, Form::Execute).await
 }
 
-pub(crate) async fn execute_of<N: Node>(
-    State(gateway): State<Arc<Gateway<N>>>,
+pub(crate) async fn execute_of(
+    State(gateway): State<Arc<Gateway>>,
     named: Named,
     request: Request,
 ) -> Response {
@@ -118,15 +109,12 @@ pub(crate) async fn execute_of<N: Node>(
 }
 
 /// A batch, by version 1.
-pub(crate) async fn batch<N: Node>(
-    State(gateway): State<Arc<Gateway<N>>>,
-    request: Request,
-) -> Response {
+pub(crate) async fn batch(State(gateway): State<Arc<Gateway>>, request: Request) -> Response {
     run(&gateway, None, request, Form::Batch).await
 }
 
-pub(crate) async fn batch_of<N: Node>(
-    State(gateway): State<Arc<Gateway<N>>>,
+pub(crate) async fn batch_of(
+    State(gateway): State<Arc<Gateway>>,
     named: Named,
     request: Request,
 ) -> Response {
@@ -144,8 +132,8 @@ pub(crate) fn asked(method: &Method, path: &str) -> Option<Named> {
 type Upgrade = Result<WebSocketUpgrade, WebSocketUpgradeRejection>;
 
 /// The root: a WebSocket for clients, a page for people.
-pub(crate) async fn root<N: Node>(
-    State(gateway): State<Arc<Gateway<N>>>,
+pub(crate) async fn root(
+    State(gateway): State<Arc<Gateway>>,
     upgrade: Upgrade,
     request: Request,
 ) -> Response {
@@ -157,8 +145,8 @@ pub(crate) async fn root<N: Node>(
 }
 
 /// The URL of a database, which is there for WebSockets.
-pub(crate) async fn root_of<N: Node>(
-    State(gateway): State<Arc<Gateway<N>>>,
+pub(crate) async fn root_of(
+    State(gateway): State<Arc<Gateway>>,
     named: Named,
     upgrade: Upgrade,
     request: Request,
@@ -172,8 +160,8 @@ pub(crate) async fn root_of<N: Node>(
     }
 }
 
-fn connect<N: Node>(
-    gateway: Arc<Gateway<N>>,
+fn connect(
+    gateway: Arc<Gateway>,
     name: Result<String, Failure>,
     head: Parts,
     upgrade: WebSocketUpgrade,
@@ -187,10 +175,7 @@ fn connect<N: Node>(
 
 /// What a client sends whose URL ends with the name of its database instead of a slash: it takes the name for a file
 /// beside which the others are.
-pub(crate) async fn nameless<N: Node>(
-    State(gateway): State<Arc<Gateway<N>>>,
-    request: Request,
-) -> Response {
+pub(crate) async fn nameless(State(gateway): State<Arc<Gateway>>, request: Request) -> Response {
     let (head, _) = request.into_parts();
     let text = "the name of the database is missing: the URL must end with a slash, as in http://host/db/NAME/";
     let work = async { Err(Failure::new(FailureKind::NoDatabase, text)) };
@@ -222,12 +207,7 @@ enum Form {
     Batch,
 }
 
-async fn run<N: Node>(
-    gateway: &Gateway<N>,
-    named: Option<Named>,
-    request: Request,
-    form: Form,
-) -> Response {
+async fn run(gateway: &Gateway, named: Option<Named>, request: Request, form: Form) -> Response {
     let (head, body) = request.into_parts();
     let work = async {
         let name = match named {

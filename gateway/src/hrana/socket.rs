@@ -20,7 +20,7 @@ use axum::http::header::{
 use axum::http::request::Parts;
 use axum::http::{Method, StatusCode};
 use axum::response::{IntoResponse, Response};
-use tidemark_protocol::{Node, headers};
+use tidemark_protocol::headers;
 use tokio::time::interval;
 
 use self::connection::{Connection, Violation};
@@ -37,8 +37,8 @@ const READ_BYTES: usize = 4096;
 const REASON_BYTES_MAX: usize = 123;
 
 /// Takes the connection over. `name` is that of the database, `head` the head of its request.
-pub(super) fn upgrade<N: Node>(
-    gateway: Arc<Gateway<N>>,
+pub(super) fn upgrade(
+    gateway: Arc<Gateway>,
     name: String,
     head: Parts,
     upgrade: WebSocketUpgrade,
@@ -94,7 +94,7 @@ fn template(mut head: Parts) -> Parts {
 }
 
 /// Reads and answers messages until the client goes or breaks the protocol.
-async fn serve<N: Node>(mut socket: WebSocket, connection: &mut Connection<N>) {
+async fn serve(mut socket: WebSocket, connection: &mut Connection) {
     let mut pings = interval(PING_EVERY);
     loop {
         let has_room = connection.has_room();

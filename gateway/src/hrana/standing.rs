@@ -15,7 +15,7 @@ use md5::{Digest, Md5};
 use tidemark_protocol::hrana::Refusal;
 use tidemark_protocol::render::{RowShape, ValueForm};
 use tidemark_protocol::standing::{Act, Mode, Over, Turn, Turned};
-use tidemark_protocol::{Failure, FailureKind, Node, RequestId, Rights, Statement};
+use tidemark_protocol::{Failure, FailureKind, RequestId, Rights, Statement};
 
 use super::baton::Open;
 use super::refusal::{of_statement, refusal};
@@ -26,7 +26,7 @@ use crate::handover::settled;
 /// What the answer to a statement that has none consists of.
 const DONE: Bytes = Bytes::from_static(NOTHING.as_bytes());
 
-impl<N: Node> Stream<'_, N> {
+impl Stream<'_> {
     /// BEGIN.
     pub(super) async fn begin(&mut self, mode: Mode) -> Result<Result<Bytes, Refusal>, Stop> {
         self.kept.open = Some(Open(self.transaction_name(), 0));

@@ -14,7 +14,7 @@ use tidemark_protocol::node::{Answer, Execute, Executed, Rules};
 use tidemark_protocol::render::RowShape;
 use tidemark_protocol::standing::Mode;
 use tidemark_protocol::{
-    Bookmark, DatabaseId, Delivered, Failure, FailureKind, Node, ReadContract, RequestId, Rights,
+    Bookmark, DatabaseId, Delivered, Failure, FailureKind, ReadContract, RequestId, Rights,
     Statement, Why,
 };
 
@@ -85,8 +85,8 @@ pub(super) struct Ready {
 }
 
 /// A stream at work.
-pub(super) struct Stream<'r, N: Node> {
-    pub(super) gateway: &'r Gateway<N>,
+pub(super) struct Stream<'r> {
+    pub(super) gateway: &'r Gateway,
     pub(super) database: DatabaseId,
     pub(super) ask: Ask,
     pub(super) kept: Kept,
@@ -104,9 +104,9 @@ pub(super) struct Stream<'r, N: Node> {
     bytes: usize,
 }
 
-impl<'r, N: Node> Stream<'r, N> {
+impl<'r> Stream<'r> {
     pub(super) fn new(
-        gateway: &'r Gateway<N>,
+        gateway: &'r Gateway,
         database: DatabaseId,
         ask: Ask,
         kept: Kept,
@@ -461,7 +461,7 @@ impl<'r, N: Node> Stream<'r, N> {
     }
 }
 
-impl<N: Node> Drop for Stream<'_, N> {
+impl Drop for Stream<'_> {
     /// A client that is gone before it was answered cannot go on with its transaction.
     fn drop(&mut self) {
         if let Some(Open(transaction, _)) = self.kept.open

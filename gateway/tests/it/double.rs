@@ -5,6 +5,7 @@ use std::collections::VecDeque;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
+use async_trait::async_trait;
 use bytes::Bytes;
 use tidemark_protocol::dump::{DumpOptions, DumpOutput};
 use tidemark_protocol::node::{
@@ -225,6 +226,7 @@ fn found<'s>(state: &'s State, name_or_id: &str) -> Option<&'s DatabaseInfo> {
         .find(|info| Some(info.uuid) == id || info.name == name_or_id)
 }
 
+#[async_trait]
 impl Node for Double {
     async fn execute(&self, request: Execute) -> Result<Executed, Failure> {
         let turn = self.with(|state| {

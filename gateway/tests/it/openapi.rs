@@ -28,7 +28,7 @@ fn described(description: &Value) -> BTreeSet<(String, String)> {
 
 #[test]
 fn every_route_is_described_and_nothing_else() {
-    let mut routed: BTreeSet<_> = routes::<Double>()
+    let mut routed: BTreeSet<_> = routes()
         .into_iter()
         .map(|(method, path)| (method.to_string(), path.to_owned()))
         .collect();

@@ -92,7 +92,7 @@ impl Server {
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let base = format!("http://{}", listener.local_addr().unwrap());
         let stop = CancellationToken::new();
-        let router = router(Arc::clone(&node), config, handles);
+        let router = router(node.clone(), config, handles);
         let ended = tokio::spawn(serve(listener, router, stop.clone(), serving));
         let client = reqwest::Client::builder().no_proxy().build().unwrap();
         Self {

@@ -26,6 +26,7 @@ mod undelete;
 use std::sync::Arc;
 use std::time::Duration;
 
+use async_trait::async_trait;
 use tidemark_protocol::dump::{DumpOptions, DumpOutput};
 use tidemark_protocol::embedded::{Pull, Pulled};
 use tidemark_protocol::node::{
@@ -49,6 +50,7 @@ use crate::failures::{no_database, not_leading, shut_down};
 /// How long to stay away when no majority can be reached.
 const OUTAGE_WAIT: Duration = Duration::from_secs(1);
 
+#[async_trait]
 impl Node for Primary {
     async fn execute(&self, request: Execute) -> Result<Executed, Failure> {
         // Everything below shares this time.

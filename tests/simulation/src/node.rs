@@ -171,7 +171,7 @@ impl Site {
             metrics: Metrics::register(&mut registry),
             registry: Arc::new(registry),
         };
-        tidemark_gateway::router(Arc::clone(node), gateway, handles)
+        tidemark_gateway::router(node.clone(), gateway, handles)
     }
 
     /// Has the node tell of itself, time and again.

@@ -7,7 +7,7 @@ use axum::http::HeaderValue;
 use axum::http::header::{CONTENT_DISPOSITION, CONTENT_TYPE};
 use axum::response::Response;
 use bytes::Bytes;
-use tidemark_protocol::{Failure, Node};
+use tidemark_protocol::Failure;
 use tokio::time::Instant;
 
 use super::upload::{SecretPath, nowhere, parsed, unknown_link};
@@ -18,8 +18,8 @@ use crate::metrics::Route;
 use crate::transit::shelf::Download;
 use crate::transit::spool::Spooled;
 
-pub(crate) async fn download<N: Node>(
-    State(gateway): State<Arc<Gateway<N>>>,
+pub(crate) async fn download(
+    State(gateway): State<Arc<Gateway>>,
     secret: SecretPath,
     request: Request,
 ) -> Response {

@@ -12,7 +12,7 @@ use axum::response::Response;
 use serde::{Deserialize, Serialize};
 use tidemark_protocol::convert::{Conversion, FileFormat};
 use tidemark_protocol::dump::{DumpOptions, DumpOutput};
-use tidemark_protocol::{Bookmark, DatabaseId, Failure, FailureKind, Node};
+use tidemark_protocol::{Bookmark, DatabaseId, Failure, FailureKind};
 use tokio::sync::OwnedSemaphorePermit;
 use tokio::time::Instant;
 use tracing::{info, warn};
@@ -144,8 +144,8 @@ impl Wish {
     }
 }
 
-pub(crate) async fn export<N: Node>(
-    State(gateway): State<Arc<Gateway<N>>>,
+pub(crate) async fn export(
+    State(gateway): State<Arc<Gateway>>,
     path: DatabasePath,
     request: Request,
 ) -> Response {
@@ -178,8 +178,8 @@ pub(crate) async fn export<N: Node>(
 }
 
 /// Begins one.
-fn begin<N: Node>(
-    gateway: &Arc<Gateway<N>>,
+fn begin(
+    gateway: &Arc<Gateway>,
     database: DatabaseId,
     options: DumpOptions,
     format: FileFormat,
@@ -216,8 +216,8 @@ fn begin<N: Node>(
     Ok(Ok(job))
 }
 
-async fn run<N: Node>(
-    gateway: &Gateway<N>,
+async fn run(
+    gateway: &Gateway,
     database: DatabaseId,
     options: DumpOptions,
     format: FileFormat,
@@ -291,8 +291,8 @@ impl Sink {
     }
 }
 
-async fn write<N: Node>(
-    gateway: &Gateway<N>,
+async fn write(
+    gateway: &Gateway,
     database: DatabaseId,
     options: DumpOptions,
     job: JobId,

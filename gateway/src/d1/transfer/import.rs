@@ -19,7 +19,7 @@ use serde::{Deserialize, Serialize};
 use serde_json::value::RawValue;
 use tidemark_protocol::convert::{Converted, SourceFile};
 use tidemark_protocol::node::{Answer, Import};
-use tidemark_protocol::{Bookmark, DatabaseId, Failure, FailureKind, Node, RequestId, Rights};
+use tidemark_protocol::{Bookmark, DatabaseId, Failure, FailureKind, RequestId, Rights};
 use tokio::task::spawn_blocking;
 use tokio::time::Instant;
 use tracing::{info, warn};
@@ -129,8 +129,8 @@ struct Invited {
     messages: [&'static str; 0],
 }
 
-pub(crate) async fn import<N: Node>(
-    State(gateway): State<Arc<Gateway<N>>>,
+pub(crate) async fn import(
+    State(gateway): State<Arc<Gateway>>,
     path: DatabasePath,
     request: Request,
 ) -> Response {
@@ -191,8 +191,8 @@ enum Begun {
     NoFile,
 }
 
-fn invite<N: Node>(
-    gateway: &Gateway<N>,
+fn invite(
+    gateway: &Gateway,
     link: &Link,
     database: DatabaseId,
     etag: Etag,
@@ -217,8 +217,8 @@ fn invite<N: Node>(
 }
 
 /// Has a file run, unless it does already, or has and that is what is asked about.
-fn begin<N: Node>(
-    gateway: &Arc<Gateway<N>>,
+fn begin(
+    gateway: &Arc<Gateway>,
     database: DatabaseId,
     etag: Etag,
     source: Option<SourceFile>,
@@ -274,8 +274,8 @@ fn begin<N: Node>(
     Ok(Begun::Job(job))
 }
 
-async fn run<N: Node>(
-    gateway: &Gateway<N>,
+async fn run(
+    gateway: &Gateway,
     database: DatabaseId,
     etag: Etag,
     upload: Upload<Arc<Spooled>>,
@@ -330,8 +330,8 @@ async fn run<N: Node>(
 }
 
 /// Imports a file that is not SQL. A failure names the place in that file.
-async fn convert_and_execute<N: Node>(
-    gateway: &Gateway<N>,
+async fn convert_and_execute(
+    gateway: &Gateway,
     database: DatabaseId,
     (file, source): (Arc<Spooled>, SourceFile),
     request: RequestId,
@@ -354,8 +354,8 @@ async fn convert_and_execute<N: Node>(
     imported.map_err(|failure| located(&converted, failure))
 }
 
-async fn execute<N: Node>(
-    gateway: &Gateway<N>,
+async fn execute(
+    gateway: &Gateway,
     database: DatabaseId,
     file: Arc<Spooled>,
     request: RequestId,

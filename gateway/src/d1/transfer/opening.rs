@@ -5,7 +5,7 @@
 
 use axum::response::Response;
 use tidemark_protocol::render::RowShape;
-use tidemark_protocol::{Bookmark, DatabaseId, Failure, Node, ReadContract};
+use tidemark_protocol::{Bookmark, DatabaseId, Failure, ReadContract};
 
 use crate::ask::Ask;
 use crate::call::Call;
@@ -21,7 +21,7 @@ pub(super) enum Opened {
 }
 
 /// Finds the node that answers a request.
-pub(super) async fn open<N: Node>(call: &Call<'_, N>, effect: Effect) -> Result<Opened, Failure> {
+pub(super) async fn open(call: &Call<'_>, effect: Effect) -> Result<Opened, Failure> {
     let ask = Ask {
         read: ReadContract::Primary,
         ..call.ask

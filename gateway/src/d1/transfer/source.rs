@@ -11,8 +11,8 @@ use tidemark_protocol::convert::{
 };
 use tidemark_protocol::render::{RowShape, ValueForm};
 use tidemark_protocol::{
-    DatabaseId, Execute, Executed, Failure, FailureKind, Freshness, Node, OnMiss, ReadContract,
-    Right, Rights, Rules, Statement, Value,
+    DatabaseId, Execute, Executed, Failure, FailureKind, Freshness, OnMiss, ReadContract, Right,
+    Rights, Rules, Statement, Value,
 };
 use tokio::io::AsyncReadExt;
 
@@ -25,8 +25,8 @@ use crate::transit::spool::Spooled;
 const TEXT_BYTES_MAX: u64 = 64 << 20;
 
 /// The file as SQL for this database.
-pub(super) async fn to_sql<N: Node>(
-    gateway: &Gateway<N>,
+pub(super) async fn to_sql(
+    gateway: &Gateway,
     database: DatabaseId,
     file: Arc<Spooled>,
     source: SourceFile,
@@ -72,8 +72,8 @@ struct Rows {
     rows: Vec<ColumnRow>,
 }
 
-async fn columns<N: Node>(
-    gateway: &Gateway<N>,
+async fn columns(
+    gateway: &Gateway,
     database: DatabaseId,
     table: String,
 ) -> Result<Vec<ColumnRow>, Failure> {

@@ -17,11 +17,12 @@ use bytes::Bytes;
 use futures_util::StreamExt;
 use md5::{Digest, Md5};
 use tidemark_protocol::d1::ErrorItem;
-use tidemark_protocol::{Failure, FailureKind, Node, RequestId};
+use tidemark_protocol::{Failure, FailureKind, RequestId};
 use tokio::sync::SemaphorePermit;
 use tokio::task::spawn_blocking;
 use tokio::time::{Instant, timeout, timeout_at};
 
+use crate::access::Guarded;
 use crate::ask::Ask;
 use crate::envelope;
 use crate::gateway::Gateway;
@@ -45,8 +46,8 @@ const BATCH_PIECES_MAX: usize = 1024;
 /// The secret in a link.
 pub(crate) type SecretPath = Result<Path<String>, PathRejection>;
 
-pub(crate) async fn upload<N: Node>(
-    State(gateway): State<Arc<Gateway<N>>>,
+pub(crate) async fn upload(
+    State(gateway): State<Arc<Gateway>>,
     secret: SecretPath,
     request: Request,
 ) -> Response {
@@ -77,11 +78,7 @@ enum Way<'g> {
     Nowhere,
 }
 
-fn way<'g, N: Node>(
-    gateway: &'g Gateway<N>,
-    secret: SecretPath,
-    head: &Parts,
-) -> Result<Way<'g>, Failure> {
+fn way<'g>(gateway: &'g Gateway, secret: SecretPath, head: &Parts) -> Result<Way<'g>, Failure> {
     let Some(secret) = parsed(secret) else {
         return Ok(Way::Nowhere);
     };
@@ -100,12 +97,12 @@ fn way<'g, N: Node>(
 }
 
 /// What to say of a link that this node does not know and that it asks no other about.
-pub(super) fn nowhere<N: Node>(node: &N) -> Result<Response, Failure> {
+pub(super) fn nowhere(node: &Guarded) -> Result<Response, Failure> {
     leads(node).map(|()| unknown_link())
 }
 
 /// Only the node that leads can tell that a link is good for nothing.
-fn leads<N: Node>(node: &N) -> Result<(), Failure> {
+fn leads(node: &Guarded) -> Result<(), Failure> {
     node.ready()?;
     if node.upstream().is_some() {
         let text = "this node does not lead; the leader may know the link";
@@ -128,8 +125,8 @@ pub(super) fn unknown_link() -> Response {
     envelope::refusal(StatusCode::NOT_FOUND, &error, &failure)
 }
 
-async fn take<N: Node>(
-    gateway: &Gateway<N>,
+async fn take(
+    gateway: &Gateway,
     place: Place,
     _held: SemaphorePermit<'_>,
     head: &Parts,

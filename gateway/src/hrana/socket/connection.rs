@@ -14,7 +14,6 @@ use futures_util::StreamExt;
 use futures_util::future::{BoxFuture, join_all};
 use futures_util::stream::FuturesUnordered;
 use serde_json::json;
-use tidemark_protocol::Node;
 use tidemark_protocol::hrana::{Message, Refusal, Request, SocketRequest, Text};
 
 use super::exchange::{AROUND_BYTES, Client};
@@ -40,8 +39,8 @@ fn violation(text: impl Into<String>) -> Violation {
     Violation(close_code::POLICY, text.into())
 }
 
-pub(super) struct Connection<N> {
-    client: Arc<Client<N>>,
+pub(super) struct Connection {
+    client: Arc<Client>,
     /// How the last `hello` was answered.
     greeted: Option<Result<(), Refusal>>,
     /// The streams that the client has not closed, by its numbers. `None`: it failed to open.
@@ -93,8 +92,8 @@ struct Done {
     result: Result<Bytes, Refusal>,
 }
 
-impl<N: Node> Connection<N> {
-    pub(super) fn new(client: Client<N>) -> Self {
+impl Connection {
+    pub(super) fn new(client: Client) -> Self {
         Self {
             client: Arc::new(client),
             greeted: None,

@@ -9,7 +9,6 @@ use axum::response::Response;
 use bytes::Bytes;
 use serde::Deserialize;
 use serde_json::value::RawValue;
-use tidemark_protocol::Node;
 use tidemark_protocol::hrana::Refusal;
 
 use crate::ask::Ask;
@@ -26,14 +25,14 @@ const ANSWER_BYTES_MAX: usize = 256 << 20;
 pub(super) const AROUND_BYTES: usize = 64;
 
 /// What the requests of a connection have in common, from one `hello` to the next.
-pub(super) struct Client<N> {
-    pub(super) gateway: Arc<Gateway<N>>,
+pub(super) struct Client {
+    pub(super) gateway: Arc<Gateway>,
     /// The name of the database.
     pub(super) name: String,
     pub(super) head: Parts,
 }
 
-impl<N: Node> Client<N> {
+impl Client {
     /// Does the work and moves the baton on. Returns the response as JSON; of a cursor the entries, one a line.
     pub(super) async fn exchange(&self, baton: &mut Baton, work: &Work) -> Result<Bytes, Refusal> {
         let Self {

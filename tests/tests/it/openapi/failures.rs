@@ -3,6 +3,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use async_trait::async_trait;
 use reqwest::Method;
 use serde_json::json;
 use tidemark_gateway::{GatewayConfig, Handles, Identity, Limits, Metrics, ServeConfig};
@@ -44,6 +45,7 @@ impl Failing {
     }
 }
 
+#[async_trait]
 impl Node for Failing {
     async fn execute(&self, _: Execute) -> Result<Executed, Failure> {
         self.fail()
