@@ -9,8 +9,8 @@ RUN apt-get update && apt-get install --yes --no-install-recommends gcc g++ libc
 WORKDIR /source
 COPY . .
 RUN --mount=type=cache,target=/usr/local/cargo/registry --mount=type=cache,target=/source/target \
-    cargo build --release --locked --package tidemark-cli \
-    && strip -o /tidemark target/release/tidemark \
+    cargo build --profile dist --locked --package tidemark-cli \
+    && strip -o /tidemark target/dist/tidemark \
     && mkdir /data
 
 # glibc, libgcc and name resolution; no shell.

@@ -1,8 +1,8 @@
 //! Measures Tidemark beside what bounds it, in one run, on one machine.
 //!
 //! ```text
-//! cargo build --release -p tidemark-cli -p tidemark-tests --bins
-//! target/release/tidemark-bench http
+//! cargo build --profile dist -p tidemark-cli -p tidemark-bench
+//! target/dist/tidemark-bench http
 //! ```
 //!
 //! Figures are for comparing lines of one run with each other: machines are shared and noisy. Servers run
@@ -32,6 +32,7 @@ mod rate_limiter;
 mod read_your_writes;
 mod secured;
 mod server;
+mod steady;
 mod workloads;
 mod world;
 
@@ -158,6 +159,8 @@ enum What {
         #[arg(long, default_value = "examples/rate-limiter/README.md")]
         page: PathBuf,
     },
+    /// Durable updates for a minute, with its checkpoints and cuts of the log: the tail of their latency.
+    Steady(steady::Args),
     /// Start time and memory.
     Footprint,
     /// Many databases on one node, few of them in use: memory, start, first queries.
@@ -295,6 +298,7 @@ async fn main() -> anyhow::Result<()> {
             rounds,
             connections,
         } => secured::run(Duration::from_secs_f64(seconds), rounds, &connections).await,
+        What::Steady(args) => steady::run(args).await,
         What::Faces {
             seconds,
             rounds,

@@ -1,6 +1,6 @@
 //! What every answer and every write pays for its forms: bookmarks, rows as JSON, transaction records.
 //!
-//!     cargo bench -p tidemark-protocol
+//!     cargo bench --profile dist -p tidemark-bench --bench codecs
 
 use std::hint::black_box;
 

@@ -1,7 +1,7 @@
 //! What the engine does with pages: hashes them, commits to the overlay, flushes that into the WAL, and applies what
 //! another node committed. Each write changes one row, so one page.
 //!
-//!     cargo bench -p tidemark-engine
+//!     cargo bench --profile dist -p tidemark-bench --bench pages
 
 use std::hint::black_box;
 use std::time::{Duration, Instant};

@@ -1,7 +1,7 @@
 //! What packing a page costs that has changed a little, and unpacking it: one of as many as are sent in turn. Within
 //! the window it was sent before; of 4000 it is forgotten by the time that it comes again.
 //!
-//!     cargo bench -p tidemark-net
+//!     cargo bench --profile dist -p tidemark-bench --bench packing
 
 use std::hint::black_box;
 

@@ -11,8 +11,9 @@ use serde_json::{Map, Value, json};
 use crate::plot::{self, Series};
 
 /// What is run, as words of this program's command line.
-const RUNS: [&[&str]; 15] = [
+const RUNS: [&[&str]; 16] = [
     &["http"],
+    &["steady"],
     &["secured"],
     &["faces"],
     &["history"],

@@ -1,0 +1,87 @@
+//! Durable updates for long enough to have checkpoints and cuts of the log in them, to one database and to many.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use tidemark_tests::Cluster;
+use uuid::Uuid;
+
+use crate::http::figures_of;
+use crate::load::{self, Request, post};
+use crate::server::{cpu_seconds, node_program};
+
+/// Of all databases together.
+const ROWS: u64 = 50_000;
+
+/// What to run: a row of the table for each combination, each on a new node.
+#[derive(clap::Args)]
+pub(crate) struct Args {
+    /// Seconds per row.
+    #[arg(long, default_value = "60")]
+    seconds: u64,
+    #[arg(long, value_delimiter = ',', default_value = "16,64")]
+    connections: Vec<u64>,
+    #[arg(long, value_delimiter = ',', default_value = "1")]
+    databases: Vec<u64>,
+    /// Whether requests have ids, as those of Tidemark's own clients and forwarded ones do.
+    #[arg(long, value_delimiter = ',', default_value = "false,true")]
+    ids: Vec<bool>,
+}
+
+pub(crate) async fn run(args: Args) -> anyhow::Result<()> {
+    println!(
+        "| databases | connections | request ids | updates/s | p50 us | p99 us | p99 in p50s | slowest, ms | server CPU us/update |"
+    );
+    println!("| --- | --- | --- | --- | --- | --- | --- | --- | --- |");
+    for &databases in &args.databases {
+        for &connections in &args.connections {
+            for &has_ids in &args.ids {
+                let cluster = filled(databases).await?;
+                let (address, pid) = (cluster.primary.address(), cluster.primary.pid());
+                let before = cpu_seconds(pid)?;
+                let duration = Duration::from_secs(args.seconds);
+                let round =
+                    load::run(address, connections, duration, update(databases, has_ids)).await?;
+                let [rate, p50, p99, cpu] = figures_of(&round, cpu_seconds(pid)? - before);
+                let (ids, slowest) = (
+                    if has_ids { "yes" } else { "no" },
+                    round.micros.max() / 1000,
+                );
+                println!(
+                    "| {databases} | {connections} | {ids} | {rate:.0} | {p50:.0} | {p99:.0} | {:.1} | {slowest} | {cpu:.1} |",
+                    p99 / p50
+                );
+            }
+        }
+    }
+    Ok(())
+}
+
+async fn filled(databases: u64) -> anyhow::Result<Cluster> {
+    let cluster = Cluster::start(&node_program()?, &[]).await;
+    let client = Cluster::client(&cluster.primary);
+    let rows = ROWS / databases;
+    for name in (0..databases).map(|number| format!("d{number}")) {
+        client.create_database(&name).await?;
+        let sql = format!(
+            "CREATE TABLE item(id INTEGER PRIMARY KEY, value INTEGER NOT NULL, note TEXT);
+             WITH RECURSIVE n(i) AS (SELECT 1 UNION ALL SELECT i + 1 FROM n WHERE i < {rows})
+             INSERT INTO item SELECT i, i * 7, 'a note of some length on item ' || i FROM n"
+        );
+        client.database(name).exec(sql).await?;
+    }
+    Ok(cluster)
+}
+
+fn update(databases: u64, has_ids: bool) -> Request {
+    Arc::new(move |number| {
+        let row = number.wrapping_mul(0x9E37_79B9_7F4A_7C15) % ROWS;
+        let (database, id) = (row % databases, 1 + row / databases);
+        let path = format!("/client/v4/accounts/bench/d1/database/d{database}/query");
+        let header = has_ids.then(|| format!("tidemark-request-id: {}\r\n", Uuid::now_v7()));
+        let body = format!(
+            r#"{{"sql":"UPDATE item SET value = value + 1 WHERE id = ?","params":[{id}]}}"#
+        );
+        post(&path, &header.unwrap_or_default(), &body)
+    })
+}
