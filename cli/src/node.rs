@@ -14,7 +14,7 @@ use std::sync::Arc;
 use anyhow::{Context, bail};
 use prometheus_client::metrics::info::Info;
 use prometheus_client::registry::Registry;
-use tidemark_engine::{Options, Threads};
+use tidemark_engine::{Options, Pool, Threads};
 use tidemark_gateway::{
     AuditTrail, Dispatch, GatewayConfig, Handles, Identity, ServeConfig, Spool, SpoolConfig,
 };
@@ -31,7 +31,7 @@ use crate::config::{Config, JurisdictionPlace, NodeCertificates, StreamCompressi
 use crate::home::{Home, HomeError, NewId};
 use crate::process::ProcessCollector;
 use crate::secrets::Secrets;
-use crate::system::{BlockingThreads, SystemClock, SystemRandom};
+use crate::system::{SQL_THREADS_MAX, SystemClock, SystemRandom};
 use crate::tls::Tls;
 use crate::{handles, memory};
 
@@ -128,7 +128,7 @@ impl Environment {
     fn of_this_machine(tls: &Tls) -> Self {
         let connector = TlsConnector::new(tls.trust.clone(), tls.certificate.as_ref());
         Self {
-            threads: Arc::new(BlockingThreads::of_this_runtime()),
+            threads: Arc::new(Pool::new(SQL_THREADS_MAX)),
             clock: Arc::new(SystemClock),
             random: Arc::new(SystemRandom),
             handles: handles::for_databases(),

@@ -1,10 +1,8 @@
-//! The real world behind the handles: this machine's clock, its randomness, tokio's blocking threads.
+//! The real world behind the handles: this machine's clock and its randomness.
 
 use std::time::{SystemTime, UNIX_EPOCH};
 
-use tidemark_engine::Threads;
 use tidemark_protocol::env::{Clock, Random};
-use tokio::runtime::Handle;
 
 /// The machine's wall clock.
 #[derive(Debug)]
@@ -32,23 +30,5 @@ impl Random for SystemRandom {
     }
 }
 
-/// The runtime's blocking threads: they grow to [`SQL_THREADS_MAX`] on demand and end when idle.
-#[derive(Debug)]
-pub(crate) struct BlockingThreads(Handle);
-
 /// SQL threads at most. More than cores: some wait for a disk, and a read may wait for a connection.
 pub(crate) const SQL_THREADS_MAX: usize = 256;
-
-impl BlockingThreads {
-    /// Those of the runtime that runs the caller.
-    pub(crate) fn of_this_runtime() -> Self {
-        Self(Handle::current())
-    }
-}
-
-impl Threads for BlockingThreads {
-    fn run(&self, job: Box<dyn FnOnce() + Send>) {
-        // The handle is let go: a job that panics poisons its own component (see `engine::Strand`).
-        drop(self.0.spawn_blocking(job));
-    }
-}

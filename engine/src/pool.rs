@@ -1,0 +1,165 @@
+//! SQL threads that are woken as seldom as can be.
+//!
+//! Most jobs take some tens of microseconds, less than waking a thread, and a few block for seconds. A general pool, such
+//! as tokio's, wakes a thread for each job. Here one thread at a time is on its way to the queue. When it takes a job and
+//! leaves others there, it calls the next thread. The thread that rested last is called first: its caches are warm, and
+//! the others end in time.
+//!
+//! Invariant: while jobs wait, a thread is on its way, or all that there may be are at work.
+
+use std::collections::VecDeque;
+use std::panic::{AssertUnwindSafe, catch_unwind};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::thread::{self, Thread};
+use std::time::{Duration, Instant};
+
+use tokio::runtime::Handle;
+
+use crate::threads::Threads;
+
+/// A thread ends after resting for so long.
+const REST_MAX: Duration = Duration::from_secs(10);
+
+/// Threads that are started on demand. Jobs run within the runtime in which the pool was made.
+pub struct Pool(Arc<Shared>);
+
+struct Shared {
+    runtime: Handle,
+    threads_max: usize,
+    state: Mutex<State>,
+}
+
+#[derive(Default)]
+struct State {
+    /// Bounded by those who queue them: a strand has one here, a read holds a turn.
+    jobs: VecDeque<Box<dyn FnOnce() + Send>>,
+    resting: Vec<Thread>,
+    threads: usize,
+    /// A thread was woken or started, and has not looked at the queue yet.
+    is_called: bool,
+}
+
+impl Pool {
+    pub fn new(threads_max: usize) -> Self {
+        Self(Arc::new(Shared {
+            runtime: Handle::current(),
+            threads_max,
+            state: Mutex::default(),
+        }))
+    }
+}
+
+impl Threads for Pool {
+    fn run(&self, job: Box<dyn FnOnce() + Send>) {
+        let mut state = self.0.state();
+        state.jobs.push_back(job);
+        self.0.call(state);
+    }
+}
+
+impl std::fmt::Debug for Pool {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.write_str("Pool")
+    }
+}
+
+impl Shared {
+    fn state(&self) -> MutexGuard<'_, State> {
+        // Jobs run without the lock.
+        self.state.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// Restores the invariant. Releases the lock first, which the thread that is called needs at once.
+    fn call(self: &Arc<Self>, mut state: MutexGuard<'_, State>) {
+        if state.jobs.is_empty() || state.is_called {
+            return;
+        }
+        if let Some(thread) = state.resting.pop() {
+            state.is_called = true;
+            drop(state);
+            thread.unpark();
+        } else if state.threads < self.threads_max {
+            state.is_called = true;
+            state.threads += 1;
+            drop(state);
+            self.start();
+        }
+    }
+
+    fn start(self: &Arc<Self>) {
+        let shared = Arc::clone(self);
+        let thread = thread::Builder::new().name("sql".to_owned());
+        if let Err(error) = thread.spawn(move || shared.work()) {
+            tracing::warn!(%error, "cannot start another SQL thread");
+            let mut state = self.state();
+            state.is_called = false;
+            state.threads -= 1;
+            if !state.resting.is_empty() {
+                self.call(state);
+            }
+        }
+    }
+
+    fn work(self: &Arc<Self>) {
+        let _entered = self.runtime.enter();
+        let mut called = Some(self.state());
+        while let Some(mut state) = called {
+            state.is_called = false;
+            while let Some(job) = state.jobs.pop_front() {
+                self.call(state);
+                // A job that panics poisons its own component (see `Strand`).
+                let _ = catch_unwind(AssertUnwindSafe(job));
+                state = self.state();
+            }
+            called = self.rest(state);
+        }
+    }
+
+    /// Waits to be called. `None`: this thread ends.
+    fn rest<'s>(&'s self, mut state: MutexGuard<'s, State>) -> Option<MutexGuard<'s, State>> {
+        let (own, since) = (thread::current().id(), Instant::now());
+        state.resting.push(thread::current());
+        while let Some(at) = state.resting.iter().rposition(|thread| thread.id() == own) {
+            let Some(left) = REST_MAX.checked_sub(since.elapsed()) else {
+                state.resting.remove(at);
+                state.threads -= 1;
+                return None;
+            };
+            drop(state);
+            thread::park_timeout(left);
+            state = self.state();
+        }
+        Some(state)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::sync::{Barrier, mpsc};
+
+    use super::*;
+
+    /// Each round needs all threads at once: a call that is lost, or a thread that a panic ended, stops it.
+    #[tokio::test]
+    async fn no_job_waits_behind_one_that_blocks() {
+        const THREADS: usize = 5;
+        let pool = Pool::new(THREADS);
+        pool.run(Box::new(|| panic!("on purpose")));
+        let (done, ended) = mpsc::channel();
+        for _ in 0..2000 {
+            let all = Arc::new(Barrier::new(THREADS));
+            for _ in 0..THREADS {
+                let (all, done) = (Arc::clone(&all), done.clone());
+                pool.run(Box::new(move || {
+                    if all.wait().is_leader() {
+                        done.send(()).expect("the test waits");
+                    }
+                }));
+            }
+            ended
+                .recv_timeout(Duration::from_secs(60))
+                .expect("all ran at once");
+        }
+        assert_eq!(pool.0.state().threads, THREADS);
+    }
+}
