@@ -6,6 +6,7 @@ use std::path::{Path, PathBuf};
 use std::thread;
 
 use crate::error::EngineError;
+use crate::ffi::write_back;
 
 /// The database file.
 pub(crate) const MAIN: &str = "main.db";
@@ -32,7 +33,7 @@ pub(crate) fn at<'a>(
     }
 }
 
-/// Puts a small file in place, durably: a crash leaves the old or the new one, whole. It is written beside, as `<name>.new`.
+/// Puts a file in place, durably: a crash leaves the old or the new one, whole. It is written beside, as `<name>.new`.
 pub fn replace_file(path: &Path, content: &[u8]) -> io::Result<()> {
     let (Some(directory), Some(name)) = (path.parent(), path.file_name()) else {
         let text = format!("'{}' names no file", path.display());
@@ -43,6 +44,7 @@ pub fn replace_file(path: &Path, content: &[u8]) -> io::Result<()> {
     let beside = directory.join(beside);
     let mut file = File::create(&beside)?;
     file.write_all(content)?;
+    write_back(&file)?;
     file.sync_all()?;
     fs::rename(&beside, path)?;
     File::open(directory)?.sync_all()

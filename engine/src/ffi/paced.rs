@@ -11,8 +11,11 @@ use std::io;
 
 use libsql_ffi as c;
 
-/// Bytes handed to the disk at once.
-pub(crate) const STEP_BYTES: usize = 2 << 20;
+/// Bytes written between two syncs of a large file.
+pub(crate) const STEP_BYTES: usize = 1 << 20;
+/// Bytes handed to the disk at once without a sync, which costs less: a millisecond at 250 MB/s.
+#[cfg(target_os = "linux")]
+const BACK_BYTES: usize = 256 << 10;
 
 /// Has the disk write what is new in a file, so that a sync finds little left. Nothing is durable by this alone: the sync
 /// has to follow.
@@ -25,13 +28,13 @@ pub fn write_back(file: &File) -> io::Result<()> {
         | libc::SYNC_FILE_RANGE_WAIT_AFTER;
 
     let length = i64::try_from(file.metadata()?.len()).unwrap_or(i64::MAX);
-    if length <= STEP_BYTES as i64 {
+    if length <= BACK_BYTES as i64 {
         return Ok(());
     }
-    for offset in (0..length).step_by(STEP_BYTES) {
+    for offset in (0..length).step_by(BACK_BYTES) {
         // SAFETY: a call with numbers alone, on a file that is open.
         let written =
-            unsafe { libc::sync_file_range(file.as_raw_fd(), offset, STEP_BYTES as i64, ALL) };
+            unsafe { libc::sync_file_range(file.as_raw_fd(), offset, BACK_BYTES as i64, ALL) };
         if written != 0 {
             return Err(io::Error::last_os_error());
         }

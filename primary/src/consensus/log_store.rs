@@ -26,6 +26,7 @@
 //! [`opening::QUEUE_BYTES`], hence `append` goes in pieces and waits without the lock while much is on its way to the
 //! disk ([`ahead_bytes_max`]). Dropping raft-log joins the thread, so only `Owner` does.
 
+mod disposal;
 mod flushing;
 mod opening;
 mod segment;
@@ -646,7 +647,11 @@ impl RaftLogStorage<Cell> for LogStore {
     /// Removes whole segments, once the record that says so is durable.
     async fn purge(&mut self, upto: LogId) -> io::Result<()> {
         fail::fail_point!("log::before_purge");
+        let is_simulated = self.shared.slow_disk.is_some();
         self.write("purge the log", 0, move |log, _| {
+            if !is_simulated {
+                disposal::hold(log, upto.index);
+            }
             log.purge((&upto).into()).map(drop)
         })
     }

@@ -6,6 +6,7 @@ mod standing;
 
 use std::collections::HashSet;
 use std::hash::BuildHasher;
+use std::panic::{AssertUnwindSafe, catch_unwind, resume_unwind};
 use std::path::PathBuf;
 use std::sync::atomic::{AtomicBool, AtomicU8, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, PoisonError};
@@ -13,7 +14,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use foldhash::fast::RandomState;
-use tidemark_engine::{Copied, Database, EngineError, Opened, PostError, Strand, wait_on};
+use tidemark_engine::{Database, EngineError, Opened, PostError, Strand, wait_on};
 use tidemark_protocol::render::Rendered;
 use tidemark_protocol::{
     DatabaseId, Execute, Failure, FailureKind, PAGE_SIZE, PageNo, Position, RequestId, Rules, Seq,
@@ -484,9 +485,20 @@ impl Line {
         async move { result.await.unwrap_or(Err(stopped)) }
     }
 
-    /// Hands back what a SQL thread copied for the writer.
-    pub(crate) fn copied(&self, copied: Copied) {
-        self.post(move |writer| writer.copied(copied));
+    /// Does `work` on a SQL thread while writes continue, then hands its result to the writer. The files stay open meanwhile.
+    pub(super) fn beside<T: Send + 'static>(
+        &self,
+        work: impl FnOnce() -> T + Send + 'static,
+        then: impl FnOnce(&mut Writer, T) + Send + 'static,
+    ) {
+        let strand = self.strand.clone();
+        self.context.environment.threads.run(Box::new(move || {
+            let result = catch_unwind(AssertUnwindSafe(work));
+            // A panic is the writer's. One that has stopped is noticed by its next job.
+            let _ = strand.post(step(|writer| {
+                then(writer, result.unwrap_or_else(|panic| resume_unwind(panic)))
+            }));
+        }));
     }
 
     /// Resolves when the writer has dealt with everything that was committed before. False if it
@@ -565,12 +577,7 @@ impl Line {
 
     /// Queues what may not be refused.
     pub(super) fn post(&self, job: impl FnOnce(&mut Writer) + Send + 'static) {
-        let job = move |writer: &mut Writer| {
-            writer.propose_held();
-            job(writer);
-            writer.next_turn();
-        };
-        if let Err(error) = self.strand.post(job) {
+        if let Err(error) = self.strand.post(step(job)) {
             self.writer_stopped(error);
         }
     }
@@ -607,6 +614,15 @@ impl Line {
         }
         let hash = known.hasher().hash_one(&statement.sql);
         known.insert(hash);
+    }
+}
+
+/// A job of the writer other than an execution, with what comes before and after each.
+fn step(job: impl FnOnce(&mut Writer)) -> impl FnOnce(&mut Writer) {
+    move |writer| {
+        writer.propose_held();
+        job(writer);
+        writer.next_turn();
     }
 }
 

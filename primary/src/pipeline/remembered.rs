@@ -23,12 +23,17 @@
 //! `AGE_MAX_MS / STEP_MAX_MS` have come after them. The table alone gives all ages: every voter forgets the same at the
 //! same place of the log, whatever its own clock says.
 
-use std::collections::{HashMap, VecDeque};
+mod shared_queue;
+
+use std::collections::BTreeMap;
+use std::collections::btree_map::Entry;
 use std::io;
 use std::path::Path;
 
 use bytes::{Buf, BufMut, Bytes};
 use tidemark_protocol::{Epoch, Position, RequestId, Seq, StateChecksum, Transaction};
+
+use self::shared_queue::SharedQueue;
 
 /// Requests remembered per database. About 130 bytes each.
 pub(crate) const COUNT_MAX: usize = 1_000_000;
@@ -82,16 +87,33 @@ pub(crate) struct Outcome {
 /// The remembered requests of one database.
 #[derive(Debug, Default)]
 pub(crate) struct Remembered {
-    outcomes: HashMap<RequestId, Outcome>,
     /// In commit order, oldest first.
-    order: VecDeque<RequestId>,
+    order: SharedQueue<(RequestId, Outcome)>,
+    /// The number of each in `order`. A hash table would stop the writer whenever it doubles.
+    numbers: BTreeMap<RequestId, usize>,
     /// Milliseconds that the oldest is old: the steps between all of them.
     age_ms: u64,
-    /// Those of them whose answers are kept: a suffix, as the oldest answers go first.
-    answered: VecDeque<RequestId>,
+    /// No answer is kept before this number: the oldest answers go first.
+    answered_from: usize,
     answers_bytes: usize,
-    /// Whether the file lacks something.
-    changed: bool,
+    /// The file has the requests before this number.
+    saved: usize,
+}
+
+/// The table at one moment, for another thread to write: it may have 80 MB.
+#[derive(Debug)]
+pub(crate) struct Unsaved(SharedQueue<(RequestId, Outcome)>);
+
+/// Proof that such a table is durable.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Saved(usize);
+
+impl Unsaved {
+    /// Makes it durable. Blocks.
+    pub(crate) fn save(self, directory: &Path) -> io::Result<Saved> {
+        crate::files::replace(&directory.join(FILE), &encode(&self.0))?;
+        Ok(Saved(self.0.numbers().end))
+    }
 }
 
 impl Remembered {
@@ -123,18 +145,28 @@ impl Remembered {
         decode(&Bytes::copy_from_slice(bytes))
     }
 
-    /// Makes the table durable.
+    /// Makes the table durable. Blocks.
     pub(crate) fn save(&mut self, directory: &Path) -> io::Result<()> {
-        if self.changed {
-            crate::files::replace(&directory.join(FILE), &self.encode())?;
-            self.changed = false;
+        if let Some(table) = self.unsaved() {
+            self.note_saved(table.save(directory)?);
         }
         Ok(())
     }
 
+    /// The table, if the file lacks any of it.
+    pub(crate) fn unsaved(&self) -> Option<Unsaved> {
+        (self.saved < self.order.numbers().end).then(|| Unsaved(self.order.clone()))
+    }
+
+    pub(crate) fn note_saved(&mut self, Saved(end): Saved) {
+        self.saved = end;
+    }
+
     /// The outcome of an earlier try.
     pub(crate) fn get(&self, request: &RequestId) -> Option<&Outcome> {
-        self.outcomes.get(request)
+        self.numbers
+            .get(request)
+            .map(|number| &self.order[*number].1)
     }
 
     /// Takes note of a committed transaction.
@@ -174,68 +206,62 @@ impl Remembered {
     }
 
     fn insert(&mut self, request: RequestId, outcome: Outcome) {
-        if self.outcomes.contains_key(&request) {
+        let Entry::Vacant(number) = self.numbers.entry(request) else {
             return; // the log repeats after a restart what the file has
+        };
+        number.insert(self.order.numbers().end);
+        self.answers_bytes += outcome.answer.as_ref().map_or(0, Bytes::len);
+        if let Some((_, before)) = self.order.iter().next_back() {
+            self.age_ms += step_ms(before.at_ms, outcome.at_ms);
         }
-        if let Some(answer) = &outcome.answer {
-            self.answers_bytes += answer.len();
-            self.answered.push_back(request);
-        }
-        if let Some(before) = self.order.back() {
-            self.age_ms += step_ms(self.outcomes[before].at_ms, outcome.at_ms);
-        }
-        self.outcomes.insert(request, outcome);
-        self.order.push_back(request);
-        self.changed = true;
+        self.order.push_back((request, outcome));
     }
 
     fn forget_oldest(&mut self) {
-        let Some(request) = self.order.pop_front() else {
-            return;
-        };
-        if self.answered.front() == Some(&request) {
+        if self.answered_from == self.order.numbers().start {
             self.forget_oldest_answer();
         }
-        let outcome = self.outcomes.remove(&request);
-        if let (Some(outcome), Some(next)) = (outcome, self.order.front()) {
-            self.age_ms -= step_ms(outcome.at_ms, self.outcomes[next].at_ms);
+        let (request, outcome) = self.order.pop_front().expect("over a bound, so not empty");
+        self.numbers.remove(&request);
+        if let Some((_, next)) = self.order.iter().next() {
+            self.age_ms -= step_ms(outcome.at_ms, next.at_ms);
         }
     }
 
     fn forget_oldest_answer(&mut self) {
-        let Some(request) = self.answered.pop_front() else {
-            return;
-        };
-        let outcome = self.outcomes.get_mut(&request);
-        if let Some(answer) = outcome.and_then(|outcome| outcome.answer.take()) {
-            self.answers_bytes -= answer.len();
-        }
+        let (_, outcome) = &mut self.order[self.answered_from];
+        self.answers_bytes -= outcome.answer.take().map_or(0, |answer| answer.len());
+        self.answered_from += 1;
     }
 
     /// The bytes of the file.
     pub(crate) fn encode(&self) -> Vec<u8> {
-        let mut to = Vec::with_capacity(64 + self.order.len() * 256);
-        to.put_slice(MAGIC);
-        to.put_u32_le(u32::try_from(self.order.len()).expect("bounded by COUNT_MAX"));
-        for request in &self.order {
-            let Outcome {
-                position,
-                answer,
-                at_ms,
-            } = &self.outcomes[request];
-            to.put_slice(&request.to_bytes());
-            to.put_u32_le(position.epoch.0);
-            to.put_u64_le(position.seq.0);
-            to.put_u64_le(position.checksum.0);
-            to.put_u64_le(*at_ms);
-            let answer = answer.as_deref().unwrap_or_default();
-            to.put_u32_le(u32::try_from(answer.len()).expect("bounded by ANSWER_BYTES_MAX"));
-            to.put_slice(answer);
-        }
-        let crc = crc32fast::hash(&to);
-        to.put_u32_le(crc);
-        to
+        encode(&self.order)
     }
+}
+
+fn encode(order: &SharedQueue<(RequestId, Outcome)>) -> Vec<u8> {
+    let mut to = Vec::with_capacity(64 + order.len() * 256);
+    to.put_slice(MAGIC);
+    to.put_u32_le(u32::try_from(order.len()).expect("bounded by COUNT_MAX"));
+    for (request, outcome) in order.iter() {
+        let Outcome {
+            position,
+            answer,
+            at_ms,
+        } = outcome;
+        to.put_slice(&request.to_bytes());
+        to.put_u32_le(position.epoch.0);
+        to.put_u64_le(position.seq.0);
+        to.put_u64_le(position.checksum.0);
+        to.put_u64_le(*at_ms);
+        let answer = answer.as_deref().unwrap_or_default();
+        to.put_u32_le(u32::try_from(answer.len()).expect("bounded by ANSWER_BYTES_MAX"));
+        to.put_slice(answer);
+    }
+    let crc = crc32fast::hash(&to);
+    to.put_u32_le(crc);
+    to
 }
 
 /// How much older a request becomes between these two stamps.
@@ -288,7 +314,7 @@ fn decode(bytes: &Bytes) -> Option<Remembered> {
             },
         );
     }
-    remembered.changed = false;
+    remembered.saved = remembered.order.len();
     from.is_empty().then_some(remembered)
 }
 
@@ -344,14 +370,17 @@ mod tests {
     fn table_read_back_from_its_file_is_the_same() {
         let directory = tempfile::tempdir().unwrap();
         assert!(
-            Remembered::load(directory.path()).unwrap().order.is_empty(),
+            Remembered::load(directory.path())
+                .unwrap()
+                .numbers
+                .is_empty(),
             "no file, no requests"
         );
         let mut saved = table(100);
         saved.save(directory.path()).unwrap();
         let loaded = Remembered::load(directory.path()).unwrap();
-        assert_eq!(loaded.order, saved.order);
-        assert_eq!(loaded.outcomes, saved.outcomes);
+        assert!(loaded.order.iter().eq(saved.order.iter()));
+        assert_eq!(loaded.numbers, saved.numbers);
         assert_eq!(
             loaded.get(&id(42)).unwrap().answer,
             Some(Bytes::from_static(b"[42]"))
@@ -403,7 +432,7 @@ mod tests {
         }
         // The first step took it from 9 ms to 1005 ms.
         assert!(by_age.get(&id(4)).is_none() && by_age.get(&id(5)).is_some());
-        assert_eq!(by_age.outcomes.len(), by_age.order.len());
+        assert_eq!(by_age.numbers.len(), by_age.order.len());
     }
 
     /// What a primary's clock does, or another primary's, must not make a retry count twice.
@@ -427,7 +456,7 @@ mod tests {
             remembered.note(&next);
             loaded.note(&next);
         }
-        assert_eq!(loaded.order, remembered.order);
+        assert!(loaded.order.iter().eq(remembered.order.iter()));
         assert_eq!(remembered.order.len() as u64, AGE_MAX_MS / STEP_MAX_MS + 1);
     }
 
@@ -455,7 +484,7 @@ mod tests {
         assert_eq!(loaded.order.len(), 3, "not adopted yet");
         adopt(directory.path()).unwrap();
         let loaded = Remembered::load(directory.path()).unwrap();
-        assert_eq!(loaded.order, table(7).order);
+        assert!(loaded.order.iter().eq(table(7).order.iter()));
     }
 
     #[test]

@@ -17,14 +17,14 @@ use tidemark_protocol::node::CreateDatabase;
 use tidemark_protocol::render::{RowShape, ValueForm};
 use tidemark_protocol::{
     DatabaseId, Execute, Executed, FailureKind, Freshness, Incarnation, Node, NodeId, OnMiss,
-    Position, ReadContract, Rights, Rules, Seq, Statement, Term, Transaction,
+    Position, ReadContract, RequestId, Rights, Rules, Seq, Statement, Term, Transaction,
 };
 use tokio::runtime::{Handle, Runtime};
 use tokio::sync::oneshot;
 use tokio::task::JoinHandle;
 use tokio::time::Instant;
 
-use super::Line;
+use super::{Line, Start, Until};
 use crate::cell::Primary;
 use crate::config::{COMMITTED_BYTES_MAX, PrimaryConfig};
 use crate::consensus::{Command, Proposed, close_fence, depose, wait_until};
@@ -545,6 +545,30 @@ async fn writes_are_answered_while_a_checkpoint_copies_the_wal() {
     gate.open();
     let durable = tokio::time::timeout(DEADLINE, persisted).await.unwrap();
     assert_eq!(durable.unwrap(), last);
+    drop(line);
+    primary.stop().await;
+}
+
+/// At stake: where some database always has a transaction open, the log must still be cut, or the disk fills.
+#[tokio::test(flavor = "multi_thread")]
+async fn the_cut_of_the_log_takes_its_turn_behind_an_open_transaction() {
+    let home = tempfile::tempdir().unwrap();
+    let primary = start(home.path()).await;
+    let line = database(&primary).await;
+    let term = serving_after(&primary, Term(0)).await;
+    write(&line, TABLE, term).await.unwrap();
+    let name = RequestId::from_bytes([7; 16]);
+    let until = Until {
+        expires: Instant::now() + DEADLINE,
+        limit: DEADLINE,
+    };
+    let written = line
+        .begin(name, Start::default(), (Seq::ZERO, term), until)
+        .await
+        .unwrap();
+    let persisted = line.persist();
+    assert_eq!(line.roll_back(name).await.unwrap(), None, "open until now");
+    assert_eq!(persisted.await.unwrap(), written);
     drop(line);
     primary.stop().await;
 }

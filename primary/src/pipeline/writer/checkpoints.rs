@@ -1,13 +1,17 @@
 //! Checkpoints: what the WAL holds goes to the database file, and the WAL starts over.
 //!
-//! 1. A commit finds [`DUE_FRAMES`] more in the WAL than the last checkpoint did, or the log wants to be cut.
+//! 1. A commit finds [`DUE_FRAMES`] more in the WAL than the last checkpoint did, or the log wants to be cut. For the log,
+//!    a SQL thread first writes the table of requests.
 //! 2. A SQL thread copies them to the database file and syncs that ([`tidemark_engine::Copier`]). Writes go on.
 //! 3. What came meanwhile is copied in the same way, until no more than [`REST_FRAMES`] are left.
 //! 4. The writer copies those itself, between two writes. Now the position is durable without the log, and the next commit
-//!    starts the WAL over.
+//!    starts the WAL over. If a transaction is open, the log waits for its end as a write would.
 //!
 //! If writes come faster than the disk copies them, the WAL grows, by [`FRAMES_MAX`]. Then step 4 comes whatever is left, and
 //! writes wait for it.
+
+use std::collections::VecDeque;
+use std::io;
 
 use tidemark_engine::{CheckpointMode, CheckpointReport, Copied, EngineError};
 use tidemark_protocol::Position;
@@ -34,7 +38,12 @@ pub(super) struct Checkpoints {
     last: u32,
     /// A SQL thread copies.
     copying: bool,
-    asked: Vec<Persisted>,
+    /// Most frames that the WAL's file has had.
+    longest: u32,
+    /// Those whose table of requests is not durable yet. A SQL thread writes it for the first of them.
+    saving: VecDeque<Persisted>,
+    /// Those who wait for step 4, with the position up to which the table is durable.
+    asked: Vec<(Persisted, Position)>,
 }
 
 impl Writer {
@@ -49,6 +58,7 @@ impl Writer {
 
     fn frames_since_last(&mut self) -> u32 {
         let frames = self.owner.wal_frames();
+        self.checkpoints.longest = self.checkpoints.longest.max(frames);
         if frames < self.checkpoints.last {
             self.checkpoints.last = 0; // the WAL started over
         }
@@ -57,9 +67,60 @@ impl Writer {
 
     /// Step 1, for the log. See [`Line::persist`](super::super::Line::persist).
     pub(crate) fn persist(&mut self, asked: Persisted) {
-        self.checkpoints.asked.push(asked);
-        if !self.checkpoints.copying {
-            self.copy_on();
+        self.checkpoints.saving.push_back(asked);
+        if self.checkpoints.saving.len() == 1 {
+            self.save_requests();
+        }
+    }
+
+    fn save_requests(&mut self) {
+        fail::fail_point!("primary::before_requests");
+        let at = self.owner.position().unwrap_or(self.owner.durable());
+        let table = self
+            .remembered
+            .unsaved()
+            .filter(|_| !self.retired && !self.deleted);
+        let Some(table) = table else {
+            return self.requests_saved(Ok(at));
+        };
+        let Some(line) = self.line.upgrade() else {
+            return self.checkpoints.saving.clear();
+        };
+        let directory = self.directory.clone();
+        line.beside(
+            move || table.save(&directory),
+            move |writer, saved| {
+                let saved = saved.map(|saved| writer.remembered.note_saved(saved));
+                writer.requests_saved(saved.map(|()| at));
+            },
+        );
+    }
+
+    /// The table is replaced whole, so one that found no room may be tried again later.
+    fn requests_saved(&mut self, saved: io::Result<Position>) {
+        let asked = self
+            .checkpoints
+            .saving
+            .pop_front()
+            .expect("it was written for the first");
+        match saved {
+            Ok(at) => {
+                self.checkpoints.asked.push((asked, at));
+                if !self.checkpoints.copying {
+                    self.copy_on();
+                }
+            }
+            Err(source) => {
+                // A caller that is gone wants no answer.
+                let _ = asked.send(Err(EngineError::Io {
+                    doing: "write the table of requests in",
+                    path: self.directory.clone(),
+                    source,
+                }));
+            }
+        }
+        if !self.checkpoints.saving.is_empty() {
+            self.save_requests();
         }
     }
 
@@ -74,15 +135,14 @@ impl Writer {
             && let Some(copier) = self.owner.copier()
         {
             self.checkpoints.copying = true;
-            let threads = &self.context.environment.threads;
-            threads.run(Box::new(move || line.copied(copier.run())));
+            line.beside(move || copier.run(), Self::copied);
         } else {
             self.copy_rest();
         }
     }
 
     /// Step 3.
-    pub(crate) fn copied(&mut self, copied: Copied) {
+    fn copied(&mut self, copied: Copied) {
         self.checkpoints.copying = false;
         match self.owner.copied(copied) {
             Ok(true) => self.copy_on(),
@@ -100,15 +160,23 @@ impl Writer {
     fn copy_rest(&mut self) {
         if self.checkpoints.asked.is_empty() {
             self.checkpoint();
+        } else if self.owner.is_standing() && self.owner.position() != Some(self.owner.durable()) {
+            self.in_turn(|writer| {
+                if !writer.checkpoints.copying {
+                    writer.answer_log();
+                }
+            });
         } else {
             self.answer_log();
         }
     }
 
     fn answer_log(&mut self) {
-        for asked in std::mem::take(&mut self.checkpoints.asked) {
-            // Whoever is gone wants no answer.
-            let _ = asked.send(self.make_durable());
+        for (asked, saved) in std::mem::take(&mut self.checkpoints.asked) {
+            // The requests of what was committed since the table was written are in the log alone.
+            let older = |durable| std::cmp::min_by(saved, durable, Position::age);
+            // A caller that is gone wants no answer.
+            let _ = asked.send(self.make_durable().map(older));
         }
     }
 
@@ -141,24 +209,20 @@ impl Writer {
         }
     }
 
-    /// The table of requests too: the log may be purged after this. A checkpoint that fails, for lack of room too, ends
-    /// the process: the file is half-way between two states. The table is replaced whole, so one that finds no room may be
-    /// tried again later.
+    /// A checkpoint that fails, for lack of room too, ends the process: the file is half-way between two states.
     fn make_durable(&mut self) -> Result<Position, EngineError> {
         if self.retired || self.deleted {
             return Ok(self.owner.durable());
         }
-        fail::fail_point!("primary::before_requests");
-        self.remembered
-            .save(&self.directory)
-            .map_err(|source| EngineError::Io {
-                doing: "write the table of requests in",
-                path: self.directory.clone(),
-                source,
-            })?;
-        let is_due = self.owner.position() != Some(self.owner.durable());
-        if is_due && !self.holds_up_checkpoint() {
-            let done = self.owner.checkpoint(CheckpointMode::Truncate);
+        if self.owner.position() != Some(self.owner.durable()) {
+            // Freeing the WAL's file takes some milliseconds, and a busy database needs it again at once.
+            let mode = if self.in_flight.is_empty() || self.checkpoints.longest > FRAMES_MAX {
+                self.checkpoints.longest = 0;
+                CheckpointMode::Truncate
+            } else {
+                CheckpointMode::Restart
+            };
+            let done = self.owner.checkpoint(mode);
             let report = done.inspect_err(|_| self.end_if_failed())?;
             self.note_readers(&report);
             self.checkpoints.last = self.owner.wal_frames();

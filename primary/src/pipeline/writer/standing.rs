@@ -23,7 +23,7 @@
 //! | the same, but COMMIT was proposed | what the log says | the successor knows: the record has the transaction's name |
 //! | the database is deleted, or a peer's copy takes its place | undone | there is no such database; [`Over::Lost`] |
 //! | a checkpoint is due behind a commit | there is none open then | |
-//! | the log wants to be cut | it counts as somebody who waits, and is tried again | |
+//! | the log wants to be cut | it waits for its turn, as a write does | |
 //! | the process dies | nothing of it was anywhere | [`Over::Lost`] |
 //!
 //! A restore, and whatever else changes the database here, has to wait for its turn like a write, or ends the transaction:
@@ -128,8 +128,6 @@ struct Lease {
     since: time::Instant,
     /// When the last of them ended.
     used: time::Instant,
-    /// The log could not be cut because of it.
-    is_in_the_way: bool,
     _listed: Listed,
 }
 
@@ -179,8 +177,7 @@ impl Turns {
     }
 
     fn keep_waiting(&self) -> bool {
-        let in_the_way = matches!(&self.holder, Holder::Lease(lease) if lease.is_in_the_way);
-        in_the_way || !(self.due.is_empty() && self.writes.is_empty() && self.begins.is_empty())
+        !(self.due.is_empty() && self.writes.is_empty() && self.begins.is_empty())
     }
 
     pub(super) fn note_over(&mut self, name: RequestId, over: Over) {
@@ -307,7 +304,6 @@ impl Writer {
             number: start.number,
             since: now,
             used: now,
-            is_in_the_way: false,
             _listed: open.list(self.database.id(), self.line.clone()),
         });
         if begun.send(Ok(position)).is_err() {
@@ -450,17 +446,6 @@ impl Writer {
         }
         tracing::info!(database = %self.database.id(), ?over, "an open transaction was undone");
         self.end_lease(Some(over));
-    }
-
-    /// Whether a checkpoint has to wait because a transaction is open. That counts as somebody who waits.
-    pub(super) fn holds_up_checkpoint(&mut self) -> bool {
-        match &mut self.turns.holder {
-            Holder::Lease(lease) => {
-                lease.is_in_the_way = true;
-                true
-            }
-            Holder::Nobody | Holder::Next(_) | Holder::Large(_) => false,
-        }
     }
 
     /// Counts a turn of the open transaction, if it is that one's and the next.
