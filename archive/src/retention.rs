@@ -4,7 +4,7 @@
 //! checksum; it is written as an image, synced, and read back; only then the files before it go. Whatever fails or
 //! is killed on the way leaves too much, never too little.
 
-use std::path::Path;
+use std::path::{Path, PathBuf};
 
 use tidemark_protocol::Position;
 
@@ -68,23 +68,17 @@ impl History {
         Ok(Some(begin))
     }
 
-    /// Puts an image at `begin`, proved twice: by what it was made of, and by what is on disk then.
+    /// Sees to it that there is an image at `begin`, and proves it by what is on disk. One that is there already may have
+    /// been damaged since, or be that of a try which failed here.
     fn renew(&self, begin: Position, scratch: &Path, pages: Pages) -> Result<(), ArchiveError> {
-        if self.images.iter().any(|(_, image)| image.position == begin) {
-            return Ok(());
-        }
-        let state = State::build(self, begin, scratch, pages)?;
-        let header = ImageHeader {
-            database: self.segments[0].start.database,
-            position: begin,
-            pages: u32::try_from(state.hashes().len()).expect("page numbers are 32 bits wide"),
+        let there = self
+            .images
+            .iter()
+            .find(|(_, image)| image.position == begin);
+        let path = match there {
+            Some((path, _)) => path.clone(),
+            None => self.write_image(begin, scratch, pages)?,
         };
-        let written = image::write(self.directory(), &header, pages, |page, into| {
-            state.page(page, into)
-        });
-        let removed = std::fs::remove_file(scratch).map_err(at("remove", scratch));
-        let path = written?;
-        removed?;
         let mut sum = 0;
         Image::open(&path)?.read(|page, content| {
             sum ^= (pages.hash)(page, content);
@@ -97,6 +91,27 @@ impl History {
             ));
         }
         Ok(())
+    }
+
+    fn write_image(
+        &self,
+        begin: Position,
+        scratch: &Path,
+        pages: Pages,
+    ) -> Result<PathBuf, ArchiveError> {
+        let state = State::build(self, begin, scratch, pages)?;
+        let header = ImageHeader {
+            database: self.segments[0].start.database,
+            position: begin,
+            pages: u32::try_from(state.hashes().len()).expect("page numbers are 32 bits wide"),
+        };
+        let written = image::write(self.directory(), &header, pages, |page, into| {
+            state.page(page, into)
+        });
+        let removed = std::fs::remove_file(scratch).map_err(at("remove", scratch));
+        let path = written?;
+        removed?;
+        Ok(path)
     }
 
     /// Images first: a segment without its image says what it is, an image without its segments nothing wrong.

@@ -1,5 +1,7 @@
 //! What is removed is what nobody can ask for any more, and nothing else.
 
+use std::collections::BTreeMap;
+
 use tidemark_archive::History;
 
 use crate::model::{Model, PAGES};
@@ -68,4 +70,41 @@ fn nothing_is_removed_that_cannot_be_proved() {
     let result = history.forget_before(horizon, &model.scratch(), PAGES);
     assert!(result.is_err(), "{result:?}");
     assert_eq!(files(), before);
+}
+
+/// A removal was cut short after its image was written, and the image was damaged since.
+#[test]
+fn image_of_an_earlier_try_is_proved_before_anything_is_removed() {
+    let mut model = Model::new(3);
+    for _ in 0..30 {
+        model.step();
+    }
+    let files = || {
+        let paths = std::fs::read_dir(model.directory())
+            .unwrap()
+            .map(|entry| entry.unwrap().path());
+        paths
+            .map(|path| (path.clone(), std::fs::read(path).unwrap()))
+            .collect::<BTreeMap<_, _>>()
+    };
+    let forget = || {
+        let history = History::open(model.directory()).unwrap();
+        history.forget_before(model.past.last().unwrap().clock_ms, &model.scratch(), PAGES)
+    };
+    let before = files();
+    assert!(forget().unwrap().is_some());
+    let mut left = files().into_iter();
+    let (image, mut bytes) = left
+        .find(|(path, _)| path.extension().is_some_and(|kind| kind == "image"))
+        .unwrap();
+    for (path, bytes) in before {
+        std::fs::write(path, bytes).unwrap();
+    }
+    *bytes.last_mut().unwrap() ^= 1;
+    std::fs::write(image, bytes).unwrap();
+
+    let before = files();
+    let result = forget();
+    assert!(result.is_err(), "{result:?}");
+    assert!(files() == before);
 }
