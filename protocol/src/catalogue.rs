@@ -65,6 +65,9 @@ pub const REVOKED: &str = "revoked/";
 /// What the key of a setting begins with that has the [`Generations`] of a database's embedded replicas; the rest is the name of
 /// the database. It stays when the database is deleted.
 pub const EMBEDDED: &str = "embedded/";
+/// What the key of a setting begins with that has the [`Former`] of an undeleted database; the rest is its UUID. It stays
+/// when the database is deleted, which may come back once more.
+pub const FORMER: &str = "former/";
 /// Setting: number of the newest row of `changes`. Catalogues that are older than that table have none.
 pub const CHANGES: &str = "changes";
 
@@ -141,6 +144,24 @@ struct Rest {
     revoked: BTreeMap<String, Option<u64>>,
     /// By the name of the database.
     embedded: BTreeMap<String, Generations>,
+    /// By the undeleted database.
+    former: BTreeMap<DatabaseId, Former>,
+}
+
+/// What an undeleted database was before it was deleted.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub struct Former {
+    /// The UUID that it had, under which that part of its history is kept.
+    pub uuid: DatabaseId,
+    /// When it got that UUID, in ISO 8601.
+    pub created_at: String,
+}
+
+/// The value of the setting.
+impl std::fmt::Display for Former {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        write!(f, "{} {}", self.uuid, self.created_at)
+    }
 }
 
 /// What is different in a newer catalogue.
@@ -298,6 +319,12 @@ impl Catalogue {
     /// What is on record of the embedded replicas of a database, or of one that had this name before.
     pub fn generations(&self, name: &str) -> Option<Generations> {
         self.rest.embedded.get(name).copied()
+    }
+
+    /// What a database was before each time that it was undeleted, newest first.
+    pub fn former(&self, database: DatabaseId) -> impl Iterator<Item = &Former> {
+        let all = &self.rest.former;
+        std::iter::successors(all.get(&database), |former| all.get(&former.uuid)).take(all.len())
     }
 
     /// What is on record of a node of the cell.

@@ -30,21 +30,21 @@ impl Primary {
         }
         let catalogue = self.catalogue().ok_or_else(not_leading)?;
         let line = self.listed_line(&catalogue, source).await?;
-        let position = match at {
+        let (kept_as, position) = match at {
             Some(past) => self.past_position(&catalogue, &line, past).await?,
             None => {
                 line.caught_up().await;
-                present(&line)?
+                (source, present(&line)?)
             }
         };
         let content = if position.seq == Seq::ZERO {
             None
         } else {
-            if line.database().position() == Some(position) {
+            if kept_as == source && line.database().position() == Some(position) {
                 // Nobody may have written to it since history is kept.
                 self.keep_present(&catalogue, source, position).await?;
             }
-            let state = self.past_state(&catalogue, source, position).await?;
+            let state = self.past_state(&catalogue, kept_as, position).await?;
             check_size(source, &state)?;
             Some(state)
         };
@@ -60,6 +60,7 @@ impl Primary {
         Ok(Plan::Make(New {
             create,
             content,
+            former: None,
             term,
         }))
     }

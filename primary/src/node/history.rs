@@ -113,9 +113,8 @@ impl Primary {
             self.leading_soon().await?;
             let catalogue = self.catalogue().ok_or_else(not_leading)?;
             let line = self.listed_line(&catalogue, database).await?;
-            let position = self.position_at(&catalogue, &line, time_ms).await?;
-            let bookmark = Bookmark::issue(catalogue.bookmark_key(), database, position);
-            Ok(bookmark)
+            let (kept_as, position) = self.position_at(&catalogue, &line, time_ms).await?;
+            Ok(Bookmark::issue(catalogue.bookmark_key(), kept_as, position))
         };
         let found = timeout_at(expires, found).await;
         found.unwrap_or_else(|_| Err(deadline(limit)))
@@ -133,25 +132,25 @@ impl Primary {
         let prepared = async {
             let term = self.leading_soon().await?;
             let line = self.listed_line(&catalogue, database).await?;
-            let position = self.past_position(&catalogue, &line, to).await?;
+            let (kept_as, position) = self.past_position(&catalogue, &line, to).await?;
             line.caught_up().await;
             let state = if line.database().position() == Some(position) {
                 None
             } else {
-                Some(self.past_state(&catalogue, database, position).await?)
+                Some(self.past_state(&catalogue, kept_as, position).await?)
             };
-            Ok::<_, Failure>((term, line, position, state))
+            Ok::<_, Failure>((term, line, (kept_as, position), state))
         };
         let prepared = timeout_at(expires, prepared).await;
-        let (term, line, position, state) = prepared.map_err(|_| deadline(limit))??;
+        let (term, line, (kept_as, position), state) = prepared.map_err(|_| deadline(limit))??;
         let key = *catalogue.bookmark_key();
         let name = move |position| Bookmark::issue(&key, database, position);
-        let past = name(position);
+        let past = Bookmark::issue(&key, kept_as, position);
         let Some(state) = state else {
             return Ok(Restored {
                 past,
-                bookmark: past,
-                previous: past,
+                bookmark: name(position),
+                previous: name(position),
             });
         };
         let previous = move |position| name(position).text().to_vec();
@@ -179,18 +178,28 @@ impl Primary {
         })
     }
 
-    /// Where the database stood in that state.
+    /// The UUID under which that state is kept, a former one if the database was undeleted since, and its position there.
     pub(super) async fn past_position(
         &self,
         catalogue: &Catalogue,
         line: &Line,
         past: Past,
-    ) -> Result<Position, Failure> {
+    ) -> Result<(DatabaseId, Position), Failure> {
         match past {
             Past::Time(time_ms) => self.position_at(catalogue, line, time_ms).await,
-            Past::Bookmark(bookmark) => bookmark
-                .verify(catalogue.bookmark_key(), line.id())
-                .map_err(|error| Failure::new(FailureKind::BadBookmark, error.to_string())),
+            Past::Bookmark(bookmark) => {
+                let of = |uuid| {
+                    bookmark
+                        .verify(catalogue.bookmark_key(), uuid)
+                        .map(|position| (uuid, position))
+                };
+                of(line.id()).or_else(|error| {
+                    let found = catalogue
+                        .former(line.id())
+                        .find_map(|former| of(former.uuid).ok());
+                    found.ok_or_else(|| Failure::new(FailureKind::BadBookmark, error.to_string()))
+                })
+            }
         }
     }
 
@@ -266,31 +275,57 @@ impl Primary {
         catalogue: &Catalogue,
         line: &Line,
         time_ms: u64,
-    ) -> Result<Position, Failure> {
+    ) -> Result<(DatabaseId, Position), Failure> {
         let archive = self.history()?;
-        let database = line.id();
-        let names = Names::of(catalogue, database);
         let what = format!("the state at {}", timestamp(time_ms));
-        let created = catalogue.get(database).map(|entry| &entry.created_at);
-        let created = created.and_then(|text| text.parse::<jiff::Timestamp>().ok());
-        if let Some(created) = created
-            && i128::from(time_ms) < i128::from(created.as_millisecond())
-        {
-            let text = format!("{what} does not exist: database {database} was made at {created}");
-            return Err(Failure::new(FailureKind::BadRequest, text));
-        }
+        let database = uuid_at(catalogue, line.id(), time_ms).map_err(|created| {
+            let text = format!(
+                "{what} does not exist: database {} was made at {created}",
+                line.id()
+            );
+            Failure::new(FailureKind::BadRequest, text)
+        })?;
+        let names = Names::of(catalogue, database);
         let since_ms = archive.since_ms();
         line.caught_up().await;
-        let present = present(line)?;
+        let present = (database == line.id()).then_some(present(line)?);
         let stood = archive.read(database, move |history| {
-            stood(history, time_ms, since_ms, present)
+            // Under a former UUID nothing comes after what is kept.
+            match present.or_else(|| Some(history.stretches().last()?.last)) {
+                Some(newest) => stood(history, time_ms, since_ms, newest),
+                None => Ok(Stood::Unknown(Kept::default())),
+            }
         });
         match stood.await {
-            Ok(Stood::At(position)) => Ok(position),
+            Ok(Stood::At(position)) => Ok((database, position)),
             Ok(Stood::Unknown(kept)) => Err(names.not_kept(&what, &kept)),
             Err(error) => Err(names.failure(&what, error)),
         }
     }
+}
+
+/// The UUID that a database had at this time. Fails with the time at which it was first made, if that was later.
+fn uuid_at(
+    catalogue: &Catalogue,
+    database: DatabaseId,
+    time_ms: u64,
+) -> Result<DatabaseId, jiff::Timestamp> {
+    let own = catalogue
+        .get(database)
+        .map(|entry| (database, &entry.created_at));
+    let former = catalogue
+        .former(database)
+        .map(|former| (former.uuid, &former.created_at));
+    let mut found = Ok(database);
+    for (uuid, created) in own.into_iter().chain(former) {
+        match created.parse::<jiff::Timestamp>() {
+            Ok(created) if i128::from(time_ms) < i128::from(created.as_millisecond()) => {
+                found = Err(created)
+            }
+            _ => return Ok(uuid),
+        }
+    }
+    found
 }
 
 /// The newest state that readers see.

@@ -15,6 +15,7 @@ use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use tidemark_archive::State;
+use tidemark_protocol::catalogue::{FORMER, Former};
 use tidemark_protocol::node::{CreateDatabase, DatabaseInfo};
 use tidemark_protocol::transaction::RECORD_BYTES_MAX;
 use tidemark_protocol::{
@@ -40,6 +41,8 @@ pub(super) struct New {
     pub(super) create: CreateDatabase,
     /// `None`: it is empty.
     pub(super) content: Option<State>,
+    /// What it was before, if it is undeleted.
+    pub(super) former: Option<Former>,
     /// The leadership in which the request was let in.
     pub(super) term: Term,
 }
@@ -122,6 +125,7 @@ impl Primary {
         let New {
             create,
             content,
+            former,
             term,
         } = new;
         let (name, request) = (create.name.clone(), create.request);
@@ -137,7 +141,15 @@ impl Primary {
                 Value::Text(database.to_string()),
             ],
         };
-        let named = self.write_catalogue(vec![name_it], request, term).await;
+        let mut statements = vec![name_it];
+        statements.extend(former.map(|former| Statement {
+            sql: "INSERT INTO settings(key, value) VALUES (?, ?)".to_owned(),
+            params: vec![
+                Value::Text(format!("{FORMER}{database}")),
+                Value::Text(former.to_string()),
+            ],
+        }));
+        let named = self.write_catalogue(statements, request, term).await;
         named.map_err(|failure| name_taken(failure, &name))?;
         self.catalogue_is_read().await?;
         drop(making);

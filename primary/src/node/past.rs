@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use tidemark_engine::Control;
+use tidemark_engine::{Control, genesis_position};
 use tidemark_protocol::contract::Past;
 use tidemark_protocol::node::Answer;
 use tidemark_protocol::render::Renderer;
@@ -35,8 +35,8 @@ impl Primary {
         let (database, limit) = (request.database, request.time_max());
         let catalogue = self.catalogue().ok_or_else(not_leading)?;
         let line = self.listed_line(&catalogue, database).await?;
-        let position = self.past_position(&catalogue, &line, past).await?;
-        let copy = self.past_copy(&catalogue, database, position).await?;
+        let (kept_as, position) = self.past_position(&catalogue, &line, past).await?;
+        let copy = self.past_copy(&catalogue, kept_as, position).await?;
         let (answer, served_by) = (self.context.answer, self.context.served_by.clone());
         let read = self.on_sql_thread(move || {
             let mut sink = Renderer::new(request.shape, request.form, answer, &served_by);
@@ -48,6 +48,12 @@ impl Primary {
         let Read::Done(rendered, position) = read_outcome(read.await?, limit)? else {
             let text = "a past state is read-only";
             return Err(Failure::new(FailureKind::BadRequest, text));
+        };
+        // A session may go on with this bookmark. A state from before an undeletion is older than all that it can ask for.
+        let position = if kept_as == database {
+            position
+        } else {
+            genesis_position()
         };
         Ok(Answer {
             results: rendered.results,

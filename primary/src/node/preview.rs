@@ -34,19 +34,20 @@ impl Primary {
         self.leading_soon().await?;
         let catalogue = self.catalogue().ok_or_else(not_leading)?;
         let line = self.listed_line(&catalogue, database).await?;
-        let position = self.past_position(&catalogue, &line, to).await?;
+        let (kept_as, position) = self.past_position(&catalogue, &line, to).await?;
         let key = *catalogue.bookmark_key();
         let name = |position| Bookmark::issue(&key, database, position);
+        let past = Bookmark::issue(&key, kept_as, position);
         line.caught_up().await;
         if present(&line)? == position {
             return Ok(Preview {
-                past: name(position),
+                past,
                 present: name(position),
                 differences: Vec::new(),
             });
         }
         let permit = self.begin_export()?;
-        let copy = self.past_copy(&catalogue, database, position).await?;
+        let copy = self.past_copy(&catalogue, kept_as, position).await?;
         // Gone when nobody waits for the answer any more.
         let caller = Arc::new(());
         let waits = Arc::downgrade(&caller);
@@ -65,7 +66,7 @@ impl Primary {
         let (now, differences) = compared.await??;
         drop(caller);
         Ok(Preview {
-            past: name(position),
+            past,
             present: name(now),
             differences,
         })

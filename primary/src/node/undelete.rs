@@ -1,12 +1,13 @@
 //! A deleted database, made again out of its history.
 //!
 //! It gets a new UUID. That of a deleted database is never used again: each node learns of the deletion in its own time, and
-//! what the log still has of the old one must not pass for the new one.
+//! what the log still has of the old one must not pass for the new one. The catalogue notes the former UUID, under which
+//! the older history stays.
 
 use std::time::Duration;
 
 use tidemark_archive::Found;
-use tidemark_protocol::catalogue::CatalogueReading;
+use tidemark_protocol::catalogue::{CatalogueReading, Former};
 use tidemark_protocol::node::{CreateDatabase, DatabaseInfo, Undelete};
 use tidemark_protocol::{
     CatalogueEntry, CatalogueReader, DatabaseId, Failure, FailureKind, Position,
@@ -73,6 +74,10 @@ impl Primary {
         Ok(Plan::Make(New {
             create,
             content: Some(state),
+            former: Some(Former {
+                uuid: database,
+                created_at: entry.created_at,
+            }),
             term,
         }))
     }

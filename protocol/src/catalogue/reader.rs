@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use super::{
     BOOKMARK_KEY, CHANGES, Catalogue, CatalogueChanges, CatalogueEntry, CatalogueError, EMBEDDED,
-    MemberEntry, PRIMARY_REGION, REVOKED, Rest,
+    FORMER, Former, MemberEntry, PRIMARY_REGION, REVOKED, Rest,
 };
 use crate::bookmark::BookmarkKey;
 use crate::embedded::Generations;
@@ -142,6 +142,7 @@ fn rest(settings: &[Vec<Value>], members: &[Vec<Value>]) -> Result<Rest, Catalog
         changes,
         revoked,
         embedded,
+        former: settings.iter().filter_map(|row| former(row)).collect(),
     })
 }
 
@@ -172,6 +173,20 @@ fn embedded(setting: &[Value]) -> Option<(String, Generations)> {
     };
     let name = text(key)?.strip_prefix(EMBEDDED)?.to_owned();
     Some((name, text(generations)?.parse().ok()?))
+}
+
+/// An undeleted database and what it was before, if the setting has that.
+fn former(setting: &[Value]) -> Option<(DatabaseId, Former)> {
+    let [Value::Text(key), Value::Text(value)] = setting else {
+        return None;
+    };
+    let database = key.strip_prefix(FORMER)?.parse().ok()?;
+    let (uuid, created_at) = value.split_once(' ')?;
+    let former = Former {
+        uuid: uuid.parse().ok()?,
+        created_at: created_at.to_owned(),
+    };
+    Some((database, former))
 }
 
 fn member(row: &[Value]) -> Option<MemberEntry> {
