@@ -28,6 +28,8 @@ pub struct Node {
     name: String,
     program: PathBuf,
     arguments: Vec<String>,
+    /// Variables of its environment, from the next start on.
+    pub variables: Vec<(String, String)>,
     directory: PathBuf,
     address: SocketAddr,
     /// Whose certificates its clients believe. None: it speaks plain HTTP.
@@ -62,6 +64,7 @@ impl Node {
             name: name.to_owned(),
             program: program.to_owned(),
             arguments,
+            variables: Vec::new(),
             directory: directory.to_owned(),
             address: free_address(),
             roots: None,
@@ -88,7 +91,7 @@ impl Node {
     }
 
     /// Adds words to its command line.
-    pub(crate) fn add_arguments(&mut self, words: impl IntoIterator<Item = String>) {
+    pub fn add_arguments(&mut self, words: impl IntoIterator<Item = String>) {
         self.arguments.extend(words);
     }
 
@@ -151,6 +154,7 @@ impl Node {
             .args(["--listen", &self.address.to_string(), "--log", LOG_FILTER])
             .arg("--data")
             .arg(self.data())
+            .envs(self.variables.iter().cloned())
             .stdin(Stdio::piped())
             .env(points::VARIABLE, points::STDIN)
             .stdout(log.try_clone().expect("a second handle of the log"))

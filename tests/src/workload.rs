@@ -26,6 +26,7 @@ use crate::node::Node;
 use crate::seed::Seed;
 use crate::wait;
 
+mod loss;
 mod reader;
 mod session;
 mod table;

@@ -16,6 +16,7 @@ use object_store::{
     ObjectStore, PutMode, PutMultipartOptions, PutOptions, PutPayload, PutResult, Result,
 };
 use tidemark_protocol::Node;
+use tokio_util::sync::CancellationToken;
 
 use super::copier::Copier;
 use super::proof::Prover;
@@ -35,6 +36,8 @@ enum Fault {
     Shaky(Mutex<fastrand::Rng>),
     /// It takes no notice of conditions.
     Replaces,
+    /// It takes so many objects. Then it takes one more, never answers, and has its client killed.
+    Kills(AtomicUsize, CancellationToken),
 }
 
 #[derive(Debug)]
@@ -89,6 +92,12 @@ impl ObjectStore for Faulty {
         }
         let is_lost = self.luck().await?;
         let put = self.store.put_opts(location, payload, options).await;
+        if let Fault::Kills(left, kill) = &self.fault
+            && left.fetch_sub(1, Ordering::Relaxed) == 0
+        {
+            kill.cancel();
+            std::future::pending::<()>().await;
+        }
         if is_lost { Err(failure()) } else { put }
     }
 
@@ -228,6 +237,47 @@ async fn copy_is_the_history_however_the_store_behaves() {
     }
     drop(line);
     primary.stop().await;
+}
+
+/// What is at stake: a copy that the next start takes for complete, because of where the last one died.
+#[tokio::test(flavor = "multi_thread")]
+async fn copy_is_completed_after_a_kill_at_any_upload() {
+    for uploads in 0.. {
+        let home = tempfile::tempdir().unwrap();
+        let primary = start(home.path()).await;
+        let line = database(&primary).await;
+        let term = serving_after(&primary, Default::default()).await;
+        write(&line, TABLE, term).await.unwrap();
+        let store = Arc::new(InMemory::new());
+        let copier = async |place| {
+            let archive = Arc::clone(primary.archive.as_ref().unwrap());
+            Copier::new(Arc::clone(&primary), archive, &place)
+                .await
+                .unwrap()
+        };
+        let kill = CancellationToken::new();
+        let work = async {
+            let mut copier =
+                copier(place(&store, Fault::Kills(uploads.into(), kill.clone()))).await;
+            copier.pass().await.unwrap();
+            for sql in [INSERT, "INSERT INTO t SELECT randomblob(1500000)", INSERT] {
+                write(&line, sql, term).await.unwrap();
+                copier.copy_changes().await.unwrap();
+            }
+            copier.pass().await.unwrap();
+        };
+        let survived = kill.run_until_cancelled(work).await.is_some();
+
+        write(&line, INSERT, term).await.unwrap();
+        copier(sound(&store, None)).await.pass().await.unwrap();
+        is_the_same(&sound(&store, None), &primary, &home.path().join("archive")).await;
+        drop(line);
+        primary.stop().await;
+        if survived {
+            assert!(uploads >= 8, "{uploads} uploads");
+            break;
+        }
+    }
 }
 
 /// A round of proofs, while the history is copied.

@@ -3,6 +3,7 @@
 mod cluster;
 mod copy;
 mod files;
+mod loss;
 mod undeleted;
 
 use std::path::Path;
