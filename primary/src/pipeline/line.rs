@@ -242,8 +242,7 @@ impl Line {
         expires: Instant,
     ) -> Result<Written, Failure> {
         let (name, limit) = (request.request, request.deadline);
-        let is_alone = self.permits.available_permits() == self.context.writes_in_flight_max;
-        let runs_on = if is_alone && request.rules == Rules::Request {
+        let runs_on = if self.is_unused() && request.rules == Rules::Request {
             RunsOn::Here
         } else {
             RunsOn::Thread
@@ -262,6 +261,11 @@ impl Line {
             move |writer, waiter, spans| writer.execute(request, admitted, waiter, spans),
         )
         .await
+    }
+
+    /// Whether no write is under way, and no transaction is open to write.
+    fn is_unused(&self) -> bool {
+        self.permits.available_permits() == self.context.writes_in_flight_max
     }
 
     /// Has the writer do a write called `name`, in its turn, and answers as [`Line::write`] does.

@@ -9,7 +9,7 @@ use tidemark_protocol::{Failure, FailureKind, Position, RequestId, Rights, Seq, 
 use tokio::sync::oneshot;
 use tokio::time::{Instant, timeout_at};
 
-use super::{Asked, Claim, GRACE, Line, Written};
+use super::{Asked, Claim, GRACE, Line, Written, step};
 use crate::failures::{deadline, shut_down, unknown};
 use crate::pipeline::spans::Spans;
 use crate::pipeline::writer::{Begin, Outcome, Start, Writer};
@@ -47,6 +47,8 @@ impl Line {
             );
             Failure::new(FailureKind::Deadline, text)
         };
+        // Then no SQL of a client runs, which could take long.
+        let is_quick = self.is_unused() && start.settings.is_empty();
         // Held as long as the transaction is open, and then until the outcome is known.
         let permits = Arc::clone(&self.permits);
         let permit = timeout_at(expires, permits.acquire_owned()).await;
@@ -65,7 +67,12 @@ impl Line {
             permit,
             begun,
         };
-        self.post(move |writer| writer.wants_to_begin(begin));
+        let job = move |writer: &mut Writer| writer.wants_to_begin(begin);
+        if !is_quick {
+            self.post(job);
+        } else if let Err(error) = self.strand.post_here(step(job)) {
+            self.writer_stopped(error);
+        }
         match timeout_at(expires, outcome).await {
             Ok(Ok(position)) => position,
             Ok(Err(_closed)) => Err(shut_down()),
