@@ -94,6 +94,12 @@ pub(crate) async fn run_at(
         data = %home.directory().display(),
         "starting"
     );
+    if tidemark_engine::caches_share_a_lock() {
+        tracing::warn!(
+            "in this build all reads share one lock, which slows them on many cores; \
+             build inside the checkout, or with LIBSQLITE3_FLAGS=-USQLITE_ENABLE_MEMORY_MANAGEMENT"
+        );
+    }
     let door = Door {
         config: &config,
         home: &home,

@@ -66,7 +66,7 @@ pub use error::{
     SqlError,
 };
 pub use export::{FileError, SqliteFile};
-pub use ffi::{bound_statement_memory, write_back};
+pub use ffi::{bound_statement_memory, caches_share_a_lock, write_back};
 pub use files::{is_marked, mark_damaged, replace_file};
 pub use finding::{Finding, Severity};
 pub use genesis::position as genesis_position;

@@ -26,6 +26,7 @@ use crate::options::Limits;
 
 pub use self::account::bound_statement_memory;
 pub(crate) use self::account::{Account, refusal};
+pub use self::memory::caches_share_a_lock;
 pub(super) use self::memory::initialize;
 
 const PERSISTENT: c_uint = c::SQLITE_PREPARE_PERSISTENT.cast_unsigned();

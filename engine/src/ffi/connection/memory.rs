@@ -62,6 +62,12 @@ pub(in crate::ffi) fn initialize() -> Result<(), Code> {
     Code::check(*code)
 }
 
+/// Whether SQLite was compiled so that all page caches of the process share one lock. `.cargo/config.toml` prevents that.
+pub fn caches_share_a_lock() -> bool {
+    // SAFETY: it compares the text with a constant list, and needs no initialisation.
+    unsafe { c::sqlite3_compileoption_used(c"ENABLE_MEMORY_MANAGEMENT".as_ptr()) != 0 }
+}
+
 unsafe extern "C" fn x_malloc(bytes: c_int) -> *mut c_void {
     let (Some(own), Some(whole)) = (OWN.get(), bytes.checked_add(SPARE)) else {
         return ptr::null_mut();
