@@ -1,4 +1,5 @@
-// What draws the cluster: the map and the plots.
+// What draws the cluster: the map, the plots and the state of the history.
 
 import "./map.js";
 import "./plots.js";
+import "./backup.js";

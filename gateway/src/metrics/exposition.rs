@@ -54,14 +54,19 @@ pub(crate) fn plain(openmetrics: &str) -> String {
     out
 }
 
-/// What a text of OpenMetrics has of one family.
+/// What a text of OpenMetrics has of one family. A `*` at its end stands for any rest of the name.
 pub(crate) fn only(openmetrics: &str, family: &str) -> String {
+    let matches = |name: &str| {
+        family
+            .strip_suffix('*')
+            .map_or(name == family, |front| name.starts_with(front))
+    };
     let mut out = String::new();
     let mut is_wanted = false;
     for line in openmetrics.lines() {
         // `# HELP NAME …` and the like begin each family.
         if let Some(rest) = line.strip_prefix("# ") {
-            is_wanted = rest == "EOF" || rest.split(' ').nth(1) == Some(family);
+            is_wanted = rest == "EOF" || rest.split(' ').nth(1).is_some_and(matches);
         }
         if is_wanted {
             out.push_str(line);
@@ -82,6 +87,7 @@ mod tests {
             only(all, "a"),
             "# HELP a One.\n# TYPE a counter\na_total 1\n# EOF\n"
         );
+        assert_eq!(only(all, "a*"), all);
         assert_eq!(only(all, "b"), "# EOF\n");
     }
 

@@ -10,7 +10,7 @@ use std::process::{Child, ChildStdout, Command, Stdio};
 use std::time::Duration;
 
 use tidemark_deploy::Link;
-use tidemark_tests::{Cell, Cluster, Layout, Place};
+use tidemark_tests::{Cell, Cluster, Layout, Node, Place};
 use tokio::task::spawn_blocking;
 use tokio::time::timeout;
 
@@ -197,4 +197,17 @@ async fn console_shows_who_leads_after_the_leader_died() {
     cell.voters[leader].kill();
     script.done();
     script.ends().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn console_of_a_voter_shows_the_state_of_its_history() {
+    let home = tempfile::tempdir().expect("a directory");
+    let place = format!("file://{}", home.path().join("copies").display());
+    let words = ["primary", "--archive", &place].map(str::to_owned).into();
+    let mut node = Node::new("voter", PROGRAM.as_ref(), home.path(), words);
+    node.start();
+    node.ready().await;
+    if let Some(script) = Script::start("backup", &node.url()).await {
+        script.ends().await;
+    }
 }
