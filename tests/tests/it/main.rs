@@ -19,6 +19,8 @@ mod hrana;
 mod jurisdictions;
 mod kill;
 mod large;
+#[cfg(feature = "long")]
+mod long;
 mod long_reads;
 mod members;
 mod memory;

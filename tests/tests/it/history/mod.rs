@@ -3,7 +3,7 @@
 mod cluster;
 mod copy;
 mod files;
-mod loss;
+pub(crate) mod loss;
 mod undeleted;
 
 use std::path::Path;

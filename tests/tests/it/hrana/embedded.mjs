@@ -2,6 +2,7 @@
 // Arguments: the folder of the package, the URL of a database, a folder for the replica's file, and steps.
 
 import assert from "node:assert/strict";
+import { createHash } from "node:crypto";
 import { copyFileSync, existsSync, rmSync } from "node:fs";
 import { createRequire } from "node:module";
 
@@ -12,14 +13,20 @@ const remote = createClient({ url });
 const open = (name) => createClient({ url: `file:${home}/${name}.db`, syncUrl: url });
 const replica = open("replica");
 
+const PAGE_ROWS = 200;
+const digest = (bytes) => createHash("sha1").update(Buffer.from(bytes)).digest("hex");
+
 // All that a database has.
 async function content(client) {
   const tables = await client.execute("SELECT name, sql FROM sqlite_schema ORDER BY name");
   const rows = [];
   for (const { name, sql } of tables.rows) {
     if (!sql?.startsWith("CREATE TABLE")) continue;
-    const found = await client.execute(`SELECT * FROM "${name}" ORDER BY 1`);
-    rows.push(found.rows.map((row) => Array.from(row, (value) => (value instanceof ArrayBuffer ? Buffer.from(value).toString("hex") : value))));
+    for (let from = 0; ; from += PAGE_ROWS) {
+      const found = await client.execute(`SELECT * FROM "${name}" ORDER BY 1 LIMIT ${PAGE_ROWS} OFFSET ${from}`);
+      rows.push(found.rows.map((row) => Array.from(row, (value) => (value instanceof ArrayBuffer ? digest(value) : value))));
+      if (found.rows.length < PAGE_ROWS) break;
+    }
   }
   return { tables: tables.rows.map(({ name, sql }) => [name, sql]), rows };
 }
@@ -77,6 +84,16 @@ const does = {
     await late.sync();
     await same("late", "late");
     late.close();
+  },
+  // Longer than anything that a node keeps for a client.
+  async idle() {
+    const socket = createClient({ url: url.replace("http", "ws") });
+    const before = await count(socket);
+    await new Promise((done) => setTimeout(done, 610_000));
+    for (const client of [socket, remote, replica]) await client.execute("INSERT INTO t (name) VALUES ('awake')");
+    await replica.sync();
+    assert.equal(await count(replica), before + 3);
+    socket.close();
   },
   async shrink() {
     await remote.execute("DELETE FROM t WHERE id > 10");

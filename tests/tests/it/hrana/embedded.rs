@@ -2,6 +2,7 @@
 
 use std::path::PathBuf;
 use std::process::Command;
+use std::time::Duration;
 
 use tidemark_tests::{Cell, Layout, Node};
 
@@ -9,33 +10,43 @@ use super::clients::{SCRIPT_WAIT, TYPESCRIPT, script};
 use crate::PROGRAM;
 use crate::d1::{npm, program};
 
-/// What runs the script, and the folder that its replica's file is in.
-struct Replica {
-    node: PathBuf,
-    package: PathBuf,
+/// A program that keeps a replica, and the folder that the replica's file is in.
+pub(crate) struct Replica {
+    /// The program and its first arguments.
+    words: Vec<PathBuf>,
     home: tempfile::TempDir,
+    /// Longest that it may run.
+    pub(crate) wait: Duration,
 }
 
 impl Replica {
-    async fn new() -> Option<Self> {
+    pub(crate) fn of(words: Vec<PathBuf>) -> Self {
+        let home = tempfile::tempdir().expect("make a temporary directory");
+        Self {
+            words,
+            home,
+            wait: SCRIPT_WAIT,
+        }
+    }
+
+    pub(crate) async fn of_typescript() -> Option<Self> {
         let package = npm::package("@libsql/client", TYPESCRIPT).await;
-        Some(Self {
-            node: npm::node().await?,
-            package: package?,
-            home: tempfile::tempdir().expect("make a temporary directory"),
-        })
+        Some(Self::of(vec![
+            npm::node().await?,
+            script("embedded.mjs"),
+            package?,
+        ]))
     }
 
     /// Opens the replica at this node, makes these steps, and closes it.
-    async fn does(&self, at: &Node, steps: &[&str]) {
-        let mut command = Command::new(&self.node);
+    pub(crate) async fn does(&self, at: &Node, steps: &[&str]) {
+        let mut command = Command::new(&self.words[0]);
         command
-            .arg(script("embedded.mjs"))
-            .arg(&self.package)
+            .args(&self.words[1..])
             .arg(format!("{}/db/shop/", at.url()))
             .arg(self.home.path())
             .args(steps);
-        let ran = program::run(&mut command, SCRIPT_WAIT).await;
+        let ran = program::run(&mut command, self.wait).await;
         let ran = ran.expect("run the script");
         assert!(ran.success(), "{steps:?}: {}\n{}", ran.out, ran.err);
         let done = format!("made {} steps\n", steps.len());
@@ -43,7 +54,7 @@ impl Replica {
     }
 }
 
-async fn fill(node: &Node) {
+pub(crate) async fn fill(node: &Node) {
     let api = node.api();
     api.create("shop").await;
     let schema = "CREATE TABLE t (id INTEGER PRIMARY KEY, name TEXT, photo BLOB); CREATE INDEX names ON t (name)";
@@ -56,9 +67,12 @@ async fn fill(node: &Node) {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn embedded_replica_follows_writes_restores_and_restarts() {
-    let Some(replica) = Replica::new().await else {
-        return;
-    };
+    if let Some(replica) = Replica::of_typescript().await {
+        follows_writes_restores_and_restarts(&replica).await;
+    }
+}
+
+pub(crate) async fn follows_writes_restores_and_restarts(replica: &Replica) {
     let alone = Layout {
         voters: 1,
         replicas: 0,
@@ -86,9 +100,12 @@ async fn embedded_replica_follows_writes_restores_and_restarts() {
 /// At a replica in another region, which hands on what it cannot know, over a failover.
 #[tokio::test(flavor = "multi_thread")]
 async fn embedded_replica_follows_the_next_leader_from_any_node() {
-    let Some(replica) = Replica::new().await else {
-        return;
-    };
+    if let Some(replica) = Replica::of_typescript().await {
+        follows_the_next_leader_from_any_node(&replica).await;
+    }
+}
+
+pub(crate) async fn follows_the_next_leader_from_any_node(replica: &Replica) {
     let mut cell = Cell::start(PROGRAM).await;
     let leader = cell.leader().await;
     fill(&cell.voters[leader]).await;

@@ -1,0 +1,4 @@
+//! Tests that take minutes each, or need a large download. The feature `long` adds them.
+
+mod libsql;
+mod s3;
