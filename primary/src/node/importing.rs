@@ -9,6 +9,7 @@ use tokio::time::{Instant, timeout_at};
 
 use crate::cell::Primary;
 use crate::failures::{deadline, not_leading};
+use crate::pipeline::Until;
 
 impl Primary {
     pub(super) async fn import_file(&self, import: Import) -> Result<Answer, Failure> {
@@ -33,7 +34,7 @@ impl Primary {
             .import(file, rights, request, term, (limit, expires))
             .await?;
         // What a file without any write was told may be of a leadership that is over.
-        if !written.wrote && self.has_peers() && !self.leads(term, expires).await {
+        if !written.wrote && !self.leads_in_time(term, Until { expires, limit }).await? {
             return Err(not_leading());
         }
         Ok(Answer {

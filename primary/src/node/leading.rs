@@ -137,6 +137,15 @@ impl Primary {
         self.still_leads(term, confirmed)
     }
 
+    /// The same for a request that may have little time left. Its deadline is no sign that another node leads.
+    pub(super) async fn leads_in_time(&self, term: Term, until: Until) -> Result<bool, Failure> {
+        let leads = !self.has_peers() || self.leads(term, until.expires).await;
+        if !leads && Instant::now() >= until.expires {
+            return Err(deadline(until.limit));
+        }
+        Ok(leads)
+    }
+
     /// The same by the lease, without asking anybody.
     pub(super) async fn leads_by_lease(&self, term: Term, expires: Instant) -> bool {
         let confirmed = self.consensus.confirm_by_lease(left_until(expires));
@@ -186,10 +195,7 @@ impl Primary {
         }
         let limit = request.deadline;
         let written = Box::pin(line.write(request, seen, term, expires)).await?;
-        if !written.wrote && self.has_peers() && !self.leads(term, expires).await {
-            if Instant::now() >= expires {
-                return Err(deadline(limit));
-            }
+        if !written.wrote && !self.leads_in_time(term, Until { expires, limit }).await? {
             return Ok(None);
         }
         Ok(Some(written))

@@ -74,9 +74,10 @@ impl Primary {
                 };
                 let begun = line.begin(transaction, start, (after, term), until);
                 let position = begun.await?;
-                if self.has_peers() && !self.leads(term, expires).await {
+                let leads = self.leads_in_time(term, until).await;
+                if !matches!(leads, Ok(true)) {
                     line.give_up(transaction);
-                    return self.turn_elsewhere();
+                    return leads.and_then(|_| self.turn_elsewhere());
                 }
                 return answered(nothing(), position);
             }

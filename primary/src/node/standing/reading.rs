@@ -74,9 +74,11 @@ impl Primary {
                 return Ok(Some(Outcome::Refused { failure, is_open }));
             }
             let has_answered = lock(&reader).pinned.has_answered();
-            if is_new && has_answered && self.has_peers() && !self.leads(term, until.expires).await
-            {
-                return Ok(None);
+            if is_new && has_answered {
+                match self.leads_in_time(term, until).await {
+                    Ok(true) => {}
+                    not => return Ok(not.err().map(ended_late)),
+                }
             }
             // A state of which its client knows nothing is none that it has to keep.
             work.begun().reader = has_answered.then_some(reader);
@@ -151,9 +153,12 @@ impl Primary {
             Err(failure) => return Err(failure),
         }
         // What it had read before was confirmed then.
-        if read.is_none() && self.has_peers() && !self.leads(term, until.expires).await {
-            line.give_up(name);
-            return Ok(None);
+        if read.is_none() {
+            let leads = self.leads_in_time(term, until).await;
+            if !matches!(leads, Ok(true)) {
+                line.give_up(name);
+                return Ok(leads.err().map(ended_late));
+            }
         }
         let ran = line.go_on((name, number), run, form, until).await;
         ran.map(Some)
@@ -198,5 +203,13 @@ fn refused(work: AtWork<'_>, failure: Failure) -> Outcome {
     Outcome::Refused {
         failure,
         is_open: true,
+    }
+}
+
+/// The deadline passed before this node knew that it still leads. The transaction is over, and may be tried again.
+fn ended_late(failure: Failure) -> Outcome {
+    Outcome::Refused {
+        failure: Failure::new(FailureKind::Overloaded, failure.message),
+        is_open: false,
     }
 }

@@ -3,9 +3,10 @@
 use std::time::{Duration, Instant};
 
 use serde_json::{Value, json};
-use tidemark_tests::{Node, Point, wait};
+use tidemark_deploy::Link;
+use tidemark_tests::{Cell, Layout, Node, Point, wait};
 
-use super::wire::{execute, pipeline, value, with_shop};
+use super::wire::{execute, pipeline, post, value, with_shop};
 
 /// A stream: each request is answered with the baton for the next.
 struct Stream(Value);
@@ -116,6 +117,40 @@ async fn forgotten_transactions_cost_a_write_a_few_seconds_once() {
     );
     first.ask(node, &["ROLLBACK"]).await;
     assert_eq!(numbers(node).await, "100");
+}
+
+/// Its turn comes, and its deadline passes while the leader asks the others whether it still leads.
+#[tokio::test(flavor = "multi_thread")]
+async fn a_transaction_that_begins_too_late_is_busy() {
+    let layout = Layout {
+        voters: 3,
+        replicas: 0,
+        relays: true,
+    };
+    let cell = Cell::of(crate::PROGRAM, layout).await;
+    let leader = cell.leader().await;
+    let node = &cell.voters[leader];
+    node.api().create("shop").await;
+    node.api().query("shop", "CREATE TABLE t (a)").ok().await;
+    cell.ways
+        .set_link(leader, Link::with_delay(Duration::from_millis(60)));
+    for (begin, fails) in [("BEGIN IMMEDIATE", 0), ("BEGIN", 1)] {
+        let body = json!({ "requests": [execute(begin), execute("INSERT INTO t VALUES (1)")] });
+        let reply = post(
+            node,
+            "/db/shop/v3/pipeline",
+            &[("tidemark-deadline", "100ms")],
+            &body,
+        )
+        .await;
+        assert_eq!(
+            reply.json["results"][fails]["error"]["code"], "SQLITE_BUSY",
+            "{}",
+            reply.text
+        );
+    }
+    cell.ways.set_link(leader, Link::with_delay(Duration::ZERO));
+    assert_eq!(numbers(node).await, "");
 }
 
 /// Nothing of it is left, its client is told so by the successor, and can begin anew on the same stream.

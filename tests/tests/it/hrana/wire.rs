@@ -6,7 +6,7 @@ use tidemark_tests::{Api, Cell, Node, Reply};
 
 use crate::PROGRAM;
 
-async fn post(node: &Node, path: &str, headers: &[(&str, &str)], body: &Value) -> Reply {
+pub(super) async fn post(node: &Node, path: &str, headers: &[(&str, &str)], body: &Value) -> Reply {
     // What comes of a URL with a slash too many or too few is not described.
     let api = match path.contains("//") || path.starts_with("/db/v") {
         true => Api::new(&node.url()),
