@@ -39,6 +39,8 @@ await visit(url, { program, width: 390, scheme: "dark" }, async (page) => {
 
   await text(page, "#state", (state) => state === "live");
   for (const file of await readdir(join(folder, "in"))) {
+    // Whoever reads a database in WAL mode leaves these beside it.
+    if (/-(wal|shm)$/.test(file)) continue;
     const { name } = parse(file);
     await create(`console-${name}`);
     const refusal = await bring(join(folder, "in", file));

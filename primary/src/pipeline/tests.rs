@@ -528,7 +528,7 @@ async fn writes_are_answered_while_a_checkpoint_copies_the_wal() {
     let term = serving_after(&primary, Term(0)).await;
     write(&line, TABLE, term).await.unwrap();
     let large = "INSERT INTO t VALUES (zeroblob(3000000))";
-    write(&line, large, term).await.unwrap();
+    let asked_at = write(&line, large, term).await.unwrap();
 
     // The writer has its thread already: what it needs next is one for the copying.
     let held = line.hold_writer().await;
@@ -544,7 +544,9 @@ async fn writes_are_answered_while_a_checkpoint_copies_the_wal() {
     assert_eq!(line.database().position(), Some(last), "readers see it");
     gate.open();
     let durable = tokio::time::timeout(DEADLINE, persisted).await.unwrap();
-    assert_eq!(durable.unwrap(), last);
+    // The table of requests was written before the later writes: the log may not let go of those yet.
+    assert_eq!(durable.unwrap(), asked_at);
+    assert_eq!(line.persist().await.unwrap(), last);
     drop(line);
     primary.stop().await;
 }

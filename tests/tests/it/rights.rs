@@ -2,6 +2,7 @@
 
 use std::process::Command;
 
+use md5::{Digest, Md5};
 use reqwest::Method;
 use serde_json::{Value, json};
 use tidemark_tests::{Api, Cluster, Place, Reply};
@@ -31,6 +32,34 @@ async fn send(api: &Api, token: &str, path: &str, body: &Value) -> Reply {
 async fn sql(api: &Api, token: &str, sql: &str) -> Reply {
     let path = Api::path("shop/query");
     send(api, token, &path, &json!({ "sql": sql })).await
+}
+
+/// A crafted file could attack SQLite on the node, so all rights to one database are not enough.
+async fn sqlite_file_is_not_opened(api: &Api, token: &str) {
+    let file = "SQLite format 3\0 and then anything";
+    let etag = format!("{:032x}", u128::from_be_bytes(Md5::digest(file).into()));
+    let path = Api::path("shop/import");
+    let mut body = json!({ "action": "init", "etag": etag, "source": { "name": "rows.csv" } });
+    let invited = send(api, token, &path, &body).await.json["result"].take();
+    let link = reqwest::Url::parse(invited["upload_url"].as_str().expect("a link")).expect("a URL");
+    api.send(Method::PUT, link.path(), &[], file)
+        .await
+        .expect("the node answers");
+    body["action"] = "ingest".into();
+    body["filename"] = invited["filename"].clone();
+    let mut reply = send(api, token, &path, &body).await;
+    while reply.json["result"]["status"] == "active" {
+        let poll =
+            json!({ "action": "poll", "current_bookmark": reply.json["result"]["at_bookmark"] });
+        reply = send(api, token, &path, &poll).await;
+    }
+    assert!(
+        reply
+            .text
+            .contains("for administrators of the cluster alone"),
+        "{}",
+        reply.text
+    );
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -77,6 +106,11 @@ async fn token_that_may_only_read_changes_nothing_by_any_sql_or_protocol() {
     .await;
     assert_eq!(filled.status, 200, "{}", filled.text);
     let before = filled.bookmark();
+    sqlite_file_is_not_opened(
+        &primary,
+        &token(&["--administer", "shop", "--schema", "shop"]),
+    )
+    .await;
 
     for api in [&primary, &cluster.replicas[0].api()] {
         for text in [
