@@ -19,6 +19,10 @@ async fn ask(api: &Api, method: Method, path: &str, body: String) -> Value {
 }
 
 /// A time in whose millisecond nothing is written.
+#[allow(
+    clippy::disallowed_methods,
+    reason = "the nodes run on the clock of this machine"
+)]
 async fn now() -> String {
     tokio::time::sleep(Duration::from_millis(2)).await;
     let now = humantime::format_rfc3339_millis(SystemTime::now()).to_string();
