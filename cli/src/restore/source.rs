@@ -58,6 +58,12 @@ impl Source {
             "databases of jurisdiction {elsewhere} are copied to a place of its own, where there is none of this copy: name it \
              with --archive-jurisdiction"
         );
+        for name in fetch.unfinished() {
+            writeln!(
+                std::io::stderr(),
+                "passed over: copy {name} is newer, but its first upload did not finish. To read it, add /{name} to --from"
+            )?;
+        }
         for damaged in fetch.damaged() {
             writeln!(std::io::stderr(), "passed over: {damaged}")?;
         }

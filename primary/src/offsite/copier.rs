@@ -22,8 +22,8 @@ use tokio_util::sync::CancellationToken;
 
 use super::batch::{Batch, Piece};
 use super::names::{
-    BATCHES, ELSEWHERE, OBJECT_BYTES_MAX, REACH, database_of, front, in_order, is_batch, is_image,
-    missing, part_name, part_of,
+    BATCHES, COMPLETE, ELSEWHERE, OBJECT_BYTES_MAX, REACH, database_of, front, in_order, is_batch,
+    is_image, missing, part_name, part_of, says_complete,
 };
 use super::{Offsite, OffsiteError, io};
 use crate::archive::{Archive, HistoryError, Written};
@@ -114,6 +114,7 @@ struct Stored {
     files: BTreeMap<String, Vec<Part>>,
     /// With the time at which each was written.
     batches: Vec<(String, u64)>,
+    is_complete: bool,
 }
 
 /// An object with some bytes of a file.
@@ -224,6 +225,9 @@ impl Copier {
         // What the old batches say of it goes with them.
         self.reach = Bytes::new();
         self.copy_changes().await?;
+        if !stored.is_complete {
+            self.create(COMPLETE, Bytes::new()).await?;
+        }
         self.tidy(stored, &here).await
     }
 
@@ -268,6 +272,8 @@ impl Copier {
                 });
             } else if is_batch(&name) {
                 stored.batches.push((name, written_ms));
+            } else if says_complete(&name) {
+                stored.is_complete = true;
             }
         }
         Ok(stored)
@@ -502,6 +508,7 @@ mod tests {
             let files = files.map(|(file, written)| (file.to_owned(), vec![part(file, written)]));
             Stored {
                 files: files.into(),
+                is_complete: true,
                 batches: [("first", 0), ("late", 10 * day)]
                     .map(|(name, written_ms)| (name.to_owned(), written_ms))
                     .into(),

@@ -11,7 +11,8 @@ use futures_util::{StreamExt, TryStreamExt, stream};
 use tidemark_protocol::DatabaseId;
 
 use super::names::{
-    ELSEWHERE, REACH, database_of, front, is_batch, is_image, missing, part_of, split_jurisdiction,
+    ELSEWHERE, REACH, database_of, front, is_batch, is_image, missing, part_of, says_complete,
+    split_jurisdiction,
 };
 use super::{Offsite, OffsiteError, apart, batch, io};
 
@@ -31,6 +32,7 @@ pub struct Fetch {
     elsewhere: Vec<String>,
     /// Batches that cannot be read. What was in them may be in other objects by now.
     damaged: Vec<String>,
+    unfinished: Vec<String>,
 }
 
 #[derive(Clone, Debug, Default)]
@@ -45,6 +47,7 @@ struct Ranges {
 struct Listed {
     /// The newest epoch of the catalogue: a cluster that was restored has a later one than that before it.
     epoch: u32,
+    is_complete: bool,
     written_ms: i64,
     files: BTreeMap<String, Ranges>,
     batches: Vec<String>,
@@ -53,9 +56,48 @@ struct Listed {
     found: BTreeSet<String>,
 }
 
+/// The copies in a place that have any file, each with its name.
+async fn copies_in(place: &Offsite) -> Result<Vec<(String, Listed)>, OffsiteError> {
+    let mut copies: BTreeMap<String, Listed> = BTreeMap::new();
+    for (name, object) in place.list().await? {
+        let (jurisdiction, name) = split_jurisdiction(&name);
+        let is_inside = part_of(name).is_some() || is_batch(name) || name.starts_with(ELSEWHERE);
+        let (copy, name) = match name.split_once('/') {
+            Some((copy, name)) if !is_inside => (copy, name),
+            // The place is that of one copy.
+            _ => ("", name),
+        };
+        let listed = copies.entry(copy.to_owned()).or_default();
+        // As the copy itself has it.
+        let full = format!("{}{name}", front(jurisdiction));
+        if let Some((file, range)) = part_of(name) {
+            if database_of(file) == Some(DatabaseId::CATALOGUE) {
+                listed.epoch = listed.epoch.max(epoch_of(file));
+            }
+            let ranges = listed.files.entry(file.to_owned()).or_default();
+            ranges.there.push((range, full));
+        } else if is_batch(name) {
+            listed.batches.push(full);
+        } else if let Some(name) = name.strip_prefix(ELSEWHERE) {
+            let (name, _key) = name.split_once('.').unwrap_or((name, ""));
+            listed.elsewhere.insert(name.to_owned());
+            continue;
+        } else {
+            listed.is_complete |= says_complete(name);
+            continue;
+        }
+        listed.found.extend(jurisdiction.map(str::to_owned));
+        let written_ms = object.last_modified.timestamp_millis();
+        listed.written_ms = listed.written_ms.max(written_ms);
+    }
+    copies.retain(|_, listed| !listed.files.is_empty());
+    Ok(copies.into_iter().collect())
+}
+
 impl Fetch {
-    /// Looks for the copy that was written last. `folder` gets what was added to it of late; the rest comes by database. Without
-    /// all of its keys nothing is read, and nothing written.
+    /// Looks for the copy of the newest cluster that was written last. A complete copy goes before one whose first upload has not
+    /// ended. `folder` gets what was added to it of late; the rest comes by database. Without all of its keys nothing is read, and
+    /// nothing written.
     pub async fn begin(place: &Offsite, folder: &Path) -> Result<Self, OffsiteError> {
         Self::some(place, folder, None).await
     }
@@ -66,46 +108,15 @@ impl Fetch {
         folder: &Path,
         wanted: Option<&HashSet<String>>,
     ) -> Result<Self, OffsiteError> {
-        let mut copies: BTreeMap<String, Listed> = BTreeMap::new();
-        for (name, object) in place.list().await? {
-            let (jurisdiction, name) = split_jurisdiction(&name);
-            let is_inside =
-                part_of(name).is_some() || is_batch(name) || name.starts_with(ELSEWHERE);
-            let (copy, name) = match name.split_once('/') {
-                Some((copy, name)) if !is_inside => (copy, name),
-                // The place is that of one copy.
-                _ => ("", name),
-            };
-            let listed = copies.entry(copy.to_owned()).or_default();
-            // As the copy itself has it.
-            let full = format!("{}{name}", front(jurisdiction));
-            if let Some((file, range)) = part_of(name) {
-                if database_of(file) == Some(DatabaseId::CATALOGUE) {
-                    listed.epoch = listed.epoch.max(epoch_of(file));
-                }
-                let ranges = listed.files.entry(file.to_owned()).or_default();
-                ranges.there.push((range, full));
-            } else if is_batch(name) {
-                listed.batches.push(full);
-            } else if let Some(name) = name.strip_prefix(ELSEWHERE) {
-                let (name, _key) = name.split_once('.').unwrap_or((name, ""));
-                listed.elsewhere.insert(name.to_owned());
-                continue;
-            } else {
-                continue;
-            }
-            listed.found.extend(jurisdiction.map(str::to_owned));
-            let written_ms = object.last_modified.timestamp_millis();
-            listed.written_ms = listed.written_ms.max(written_ms);
-        }
-        let newest = copies
-            .into_iter()
-            .filter(|(_, listed)| !listed.files.is_empty())
-            .max_by_key(|(_, listed)| (listed.epoch, listed.written_ms));
-        let Some((name, listed)) = newest else {
+        let mut copies = copies_in(place).await?;
+        copies.sort_by_key(|(_, listed)| (listed.epoch, listed.is_complete, listed.written_ms));
+        let Some((name, listed)) = copies.pop() else {
             let place = place.to_string();
             return Err(OffsiteError::Empty { place });
         };
+        copies.retain(|(_, other)| {
+            other.epoch == listed.epoch && other.written_ms > listed.written_ms
+        });
         let copy = if name.is_empty() {
             place.clone()
         } else {
@@ -128,6 +139,7 @@ impl Fetch {
                 .cloned()
                 .collect(),
             damaged: Vec::new(),
+            unfinished: copies.into_iter().map(|(name, _)| name).collect(),
         };
         fetch.add_batches(listed.batches, &is_wanted).await?;
         Ok(fetch)
@@ -151,6 +163,11 @@ impl Fetch {
     /// What is wrong with the copy as a whole: batches that were passed over.
     pub fn damaged(&self) -> &[String] {
         &self.damaged
+    }
+
+    /// Names of copies that were written later than this one, but whose first upload has not ended.
+    pub fn unfinished(&self) -> &[String] {
+        &self.unfinished
     }
 
     async fn add_batches(

@@ -7,6 +7,7 @@
 //! |---|---|
 //! | `files/<uuid>/<file>/<from>-<to>` | those bytes of the file |
 //! | `log/<when>-<number>` | a [`batch`] of small ranges of many files: what was added within some seconds |
+//! | `complete` | says that the first upload of every database has ended |
 //! | `elsewhere/<jurisdiction>` | says that databases of this jurisdiction are in a place of its own |
 //!
 //! - [`copier`] writes them. Objects are created and never replaced: a store that does not refuse to is none for us

@@ -12,6 +12,8 @@ pub(super) const BATCHES: &str = "log/";
 pub(super) const ELSEWHERE: &str = "elsewhere/";
 /// In front of the names of jurisdictions, and with them of all that is in their places.
 pub(super) const JURISDICTIONS: &str = "jurisdictions/";
+/// The object that says that a copy has had every database.
+pub(super) const COMPLETE: &str = "complete";
 /// The file that says since when nothing was missed.
 pub(super) const REACH: &str = "reach";
 /// Bytes of an object at most, about.
@@ -39,6 +41,11 @@ pub(super) fn front(jurisdiction: Option<&str>) -> String {
 
 pub(super) fn is_batch(name: &str) -> bool {
     split_jurisdiction(name).1.starts_with(BATCHES)
+}
+
+/// Whether this is [`COMPLETE`], with or without the name of a key.
+pub(super) fn says_complete(name: &str) -> bool {
+    name.split('.').next() == Some(COMPLETE)
 }
 
 /// The file and the bytes of it that an object has. `None`: it is something else.

@@ -280,6 +280,46 @@ async fn copy_is_completed_after_a_kill_at_any_upload() {
     }
 }
 
+/// What is at stake: all nodes are lost while a new voter uploads its first copy, and the restore picks that one.
+#[tokio::test(flavor = "multi_thread")]
+async fn complete_copy_goes_before_a_newer_one_that_is_unfinished() {
+    let home = tempfile::tempdir().unwrap();
+    let primary = start(home.path()).await;
+    let line = database(&primary).await;
+    let term = serving_after(&primary, Default::default()).await;
+    write(&line, TABLE, term).await.unwrap();
+    let archive = primary.archive.as_ref().unwrap();
+    let here = home.path().join("archive");
+    let store = Arc::new(InMemory::new());
+    let pass = async |place| {
+        // Copies are compared by the millisecond.
+        tokio::time::sleep(Duration::from_millis(2)).await;
+        let copier = Copier::new(Arc::clone(&primary), Arc::clone(archive), &place);
+        copier.await.unwrap().pass().await.unwrap();
+    };
+    let sound = sound(&store, Some("a"));
+    let chosen = async || {
+        let there = tempfile::tempdir().unwrap();
+        let fetch = Fetch::begin(&sound, there.path()).await.unwrap();
+        (fetch.name().to_owned(), fetch.unfinished().to_vec())
+    };
+    pass(sound.clone()).await;
+    let old = archive.copy_name().await.unwrap();
+
+    std::fs::remove_file(here.join("copy")).unwrap();
+    let kill = CancellationToken::new();
+    let dying = place(&store, Fault::Kills(1.into(), kill.clone()));
+    assert_eq!(kill.run_until_cancelled(pass(dying)).await, None);
+    let new = archive.copy_name().await.unwrap();
+    assert_eq!(chosen().await, (old, vec![new.clone()]));
+
+    pass(sound.clone()).await;
+    assert_eq!(chosen().await, (new, vec![]));
+    is_the_same(&sound, &primary, &here).await;
+    drop(line);
+    primary.stop().await;
+}
+
 /// A round of proofs, while the history is copied.
 async fn prove(prover: &mut Prover, copier: &mut Copier) {
     let copied = async {
