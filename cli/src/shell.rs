@@ -50,7 +50,7 @@ pub(crate) struct Args {
     #[arg(long, value_name = "HOW", default_value = "unconstrained")]
     session: Scope,
 
-    /// How long a request may take, retries included
+    /// How long a request may take, retries included; .branch and .preview have two minutes
     #[arg(long, value_name = "TIME", default_value = "30s", value_parser = humantime::parse_duration)]
     deadline: Duration,
 

@@ -1,9 +1,11 @@
 //! Managing databases, and asking nodes about themselves.
 
+use std::time::Duration;
+
 use reqwest::Method;
 use reqwest::header::HeaderMap;
 use serde::{Deserialize, Serialize};
-use tidemark_protocol::contract::Past;
+use tidemark_protocol::contract::{DEADLINE_MAX, Past};
 use tidemark_protocol::d1::{BranchBody, CreateBody, Envelope, ReadReplication, ReplicationMode};
 use tidemark_protocol::node::{Difference, NodeStatus, Verification};
 
@@ -102,12 +104,12 @@ impl Client {
         database: impl Into<NewDatabase>,
     ) -> Result<DatabaseInfo, Error> {
         let NewDatabase(database) = database.into();
-        self.make(self.databases_path(), &database).await
+        self.make(self.databases_path(), &database, self.deadline())
+            .await
     }
 
     /// Makes a database that begins with what `source`, a name or UUID, holds, or held at a moment. From then on both go
-    /// their own ways. The larger it is the longer that takes: [`ClientBuilder::deadline`](crate::ClientBuilder::deadline)
-    /// has to allow for it.
+    /// their own ways. This copies the whole database, so its deadline is two minutes instead of the client's.
     ///
     /// ```no_run
     /// # async fn example(client: tidemark_client::Client) -> Result<(), Box<dyn std::error::Error>> {
@@ -134,10 +136,11 @@ impl Client {
             timestamp,
         };
         let path = self.database_path(source, Some("branch"))?;
-        self.make(path, &branch).await
+        self.make(path, &branch, DEADLINE_MAX).await
     }
 
-    /// Says what a restore of a past state would change in a database, by table, and changes nothing.
+    /// Says what a restore of a past state would change in a database, by table, and changes nothing. This reads
+    /// both states whole, so its deadline is two minutes instead of the client's.
     pub async fn preview_restore(
         &self,
         name_or_uuid: &str,
@@ -154,16 +157,23 @@ impl Client {
         };
         let below = format!("time_travel/preview?{moment}");
         let path = self.database_path(name_or_uuid, Some(&below))?;
-        let call = self.plain(Method::GET, path, Effect::None);
+        let mut call = self.plain(Method::GET, path, Effect::None);
+        call.deadline = DEADLINE_MAX;
         let preview: Preview = self.call(&call).await?.result()?;
         Ok(preview.differences)
     }
 
-    async fn make(&self, path: String, database: &impl Serialize) -> Result<DatabaseInfo, Error> {
+    async fn make(
+        &self,
+        path: String,
+        database: &impl Serialize,
+        deadline: Duration,
+    ) -> Result<DatabaseInfo, Error> {
         let body = serde_json::to_vec(database)
             .map_err(|error| Error::config(format!("write request: {error}")))?;
         let mut call = self.plain(Method::POST, path, Effect::Possible);
         call.body = Some(body.into());
+        call.deadline = deadline;
         self.call(&call).await?.result()
     }
 

@@ -101,6 +101,23 @@ async fn branch_names_its_moment_as_the_node_reads_it() {
     }
 }
 
+/// A gigabyte takes longer than the ten seconds that suit a query.
+#[tokio::test]
+async fn branch_and_preview_have_time_for_a_large_database() {
+    let created = r#"{"result":{"uuid":"u-2","name":"copy"},"success":true}"#;
+    let same = r#"{"result":{"differences":[]},"success":true}"#;
+    let server = Scripted::start([Act::foreign(200, created), Act::foreign(200, same)]).await;
+    let client = server.client();
+    client.branch_database("shop", "copy", None).await.unwrap();
+    let then = "2026-12-17T23:49:31Z".parse().unwrap();
+    client.preview_restore("shop", then).await.unwrap();
+    for asked in &server.asked()[..2] {
+        let told = asked.header("tidemark-deadline").unwrap();
+        let told_ms: u64 = told.trim_end_matches("ms").parse().unwrap();
+        assert!(told_ms > 60_000, "{}: {told}", asked.uri);
+    }
+}
+
 /// A database of the same name may have been made meanwhile: the id alone tells the retry from a wish to
 /// delete that one.
 #[tokio::test]
