@@ -20,11 +20,12 @@ const ROWS: u64 = 50_000;
 const READ: &str = "SELECT id, value FROM item WHERE id = ?";
 
 /// A row of the table for each number of connections.
-const LINES: [&str; 4] = [
+const LINES: [&str; 5] = [
     "point read, D1's /query",
     "point read, libSQL's /v2/pipeline",
     "point read, libSQL's WebSocket",
-    "read, update and COMMIT, a database for each",
+    "transaction: BEGIN and read; update; COMMIT",
+    "transaction: BEGIN; read; update; COMMIT",
 ];
 
 pub(crate) async fn run(
@@ -79,7 +80,11 @@ pub(crate) async fn run(
                     _ => {
                         let mut writers = Vec::new();
                         for number in 0..connections {
-                            writers.push(Writer(Socket::open(address, &own(number)).await?));
+                            let socket = Socket::open(address, &own(number)).await?;
+                            writers.push(Writer {
+                                socket,
+                                begins_alone: line == 4,
+                            });
                         }
                         load::repeat(writers.into_iter(), duration).await?
                     }
@@ -182,7 +187,8 @@ impl Socket {
         self.buffer.resize(length, 0);
         self.stream.read_exact(&mut self.buffer).await?;
         let text = std::str::from_utf8(&self.buffer).context("no text")?;
-        anyhow::ensure!(!text.contains("error"), "{text}");
+        // Every error has a message, also that of one step of a batch.
+        anyhow::ensure!(!text.contains("message"), "{text}");
         Ok(())
     }
 }
@@ -197,14 +203,28 @@ impl Client for Reader {
 }
 
 /// Reads a row, changes it, and commits: each step waits for the answer of the one before.
-struct Writer(Socket);
+struct Writer {
+    socket: Socket,
+    /// BEGIN is a step of its own. `@libsql/client` sends it in one batch with the first statement.
+    begins_alone: bool,
+}
 
 impl Client for Writer {
     async fn once(&mut self, number: u64) -> anyhow::Result<()> {
-        let Self(socket) = self;
+        let socket = &mut self.socket;
         let id = 1 + number % 100;
-        socket.execute(json!({ "sql": "BEGIN IMMEDIATE" })).await?;
-        socket.execute(statement(READ, id)).await?;
+        let (begin, read) = (json!({ "sql": "BEGIN IMMEDIATE" }), statement(READ, id));
+        if self.begins_alone {
+            socket.execute(begin).await?;
+            socket.execute(read).await?;
+        } else {
+            let begun = json!({ "type": "ok", "step": 0 });
+            let batch =
+                json!({ "steps": [{ "stmt": begin }, { "condition": begun, "stmt": read }] });
+            socket
+                .ask(json!({ "type": "batch", "stream_id": 0, "batch": batch }))
+                .await?;
+        }
         let update = "UPDATE item SET value = value + 1 WHERE id = ?";
         socket.execute(statement(update, id)).await?;
         socket.execute(json!({ "sql": "COMMIT" })).await
