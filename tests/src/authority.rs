@@ -18,7 +18,7 @@ impl Authority {
             directory: directory.to_owned(),
             issuer: issuer(),
         };
-        std::fs::write(authority.roots(), authority.issuer.pem()).expect("write the authority");
+        authority.trust(&authority.issuer.pem());
         authority.renew();
         authority
     }
@@ -67,12 +67,19 @@ impl Authority {
     pub fn hand_over(&mut self) {
         let former = std::mem::replace(&mut self.issuer, issuer());
         let both = former.pem() + &self.issuer.pem();
-        std::fs::write(self.roots(), both).expect("write the authorities");
+        self.trust(&both);
     }
 
     /// From now on the present one alone is believed.
     pub fn forget_former(&self) {
-        std::fs::write(self.roots(), self.issuer.pem()).expect("write the authority");
+        self.trust(&self.issuer.pem());
+    }
+
+    /// Replaces the file in one step: a client that starts meanwhile reads it only once.
+    fn trust(&self, authorities: &str) {
+        let next = self.roots().with_extension("new");
+        std::fs::write(&next, authorities).expect("write the authorities");
+        std::fs::rename(next, self.roots()).expect("replace the authorities");
     }
 }
 
