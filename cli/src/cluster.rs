@@ -2,7 +2,7 @@
 
 mod authority;
 mod folder;
-mod place;
+mod site;
 
 use std::collections::BTreeSet;
 use std::fmt::Write as _;
@@ -15,7 +15,7 @@ use anyhow::bail;
 
 use self::authority::VALID_MAX;
 use self::folder::{CONFIGURATION, Folder, Knows, Made, NODES, Node};
-use self::place::Place;
+use self::site::Site;
 use crate::config::REGION_DEFAULT;
 use crate::config::credentials::CERTIFICATE;
 
@@ -41,11 +41,11 @@ struct NodesArgs {
     /// Node that votes in the cell which takes the writes: its region, and the name or address by which others reach it.
     /// A cell begins with 1, 3 or 5 (repeat it, or separate by commas)
     #[arg(long, value_name = "REGION=HOST[:PORT]", value_delimiter = ',')]
-    primary: Vec<Place>,
+    primary: Vec<Site>,
 
     /// The same for a node with read-only copies
     #[arg(long, value_name = "REGION=HOST[:PORT]", value_delimiter = ',')]
-    replica: Vec<Place>,
+    replica: Vec<Site>,
 
     #[command(flatten)]
     folder: FolderArgs,
@@ -80,9 +80,9 @@ fn host(text: &str) -> Result<String, String> {
     if text.parse::<IpAddr>().is_ok() {
         return Ok(text.to_owned());
     }
-    let place: Result<Place, _> = format!("{REGION_DEFAULT}={text}").parse();
-    match place {
-        Ok(place) if place.host() == text => Ok(text.to_owned()),
+    let site: Result<Site, _> = format!("{REGION_DEFAULT}={text}").parse();
+    match site {
+        Ok(site) if site.host() == text => Ok(text.to_owned()),
         _ => Err("want a name or an address, such as db.example, without a port".to_owned()),
     }
 }
@@ -109,20 +109,20 @@ fn init(args: &NodesArgs) -> anyhow::Result<String> {
         bail!("--primary: {got} nodes are named, and a cell begins with 1, 3 or 5");
     }
     check_names(primary.iter().chain(replica))?;
-    let urls: Vec<_> = primary.iter().map(Place::url).collect();
+    let urls: Vec<_> = primary.iter().map(Site::url).collect();
     let ids = (1..=urls.len()).map(|id| format!("{id:x}"));
     let ids: Vec<_> = ids.collect();
     let voter = ids.iter().zip(&urls);
     let voter: Vec<_> = voter.map(|(id, url)| format!("{id}={url}")).collect();
-    let voters = primary.iter().zip(ids).map(|(place, node_id)| {
+    let voters = primary.iter().zip(ids).map(|(site, node_id)| {
         let voter = voter.clone();
-        (place, Knows::Voters { node_id, voter })
+        (site, Knows::Voters { node_id, voter })
     });
     let upstream = Knows::Upstream { upstream: urls };
-    let replicas = replica.iter().map(|place| (place, upstream.clone()));
+    let replicas = replica.iter().map(|site| (site, upstream.clone()));
     let nodes = voters.chain(replicas);
     let nodes: Vec<_> = nodes
-        .map(|(place, knows)| (place.clone(), Node::new(place, knows)))
+        .map(|(site, knows)| (site.clone(), Node::new(site, knows)))
         .collect();
     Folder::create(dir, &nodes, names, *valid)?;
 
@@ -152,10 +152,10 @@ fn add(args: &NodesArgs) -> anyhow::Result<String> {
     }
     let mut folder = Folder::open(dir)?;
     let made = folder.nodes()?;
-    let known = made.iter().map(|node| &node.place);
+    let known = made.iter().map(|node| &node.site);
     check_names(known.chain(primary).chain(replica))?;
     let voters = made.iter().filter(|node| !node.is_replica);
-    let upstream: Vec<_> = voters.map(|node| node.place.url()).collect();
+    let upstream: Vec<_> = voters.map(|node| node.site.url()).collect();
     let Some(first) = upstream.first() else {
         bail!(
             "'{}' has no voter that a node could join or follow",
@@ -163,17 +163,13 @@ fn add(args: &NodesArgs) -> anyhow::Result<String> {
         );
     };
     folder.add_names(names)?;
-    for place in primary {
+    for site in primary {
         let join = first.clone();
-        folder.add(place, &Node::new(place, Knows::Cell { join }), *valid)?;
+        folder.add(site, &Node::new(site, Knows::Cell { join }), *valid)?;
     }
-    for place in replica {
+    for site in replica {
         let upstream = upstream.clone();
-        folder.add(
-            place,
-            &Node::new(place, Knows::Upstream { upstream }),
-            *valid,
-        )?;
+        folder.add(site, &Node::new(site, Knows::Upstream { upstream }), *valid)?;
     }
     Ok(next(dir, primary, replica))
 }
@@ -186,31 +182,31 @@ fn renew(args: &FolderArgs) -> anyhow::Result<String> {
         "Nodes take the new certificates without a restart, once they are there:\n\n".to_owned();
     for node in folder.nodes()? {
         folder.renew(&node, *valid)?;
-        let Made { folder, place, .. } = &node;
-        let (folder, host, name) = (folder.display(), target(place), place.name());
+        let Made { folder, site, .. } = &node;
+        let (folder, host, name) = (folder.display(), target(site), site.name());
         let _ = writeln!(told, "scp {folder}/{CERTIFICATE} {host}:{name}/");
     }
     Ok(told)
 }
 
 /// Two nodes cannot have one folder, nor one address.
-fn check_names<'p>(places: impl Iterator<Item = &'p Place>) -> anyhow::Result<()> {
+fn check_names<'p>(sites: impl Iterator<Item = &'p Site>) -> anyhow::Result<()> {
     let mut names = BTreeSet::new();
-    for place in places {
-        if !names.insert(place.name()) {
-            bail!("there are two nodes at {}", place.url());
+    for site in sites {
+        if !names.insert(site.name()) {
+            bail!("there are two nodes at {}", site.url());
         }
     }
     Ok(())
 }
 
 /// What to type for each node. The folder keeps its name there: copied again, it does not land in itself.
-fn next(dir: &Path, primary: &[Place], replica: &[Place]) -> String {
-    let primary = primary.iter().map(|place| ("primary", place));
-    let replica = replica.iter().map(|place| ("replica", place));
+fn next(dir: &Path, primary: &[Site], replica: &[Site]) -> String {
+    let primary = primary.iter().map(|site| ("primary", site));
+    let replica = replica.iter().map(|site| ("replica", site));
     let mut told = String::new();
-    for (role, place) in primary.chain(replica) {
-        let (host, name) = (target(place), place.name());
+    for (role, site) in primary.chain(replica) {
+        let (host, name) = (target(site), site.name());
         let folder = dir.join(NODES).join(&name);
         let folder = folder.display();
         let _ = writeln!(
@@ -222,8 +218,8 @@ fn next(dir: &Path, primary: &[Place], replica: &[Place]) -> String {
 }
 
 /// The machine as scp has it.
-fn target(place: &Place) -> String {
-    let host = place.host();
+fn target(site: &Site) -> String {
+    let host = site.host();
     if host.contains(':') {
         format!("[{host}]")
     } else {

@@ -57,7 +57,7 @@ const SLOW: Duration = Duration::from_secs(5);
 #[derive(Debug)]
 pub struct AnswerStream {
     text: Text,
-    place: Place,
+    section: Section,
     /// Of the result in hand.
     columns: Vec<String>,
     meta: Meta,
@@ -66,7 +66,7 @@ pub struct AnswerStream {
 
 /// Where in the answer the next byte is.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-enum Place {
+enum Section {
     Beginning,
     BetweenResults,
     AmongRows,
@@ -87,7 +87,7 @@ impl AnswerStream {
                 scan: Scan::default(),
                 rest,
             },
-            place: Place::Beginning,
+            section: Section::Beginning,
             columns: Vec::new(),
             meta: Meta::default(),
             so_far,
@@ -116,29 +116,29 @@ impl AnswerStream {
     /// Behind a fault there is nothing to be found.
     fn end_if_failed<T>(&mut self, outcome: Result<T, Error>) -> Result<T, Error> {
         if outcome.is_err() {
-            self.place = Place::End;
+            self.section = Section::End;
         }
         outcome
     }
 
     async fn find_result(&mut self) -> Result<Option<Vec<String>>, Error> {
         while !self.find_rows().await?.is_empty() {}
-        if self.place == Place::Beginning {
+        if self.section == Section::Beginning {
             self.text.open(b'{').await?;
             while self.text.field().await?.ok_or_else(no_result)? != "result" {
                 self.text.value().await?;
             }
             self.text.open(b'[').await?;
-            self.place = Place::BetweenResults;
+            self.section = Section::BetweenResults;
         }
-        if self.place == Place::End {
+        if self.section == Section::End {
             return Ok(None);
         }
         if self.text.closes().await? {
             while self.text.field().await?.is_some() {
                 self.text.value().await?;
             }
-            self.place = Place::End;
+            self.section = Section::End;
             return Ok(None);
         }
         self.columns.clear();
@@ -154,7 +154,7 @@ impl AnswerStream {
             match name.as_str() {
                 "results" => {
                     if self.find_first_row().await? {
-                        self.place = Place::AmongRows;
+                        self.section = Section::AmongRows;
                         return Ok(());
                     }
                 }
@@ -166,7 +166,7 @@ impl AnswerStream {
         let bookmark = self.so_far.bookmark.clone();
         let result = UnreadResult::without_rows(columns, meta, bookmark);
         self.so_far.results.push(result);
-        self.place = Place::BetweenResults;
+        self.section = Section::BetweenResults;
         Ok(())
     }
 
@@ -192,7 +192,7 @@ impl AnswerStream {
 
     async fn find_rows(&mut self) -> Result<Vec<Vec<Value>>, Error> {
         let mut rows = Vec::new();
-        while self.place == Place::AmongRows {
+        while self.section == Section::AmongRows {
             let next = self.text.next();
             if next == Some(b']') {
                 if !rows.is_empty() {

@@ -1,15 +1,15 @@
 //! Reads that are too long for the thread that received them: which of them run, and which wait.
 //!
-//! Such a read runs on a SQL thread, and needs a place for that. Places are of two kinds, so that reads that never
+//! Such a read runs on a SQL thread, and needs a permit for that. Permits are of two kinds, so that reads that never
 //! end do not keep out those that take some milliseconds:
 //!
-//! 1. With a *lasting* place a read runs until it ends. Mostly one is free.
-//! 2. While none is, a *brief* place lets a read run for [`BRIEF`], unless one step of it may take longer: no step can be
+//! 1. With a *lasting* permit a read runs until it ends. Mostly one is free.
+//! 2. While none is, a *brief* permit lets a read run for [`BRIEF`], unless one step of it may take longer: no step can be
 //!    stopped. Most are done by then.
-//! 3. One that is not waits for a lasting place and starts over.
+//! 3. One that is not waits for a lasting permit and starts over.
 //!
-//! A database has one place less than readers: the last reader is for reads that run where they were received. All
-//! databases of the process together have fewer places than there are SQL threads, which writes need as well.
+//! A database has one permit less than readers: the last reader is for reads that run where they were received. All
+//! databases of the process together have fewer permits than there are SQL threads, which writes need as well.
 //!
 //! A read whose caller drops the future is given up wherever it is, also in the middle of a statement.
 
@@ -25,16 +25,16 @@ use crate::database::Database;
 use crate::error::ReadError;
 use crate::threads::{Threads, on_thread};
 
-/// How long a read may run with a brief place.
+/// How long a read may run with a brief permit.
 const BRIEF: Duration = Duration::from_millis(100);
-/// Of a database's readers, one in so many is for reads with a brief place.
+/// Of a database's readers, one in so many is for reads with a brief permit.
 const READERS_PER_BRIEF: usize = 4;
 
-/// Places of all databases of the process. Together half of the program's SQL threads.
+/// Permits of all databases of the process. Together half of the program's SQL threads.
 static LASTING: Semaphore = Semaphore::const_new(96);
 static BRIEFS: Semaphore = Semaphore::const_new(32);
 
-/// The places of one database.
+/// The permits of one database.
 #[derive(Debug)]
 pub(crate) struct Turns {
     lasting: Arc<Semaphore>,
@@ -47,7 +47,7 @@ pub struct Turn {
     until: Instant,
     is_brief: bool,
     caller_gone: Arc<AtomicBool>,
-    _place: Place,
+    _permit: Permit,
 }
 
 impl Turn {
@@ -69,7 +69,7 @@ impl Turn {
 
 /// Held while a read runs, also by one that nobody waits for and that cannot be stopped at once.
 #[derive(Debug)]
-struct Place {
+struct Permit {
     _of_database: OwnedSemaphorePermit,
     _of_process: SemaphorePermit<'static>,
 }
@@ -95,9 +95,9 @@ impl Turns {
     }
 }
 
-async fn place(of_database: &Arc<Semaphore>, of_process: &'static Semaphore) -> Place {
-    let never = "no place is ever closed";
-    Place {
+async fn permit(of_database: &Arc<Semaphore>, of_process: &'static Semaphore) -> Permit {
+    let never = "no permit is ever closed";
+    Permit {
         _of_database: Arc::clone(of_database).acquire_owned().await.expect(never),
         _of_process: of_process.acquire().await.expect(never),
     }
@@ -117,21 +117,21 @@ impl Database {
         R: FnMut(&Turn) -> Result<T, ReadError> + Send + 'static,
     {
         let caller = Caller::default();
-        let turn = |until, is_brief, place| Turn {
+        let turn = |until, is_brief, permit| Turn {
             until,
             is_brief,
             caller_gone: Arc::clone(&caller.0),
-            _place: place,
+            _permit: permit,
         };
         let Turns { lasting, brief } = self.turns();
         // It keeps its place in the queue while the read is tried with a brief one.
-        let mut lasting = pin!(timeout_at(deadline.into(), place(lasting, &LASTING)));
+        let mut lasting = pin!(timeout_at(deadline.into(), permit(lasting, &LASTING)));
         let found = tokio::select! {
             biased;
             found = &mut lasting => found,
-            place = place(brief, &BRIEFS) => {
+            permit = permit(brief, &BRIEFS) => {
                 let until = deadline.min(Instant::now() + BRIEF);
-                let turn = turn(until, true, place);
+                let turn = turn(until, true, permit);
                 let run = on_thread(threads, move || {
                     let outcome = read(&turn);
                     (outcome, read)
@@ -149,11 +149,11 @@ impl Database {
                 }
             }
         };
-        let Ok(place) = found else {
+        let Ok(permit) = found else {
             let readers_max = self.shared().options.readers_max;
             return Some(Err(ReadError::Busy { readers_max }));
         };
-        let turn = turn(deadline, false, place);
+        let turn = turn(deadline, false, permit);
         let run = on_thread(threads, move || read(&turn));
         let ran = timeout_at(deadline.into(), run).await;
         ran.unwrap_or(Some(Err(ReadError::Deadline)))

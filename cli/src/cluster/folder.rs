@@ -30,7 +30,7 @@ use tidemark_protocol::Right;
 use tidemark_protocol::env::{Clock as _, Random as _};
 
 use super::authority::Authority;
-use super::place::Place;
+use super::site::Site;
 use crate::config::credentials::{AUTHORITIES, CERTIFICATE, CLUSTER_SECRET, TOKEN_KEYS};
 use crate::config::{self, REGION_DEFAULT};
 use crate::private;
@@ -83,13 +83,13 @@ pub(super) enum Knows {
 }
 
 impl Node {
-    pub(super) fn new(place: &Place, knows: Knows) -> Self {
+    pub(super) fn new(site: &Site, knows: Knows) -> Self {
         Self {
             credentials: ".",
             data: DATA,
-            listen: place.listen(),
-            advertise: place.url(),
-            region: place.region.to_string(),
+            listen: site.listen(),
+            advertise: site.url(),
+            region: site.region.to_string(),
             knows,
         }
     }
@@ -98,7 +98,7 @@ impl Node {
 /// A node that has a folder already.
 pub(super) struct Made {
     pub(super) folder: PathBuf,
-    pub(super) place: Place,
+    pub(super) site: Site,
     pub(super) is_replica: bool,
 }
 
@@ -106,7 +106,7 @@ impl Folder {
     /// Makes that of a new cluster at `path`, where nothing may be: whole, or not at all.
     pub(super) fn create(
         path: &Path,
-        nodes: &[(Place, Node)],
+        nodes: &[(Site, Node)],
         names: &[String],
         valid: Duration,
     ) -> anyhow::Result<()> {
@@ -127,8 +127,8 @@ impl Folder {
         folder.fill()?;
         folder.add_names(names)?;
         std::fs::create_dir(folder.path.join(NODES))?;
-        for (place, node) in nodes {
-            folder.add(place, node, valid)?;
+        for (site, node) in nodes {
+            folder.add(site, node, valid)?;
         }
         put(beside, path)
     }
@@ -198,7 +198,7 @@ impl Folder {
     }
 
     /// Makes the folder of one more node: whole, or not at all.
-    pub(super) fn add(&self, place: &Place, node: &Node, valid: Duration) -> anyhow::Result<()> {
+    pub(super) fn add(&self, site: &Site, node: &Node, valid: Duration) -> anyhow::Result<()> {
         let nodes = self.path.join(NODES);
         let beside = beside(&nodes)?;
         for name in [AUTHORITIES, TOKEN_KEYS, CLUSTER_SECRET] {
@@ -207,25 +207,25 @@ impl Folder {
             let content = content.with_context(|| format!("read '{}'", from.display()))?;
             private::create(&beside.path().join(name), &content)?;
         }
-        let certificate = self.certificate(place, valid)?;
+        let certificate = self.certificate(site, valid)?;
         private::create(&beside.path().join(CERTIFICATE), &certificate)?;
         let configuration = CONFIGURATION_COMMENT.to_owned() + &toml::to_string(node)?;
         private::create(&beside.path().join(CONFIGURATION), &configuration)?;
-        put(beside, &nodes.join(place.name()))
+        put(beside, &nodes.join(site.name()))
     }
 
     /// Puts a new certificate in the place of a node's.
     pub(super) fn renew(&self, node: &Made, valid: Duration) -> anyhow::Result<()> {
-        let certificate = self.certificate(&node.place, valid)?;
+        let certificate = self.certificate(&node.site, valid)?;
         replace(&node.folder.join(CERTIFICATE), &certificate)
     }
 
-    fn certificate(&self, place: &Place, valid: Duration) -> anyhow::Result<String> {
-        let own = place.host().to_owned();
+    fn certificate(&self, site: &Site, valid: Duration) -> anyhow::Result<String> {
+        let own = site.host().to_owned();
         let others = self.names.iter().filter(|name| **name != own).cloned();
         let hosts = std::iter::once(own.clone()).chain(others).collect();
         let certificate = self.authority.certify(hosts, valid);
-        certificate.with_context(|| format!("make a certificate for '{}'", place.host()))
+        certificate.with_context(|| format!("make a certificate for '{}'", site.host()))
     }
 
     /// The nodes that have a folder, by its name.
@@ -254,8 +254,8 @@ impl Made {
         let region = settings.region;
         let region = region.unwrap_or_else(|| REGION_DEFAULT.parse().expect("a region name"));
         let url = settings.advertise.unwrap_or_default();
-        let place = Place::of(region, &url);
-        let place = place.with_context(|| {
+        let site = Site::of(region, &url);
+        let site = site.with_context(|| {
             format!(
                 "advertise: '{url}' in '{}' is no https:// URL",
                 file.display()
@@ -263,7 +263,7 @@ impl Made {
         })?;
         Ok(Self {
             folder,
-            place,
+            site,
             is_replica: settings.upstream.is_some(),
         })
     }

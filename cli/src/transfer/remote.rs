@@ -96,14 +96,18 @@ impl Remote {
         script: &Written,
         request: RequestId,
     ) -> anyhow::Result<Option<String>> {
-        let done = self.settle(script, request).await;
+        let done = self.retry_import(script, request).await;
         done.map_err(|error| match error.is::<Refused>() {
             true => error,
             false => error.context(Unsettled(request)),
         })
     }
 
-    async fn settle(&self, script: &Written, request: RequestId) -> anyhow::Result<Option<String>> {
+    async fn retry_import(
+        &self,
+        script: &Written,
+        request: RequestId,
+    ) -> anyhow::Result<Option<String>> {
         let until = Instant::now() + PATIENCE;
         loop {
             let report = self.try_import(script, request).await?;

@@ -27,7 +27,7 @@ use std::ops::Range;
 
 use tidemark_protocol::{Right, Rights, Rules, Statement};
 
-use self::statements::{Place, Statements, place};
+use self::statements::{Located, Statements, place};
 use self::virtual_tables::VirtualTable;
 use crate::blank::{tokens, unquoted};
 use crate::control::Control;
@@ -225,7 +225,7 @@ impl<'s> Script<'s> {
         if let RunError::Sql(error) = &mut error
             && self.rules == Rules::Script
             && error.text.is_some()
-            && let Some(Place { line, statement }) = place(self.given.texts(), error.statement)
+            && let Some(Located { line, statement }) = place(self.given.texts(), error.statement)
         {
             let shown = statement.chars().take(SHOWN_MAX);
             let shown: String = shown

@@ -11,19 +11,19 @@ use tokio::time::Instant;
 use super::{Etag, RETRIED_MAX, Secret};
 
 /// Links to upload under. Over it the oldest are no good any more.
-const PLACES_MAX: usize = 1024;
+const SLOTS_MAX: usize = 1024;
 
 /// What is known of files.
 #[derive(Debug)]
 pub(crate) struct Shelf<F> {
-    places: HashMap<Secret, Place>,
+    slots: HashMap<Secret, Slot>,
     uploads: HashMap<(DatabaseId, Etag), Upload<F>>,
     downloads: HashMap<Secret, Download<F>>,
 }
 
 /// Where a file may be uploaded.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub(crate) struct Place {
+pub(crate) struct Slot {
     pub(crate) database: DatabaseId,
     pub(crate) etag: Etag,
     pub(crate) expires: Instant,
@@ -51,7 +51,7 @@ pub(crate) struct Download<F> {
 impl<F> Default for Shelf<F> {
     fn default() -> Self {
         Self {
-            places: HashMap::new(),
+            slots: HashMap::new(),
             uploads: HashMap::new(),
             downloads: HashMap::new(),
         }
@@ -60,25 +60,25 @@ impl<F> Default for Shelf<F> {
 
 impl<F: Clone> Shelf<F> {
     /// Lets a file come.
-    pub(crate) fn announce(&mut self, secret: Secret, place: Place, now: Instant) {
+    pub(crate) fn announce(&mut self, secret: Secret, slot: Slot, now: Instant) {
         self.expire(now);
-        if self.places.len() >= PLACES_MAX {
-            let oldest = self.places.iter().min_by_key(|(_, place)| place.expires);
+        if self.slots.len() >= SLOTS_MAX {
+            let oldest = self.slots.iter().min_by_key(|(_, slot)| slot.expires);
             if let Some(oldest) = oldest.map(|(secret, _)| *secret) {
-                self.places.remove(&oldest);
+                self.slots.remove(&oldest);
             }
         }
-        self.places.insert(secret, place);
+        self.slots.insert(secret, slot);
     }
 
-    pub(crate) fn place(&mut self, secret: Secret, now: Instant) -> Option<Place> {
+    pub(crate) fn slot(&mut self, secret: Secret, now: Instant) -> Option<Slot> {
         self.expire(now);
-        self.places.get(&secret).copied()
+        self.slots.get(&secret).copied()
     }
 
     /// A file came. One that is there already stays, its import may be running: then says no.
-    pub(crate) fn put(&mut self, place: Place, upload: Upload<F>) -> bool {
-        let Entry::Vacant(room) = self.uploads.entry((place.database, place.etag)) else {
+    pub(crate) fn put(&mut self, slot: Slot, upload: Upload<F>) -> bool {
+        let Entry::Vacant(room) = self.uploads.entry((slot.database, slot.etag)) else {
             return false;
         };
         room.insert(upload);
@@ -138,7 +138,7 @@ impl<F: Clone> Shelf<F> {
 
     /// Forgets what is too old.
     pub(crate) fn expire(&mut self, now: Instant) {
-        self.places.retain(|_, place| now < place.expires);
+        self.slots.retain(|_, slot| now < slot.expires);
         self.uploads.retain(|_, upload| now < upload.expires);
         self.downloads.retain(|_, download| now < download.expires);
     }

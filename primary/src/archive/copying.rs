@@ -122,8 +122,8 @@ impl Archive {
     /// Files that were written since this was asked last, and are on disk. The first answer is empty: who asks looks at all
     /// files after that.
     pub(crate) async fn written(&self) -> Result<Written, HistoryError> {
-        let settled = self.ask(Keeper::settle).await;
-        settled.map_err(|_| HistoryError::Stopped)?;
+        let flushed = self.ask(Keeper::flush).await;
+        flushed.map_err(|_| HistoryError::Stopped)?;
         let fresh = self.common.fresh.get_or_init(Mutex::default);
         let mut fresh = fresh.lock().unwrap_or_else(PoisonError::into_inner);
         Ok(std::mem::take(&mut *fresh))

@@ -190,7 +190,7 @@ impl Keeper {
     }
 
     /// Writes and syncs what was kept.
-    pub(super) fn settle(&mut self) {
+    pub(super) fn flush(&mut self) {
         self.write_all();
         if let Err(error) = self.sync_files() {
             tracing::error!(%error, "the history cannot be synced");
@@ -201,7 +201,7 @@ impl Keeper {
 
     /// Makes durable what was kept, all that was committed up to `index`.
     pub(super) fn sync(&mut self, index: Option<LogIndex>) {
-        self.settle();
+        self.flush();
         if self.common.paused.load(Ordering::Acquire) {
             // Of what was committed up to there, some went by.
             self.common.begins_again(self.clock.0.unix_ms());

@@ -12,12 +12,12 @@ use crate::{PROGRAM, sqlite3};
 const LARGE_BYTES: usize = 40_000_000;
 
 /// A node, and a name that begins those of its databases.
-struct Place<'c> {
+struct Target<'c> {
     node: &'c Node,
     name: &'static str,
 }
 
-impl Place<'_> {
+impl Target<'_> {
     fn tool(&self) -> Tool {
         Tool::at(self.node)
     }
@@ -148,17 +148,17 @@ COMMIT;
 async fn what_was_reported_is_right_at_a_voter_and_at_a_replica() {
     let mut cell = Cell::start(PROGRAM).await;
     let leader = cell.leader().await;
-    let places = [
+    let targets = [
         (&cell.voters[leader], "leader"),
         (&cell.replicas[0], "replica"),
     ];
-    for (node, name) in places {
-        let place = Place { node, name };
-        place.texts_of_a_recent_sqlite3().await;
-        place.a_dump_with_full_text_search().await;
-        place.an_index_without_content().await;
-        place.a_vector_index_with_a_row_deleted().await;
-        place.a_failure_among_many_statements().await;
+    for (node, name) in targets {
+        let target = Target { node, name };
+        target.texts_of_a_recent_sqlite3().await;
+        target.a_dump_with_full_text_search().await;
+        target.an_index_without_content().await;
+        target.a_vector_index_with_a_row_deleted().await;
+        target.a_failure_among_many_statements().await;
     }
     cell.stop().await;
 }

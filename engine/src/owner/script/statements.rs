@@ -70,17 +70,17 @@ fn length(text: &str) -> usize {
 
 /// A statement, and the line on which it begins, from 1.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub(super) struct Place<'t> {
+pub(super) struct Located<'t> {
     pub(super) line: usize,
     pub(super) statement: &'t str,
 }
 
 /// The statement with this number, from 0, over all texts.
-pub(super) fn place(texts: Texts<'_>, number: usize) -> Option<Place<'_>> {
+pub(super) fn place(texts: Texts<'_>, number: usize) -> Option<Located<'_>> {
     let mut all = texts.flat_map(|text| Statements::new(text.sql).map(move |it| (text.sql, it)));
     let (text, (start, statement)) = all.nth(number)?;
     let ends = text.as_bytes()[..start].iter();
-    Some(Place {
+    Some(Located {
         line: ends.filter(|byte| **byte == b'\n').count() + 1,
         statement,
     })

@@ -39,7 +39,7 @@ use crate::handover::settled;
 use crate::metrics::Route;
 use crate::names::DatabasePath;
 use crate::transit::jobs::{Busy, JobId, Stage};
-use crate::transit::shelf::{Place, Upload};
+use crate::transit::shelf::{Slot, Upload};
 use crate::transit::spool::Spooled;
 use crate::transit::{Etag, Secret};
 use crate::transit::{HOLD, Imported, Known, Transfers};
@@ -200,12 +200,12 @@ fn invite(
     let transfers = &gateway.transfers;
     let secret = Secret(gateway.handles.random.bytes16());
     let now = Instant::now();
-    let place = Place {
+    let slot = Slot {
         database,
         etag,
         expires: now + transfers.spool()?.config().age_max,
     };
-    transfers.state().shelf.announce(secret, place, now);
+    transfers.state().shelf.announce(secret, slot, now);
     let invited = Invited {
         success: true,
         kind: Kind::Import,

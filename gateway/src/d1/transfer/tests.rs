@@ -15,7 +15,7 @@ use super::OnDrop;
 use super::link::{Link, Purpose};
 use crate::transit::RETRIED_MAX;
 use crate::transit::jobs::{Busy, Jobs, KEPT, REPEATED, Stage};
-use crate::transit::shelf::{Download, Place, Shelf, Upload};
+use crate::transit::shelf::{Download, Shelf, Slot, Upload};
 use crate::transit::{Etag, Secret};
 
 const SECOND: Duration = Duration::from_secs(1);
@@ -160,8 +160,8 @@ fn remarks_that_nobody_reads_have_a_bound() {
     assert_eq!(told.messages.last().unwrap(), "499");
 }
 
-fn place(etag: u8, expires: Instant) -> Place {
-    Place {
+fn slot(etag: u8, expires: Instant) -> Slot {
+    Slot {
         database: database(0),
         etag: Etag([etag; 16]),
         expires,
@@ -177,26 +177,26 @@ fn links_and_files_last_until_their_time() {
     let now = Instant::now();
     let (end, secret) = (now + SECOND, Secret([1; 16]));
     let mut shelf = Shelf::default();
-    shelf.announce(secret, place(1, end), now);
+    shelf.announce(secret, slot(1, end), now);
     let upload = Upload {
         file: "up",
         request: request(1),
         begun: None,
         expires: end,
     };
-    assert!(shelf.put(place(1, end), upload.clone()));
+    assert!(shelf.put(slot(1, end), upload.clone()));
     let download = Download {
         file: "down",
         name: "x.sql".to_owned(),
         expires: end,
     };
     shelf.offer(secret, download.clone());
-    assert_eq!(shelf.place(secret, now), Some(place(1, end)));
+    assert_eq!(shelf.slot(secret, now), Some(slot(1, end)));
     let etag = Etag([1; 16]);
     assert_eq!(shelf.upload(database(0), etag, now), Some(upload));
     assert_eq!(shelf.upload(database(1), etag, now), None);
     assert_eq!(shelf.download(secret, now), Some(download));
-    assert_eq!(shelf.place(secret, end), None);
+    assert_eq!(shelf.slot(secret, end), None);
     assert_eq!(shelf.upload(database(0), etag, end), None);
     assert_eq!(shelf.download(secret, end), None);
 }
@@ -204,38 +204,38 @@ fn links_and_files_last_until_their_time() {
 #[test]
 fn second_upload_of_a_file_leaves_the_first_with_its_request() {
     let now = Instant::now();
-    let place = place(1, now + SECOND);
+    let slot = slot(1, now + SECOND);
     let mut shelf = Shelf::default();
     for number in 1..=2 {
         let upload = Upload {
             file: number,
             request: request(number),
             begun: None,
-            expires: place.expires,
+            expires: slot.expires,
         };
-        assert_eq!(shelf.put(place, upload), number == 1);
+        assert_eq!(shelf.put(slot, upload), number == 1);
     }
-    let kept = shelf.upload(place.database, place.etag, now).unwrap();
+    let kept = shelf.upload(slot.database, slot.etag, now).unwrap();
     assert_eq!((kept.file, kept.request), (1, request(1)));
-    shelf.remove(place.database, place.etag, request(2));
-    assert!(shelf.upload(place.database, place.etag, now).is_some());
-    shelf.remove(place.database, place.etag, request(1));
-    assert!(shelf.upload(place.database, place.etag, now).is_none());
+    shelf.remove(slot.database, slot.etag, request(2));
+    assert!(shelf.upload(slot.database, slot.etag, now).is_some());
+    shelf.remove(slot.database, slot.etag, request(1));
+    assert!(shelf.upload(slot.database, slot.etag, now).is_none());
 }
 
 #[test]
 fn file_whose_import_began_keeps_its_request_and_goes_before_that_is_forgotten() {
     let now = Instant::now();
-    let place = place(1, now + 10 * RETRIED_MAX);
+    let slot = slot(1, now + 10 * RETRIED_MAX);
     let mut shelf = Shelf::default();
     let upload = Upload {
         file: "up",
         request: request(1),
         begun: None,
-        expires: place.expires,
+        expires: slot.expires,
     };
-    assert!(shelf.put(place, upload));
-    let (of, etag) = (place.database, place.etag);
+    assert!(shelf.put(slot, upload));
+    let (of, etag) = (slot.database, slot.etag);
     for (named, after) in [(Some(request(2)), SECOND), (Some(request(3)), RETRIED_MAX)] {
         let begun = shelf.begin(of, etag, named, now + after).unwrap();
         assert_eq!(begun.request, request(2));
@@ -255,11 +255,11 @@ fn oldest_link_makes_room() {
     };
     for number in 0..1025 {
         let expires = now + SECOND * (u32::from(number) + 1);
-        shelf.announce(secret(number), place(1, expires), now);
+        shelf.announce(secret(number), slot(1, expires), now);
     }
-    assert_eq!(shelf.place(secret(0), now), None);
-    assert!(shelf.place(secret(1), now).is_some());
-    assert!(shelf.place(secret(1024), now).is_some());
+    assert_eq!(shelf.slot(secret(0), now), None);
+    assert!(shelf.slot(secret(1), now).is_some());
+    assert!(shelf.slot(secret(1024), now).is_some());
 }
 
 #[test]

@@ -28,7 +28,7 @@ use crate::envelope;
 use crate::gateway::Gateway;
 use crate::limits::discard;
 use crate::metrics::Route;
-use crate::transit::shelf::{Place, Upload};
+use crate::transit::shelf::{Slot, Upload};
 use crate::transit::spool::{Spool, SpoolWriter, Spooled};
 use crate::transit::{Etag, Secret};
 
@@ -54,7 +54,7 @@ pub(crate) async fn upload(
     let (head, body) = request.into_parts();
     let work = async {
         match way(&gateway, secret, &head) {
-            Ok(Way::Here(place, held)) => take(&gateway, place, held, &head, body).await,
+            Ok(Way::Here(slot, held)) => take(&gateway, slot, held, &head, body).await,
             Ok(Way::There) => {
                 let node = &gateway.node;
                 gateway.forwarder.forward_stream(node, &head, body).await
@@ -73,7 +73,7 @@ pub(crate) async fn upload(
 
 /// Where a file goes.
 enum Way<'g> {
-    Here(Place, SemaphorePermit<'g>),
+    Here(Slot, SemaphorePermit<'g>),
     There,
     Nowhere,
 }
@@ -85,9 +85,9 @@ fn way<'g>(gateway: &'g Gateway, secret: SecretPath, head: &Parts) -> Result<Way
     let ask = Ask::read(&head.headers)?;
     let node = &gateway.node;
     let transfers = &gateway.transfers;
-    let place = transfers.state().shelf.place(secret, Instant::now());
-    match place {
-        Some(place) => Ok(Way::Here(place, transfers.receive()?)),
+    let slot = transfers.state().shelf.slot(secret, Instant::now());
+    match slot {
+        Some(slot) => Ok(Way::Here(slot, transfers.receive()?)),
         None if ask.forwarded || node.upstream().is_none() => {
             leads(node)?;
             Ok(Way::Nowhere)
@@ -127,37 +127,37 @@ pub(super) fn unknown_link() -> Response {
 
 async fn take(
     gateway: &Gateway,
-    place: Place,
+    slot: Slot,
     _held: SemaphorePermit<'_>,
     head: &Parts,
     body: Body,
 ) -> Result<Response, Failure> {
     let transfers = &gateway.transfers;
-    let file = received(Arc::clone(transfers.spool()?), place, head, body).await?;
+    let file = received(Arc::clone(transfers.spool()?), slot, head, body).await?;
     let upload = Upload {
         file,
         request: RequestId::new(
             uuid::Builder::from_random_bytes(gateway.handles.random.bytes16()).into_uuid(),
         ),
         begun: None,
-        expires: place.expires,
+        expires: slot.expires,
     };
-    if transfers.state().shelf.put(place, upload) {
-        transfers.expire_later(place.expires);
+    if transfers.state().shelf.put(slot, upload) {
+        transfers.expire_later(slot.expires);
     }
     let mut response = envelope::success(&(), None);
-    let etag = HeaderValue::try_from(format!("\"{}\"", place.etag)).expect("hex digits");
+    let etag = HeaderValue::try_from(format!("\"{}\"", slot.etag)).expect("hex digits");
     response.headers_mut().insert(ETAG, etag);
     Ok(response)
 }
 
 async fn received(
     spool: Arc<Spool>,
-    place: Place,
+    slot: Slot,
     head: &Parts,
     body: Body,
 ) -> Result<Arc<Spooled>, Failure> {
-    let etag = place.etag;
+    let etag = slot.etag;
     let max = spool.config().import_bytes_max;
     let announced = head.headers.get(CONTENT_LENGTH);
     let announced = announced
@@ -187,7 +187,7 @@ async fn received(
         }
         on_disk(move || receiving.take(&batch)?.finish(etag)).await
     };
-    let read = timeout_at(place.expires, read).await.unwrap_or_else(|_| {
+    let read = timeout_at(slot.expires, read).await.unwrap_or_else(|_| {
         let text = "the link expired before the upload was complete";
         Err(Failure::new(FailureKind::Deadline, text))
     });

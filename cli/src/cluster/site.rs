@@ -11,30 +11,30 @@ use crate::config::{PORT_DEFAULT, is_base_url};
 
 /// See the module.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub(super) struct Place {
+pub(super) struct Site {
     pub(super) region: Region,
     /// Name or address by which other nodes and clients reach it, and the port.
     address: Address,
 }
 
-/// The text is no place.
+/// The text is no site.
 #[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
 #[error("'{text}' is not of the form REGION=HOST or REGION=HOST:PORT, such as WEUR=db-eu.example")]
-pub(super) struct PlaceError {
+pub(super) struct SiteError {
     text: String,
 }
 
-impl FromStr for Place {
-    type Err = PlaceError;
+impl FromStr for Site {
+    type Err = SiteError;
 
     fn from_str(text: &str) -> Result<Self, Self::Err> {
-        let place = || {
+        let site = || {
             let (region, authority) = text.split_once('=')?;
             let region = region.parse().ok()?;
             let address = address(&format!("https://{authority}"))?;
             Some(Self { region, address })
         };
-        place().ok_or_else(|| PlaceError {
+        site().ok_or_else(|| SiteError {
             text: text.to_owned(),
         })
     }
@@ -49,7 +49,7 @@ fn address(url: &str) -> Option<Address> {
     Some(Address { port, ..address })
 }
 
-impl Place {
+impl Site {
     /// That of a node which is reached by this URL.
     pub(super) fn of(region: Region, url: &str) -> Option<Self> {
         let address = address(url)?;
@@ -121,11 +121,11 @@ mod tests {
                 "[::]:8787",
             ),
         ] {
-            let place: Place = text.parse().unwrap();
-            assert_eq!(place.url(), url);
-            assert_eq!(place.name(), name);
-            assert_eq!(place.listen().to_string(), listen);
-            assert_eq!(Place::of(place.region.clone(), url), Some(place));
+            let site: Site = text.parse().unwrap();
+            assert_eq!(site.url(), url);
+            assert_eq!(site.name(), name);
+            assert_eq!(site.listen().to_string(), listen);
+            assert_eq!(Site::of(site.region.clone(), url), Some(site));
         }
         for bad in [
             "",
@@ -136,7 +136,7 @@ mod tests {
             "=a",
             "ENAM=http://a",
         ] {
-            assert!(bad.parse::<Place>().is_err(), "{bad}");
+            assert!(bad.parse::<Site>().is_err(), "{bad}");
         }
     }
 }
