@@ -6,9 +6,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use anyhow::Context;
-use serde_json::{Value, json};
 use tidemark_tests::Cluster;
-use tokio::io::{AsyncReadExt, AsyncWriteExt};
+use tokio::io::{AsyncReadExt, AsyncWriteExt, BufReader};
 use tokio::net::TcpStream;
 
 use crate::http::figures_of;
@@ -48,14 +47,15 @@ pub(crate) async fn run(
     }
     let (address, pid) = (cluster.primary.address(), cluster.primary.pid());
     let by_query: Request = Arc::new(|number| {
-        let body = json!({ "sql": READ, "params": [row(number)] });
+        let body = format!(r#"{{"sql":"{READ}","params":[{}]}}"#, row(number));
         let path = "/client/v4/accounts/bench/d1/database/bench/query";
-        post(path, "", &body.to_string())
+        post(path, "", &body)
     });
     let by_pipeline: Request = Arc::new(|number| {
-        let execute = json!({ "type": "execute", "stmt": statement(READ, row(number)) });
-        let body = json!({ "requests": [execute, { "type": "close" }] });
-        post("/db/bench/v2/pipeline", "", &body.to_string())
+        let read = statement(READ, row(number));
+        let body =
+            format!(r#"{{"requests":[{{"type":"execute","stmt":{read}}},{{"type":"close"}}]}}"#);
+        post("/db/bench/v2/pipeline", "", &body)
     });
     println!(
         "| what | connections | requests/s | p50 us | p99 us | server CPU us/request | CPU beside the first |"
@@ -112,20 +112,23 @@ fn row(number: u64) -> u64 {
     1 + number.wrapping_mul(0x9E37_79B9_7F4A_7C15) % ROWS
 }
 
-fn statement(sql: &str, argument: u64) -> Value {
-    json!({ "sql": sql, "args": [{ "type": "integer", "value": argument.to_string() }], "want_rows": true })
+/// As text, like all requests here: the generator shares its cores with the node.
+fn statement(sql: &str, argument: u64) -> String {
+    format!(
+        r#"{{"sql":"{sql}","args":[{{"type":"integer","value":"{argument}"}}],"want_rows":true}}"#
+    )
 }
 
 /// A WebSocket with one stream of Hrana 3.
 struct Socket {
-    stream: TcpStream,
+    stream: BufReader<TcpStream>,
     buffer: Vec<u8>,
 }
 
 impl Socket {
     async fn open(address: SocketAddr, database: &str) -> anyhow::Result<Self> {
-        let mut stream = TcpStream::connect(address).await?;
-        stream.set_nodelay(true)?;
+        let mut stream = BufReader::new(TcpStream::connect(address).await?);
+        stream.get_ref().set_nodelay(true)?;
         let hello = format!(
             "GET /db/{database}/ HTTP/1.1\r\nhost: bench\r\nconnection: upgrade\r\nupgrade: websocket\r\n\
              sec-websocket-version: 13\r\nsec-websocket-key: dGhlIHNhbXBsZSBub25jZQ==\r\n\
@@ -142,30 +145,27 @@ impl Socket {
             stream,
             buffer: Vec::new(),
         };
-        socket
-            .send(&json!({ "type": "hello", "jwt": null }))
-            .await?;
+        socket.send(r#"{"type":"hello","jwt":null}"#).await?;
         socket.receive().await?;
         socket
-            .ask(json!({ "type": "open_stream", "stream_id": 0 }))
+            .ask(r#"{"type":"open_stream","stream_id":0}"#)
             .await?;
         Ok(socket)
     }
 
-    async fn execute(&mut self, statement: Value) -> anyhow::Result<()> {
-        self.ask(json!({ "type": "execute", "stream_id": 0, "stmt": statement }))
-            .await
+    async fn execute(&mut self, statement: &str) -> anyhow::Result<()> {
+        let request = format!(r#"{{"type":"execute","stream_id":0,"stmt":{statement}}}"#);
+        self.ask(&request).await
     }
 
-    async fn ask(&mut self, request: Value) -> anyhow::Result<()> {
-        let request = json!({ "type": "request", "request_id": 0, "request": request });
+    async fn ask(&mut self, request: &str) -> anyhow::Result<()> {
+        let request = format!(r#"{{"type":"request","request_id":0,"request":{request}}}"#);
         self.send(&request).await?;
         self.receive().await
     }
 
     /// One frame of text, masked with zeros.
-    async fn send(&mut self, message: &Value) -> anyhow::Result<()> {
-        let text = message.to_string();
+    async fn send(&mut self, text: &str) -> anyhow::Result<()> {
         let length = u16::try_from(text.len())?;
         self.buffer.clear();
         self.buffer.extend([0x81, 0x80 | 126]);
@@ -198,7 +198,7 @@ struct Reader(Socket);
 
 impl Client for Reader {
     async fn once(&mut self, number: u64) -> anyhow::Result<()> {
-        self.0.execute(statement(READ, row(number))).await
+        self.0.execute(&statement(READ, row(number))).await
     }
 }
 
@@ -213,20 +213,18 @@ impl Client for Writer {
     async fn once(&mut self, number: u64) -> anyhow::Result<()> {
         let socket = &mut self.socket;
         let id = 1 + number % 100;
-        let (begin, read) = (json!({ "sql": "BEGIN IMMEDIATE" }), statement(READ, id));
+        let (begin, read) = (r#"{"sql":"BEGIN IMMEDIATE"}"#, statement(READ, id));
         if self.begins_alone {
             socket.execute(begin).await?;
-            socket.execute(read).await?;
+            socket.execute(&read).await?;
         } else {
-            let begun = json!({ "type": "ok", "step": 0 });
-            let batch =
-                json!({ "steps": [{ "stmt": begin }, { "condition": begun, "stmt": read }] });
-            socket
-                .ask(json!({ "type": "batch", "stream_id": 0, "batch": batch }))
-                .await?;
+            let begun = r#"{"type":"ok","step":0}"#;
+            let steps = format!(r#"[{{"stmt":{begin}}},{{"condition":{begun},"stmt":{read}}}]"#);
+            let batch = format!(r#"{{"type":"batch","stream_id":0,"batch":{{"steps":{steps}}}}}"#);
+            socket.ask(&batch).await?;
         }
         let update = "UPDATE item SET value = value + 1 WHERE id = ?";
-        socket.execute(statement(update, id)).await?;
-        socket.execute(json!({ "sql": "COMMIT" })).await
+        socket.execute(&statement(update, id)).await?;
+        socket.execute(r#"{"sql":"COMMIT"}"#).await
     }
 }
