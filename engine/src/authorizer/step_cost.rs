@@ -53,6 +53,8 @@ impl StepCost {
             c::SQLITE_FUNCTION => action.second,
             // Of a table that is a function. One of a client's may have the name of another: no harm is done.
             c::SQLITE_READ => action.first,
+            // One step may free or count all pages of a table. DROP is announced as a DELETE too.
+            c::SQLITE_DELETE | c::SQLITE_ANALYZE => return Self::Pages,
             _ => None,
         };
         let Some(name) = name else {

@@ -51,7 +51,7 @@ impl Run<'_> {
 
     /// Whether it is only tried, on a thread that has other things to do.
     fn is_try(&self) -> bool {
-        self.terms.access == Access::Read && self.terms.control.steps_max.is_some()
+        self.terms.control.steps_max.is_some()
     }
 
     /// Whether one step of the statement may take longer than others can wait for.
@@ -240,7 +240,7 @@ impl Sql {
         if prepared.parameter_count() != params.len() {
             return Err(RunError::Sql(own_words(WRONG_COUNT, statement)));
         }
-        if self.connection.is_in_haste() && run.may_hang(prepared, params) {
+        if (run.is_try() || self.connection.is_in_haste()) && run.may_hang(prepared, params) {
             return Err(RunError::Budget);
         }
         let vectors = prepared.marks().vectors;

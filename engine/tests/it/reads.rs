@@ -326,10 +326,11 @@ fn a_statement_that_would_take_all_memory_fails_and_the_next_is_done() {
 /// What one client asked for in vain must not cost another his write: neither refused, nor with rows that are not his.
 #[test]
 fn next_write_is_done_however_the_one_before_it_was_refused_while_it_ran() {
+    let text = "x".repeat(400);
     let insert = |rest: &str| {
         format!(
             "INSERT INTO t WITH RECURSIVE n(i) AS (SELECT 1 UNION ALL SELECT i + 1 FROM n) \
-             SELECT hex(randomblob(200)) FROM n {rest}"
+             SELECT '{text}' || i FROM n {rest}"
         )
     };
     let mut node = Node::with(&Options {

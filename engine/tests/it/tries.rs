@@ -1,21 +1,24 @@
-//! Tries: reads on a thread that others wait for. What could keep it for long is not begun there, however little SQLite
+//! Tries: SQL on a thread that others wait for. What could keep it for long is not begun there, however little SQLite
 //! can say of its progress, and does not come out otherwise elsewhere.
 
 use std::time::{Duration, Instant};
 
-use tidemark_engine::{Control, ReadError};
+use tidemark_engine::{Control, ExecuteError, ReadError};
 use tidemark_protocol::{Statement, Value};
 
-use crate::support::{Node, Rows, soon, statement, with};
+use crate::support::{Node, Rows, soon, stamp, statement, with};
 
-fn tried(node: &Node, read: &Statement) -> Result<Rows, ReadError> {
-    let control = Control {
+fn brief() -> Control {
+    Control {
         steps_max: Some(2_000),
         ..soon()
-    };
+    }
+}
+
+fn tried(node: &Node, read: &Statement) -> Result<Rows, ReadError> {
     let mut rows = Rows::default();
     let read = std::slice::from_ref(read);
-    node.database.read(read, &control, &mut rows)?;
+    node.database.read(read, &brief(), &mut rows)?;
     Ok(rows)
 }
 
@@ -94,4 +97,33 @@ fn what_is_short_is_tried_also_beside_what_is_long() {
         let rows = rows.unwrap_or_else(|error| panic!("{sql}: {error}"));
         assert_eq!(rows.integer(), expected, "{sql}");
     }
+}
+
+#[test]
+fn write_with_a_long_step_is_not_tried() {
+    let mut node = Node::new();
+    node.commit(
+        "CREATE TABLE t(a); CREATE INDEX by_a ON t(a);
+         WITH RECURSIVE n(i) AS (SELECT 1 UNION ALL SELECT i + 1 FROM n WHERE i < 5)
+         INSERT INTO t SELECT zeroblob(1000000) FROM n",
+    );
+    let mut try_write = |sql| {
+        let (write, mut rows) = ([statement(sql)], Rows::default());
+        node.owner.execute(&write, &stamp(), &brief(), &mut rows)
+    };
+    for sql in [
+        "INSERT INTO t VALUES (instr('abc', 'b'))",
+        "INSERT INTO t VALUES (randomblob(1000000))",
+        "INSERT INTO t SELECT count(*) FROM t",
+        "DELETE FROM t",
+        "DROP INDEX by_a",
+        "DROP TABLE t",
+    ] {
+        let refused = try_write(sql).err();
+        assert!(
+            matches!(refused, Some(ExecuteError::Budget { .. })),
+            "{sql}: {refused:?}"
+        );
+    }
+    assert!(try_write("INSERT INTO t VALUES (1)").unwrap().is_some());
 }
