@@ -45,3 +45,11 @@ function fill(made: Element, classes: string[], attributes: Attributes, children
 export function say(element: Element, text: string): void {
   if (element.textContent !== text) element.textContent = text;
 }
+
+/** Replaces what is in an element. If its n-th button had the focus, the new n-th button gets it. */
+export function refill(element: Element, ...children: Node[]): void {
+  const buttons = () => Array.from(element.querySelectorAll("button"));
+  const focused = buttons().findIndex((button) => button.matches(":focus"));
+  element.replaceChildren(...children);
+  buttons()[focused]?.focus({ preventScroll: true });
+}

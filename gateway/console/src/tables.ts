@@ -2,7 +2,7 @@
 
 import { ApiError, run, type Value } from "./api.js";
 import { database, touch } from "./databases.js";
-import { $, el, say } from "./dom.js";
+import { $, el, refill, say } from "./dom.js";
 import { askToDrop } from "./drop.js";
 import { count, counted } from "./format.js";
 import { holdsText, numberIn } from "./literal.js";
@@ -72,7 +72,7 @@ function list(): void {
     const onclick = () => open(table);
     return el("li", {}, el("button", { type: "button", "aria-current": current, onclick }, table.name, detail));
   };
-  $("table-names").replaceChildren(...tables.map(item));
+  refill($("table-names"), ...tables.map(item));
 }
 
 /** Columns, indexes and keys. */
@@ -163,7 +163,7 @@ function show(columns: string[], rows: Value[][]): void {
     return condition ? el("button.quiet", { type: "button", onclick }, "Edit") : null;
   };
   say($("rows-notice"), "");
-  $("rows").replaceChildren(rowsTable(columns, onPage, "Rows", { heads: columns.map(head), before: change }).scroll);
+  refill($("rows"), rowsTable(columns, onPage, "Rows", { heads: columns.map(head), before: change }).scroll);
   const first = page * PAGE_ROWS;
   const range = `Rows ${count(first + 1)} to ${count(first + onPage.length)}`;
   say($("page"), onPage.length > 0 ? range : filter ? "No row is like that." : "No rows.");

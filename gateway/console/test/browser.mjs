@@ -81,9 +81,22 @@ export function ms(text) {
 /** Puts SQL into the editor, as typing would, and runs it. */
 export async function runSql(page, sql) {
   const content = page.locator("#editor .cm-content");
-  await content.click();
+  await content.focus();
   await page.keyboard.press("ControlOrMeta+A");
   await page.keyboard.insertText(sql);
   await page.keyboard.press("Escape");
   await page.keyboard.press("ControlOrMeta+Enter");
+}
+
+/** Presses a button by the keyboard. It must be one that Tab stops at. */
+export async function press(button) {
+  const page = button.page();
+  const usable = button.and(page.locator(':enabled:visible:not([tabindex="-1"])'));
+  const until = Date.now() + WAIT_MS;
+  // Behind a dialog that is still open nothing takes the focus.
+  while ((await usable.and(page.locator(":focus")).count()) === 0) {
+    check(Date.now() < until, `${button} does not take the focus`);
+    await usable.focus();
+  }
+  await page.keyboard.press("Enter");
 }
