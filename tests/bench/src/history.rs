@@ -7,17 +7,24 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use anyhow::Context;
+use futures_util::{StreamExt, TryStreamExt, stream};
+use shop::Shop;
 use tidemark_client::Client;
 use tidemark_tests::Cluster;
+use tokio::net::TcpListener;
 use tokio::process::Command;
+use uuid::Uuid;
 
 use crate::http::figures_of;
 use crate::load::{self, Request, post};
 use crate::median::median;
-use crate::server::{cpu_seconds, node_program};
+use crate::server::{cpu_seconds, node_program, resident_mib};
 
 const ROWS: u64 = 50_000;
 const CONNECTIONS: u64 = 64;
+const ORDERS: u64 = 10_000;
+/// What is committed is in the history after this time.
+const KEPT_WITHIN: Duration = Duration::from_secs(15);
 /// Rows of a large database, of a MiB each, which one request may write.
 const LARGE_ROWS: u64 = 128;
 /// Longest that a restore takes.
@@ -85,20 +92,29 @@ pub(crate) async fn run(
     let (_, cluster) = clusters.pop().expect("there are two");
     drop(clusters);
     let folder = cluster.primary.data().join("archive");
-    let before = bytes_of(&folder)?;
-    let mut written = 0;
-    while written < updates {
-        let address = cluster.primary.address();
-        let round = load::run(address, CONNECTIONS, Duration::from_secs(1), update.clone());
-        written += round.await?.requests;
-    }
-    // What is committed is kept some seconds later.
-    tokio::time::sleep(Duration::from_secs(15)).await;
-    let kept = bytes_of(&folder)?.saturating_sub(before);
-    println!("\n| one-row updates | bytes kept | of each |\n| --- | --- | --- |");
-    println!("| {written} | {kept} | {} |", kept / written);
-
     let client = Cluster::client(&cluster.primary);
+    println!("\n| load | count | bytes kept | of each | the node's memory then, MiB |");
+    println!("| --- | --- | --- | --- | --- |");
+    let report = async |what: &str, count: u64, before: u64| {
+        let kept = kept_bytes(&folder).await?.saturating_sub(before);
+        let (each, memory) = (kept / count, resident_mib(cluster.primary.pid())?);
+        println!("| {what} | {count} | {kept} | {each} | {memory:.0} |");
+        anyhow::Ok(())
+    };
+    let before = kept_bytes(&folder).await?;
+    let mut written = 0;
+    for goal in [updates.div_ceil(4), updates.div_ceil(2), updates] {
+        while written < goal {
+            let address = cluster.primary.address();
+            let round = load::run(address, CONNECTIONS, Duration::from_secs(1), update.clone());
+            written += round.await?.requests;
+        }
+        report("one-row updates", written, before).await?;
+    }
+    let before = bytes_of(&folder)?;
+    place_orders(&client).await?;
+    report("orders in the sample shop", ORDERS, before).await?;
+
     large(&client, mib).await?;
     println!("\n| a database of {mib} MiB | seconds | MiB/s |\n| --- | --- | --- |");
     let line = |what, seconds: f64| {
@@ -120,6 +136,43 @@ pub(crate) async fn run(
         begun.elapsed().as_secs_f64(),
     );
     Ok(())
+}
+
+/// Customers of the sample shop each put two products in the cart and order them: three transactions.
+async fn place_orders(client: &Client) -> anyhow::Result<()> {
+    let shop = Shop::open(client, "shop").await?;
+    let stock = format!("UPDATE products SET stock = {ORDERS}");
+    client.database("shop").exec(stock).await?;
+    let listener = TcpListener::bind("127.0.0.1:0").await?;
+    let address = listener.local_addr()?;
+    let browser = reqwest::Client::new();
+    let order = async |number: u64| {
+        let cookie = format!("customer={}", Uuid::new_v4());
+        for (page, form) in [
+            ("cart", format!("product={}&quantity=1", 1 + number % 4)),
+            ("cart", "product=5&quantity=1".to_owned()),
+            ("orders", format!("order={}", Uuid::new_v4())),
+        ] {
+            let request = browser
+                .post(format!("http://{address}/{page}"))
+                .header("content-type", "application/x-www-form-urlencoded")
+                .header("cookie", &cookie);
+            let answer = request.body(form).send().await?;
+            answer.error_for_status()?.bytes().await?;
+        }
+        anyhow::Ok(())
+    };
+    let orders = stream::iter(0..ORDERS).map(&order);
+    tokio::select! {
+        placed = orders.buffer_unordered(16).try_collect() => placed,
+        served = axum::serve(listener, shop.router()) => Ok(served?),
+    }
+}
+
+/// Size of the history, once it has all that is committed now.
+async fn kept_bytes(folder: &Path) -> anyhow::Result<u64> {
+    tokio::time::sleep(KEPT_WITHIN).await;
+    bytes_of(folder)
 }
 
 /// Makes a database that is a little larger.
