@@ -49,9 +49,9 @@ impl Run<'_> {
         self.pages.unwrap_or_else(self.terms.pages_known)
     }
 
-    /// Whether it is only tried, on a thread that has other things to do.
+    /// Whether it is only tried, on a thread that has other things to do. A file of SQL never is.
     fn is_try(&self) -> bool {
-        self.terms.control.steps_max.is_some()
+        self.terms.rules == Rules::Request && self.terms.control.steps_max.is_some()
     }
 
     /// Whether one step of the statement may take longer than others can wait for.
