@@ -85,7 +85,11 @@ pub(crate) struct Readers {
 
 #[derive(Debug)]
 struct State {
-    idle: Vec<Reader>,
+    #[expect(
+        clippy::vec_box,
+        reason = "a reader is large, and each read moves one several times"
+    )]
+    idle: Vec<Box<Reader>>,
     open: usize,
     /// Threads that wait for one. A wake of nobody would be a system call all the same, in every read.
     waiting: usize,
@@ -95,7 +99,7 @@ struct State {
 #[derive(Debug)]
 pub(crate) struct Lease<'pool> {
     readers: &'pool Readers,
-    reader: Option<Reader>,
+    reader: Option<Box<Reader>>,
 }
 
 impl Lease<'_> {
@@ -171,7 +175,7 @@ impl Readers {
                     readers: self,
                     reader: None,
                 };
-                lease.reader = Some(Reader::open(shared)?);
+                lease.reader = Some(Box::new(Reader::open(shared)?));
                 return Ok(Some(lease));
             }
             let wait = control.deadline.saturating_duration_since(Instant::now());
@@ -196,7 +200,7 @@ impl Readers {
             idle
         };
         match idle {
-            Some(reader) => Ok(reader),
+            Some(reader) => Ok(*reader),
             None => Reader::open(shared),
         }
     }
@@ -214,7 +218,7 @@ impl Readers {
         drop(state);
         drop(Lease {
             readers: self,
-            reader: Some(reader),
+            reader: Some(Box::new(reader)),
         });
     }
 

@@ -95,6 +95,13 @@ impl Tokens {
 /// Whether a browser says that the page of another site is asking. A page is the node's own if it came from
 /// where the request goes, by an address of this machine: a name may be made to lead here by anybody.
 fn is_foreign_page(headers: &HeaderMap) -> bool {
+    // One look at the few names that there are costs less than a search for each.
+    if !headers
+        .keys()
+        .any(|name| *name == ORIGIN || *name == SEC_FETCH_SITE)
+    {
+        return false;
+    }
     if headers
         .get(SEC_FETCH_SITE)
         .is_some_and(|site| site == "cross-site")

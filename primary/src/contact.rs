@@ -68,7 +68,8 @@ impl Contact {
         if self.is_fresh() {
             return true;
         }
-        self.look(consensus).await;
+        // Boxed: each read would carry its future.
+        Box::pin(self.look(consensus)).await;
         self.is_fresh()
     }
 

@@ -104,8 +104,6 @@ impl Bookmark {
     /// Characters of the text form.
     pub const TEXT_LENGTH: usize = 8 + 1 + 8 + 1 + 8 + 1 + 32;
     const DASHES: [usize; 3] = [8, 17, 26];
-    /// Bytes of the fields before which one stands.
-    const DASHED: [usize; 3] = [4, 8, 12];
 
     /// The bookmark of `position` of `database`, signed with the cluster's key.
     pub fn issue(key: &BookmarkKey, database: DatabaseId, position: Position) -> Self {
@@ -146,25 +144,15 @@ impl Bookmark {
             seq,
             checksum,
         } = self.position;
-        let mut fields = [0; 28];
-        fields[..4].copy_from_slice(&epoch.0.to_be_bytes());
-        fields[4..12].copy_from_slice(&seq.0.to_be_bytes());
-        fields[12..16].copy_from_slice(&self.tag.to_be_bytes());
-        fields[16..24].copy_from_slice(&checksum.0.to_be_bytes());
-        fields[24..].copy_from_slice(&self.check.to_be_bytes());
-        let mut digits = [0; 56];
-        for (pair, byte) in digits.chunks_exact_mut(2).zip(fields) {
-            pair[0] = b"0123456789abcdef"[usize::from(byte >> 4)];
-            pair[1] = b"0123456789abcdef"[usize::from(byte & 15)];
-        }
         let mut text = [b'-'; Self::TEXT_LENGTH];
-        let mut from = 0;
-        for (dashes, to) in Self::DASHED.into_iter().chain([fields.len()]).enumerate() {
-            let (from_digit, to_digit) = (2 * from, 2 * to);
-            text[from_digit + dashes..to_digit + dashes]
-                .copy_from_slice(&digits[from_digit..to_digit]);
-            from = to;
-        }
+        let mut put = |at: usize, digits: [u8; 8]| text[at..at + 8].copy_from_slice(&digits);
+        put(0, hex(epoch.0.into()));
+        put(9, hex(seq.0 >> 32));
+        put(18, hex(seq.0));
+        put(27, hex(self.tag.into()));
+        put(35, hex(checksum.0 >> 32));
+        put(43, hex(checksum.0));
+        put(51, hex(self.check.into()));
         text
     }
 
@@ -211,4 +199,16 @@ impl FromStr for Bookmark {
             check: field32(51),
         })
     }
+}
+
+/// The eight hex digits of the low half of `value`, all at once.
+fn hex(value: u64) -> [u8; 8] {
+    const EACH: u64 = 0x0101_0101_0101_0101;
+    // One digit's value in each byte.
+    let spread = (value & 0xffff_0000) << 16 | value & 0xffff;
+    let spread = (spread | spread << 8) & 0x00ff_00ff_00ff_00ff;
+    let spread = (spread | spread << 4) & (15 * EACH);
+    let is_letter = (spread + 6 * EACH) >> 4 & EACH;
+    let digits = spread + u64::from(b'0') * EACH + is_letter * u64::from(b'a' - b'0' - 10);
+    digits.to_be_bytes()
 }

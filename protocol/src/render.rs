@@ -309,6 +309,8 @@ impl Default for AnswerBounds {
 
 /// Room for the answer of a point read.
 const CAPACITY_INITIAL: usize = 1024;
+/// Room for a column's name, with quotes and colon.
+const KEY_BYTES_USUAL: usize = 24;
 
 /// One text of a request, while its statements run.
 #[derive(Clone, Copy, Debug, Default)]
@@ -478,6 +480,7 @@ impl ResultSink for Renderer {
             RowShape::Objects => {
                 self.keys.clear();
                 self.key_ranges.clear();
+                self.keys.reserve(names.len() * KEY_BYTES_USUAL);
                 for (index, name) in names.iter().enumerate() {
                     let start = self.keys.len();
                     // Before the copy, here and below, as with cells.

@@ -133,7 +133,7 @@ impl Primary {
 
     /// Whether this node certainly still leads: nothing newer can have been acknowledged elsewhere.
     pub(super) async fn leads(&self, term: Term, expires: Instant) -> bool {
-        let confirmed = self.consensus.confirm(left_until(expires)).await;
+        let confirmed = Box::pin(self.consensus.confirm(left_until(expires))).await;
         self.still_leads(term, confirmed)
     }
 
@@ -149,7 +149,7 @@ impl Primary {
     /// The same by the lease, without asking anybody.
     pub(super) async fn leads_by_lease(&self, term: Term, expires: Instant) -> bool {
         let confirmed = self.consensus.confirm_by_lease(left_until(expires));
-        let confirmed = confirmed.await;
+        let confirmed = Box::pin(confirmed).await;
         self.still_leads(term, confirmed)
     }
 

@@ -2,9 +2,6 @@
 
 use super::{ServedBy, StatementStatistics, json};
 
-/// The value of `served_by`.
-const SERVED_BY: &str = "tidemark";
-
 /// Writes `"success"` and `"meta"`.
 #[derive(Debug)]
 pub(super) struct Meta {
@@ -15,8 +12,7 @@ pub(super) struct Meta {
 impl Meta {
     pub(super) fn new(served_by: &ServedBy) -> Self {
         let mut head = Vec::with_capacity(160);
-        head.extend_from_slice(br#","success":true,"meta":{"served_by":"#);
-        json::string(&mut head, SERVED_BY);
+        head.extend_from_slice(br#","success":true,"meta":{"served_by":"tidemark""#);
         head.extend_from_slice(br#","served_by_region":"#);
         json::string(&mut head, &served_by.region);
         head.extend_from_slice(br#","served_by_primary":"#);
@@ -39,9 +35,11 @@ impl Meta {
             inserted: _,
         } = *statistics;
         out.extend_from_slice(&self.head);
+        let begins = out.len();
         json::milliseconds(out, duration);
+        let digits = begins..out.len();
         out.extend_from_slice(br#"},"duration":"#);
-        json::milliseconds(out, duration);
+        out.extend_from_within(digits);
         out.extend_from_slice(br#","changes":"#);
         json::integer(out, changes);
         out.extend_from_slice(br#","last_row_id":"#);
