@@ -46,7 +46,7 @@ impl Dispatch {
     }
 
     /// Answers a request.
-    pub(crate) async fn answer<B>(&mut self, request: Request<B>) -> Result<Response, Infallible>
+    pub(crate) async fn answer<B>(&self, request: Request<B>) -> Result<Response, Infallible>
     where
         B: HttpBody<Data = Bytes, Error: Into<axum::BoxError>> + Send + 'static,
     {
@@ -60,7 +60,7 @@ impl Dispatch {
             let state = State(Arc::clone(&self.gateway));
             Ok(Box::pin(hrana::pipeline_of(state, named, request.map(Body::new))).await)
         } else {
-            self.router.call(hrana::tidied(request)).await
+            self.router.clone().call(hrana::tidied(request)).await
         }
     }
 }

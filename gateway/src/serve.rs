@@ -27,6 +27,7 @@ use hyper::body::Incoming;
 use hyper::server::conn::http1;
 use hyper::service::service_fn;
 use hyper_util::rt::TokioIo;
+use tidemark_net::eager::eager;
 use tidemark_net::{Io, Listen, Transport, Way};
 use tidemark_protocol::{Failure, FailureKind};
 use tokio::sync::Semaphore;
@@ -175,7 +176,10 @@ struct Service {
 }
 
 impl Service {
-    async fn answer(mut self, mut request: Request<Incoming>) -> Result<Response, Infallible> {
+    async fn answer(
+        self: Arc<Self>,
+        mut request: Request<Incoming>,
+    ) -> Result<Response, Infallible> {
         let asks_for_readiness = request.uri().path() == READY;
         let transport = self.way.as_ref().map(Way::transport);
         if transport == Some(Transport::Unwanted) {
@@ -244,11 +248,13 @@ fn connection(
     ends: Ends,
     config: ServeConfig,
 ) -> BoxFuture<'static, ()> {
-    Box::pin(serve_http(stream, service, ends, config))
+    Box::pin(eager(serve_http(stream, service, ends, config)))
 }
 
 async fn serve_http(stream: Box<dyn Io>, service: Service, ends: Ends, config: ServeConfig) {
-    let service = service_fn(move |request| service.clone().answer(request));
+    // Its requests count on this, and not on the parts, which all threads share.
+    let service = Arc::new(service);
+    let service = service_fn(move |request| Arc::clone(&service).answer(request));
     let connection = http1::Builder::new()
         .timer(Clock::default())
         .header_read_timeout(config.head_wait)

@@ -5,9 +5,11 @@
 //! connector and sends requests on them. It goes straight to the address of the URL, follows no redirect and
 //! does not look into answers. [`TlsConnector`] and [`TlsListener`] encrypt connections.
 //! By the [`ClusterSecret`] they know each other. [`Packer`] and [`Unpacker`] compress what a connection carries.
+//! [`eager`] tasks carry a message from one connection to the next without a change of threads.
 
 mod address;
 mod connector;
+pub mod eager;
 mod files;
 mod http;
 mod listen;

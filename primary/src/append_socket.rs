@@ -12,6 +12,7 @@ use axum::extract::ws::{self, WebSocket};
 use axum::http::HeaderMap;
 use bytes::Bytes;
 use futures_util::{SinkExt, StreamExt, stream};
+use tidemark_net::eager::eager;
 use tidemark_net::{Address, Connector, Io};
 use tidemark_protocol::with_causes;
 use tokio::sync::mpsc;
@@ -66,7 +67,7 @@ pub(crate) async fn open(
 
     let (requests, outgoing) = mpsc::channel(IN_FLIGHT_COUNT_MAX);
     let (incoming, answers) = mpsc::channel(IN_FLIGHT_COUNT_MAX);
-    tokio::spawn(carry(socket, outgoing, incoming));
+    tokio::spawn(eager(carry(socket, outgoing, incoming)));
     Ok(Channel { requests, answers })
 }
 

@@ -11,6 +11,7 @@ use axum::http::header::{HeaderName, HeaderValue};
 use axum::http::{HeaderMap, StatusCode};
 use axum::response::{IntoResponse, Response};
 use axum::routing::{get, post};
+use tidemark_net::eager::eager;
 use tidemark_protocol::headers::{ADVERTISED, LEADER, LEADER_NODE, STREAM};
 use tidemark_protocol::stream::{
     ASKS, ENVELOPE_BYTES, PACKED, PAYLOAD_BYTES_MAX, TOLD_VOTERS, says,
@@ -161,12 +162,14 @@ async fn appends(
             upgrade
                 .max_message_size(MESSAGE_BYTES_MAX)
                 .max_frame_size(MESSAGE_BYTES_MAX)
-                .on_upgrade(async move |socket| {
-                    tokio::select! {
-                        () = append_socket::serve(consensus, socket) => {}
-                        // The leader opens another one, with the present secret.
-                        () = admitted.expelled() => {}
-                    }
+                .on_upgrade(move |socket| {
+                    eager(async move {
+                        tokio::select! {
+                            () = append_socket::serve(consensus, socket) => {}
+                            // The leader opens another one, with the present secret.
+                            () = admitted.expelled() => {}
+                        }
+                    })
                 })
         }
         Err(rejection) => rejection.into_response(),

@@ -20,6 +20,7 @@ use axum::http::header::{
 use axum::http::request::Parts;
 use axum::http::{Method, StatusCode};
 use axum::response::{IntoResponse, Response};
+use tidemark_net::eager::eager;
 use tidemark_protocol::headers;
 use tokio::time::interval;
 
@@ -62,15 +63,17 @@ pub(super) fn upgrade(
         .max_message_size(bytes_max)
         .max_frame_size(bytes_max)
         .read_buffer_size(READ_BYTES)
-        .on_upgrade(move |socket| async move {
-            let head = template(head);
-            let mut connection = Connection::new(Client {
-                gateway,
-                name,
-                head,
-            });
-            serve(socket, &mut connection).await;
-            connection.end().await;
+        .on_upgrade(move |socket| {
+            eager(async move {
+                let head = template(head);
+                let mut connection = Connection::new(Client {
+                    gateway,
+                    name,
+                    head,
+                });
+                serve(socket, &mut connection).await;
+                connection.end().await;
+            })
         })
 }
 

@@ -15,6 +15,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use foldhash::fast::RandomState;
 use tidemark_engine::{Database, EngineError, Opened, PostError, Strand, wait_on};
+use tidemark_net::eager;
 use tidemark_protocol::render::Rendered;
 use tidemark_protocol::{
     DatabaseId, Execute, Failure, FailureKind, PAGE_SIZE, PageNo, Position, RequestId, Rules, Seq,
@@ -573,8 +574,9 @@ impl Line {
     ) -> oneshot::Receiver<A> {
         let (done, answer) = oneshot::channel();
         self.post(move |writer| {
+            let answer = question(writer);
             // Whoever is gone wants no answer.
-            let _ = done.send(question(writer));
+            let _ = eager::scope(|| done.send(answer));
         });
         answer
     }

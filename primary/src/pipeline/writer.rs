@@ -13,6 +13,7 @@ use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use tidemark_engine::{ApplyError, Control, Database, EngineError, ExecuteError, Owner, Stamp};
+use tidemark_net::eager;
 use tidemark_protocol::render::{Rendered, Renderer, ResultSink, ScriptRenderer, Tally};
 use tidemark_protocol::{
     DatabaseId, Execute, Failure, FailureKind, PAGE_SIZE, PageNo, Position, RequestId, Rules, Seq,
@@ -406,15 +407,17 @@ impl Writer {
 
     /// Step 3. To be called before anything else than an execution, and before the writer rests.
     pub(crate) fn propose_held(&mut self) {
-        let mut held = lock(&self.held);
-        // Nothing more is built on what is known to be refused; its own job comes later, and drops the rest.
-        self.stalled |= held.is_refused();
-        if self.stalled {
-            held.drop_all();
-        } else {
-            held.propose();
-            self.stalled = held.is_refused();
-        }
+        eager::scope(|| {
+            let mut held = lock(&self.held);
+            // Nothing more is built on what is known to be refused; its own job comes later, and drops the rest.
+            self.stalled |= held.is_refused();
+            if self.stalled {
+                held.drop_all();
+            } else {
+                held.propose();
+                self.stalled = held.is_refused();
+            }
+        });
     }
 
     /// Step 5: everything that was committed meanwhile reaches the real WAL in one go.
@@ -475,7 +478,7 @@ impl Writer {
         }
         fail::fail_point!("primary::before_answer");
         line.tell_readers();
-        self.answer();
+        eager::scope(|| self.answer());
         if self.database.id() == DatabaseId::CATALOGUE {
             self.context.catalogue_changed.notify_one();
         }

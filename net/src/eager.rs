@@ -1,0 +1,255 @@
+//! Tasks that run on the thread that wakes them.
+//!
+//! One write passes through five tasks of consensus and its connection's, each of which works for microseconds. The runtime
+//! takes such a chain for parallel work: it wakes other threads for it, which takes longer than the work. So a task that is
+//! wrapped in [`eager`] is polled by whoever wakes it from within a [`scope`], when that scope ends. Each poll of such a task
+//! is a scope too.
+//!
+//! - A task is never polled within another one's poll. So it sees no task-local value but its own.
+//! - A thread takes on only a few tasks. The others, and those woken outside of a scope, are the runtime's as usual.
+//! - A panic is that of the task, whichever thread polled it.
+//! - On a runtime of one thread, such as a simulation's, there is nothing to gain, and nothing changes.
+//!
+//! Trap: woken tasks wait for the end of the scope. Nothing in a scope may block, or take long.
+
+use std::cell::RefCell;
+use std::collections::VecDeque;
+use std::panic::{AssertUnwindSafe, catch_unwind, resume_unwind};
+use std::pin::Pin;
+use std::sync::atomic::{AtomicU8, Ordering};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::task::{Context, Poll, Wake, Waker};
+
+use futures_util::task::AtomicWaker;
+use tokio::runtime::{Handle, RuntimeFlavor};
+
+/// Tasks that wait for one thread. More are work for several.
+const WAITING_MAX: usize = 3;
+/// Tasks that a scope takes on in all: its thread has work of its own.
+const TAKEN_MAX: usize = 16;
+/// Polls in a row of a task that is woken while it runs. A connection wakes itself with each request's body, for which the
+/// runtime would wake another thread.
+const POLLS_MAX: usize = 2;
+
+/// A task was woken since its last poll began.
+const WOKEN: u8 = 1;
+/// A thread polls it.
+const RUNNING: u8 = 2;
+/// Its future has ended.
+const ENDED: u8 = 4;
+
+thread_local! {
+    static SCOPE: RefCell<Scope> = const {
+        RefCell::new(Scope {
+            places: None,
+            waiting: VecDeque::new(),
+        })
+    };
+}
+
+struct Scope {
+    /// How many more tasks it takes on. `None`: this thread is in no scope.
+    places: Option<usize>,
+    waiting: VecDeque<Arc<dyn Run>>,
+}
+
+/// Runs `work`, then the eager tasks that it woke, and those that these woke. Within another scope, they wait for its end.
+pub fn scope<T>(work: impl FnOnce() -> T) -> T {
+    let Some(_open) = Open::begin() else {
+        return work();
+    };
+    let done = work();
+    while let Some(task) = SCOPE.with_borrow_mut(|scope| scope.waiting.pop_front()) {
+        task.run_here();
+    }
+    done
+}
+
+/// The outermost scope of this thread. After a panic, what waits goes to the runtime.
+struct Open;
+
+impl Open {
+    fn begin() -> Option<Self> {
+        SCOPE.with_borrow_mut(|scope| {
+            scope.places.is_none().then(|| {
+                scope.places = Some(TAKEN_MAX);
+                Self
+            })
+        })
+    }
+}
+
+impl Drop for Open {
+    fn drop(&mut self) {
+        let next = |scope: &mut Scope| {
+            scope.places = None;
+            scope.waiting.pop_front()
+        };
+        while let Some(task) = SCOPE.with_borrow_mut(next) {
+            task.leave_to_runtime();
+        }
+    }
+}
+
+/// Makes a future eager. To be called within a runtime, and the result to be spawned or awaited there.
+pub fn eager<F>(future: F) -> impl Future<Output = F::Output> + Send + 'static
+where
+    F: Future<Output: Send> + Send + 'static,
+{
+    let runtime = Handle::current();
+    let task = Arc::new(Task {
+        state: AtomicU8::new(WOKEN),
+        stage: Mutex::new(Stage::Pending(Box::pin(future))),
+        host: AtomicWaker::new(),
+        is_eager: runtime.runtime_flavor() == RuntimeFlavor::MultiThread,
+        runtime,
+    });
+    let waker = Waker::from(Arc::clone(&task));
+    Host { task, waker }
+}
+
+/// What the runtime polls. The future is dropped with it.
+struct Host<F: Future> {
+    task: Arc<Task<F>>,
+    /// Of the task.
+    waker: Waker,
+}
+
+struct Task<F: Future> {
+    state: AtomicU8,
+    /// Locked by the thread that has set [`RUNNING`], and by the host at the end.
+    stage: Mutex<Stage<F>>,
+    host: AtomicWaker,
+    runtime: Handle,
+    is_eager: bool,
+}
+
+enum Stage<F: Future> {
+    Pending(Pin<Box<F>>),
+    Ended(std::thread::Result<F::Output>),
+    Gone,
+}
+
+/// A task that waits in a scope.
+trait Run {
+    fn run_here(self: Arc<Self>);
+    fn leave_to_runtime(&self);
+}
+
+impl<F: Future<Output: Send> + Send + 'static> Future for Host<F> {
+    type Output = F::Output;
+
+    fn poll(self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<F::Output> {
+        let Self { task, waker } = &*self;
+        task.host.register(context.waker());
+        scope(|| task.poll(waker));
+        if task.state.load(Ordering::Acquire) & ENDED == 0 {
+            return Poll::Pending;
+        }
+        match task.take() {
+            Stage::Ended(Ok(output)) => Poll::Ready(output),
+            Stage::Ended(Err(panic)) => resume_unwind(panic),
+            Stage::Pending(_) | Stage::Gone => panic!("a task was polled after its end"),
+        }
+    }
+}
+
+impl<F: Future> Drop for Host<F> {
+    fn drop(&mut self) {
+        drop(self.task.take());
+    }
+}
+
+impl<F: Future> Task<F> {
+    fn stage(&self) -> MutexGuard<'_, Stage<F>> {
+        // Panics of the future are caught under the lock.
+        self.stage.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    fn take(&self) -> Stage<F> {
+        std::mem::replace(&mut self.stage(), Stage::Gone)
+    }
+
+    /// Polls the future if it was woken, and no other thread is at it. Returns whether it has ended by that.
+    fn poll(&self, waker: &Waker) -> bool {
+        let (state, both) = (&self.state, Ordering::AcqRel);
+        for _ in 0..POLLS_MAX {
+            if state
+                .compare_exchange(WOKEN, RUNNING, both, Ordering::Acquire)
+                .is_err()
+            {
+                return false;
+            }
+            if self.poll_future(waker) {
+                state.store(ENDED, Ordering::Release);
+                return true;
+            }
+            if state.fetch_and(!RUNNING, both) & WOKEN == 0 {
+                return false;
+            }
+            if !self.is_eager {
+                break;
+            }
+        }
+        // Perhaps it wants to let others have the thread.
+        self.host.wake();
+        false
+    }
+
+    /// Returns whether it has ended.
+    fn poll_future(&self, waker: &Waker) -> bool {
+        let mut stage = self.stage();
+        let mut context = Context::from_waker(waker);
+        let polled = catch_unwind(AssertUnwindSafe(|| {
+            if let Stage::Pending(future) = &mut *stage
+                && let Poll::Ready(output) = future.as_mut().poll(&mut context)
+            {
+                *stage = Stage::Ended(Ok(output));
+            }
+        }));
+        if let Err(panic) = polled {
+            *stage = Stage::Ended(Err(panic));
+        }
+        !matches!(*stage, Stage::Pending(_))
+    }
+}
+
+impl<F: Future<Output: Send> + Send + 'static> Run for Task<F> {
+    fn run_here(self: Arc<Self>) {
+        let _entered = self.runtime.enter();
+        if self.poll(&Waker::from(Arc::clone(&self))) {
+            self.host.wake();
+        }
+    }
+
+    fn leave_to_runtime(&self) {
+        self.host.wake();
+    }
+}
+
+impl<F: Future<Output: Send> + Send + 'static> Wake for Task<F> {
+    fn wake(self: Arc<Self>) {
+        self.wake_by_ref();
+    }
+
+    fn wake_by_ref(self: &Arc<Self>) {
+        if self.state.fetch_or(WOKEN, Ordering::AcqRel) != 0 {
+            // A poll is coming, or the thread that is at it sees to the next.
+            return;
+        }
+        let take_on = |scope: &RefCell<Scope>| {
+            let Scope { places, waiting } = &mut *scope.borrow_mut();
+            let places = places.as_mut().filter(|_| waiting.len() < WAITING_MAX)?;
+            *places = places.checked_sub(1)?;
+            waiting.push_back(Arc::clone(self) as Arc<dyn Run>);
+            Some(())
+        };
+        // A thread that is ending has no scope.
+        if !self.is_eager || SCOPE.try_with(take_on) != Ok(Some(())) {
+            self.host.wake();
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests;
