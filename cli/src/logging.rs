@@ -20,10 +20,10 @@ use crate::telemetry::Telemetry;
 
 /// The variable that Rust programs are told by what to log.
 const RUST_LOG: &str = "RUST_LOG";
-/// What the consensus library and its log tell unless a filter names them: nothing of each step or each flush, which would
+/// What the consensus library tells unless a filter names it: nothing of each step, which would
 /// fill a disk, nor of each heartbeat that a voter which is down does not answer. What fails there is an error of Tidemark's
 /// own, told once and with its cause; the library would tell of it again, and at each stop of each call that was cut short.
-const LIBRARIES: &str = "openraft=off,raft_log=warn,chunked_wal=warn";
+const LIBRARIES: &str = "openraft=off";
 /// Lines that wait to be written, at most: some megabytes.
 const LINES_MAX: usize = 16_384;
 /// The thread that writes them.
@@ -134,8 +134,6 @@ mod tests {
         tracing::subscriber::with_default(subscriber, || {
             tracing::info!(target: "tidemark_primary::cell", "ours");
             tracing::info!(target: "openraft::core", "consensus");
-            tracing::info!(target: "raft_log::raft_log::state_machine", "flush");
-            tracing::info!(target: "chunked_wal::wal", "segment");
         });
         let written = written.0.lock().unwrap().clone();
         let written = String::from_utf8(written).unwrap();
@@ -148,8 +146,7 @@ mod tests {
             assert_eq!(lines(text), ["ours"], "{text}");
         }
         assert_eq!(lines("warn,openraft=info"), ["consensus"]);
-        let all = "info,openraft=info,raft_log=info,chunked_wal=info";
-        assert_eq!(lines(all), ["ours", "consensus", "flush", "segment"]);
+        assert_eq!(lines("info,openraft=info"), ["ours", "consensus"]);
         assert!(filter("info,=").is_err());
     }
 }

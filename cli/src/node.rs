@@ -193,6 +193,8 @@ async fn run_primary(
         engine: environment.engine(config),
         answer: config.answer(),
         persist_every_bytes: config.checkpoint_every_bytes,
+        // The log is cut by whole segments, and keeps a few for reuse.
+        log_segment_bytes: (config.checkpoint_every_bytes / 4).clamp(1 << 20, 64 << 20),
         idle_wait: config.idle_wait,
         open_max: config.open_databases,
         history: config.history,

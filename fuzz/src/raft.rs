@@ -6,12 +6,13 @@ use crate::Check;
 use crate::memory::bounded;
 
 /// What the first byte of an input chooses from.
-pub(crate) const DECODERS: [(&str, Check); 5] = [
+pub(crate) const DECODERS: [(&str, Check); 6] = [
     ("request", fuzzing::request),
     ("answer", fuzzing::answer),
     ("entry", fuzzing::entry),
     ("vote", fuzzing::vote),
     ("identity", fuzzing::identity),
+    ("record", fuzzing::log_record),
 ];
 
 /// The first byte says what the others are.

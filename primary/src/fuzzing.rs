@@ -8,7 +8,9 @@ use bytes::Bytes;
 use crate::chain::Chain;
 use crate::pipeline;
 
-pub use crate::consensus::fuzzing::{answer, applied, entry, identity, request, samples, vote};
+pub use crate::consensus::fuzzing::{
+    answer, applied, entry, identity, log_record, request, samples, vote,
+};
 pub use crate::install::fuzzing::{image, images};
 
 /// The file `chain`, which is also the manifest of a state for another voter.

@@ -20,7 +20,7 @@ const LOG_LINES_SHOWN: usize = 60;
 /// What ends a process that ends itself.
 const SIGABRT: i32 = 6;
 /// What nodes log.
-const LOG_FILTER: &str = "info,openraft=warn,raft_log=warn,chunked_wal=warn";
+const LOG_FILTER: &str = "info,openraft=warn";
 
 /// A node, running or not. It keeps its address and its directory over restarts.
 #[derive(Debug)]

@@ -9,6 +9,7 @@ use openraft::{RaftTypeConfig, alias};
 use super::Member;
 use super::completion::Completion;
 use super::proposal::Proposal;
+use super::runtime::Runtime;
 
 /// The cell's type configuration.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Default)]
@@ -25,7 +26,7 @@ impl RaftTypeConfig for Cell {
     type Vote = Vote<Self::LeaderId>;
     type Payload = EntryPayload<Proposal, u64, Member>;
     type Entry = Entry<CommittedLeaderId, Self::Payload>;
-    type AsyncRuntime = openraft::TokioRuntime;
+    type AsyncRuntime = Runtime;
     type Responder<T>
         = Completion<T>
     where

@@ -7,7 +7,8 @@ use tidemark_protocol::transaction::TRANSACTION_BYTES_MAX;
 use tidemark_protocol::{Incarnation, NodeId};
 
 use super::error::ConsensusError;
-use super::log_store::{LogOptions, READ_BYTES_MAX, SEGMENT_BYTES_MIN};
+use super::log::{LogOptions, SEGMENT_BYTES_MIN};
+use super::log_store::READ_BYTES_MAX;
 
 const LOG_CACHE_BYTES: u64 = 64 << 20;
 const LOG_CACHE_ENTRIES: u64 = 16 << 10;
@@ -41,9 +42,9 @@ pub(crate) struct ConsensusConfig {
     pub(crate) directory: PathBuf,
     /// Which life of its disk this is. The log's membership must know this node by it, or not at all.
     pub(crate) incarnation: Incarnation,
-    /// Payloads of closed segments kept in memory, in bytes. Default 64 MiB.
+    /// Durable payloads kept in memory, in bytes. Default 64 MiB.
     pub(crate) log_cache_bytes: u64,
-    /// Payloads of closed segments kept in memory, in number. Default 16,384.
+    /// Durable payloads kept in memory, in number. Default 16,384.
     pub(crate) log_cache_entries: u64,
     /// Size of a log segment, the unit in which the log is purged. Default 64 MiB, at least 1 MiB.
     pub(crate) log_segment_bytes: u64,

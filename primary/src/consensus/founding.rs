@@ -19,8 +19,8 @@ use super::disk::Disk;
 use super::error::ConsensusError;
 use super::failure::Failure;
 use super::fence::Fence;
+use super::log::synced;
 use super::log_store::LogStore;
-use super::synced;
 use super::{LogIndex, Member};
 
 /// The entry behind which such a log begins. It never was one.

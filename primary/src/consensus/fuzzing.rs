@@ -4,11 +4,11 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::fmt::Debug;
 
 use bytes::Bytes;
+use codeq::{Decode, Encode};
 use openraft::EntryPayload;
 use openraft::raft::{
     AppendEntriesRequest, AppendEntriesResponse, TransferLeaderRequest, VoteRequest, VoteResponse,
 };
-use raft_log::codeq::{Decode, Encode};
 use tidemark_protocol::transaction::TransactionBuilder;
 use tidemark_protocol::{
     DatabaseId, Epoch, Incarnation, NodeId, PAGE_SIZE, PageNo, Position, Seq, StateChecksum,
@@ -20,9 +20,10 @@ use super::cell::{
     CellEntry, CellPayload, CellSnapshot, CellVote, CommittedLeaderId, LogId, Membership,
     SnapshotMeta, StoredMembership,
 };
+use super::log::{LogState, Record, Salt};
 use super::parts::Part;
 use super::proposal::Proposal;
-use super::records::{LogIdentity, StoredPayload, StoredVote};
+use super::records::{LogIdentity, StoredLogId, StoredPayload, StoredVote};
 use super::snapshot::{Content, Receipt};
 use super::wire::{Answer, Request};
 use super::{Command, Member, parts};
@@ -58,6 +59,27 @@ pub fn vote(bytes: &[u8]) {
 /// Whose log it is.
 pub fn identity(bytes: &[u8]) {
     record::<LogIdentity>(bytes);
+}
+
+/// A record in a segment of the log: as it is, and with a salt and the right CRC after it.
+pub fn log_record(bytes: &[u8]) {
+    let salt = Salt(7);
+    let seal = [salt.0, salt.crc(bytes)].map(u32::to_be_bytes);
+    for bytes in [bytes, &[bytes, seal.as_flattened()].concat()] {
+        let Ok((record, _)) = Record::decode(bytes, &mut None) else {
+            continue;
+        };
+        let mut written = Vec::new();
+        record
+            .encode(salt, &mut written)
+            .expect("what was read can be written");
+        assert_eq!(
+            record.bytes().expect("it was written"),
+            written.len() as u64
+        );
+        let again = Record::decode(&written, &mut Some(salt)).expect("it can be read");
+        assert_eq!(again, (record, written.len()));
+    }
 }
 
 /// The file `applied`.
@@ -101,6 +123,18 @@ pub fn samples() -> Vec<(&'static str, Vec<u8>)> {
         manifest: Bytes::from_static(b"manifest"),
     };
     samples.push(("applied", applied.encode().expect("a note")));
+    let id = StoredLogId { term: 3, index: 99 };
+    let state = LogState {
+        last: Some(id),
+        identity: Some(LogIdentity { node: NodeId(5) }),
+        ..LogState::default()
+    };
+    let blank = StoredPayload(EntryPayload::Blank);
+    for record in [Record::State(state), Record::Entry(id, blank)] {
+        let mut bytes = Vec::new();
+        record.encode(Salt(1), &mut bytes).expect("a record");
+        samples.push(("record", bytes));
+    }
     samples
 }
 

@@ -8,6 +8,8 @@ use std::time::Duration;
 use bytes::Bytes;
 use openraft::async_runtime::WatchReceiver;
 use openraft::errors::{Fatal, InitializeError, LinearizableReadError, RaftError};
+use openraft::metrics::RaftServerMetrics;
+use openraft::type_config::alias::WatchReceiverOf;
 use openraft::{Instant as _, Raft, RaftLogReader, RaftMetrics, ReadPolicy, ServerState};
 use tidemark_protocol::{Incarnation, NodeId, Term};
 use tokio::runtime::Handle;
@@ -50,6 +52,8 @@ pub(super) struct Inner {
     pub(super) node: NodeId,
     incarnation: Incarnation,
     pub(super) raft: Raft<Cell, StateMachine>,
+    /// Who leads and who votes. Kept, because each read looks at it.
+    pub(super) server: WatchReceiverOf<Cell, RaftServerMetrics<Cell>>,
     pub(super) log: LogStore,
     pub(super) disk: Disk,
     /// Proposals come from threads of their own.
@@ -209,6 +213,7 @@ impl Consensus {
                 node: config.node,
                 incarnation: config.incarnation,
                 raft,
+                server: server.clone(),
                 log,
                 disk,
                 runtime: Handle::current(),
@@ -621,10 +626,7 @@ async fn open(
         let applied = applied.map_err(|source| ConsensusError::Applied { path, source })?;
         options.is_used = applied.last.is_some();
         let log = LogStore::open(&options, slow, fence, failure)?;
-        let purged = log.purged().map_err(|source| ConsensusError::Log {
-            path: options.directory.clone(),
-            source,
-        })?;
+        let purged = log.purged();
         if purged > applied.last {
             let index = |log_id: Option<LogId>| log_id.map(|id| LogIndex(id.index));
             let (purged, durable) = (index(purged), index(applied.last));

@@ -8,23 +8,20 @@
 //! entry on that was not purged. What lies behind, and is torn, the next start cuts off. Where `log.synced` tells nothing, a
 //! length that changed is told from a record that was being written when the process was killed: behind that comes nothing.
 
-use std::cmp::Ordering;
 use std::collections::BTreeMap;
 use std::io;
 use std::path::{Path, PathBuf};
 
 use bytes::Bytes;
 use openraft::EntryPayload;
-use raft_log::codeq::Decode;
-use raft_log::{RaftLogAction, RaftLogRecord, WALRecord};
 use tidemark_engine::Finding;
 use tidemark_protocol::NodeId;
 
 use super::applied::Applied;
 use super::cell::Membership;
-use super::log_tail::{begins, segments};
-use super::records::{Records, StoredLogId, StoredVote};
-use super::synced::{self, Synced};
+use super::log::synced::{self, Synced};
+use super::log::{LogState, Record, Salt, segment};
+use super::records::StoredLogId;
 
 /// How far behind a record that does not fit the next is looked for: further than any record is long.
 const LOOK_AHEAD: usize = 8 << 20;
@@ -46,16 +43,6 @@ pub(crate) struct LogSeen {
     pub(crate) manifest: Option<Bytes>,
 }
 
-/// Where a log stands behind a record.
-#[derive(Clone, PartialEq, Debug, Default)]
-struct State {
-    vote: Option<StoredVote>,
-    last: Option<StoredLogId>,
-    committed: Option<StoredLogId>,
-    purged: Option<StoredLogId>,
-    node: Option<NodeId>,
-}
-
 /// Looks at the log in a node's directory.
 pub(crate) fn inspect_log(directory: &Path, node: NodeId) -> LogSeen {
     let mut seen = LogSeen::default();
@@ -74,7 +61,8 @@ pub(crate) fn inspect_log(directory: &Path, node: NodeId) -> LogSeen {
         mut membership,
         ..
     } = followed;
-    if let Some(got) = state.node.filter(|got| *got != node) {
+    let owner = state.identity.map(|identity| identity.node);
+    if let Some(got) = owner.filter(|got| *got != node) {
         let expected = format!("the log of node {node}");
         seen.findings
             .push(Finding::damage(&log, 0, format!("of node {got}"), expected));
@@ -120,7 +108,7 @@ fn of_ours(path: &Path, error: &io::Error) -> Finding {
 /// What came of following the log.
 #[derive(Debug, Default)]
 struct Followed {
-    state: State,
+    state: LogState,
     /// The newest.
     membership: Option<Membership>,
     /// The last entry before the first segment, if that says so.
@@ -135,7 +123,7 @@ fn follow(log: &Path, applied: Option<&Applied>, seen: &mut LogSeen) -> Followed
         ..Followed::default()
     };
     let told = synced(log, seen);
-    let mut files = match segments(log) {
+    let mut files = match segment::list(log) {
         Ok(segments) => segments,
         // A node that was made and never started, or one that lost its log.
         Err(error) if error.kind() == io::ErrorKind::NotFound => Vec::new(),
@@ -146,8 +134,7 @@ fn follow(log: &Path, applied: Option<&Applied>, seen: &mut LogSeen) -> Followed
     };
     begun(&mut files, told, seen);
     let mut ends: Option<u64> = None;
-    for (number, path) in files.iter().enumerate() {
-        let begins = begins(path);
+    for (number, &(begins, ref path)) in files.iter().enumerate() {
         let bytes = match std::fs::read(path) {
             Ok(bytes) => bytes,
             Err(error) => {
@@ -174,6 +161,7 @@ fn follow(log: &Path, applied: Option<&Applied>, seen: &mut LogSeen) -> Followed
             path,
             bytes: &bytes,
             begins,
+            salt: None,
             is_last: number + 1 == files.len(),
             is_first: number == 0,
             synced: told,
@@ -187,16 +175,16 @@ fn follow(log: &Path, applied: Option<&Applied>, seen: &mut LogSeen) -> Followed
 }
 
 /// Takes off the end what a start removes: segments that were begun, and of whose first record nothing was synced.
-fn begun(files: &mut Vec<PathBuf>, synced: Option<u64>, seen: &mut LogSeen) {
-    while let Some(path) = files.last() {
-        if synced.is_some_and(|synced| begins(path) < synced) {
+fn begun(files: &mut Vec<(u64, PathBuf)>, synced: Option<u64>, seen: &mut LogSeen) {
+    while let Some((begins, path)) = files.last() {
+        if synced.is_some_and(|synced| *begins < synced) {
             return;
         }
         // What cannot be read is told where it is followed.
         let Ok(bytes) = std::fs::read(path) else {
             return;
         };
-        let is_begun = match decode(&bytes) {
+        let is_begun = match Record::decode(&bytes, &mut None) {
             Ok(_) => false,
             Err(error) => {
                 let is_short = error.kind() == io::ErrorKind::UnexpectedEof;
@@ -216,14 +204,14 @@ fn begun(files: &mut Vec<PathBuf>, synced: Option<u64>, seen: &mut LogSeen) {
 /// Tells what was synced and is not there, though all that is there may fit.
 fn missing(
     log: &Path,
-    files: &[PathBuf],
+    files: &[(u64, PathBuf)],
     ends: Option<u64>,
     synced: Option<u64>,
     applied: Option<&Applied>,
     followed: &Followed,
     seen: &mut LogSeen,
 ) {
-    let (Some(first), Some(last)) = (files.first(), files.last()) else {
+    let (Some((_, first)), Some((begins, last))) = (files.first(), files.last()) else {
         let synced = synced.map(|synced| format!("up to byte {synced}, which were synced"));
         let applied = applied.and_then(|applied| applied.last);
         let applied = applied.map(|last| format!("with entry {}, which was applied", last.index));
@@ -239,7 +227,7 @@ fn missing(
     {
         let found = format!("the end of the log, at byte {ends} of all segments");
         let expected = format!("records up to byte {synced}, which were synced");
-        let offset = ends.saturating_sub(begins(last));
+        let offset = ends.saturating_sub(*begins);
         let finding = Finding::damage(last, offset, found, expected);
         seen.findings.push(finding);
     }
@@ -264,7 +252,7 @@ fn synced(log: &Path, seen: &mut LogSeen) -> Option<u64> {
 impl Followed {
     /// What comes next is not known: neither is where the log stands behind it.
     fn lost(&mut self) {
-        self.state = State::default();
+        self.state = LogState::default();
         self.is_known = false;
     }
 }
@@ -275,6 +263,8 @@ struct Walk<'a> {
     bytes: &'a [u8],
     /// The offset of its first byte.
     begins: u64,
+    /// That of its first whole record.
+    salt: Option<Salt>,
     is_last: bool,
     is_first: bool,
     /// Up to which offset the log was synced, at least.
@@ -287,7 +277,7 @@ impl Walk<'_> {
     fn all(&mut self) {
         let mut at = 0;
         while at < self.bytes.len() {
-            match decode(&self.bytes[at..]) {
+            match Record::decode(&self.bytes[at..], &mut self.salt) {
                 Ok((record, length)) => {
                     self.record(&record, at);
                     at += length;
@@ -311,118 +301,53 @@ impl Walk<'_> {
         let is_unfinished = self.is_last
             && match self.synced {
                 Some(synced) => self.begins + at as u64 >= synced,
-                None => looks_unfinished(rest, error),
+                None => looks_unfinished(rest, self.salt, error),
             };
         if is_unfinished {
-            let found = format!("{} bytes of a record", rest.len());
-            let finding = Finding::damage(self.path, at as u64, found, "its end").unfinished();
+            let found = format!("{} bytes after the last whole record", rest.len());
+            let finding = Finding::damage(self.path, at as u64, found, "the end").unfinished();
             self.seen.findings.push(finding);
             return None;
         }
         let found = format!("no record: {error}");
         self.damage(at, found, "a record whose CRC fits");
         self.followed.lost();
-        next_record(rest).map(|next| at + next)
+        next_record(rest, self.salt).map(|next| at + next)
     }
 
-    fn record(&mut self, record: &RaftLogRecord<Records>, at: usize) {
+    fn record(&mut self, record: &Record, at: usize) {
         self.seen.records += 1;
-        match record {
-            WALRecord::Checkpoint(found) => {
-                let state = State {
-                    vote: found.vote().cloned(),
-                    last: found.last().copied(),
-                    committed: found.committed().copied(),
-                    purged: found.purged().copied(),
-                    node: found.user_data.as_ref().map(|identity| identity.node),
-                };
-                if self.is_first && at == 0 {
-                    self.followed.before = state.last;
-                }
-                let known = &self.followed.state;
-                if at == 0 && !self.is_first && self.followed.is_known && state != *known {
-                    let (found, expected) = (format!("{state:?}"), format!("{known:?}"));
-                    self.damage(at, found, expected);
-                }
-                self.followed.state = state;
-                self.followed.is_known = true;
-            }
-            WALRecord::Action(action) => self.action(action, at),
+        // After damage the last entry is not known, until the next one comes.
+        let is_unclear = !self.followed.is_known && self.followed.state.last.is_none();
+        if !is_unclear && let Err(misfit) = self.followed.state.check(record) {
+            self.damage(at, misfit.found, misfit.expected);
         }
-    }
-
-    fn action(&mut self, action: &RaftLogAction<Records>, at: usize) {
-        match action {
-            RaftLogAction::SaveVote(vote) => {
-                let goes_back = |known: &StoredVote| {
-                    !matches!(
-                        vote.partial_cmp(known),
-                        Some(Ordering::Equal | Ordering::Greater)
-                    )
-                };
-                if self.followed.state.vote.as_ref().is_some_and(goes_back) {
-                    let expected = format!("one not before {:?}", self.followed.state.vote);
-                    self.damage(at, format!("{vote:?}"), expected);
-                }
-                self.followed.state.vote = Some(vote.clone());
+        if let Record::State(state) = record {
+            let known = &self.followed.state;
+            if at == 0 && self.is_first {
+                self.followed.before = state.last;
+            } else if at == 0 && self.followed.is_known && state != known {
+                self.damage(at, format!("{state:?}"), format!("{known:?}"));
             }
-            RaftLogAction::Append(id, payload) => {
-                if let Some(last) = self.followed.state.last
-                    && (id.index != last.index + 1 || id.term < last.term)
-                {
-                    self.damage(
-                        at,
-                        format!("entry {id:?}"),
-                        format!("the one behind {last:?}"),
-                    );
-                }
-                self.followed.state.last = Some(*id);
-                if let EntryPayload::Membership(membership) = &payload.0 {
-                    self.followed.membership = Some(membership.clone());
-                }
-            }
-            RaftLogAction::Commit(id) => {
-                let beyond = self.followed.state.last.is_some_and(|last| *id > last);
-                if beyond || Some(*id) < self.followed.state.committed {
-                    let State {
-                        committed, last, ..
-                    } = &self.followed.state;
-                    let expected = format!("between {committed:?} and {last:?}");
-                    self.damage(at, format!("committed {id:?}"), expected);
-                }
-                self.followed.state.committed = Some(*id);
-            }
-            RaftLogAction::TruncateAfter(kept) => {
-                if *kept < self.followed.state.committed {
-                    let expected = format!("at least {:?}", self.followed.state.committed);
-                    self.damage(at, format!("truncated to {kept:?}"), expected);
-                }
-                self.followed.state.last = self.followed.state.last.min(*kept);
-            }
-            RaftLogAction::PurgeUpto(id) => {
-                self.followed.state.purged = self.followed.state.purged.max(Some(*id));
-                self.followed.state.last = self.followed.state.last.max(Some(*id));
-            }
+            self.followed.is_known = true;
         }
+        if let Record::Entry(_, payload) = record
+            && let EntryPayload::Membership(membership) = &payload.0
+        {
+            self.followed.membership = Some(membership.clone());
+        }
+        self.followed.state.apply(record);
     }
 }
 
 /// Whether a record that does not fit was being written, as far as it and what follows tell.
-fn looks_unfinished(rest: &[u8], error: &io::Error) -> bool {
+fn looks_unfinished(rest: &[u8], salt: Option<Salt>, error: &io::Error) -> bool {
     let is_short = error.kind() == io::ErrorKind::UnexpectedEof && !fits_to_the_end(rest);
-    let is_zero = rest.iter().all(|byte| *byte == 0);
-    (is_short || is_zero) && next_record(rest).is_none()
-}
-
-/// The record that begins here, and its length.
-fn decode(bytes: &[u8]) -> io::Result<(RaftLogRecord<Records>, usize)> {
-    let mut rest = bytes;
-    let record = RaftLogRecord::<Records>::decode(&mut rest)?;
-    Ok((record, bytes.len() - rest.len()))
+    (is_short || segment::is_unused(rest, salt)) && next_record(rest, salt).is_none()
 }
 
 /// Where the next whole record begins, behind the first byte.
-fn next_record(bytes: &[u8]) -> Option<usize> {
+fn next_record(bytes: &[u8], mut salt: Option<Salt>) -> Option<usize> {
     let near = &bytes[..bytes.len().min(LOOK_AHEAD)];
     let starts = near.windows(4).enumerate().skip(1);
     // Types are few: most places are out of the question.
@@ -431,7 +356,7 @@ fn next_record(bytes: &[u8]) -> Option<usize> {
         .by_ref()
         .take(TRIES_MAX)
         .map(|(at, _)| at)
-        .find(|at| decode(&bytes[*at..]).is_ok())
+        .find(|at| Record::decode(&bytes[*at..], &mut salt).is_ok())
 }
 
 /// Whether the rest of a file is one record, but for what says how long it is: then it was written to its end. Of a
@@ -439,10 +364,13 @@ fn next_record(bytes: &[u8]) -> Option<usize> {
 fn fits_to_the_end(rest: &[u8]) -> bool {
     const SHORT: usize = 512;
     const LENGTH_AT: usize = 4 + 16 + 1;
-    let Some((covered, crc)) = rest.split_last_chunk::<8>() else {
+    let Some((rest, crc)) = rest.split_last_chunk() else {
         return false;
     };
-    let crc = u64::from_be_bytes(*crc);
+    let Some((covered, salt)) = rest.split_last_chunk() else {
+        return false;
+    };
+    let (salt, crc) = (Salt(u32::from_be_bytes(*salt)), u32::from_be_bytes(*crc));
     let mut bytes = covered.to_vec();
     let mut fits_with = |at: usize, piece: &[u8]| {
         let Some(place) = bytes.get_mut(at..at + piece.len()) else {
@@ -450,7 +378,7 @@ fn fits_to_the_end(rest: &[u8]) -> bool {
         };
         let before = place.to_vec();
         place.copy_from_slice(piece);
-        let fits = u64::from(crc32fast::hash(&bytes)) == crc;
+        let fits = salt.crc(&bytes) == crc;
         bytes[at..at + piece.len()].copy_from_slice(&before);
         fits
     };

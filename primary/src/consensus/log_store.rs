@@ -1,84 +1,50 @@
-//! openraft's log and vote storage, on raft-log.
+//! openraft's log and vote storage, on our [`super::log`].
 //!
-//! raft-log keeps records in order in memory, writes and fsyncs them on one thread, and calls back. This
-//! adapter decides when it flushes: at most one flush is on its way, and what is appended meanwhile goes with
-//! the next (`flush` below). That is group commit without a timer: an idle log flushes at once, a busy one
-//! collects as long as the disk takes. raft-log's own way, a fixed wait before each fsync, is off. After a slow
-//! flush of several entries there is a short pause, see [`flushing::LINGER_FROM`]. Measured in
-//! `docs/decisions/0004-log-flush.md`.
-//!
-//! Votes, truncations, purges and commit marks go through the same ordered stream as entries.
-//!
-//! When a segment is full, raft-log makes the next file and syncs the directory, which takes as long as the disk has
-//! other work. That happens on a thread of its own, see [`segment`]: what is written meanwhile is kept in order, and who
-//! reads waits.
+//! Writes change memory alone, in one order: entries, votes, truncations, purges and commit marks. [`flushing`] makes them
+//! durable on other threads, and calls back. So openraft's core, which also answers heartbeats, waits for no write.
 //!
 //! Invariants:
 //!
 //! - Who reads after `append` has returned finds the entry. It is durable when its callback is called.
 //! - A vote is durable when `save_vote` returns, and the [`Fence`] has seen it before.
 //! - An error is final: the store refuses everything afterwards, and the node's process ends. A failed write
-//!   or fsync, for lack of space or worse, is never tried again on the same bytes; the next start begins by
-//!   making the end of the log durable, see [`log_tail`].
-//!
-//! Traps: the callback runs on the flush thread and takes this store's lock, so nothing that holds the lock
-//! may wait for that thread. It could only be made to by filling raft-log's queue of [`opening::QUEUE_REQUESTS`] or
-//! [`opening::QUEUE_BYTES`], hence `append` goes in pieces and waits without the lock while much is on its way to the
-//! disk ([`ahead_bytes_max`]). Dropping raft-log joins the thread, so only `Owner` does.
+//!   or fsync, for lack of space or worse, is never tried again on the same bytes. The next start begins by
+//!   making the end of the log durable.
 
-mod disposal;
 mod flushing;
-mod opening;
-mod segment;
 
-use std::collections::VecDeque;
 use std::fmt;
 use std::fmt::Debug;
 use std::io;
 use std::ops::{Bound, RangeBounds};
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Arc, Condvar, Mutex, MutexGuard, PoisonError, mpsc};
-use std::time::{Duration, Instant};
+use std::sync::{Arc, Condvar, Mutex, MutexGuard, PoisonError};
+use std::time::Duration;
 
 use futures_util::{Stream, StreamExt, stream};
 use openraft::entry::RaftEntry;
 use openraft::storage::{IOFlushed, RaftLogStorage};
 use openraft::{LogState, OptionalSend, RaftLogReader};
-use raft_log::RaftLog;
-use raft_log::api::raft_log_writer::RaftLogWriter;
 use tidemark_protocol::Term;
-use tokio::sync::{Notify, oneshot, watch};
+use tokio::sync::{Notify, oneshot};
 
+use self::flushing::{Flushing, Waiting};
 use super::cell::{Cell, CellEntry, CellVote, LogId};
 use super::disk::SlowDisk;
 use super::error::ConsensusError;
 use super::failure::{Failure, Fatal};
 use super::fence::Fence;
 use super::flushes::Flushes;
-use super::log_tail;
-use super::records::{Records, StoredLogId, StoredPayload, StoredVote, damaged};
-use super::synced::Synced;
-
-pub(super) use self::flushing::OnFlushed;
-use self::flushing::{Flushed, Waiting};
-pub(super) use self::opening::LogOptions;
-use self::opening::{
-    ahead_bytes_max, begins_where_purged, create_directory, identify, raft_log_config,
-    synced_before,
-};
-use self::segment::{PutOff, full_at};
-use crate::sabotage;
+use super::log::{self, Contents, Files, LogOptions, Record};
+use super::records::{StoredLogId, StoredPayload, StoredVote, damaged};
 
 /// Most bytes read from the log in one go, unless a single entry is larger: what one message to a follower
 /// carries. An entry is hardly larger, see [`super::ConsensusConfig::entry_bytes_max`].
 pub(super) const READ_BYTES_MAX: usize = 4 << 20;
 /// Most entries read from the log in one go.
 const READ_ENTRIES_MAX: u64 = 1024;
-/// Smallest segment: each is a file.
-pub(super) const SEGMENT_BYTES_MIN: u64 = 1 << 20;
-/// Most bytes appended under one lock, unless a single entry is larger. Other tasks of the thread get their turn
-/// after so many.
-const PIECE_BYTES: u64 = 1 << 20;
+/// Bytes that may wait for the disk. Above that `append` waits too.
+const UNFLUSHED_BYTES_MAX: u64 = 512 << 20;
 
 /// The log. Clones share it.
 #[derive(Clone)]
@@ -91,44 +57,27 @@ pub(super) struct LogStore {
 struct Owner(Arc<Shared>);
 
 struct Shared {
+    /// Locked during a flush, and before `state`. `None` once the log is closed, or has failed.
+    files: Mutex<Option<Files>>,
     state: Mutex<State>,
-    /// Payload bytes appended and not yet flushed.
+    /// Of each of its threads. Told when a flush is wanted, and when the log is closed.
+    wanted: [Condvar; 2],
+    /// Told when a flush has ended, and when the log is closed.
+    flushed: Notify,
+    /// [`Contents::unsynced_bytes`], for those who need no lock.
     unflushed_bytes: AtomicU64,
     flushes: Flushes,
-    /// Where it is told how far the log was flushed.
-    synced: Synced,
-    /// The same, for `append`: offset of the end of what was flushed. The highest there is once nothing will be.
-    flushed: watch::Sender<u64>,
-    /// Offset of the end of what was written.
-    ends: AtomicU64,
-    /// Payload bytes that wait for the log to be back, see [`segment`].
-    put_off_bytes: AtomicU64,
-    /// How far `ends` and `put_off_bytes` may be ahead of `flushed` before `append` waits.
-    ahead_bytes_max: u64,
-    /// Told when the log is back: to tasks, and to threads.
-    back: Notify,
-    is_back: Condvar,
-    segment_bytes: u64,
     slow_disk: Option<Arc<dyn SlowDisk>>,
     fence: Fence,
     failure: Failure,
 }
 
 struct State {
-    /// None while it is `away`, and once closed.
-    log: Option<RaftLog<Records>>,
-    /// What is left to do for the thread that has the log, to begin a segment.
-    away: Option<VecDeque<PutOff>>,
-    /// Offset at which the open segment is full.
-    full_at: u64,
-    /// As they were when the log went away.
-    figures: LogFigures,
-    /// A flush is on its way, and its callback will look at `wanted`.
-    flushing: bool,
-    /// Something was written since that flush began.
-    wanted: bool,
+    log: Contents,
+    is_closed: bool,
     /// Who waits for the next flush.
     waiting: Waiting,
+    flushing: Flushing,
 }
 
 /// What the log knows about itself.
@@ -154,75 +103,53 @@ impl LogStore {
         fence: Fence,
         failure: Failure,
     ) -> Result<Self, ConsensusError> {
-        let path = &options.directory;
-        let open = || {
-            create_directory(path)?;
-            let known = log_tail::Known {
-                synced: synced_before(path)?,
-                is_used: options.is_used,
-            };
-            log_tail::settle(path, known)?;
-            let mut log = RaftLog::<Records>::open(Arc::new(raft_log_config(options)?))?;
-            begins_where_purged(&log)?;
-            let got = identify(&mut log, options.node)?;
-            let end = sync(&mut log)?;
-            let synced = Synced::begin(path, end)?;
-            Ok((log, got, synced, end))
-        };
+        let path = || options.directory.clone();
         let failed = |source| ConsensusError::Log {
-            path: path.clone(),
+            path: path(),
             source,
         };
-        let (log, got, synced, end) = open().map_err(failed)?;
-        if got != options.node {
-            let expected = options.node;
+        let (log, files) = log::open(options).map_err(failed)?;
+        let owner = log.state().identity.as_ref().map(|identity| identity.node);
+        if let Some(got) = owner.filter(|got| *got != options.node) {
             return Err(ConsensusError::ForeignLog {
-                path: path.clone(),
+                path: path(),
                 got,
-                expected,
+                expected: options.node,
             });
         }
-        if let Some(StoredVote(vote)) = log.log_state().vote() {
+        if let Some(StoredVote(vote)) = log.state().vote {
             fence.observe(Term(vote.leader_id.term));
         }
-        let segment_bytes = options.segment_bytes.max(SEGMENT_BYTES_MIN);
-        let state = State {
-            full_at: full_at(&log, segment_bytes),
-            log: Some(log),
-            away: None,
-            figures: LogFigures::default(),
-            flushing: false,
-            wanted: false,
-            waiting: Waiting::default(),
-        };
         let shared = Arc::new(Shared {
-            state: Mutex::new(state),
+            files: Mutex::new(Some(files)),
+            state: Mutex::new(State {
+                log,
+                is_closed: false,
+                waiting: Waiting::default(),
+                flushing: Flushing::default(),
+            }),
+            wanted: Default::default(),
+            flushed: Notify::new(),
             unflushed_bytes: AtomicU64::new(0),
             flushes: Flushes::default(),
-            synced,
-            flushed: watch::Sender::new(end),
-            ends: AtomicU64::new(end),
-            put_off_bytes: AtomicU64::new(0),
-            back: Notify::new(),
-            is_back: Condvar::new(),
-            segment_bytes,
-            ahead_bytes_max: ahead_bytes_max(options.segment_bytes),
             slow_disk,
             fence,
             failure,
         });
-        Ok(Self {
-            _owner: Arc::new(Owner(shared.clone())),
+        let store = Self {
+            _owner: Arc::new(Owner(Arc::clone(&shared))),
             shared,
-        })
+        };
+        store.shared.start_threads().map_err(failed)?;
+        Ok(store)
     }
 
-    /// Flushes what is left and gives the directory free. Blocks.
+    /// Flushes what is left and releases the directory. Blocks.
     pub(super) fn close(&self) {
         self.shared.close();
     }
 
-    /// Payload bytes appended and not yet flushed.
+    /// Bytes written and not yet flushed.
     pub(super) fn unflushed_bytes(&self) -> u64 {
         self.shared.unflushed_bytes.load(Ordering::Relaxed)
     }
@@ -233,135 +160,114 @@ impl LogStore {
     }
 
     /// Last entry purged.
-    pub(super) fn purged(&self) -> io::Result<Option<LogId>> {
-        let purged = |log: &mut RaftLog<Records>| Ok(log.log_state().purged().copied());
-        let purged = self.shared.lock_here().with(purged)?;
-        Ok(purged.map(LogId::from))
+    pub(super) fn purged(&self) -> Option<LogId> {
+        self.shared.lock().log.state().purged.map(LogId::from)
     }
 
     /// Cuts off a tail that contradicts `durable`: a peer's state took its place, and a crash came before
     /// the log had heard of it. The whole tail behind what is committed here, as its terms may be newer: what
     /// stayed of it in front of `durable` would pass for the end of the log.
     pub(super) fn cut_off_against(&self, durable: LogId) -> io::Result<()> {
-        self.write("truncate the log", 0, move |log, _| {
-            let state = log.log_state();
-            let index_of = |log_id: Option<&StoredLogId>| log_id.map(|log_id| log_id.index);
-            let last = index_of(state.last());
-            let kept = index_of(state.committed()).max(index_of(state.purged()));
-            let is_newer = state
-                .last()
-                .is_some_and(|last| last.term > durable.leader_id.term);
-            let index = durable.index;
-            let record = log.read(index, index.saturating_add(1)).next();
-            let contradicts = match record.transpose()? {
-                Some((kept, _)) => LogId::from(kept) != durable,
-                None => is_newer && last < Some(index),
+        self.write("truncate the log", |log, _| {
+            let durable = StoredLogId::from(&durable);
+            let state = log.state();
+            let index = |id: Option<StoredLogId>| id.map(|id| id.index);
+            let is_held = |id: &StoredLogId| Some(id.index) > index(state.purged);
+            let contradicts = match log.id_at(durable.index).filter(is_held) {
+                Some(held) => held != durable,
+                None => state
+                    .last
+                    .is_some_and(|last| last.term > durable.term && last.index < durable.index),
             };
-            let from = kept.map_or(0, |kept| kept + 1);
-            if contradicts && last >= Some(from) {
-                log.truncate(from)?;
+            if contradicts {
+                truncate(log, index(state.committed).max(index(state.purged)))?;
             }
             Ok(())
         })
     }
 
-    /// Last entry of the newest segment that is followed by at least `bytes` of log. None is told while a segment begins.
+    /// Last entry of the newest segment that is followed by at least `bytes` of log.
     pub(super) fn index_before(&self, bytes: u64) -> Option<u64> {
-        let index = |log: &mut RaftLog<Records>| {
-            let stat = log.stat();
-            let end = stat.open_chunk.global_end;
-            let mut far = stat
-                .closed_chunks
-                .iter()
-                .rev()
-                .filter(|segment| end.saturating_sub(segment.global_end) >= bytes);
-            Ok(far.find_map(|segment| segment.log_state.last().map(|last| last.index)))
-        };
-        self.shared.lock().with(index).ok().flatten()
+        self.shared.lock().log.index_before(bytes)
     }
 
     /// Bytes of all segments.
     pub(super) fn disk_bytes(&self) -> u64 {
-        let state = self.shared.lock();
-        let now = state.log.as_ref().map(RaftLog::on_disk_size);
-        now.unwrap_or(state.figures.disk_bytes)
+        self.shared.lock().log.bytes()
     }
 
     pub(super) fn figures(&self) -> LogFigures {
-        let state = self.shared.lock();
-        state.log.as_ref().map_or(state.figures, figures)
+        let totals = self.shared.flushes.totals();
+        let log = &self.shared.lock().log;
+        LogFigures {
+            disk_bytes: log.bytes(),
+            segments: log.segments(),
+            fsyncs: totals.count,
+            written_bytes: totals.bytes,
+            fsync_p50: totals.p50,
+            fsync_p99: totals.p99,
+            cache_bytes: log.cached_bytes(),
+            cache_misses: log.cache_misses(),
+        }
     }
 
     /// Entries from `start`, before `end`, at most [`READ_BYTES_MAX`] or one. Stops at the end of the log.
-    async fn read(&self, start: u64, end: u64, bound: ReadBound) -> io::Result<Vec<CellEntry>> {
-        if start >= end {
-            return Ok(Vec::new());
-        }
-        self.with(|log| {
-            let mut entries = Vec::new();
-            let mut bytes = 0;
-            for record in log.read(start, end) {
-                let (log_id, payload) = record?;
-                bytes += payload.cached_bytes();
-                let full =
-                    bytes > READ_BYTES_MAX as u64 || entries.len() as u64 >= READ_ENTRIES_MAX;
-                if bound == ReadBound::Batch && full && !entries.is_empty() {
-                    break;
-                }
-                entries.push(CellEntry {
-                    log_id: log_id.into(),
-                    payload: payload.0,
-                });
+    fn read(&self, start: u64, end: u64, bound: ReadBound) -> io::Result<Vec<CellEntry>> {
+        let mut entries = Vec::new();
+        let mut bytes = 0;
+        for record in self.shared.lock_open()?.log.read(start, end) {
+            let (log_id, payload) = record?;
+            bytes += payload.cached_bytes();
+            let full = bytes > READ_BYTES_MAX as u64 || entries.len() as u64 >= READ_ENTRIES_MAX;
+            if bound == ReadBound::Batch && full && !entries.is_empty() {
+                break;
             }
-            Ok(entries)
-        })
-        .await
-    }
-
-    /// Waits while so much is on its way to the disk that more might have to wait under the lock.
-    async fn room(&self) {
-        let shared = &*self.shared;
-        let ends = shared.ends.load(Ordering::Relaxed);
-        let ends = ends.saturating_add(shared.put_off_bytes.load(Ordering::Relaxed));
-        let has_room = |flushed: &u64| ends.saturating_sub(*flushed) <= shared.ahead_bytes_max;
-        // The sender is ours.
-        let _ = shared.flushed.subscribe().wait_for(has_room).await;
-    }
-
-    /// Uses the log, once it is here.
-    async fn with<T>(
-        &self,
-        use_log: impl FnOnce(&mut RaftLog<Records>) -> io::Result<T>,
-    ) -> io::Result<T> {
-        loop {
-            let back = self.shared.back.notified();
-            {
-                let mut state = self.shared.lock();
-                if state.away.is_none() {
-                    return state.with(use_log);
-                }
-            }
-            back.await;
+            entries.push(CellEntry {
+                log_id: log_id.into(),
+                payload: payload.0,
+            });
         }
+        Ok(entries)
     }
 
-    /// Does `write`, of so many payload bytes, then sees to it that it is flushed. Both may come later, see [`segment`].
+    /// Waits while more than `bytes_max` wait for the disk, unless they never get there.
+    async fn room(&self, bytes_max: u64) -> io::Result<()> {
+        while self.unflushed_bytes() > bytes_max {
+            let flushed = self.shared.flushed.notified();
+            self.shared.check()?;
+            if self.shared.lock_open()?.log.unsynced_bytes() > bytes_max {
+                flushed.await;
+            }
+        }
+        Ok(())
+    }
+
+    /// Does `write`, then sees to it that it is flushed.
     fn write(
         &self,
         action: &'static str,
-        bytes: u64,
-        write: impl FnOnce(&mut RaftLog<Records>, &mut Waiting) -> io::Result<()> + Send + 'static,
+        write: impl FnOnce(&mut Contents, &mut Waiting) -> io::Result<()>,
     ) -> io::Result<()> {
         let shared = &self.shared;
-        let mut state = shared.lock();
-        let written = if state.is_put_off(shared, bytes) {
-            state.put_off(shared, (action, bytes), write)
-        } else {
-            state.write(shared, write)
-        };
-        drop(state);
+        let written = shared.check().and_then(|()| {
+            let mut state = shared.lock_open()?;
+            let State { log, waiting, .. } = &mut *state;
+            write(log, waiting)?;
+            shared.want_flush(state);
+            Ok(())
+        });
         written.inspect_err(|error| shared.failure.set(action, error))
     }
+}
+
+/// Removes the entries after the one with this index, if there are any.
+fn truncate(log: &mut Contents, kept: Option<u64>) -> io::Result<()> {
+    if log.state().last.map(|last| last.index) <= kept {
+        return Ok(());
+    }
+    let missing = |index| damaged(format!("entry {index} is to stay, and is not in the log"));
+    let kept = kept.map(|index| log.id_at(index).ok_or_else(|| missing(index)));
+    log.write(Record::Truncated(kept.transpose()?))
 }
 
 /// How much a read may return.
@@ -375,100 +281,20 @@ enum ReadBound {
 
 impl Shared {
     fn lock(&self) -> MutexGuard<'_, State> {
-        // A panic under the lock leaves the log half-written at worst, which raft-log itself refuses next.
+        // A panic under the lock ends openraft's core or fails the flush, and with it the node.
         self.state.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    fn flush_and_wait(&self) -> io::Result<()> {
-        self.lock().with(|log| sync(log).map(drop))
-    }
-
-    /// What was written is flushed up to here: `append` may go on.
-    fn flushed(&self, end: u64) {
-        self.flushed
-            .send_if_modified(|flushed| end > std::mem::replace(flushed, end.max(*flushed)));
-    }
-
-    /// Nothing is flushed any more: whoever waits in `append` is to hear of it.
-    fn ended(&self) {
-        self.flushed(u64::MAX);
+    fn lock_open(&self) -> io::Result<MutexGuard<'_, State>> {
+        Some(self.lock())
+            .filter(|state| !state.is_closed)
+            .ok_or_else(closed)
     }
 
     /// Refuses once something has failed.
     fn check(&self) -> io::Result<()> {
         let failed = |fatal: Fatal| Err(io::Error::other(fatal.to_string()));
         self.failure.get().map_or(Ok(()), failed)
-    }
-
-    fn close(&self) {
-        let mut state = self.lock_here();
-        let log = state.log.take();
-        let waiting = std::mem::take(&mut state.waiting);
-        drop(state);
-        self.ended();
-        // Joins the flush thread, whose callbacks take the lock.
-        drop(log);
-        waiting.complete(&Err(closed()));
-    }
-}
-
-impl State {
-    fn with<T>(
-        &mut self,
-        use_log: impl FnOnce(&mut RaftLog<Records>) -> io::Result<T>,
-    ) -> io::Result<T> {
-        use_log(self.log.as_mut().ok_or_else(closed)?)
-    }
-
-    fn write(
-        &mut self,
-        shared: &Arc<Shared>,
-        write: impl FnOnce(&mut RaftLog<Records>, &mut Waiting) -> io::Result<()>,
-    ) -> io::Result<()> {
-        shared.check()?;
-        let log = self.log.as_mut().ok_or_else(closed)?;
-        write(log, &mut self.waiting)?;
-        shared.ends.store(end(log)?, Ordering::Relaxed);
-        self.flush_soon(shared)
-    }
-
-    /// Flushes all that was written: now, or after the flush that is on its way.
-    fn flush_soon(&mut self, shared: &Arc<Shared>) -> io::Result<()> {
-        if self.flushing {
-            self.wanted = true;
-            return Ok(());
-        }
-        self.flush(shared)
-    }
-
-    /// Begins a flush of all that was written. None may be on its way.
-    fn flush(&mut self, shared: &Arc<Shared>) -> io::Result<()> {
-        debug_assert!(!self.flushing, "two flushes at a time");
-        let log = self.log.as_mut().ok_or_else(closed)?;
-        let waiting = std::mem::take(&mut self.waiting);
-        let end = shared.ends.load(Ordering::Relaxed);
-        if sabotage::forgets_fsync() {
-            waiting.complete(&Ok(()));
-            shared.flushed(end);
-            return Ok(());
-        }
-        self.flushing = true;
-        self.wanted = false;
-        let flushed = Flushed {
-            waiting,
-            end,
-            begun: Instant::now(),
-            shared: shared.clone(),
-            is_sent: false,
-        };
-        if let Some(disk) = &shared.slow_disk {
-            disk.flush(flushed.at_leisure());
-            return Ok(());
-        }
-        // A refused request drops the callback, which then answers with an error.
-        let flushed = log.flush(true, Some(OnFlushed::Tell(flushed)));
-        // Refused because the flush thread has ended: it knows of what. Only then is there no wait.
-        flushed.map_err(|refused| log.wait_worker_idle().err().unwrap_or(refused))
     }
 }
 
@@ -492,7 +318,7 @@ impl RaftLogReader<Cell> for LogStore {
         RB: RangeBounds<u64> + Clone + Debug + OptionalSend,
     {
         let (start, end) = half_open(&range);
-        self.read(start, end, ReadBound::All).await
+        self.read(start, end, ReadBound::All)
     }
 
     async fn limited_get_log_entries(
@@ -500,7 +326,7 @@ impl RaftLogReader<Cell> for LogStore {
         start: u64,
         end: u64,
     ) -> io::Result<Vec<CellEntry>> {
-        let mut entries = self.read(start, end, ReadBound::Batch).await?;
+        let mut entries = self.read(start, end, ReadBound::Batch)?;
         // Purged while a follower's stream was about to end. Nothing is better than a gap, which the
         // follower would take for the log.
         if entries.first().is_some_and(|first| first.index() != start) {
@@ -520,7 +346,7 @@ impl RaftLogReader<Cell> for LogStore {
         let store = self.clone();
         let (start, end) = half_open(&range);
         let batches = stream::try_unfold((store, start), move |(store, start)| async move {
-            let batch = store.read(start, end, ReadBound::Batch).await?;
+            let batch = store.read(start, end, ReadBound::Batch)?;
             match (batch.first(), batch.last()) {
                 (Some(first), _) if first.index() != start => {
                     let got = first.index();
@@ -540,8 +366,8 @@ impl RaftLogReader<Cell> for LogStore {
     }
 
     async fn read_vote(&mut self) -> io::Result<Option<CellVote>> {
-        self.with(|log| Ok(log.log_state().vote().map(|vote| vote.0)))
-            .await
+        let vote = self.shared.lock_open()?.log.state().vote.clone();
+        Ok(vote.map(|vote| vote.0))
     }
 }
 
@@ -549,14 +375,11 @@ impl RaftLogStorage<Cell> for LogStore {
     type LogReader = Self;
 
     async fn get_log_state(&mut self) -> io::Result<LogState<Cell>> {
-        self.with(|log| {
-            let state = log.log_state();
-            Ok(LogState {
-                last_purged_log_id: state.purged().copied().map(LogId::from),
-                last_log_id: state.last().copied().map(LogId::from),
-            })
+        let state = self.shared.lock_open()?.log.state().clone();
+        Ok(LogState {
+            last_purged_log_id: state.purged.map(LogId::from),
+            last_log_id: state.last.map(LogId::from),
         })
-        .await
     }
 
     async fn get_log_reader(&mut self) -> Self {
@@ -567,9 +390,8 @@ impl RaftLogStorage<Cell> for LogStore {
         self.shared.fence.observe(Term(vote.leader_id.term));
         fail::fail_point!("log::before_vote");
         let (durable, wait) = oneshot::channel();
-        let vote = StoredVote(*vote);
-        self.write("save a vote", 0, move |log, waiting| {
-            log.save_vote(vote)?;
+        self.write("save a vote", |log, waiting| {
+            log.write(Record::Vote(StoredVote(*vote)))?;
             waiting.votes.push(durable);
             Ok(())
         })?;
@@ -583,19 +405,13 @@ impl RaftLogStorage<Cell> for LogStore {
         let Some(committed) = committed else {
             return Ok(());
         };
-        let committed = StoredLogId::from(&committed);
-        let mut state = self.shared.lock();
-        let commit = move |log: &mut RaftLog<Records>| log.commit(committed).map(drop);
-        if state.is_put_off(&self.shared, 0) {
-            let action = ("say what is committed", 0);
-            return state.put_off(&self.shared, action, move |log, _| commit(log));
-        }
-        state.with(commit)
+        let record = Record::Committed((&committed).into());
+        self.shared.lock_open()?.log.write(record)
     }
 
     async fn read_committed(&mut self) -> io::Result<Option<LogId>> {
-        self.with(|log| Ok(log.log_state().committed().copied().map(LogId::from)))
-            .await
+        let committed = self.shared.lock_open()?.log.state().committed;
+        Ok(committed.map(LogId::from))
     }
 
     async fn append<I>(&mut self, entries: I, callback: IOFlushed<Cell>) -> io::Result<()>
@@ -604,88 +420,32 @@ impl RaftLogStorage<Cell> for LogStore {
         I::IntoIter: OptionalSend,
     {
         fail::fail_point!("log::before_append");
-        let mut entries = entries.into_iter().peekable();
-        let mut callback = Some(callback);
-        while callback.is_some() {
-            self.room().await;
-            let (mut piece, mut bytes) = (Vec::new(), 0);
-            while let Some(CellEntry { log_id, payload }) = entries.next_if(|_| bytes < PIECE_BYTES)
-            {
-                let payload = StoredPayload(payload);
-                bytes += payload.cached_bytes();
-                piece.push((StoredLogId::from(&log_id), payload));
+        self.room(UNFLUSHED_BYTES_MAX).await?;
+        self.write("append to the log", |log, waiting| {
+            for CellEntry { log_id, payload } in entries {
+                log.write(Record::Entry((&log_id).into(), StoredPayload(payload)))?;
+                waiting.entries += 1;
             }
-            let unflushed = &self.shared.unflushed_bytes;
-            unflushed.fetch_add(bytes, Ordering::Relaxed);
-            let is_last = entries.peek().is_none();
-            let told = callback.take_if(|_| is_last);
-            self.write("append to the log", bytes, move |log, waiting| {
-                waiting.bytes += bytes;
-                waiting.entries += piece.len() as u64;
-                log.append(piece)?;
-                waiting.appends.extend(told);
-                Ok(())
-            })?;
-            if callback.is_some() {
-                tokio::task::yield_now().await;
-            }
-        }
-        Ok(())
+            waiting.appends.push(callback);
+            Ok(())
+        })
     }
 
     async fn truncate_after(&mut self, last: Option<LogId>) -> io::Result<()> {
-        let from = last.map_or(0, |last| last.index + 1);
-        self.write("truncate the log", 0, move |log, _| {
-            let end = log.log_state().last().map_or(0, |last| last.index + 1);
-            if from < end {
-                log.truncate(from)?;
-            }
-            Ok(())
-        })
+        let kept = last.map(|last| last.index);
+        self.write("truncate the log", |log, _| truncate(log, kept))
     }
 
     /// Removes whole segments, once the record that says so is durable.
     async fn purge(&mut self, upto: LogId) -> io::Result<()> {
         fail::fail_point!("log::before_purge");
-        let is_simulated = self.shared.slow_disk.is_some();
-        self.write("purge the log", 0, move |log, _| {
-            if !is_simulated {
-                disposal::hold(log, upto.index);
+        self.write("purge the log", |log, _| {
+            if log.state().purged.is_some_and(|id| id.index >= upto.index) {
+                return Ok(());
             }
-            log.purge((&upto).into()).map(drop)
+            log.write(Record::Purged((&upto).into()))
         })
     }
-}
-
-fn figures(log: &RaftLog<Records>) -> LogFigures {
-    let stat = log.stat();
-    let flush = stat.flush_metrics;
-    LogFigures {
-        disk_bytes: log.on_disk_size(),
-        segments: stat.closed_chunks.len() as u64 + 1,
-        fsyncs: flush.sync_batch_count,
-        written_bytes: flush.write_bytes,
-        fsync_p50: Duration::from_micros(flush.sync_percentiles.p50_us),
-        fsync_p99: Duration::from_micros(flush.sync_percentiles.p99_us),
-        cache_bytes: stat.payload_cache_size,
-        cache_misses: stat.payload_cache_miss,
-    }
-}
-
-/// Offset of the log's end, which an append of nothing tells.
-fn end(log: &mut RaftLog<Records>) -> io::Result<u64> {
-    let last = log.append(std::iter::empty())?;
-    Ok(last.offset + last.size)
-}
-
-/// Flushes all that was written; returns the offset of its end. Blocks.
-fn sync(log: &mut RaftLog<Records>) -> io::Result<u64> {
-    let end = end(log)?;
-    let (done, result) = mpsc::channel();
-    log.flush(true, Some(OnFlushed::Hand(done)))?;
-    log.wait_worker_idle()?;
-    result.recv().unwrap_or_else(|_dropped| Err(closed()))?;
-    Ok(end)
 }
 
 fn half_open(range: &impl RangeBounds<u64>) -> (u64, u64) {

@@ -131,8 +131,7 @@ impl Drop for Held<'_> {
 impl Consensus {
     /// Whether others vote too, one of whom could be elected without this node.
     pub(crate) fn has_other_voters(&self) -> bool {
-        let server = self.inner.raft.server_metrics();
-        let server = server.borrow_watched();
+        let server = self.inner.server.borrow_watched();
         // Not by `voter_ids`, which collects them first: every read asks.
         let configs = server.membership_config.membership().get_joint_config();
         configs.iter().flatten().any(|id| *id != server.id)
@@ -506,7 +505,7 @@ fn half_way(server: &RaftServerMetrics<Cell>) -> bool {
 impl Consensus {
     async fn finish_change(&self) {
         let _turn = self.inner.changing.lock().await;
-        let server = self.inner.raft.server_metrics().borrow_watched().clone();
+        let server = self.inner.server.borrow_watched().clone();
         if !half_way(&server) {
             return;
         }

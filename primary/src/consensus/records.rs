@@ -1,25 +1,23 @@
-//! The bytes of the log: votes, log ids, payloads and memberships, as they lie in raft-log's records.
+//! The bytes of votes, log ids, payloads and memberships, in the log's records and in the voters' messages.
 //!
 //! Our own codec: neither openraft's nor any other crate's derived format is stable across versions. The
-//! byte tables are in `docs/formats.md`, under "Log". raft-log adds the record type and a CRC around each of
-//! these, and stores an entry's log id beside its payload, which is why the payload omits it.
+//! byte tables are in `docs/formats.md`, under "Log". An entry's log id is stored beside its payload, which is why the
+//! payload omits it.
 //!
-//! Trap: a record cut short must fail with `UnexpectedEof`, a damaged one with anything else. raft-log cuts
-//! the former off the end of the log and refuses to open on the latter.
+//! Trap: what is cut short must fail with `UnexpectedEof`, what is damaged with anything else.
 
 use std::cmp::Ordering;
 use std::collections::{BTreeMap, BTreeSet};
 use std::io::{self, Read, Write};
 
 use bytes::Bytes;
+use codeq::{Decode, Encode};
 use openraft::EntryPayload;
-use raft_log::codeq::{Decode, Encode};
 use tidemark_protocol::{Incarnation, NodeId};
 
 use super::Member;
 use super::cell::{CellPayload, CellVote, CommittedLeaderId, LogId, Membership};
 use super::command::KIND_FIRST;
-use super::log_store::OnFlushed;
 use super::proposal::Proposal;
 
 /// Version of everything in this file. Written once per log, in [`LogIdentity`].
@@ -37,26 +35,6 @@ const MEMBERS_MAX: usize = 64;
 /// Voter sets of a membership: one, or two while it changes.
 const CONFIGS_MAX: usize = 4;
 pub(super) const ADDRESS_BYTES_MAX: usize = 1024;
-
-/// raft-log's type parameters.
-#[derive(Clone, PartialEq, Eq, Debug, Default)]
-pub(super) struct Records;
-
-impl raft_log::Types for Records {
-    type LogId = StoredLogId;
-    type LogPayload = StoredPayload;
-    type Vote = StoredVote;
-    type Callback = OnFlushed;
-    type UserData = LogIdentity;
-
-    fn log_index(log_id: &StoredLogId) -> u64 {
-        log_id.index
-    }
-
-    fn payload_size(payload: &StoredPayload) -> u64 {
-        payload.cached_bytes()
-    }
-}
 
 /// Whose log it is, and in which version its records are written.
 #[derive(Clone, PartialEq, Eq, Debug)]

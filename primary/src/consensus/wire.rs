@@ -7,10 +7,10 @@
 use std::io::{self, Read, Write};
 
 use bytes::Bytes;
+use codeq::{Decode, Encode};
 use openraft::raft::{
     AppendEntriesRequest, AppendEntriesResponse, TransferLeaderRequest, VoteRequest, VoteResponse,
 };
-use raft_log::codeq::{Decode, Encode};
 
 use super::applied::MANIFEST_BYTES_MAX;
 use super::cell::{Cell, CellEntry, CellSnapshot, CellVote, LogId, SnapshotMeta, StoredMembership};

@@ -27,11 +27,9 @@ pub enum Call {
     Fdatasync,
     /// `fsync`: databases, the small files that are replaced whole, directories.
     Fsync,
-    /// `writev`: the log; and sockets.
-    Writev,
-    /// `pwrite`: databases and their WALs.
+    /// `pwrite`: the log, databases and their WALs.
     Pwrite,
-    /// `ftruncate`: the WAL of a database.
+    /// `ftruncate`: a full segment of the log, the WAL of a database.
     Ftruncate,
     /// `rename`: the small files that are replaced whole.
     Rename,
@@ -120,7 +118,6 @@ fn command(call: Call, error: Errno) -> String {
     let point = match call {
         Call::Fdatasync => "posix/io/sync/fdatasync",
         Call::Fsync => "posix/io/sync/fsync",
-        Call::Writev => "posix/io/rw/writev",
         Call::Pwrite => "posix/io/rw/pwrite",
         Call::Ftruncate => "posix/io/rw/ftruncate",
         Call::Rename => "posix/io/dir/rename",

@@ -90,8 +90,6 @@ async fn whatever_call_fails_the_node_ends_and_has_every_acknowledged_write() {
         (Call::Fdatasync, Errno::Io),
         (Call::Fdatasync, Errno::NoSpace),
         (Call::Fsync, Errno::Io),
-        (Call::Writev, Errno::Io),
-        (Call::Writev, Errno::NoSpace),
         (Call::Pwrite, Errno::Io),
         (Call::Pwrite, Errno::NoSpace),
         (Call::Ftruncate, Errno::Io),

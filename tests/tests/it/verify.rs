@@ -54,12 +54,26 @@ fn files(data: &Path, kind: &str) -> Vec<PathBuf> {
     found
 }
 
+/// The bytes of a file that count. After a kill the log's last segment has room after its records.
+fn used_bytes(data: &Path, file: &Path) -> u64 {
+    let length = file.metadata().expect("a file").len();
+    let name = file.file_name().expect("a name").to_string_lossy();
+    if !name.ends_with(".wal") {
+        return length;
+    }
+    let digits = name.replace(|letter: char| !letter.is_ascii_digit(), "");
+    let begins: u64 = digits.parse().expect("an offset");
+    let synced = std::fs::read(data.join("log.synced")).expect("it is beside the log");
+    let synced = u64::from_le_bytes(synced[8..16].try_into().expect("an offset"));
+    length.min(synced - begins)
+}
+
 /// Changes one bit after another of every file of this kind, and back: each must be found.
 fn check_flips(node: &Node, kind: &str, random: &mut fastrand::Rng) {
     let files = files(&node.data(), kind);
     assert!(!files.is_empty(), "{} has no {kind}", node.name());
     for path in files {
-        let length = path.metadata().expect("a file").len();
+        let length = used_bytes(&node.data(), &path);
         for _ in 0..FLIPS {
             let offset = random.u64(..length);
             flip_bit(&path, offset);

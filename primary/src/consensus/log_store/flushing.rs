@@ -1,17 +1,29 @@
-//! What happens when a flush is done: those who wait are told, and the next begins.
+//! Group commit without a timer: an idle log flushes at once, and a busy one collects as long as the disk takes.
+//!
+//! 1. A write wants a flush. There is at most one at a time, and it takes all that was written before it began.
+//! 2. The log's thread writes and syncs that, and tells those who wait.
+//! 3. That thread then does what follows from it: openraft's tasks ([`eager`]), and the first job that they post to the SQL
+//!    threads ([`Pool::lend_thread`]). So a lone write goes from its sync to its answer without a change of threads.
+//!
+//! Step 3 may take any time. Meanwhile a deputy thread does the flushes, and leaves what follows from them to others. A
+//! simulated disk replaces both threads. `docs/decisions/0004-log-flush.md` has the reasons.
 
 use std::io;
+use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::atomic::Ordering;
-use std::sync::{Arc, mpsc};
+use std::sync::{Arc, Condvar, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 
 use openraft::storage::IOFlushed;
-use raft_log::Callback;
+use tidemark_engine::Pool;
+use tidemark_net::eager;
 use tokio::sync::oneshot;
 
-use super::{Shared, closed};
+use super::{Shared, State, closed};
 use crate::consensus::cell::Cell;
-use crate::consensus::disk::Flush;
+use crate::consensus::disk::SlowDisk;
+use crate::consensus::log::{Changes, Files};
+use crate::sabotage;
 
 /// A flush at least this long, of several entries, is followed by a pause: those whose writes it finished
 /// are about to write again, and would otherwise miss the next and wait for two.
@@ -26,55 +38,205 @@ const LINGER_MAX: Duration = Duration::from_micros(250);
 pub(super) struct Waiting {
     pub(super) appends: Vec<IOFlushed<Cell>>,
     pub(super) votes: Vec<oneshot::Sender<io::Result<()>>>,
-    pub(super) bytes: u64,
     pub(super) entries: u64,
 }
 
-/// What raft-log calls when a flush is done.
-pub(in crate::consensus) enum OnFlushed {
-    /// Tells those who wait.
-    Tell(Flushed),
-    /// Tells whoever asked for the flush and waits for it.
-    Hand(mpsc::Sender<io::Result<()>>),
+/// Who does what.
+#[derive(Default)]
+pub(super) struct Flushing {
+    /// Something was written that no flush has taken.
+    is_wanted: bool,
+    /// A flush has begun, and has not told everybody yet.
+    is_under_way: bool,
+    /// Who does the next flush.
+    in_charge: Flusher,
+    /// The next flush begins no earlier.
+    pause_until: Option<Instant>,
 }
 
-/// A flush that was begun, and who waits for it.
-pub(in crate::consensus) struct Flushed {
-    pub(super) waiting: Waiting,
-    /// Offset of the log's end when it began.
-    pub(super) end: u64,
-    /// Says only how long to pause afterwards.
-    pub(super) begun: Instant,
-    pub(super) shared: Arc<Shared>,
-    /// Whether the flush thread has got to it.
-    pub(super) is_sent: bool,
+/// A thread of the log.
+#[derive(Clone, Copy, PartialEq, Eq, Default)]
+enum Flusher {
+    #[default]
+    Main,
+    Deputy,
 }
 
-impl Waiting {
-    /// Waits for the same flush as `later`, which was written after it.
-    pub(super) fn join(&mut self, later: Self) {
-        let Self {
-            appends,
-            votes,
-            bytes,
-            entries,
-        } = later;
-        self.appends.extend(appends);
-        self.votes.extend(votes);
-        self.bytes += bytes;
-        self.entries += entries;
+/// A flush that has ended.
+struct Flushed {
+    waiting: Waiting,
+    result: io::Result<()>,
+    took: Duration,
+}
+
+impl Shared {
+    pub(super) fn start_threads(self: &Arc<Self>) -> io::Result<()> {
+        if self.slow_disk.is_some() {
+            return Ok(());
+        }
+        for (flusher, name) in [(Flusher::Main, "log"), (Flusher::Deputy, "log-deputy")] {
+            let shared = Arc::clone(self);
+            let thread = std::thread::Builder::new().name(name.to_owned());
+            thread.spawn(move || shared.work(flusher))?;
+        }
+        Ok(())
     }
 
-    /// How long to wait for the next writes of those who are told now. A lone writer never waits.
-    fn pause_after(&self, took: Duration) -> Duration {
-        if self.entries > 1 && took >= LINGER_FROM {
-            (took / LINGER_SHARE).min(LINGER_MAX)
-        } else {
-            Duration::ZERO
+    /// Step 1.
+    pub(super) fn want_flush(self: &Arc<Self>, mut state: MutexGuard<'_, State>) {
+        if sabotage::forgets_fsync() {
+            return std::mem::take(&mut state.waiting).complete(&Ok(()));
+        }
+        let unflushed = state.log.unsynced_bytes();
+        self.unflushed_bytes.store(unflushed, Ordering::Relaxed);
+        if !std::mem::replace(&mut state.flushing.is_wanted, true) {
+            self.call(state);
         }
     }
 
-    pub(super) fn complete(self, result: &io::Result<()>) {
+    /// Has somebody begin a flush, if one is due.
+    fn call(self: &Arc<Self>, mut state: MutexGuard<'_, State>) {
+        if !state.flushing.is_due() {
+            return;
+        }
+        state.flushing.is_under_way = self.slow_disk.is_some();
+        let in_charge = state.flushing.in_charge;
+        drop(state);
+        match &self.slow_disk {
+            Some(disk) => self.flush_on(&**disk),
+            None => self.wanted[in_charge as usize].notify_one(),
+        }
+    }
+
+    fn flush_on(self: &Arc<Self>, disk: &dyn SlowDisk) {
+        let shared = Arc::clone(self);
+        disk.flush(Box::new(move || {
+            let flushed = shared.flush(&mut shared.files());
+            Box::new(move || shared.tell(flushed))
+        }));
+    }
+
+    /// What a thread of the log does, until that is closed.
+    fn work(self: &Arc<Self>, flusher: Flusher) {
+        while self.wait_for_turn(flusher) {
+            let flushed = self.flush(&mut self.files());
+            if flusher == Flusher::Deputy {
+                self.tell(flushed);
+                continue;
+            }
+            self.lock().flushing.in_charge = Flusher::Deputy;
+            Pool::lend_thread(|| eager::scope(|| self.tell(flushed)));
+            self.lock().flushing.in_charge = Flusher::Main;
+        }
+    }
+
+    /// Returns when this thread is to flush. False: the log is closed.
+    #[allow(clippy::disallowed_methods, reason = "on a thread of the log's own")]
+    fn wait_for_turn(&self, flusher: Flusher) -> bool {
+        let is_called = |flushing: &Flushing| flushing.is_due() && flushing.in_charge == flusher;
+        let rests = |state: &mut State| !state.is_closed && !is_called(&state.flushing);
+        let state = self.wanted[flusher as usize].wait_while(self.lock(), rests);
+        let mut state = state.unwrap_or_else(PoisonError::into_inner);
+        if state.is_closed {
+            return false;
+        }
+        state.flushing.is_under_way = true;
+        let pause_until = state.flushing.pause_until.take();
+        drop(state);
+        if let Some(until) = pause_until {
+            std::thread::sleep(until.saturating_duration_since(Instant::now()));
+        }
+        true
+    }
+
+    fn files(&self) -> MutexGuard<'_, Option<Files>> {
+        // Panics are caught under the lock.
+        self.files.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// Step 2: makes all that was written durable. Blocks.
+    fn flush(&self, files: &mut Option<Files>) -> Flushed {
+        let begun = Instant::now();
+        let mut state = self.lock();
+        state.flushing.is_wanted = false;
+        let (changes, waiting) = (state.log.take(), std::mem::take(&mut state.waiting));
+        drop(state);
+        let written = files.as_mut().map(|files| write(files, changes));
+        let took = begun.elapsed();
+        let result = match written {
+            None => Err(closed()),
+            Some(Err(error)) => {
+                *files = None;
+                self.failure.set("flush the log", &error);
+                Err(error)
+            }
+            Some(Ok(written)) => {
+                let log = &mut self.lock().log;
+                log.note_synced(written.end);
+                let unflushed = log.unsynced_bytes();
+                self.unflushed_bytes.store(unflushed, Ordering::Relaxed);
+                let bytes = written.end - written.start;
+                self.flushes.done(waiting.entries, bytes, took);
+                Ok(())
+            }
+        };
+        Flushed {
+            waiting,
+            result,
+            took,
+        }
+    }
+
+    /// Tells those who wait, and lets the next flush begin.
+    fn tell(self: &Arc<Self>, flushed: Flushed) {
+        fail::fail_point!("log::after_flush");
+        let pause = flushed.waiting.pause_after(flushed.took);
+        flushed.waiting.complete(&flushed.result);
+        self.flushed.notify_waiters();
+        let mut state = self.lock();
+        state.flushing.is_under_way = false;
+        state.flushing.pause_until = pause.map(|pause| Instant::now() + pause);
+        self.call(state);
+    }
+
+    /// Flushes what is left, and releases the directory. The threads end by themselves.
+    pub(super) fn close(&self) {
+        let mut files = self.files();
+        self.lock().is_closed = true;
+        let Flushed {
+            waiting, result, ..
+        } = self.flush(&mut files);
+        if let Some(Err(error)) = files.take().map(Files::close) {
+            tracing::warn!(%error, "the log is durable, but did not close in order");
+        }
+        drop(files);
+        waiting.complete(&result);
+        self.wanted.iter().for_each(Condvar::notify_all);
+        self.flushed.notify_waiters();
+    }
+}
+
+/// Returns the offsets of what was written.
+fn write(files: &mut Files, changes: Changes) -> io::Result<std::ops::Range<u64>> {
+    let start = files.end();
+    let written = catch_unwind(AssertUnwindSafe(|| files.write(changes)));
+    written.unwrap_or_else(|_| Err(io::Error::other("the thread panicked")))?;
+    Ok(start..files.end())
+}
+
+impl Flushing {
+    fn is_due(&self) -> bool {
+        self.is_wanted && !self.is_under_way
+    }
+}
+
+impl Waiting {
+    /// How long to wait for the next writes of those who are told now. A lone writer never waits.
+    fn pause_after(&self, took: Duration) -> Option<Duration> {
+        (self.entries > 1 && took >= LINGER_FROM).then(|| (took / LINGER_SHARE).min(LINGER_MAX))
+    }
+
+    fn complete(self, result: &io::Result<()>) {
         let copy = || match result {
             Ok(()) => Ok(()),
             Err(error) => Err(io::Error::new(error.kind(), error.to_string())),
@@ -85,86 +247,5 @@ impl Waiting {
         for vote in self.votes {
             let _ = vote.send(copy()); // nobody may be left to hear it
         }
-    }
-}
-
-impl Callback for OnFlushed {
-    fn send(self, result: io::Result<()>) {
-        let mut flushed = match self {
-            Self::Tell(flushed) => flushed,
-            // Nobody waits where the log was closed meanwhile.
-            Self::Hand(to) => return drop(to.send(result)),
-        };
-        fail::fail_point!("log::after_flush");
-        let pause = flushed.tell(&result);
-        #[allow(
-            clippy::disallowed_methods,
-            reason = "on the flush thread, which is the log's own"
-        )]
-        std::thread::sleep(pause);
-        flushed.go_on(&result);
-    }
-}
-
-impl Flushed {
-    /// Tells those who wait; returns how long to pause before the next flush.
-    fn tell(&mut self, result: &io::Result<()>) -> Duration {
-        self.is_sent = true;
-        let waiting = std::mem::take(&mut self.waiting);
-        if let Err(error) = result {
-            self.shared.failure.set("flush the log", error);
-            self.shared.ended();
-        } else {
-            self.shared.synced.note(self.end);
-            self.shared.flushed(self.end);
-        }
-        self.shared
-            .unflushed_bytes
-            .fetch_sub(waiting.bytes, Ordering::Relaxed);
-        let took = self.begun.elapsed();
-        if result.is_ok() {
-            self.shared.flushes.done(waiting.entries, took);
-        }
-        let pause = waiting.pause_after(took);
-        waiting.complete(result);
-        pause
-    }
-
-    /// The flush as a simulated disk does it: nobody else runs until the log's thread is done.
-    pub(super) fn at_leisure(self) -> Flush {
-        Box::new(move || -> Box<dyn FnOnce() + Send> {
-            let result = self.shared.flush_and_wait();
-            let mut flushed = self;
-            Box::new(move || {
-                flushed.tell(&result);
-                flushed.go_on(&result);
-            })
-        })
-    }
-
-    /// Begins the next flush, if something was written meanwhile.
-    fn go_on(&self, result: &io::Result<()>) {
-        let mut state = self.shared.lock();
-        state.flushing = false;
-        if result.is_ok() && state.wanted && state.log.is_some() {
-            let flushed = state.flush(&self.shared);
-            drop(state);
-            if let Err(error) = flushed {
-                self.shared.failure.set("flush the log", &error);
-            }
-        }
-    }
-}
-
-impl Drop for Flushed {
-    fn drop(&mut self) {
-        if self.is_sent {
-            return;
-        }
-        // The flush thread ended before this one's turn, in an orderly close never. Nothing would be flushed
-        // any more, and perhaps nobody waits here who could tell.
-        self.shared.failure.set("flush the log", &closed());
-        self.shared.ended();
-        std::mem::take(&mut self.waiting).complete(&Err(closed()));
     }
 }

@@ -1,13 +1,19 @@
 use std::path::Path;
+use std::sync::mpsc;
 
 use openraft::EntryPayload;
 use openraft::type_config::TypeConfigExt;
-use raft_log::Callback;
+use tidemark_engine::{Pool, Threads};
+use tidemark_net::eager::eager;
 use tidemark_protocol::NodeId;
+use tokio::sync::watch;
 
-use super::opening::{QUEUE_BYTES, QUEUE_REQUESTS, SEGMENT_REQUESTS};
 use super::*;
+use crate::consensus::Flush;
 use crate::consensus::cell::CommittedLeaderId;
+use crate::consensus::log::{SEGMENT_BYTES_MIN, segment};
+
+const DEADLINE: Duration = Duration::from_secs(60);
 
 fn options(directory: &Path) -> LogOptions {
     LogOptions {
@@ -20,77 +26,6 @@ fn options(directory: &Path) -> LogOptions {
     }
 }
 
-/// A disk that has failed once may have lost what it was given: nothing after that can be trusted.
-#[tokio::test]
-async fn a_failed_flush_is_told_to_who_waits_and_is_final() {
-    let directory = tempfile::tempdir().expect("temporary directory");
-    let options = options(directory.path());
-    let failure = Failure::new();
-    let mut log = LogStore::open(&options, None, Fence::default(), failure.clone()).expect("opens");
-    log.save_vote(&CellVote::new(1, 1))
-        .await
-        .expect("the disk works");
-
-    let (append, appended) = Cell::oneshot();
-    let (vote, voted) = oneshot::channel();
-    let waiting = Waiting {
-        appends: vec![IOFlushed::signal(append)],
-        entries: 1,
-        votes: vec![vote],
-        bytes: 0,
-    };
-    let flushed = Flushed {
-        waiting,
-        end: 0,
-        begun: Instant::now(),
-        shared: log.shared.clone(),
-        is_sent: false,
-    };
-    Callback::send(
-        OnFlushed::Tell(flushed),
-        Err(io::Error::other("the disk is on fire")),
-    );
-
-    for result in [appended.await.expect("told"), voted.await.expect("told")] {
-        assert_eq!(
-            result.expect_err("it failed").to_string(),
-            "the disk is on fire"
-        );
-    }
-    assert!(
-        failure
-            .get()
-            .is_some_and(|fatal| fatal.to_string().contains("on fire"))
-    );
-    let refused = log.save_vote(&CellVote::new(2, 1)).await;
-    assert!(refused.expect_err("final").to_string().contains("on fire"));
-}
-
-/// Whoever fills raft-log's queue waits for its thread, which needs the lock that is held then.
-#[tokio::test]
-async fn appending_waits_before_the_queue_is_full_until_it_is_flushed_or_will_never_be() {
-    for segment_bytes in [1, SEGMENT_BYTES_MIN, 64 << 20, u64::MAX] {
-        let ahead = ahead_bytes_max(segment_bytes);
-        let pieces = ahead + 2 * PIECE_BYTES + (64 << 20);
-        let segment_bytes = segment_bytes.max(SEGMENT_BYTES_MIN);
-        assert!(SEGMENT_REQUESTS * (pieces / segment_bytes) < QUEUE_REQUESTS);
-        assert!(pieces < QUEUE_BYTES as u64);
-    }
-    let directory = tempfile::tempdir().expect("temporary directory");
-    let options = options(directory.path());
-    let log = LogStore::open(&options, None, Fence::default(), Failure::new()).expect("opens");
-    let shared = log.shared.clone();
-    let ends = shared.ends.load(Ordering::Relaxed) + shared.ahead_bytes_max + 9;
-    shared.ends.store(ends, Ordering::Relaxed);
-    for end in [ends - shared.ahead_bytes_max, u64::MAX] {
-        let mut waiting = std::pin::pin!(log.room());
-        assert!(futures_util::poll!(&mut waiting).is_pending());
-        shared.flushed(end);
-        waiting.await;
-        shared.ends.fetch_add(1, Ordering::Relaxed);
-    }
-}
-
 fn blank(index: u64) -> CellEntry {
     CellEntry {
         log_id: LogId::new(CommittedLeaderId::new(1), index),
@@ -98,51 +33,144 @@ fn blank(index: u64) -> CellEntry {
     }
 }
 
-/// The directory is synced then, and openraft's core has heartbeats to answer meanwhile.
+/// Appends blanks. What it returns resolves when they are durable.
+async fn append(
+    log: &LogStore,
+    indexes: std::ops::Range<u64>,
+) -> impl Future<Output = io::Result<()>> + use<> {
+    let (callback, appended) = Cell::oneshot();
+    let (mut log, callback) = (log.clone(), IOFlushed::signal(callback));
+    log.append(indexes.map(blank), callback)
+        .await
+        .expect("taken");
+    async move { appended.await.expect("told") }
+}
+
+/// A disk that flushes when the test says so.
+struct ByHand(mpsc::Sender<Flush>);
+
+impl SlowDisk for ByHand {
+    fn flush(&self, flush: Flush) {
+        self.0.send(flush).expect("the test runs");
+    }
+}
+
+/// A log on such a disk, and what does the flush that is due.
+fn by_hand(options: &LogOptions, failure: Failure) -> (LogStore, impl Fn() + use<>) {
+    let (disk, flushes) = mpsc::channel();
+    let disk = Arc::new(ByHand(disk));
+    let log = LogStore::open(options, Some(disk), Fence::default(), failure).expect("opens");
+    (log, move || flushes.try_recv().expect("a flush is due")()())
+}
+
+/// A disk that has failed once may have lost what it was given: nothing after that can be trusted.
 #[tokio::test]
-async fn while_a_segment_begins_writers_go_on_and_readers_wait() {
+async fn a_failed_flush_is_told_to_who_waits_and_is_final() {
     let directory = tempfile::tempdir().expect("temporary directory");
     let options = options(directory.path());
-    let open = || LogStore::open(&options, None, Fence::default(), Failure::new()).expect("opens");
-    let mut log = open();
-    #[expect(clippy::async_yields_async, reason = "the flush is awaited later")]
-    let append = async |mut log: LogStore, index| {
-        let (callback, appended) = Cell::oneshot();
-        let callback = IOFlushed::signal(callback);
-        log.append([blank(index)], callback).await.expect("taken");
-        appended
-    };
-    let first = append(log.clone(), 0).await;
-    first.await.expect("told").expect("flushed");
-    let before = log.figures();
+    let failure = Failure::new();
+    let (mut log, flush) = by_hand(&options, failure.clone());
 
-    let (begins, held) = mpsc::channel::<()>();
-    log.write("begin a segment", SEGMENT_BYTES_MIN, move |_, _| {
-        let _ = held.recv();
-        Ok(())
-    })
-    .expect("taken");
-    let mut second = std::pin::pin!(append(log.clone(), 1).await);
-    let committed = Some(blank(1).log_id);
+    // More than a segment holds, and the next one cannot be made.
+    let appended = append(&log, 0..SEGMENT_BYTES_MIN / 32).await;
+    let (mut voter, vote) = (log.clone(), CellVote::new(1, 1));
+    let mut voted = std::pin::pin!(voter.save_vote(&vote));
+    assert!(futures_util::poll!(&mut voted).is_pending());
+    std::fs::remove_dir_all(&options.directory).expect("removed");
+    let waiter = log.clone();
+    let mut room = std::pin::pin!(waiter.room(0));
+    assert!(futures_util::poll!(&mut room).is_pending());
+    flush();
+
+    for result in [appended.await, voted.await] {
+        assert_eq!(
+            result.expect_err("it failed").kind(),
+            io::ErrorKind::NotFound
+        );
+    }
+    let fatal = failure.get().expect("the node ends").to_string();
+    assert!(fatal.starts_with("flush the log: No such file"), "{fatal}");
+    for refused in [room.await, log.save_vote(&CellVote::new(2, 1)).await] {
+        assert_eq!(refused.expect_err("final").to_string(), fatal);
+    }
+}
+
+#[tokio::test]
+async fn appending_waits_for_room_until_it_is_flushed_or_will_never_be() {
+    let directory = tempfile::tempdir().expect("temporary directory");
+    let (log, flush) = by_hand(&options(directory.path()), Failure::new());
+    for (index, is_closed) in [(0, false), (1, true)] {
+        let appended = append(&log, index..index + 1).await;
+        log.room(log.unflushed_bytes())
+            .await
+            .expect("no more than that");
+        let mut waiting = std::pin::pin!(log.room(0));
+        assert!(futures_util::poll!(&mut waiting).is_pending());
+        if is_closed {
+            log.close()
+        } else {
+            flush()
+        }
+        waiting.await.expect("flushed");
+        appended.await.expect("flushed");
+    }
+}
+
+/// openraft's core has heartbeats to answer meanwhile.
+#[tokio::test]
+async fn while_the_disk_is_busy_writers_and_readers_go_on_in_the_next_segment() {
+    let directory = tempfile::tempdir().expect("temporary directory");
+    let options = options(directory.path());
+    let (mut log, flush) = by_hand(&options, Failure::new());
+    let count = SEGMENT_BYTES_MIN / 32;
+    let mut appended = std::pin::pin!(append(&log, 0..count + 1).await);
+    let committed = Some(blank(count - 1).log_id);
     log.save_committed(committed).await.expect("taken");
     log.truncate_after(committed).await.expect("taken");
-    let mut reader = log.clone();
-    let mut read = std::pin::pin!(reader.try_get_log_entries(0..9));
-    assert!(futures_util::poll!(&mut read).is_pending());
-    assert!(futures_util::poll!(&mut second).is_pending());
-    assert_eq!(log.figures().disk_bytes, before.disk_bytes);
+    let all: Vec<_> = (0..count).map(blank).collect();
+    assert!(log.try_get_log_entries(..).await.expect("read") == all);
+    assert!(futures_util::poll!(&mut appended).is_pending());
+    assert_eq!(log.figures().segments, 2);
+    assert_eq!(segment::list(&options.directory).expect("listed").len(), 1);
 
-    drop(begins);
-    let indexes = |read: io::Result<Vec<CellEntry>>| {
-        let read = read.expect("read").into_iter();
-        read.map(|entry| entry.index()).collect::<Vec<_>>()
-    };
-    assert_eq!(indexes(read.await), [0, 1]);
-    second.await.expect("told").expect("flushed");
+    flush();
+    appended.await.expect("flushed");
     log.close();
-    let mut log = open();
-    assert_eq!(indexes(log.try_get_log_entries(0..9).await), [0, 1]);
+    let (mut log, _) = by_hand(&options, Failure::new());
+    assert!(log.try_get_log_entries(..).await.expect("read") == all);
     assert_eq!(log.read_committed().await.expect("read"), committed);
+}
+
+/// The job may be a client's SQL, which runs for as long as it likes.
+#[tokio::test(flavor = "multi_thread")]
+async fn while_the_logs_thread_runs_a_job_its_deputy_flushes() {
+    let directory = tempfile::tempdir().expect("temporary directory");
+    let options = options(directory.path());
+    let log = LogStore::open(&options, None, Fence::default(), Failure::new()).expect("opens");
+    let (release, held) = mpsc::channel::<()>();
+    let (began, thread) = oneshot::channel();
+    let files = log.shared.files.lock().expect("no panic");
+    let appended = futures_util::FutureExt::now_or_never(append(&log, 0..1)).expect("has room");
+    let pool = Pool::new(1);
+    let mut follows = Box::pin(eager(async move {
+        appended.await.expect("flushed");
+        pool.run(Box::new(move || {
+            let _ = began.send(std::thread::current().name().map(str::to_owned));
+            let _ = held.recv_timeout(DEADLINE);
+        }));
+    }));
+    // It waits before the flush can end.
+    assert!(futures_util::FutureExt::now_or_never(&mut follows).is_none());
+    drop(files);
+    assert_eq!(thread.await.expect("it runs").as_deref(), Some("log"));
+
+    for index in 1..4 {
+        let appended = append(&log, index..index + 1).await;
+        let flushed = tokio::time::timeout(DEADLINE / 2, appended).await;
+        flushed.expect("in time").expect("flushed");
+    }
+    log.close();
+    drop(release);
 }
 
 /// Small writes and large ones fill segments, read while they are written.

@@ -17,9 +17,10 @@ use super::harness::*;
 use crate::consensus::applied::Applied;
 use crate::consensus::cell::{Cell, CellEntry, CellVote, CommittedLeaderId, LogId};
 use crate::consensus::failure::Failure;
-use crate::consensus::log_store::{LogOptions, LogStore};
+use crate::consensus::log::synced::Synced;
+use crate::consensus::log::{LogOptions, segment};
+use crate::consensus::log_store::LogStore;
 use crate::consensus::state_machine::StateMachine;
-use crate::consensus::synced::Synced;
 use crate::consensus::*;
 
 /// A store of its own, below the handle.
@@ -142,7 +143,7 @@ async fn a_log_cut_at_any_byte_of_its_last_record_opens_without_that_record() {
     let mut log = store(&path);
     log.save_vote(&vote).await.unwrap();
     append(&mut log, vec![entry(1, 0), entry(1, 1)]).await;
-    let before = std::fs::metadata(segment()).unwrap().len();
+    let before = log.disk_bytes();
     append(&mut log, vec![entry(2, 2)]).await;
     log.close();
     let whole = std::fs::read(segment()).unwrap();
@@ -291,10 +292,9 @@ async fn a_segment_that_was_begun_behind_one_that_is_torn_is_unfinished() {
     let log = home.path().join("log");
     let last = segments(&log).pop().unwrap();
     let bytes = std::fs::read(&last).unwrap();
-    let name = last.file_name().unwrap().to_string_lossy();
-    let begins = raft_log::chunked_wal::Config::parse_chunk_file_name(&name).unwrap();
+    let begins = segment::begins(&last).unwrap();
     let end = begins + bytes.len() as u64;
-    let next = raft_log::chunked_wal::Config::chunk_file_name(raft_log::ChunkId(end + 1000));
+    let next = segment::path(&log, end + 1000);
     let torn = [[0; 512], [7; 512]].concat();
     let vote = bytes.len() - (4 + 17 + 8);
     for (synced, begun) in [
@@ -304,7 +304,7 @@ async fn a_segment_that_was_begun_behind_one_that_is_torn_is_unfinished() {
         (false, &[0; 99]),
     ] {
         std::fs::write(&last, &bytes[..bytes.len() - 5]).unwrap();
-        std::fs::write(log.join(&next), begun).unwrap();
+        std::fs::write(&next, begun).unwrap();
         if synced {
             drop(Synced::begin(&log, begins + vote as u64).unwrap());
         } else {
@@ -427,7 +427,7 @@ async fn the_golden_log_of_version_1_is_read_and_written_the_same() {
     let mut log = store(&directory.path().join("log"));
     assert_eq!(log.read_vote().await.unwrap(), Some(vote));
     assert_eq!(log.read_committed().await.unwrap(), Some(at(2, 2)));
-    assert_eq!(log.purged().unwrap(), Some(at(1, 0)));
+    assert_eq!(log.purged(), Some(at(1, 0)));
     assert_eq!(log.try_get_log_entries(..).await.unwrap(), entries[1..]);
 }
 

@@ -25,6 +25,7 @@ mod points;
 mod power;
 mod restarts;
 mod saboteurs;
+mod segments;
 mod storm;
 mod transactions;
 

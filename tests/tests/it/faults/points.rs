@@ -10,6 +10,7 @@ use std::time::Duration;
 
 use tidemark_tests::{Cell, Growing, Layout, Load, Node, Point, Seed, Workload, signal, wait};
 
+use super::segments::{spares, with_small_segments, write_until};
 use super::{PATIENCE, rounds};
 use crate::PROGRAM;
 
@@ -44,6 +45,8 @@ const CUT: &[&str] = &[
     "primary::before_cut",
     "log::before_purge",
 ];
+/// Of any voter when a segment of its log is full.
+const SEGMENT: &[&str] = &["log::before_segment", "log::after_segment"];
 /// Of a voter that was away for longer than the log goes back.
 const INSTALL: &[&str] = &[
     "primary::image_page",
@@ -196,6 +199,25 @@ async fn voters_that_die_in_a_checkpoint_lose_nothing() {
             cell.voters[at].tell(&Point::Crash { name, nth: 1 }).await;
             dies_of_large_writes(&mut cell, at, name).await;
             revive(&mut cell.voters[at]).await;
+        }
+    }
+    judge(workload, cell).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_voter_that_dies_while_it_reuses_a_segment_loses_nothing() {
+    let test = "a_voter_that_dies_while_it_reuses_a_segment_loses_nothing";
+    let (mut cell, mut workload, _) = at_work(test, ALONE).await;
+    workload.fault(Some(0));
+    with_small_segments(&mut cell.voters[0]).await;
+    for _ in 0..rounds(1) {
+        for name in SEGMENT {
+            write_until(&mut workload, || spares(&cell.voters[0]) > 0).await;
+            workload.fault(Some(0));
+            let voter = &mut cell.voters[0];
+            voter.tell(&Point::Crash { name, nth: 1 }).await;
+            voter.dies_at(name, PATIENCE).await;
+            revive(voter).await;
         }
     }
     judge(workload, cell).await;
@@ -361,7 +383,8 @@ fn every_point_has_its_test() {
     found.sort_unstable();
     found.dedup();
     let lists = [
-        LEADER, VOTER, ELECTION, CHECKPOINT, CUT, INSTALL, REPLICA, RESYNC, MEMBERS, REMOVAL, BEGIN,
+        LEADER, VOTER, ELECTION, CHECKPOINT, CUT, SEGMENT, INSTALL, REPLICA, RESYNC, MEMBERS,
+        REMOVAL, BEGIN,
     ];
     let mut known: Vec<_> = lists.concat().into_iter().map(str::to_owned).collect();
     known.extend(

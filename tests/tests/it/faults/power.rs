@@ -8,6 +8,7 @@ use std::time::Duration;
 
 use tidemark_tests::{Layout, Load, Lost, Node, PoweredCell, Seed, Workload};
 
+use super::segments::{is_reused, with_small_segments, write_until};
 use super::{PATIENCE, PROGRESS, rounds};
 use crate::PROGRAM;
 
@@ -61,6 +62,34 @@ async fn nodes_whose_power_fails_lose_nothing_that_was_acknowledged() {
     workload.progress(PROGRESS, PATIENCE).await;
     eprintln!("lost: {lost:?}");
     assert!(lost.changes > 0, "nothing was lost that was not synced");
+    workload.judged(&powered.cell, PATIENCE).await;
+    powered.cell.stop().await;
+}
+
+/// No other voter has what it loses, and old records lie where the new ones did not arrive.
+#[tokio::test(flavor = "multi_thread")]
+async fn a_lone_voter_whose_power_fails_in_a_reused_segment_loses_nothing() {
+    if !PoweredCell::available() {
+        return;
+    }
+    let seed = Seed::of("a_lone_voter_whose_power_fails_in_a_reused_segment_loses_nothing");
+    let mut random = seed.stream(0);
+    let layout = Layout {
+        voters: 1,
+        replicas: 0,
+        relays: false,
+    };
+    let mut powered = PoweredCell::start(PROGRAM, layout).await;
+    with_small_segments(&mut powered.cell.voters[0]).await;
+    let mut workload = Workload::start(&powered.cell, seed, LOAD).await;
+    for _ in 0..rounds(2) {
+        write_until(&mut workload, || is_reused(&powered.cell.voters[0])).await;
+        workload.fault(Some(0));
+        powered.fail(0, &mut random);
+        powered.cell.voters[0].start();
+        powered.cell.voters[0].ready().await;
+    }
+    workload.progress(PROGRESS, PATIENCE).await;
     workload.judged(&powered.cell, PATIENCE).await;
     powered.cell.stop().await;
 }

@@ -2,13 +2,15 @@
 //!
 //! # What was never synced
 //!
-//! When the power fails, any part of what was written since the last fsync may be missing: the file has grown, and in the
-//! place of what did not reach the disk it shows zeros, by whole sectors, with later parts behind them. Up to which byte
-//! the log was synced is known at least ([`super::synced`]). So first of all the tail is cut off from the first record on
-//! that is not whole, if it begins there or behind: nobody was told of any of that, be it an entry or a vote. A record in
-//! front of that byte that is not whole, or a log that ends before it, has lost what others were told of: it is refused,
-//! and so is a log that is not there at all. Where nothing tells how far it was synced, raft-log decides: it cuts off a
-//! record at the very end, and zeros, and refuses damage with more behind it.
+//! When the power fails, any part of what was written since the last fsync may be missing. In its place the file shows zeros
+//! or older bytes, by whole sectors, with later parts after them. And after any crash, the last segment has such bytes after
+//! its records ([`super::files`]).
+//!
+//! Up to which byte the log was synced is known at least ([`super::synced`]). So the tail is cut off from the first record
+//! that is not whole, if it begins there or later: nobody was told of any of that, be it an entry or a vote. If a record
+//! before that byte is not whole, or the log ends before it, it has lost what others were told of. It is refused, and so is
+//! a log that is not there at all. Where nothing tells how far it was synced, only unused bytes are cut off, and a record that
+//! the end of the file cuts short.
 //!
 //! # What may not have been synced
 //!
@@ -19,9 +21,8 @@
 //! written them. So the last segment is written over with its own bytes, which makes every page dirty again,
 //! and then synced.
 //!
-//! The last is enough: raft-log writes to a segment only after it has synced the one before. If the last is
-//! empty, because of a crash between the two or because nothing of it reached the disk, the one before it has not been
-//! synced for certain, and is the last. raft-log removes the empty one.
+//! The last is enough: a segment is written only after the one before it was synced. If nothing of the last one is whole, it
+//! is removed, and the one before it is the last. Version 0.1.0 created a segment before it had synced that one.
 //!
 //! In place: a crash on the way leaves the same bytes, and a full disk is no obstacle. Costs reading and
 //! writing one segment per start.
@@ -29,13 +30,10 @@
 use std::fs::{File, OpenOptions};
 use std::io;
 use std::os::unix::fs::FileExt;
-use std::path::{Path, PathBuf};
+use std::path::Path;
 
-use raft_log::RaftLogRecord;
-use raft_log::chunked_wal::Config;
-use raft_log::codeq::Decode;
-
-use super::records::{Records, damaged};
+use super::segment;
+use crate::consensus::records::damaged;
 
 /// Bytes read and written at a time.
 const STEP_BYTES: usize = 1 << 20;
@@ -52,73 +50,54 @@ pub(super) struct Known {
 /// Makes what the segments in `directory` hold durable, but for what was never synced and is torn. Blocks.
 pub(super) fn settle(directory: &Path, known: Known) -> io::Result<()> {
     let mut is_empty = true;
-    for segment in segments(directory)?.iter().rev() {
-        if let Some(synced) = known.synced {
-            cut_torn(segment, synced)?;
-        }
-        if rewrite(segment)? > 0 {
+    let mut empty = Vec::new();
+    for (begins, segment) in segment::list(directory)?.into_iter().rev() {
+        cut_torn(&segment, begins, known.synced)?;
+        if rewrite(&segment)? > 0 {
             is_empty = false;
             break;
         }
+        empty.push(segment);
     }
     if is_empty && (known.is_used || known.synced.is_some()) {
         return Err(damaged("there is nothing in it, and there was"));
     }
+    empty.iter().try_for_each(std::fs::remove_file)?;
     File::open(directory)?.sync_all()
 }
 
-/// The segments, oldest first: their names are offsets of fixed width.
-pub(super) fn segments(directory: &Path) -> io::Result<Vec<PathBuf>> {
-    let mut segments = Vec::new();
-    for entry in std::fs::read_dir(directory)? {
-        let entry = entry?;
-        let name = entry.file_name();
-        if Config::parse_chunk_file_name(&name.to_string_lossy()).is_ok() {
-            segments.push(entry.path());
-        }
-    }
-    segments.sort_unstable();
-    Ok(segments)
-}
-
-/// The offset at which a segment begins.
-pub(super) fn begins(segment: &Path) -> u64 {
-    let name = segment.file_name().unwrap_or_default().to_string_lossy();
-    Config::parse_chunk_file_name(&name).unwrap_or(0)
-}
-
-/// Cuts off what a failure of the power left of writes that were never synced. Refuses to lose any that were.
-fn cut_torn(segment: &Path, synced: u64) -> io::Result<()> {
+/// Cuts off what follows the whole records, if it was never synced. Refuses to lose anything that was.
+fn cut_torn(segment: &Path, begins: u64, synced: Option<u64>) -> io::Result<()> {
     let bytes = std::fs::read(segment)?;
-    let (sound, stopped) = sound(&bytes);
-    let (path, got) = (segment.display(), bytes.len());
-    if begins(segment) + (sound as u64) < synced {
+    let stopped = segment::records(&bytes).find_map(|(at, record)| Some((at, record.err()?)));
+    let (sound, stopped) = stopped.map_or((bytes.len(), None), |(at, error)| (at, Some(error)));
+    let (path, rest) = (segment.display(), &bytes[sound..]);
+    let is_short = |error: &io::Error| error.kind() == io::ErrorKind::UnexpectedEof;
+    let lost = match synced {
+        Some(synced) if begins + (sound as u64) < synced => Some(format!(
+            "the log was synced up to byte {synced} of all segments"
+        )),
+        None if !stopped.as_ref().is_some_and(is_short)
+            && !segment::is_unused(rest, segment::salt(&bytes)) =>
+        {
+            Some("nothing tells how far the log was synced".to_owned())
+        }
+        Some(_) | None => None,
+    };
+    if let Some(lost) = lost {
         let found = stopped.map_or_else(|| "it ends".to_owned(), |error| error.to_string());
         return Err(damaged(format!(
-            "byte {sound} of {path}: {found}, where the log was synced up to byte {synced} of all segments"
+            "byte {sound} of {path}: {found}, where {lost}"
         )));
     }
-    if stopped.is_none() {
+    if rest.is_empty() {
         return Ok(());
     }
-    tracing::warn!(segment = %path, bytes = got, sound, "the end of the log is torn and cut off");
+    let bytes = bytes.len();
+    tracing::info!(segment = %path, bytes, sound, "the log was not closed: what follows its last record is cut off");
     let file = OpenOptions::new().write(true).open(segment)?;
     file.set_len(sound as u64)?;
     file.sync_all()
-}
-
-/// How many bytes are whole records, and why what follows is none.
-fn sound(bytes: &[u8]) -> (usize, Option<io::Error>) {
-    let mut rest = bytes;
-    loop {
-        let from = bytes.len() - rest.len();
-        if rest.is_empty() {
-            return (from, None);
-        }
-        if let Err(error) = RaftLogRecord::<Records>::decode(&mut rest) {
-            return (from, Some(error));
-        }
-    }
 }
 
 /// Writes the file over with its own bytes and syncs it. Returns their number.
@@ -141,26 +120,25 @@ fn rewrite(segment: &Path) -> io::Result<u64> {
 #[cfg(test)]
 mod tests {
     use openraft::EntryPayload;
-    use raft_log::RaftLogAction;
-    use raft_log::codeq::Encode;
 
     use super::*;
     use crate::consensus::Command;
+    use crate::consensus::log::{Record, Salt};
     use crate::consensus::records::{StoredLogId, StoredPayload};
     use crate::consensus::tests::transaction;
 
     fn name(offset: u64) -> String {
-        Config::chunk_file_name(raft_log::ChunkId(offset))
+        segment::path(Path::new(""), offset).display().to_string()
     }
 
     #[test]
     fn segments_keep_their_bytes_and_other_files_are_left_alone() {
         let directory = tempfile::tempdir().expect("temporary directory");
-        let bytes: Vec<u8> = (0..251).cycle().take(STEP_BYTES + 4321).collect();
+        let bytes = entries(300);
+        assert!(bytes.len() > STEP_BYTES);
         let files = [
             (name(0), bytes.clone()),
             (name(77), bytes),
-            (name(99), Vec::new()),
             ("LOCK".to_owned(), b"lock".to_vec()),
         ];
         for (name, content) in &files {
@@ -186,14 +164,13 @@ mod tests {
         for index in 0..count {
             let command = Command::Transaction(transaction(index, 1));
             let payload = StoredPayload(EntryPayload::Normal(command.into()));
-            let append = RaftLogAction::Append(id(index), payload);
-            let record = RaftLogRecord::<Records>::Action(append);
-            record.encode(&mut bytes).expect("encodes");
+            let record = Record::Entry(id(index), payload);
+            record.encode(Salt::default(), &mut bytes).expect("encodes");
         }
         bytes
     }
 
-    /// Settles segments that hold these bytes; returns what they hold then, or the refusal.
+    /// Settles segments that hold these bytes; returns what they hold then, or the refusal. One that is removed holds nothing.
     fn settled(
         segments: &[(u64, &[u8])],
         synced: Option<u64>,
@@ -207,7 +184,7 @@ mod tests {
         let known = Known { synced, is_used };
         let result = settle(directory.path(), known).map_err(|error| error.to_string());
         let left = segments.iter().map(|(begins, bytes)| {
-            let left = std::fs::read(path(*begins)).expect("still there");
+            let left = std::fs::read(path(*begins)).unwrap_or_default();
             assert!(result.is_ok() || left == *bytes, "refused and changed");
             left
         });
@@ -237,7 +214,7 @@ mod tests {
             assert!(left.len() >= synced.len() && left.len() < (lost + 1) * SECTOR_BYTES);
             assert!(all.starts_with(&left), "sector {lost}");
             let unknown = settled(&[(BEGINS, &torn)], None, true);
-            assert_eq!(unknown, Ok(vec![torn]), "nobody knows what was synced");
+            assert!(unknown.is_err(), "nobody knows what was synced");
         }
     }
 

@@ -4,7 +4,7 @@
 //! a sync of its own. An offset counts the bytes of all segments since the first, as the names of segments do: the log
 //! only ever grows, whatever was written to it. So after a failure of the power the file may be behind, by as long as the
 //! system keeps what is not synced, or tell nothing; what it tells is true. From that offset on a damaged record was
-//! perhaps never synced, and is cut off with all that follows ([`super::log_tail`]); before it, it was, and the log is
+//! perhaps never synced, and is cut off with all that follows ([`super::tail`]); before it, it was, and the log is
 //! refused.
 //!
 //! Bytes in `docs/formats.md`.
@@ -14,7 +14,7 @@ use std::io;
 use std::os::unix::fs::FileExt;
 use std::path::{Path, PathBuf};
 
-use super::records::damaged;
+use crate::consensus::records::damaged;
 
 const MAGIC: &[u8; 8] = b"TMSYN\0\0\x02";
 /// Version 1 told of an entry, which says nothing of a vote behind it.
@@ -25,11 +25,11 @@ const BYTES_1: usize = 28;
 
 /// The file.
 #[derive(Debug)]
-pub(super) struct Synced(File);
+pub(in crate::consensus) struct Synced(File);
 
 impl Synced {
     /// What the file beside the log's directory tells. `None`: nothing. [`io::ErrorKind::InvalidData`]: it is damaged.
-    pub(super) fn read(log: &Path) -> io::Result<Option<u64>> {
+    pub(in crate::consensus) fn read(log: &Path) -> io::Result<Option<u64>> {
         match std::fs::read(path(log)) {
             Ok(bytes) => decode(&bytes),
             Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(None),
@@ -38,7 +38,7 @@ impl Synced {
     }
 
     /// Has it tell that the log is synced up to this offset, durably.
-    pub(super) fn begin(log: &Path, end: u64) -> io::Result<Self> {
+    pub(in crate::consensus) fn begin(log: &Path, end: u64) -> io::Result<Self> {
         let path = path(log);
         let mut options = OpenOptions::new();
         let file = options
@@ -55,13 +55,13 @@ impl Synced {
     }
 
     /// Tells that it is synced up to this offset.
-    pub(super) fn note(&self, end: u64) {
+    pub(in crate::consensus) fn note(&self, end: u64) {
         // It stays behind then, which is no harm; that the disk fails others will find out.
         let _ = self.0.write_all_at(&encode(end), 0);
     }
 }
 
-pub(super) fn path(log: &Path) -> PathBuf {
+pub(in crate::consensus) fn path(log: &Path) -> PathBuf {
     log.with_extension("synced")
 }
 
