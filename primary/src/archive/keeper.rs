@@ -16,7 +16,7 @@ use super::{Common, room};
 use crate::consensus::LogIndex;
 
 /// Bytes of one database that wait in memory, at most: they are packed together.
-pub(super) const DATABASE_BYTES_MAX: usize = 8 << 20;
+const DATABASE_BYTES_MAX: usize = 8 << 20;
 /// Transactions of it, at most.
 const DATABASE_COUNT_MAX: usize = 16_384;
 /// Bytes of all databases that wait, at most.
@@ -35,6 +35,13 @@ struct Kept {
     bytes: usize,
 }
 
+/// What has waited long enough.
+#[derive(Clone, Copy, Debug)]
+enum Due {
+    Database(DatabaseId),
+    All,
+}
+
 /// Who writes the history. Lives in a strand.
 #[derive(Debug)]
 pub(super) struct Keeper {
@@ -43,6 +50,7 @@ pub(super) struct Keeper {
     common: Arc<Common>,
     kept: HashMap<DatabaseId, Kept, foldhash::fast::FixedState>,
     waiting_bytes: usize,
+    due: Option<Due>,
     /// Written since the last sync.
     unsynced: HashSet<PathBuf>,
 }
@@ -63,6 +71,7 @@ impl Keeper {
             common,
             kept: HashMap::default(),
             waiting_bytes: 0,
+            due: None,
             unsynced: HashSet::new(),
         }
     }
@@ -82,8 +91,9 @@ impl Keeper {
         }
     }
 
-    /// Takes a transaction of a database that was adopted.
+    /// Takes a transaction of a database that was adopted. Writes only what was due before, or ends at a gap.
     pub(super) fn keep(&mut self, transaction: Transaction) {
+        self.write_due();
         let header = *transaction.header();
         let database = header.database;
         let bytes = transaction.memory_bytes();
@@ -110,9 +120,22 @@ impl Keeper {
         self.waiting_bytes += bytes;
         let is_full = kept.bytes >= DATABASE_BYTES_MAX || kept.waiting.len() >= DATABASE_COUNT_MAX;
         if is_large || is_full {
-            self.write(database);
+            self.due = Some(Due::Database(database));
         } else if self.waiting_bytes >= WAITING_BYTES_MAX {
-            self.write_all();
+            self.due = Some(Due::All);
+        }
+    }
+
+    /// Whether so much waits that [`Keeper::write_due`] is to be called.
+    pub(super) fn is_due(&self) -> bool {
+        self.due.is_some()
+    }
+
+    pub(super) fn write_due(&mut self) {
+        match self.due.take() {
+            Some(Due::Database(database)) => self.write(database),
+            Some(Due::All) => self.write_all(),
+            None => {}
         }
     }
 

@@ -330,19 +330,18 @@ impl Archive {
         let bytes = transaction.memory_bytes();
         let queued = self.common.queued.fetch_add(bytes, Ordering::AcqRel);
         let goes_by = queued > 0 && queued + bytes > QUEUED_BYTES_MAX;
-        // As long as there is so little, nothing is written, and no thread need be woken.
-        let is_put_aside = queued + transaction.encoded().len() < keeper::DATABASE_BYTES_MAX;
-        let keep = move |keeper: &mut Keeper| {
-            if goes_by {
-                keeper.skip(&transaction);
-            } else {
-                keeper.keep(transaction);
-            }
-        };
-        let posted = if is_put_aside {
-            self.keeper.post_here(keep)
+        let posted = if goes_by {
+            self.keeper.post(move |keeper| keeper.skip(&transaction))
         } else {
-            self.keeper.post(keep)
+            // Another thread is woken only to write.
+            let strand = self.keeper.clone();
+            self.keeper.post_here(move |keeper| {
+                keeper.keep(transaction);
+                if keeper.is_due() {
+                    // It has not panicked: this job runs.
+                    let _ = strand.post(Keeper::write_due);
+                }
+            })
         };
         if posted.is_err() {
             // It panicked, and said so.
