@@ -8,7 +8,7 @@
 //! The same is kept in a table that administrators can ask: [`super::trail`].
 
 use std::fmt;
-use std::sync::atomic::AtomicUsize;
+use std::sync::atomic::{AtomicU64, AtomicUsize};
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
@@ -17,7 +17,6 @@ use tidemark_protocol::{DatabaseId, Failure};
 use tokio::time::Instant;
 use tracing::info;
 
-use super::pace::Used;
 use super::trail::{AuditEntry, AuditTrail, Wanted};
 
 /// What a filter calls these lines.
@@ -49,8 +48,8 @@ pub(crate) struct Subject {
     token: String,
     /// Requests that are going on by this token.
     pub(super) busy: AtomicUsize,
-    /// Rows that were read for it lately.
-    pub(super) rows: Used,
+    /// Rows that were read for it lately, as `pace` counts them.
+    pub(super) rows: AtomicU64,
 }
 
 impl Subject {
@@ -60,7 +59,7 @@ impl Subject {
             name: "token-file".to_owned(),
             token: place.to_string(),
             busy: AtomicUsize::new(0),
-            rows: Used::default(),
+            rows: AtomicU64::new(0),
         }
     }
 
@@ -71,7 +70,7 @@ impl Subject {
             name: cut(name),
             token: cut(token),
             busy: AtomicUsize::new(0),
-            rows: Used::default(),
+            rows: AtomicU64::new(0),
         }
     }
 }

@@ -23,9 +23,8 @@ const WAIT_MAX: Duration = Duration::from_secs(60);
 /// Databases that are remembered before those are forgotten that have nothing to make good.
 const DATABASES_KEPT: usize = 1024;
 
-/// What one token has used: nanoseconds since [`Pace::began`].
-#[derive(Debug, Default)]
-pub(crate) struct Used(AtomicU64);
+/// What one token or database has used: nanoseconds since [`Pace::began`].
+type Used = AtomicU64;
 
 /// See the module.
 #[derive(Debug)]
@@ -72,7 +71,7 @@ impl Pace {
             let mut databases = databases.unwrap_or_else(PoisonError::into_inner);
             if databases.len() >= DATABASES_KEPT {
                 let now = self.now();
-                databases.retain(|_, used| used.0.load(Ordering::Relaxed) > now);
+                databases.retain(|_, used| used.load(Ordering::Relaxed) > now);
             }
             self.count_one(databases.entry(database).or_default(), max, rows);
         }
@@ -83,7 +82,7 @@ impl Pace {
     }
 
     fn check_one(&self, used: &Used, max: u64, whose: &str) -> Result<(), Failure> {
-        let ahead = used.0.load(Ordering::Relaxed).saturating_sub(self.now());
+        let ahead = used.load(Ordering::Relaxed).saturating_sub(self.now());
         let wait = Duration::from_nanos(ahead).saturating_sub(BURST);
         if wait.is_zero() {
             return Ok(());
@@ -99,9 +98,7 @@ impl Pace {
         let last = now.saturating_add(nanoseconds(BURST + WAIT_MAX));
         let moved = |until: u64| Some(until.max(now).saturating_add(took).min(last));
         // Never refused.
-        let _ = used
-            .0
-            .fetch_update(Ordering::Relaxed, Ordering::Relaxed, moved);
+        let _ = used.fetch_update(Ordering::Relaxed, Ordering::Relaxed, moved);
     }
 }
 

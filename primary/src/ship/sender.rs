@@ -18,7 +18,7 @@ use tidemark_protocol::stream::SourceMessage;
 use tokio::task::yield_now;
 use tokio::time::{Instant, timeout};
 
-use super::session::{PATIENCE, SessionError};
+use super::error::{PATIENCE, SessionError};
 use crate::metrics::Metrics;
 
 /// Bytes of a message from which on this task lets others of its thread have their turn: a socket that takes

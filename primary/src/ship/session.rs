@@ -25,16 +25,16 @@ use futures_util::stream::{SplitSink, SplitStream};
 use tidemark_engine::wait_on;
 use tidemark_net::Admitted;
 use tidemark_protocol::stream::{
-    FollowerMessage, SourceMessage, StreamError, VOTER_URL_BYTES_MAX, VOTERS_PER_MESSAGE_MAX,
-    begins_message,
+    FollowerMessage, SourceMessage, VOTER_URL_BYTES_MAX, VOTERS_PER_MESSAGE_MAX, begins_message,
 };
 use tidemark_protocol::{DatabaseId, NodeId, Position, Region, Regions, Term};
 use tokio::sync::{mpsc, watch};
 use tokio::time::{Instant, MissedTickBehavior, interval, timeout};
 use tokio_util::sync::CancellationToken;
 
+use super::error::{PATIENCE, SessionError};
 use super::followers::{Follower, Followers};
-use super::image::{self, HashesError, HashesInProgress};
+use super::image::{self, HashesInProgress};
 use super::listed::Listed;
 use super::sender::Sender;
 use crate::consensus::Consensus;
@@ -49,8 +49,6 @@ const TURN_BYTES_MAX: usize = 1 << 20;
 const IMAGE_MESSAGES_AHEAD: usize = 4;
 /// Messages of a replica read ahead of being handled.
 const MESSAGES_AHEAD: usize = 64;
-/// Time for the first message, and for any one message to leave: the largest, on a slow link.
-pub(super) const PATIENCE: Duration = Duration::from_secs(60);
 /// Time for consensus to confirm the lease.
 const CONFIRM_WAIT: Duration = Duration::from_secs(1);
 /// Heartbeats without an echo after which the replica is taken for gone.
@@ -74,35 +72,6 @@ pub(crate) struct ShipContext {
     pub(crate) heartbeat: Duration,
     pub(crate) stop: CancellationToken,
     pub(crate) metrics: Arc<Metrics>,
-}
-
-/// Why a session ended.
-#[derive(Debug, thiserror::Error)]
-pub(crate) enum SessionError {
-    #[error("the connection broke: {0}")]
-    Connection(String),
-    #[error("the replica closed the connection")]
-    Closed,
-    #[error("the replica sent something unreadable")]
-    Message(#[from] StreamError),
-    #[error("the replica sent a frame that is no binary message")]
-    Frame,
-    #[error("the replica began with {got}, expected a hello")]
-    NoHello { got: String },
-    #[error("the replica has seen term {theirs}, this node ships under {ours}")]
-    OldTerm { theirs: Term, ours: Term },
-    #[error("this node leads no more")]
-    SteppedDown,
-    #[error("the cluster secret that the replica has shown counts no more")]
-    Expelled,
-    #[error("the replica did not {what} within {limit:?}")]
-    Silent { what: &'static str, limit: Duration },
-    #[error("the thread that made a message panicked")]
-    Thread,
-    #[error("a message could not be packed")]
-    Pack(#[source] std::io::Error),
-    #[error(transparent)]
-    Hashes(#[from] HashesError),
 }
 
 /// What a replica says about itself when it asks for the stream.

@@ -1,0 +1,40 @@
+//! Why a replica's session ends.
+
+use std::time::Duration;
+
+use tidemark_protocol::Term;
+use tidemark_protocol::stream::StreamError;
+
+use super::image::HashesError;
+
+/// Time for the first message, and for any one message to leave: the largest, on a slow link.
+pub(super) const PATIENCE: Duration = Duration::from_secs(60);
+
+/// Why a session ended.
+#[derive(Debug, thiserror::Error)]
+pub(crate) enum SessionError {
+    #[error("the connection broke: {0}")]
+    Connection(String),
+    #[error("the replica closed the connection")]
+    Closed,
+    #[error("the replica sent something unreadable")]
+    Message(#[from] StreamError),
+    #[error("the replica sent a frame that is no binary message")]
+    Frame,
+    #[error("the replica began with {got}, expected a hello")]
+    NoHello { got: String },
+    #[error("the replica has seen term {theirs}, this node ships under {ours}")]
+    OldTerm { theirs: Term, ours: Term },
+    #[error("this node leads no more")]
+    SteppedDown,
+    #[error("the cluster secret that the replica has shown counts no more")]
+    Expelled,
+    #[error("the replica did not {what} within {limit:?}")]
+    Silent { what: &'static str, limit: Duration },
+    #[error("the thread that made a message panicked")]
+    Thread,
+    #[error("a message could not be packed")]
+    Pack(#[source] std::io::Error),
+    #[error(transparent)]
+    Hashes(#[from] HashesError),
+}
