@@ -1,8 +1,8 @@
-//! What the disk allows: records of as many bytes as the log writes per update, appended by a closed loop of writers
-//! and made durable in groups by the log's rules (`docs/decisions/0004-log-flush.md`), and nothing else.
+//! What the disk allows: a closed loop of writers whose records are as long as the log's for an update. They are written over
+//! old bytes and made durable in groups, by the log's rules (`docs/decisions/0004-log-flush.md`), and nothing else is done.
 
-use std::fs::{File, OpenOptions};
-use std::io::Write;
+use std::fs::File;
+use std::os::unix::fs::FileExt;
 use std::path::{Path, PathBuf};
 use std::sync::mpsc::{Receiver, Sender, channel};
 use std::thread::JoinHandle;
@@ -14,7 +14,7 @@ use tokio::sync::oneshot;
 use crate::load::Round;
 
 /// Size at which the log closes a segment.
-const SEGMENT_BYTES: usize = 64 << 20;
+const SEGMENT_BYTES: u64 = 64 << 20;
 /// The log's pause after a flush of several entries: from this length on,
 const LINGER_FROM: Duration = Duration::from_micros(400);
 /// as a part of it,
@@ -25,17 +25,18 @@ const LINGER_MAX: Duration = Duration::from_micros(250);
 /// One who appends, to be told when it is durable.
 type Waiter = oneshot::Sender<()>;
 
-/// Appends records of `bytes` to files in `directory` by `writers` at a time, for `duration`.
+/// Appends records of `bytes` to a file in `directory` by `writers` at a time, for `duration`.
 pub(crate) async fn run(
     directory: PathBuf,
     bytes: usize,
     writers: u64,
     duration: Duration,
 ) -> anyhow::Result<Round> {
+    let segment = Segment::open(&directory)?;
     let start = Instant::now();
     let (queue, queued) = channel();
     let flusher: JoinHandle<anyhow::Result<()>> =
-        std::thread::spawn(move || flush(Segment::first(&directory)?, bytes, &queued));
+        std::thread::spawn(move || flush(segment, bytes, &queued));
     let tasks: Vec<_> = (0..writers)
         .map(|_| tokio::spawn(one(queue.clone(), start + duration)))
         .collect();
@@ -83,41 +84,33 @@ fn flush(mut segment: Segment, bytes: usize, queued: &Receiver<Waiter>) -> anyho
             std::thread::sleep((took / LINGER_SHARE).min(LINGER_MAX));
         }
     }
-    std::fs::remove_file(&segment.path)?;
     Ok(())
 }
 
+/// A file that is written from its start again and again.
 struct Segment {
-    path: PathBuf,
     file: File,
-    length: usize,
+    used: u64,
 }
 
 impl Segment {
-    fn first(directory: &Path) -> anyhow::Result<Self> {
+    fn open(directory: &Path) -> anyhow::Result<Self> {
         let path = directory.join("appended");
-        let file = Self::begin(&path)?;
-        Ok(Self {
-            path,
-            file,
-            length: 0,
-        })
-    }
-
-    fn begin(path: &Path) -> anyhow::Result<File> {
-        let options = OpenOptions::new().create(true).append(true).clone();
-        let _ = std::fs::remove_file(path);
-        Ok(options.open(path)?)
+        if !path.exists() {
+            std::fs::write(&path, vec![0x5a; usize::try_from(SEGMENT_BYTES)?])?;
+        }
+        let file = File::options().write(true).open(path)?;
+        file.sync_all()?;
+        Ok(Self { file, used: 0 })
     }
 
     fn append(&mut self, bytes: &[u8]) -> anyhow::Result<()> {
-        if self.length >= SEGMENT_BYTES {
-            self.file = Self::begin(&self.path)?;
-            self.length = 0;
+        if self.used + bytes.len() as u64 > SEGMENT_BYTES {
+            self.used = 0;
         }
-        self.file.write_all(bytes)?;
+        self.file.write_all_at(bytes, self.used)?;
         self.file.sync_data()?;
-        self.length += bytes.len();
+        self.used += bytes.len() as u64;
         Ok(())
     }
 }

@@ -1,5 +1,5 @@
 //! Reads and durable writes over HTTP, each beside what bounds it: a handler that returns bytes from memory, and
-//! appends to the same disk. And beside PostgreSQL, where that is installed.
+//! writes to the same disk. And beside PostgreSQL, where that is installed, and another build of Tidemark.
 
 use std::net::SocketAddr;
 use std::path::PathBuf;
@@ -24,21 +24,9 @@ pub(crate) async fn run(
     rounds: usize,
     connections: &[u64],
     only: &str,
+    other: Option<&str>,
 ) -> anyhow::Result<()> {
-    let cluster = Cluster::start(&node_program()?, &[]).await;
-    let client = Cluster::client(&cluster.primary);
-    client.create_database("bench").await?;
-    let database = client.database("bench");
-    database
-        .exec("CREATE TABLE item(id INTEGER PRIMARY KEY, value INTEGER NOT NULL, note TEXT)")
-        .await?;
-    database
-        .exec(format!(
-            "WITH RECURSIVE n(i) AS (SELECT 1 UNION ALL SELECT i + 1 FROM n WHERE i < {ROWS}) \
-             INSERT INTO item SELECT i, i * 7, 'a note of some length on item ' || i FROM n"
-        ))
-        .await?;
-
+    let cluster = filled(&node_program()?).await?;
     let row = |number: u64| 1 + number.wrapping_mul(0x9E37_79B9_7F4A_7C15) % ROWS;
     let read: Request = Arc::new(move |number| {
         let body = format!(
@@ -95,13 +83,34 @@ pub(crate) async fn run(
             Some("the range's bytes"),
             http(node, node_pid, &range),
         ),
-        Line::new("raw append", None, appends),
+        Line::new("raw write", None, appends),
         Line::new(
             "durable update",
-            Some("raw append"),
+            Some("raw write"),
             http(node, node_pid, &update),
         ),
     ];
+    let other = match other {
+        Some(program) => Some(filled(program).await?),
+        None => None,
+    };
+    if let Some(Cluster { primary, .. }) = &other {
+        let same = |name, beside, request| {
+            Line::new(
+                name,
+                Some(beside),
+                http(primary.address(), primary.pid(), request),
+            )
+        };
+        lines.extend([
+            same("the other build's point read", "point read", &read),
+            same(
+                "the other build's durable update",
+                "durable update",
+                &update,
+            ),
+        ]);
+    }
     let tables = format!(
         "CREATE TABLE item(id INTEGER PRIMARY KEY, value INTEGER NOT NULL, note TEXT);
          INSERT INTO item SELECT i, i * 7, 'a note of some length on item ' || i FROM generate_series(1, {ROWS}) AS i"
@@ -192,6 +201,24 @@ pub(crate) async fn run(
     Ok(())
 }
 
+/// A node of this program, with the table that is read and updated.
+async fn filled(program: &str) -> anyhow::Result<Cluster> {
+    let cluster = Cluster::start(program, &[]).await;
+    let client = Cluster::client(&cluster.primary);
+    client.create_database("bench").await?;
+    let database = client.database("bench");
+    database
+        .exec("CREATE TABLE item(id INTEGER PRIMARY KEY, value INTEGER NOT NULL, note TEXT)")
+        .await?;
+    database
+        .exec(format!(
+            "WITH RECURSIVE n(i) AS (SELECT 1 UNION ALL SELECT i + 1 FROM n WHERE i < {ROWS}) \
+             INSERT INTO item SELECT i, i * 7, 'a note of some length on item ' || i FROM n"
+        ))
+        .await?;
+    Ok(cluster)
+}
+
 /// A row of the table for each number of connections.
 struct Line {
     name: &'static str,
@@ -276,7 +303,7 @@ async fn log_bytes_per_update(cluster: &Cluster, update: &Request) -> anyhow::Re
     let round = load::run(address, CONNECTIONS, DURATION, update.clone()).await?;
     let after = account(&cluster.primary).await?;
     let bytes = (after.log_bytes - before.log_bytes) / round.requests as f64;
-    println!("The log writes {bytes:.0} bytes per update; a raw append has as many.\n");
+    println!("The log writes {bytes:.0} bytes per update; a raw write has as many.\n");
     Ok(bytes.round() as usize)
 }
 

@@ -55,7 +55,7 @@ struct Arguments {
 #[derive(Subcommand)]
 enum What {
     /// Point reads, ranges and durable updates over HTTP at several numbers of connections, beside axum handlers
-    /// that do nothing but return bytes, and appends to the same disk. Rounds alternate between them.
+    /// that do nothing but return bytes, and writes to the same disk. Rounds alternate between them.
     Http {
         /// Seconds per round.
         #[arg(long, default_value = "2")]
@@ -69,6 +69,9 @@ enum What {
         /// Only workloads whose name contains this.
         #[arg(long, default_value = "")]
         only: String,
+        /// Another build of `tidemark`, such as the last release, to read and update beside this one.
+        #[arg(long, value_name = "PROGRAM")]
+        other: Option<String>,
     },
     /// What TLS and signed tokens cost: point reads on kept connections with and without them, by the CPU of the node. Rounds
     /// alternate between them.
@@ -284,12 +287,14 @@ async fn main() -> anyhow::Result<()> {
             rounds,
             connections,
             only,
+            other,
         } => {
             http::run(
                 Duration::from_secs_f64(seconds),
                 rounds,
                 &connections,
                 &only,
+                other.as_deref(),
             )
             .await
         }

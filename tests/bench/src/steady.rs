@@ -1,4 +1,5 @@
 //! Durable updates for long enough to have checkpoints and cuts of the log in them, to one database and to many.
+//! The disk by itself comes last, for it may stall too.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -6,12 +7,15 @@ use std::time::Duration;
 use tidemark_tests::Cluster;
 use uuid::Uuid;
 
+use crate::append;
 use crate::http::figures_of;
-use crate::load::{self, Request, post};
+use crate::load::{self, Request, Round, post};
 use crate::server::{cpu_seconds, node_program};
 
 /// Of all databases together.
 const ROWS: u64 = 50_000;
+/// What the log writes for one update.
+const UPDATE_BYTES: usize = 4536;
 
 /// What to run: a row of the table for each combination, each on a new node.
 #[derive(clap::Args)]
@@ -33,28 +37,36 @@ pub(crate) async fn run(args: Args) -> anyhow::Result<()> {
         "| databases | connections | request ids | updates/s | p50 us | p99 us | p99 in p50s | slowest, ms | server CPU us/update |"
     );
     println!("| --- | --- | --- | --- | --- | --- | --- | --- | --- |");
+    let duration = Duration::from_secs(args.seconds);
     for &databases in &args.databases {
         for &connections in &args.connections {
             for &has_ids in &args.ids {
                 let cluster = filled(databases).await?;
                 let (address, pid) = (cluster.primary.address(), cluster.primary.pid());
                 let before = cpu_seconds(pid)?;
-                let duration = Duration::from_secs(args.seconds);
                 let round =
                     load::run(address, connections, duration, update(databases, has_ids)).await?;
-                let [rate, p50, p99, cpu] = figures_of(&round, cpu_seconds(pid)? - before);
-                let (ids, slowest) = (
-                    if has_ids { "yes" } else { "no" },
-                    round.micros.max() / 1000,
-                );
-                println!(
-                    "| {databases} | {connections} | {ids} | {rate:.0} | {p50:.0} | {p99:.0} | {:.1} | {slowest} | {cpu:.1} |",
-                    p99 / p50
-                );
+                let ids = if has_ids { "yes" } else { "no" };
+                let names = format!("{databases} | {connections} | {ids}");
+                print_row(&names, &round, cpu_seconds(pid)? - before);
             }
         }
     }
+    for &connections in &args.connections {
+        let (directory, pid) = (tempfile::tempdir()?, std::process::id());
+        let before = cpu_seconds(pid)?;
+        let path = directory.path().to_owned();
+        let round = append::run(path, UPDATE_BYTES, connections, duration).await?;
+        let names = format!("raw writes | {connections} |");
+        print_row(&names, &round, cpu_seconds(pid)? - before);
+    }
     Ok(())
+}
+
+fn print_row(names: &str, round: &Round, cpu_seconds: f64) {
+    let [rate, p50, p99, cpu] = figures_of(round, cpu_seconds);
+    let (ratio, slowest) = (p99 / p50, round.micros.max() / 1000);
+    println!("| {names} | {rate:.0} | {p50:.0} | {p99:.0} | {ratio:.1} | {slowest} | {cpu:.1} |");
 }
 
 async fn filled(databases: u64) -> anyhow::Result<Cluster> {
