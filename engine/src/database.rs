@@ -143,7 +143,7 @@ impl Database {
         sink: &mut S,
     ) -> Result<Position, ReadError> {
         let shared = &self.shared;
-        let position = shared.position().ok_or(ReadError::Damaged {
+        let position = shared.read_position().ok_or(ReadError::Damaged {
             database: shared.id,
         })?;
         let readers_max = shared.options.readers_max;

@@ -1,9 +1,14 @@
 //! The readers' WAL: libSQL's own, wrapped to learn the position of each snapshot and to refuse writes.
+//!
+//! In place of the empty state it shows a database's stand-in ([`crate::stand_in`]), as a WAL that has every page.
 
 use std::sync::Arc;
 
+use tidemark_protocol::{PAGE_SIZE, PageNo, Seq};
+
 use crate::ffi::{Code, InnerWal, VirtualWal};
 use crate::shared::{Located, Shared};
+use crate::stand_in::{StandIn, StatePages};
 
 /// Snapshots taken in a row before a read gives up. Each try fails only if the reader slept through
 /// dozens of injections between two lines of code.
@@ -16,6 +21,12 @@ pub(crate) struct Probe {
     shared: Arc<Shared>,
     /// The snapshot the connection has, or had last.
     located: Option<Located>,
+    /// Whether it looks for a stand-in.
+    takes_stand_in: bool,
+    /// Where the pages of the open read transaction are, if not in the files.
+    shown: Option<Arc<dyn StatePages>>,
+    /// Whether the connection's cache has pages of a stand-in.
+    was_shown: bool,
 }
 
 impl Probe {
@@ -24,7 +35,15 @@ impl Probe {
             inner: None,
             shared,
             located: None,
+            takes_stand_in: true,
+            shown: None,
+            was_shown: false,
         }
+    }
+
+    /// From now on it sees the files as they are, also if they are empty.
+    pub(crate) fn read_files_alone(&mut self) {
+        self.takes_stand_in = false;
     }
 
     /// The snapshot the connection has, or had last.
@@ -44,14 +63,34 @@ impl VirtualWal for Probe {
     }
 
     fn begin_read(&mut self) -> Result<bool, Code> {
-        let shared = self.shared.clone();
-        let inner = self.inner()?;
+        let inner = self.inner.as_mut().ok_or(Code(Code::MISUSE))?;
+        let shared = &self.shared;
         let mut changed = false;
         for _ in 0..TRIES_MAX {
             changed |= inner.begin_read()?;
             if let Some(located) = shared.locate(inner.key()) {
-                self.located = Some(located);
-                return Ok(changed);
+                let is_empty = located.position.seq == Seq::ZERO && self.takes_stand_in;
+                match is_empty.then(|| shared.stand_in()).flatten() {
+                    None => {
+                        self.located = Some(located);
+                        return Ok(changed | std::mem::take(&mut self.was_shown));
+                    }
+                    Some(StandIn {
+                        position,
+                        pages: Some(shown),
+                    }) => {
+                        let pages = shown.page_count();
+                        self.located = Some(Located { position, pages });
+                        self.shown = Some(shown);
+                        return Ok(changed | !std::mem::replace(&mut self.was_shown, true));
+                    }
+                    Some(_) if shared.position() == Some(located.position) => {
+                        inner.end_read();
+                        return Err(Code(Code::IOERR));
+                    }
+                    // It was withdrawn because the files have the content by now.
+                    Some(_) => {}
+                }
             }
             inner.end_read();
             if shared.position().is_none() {
@@ -60,4 +99,41 @@ impl VirtualWal for Probe {
         }
         Err(Code(Code::PROTOCOL))
     }
+
+    fn end_read(&mut self) {
+        self.shown = None;
+        if let Some(inner) = &mut self.inner {
+            inner.end_read();
+        }
+    }
+
+    fn find_frame(&mut self, page: PageNo) -> Result<u32, Code> {
+        match self.shown {
+            Some(_) => Ok(page.0),
+            None => self.inner()?.find_frame(page),
+        }
+    }
+
+    fn read_frame(&mut self, frame: u32, into: &mut [u8]) -> Result<(), Code> {
+        match &self.shown {
+            Some(shown) => read_shown(&**shown, PageNo(frame), into),
+            None => self.inner()?.read_frame(frame, into),
+        }
+    }
+
+    fn pages(&mut self) -> u32 {
+        match &self.shown {
+            Some(shown) => shown.page_count(),
+            None => self.inner().map_or(0, InnerWal::pages),
+        }
+    }
+}
+
+#[cold]
+fn read_shown(shown: &dyn StatePages, page: PageNo, into: &mut [u8]) -> Result<(), Code> {
+    let into: &mut [u8; PAGE_SIZE] = into.try_into().map_err(|_| Code(Code::MISUSE))?;
+    shown.page(page, into).map_err(|error| {
+        tracing::warn!(%page, %error, "a page of a stand-in cannot be read");
+        Code(Code::IOERR)
+    })
 }

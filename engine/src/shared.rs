@@ -21,12 +21,13 @@ use std::collections::VecDeque;
 use std::path::PathBuf;
 use std::sync::{Condvar, Mutex, MutexGuard, PoisonError};
 
-use tidemark_protocol::{DatabaseId, Position};
+use tidemark_protocol::{DatabaseId, Position, Seq};
 
 use crate::ffi::WalKey;
 use crate::idle::Counted;
 use crate::options::Options;
 use crate::registry::OpenDirectory;
+use crate::stand_in::StandIn;
 
 /// Snapshots whose positions are remembered.
 const SNAPSHOTS_KEPT: usize = 64;
@@ -67,6 +68,8 @@ struct Visible {
     records: u64,
     /// Readers that wait for the next.
     waiting: usize,
+    /// What readers see in place of the empty state.
+    stand_in: Option<StandIn>,
 }
 
 /// The owner changes the WAL, until this is dropped.
@@ -91,6 +94,7 @@ impl Shared {
                 injecting: false,
                 records: 0,
                 waiting: 0,
+                stand_in: None,
             }),
             recorded: Condvar::new(),
             _counted: Counted::new(),
@@ -101,6 +105,25 @@ impl Shared {
     /// The acknowledged position.
     pub(crate) fn position(&self) -> Option<Position> {
         self.visible().position
+    }
+
+    /// The acknowledged position, or that of the stand-in while the files are empty.
+    pub(crate) fn read_position(&self) -> Option<Position> {
+        let visible = self.visible();
+        match (visible.position, &visible.stand_in) {
+            (Some(at), Some(stand_in)) if at.seq == Seq::ZERO => Some(stand_in.position),
+            (position, _) => position,
+        }
+    }
+
+    /// What readers see in place of the empty state.
+    pub(crate) fn stand_in(&self) -> Option<StandIn> {
+        self.visible().stand_in.clone()
+    }
+
+    /// Sets the stand-in. Returns the one before, to be dropped without the lock.
+    pub(crate) fn show(&self, stand_in: StandIn) -> Option<StandIn> {
+        self.visible().stand_in.replace(stand_in)
     }
 
     /// Pages of the acknowledged state.

@@ -28,6 +28,9 @@ impl Snapshot {
         };
         shared.position().ok_or_else(unidentified)?;
         let mut reader = Reader::open(shared)?;
+        if let Ok(mut probe) = reader.probe.lock() {
+            probe.read_files_alone();
+        }
         reader.sql.begin_read()?;
         // The transaction takes its snapshot with the first statement.
         reader

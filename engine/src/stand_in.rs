@@ -1,0 +1,57 @@
+//! What readers see of a database whose first transaction is still to come.
+//!
+//! The files of such a database hold the empty state. Its readers take every page from a stand-in instead, and report the
+//! position that the first transaction will lead to. The owner and [`crate::Snapshot`] see the files as they are: nothing
+//! is shipped or written that was not committed.
+//!
+//! Once a database had a stand-in, no reader sees it empty. While the stand-in is withdrawn, reads fail.
+
+use std::fmt::Debug;
+use std::io;
+use std::sync::Arc;
+
+use tidemark_protocol::{PAGE_SIZE, PageNo, Position};
+
+use crate::database::Database;
+
+/// The pages of one state that does not change.
+pub trait StatePages: Debug + Send + Sync {
+    /// How many there are.
+    fn page_count(&self) -> u32;
+
+    /// Reads one of them.
+    fn page(&self, page: PageNo, into: &mut [u8; PAGE_SIZE]) -> io::Result<()>;
+}
+
+/// The first state of a database, before its files have it.
+#[derive(Clone, Debug)]
+pub(crate) struct StandIn {
+    pub(crate) position: Position,
+    /// `None`: they are withdrawn.
+    pub(crate) pages: Option<Arc<dyn StatePages>>,
+}
+
+impl Database {
+    /// Has readers see these pages, at this position, for as long as the files are empty. The caller has compared their checksum.
+    pub fn show(&self, position: Position, pages: Arc<dyn StatePages>) {
+        let pages = Some(pages);
+        drop(self.shared().show(StandIn { position, pages }));
+    }
+
+    /// The pages that [`Database::show`] was given, unless they were withdrawn.
+    pub fn shown(&self) -> Option<Arc<dyn StatePages>> {
+        self.shared().stand_in()?.pages
+    }
+
+    /// Lets go of the pages that are shown, and returns them. Reads that have begun keep them to their end.
+    pub fn withdraw(&self) -> Option<Arc<dyn StatePages>> {
+        let position = self.shared().stand_in()?.position;
+        let pages = None;
+        self.shared().show(StandIn { position, pages })?.pages
+    }
+
+    /// The position that reads report: [`Database::position`], or that of the stand-in while the files are empty.
+    pub fn read_position(&self) -> Option<Position> {
+        self.shared().read_position()
+    }
+}
