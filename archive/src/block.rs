@@ -303,6 +303,12 @@ impl<R: Read + Seek> Block<R> {
             return Err(BlockError::Crc { got, expected });
         }
         packed.seek(SeekFrom::Start(begin))?;
+        Self::skim(header, packed)
+    }
+
+    /// As [`Block::open`] without the CRC, which takes all bytes. For a caller that proves the pages in another way.
+    pub(crate) fn skim(header: &BlockHeader, packed: R) -> Result<Self, BlockError> {
+        let length = u64::from(header.packed);
         let packed = BufReader::with_capacity(BUFFER_BYTES, packed.take(length));
         let mut from = zstd::stream::read::Decoder::with_buffer(packed)?;
         let count = (header.count as usize).min(TRANSACTIONS_MAX);

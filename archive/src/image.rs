@@ -3,6 +3,7 @@
 //! An image is written beside its place, synced, and renamed: one that has its name is whole. Its pages give the
 //! checksum of its position, or it is damaged.
 
+use std::collections::BTreeSet;
 use std::fs::File;
 use std::io::{BufReader, BufWriter, Read, Write};
 use std::path::{Path, PathBuf};
@@ -191,6 +192,39 @@ impl Image {
         }
         self.next += count;
         Ok(true)
+    }
+
+    /// Hands over these pages, by number. Frames without any of them are skipped.
+    pub(crate) fn pick(
+        mut self,
+        wanted: &BTreeSet<PageNo>,
+        mut page: impl FnMut(PageNo, &[u8; PAGE_SIZE]),
+    ) -> Result<(), ArchiveError> {
+        while let Some(next) = wanted.range(PageNo(self.next)..).next()
+            && next.0 <= self.header.pages
+        {
+            if next.0 - self.next >= FRAME_PAGES {
+                self.skip_frame()?;
+                continue;
+            }
+            self.read_on(|number, content| {
+                if wanted.contains(&number) {
+                    page(number, content);
+                }
+                Ok(())
+            })?;
+        }
+        Ok(())
+    }
+
+    fn skip_frame(&mut self) -> Result<(), ArchiveError> {
+        let mut fields = [0; 8];
+        read_exact(&mut self.from, &mut fields, &self.path)?;
+        let length = (&fields[..]).get_u32_le();
+        let skipped = self.from.seek_relative(length.into());
+        skipped.map_err(at("read", &self.path))?;
+        self.next += FRAME_PAGES;
+        Ok(())
     }
 
     fn next_frame(&mut self, bytes: usize) -> Result<Vec<u8>, ArchiveError> {

@@ -124,11 +124,24 @@ impl Segment {
 
     /// Reads one of its blocks.
     pub(crate) fn read(&self, placed: &Placed) -> Result<Block<File>, ArchiveError> {
+        self.read_by(placed, Block::open)
+    }
+
+    /// The same by [`Block::skim`].
+    pub(crate) fn skim(&self, placed: &Placed) -> Result<Block<File>, ArchiveError> {
+        self.read_by(placed, Block::skim)
+    }
+
+    fn read_by(
+        &self,
+        placed: &Placed,
+        open: fn(&BlockHeader, File) -> Result<Block<File>, block::BlockError>,
+    ) -> Result<Block<File>, ArchiveError> {
         let path = &self.path;
         let mut file = File::open(path).map_err(at("open", path))?;
         let from = placed.offset + block::HEADER_BYTES as u64;
         file.seek(SeekFrom::Start(from)).map_err(at("read", path))?;
-        let opened = Block::open(&placed.header, file);
+        let opened = open(&placed.header, file);
         opened.map_err(|error| match error.of_disk() {
             Ok(error) => at("read", path)(error),
             Err(error) => damaged(path, format!("block at {}: {error}", placed.offset)),

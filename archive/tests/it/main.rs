@@ -3,6 +3,7 @@
 
 mod damage;
 mod model;
+mod picking;
 mod retention;
 
 use tidemark_archive::{ArchiveError, Found, History, State};

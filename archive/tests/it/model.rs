@@ -11,7 +11,7 @@ use tidemark_protocol::{
     TransactionBuilder, TransactionHeader,
 };
 
-type Page = [u8; PAGE_SIZE];
+pub(crate) type Page = [u8; PAGE_SIZE];
 
 const DATABASE: DatabaseId = DatabaseId::from_bytes([7; 16]);
 static EMPTY: Page = [1; PAGE_SIZE];
@@ -31,7 +31,7 @@ pub(crate) const PAGES: Pages = Pages {
 pub(crate) struct Past {
     pub(crate) position: Position,
     pub(crate) clock_ms: u64,
-    pages: Vec<Page>,
+    pub(crate) pages: Vec<Page>,
 }
 
 pub(crate) struct Model {
@@ -152,14 +152,26 @@ impl Model {
         image::write(self.directory(), &header, PAGES, page).unwrap();
     }
 
+    /// One transaction after which there are so many pages.
+    pub(crate) fn grow(&mut self, count: usize) {
+        let transaction = self.change_to(count);
+        self.waiting.push(transaction);
+        self.write();
+    }
+
     fn change(&mut self) -> Transaction {
+        let pages = self.past.last().unwrap().pages.len();
+        let count = match self.random.u8(0..6) {
+            0 => pages + self.random.usize(1..8),
+            1 => self.random.usize(1..=pages),
+            _ => pages,
+        };
+        self.change_to(count)
+    }
+
+    fn change_to(&mut self, count: usize) -> Transaction {
         let before = self.past.last().unwrap().clone();
         let mut pages = before.pages.clone();
-        let count = match self.random.u8(0..6) {
-            0 => pages.len() + self.random.usize(1..8),
-            1 => self.random.usize(1..=pages.len()),
-            _ => pages.len(),
-        };
         let grown = pages.len()..count;
         pages.resize_with(count, || {
             let mut page = [0; PAGE_SIZE];
