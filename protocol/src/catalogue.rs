@@ -4,6 +4,7 @@
 //! This module has its schema and, in `reader`, the sink that turns its rows into [`Catalogue`], so that every
 //! role reads it the same way.
 
+mod origin;
 mod reader;
 
 use std::collections::{BTreeMap, HashMap};
@@ -11,6 +12,7 @@ use std::sync::Arc;
 
 use foldhash::fast::FixedState;
 
+pub use self::origin::Origin;
 pub use self::reader::{CatalogueReader, CatalogueReading};
 use crate::bookmark::BookmarkKey;
 use crate::embedded::Generations;
@@ -68,6 +70,9 @@ pub const EMBEDDED: &str = "embedded/";
 /// What the key of a setting begins with that has the [`Former`] of an undeleted database; the rest is its UUID. It stays
 /// when the database is deleted, which may come back once more.
 pub const FORMER: &str = "former/";
+/// What the key of a setting begins with that has the [`Origin`] of a branch; the rest is its UUID. Only a branch has one that
+/// got its name before its content.
+pub const ORIGIN: &str = "origin/";
 /// Setting: number of the newest row of `changes`. Catalogues that are older than that table have none.
 pub const CHANGES: &str = "changes";
 
@@ -146,6 +151,8 @@ struct Rest {
     embedded: BTreeMap<String, Generations>,
     /// By the undeleted database.
     former: BTreeMap<DatabaseId, Former>,
+    /// By the branch.
+    origins: BTreeMap<DatabaseId, Origin>,
 }
 
 /// What an undeleted database was before it was deleted.
@@ -325,6 +332,18 @@ impl Catalogue {
     pub fn former(&self, database: DatabaseId) -> impl Iterator<Item = &Former> {
         let all = &self.rest.former;
         std::iter::successors(all.get(&database), |former| all.get(&former.uuid)).take(all.len())
+    }
+
+    /// What a branch begins with, if it got its name before its content. A copy of it that is empty must not be read.
+    pub fn origin(&self, database: DatabaseId) -> Option<Origin> {
+        self.rest.origins.get(&database).copied()
+    }
+
+    /// The listed databases that have an [`Origin`], whether or not they have their content by now.
+    pub fn origins(&self) -> impl Iterator<Item = (DatabaseId, Origin)> {
+        let origins = self.rest.origins.iter();
+        let listed = origins.filter(|(branch, _)| self.by_id.contains_key(branch));
+        listed.map(|(branch, origin)| (*branch, *origin))
     }
 
     /// What is on record of a node of the cell.

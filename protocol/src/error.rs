@@ -7,6 +7,7 @@ use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
 
+use crate::id::DatabaseId;
 use crate::rights::Right;
 
 /// What kind of failure it is: what the caller can do about it.
@@ -169,6 +170,14 @@ pub struct Failure {
 }
 
 impl Failure {
+    /// The request needs the content of a branch, which this node does not have yet.
+    pub fn unfilled(branch: DatabaseId) -> Self {
+        let text = format!(
+            "database {branch} is a branch whose content is still being copied; nothing happened, try again"
+        );
+        Self::new(FailureKind::Unavailable, text).retry_after(Duration::from_secs(1))
+    }
+
     /// A failure of `kind`.
     pub fn new(kind: FailureKind, message: impl Into<String>) -> Self {
         Self {

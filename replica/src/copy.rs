@@ -22,7 +22,7 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError, RwLock, Weak};
 
 use tidemark_engine::{Database, Strand};
 use tidemark_protocol::stream::Pages;
-use tidemark_protocol::{DatabaseId, Position, Transaction};
+use tidemark_protocol::{Catalogue, DatabaseId, Position, Transaction};
 use tokio::sync::{OwnedSemaphorePermit, mpsc, oneshot, watch};
 use tokio::time::{Instant, timeout_at};
 
@@ -274,6 +274,13 @@ impl Copy {
     /// Whether `test` holds of where the copy stands now. Cheaper than [`Copy::stands`].
     pub(crate) fn stands_so<R>(&self, test: impl FnOnce(&Standing) -> R) -> R {
         test(&self.standing.borrow())
+    }
+
+    /// The first state of a branch, if this copy is not known to have reached it: then it must not be read.
+    pub(crate) fn lacks_first_state(&self, catalogue: &Catalogue) -> Option<Position> {
+        let first = catalogue.origin(self.id())?.first();
+        let has_it = |standing: &Standing| standing.position.is_some_and(|at| at.reached(&first));
+        (!self.stands_so(has_it)).then_some(first)
     }
 
     /// Hands something to the strand.

@@ -31,6 +31,9 @@ pub(crate) async fn export(
         let text = format!("database {database} is not on this replica");
         return Err(Failure::new(FailureKind::NoDatabase, text));
     };
+    if copy.lacks_first_state(&catalogue).is_some() {
+        return Err(Failure::unfilled(database));
+    }
     let permit = Arc::clone(&core.site.exports).try_acquire_owned();
     let permit = permit.map_err(|_| {
         let text = format!("{EXPORTS_MAX} exports are running, which is this node's limit");

@@ -50,12 +50,17 @@ impl Node for Replica {
                 .and_then(|id| catalogue.get(id))
                 .cloned()
         });
-        let Some(entry) = entry else { return Ok(None) };
-        if let Some(copy) = self.core().copy(entry.uuid)
-            && copy.is_unmeasured()
-        {
-            // One that cannot be opened counts as empty.
-            copy.awake(Instant::now() + WAKE_WAIT).await;
+        let (Some(entry), Some(catalogue)) = (entry, catalogue) else {
+            return Ok(None);
+        };
+        if let Some(copy) = self.core().copy(entry.uuid) {
+            if copy.is_unmeasured() {
+                // One that cannot be opened counts as empty.
+                copy.awake(Instant::now() + WAKE_WAIT).await;
+            }
+            if copy.lacks_first_state(&catalogue).is_some() {
+                return Err(Failure::unfilled(entry.uuid));
+            }
         }
         let infos = infos(self.core(), vec![entry]).await?;
         Ok(infos.into_iter().next())

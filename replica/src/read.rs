@@ -55,7 +55,7 @@ struct Read<'a> {
 }
 
 /// Answers a request, or says that the primary should.
-pub(crate) async fn execute(core: &Core, request: Execute) -> Result<Executed, Failure> {
+pub(crate) async fn execute(core: &Core, mut request: Execute) -> Result<Executed, Failure> {
     let begun = Instant::now();
     let deadline = begun + request.deadline;
     let leaders = matches!(
@@ -79,7 +79,7 @@ pub(crate) async fn execute(core: &Core, request: Execute) -> Result<Executed, F
     let (Some(copy), Some(catalogue)) = (copy, core.catalogue()) else {
         return Ok(forward(core, Why::UnknownDatabase));
     };
-    let wanted = match request.read {
+    let mut wanted = match request.read {
         ReadContract::Bookmark(bookmark) => {
             match bookmark.verify(catalogue.bookmark_key(), request.database) {
                 Ok(wanted) => Some(wanted),
@@ -100,6 +100,14 @@ pub(crate) async fn execute(core: &Core, request: Execute) -> Result<Executed, F
         }
     };
     // A branch has its name before its content is here: nobody may take it for empty.
+    if let Some(first) = copy.lacks_first_state(&catalogue) {
+        if request.on_miss == OnMiss::Forward {
+            return Ok(forward(core, Why::Behind));
+        }
+        // There is no older state to be content with.
+        request.on_miss = OnMiss::Error;
+        wanted = wanted.or(Some(first));
+    }
     if wanted.is_none() && request.on_miss == OnMiss::Forward && copy.stands_so(is_empty) {
         return Ok(forward(core, Why::Behind));
     }

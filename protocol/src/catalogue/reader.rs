@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use super::{
     BOOKMARK_KEY, CHANGES, Catalogue, CatalogueChanges, CatalogueEntry, CatalogueError, EMBEDDED,
-    FORMER, Former, MemberEntry, PRIMARY_REGION, REVOKED, Rest,
+    FORMER, Former, MemberEntry, ORIGIN, Origin, PRIMARY_REGION, REVOKED, Rest,
 };
 use crate::bookmark::BookmarkKey;
 use crate::embedded::Generations;
@@ -143,6 +143,7 @@ fn rest(settings: &[Vec<Value>], members: &[Vec<Value>]) -> Result<Rest, Catalog
         revoked,
         embedded,
         former: settings.iter().filter_map(|row| former(row)).collect(),
+        origins: settings.iter().filter_map(|row| origin(row)).collect(),
     })
 }
 
@@ -187,6 +188,15 @@ fn former(setting: &[Value]) -> Option<(DatabaseId, Former)> {
         created_at: created_at.to_owned(),
     };
     Some((database, former))
+}
+
+/// A branch and what it begins with, if the setting has that.
+fn origin(setting: &[Value]) -> Option<(DatabaseId, Origin)> {
+    let [Value::Text(key), Value::Text(value)] = setting else {
+        return None;
+    };
+    let branch = key.strip_prefix(ORIGIN)?.parse().ok()?;
+    Some((branch, Origin::parse(value)?))
 }
 
 fn member(row: &[Value]) -> Option<MemberEntry> {

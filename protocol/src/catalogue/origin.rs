@@ -1,0 +1,68 @@
+//! The state that a branch begins with.
+
+use std::fmt;
+
+use crate::id::DatabaseId;
+use crate::position::{Epoch, Position, Seq, StateChecksum};
+
+/// The state of another database that a branch begins with.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub struct Origin {
+    /// The UUID under which the history has that state.
+    pub database: DatabaseId,
+    /// Its position there.
+    pub position: Position,
+}
+
+impl Origin {
+    /// The position of the branch after its first transaction, which brings this state.
+    pub fn first(&self) -> Position {
+        Position {
+            epoch: Epoch::FIRST,
+            seq: Seq(1),
+            checksum: self.position.checksum,
+        }
+    }
+
+    /// Reads what `Display` wrote.
+    pub fn parse(text: &str) -> Option<Self> {
+        let mut parts = text.split(' ');
+        let database = parts.next()?.parse().ok()?;
+        let position = Position {
+            epoch: Epoch(parts.next()?.parse().ok()?),
+            seq: Seq(parts.next()?.parse().ok()?),
+            checksum: StateChecksum(u64::from_str_radix(parts.next()?, 16).ok()?),
+        };
+        let origin = Self { database, position };
+        parts.next().is_none().then_some(origin)
+    }
+}
+
+/// The value of the setting.
+impl fmt::Display for Origin {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let Position {
+            epoch,
+            seq,
+            checksum,
+        } = self.position;
+        write!(f, "{} {epoch} {seq} {checksum}", self.database)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// What is at stake: the text is stored in the catalogue.
+    #[test]
+    fn text_is_read_back_and_nothing_else_is() {
+        let text = "01010101-0101-0101-0101-010101010101 7 12 00000000000000ff";
+        let origin = Origin::parse(text).expect("an origin");
+        assert_eq!(origin.to_string(), text);
+        assert_eq!(origin.first().to_string(), "1.1:00000000000000ff");
+        for wrong in [&text[..41], &text[1..], &format!("{text} 1"), ""] {
+            assert_eq!(Origin::parse(wrong), None, "{wrong}");
+        }
+    }
+}
