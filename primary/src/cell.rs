@@ -38,7 +38,7 @@ use crate::install::Installer;
 use crate::machine::CellMachine;
 use crate::members::Members;
 use crate::metrics::{ConsensusCollector, Metrics};
-use crate::node::{EXPORTS_MAX, Makings};
+use crate::node::{Branches, EXPORTS_MAX, Makings};
 use crate::offsite::{self};
 use crate::pipeline::{Line, OpenTransactions, PipelineContext, Room};
 use crate::recent::Recent;
@@ -72,8 +72,10 @@ pub struct Primary {
     pub(crate) archive: Option<Arc<Archive>>,
     /// Held by each export.
     pub(crate) exports: Arc<Semaphore>,
-    /// Databases that have no name yet.
+    /// Databases that requests are making here.
     pub(crate) makings: Makings,
+    /// Branches whose content is still to come.
+    pub(crate) branches: Branches,
     /// Copies inside the programs of clients.
     pub(crate) embedded: Embedded,
     /// Where the catalogue stood that is known. Held while it is read, so that an older state never takes the place
@@ -205,6 +207,7 @@ impl Primary {
             archive,
             exports: Arc::new(Semaphore::new(EXPORTS_MAX)),
             makings: Makings::default(),
+            branches: Branches::default(),
             embedded: Embedded::default(),
             refreshing: tokio::sync::Mutex::default(),
             stop,
@@ -222,6 +225,7 @@ impl Primary {
             }),
             tokio::spawn(Arc::clone(&primary).follow_leadership()),
             tokio::spawn(Arc::clone(&primary).follow_catalogue()),
+            tokio::spawn(Arc::clone(&primary).fill_branches()),
             tokio::spawn(Arc::clone(&primary).persist_as_the_log_grows()),
             tokio::spawn(Arc::clone(&primary).repair_damaged()),
             tokio::spawn({

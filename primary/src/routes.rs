@@ -25,6 +25,7 @@ use crate::certified;
 use crate::consensus::AnswerError;
 use crate::install;
 use crate::members;
+use crate::node;
 use crate::peer_http::stranger;
 use crate::ship::session;
 use crate::transport::{INCARNATION, MESSAGE_BYTES_MAX, RAFT_PATH, VOTER};
@@ -45,7 +46,8 @@ impl Primary {
             .route(RAFT_PATH, post(raft))
             .route(APPEND_PATH, get(appends))
             .merge(members::routes_of_nodes())
-            .merge(install::routes());
+            .merge(install::routes())
+            .merge(node::routes());
         let of_nodes = if self.config.node_certificates {
             certified::only(of_nodes)
         } else {
@@ -178,7 +180,10 @@ async fn appends(
 
 /// An address may have gone to another voter meanwhile, and a disk may have been lost: what a voter has
 /// promised must not be taken from a node that does not remember it, and a vote must not count twice.
-fn meant_for(primary: &Primary, headers: &HeaderMap) -> Result<(), (StatusCode, String)> {
+pub(crate) fn meant_for(
+    primary: &Primary,
+    headers: &HeaderMap,
+) -> Result<(), (StatusCode, String)> {
     let (node, incarnation) = (primary.config.node, primary.consensus.incarnation());
     let names = |header, this: &str| headers.get(header).is_some_and(|meant| meant == this);
     if names(VOTER, &node.to_string()) && names(INCARNATION, &incarnation.to_string()) {

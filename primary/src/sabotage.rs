@@ -28,6 +28,12 @@ pub(crate) fn ignores_lease() -> bool {
     false
 }
 
+/// The content of a branch does not come.
+pub(crate) fn holds_back_content() -> bool {
+    fail_point!("primary::before_fill", |_| true);
+    false
+}
+
 /// A transaction may write although the state that it read is not the newest.
 pub(crate) fn writes_on_old_states() -> bool {
     fail_point!("sabotage::snapshot", |_| true);

@@ -23,6 +23,7 @@ mod proof;
 mod reach;
 mod retention;
 pub(crate) mod room;
+mod spared;
 #[cfg(test)]
 mod tests;
 
@@ -54,6 +55,7 @@ use self::proof::Proofs;
 pub use self::reach::history_is_whole;
 
 use self::reach::Reach;
+use self::spared::Spared;
 use crate::config::PrimaryConfig;
 use crate::consensus::LogIndex;
 use crate::databases::Databases;
@@ -205,6 +207,8 @@ pub(crate) struct Archive {
     proofs: Proofs,
     /// What is known of the copy elsewhere.
     copying: Copying,
+    /// Histories that branches need.
+    pub(crate) spared: Spared,
 }
 
 impl std::fmt::Debug for Archive {
@@ -287,6 +291,7 @@ impl Archive {
             building: Arc::default(),
             proofs,
             copying,
+            spared: Spared::default(),
         }))
     }
 

@@ -1,5 +1,5 @@
 //! What is older than is asked for goes, an hour late at most; nothing of a history that failed its last proof
-//! ([`super::proof`]). Databases that were deleted keep their history for as
+//! ([`super::proof`]), or that a branch needs ([`super::spared`]). Databases that were deleted keep their history for as
 //! long as others. Where the disk gets full, the time for which history is kept is halved until there is room: it may
 //! take what nobody else needs, and no more.
 
@@ -60,7 +60,8 @@ impl Archive {
     }
 
     /// Looks at all databases, one after the other.
-    pub(super) async fn sweep_older(&self, databases: &Arc<Databases>, kept_for: Duration) {
+    pub(crate) async fn sweep_older(&self, databases: &Arc<Databases>, kept_for: Duration) {
+        self.spared.are_known().await;
         let root = self.root.clone();
         let found = self.on_thread(move || folders(&root)).await;
         let folders = match found {
@@ -77,7 +78,9 @@ impl Archive {
                 // One that is gone has said so.
                 let _ = self.ask(move |keeper| keeper.close(database)).await;
             }
-            let swept = self.sweep_one(database, is_listed, kept_for).await;
+            let swept = self
+                .sweep_one(databases, database, is_listed, kept_for)
+                .await;
             if let Err(error) = swept {
                 tracing::warn!(%database, %error, "old history of a database remains");
             }
@@ -86,6 +89,7 @@ impl Archive {
 
     async fn sweep_one(
         &self,
+        databases: &Databases,
         database: DatabaseId,
         is_listed: bool,
         kept_for: Duration,
@@ -96,6 +100,10 @@ impl Archive {
         let now_ms = self.now_ms();
         // Who reads files wants them to stay.
         let alone = Arc::clone(&self.reading).write_owned().await;
+        // Under the lock: a request for a branch asks first, and reads afterwards.
+        if self.spared.has(database, databases) {
+            return Ok(());
+        }
         let common = Arc::clone(&self.common);
         let swept = self.on_thread(move || {
             let _alone = alone;

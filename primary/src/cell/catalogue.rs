@@ -97,6 +97,9 @@ impl Primary {
         };
         let Adopted { new, gone, listed } = self.adopt_catalogue(reading);
         *read_at = Some(position);
+        if let Some(archive) = &self.archive {
+            archive.spared.follow(&new);
+        }
         for database in gone {
             self.drop_database(database);
         }
@@ -215,6 +218,7 @@ impl Primary {
             if let Err(error) = self.refresh_catalogue().await {
                 tracing::error!(%error, "cannot read the catalogue");
             }
+            self.branches.look_again();
             self.remove_unfinished().await;
             self.context.catalogue_changed.notified().await;
         }

@@ -45,6 +45,11 @@ impl Consensus {
         bytes > self.inner.spread_from
     }
 
+    /// This member is known to read such parts, and need not be asked: it may be down.
+    pub(crate) fn note_reads_parts(&self, member: Incarnation) {
+        self.inner.readers.lock().insert(member);
+    }
+
     /// See the module. `done` is called once.
     pub(super) fn spread(
         &self,

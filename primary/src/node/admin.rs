@@ -5,6 +5,7 @@
 
 use std::time::Duration;
 
+use tidemark_protocol::catalogue::{ORIGIN, Origin};
 use tidemark_protocol::node::{
     CreateDatabase, DatabaseInfo, DatabaseList, EditDatabase, ListDatabases,
 };
@@ -12,11 +13,16 @@ use tidemark_protocol::{
     Catalogue, CatalogueEntry, DatabaseId, Failure, FailureKind, PAGE_SIZE, RequestId, Statement,
     Term, Value,
 };
+use tokio::time::Instant;
 
+use super::branch::is_unfilled;
 use super::reading::read_failure;
 use crate::cell::Primary;
 use crate::environment::timestamp;
 use crate::failures::{no_database, not_leading};
+
+/// Longest wait until a branch can be read, and so measured.
+const SIZE_WAIT: Duration = Duration::from_secs(10);
 
 impl Primary {
     /// Makes a database.
@@ -26,7 +32,7 @@ impl Primary {
     ) -> Result<DatabaseInfo, Failure> {
         let term = self.leading_soon().await?;
         let name = create.name.clone();
-        self.list_database(self.new_database(), create, term)
+        self.list_database(self.new_database(), create, None, term)
             .await?;
         self.refresh_catalogue().await.map_err(|error| {
             // Committed all the same: a retry under the same request id finds it.
@@ -47,6 +53,7 @@ impl Primary {
         &self,
         uuid: DatabaseId,
         create: CreateDatabase,
+        origin: Option<Origin>,
         term: Term,
     ) -> Result<(), Failure> {
         self.config.regions.check(&create, &self.config.region)?;
@@ -64,7 +71,9 @@ impl Primary {
                 Value::Integer(i64::from(create.replicated)),
             ],
         };
-        let written = self.write_catalogue(vec![insert], create.request, term);
+        let mut statements = vec![insert];
+        statements.extend(origin.map(|origin| add_setting(ORIGIN, uuid, &origin)));
+        let written = self.write_catalogue(statements, create.request, term);
         let written = written.await.map(drop);
         written.map_err(|failure| name_taken(failure, &create.name))
     }
@@ -103,8 +112,10 @@ impl Primary {
             sql: "DELETE FROM databases WHERE uuid = ?".to_owned(),
             params: vec![Value::Text(database.to_string())],
         };
+        let mut statements = vec![delete];
+        statements.extend(listed.then(|| remove_setting(ORIGIN, database)));
         // A retry that names a newer database of the same name deletes nothing: its first try counts.
-        let deleted = self.write_catalogue(vec![delete], request, term).await?;
+        let deleted = self.write_catalogue(statements, request, term).await?;
         if !listed && !deleted.wrote {
             return Err(no_database(&database.to_string()));
         }
@@ -193,12 +204,40 @@ impl Primary {
         entry: &CatalogueEntry,
     ) -> Result<DatabaseInfo, Failure> {
         let line = self.line(entry.uuid).await?;
+        let mut shown = None;
+        if is_unfilled(catalogue, &line) {
+            self.readable(&line, Instant::now() + SIZE_WAIT).await?;
+            shown = line.database().shown();
+        }
+        let file_size = match shown {
+            Some(shown) => u64::from(shown.page_count()) * PAGE_SIZE as u64,
+            None => line.database().file_size(),
+        };
         let tables = line.database().table_count();
         Ok(DatabaseInfo {
-            file_size: line.database().file_size(),
+            file_size,
             num_tables: tables.map_err(|error| read_failure(error, Duration::ZERO))?,
             ..self.listed(catalogue, entry)
         })
+    }
+}
+
+/// Sets the setting of a database whose key begins with `kind`.
+pub(super) fn add_setting(kind: &str, database: DatabaseId, value: &impl ToString) -> Statement {
+    Statement {
+        sql: "INSERT OR REPLACE INTO settings(key, value) VALUES (?, ?)".to_owned(),
+        params: vec![
+            Value::Text(format!("{kind}{database}")),
+            Value::Text(value.to_string()),
+        ],
+    }
+}
+
+/// Removes the setting of a database whose key begins with `kind`, if there is one.
+pub(super) fn remove_setting(kind: &str, database: DatabaseId) -> Statement {
+    Statement {
+        sql: "DELETE FROM settings WHERE key = ?".to_owned(),
+        params: vec![Value::Text(format!("{kind}{database}"))],
     }
 }
 

@@ -82,7 +82,7 @@ impl Primary {
         } = pull;
         let term = self.leading_soon().await?;
         let catalogue = self.catalogue().ok_or_else(not_leading)?;
-        let line = self.listed_line(&catalogue, database).await?;
+        let line = self.listed_line(&catalogue, database, expires).await?;
         let name = catalogue.get(database).map(|entry| entry.name.clone());
         let name = name.unwrap_or_default();
         let listed = |database| catalogue.get(database).is_some();

@@ -27,11 +27,8 @@ impl Primary {
     ) -> Result<Exported, Failure> {
         let until = Instant::now() + limit;
         let catalogue = self.catalogue().ok_or_else(not_leading)?;
-        if catalogue.get(database).is_none() {
-            return Err(no_database(&database.to_string()));
-        }
+        let line = self.listed_line(&catalogue, database, until.into()).await?;
         let permit = self.begin_export()?;
-        let line = self.line(database).await?;
         // A replica may have shown what the readers here do not see yet.
         let caught_up = timeout_at(until.into(), line.caught_up()).await;
         caught_up.map_err(|_| deadline(limit))?;

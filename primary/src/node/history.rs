@@ -6,10 +6,11 @@ use std::time::Duration;
 use tidemark_archive::{ArchiveError, Found, History, State};
 use tidemark_protocol::node::{Past, Restore, Restored};
 use tidemark_protocol::{
-    Bookmark, BookmarkKey, Catalogue, DatabaseId, Failure, FailureKind, Position,
+    Bookmark, BookmarkKey, Catalogue, DatabaseId, Failure, FailureKind, Position, Seq,
 };
 use tokio::time::{Instant, timeout_at};
 
+use super::branch::is_unfilled;
 use crate::archive::{Archive, Copy, HistoryError, PAGES, room};
 use crate::cell::Primary;
 use crate::environment::timestamp;
@@ -112,7 +113,7 @@ impl Primary {
         let found = async {
             self.leading_soon().await?;
             let catalogue = self.catalogue().ok_or_else(not_leading)?;
-            let line = self.listed_line(&catalogue, database).await?;
+            let line = self.listed_line(&catalogue, database, expires).await?;
             let (kept_as, position) = self.position_at(&catalogue, &line, time_ms).await?;
             Ok(Bookmark::issue(catalogue.bookmark_key(), kept_as, position))
         };
@@ -131,7 +132,7 @@ impl Primary {
         let catalogue = self.catalogue().ok_or_else(not_leading)?;
         let prepared = async {
             let term = self.leading_soon().await?;
-            let line = self.listed_line(&catalogue, database).await?;
+            let line = self.listed_line(&catalogue, database, expires).await?;
             let (kept_as, position) = self.past_position(&catalogue, &line, to).await?;
             line.caught_up().await;
             let state = if line.database().position() == Some(position) {
@@ -203,15 +204,22 @@ impl Primary {
         }
     }
 
+    /// The line of a database that the catalogue lists. That of a branch once it has its content, which is awaited until
+    /// `expires`.
     pub(super) async fn listed_line(
         &self,
         catalogue: &Catalogue,
         database: DatabaseId,
+        expires: Instant,
     ) -> Result<Arc<Line>, Failure> {
         if catalogue.get(database).is_none() {
             return Err(no_database(&database.to_string()));
         }
-        self.line(database).await
+        let line = self.line(database).await?;
+        if is_unfilled(catalogue, &line) {
+            self.filled(&line, expires).await?;
+        }
+        Ok(line)
     }
 
     /// Sees to it that the present state of a database can be had as a past one.
@@ -233,6 +241,18 @@ impl Primary {
                 kept.map_err(|error| names.of_position(present, error))
             }
         }
+    }
+
+    /// How many pages a past state has. Fails if it is not in the history.
+    pub(super) async fn past_page_count(
+        &self,
+        catalogue: &Catalogue,
+        database: DatabaseId,
+        position: Position,
+    ) -> Result<u32, Failure> {
+        let count = move |history: &History| history.page_count(position);
+        let count = self.history()?.read(database, count).await;
+        count.map_err(|error| Names::of(catalogue, database).of_position(position, error))
     }
 
     /// The past state, proved by its checksum. Its file has no name any more.
@@ -297,7 +317,11 @@ impl Primary {
             }
         });
         match stood.await {
-            Ok(Stood::At(position)) => Ok((database, position)),
+            Ok(Stood::At(position)) => match catalogue.origin(database) {
+                // A branch had its first state from the moment it was made, though the transaction came later.
+                Some(origin) if position.seq == Seq::ZERO => Ok((database, origin.first())),
+                Some(_) | None => Ok((database, position)),
+            },
             Ok(Stood::Unknown(kept)) => Err(names.not_kept(&what, &kept)),
             Err(error) => Err(names.failure(&what, error)),
         }

@@ -24,7 +24,7 @@ impl Primary {
         let prepared = async {
             let term = self.leading_soon().await?;
             let catalogue = self.catalogue().ok_or_else(not_leading)?;
-            let line = self.listed_line(&catalogue, database).await?;
+            let line = self.listed_line(&catalogue, database, expires).await?;
             let file = self.open_sql(file).await?;
             Ok::<_, Failure>((term, catalogue, line, file))
         };

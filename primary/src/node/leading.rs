@@ -10,6 +10,7 @@ use tidemark_protocol::{
 };
 use tokio::time::{Instant, timeout_at};
 
+use super::branch::{is_empty, is_unfilled};
 use super::reading::{Read, read_outcome};
 use crate::cell::Primary;
 use crate::consensus::ConfirmError;
@@ -21,6 +22,8 @@ struct Task {
     request: Execute,
     /// Whether it is known to be nothing for the readers.
     to_writer: bool,
+    /// Whether the database was a branch without its content when the request came.
+    unfilled: bool,
     /// What its bookmark names.
     seen: Seq,
     term: Term,
@@ -41,6 +44,13 @@ impl Primary {
             return Err(no_database(&request.database.to_string()));
         }
         let line = self.line(request.database).await?;
+        let unfilled = is_unfilled(&catalogue, &line);
+        if unfilled {
+            match Box::pin(self.readable(&line, expires)).await {
+                Err(_) if !self.serves() => return Ok(None),
+                readable => readable?,
+            }
+        }
         let until = Until {
             expires,
             limit: request.deadline,
@@ -67,6 +77,7 @@ impl Primary {
         let task = Task {
             request,
             to_writer,
+            unfilled,
             seen,
             term,
             expires,
@@ -168,6 +179,7 @@ impl Primary {
         let Task {
             request,
             to_writer,
+            unfilled,
             seen,
             term,
             expires,
@@ -185,12 +197,25 @@ impl Primary {
                     }));
                 }
                 Ok(Read::Writes) => line.note_write(&request.statements),
+                // Nothing was committed in it yet, so this is no retry. Or its pages were withdrawn during the read.
+                Err(failure) if unfilled && is_empty(line) => {
+                    return Err(match line.database().shown() {
+                        Some(_) => failure,
+                        None => Failure::unfilled(line.id()),
+                    });
+                }
                 // Perhaps the retry of a write that committed, such as `CREATE TABLE`: its writer knows.
                 Err(failure)
                     if failure.kind == FailureKind::Sql
                         && request.request.is_some()
                         && request.rights.has(Right::Write) => {}
                 Err(failure) => return Err(failure),
+            }
+        }
+        if unfilled {
+            match Box::pin(self.filled(line, expires)).await {
+                Err(_) if !self.serves() => return Ok(None),
+                filled => filled?,
             }
         }
         let limit = request.deadline;
@@ -226,14 +251,14 @@ pub(super) async fn check_bookmark(
         .verify(catalogue.bookmark_key(), line.id())
         .map_err(|error| Failure::new(FailureKind::BadBookmark, error.to_string()))?;
     let behind = |current: Option<Position>| current.is_some_and(|at| !at.reached(&wanted));
-    if behind(line.database().position()) {
+    if behind(line.database().read_position()) {
         // A replica may have a committed transaction before the readers here do, and hand out its
         // bookmark. Its writer here has been told all the same.
         timeout_at(expires, line.drained())
             .await
             .map_err(|_| deadline(limit))?;
     }
-    let Some(current) = line.database().position() else {
+    let Some(current) = line.database().read_position() else {
         return Ok(wanted.seq);
     };
     let same_age = current.age(&wanted).is_eq();

@@ -9,13 +9,14 @@
 //! 3. The catalogue gives it its name, under the client's request id. From here on it is there, for everybody at once.
 //!
 //! What ends before 3 is removed by the leader, this one or the next ([`Primary::remove_unfinished`]).
+//!
+//! A large branch gets its name before its content where that is safe: see [`super::branch`].
 
 use std::collections::HashSet;
 use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use tidemark_archive::State;
-use tidemark_protocol::catalogue::{FORMER, Former};
 use tidemark_protocol::node::{CreateDatabase, DatabaseInfo};
 use tidemark_protocol::transaction::RECORD_BYTES_MAX;
 use tidemark_protocol::{
@@ -24,6 +25,7 @@ use tidemark_protocol::{
 use tokio::time::{Instant, timeout_at};
 
 use super::admin::{exists, name_taken};
+use super::branch::Early;
 use crate::cell::Primary;
 use crate::environment::timestamp;
 use crate::failures::{deadline, not_leading};
@@ -34,15 +36,18 @@ pub(super) enum Plan {
     Made(DatabaseInfo),
     /// It is to be made.
     Make(New),
+    /// It is to be listed at once, and filled later.
+    Early(Early),
 }
 
 /// A database to be made.
 pub(super) struct New {
+    pub(super) database: DatabaseId,
     pub(super) create: CreateDatabase,
     /// `None`: it is empty.
     pub(super) content: Option<State>,
-    /// What it was before, if it is undeleted.
-    pub(super) former: Option<Former>,
+    /// What else is written to the catalogue when it gets its name.
+    pub(super) settings: Vec<Statement>,
     /// The leadership in which the request was let in.
     pub(super) term: Term,
 }
@@ -55,16 +60,21 @@ impl Makings {
     fn lock(&self) -> MutexGuard<'_, HashSet<DatabaseId>> {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
+
+    /// Whether a request is at this one.
+    pub(super) fn has(&self, database: DatabaseId) -> bool {
+        self.lock().contains(&database)
+    }
 }
 
 /// One of them, until it has its name or whoever makes it is gone.
-struct Making<'p> {
+pub(super) struct Making<'p> {
     primary: &'p Primary,
     database: DatabaseId,
 }
 
 impl<'p> Making<'p> {
-    fn begin(primary: &'p Primary, database: DatabaseId) -> Self {
+    pub(super) fn begin(primary: &'p Primary, database: DatabaseId) -> Self {
         primary.makings.lock().insert(database);
         Self { primary, database }
     }
@@ -73,7 +83,7 @@ impl<'p> Making<'p> {
 impl Drop for Making<'_> {
     fn drop(&mut self) {
         self.primary.makings.lock().remove(&self.database);
-        // Whoever follows the catalogue removes what has no name by now.
+        // Whoever follows the catalogue removes what has no name by now, and has a branch filled.
         self.primary.context.catalogue_changed.notify_one();
     }
 }
@@ -89,6 +99,11 @@ impl Primary {
         match plan.map_err(|_| deadline(limit))?? {
             Plan::Made(made) => Ok(made),
             Plan::Make(new) => self.make_new(new, (limit, expires)).await,
+            Plan::Early(early) => {
+                let name = early.name().to_owned();
+                drop(self.list_early(early).await?);
+                self.measured(&name).await
+            }
         }
     }
 
@@ -123,13 +138,13 @@ impl Primary {
         limits: (Duration, Instant),
     ) -> Result<DatabaseInfo, Failure> {
         let New {
+            database,
             create,
             content,
-            former,
+            settings,
             term,
         } = new;
         let (name, request) = (create.name.clone(), create.request);
-        let database = self.new_database();
         let making = Making::begin(self, database);
         let filled = self.fill(database, create, content, term, limits);
         filled.await.map_err(nothing_came_of_it)?;
@@ -142,13 +157,7 @@ impl Primary {
             ],
         };
         let mut statements = vec![name_it];
-        statements.extend(former.map(|former| Statement {
-            sql: "INSERT INTO settings(key, value) VALUES (?, ?)".to_owned(),
-            params: vec![
-                Value::Text(format!("{FORMER}{database}")),
-                Value::Text(former.to_string()),
-            ],
-        }));
+        statements.extend(settings);
         let named = self.write_catalogue(statements, request, term).await;
         named.map_err(|failure| name_taken(failure, &name))?;
         self.catalogue_is_read().await?;
@@ -170,7 +179,7 @@ impl Primary {
             request: None,
             ..create
         };
-        self.list_database(database, create, term).await?;
+        self.list_database(database, create, None, term).await?;
         self.catalogue_is_read().await?;
         let Some(content) = content else {
             return Ok(());
@@ -188,7 +197,7 @@ impl Primary {
     }
 
     /// This node knows what it has just written to the catalogue.
-    async fn catalogue_is_read(&self) -> Result<(), Failure> {
+    pub(super) async fn catalogue_is_read(&self) -> Result<(), Failure> {
         let read = self.refresh_catalogue().await;
         // Committed all the same: a retry under the same request id finds it.
         read.map_err(|error| Failure::new(FailureKind::Unknown, error.to_string()))
@@ -211,7 +220,7 @@ impl Primary {
             return;
         };
         for entry in catalogue.unfinished() {
-            if self.makings.lock().contains(&entry.uuid) {
+            if self.makings.has(entry.uuid) {
                 continue;
             }
             // By its name as well: the request that gives it another may be on its way still.
@@ -235,9 +244,14 @@ impl Primary {
     }
 }
 
-/// Refuses a state that does not fit into one transaction.
-pub(super) fn check_size(database: DatabaseId, state: &State) -> Result<(), Failure> {
-    let bytes = state.hashes().len() * (PAGE_SIZE + 4);
+/// Bytes of a transaction of so many pages, without its header.
+pub(super) fn transaction_bytes(pages: usize) -> usize {
+    pages * (PAGE_SIZE + 4)
+}
+
+/// Refuses a state of so many pages that it does not fit into one transaction.
+pub(super) fn check_size(database: DatabaseId, pages: usize) -> Result<(), Failure> {
+    let bytes = transaction_bytes(pages);
     if bytes <= RECORD_BYTES_MAX {
         return Ok(());
     }

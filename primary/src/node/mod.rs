@@ -41,6 +41,7 @@ use tidemark_protocol::{
 };
 use tokio::time::Instant;
 
+pub(crate) use self::branch::{Branches, routes};
 pub(crate) use self::exporting::EXPORTS_MAX;
 pub(crate) use self::making::Makings;
 use crate::cell::Primary;

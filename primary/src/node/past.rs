@@ -34,7 +34,7 @@ impl Primary {
     ) -> Result<Answer, Failure> {
         let (database, limit) = (request.database, request.time_max());
         let catalogue = self.catalogue().ok_or_else(not_leading)?;
-        let line = self.listed_line(&catalogue, database).await?;
+        let line = self.listed_line(&catalogue, database, expires).await?;
         let (kept_as, position) = self.past_position(&catalogue, &line, past).await?;
         let copy = self.past_copy(&catalogue, kept_as, position).await?;
         let (answer, served_by) = (self.context.answer, self.context.served_by.clone());

@@ -33,7 +33,7 @@ impl Primary {
     ) -> Result<Preview, Failure> {
         self.leading_soon().await?;
         let catalogue = self.catalogue().ok_or_else(not_leading)?;
-        let line = self.listed_line(&catalogue, database).await?;
+        let line = self.listed_line(&catalogue, database, expires).await?;
         let (kept_as, position) = self.past_position(&catalogue, &line, to).await?;
         let key = *catalogue.bookmark_key();
         let name = |position| Bookmark::issue(&key, database, position);

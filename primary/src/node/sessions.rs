@@ -53,7 +53,7 @@ impl Primary {
         if line.is_damaged() || line.known_to_write(&request.statements) {
             return Ok(None);
         }
-        let wanted = match request.read {
+        let mut wanted = match request.read {
             ReadContract::Bookmark(bookmark) => {
                 match bookmark.verify(catalogue.bookmark_key(), request.database) {
                     Ok(wanted) => Some(wanted),
@@ -68,17 +68,23 @@ impl Primary {
         // A branch has its name before its content is in these files: nobody may take it for empty.
         let position = line.database().position();
         let is_empty = position.is_some_and(|position| position.seq == Seq::ZERO);
-        if wanted.is_none() && request.on_miss == OnMiss::Forward && is_empty {
+        let origin = catalogue.origin(request.database).filter(|_| is_empty);
+        if request.on_miss == OnMiss::Forward && is_empty && (wanted.is_none() || origin.is_some())
+        {
             return Ok(None);
         }
+        wanted = wanted.or(origin.map(|origin| origin.first()));
         let begun = Instant::now();
         if let Some(wanted) = wanted
             && let Err(reached) = self.waits_for(request, wanted).await
         {
             match request.on_miss {
                 OnMiss::Forward => return Ok(None),
-                OnMiss::Error => return Err(stale(request.database, reached, wanted)),
-                OnMiss::Stale => {}
+                // A branch has no state before its first one.
+                OnMiss::Stale if origin.is_none() => {}
+                OnMiss::Error | OnMiss::Stale => {
+                    return Err(stale(request.database, reached, wanted));
+                }
             }
         }
         let waited = begun.elapsed();

@@ -15,6 +15,7 @@ use tidemark_protocol::{
 };
 use tokio::time::Instant;
 
+use super::branch::is_unfilled;
 use super::leading::check_bookmark;
 use crate::cell::Primary;
 use crate::failures::{no_database, not_leading};
@@ -50,6 +51,10 @@ impl Primary {
             return Err(no_database(&database.to_string()));
         }
         let line = self.line(database).await?;
+        if is_unfilled(&catalogue, &line) {
+            // Its reader may stay for minutes, and would keep the files of the origin as they are.
+            Box::pin(self.filled(&line, expires)).await?;
+        }
         let answered = |rendered, position| {
             Ok(Turned::Answer(answer(
                 &catalogue, &line, rendered, position,

@@ -7,13 +7,14 @@
 use std::time::Duration;
 
 use tidemark_archive::Found;
-use tidemark_protocol::catalogue::{CatalogueReading, Former};
+use tidemark_protocol::catalogue::{CatalogueReading, FORMER, Former, ORIGIN, Origin};
 use tidemark_protocol::node::{CreateDatabase, DatabaseInfo, Undelete};
 use tidemark_protocol::{
     CatalogueEntry, CatalogueReader, DatabaseId, Failure, FailureKind, Position,
 };
 use tokio::time::{Instant, sleep, timeout};
 
+use super::admin::add_setting;
 use super::making::{New, Plan, check_size};
 use crate::cell::{Primary, read_with};
 use crate::failures::{no_database, not_leading};
@@ -27,6 +28,7 @@ const CATALOGUE_LOOK: Duration = Duration::from_millis(20);
 struct Lost {
     position: Position,
     entry: CatalogueEntry,
+    origin: Option<Origin>,
 }
 
 impl Primary {
@@ -56,14 +58,18 @@ impl Primary {
             );
             return Err(Failure::new(FailureKind::BadRequest, text));
         }
-        let Lost { position, entry } = self.lost(database).await?;
+        let Lost {
+            position,
+            entry,
+            origin,
+        } = self.lost(database).await?;
         // What was never written to after it was made is found as it was a moment before it had its name.
         let name = new_name.unwrap_or_else(|| entry.final_name().to_owned());
         if let Some(made) = self.made_before(&name, request, term).await? {
             return Ok(Plan::Made(made));
         }
         let state = self.past_state(&catalogue, database, position).await?;
-        check_size(database, &state)?;
+        check_size(database, state.hashes().len())?;
         let create = CreateDatabase {
             name,
             primary_location_hint: entry.primary_location_hint,
@@ -71,13 +77,19 @@ impl Primary {
             replicated: entry.replicated,
             request,
         };
+        let former = Former {
+            uuid: database,
+            created_at: entry.created_at,
+        };
+        let new = self.new_database();
+        let mut settings = vec![add_setting(FORMER, new, &former)];
+        // Without it, the time before the first transaction of a branch would show an empty database.
+        settings.extend(origin.map(|origin| add_setting(ORIGIN, database, &origin)));
         Ok(Plan::Make(New {
+            database: new,
             create,
             content: Some(state),
-            former: Some(Former {
-                uuid: database,
-                created_at: entry.created_at,
-            }),
+            settings,
             term,
         }))
     }
@@ -141,6 +153,7 @@ impl Primary {
         let entry = catalogue.get(database).cloned();
         Ok(Lost {
             position: newest.last,
+            origin: catalogue.origin(database),
             entry: entry.ok_or_else(|| no_database(&database.to_string()))?,
         })
     }

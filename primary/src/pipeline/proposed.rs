@@ -6,7 +6,8 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use tidemark_protocol::Seq;
 
 /// Highest sequence number proposed for a database. None is used twice, not even after what had it was
-/// refused, so that a position names one proposal. Outlives the writer that counts it up.
+/// refused, so that a position names one proposal. The exception is the content of a branch, which is the same in every
+/// try. Outlives the writer that counts it up.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct HighestProposed(Arc<AtomicU64>);
 

@@ -165,7 +165,7 @@ pub(crate) async fn database_in(
     primary.line(created.uuid).await.unwrap()
 }
 
-fn request(database: DatabaseId, sql: &str) -> Execute {
+pub(crate) fn request(database: DatabaseId, sql: &str) -> Execute {
     Execute {
         database,
         statements: vec![Statement {

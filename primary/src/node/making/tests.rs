@@ -70,7 +70,7 @@ async fn client_that_goes_away_and_a_name_that_is_taken_meanwhile_leave_nothing(
     nothing_is_left_but(&primary, line.id()).await;
 
     let plan = primary
-        .plan_branch(branch(line.id(), "copy"))
+        .plan_branch(branch(line.id(), "copy"), Instant::now() + LIMIT)
         .await
         .unwrap();
     let Plan::Make(mut new) = plan else {
@@ -94,13 +94,13 @@ async fn next_leader_removes_what_the_last_one_left_unfinished() {
         let term = serving_after(&primary, Term(0)).await;
         write(&line, TABLE, term).await.unwrap();
         let plan = primary
-            .plan_branch(branch(line.id(), "copy"))
+            .plan_branch(branch(line.id(), "copy"), Instant::now() + LIMIT)
             .await
             .unwrap();
         let Plan::Make(new) = plan else {
             panic!("nobody has made it");
         };
-        let database = primary.new_database();
+        let database = new.database;
         let _making = Making::begin(&primary, database);
         let limits = (LIMIT, Instant::now() + LIMIT);
         let filled = primary.fill(database, new.create, new.content, term, limits);

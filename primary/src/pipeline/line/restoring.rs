@@ -1,13 +1,14 @@
-//! Going back to a past state, in the queue of writes.
+//! Going back to a past state, or beginning with one, in the queue of writes.
 
 use std::sync::Arc;
 use std::time::Duration;
 
 use tidemark_archive::State;
+use tidemark_engine::StatePages;
 use tidemark_protocol::{Failure, Position, RequestId, Term};
 use tokio::time::Instant;
 
-use super::{Line, RunsOn, Written};
+use super::{Line, RunsOn, Writer, Written};
 
 impl Line {
     /// Brings the database to a past state as one transaction, as [`Line::write`] does statements. The answer is what
@@ -30,5 +31,19 @@ impl Line {
             },
         )
         .await
+    }
+
+    /// Gives a branch its content, whose pages have these hashes, unless it has a first transaction already.
+    pub(crate) async fn fill(
+        self: &Arc<Self>,
+        content: Arc<dyn StatePages>,
+        hashes: Vec<u64>,
+        term: Term,
+        limits: (Duration, Instant),
+    ) -> Result<Written, Failure> {
+        let fill = move |writer: &mut Writer, waiter, spans| {
+            writer.fill(&*content, &hashes, term, waiter, spans);
+        };
+        self.submit(None, term, limits, RunsOn::Thread, fill).await
     }
 }

@@ -1,10 +1,11 @@
-//! Going back to a past state: a write without statements.
+//! Going back to a past state, or beginning with one: a write without statements.
 
 use std::io;
 use std::time::Duration;
 
 use bytes::Bytes;
 use tidemark_archive::State;
+use tidemark_engine::{Stamp, StatePages};
 use tidemark_protocol::render::{Rendered, Tally};
 use tidemark_protocol::{Failure, Position, RequestId, Seq, Term, Transaction};
 
@@ -58,5 +59,50 @@ impl Writer {
             tally: Tally::default(),
         };
         Ok((rendered, transaction))
+    }
+
+    /// As [`Writer::restore`], for the first transaction of a branch. Writes nothing if there is one already.
+    pub(crate) fn fill(
+        &mut self,
+        content: &dyn StatePages,
+        hashes: &[u64],
+        term: Term,
+        waiter: Waiter,
+        spans: Spans,
+    ) {
+        match self.run_fill(content, hashes, term) {
+            Ok(transaction) => {
+                let rendered = Rendered {
+                    results: Bytes::new(),
+                    tally: Tally::default(),
+                };
+                self.propose(None, term, rendered, transaction, waiter, spans);
+            }
+            Err(failure) => self.refuse(failure, waiter, spans),
+        }
+        self.meter.overlay(self.owner.overlay_bytes());
+        self.propose_held();
+    }
+
+    fn run_fill(
+        &mut self,
+        content: &dyn StatePages,
+        hashes: &[u64],
+        term: Term,
+    ) -> Result<Option<Transaction>, Failure> {
+        self.may_run(term)?;
+        if self.owner.tip().is_some_and(|tip| tip.seq != Seq::ZERO) {
+            return Ok(None);
+        }
+        // Bookmarks name its position already, so every try has the sequence number 1. They all have the same content.
+        let stamp = Stamp {
+            after: Seq::ZERO,
+            ..self.stamp(None, Seq::ZERO)
+        };
+        let read = |page, into: &mut _| content.page(page, into);
+        let filled = self.owner.restore(hashes, read, &stamp, &[]);
+        filled
+            .inspect_err(|_| self.end_if_failed())
+            .map_err(|error| execute_failure(error, Duration::ZERO))
     }
 }

@@ -79,6 +79,8 @@ const REMOVAL: &[&str] = &[
 ];
 /// Of the voter that begins the cell.
 const BEGIN: &[&str] = &["primary::before_begin", "primary::after_begin"];
+/// Of a leader that gives a branch its content. Its tests are in `history::branch`.
+const BRANCH: &[&str] = &[crate::history::branch::BEFORE_FILL];
 
 const LOAD: Load = Load {
     writers: 16,
@@ -384,7 +386,7 @@ fn every_point_has_its_test() {
     found.dedup();
     let lists = [
         LEADER, VOTER, ELECTION, CHECKPOINT, CUT, SEGMENT, INSTALL, REPLICA, RESYNC, MEMBERS,
-        REMOVAL, BEGIN,
+        REMOVAL, BEGIN, BRANCH,
     ];
     let mut known: Vec<_> = lists.concat().into_iter().map(str::to_owned).collect();
     known.extend(

@@ -1,5 +1,6 @@
 //! Time travel as tools use it, at any node, and over everything that happens to nodes.
 
+pub(crate) mod branch;
 mod cluster;
 mod copy;
 mod files;

@@ -1,0 +1,126 @@
+//! Whether every member of the cell could complete a branch: `POST /tidemark/v1/cell/origins`.
+//!
+//! The request's body is the [`Origin`] as text. A member answers 204 if its history has that state. It then removes nothing of
+//! that history until the catalogue has had time to list the branch. Version 0.1.0 has no such route.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use axum::Router;
+use axum::body::to_bytes;
+use axum::extract::{Request, State};
+use axum::http::{Method, StatusCode};
+use axum::response::{IntoResponse, Response};
+use axum::routing::post;
+use futures_util::future::join_all;
+use tidemark_protocol::catalogue::Origin;
+use tidemark_protocol::{Catalogue, Failure, FailureKind};
+use tokio::time::{sleep, timeout};
+
+use crate::cell::Primary;
+use crate::consensus::MemberStatus;
+use crate::failures::not_leading;
+use crate::peer_http::{PeerClient, stranger};
+use crate::routes::meant_for;
+use crate::transport::{INCARNATION, VOTER};
+
+const ORIGINS_PATH: &str = "/tidemark/v1/cell/origins";
+/// Time for a member to answer.
+const ANSWER_WAIT: Duration = Duration::from_secs(5);
+/// How often a member looks whether its copy has come as far as the origin.
+const LOOK_AGAIN: Duration = Duration::from_millis(2);
+/// Largest body, of the request and of the answer.
+const BODY_BYTES_MAX: usize = 4096;
+
+impl Primary {
+    /// Sees to it that the history of this node has an origin and keeps it. Returns the number of its pages.
+    pub(super) async fn keep_origin(
+        &self,
+        catalogue: &Catalogue,
+        Origin { database, position }: Origin,
+    ) -> Result<u32, Failure> {
+        self.history()?.spared.ask(database);
+        if self.databases.position(database) == Some(position) {
+            // Nobody may have written to it since history is kept.
+            self.keep_present(catalogue, database, position).await?;
+        }
+        self.past_page_count(catalogue, database, position).await
+    }
+
+    /// Whether all other members confirm that they keep an origin.
+    pub(super) async fn all_keep(&self, origin: Origin) -> bool {
+        let client = PeerClient::new(&self.config.cluster_secret, &self.environment.connector, 0);
+        let members = self.consensus.members().members;
+        let others = members.iter().filter(|it| it.node != self.config.node);
+        let answers = others.map(async |member| {
+            let kept = self.ask_to_keep(&client, member, origin).await;
+            if let Err(reason) = &kept {
+                let node = member.node;
+                tracing::info!(%node, %origin, reason, "a branch gets its content first: a member does not confirm its origin");
+            }
+            kept.is_ok()
+        });
+        !join_all(answers).await.contains(&false)
+    }
+
+    async fn ask_to_keep(
+        &self,
+        client: &PeerClient,
+        member: &MemberStatus,
+        origin: Origin,
+    ) -> Result<(), String> {
+        let way = self.config.via.get(&member.node).unwrap_or(&member.address);
+        let url = format!("{}{ORIGINS_PATH}", way.trim_end_matches('/'));
+        let request = client
+            .request(Method::POST, &url)
+            .header(VOTER, member.node.to_string())
+            .header(INCARNATION, member.incarnation.to_string());
+        let body = origin.to_string().into();
+        let answer = client.exchange(request, body, ANSWER_WAIT, BODY_BYTES_MAX);
+        let answer = answer.await.map_err(|error| error.to_string())?;
+        match answer.status() {
+            StatusCode::NO_CONTENT => Ok(()),
+            status => Err(format!(
+                "{status}: {}",
+                String::from_utf8_lossy(answer.body())
+            )),
+        }
+    }
+
+    /// As [`Primary::keep_origin`], once this node has applied as much as the leader. The caller bounds the time.
+    async fn keep_for_leader(&self, origin: Origin) -> Result<(), Failure> {
+        let position = || self.databases.position(origin.database);
+        while position().is_some_and(|at| !at.reached(&origin.position)) {
+            sleep(LOOK_AGAIN).await;
+        }
+        let catalogue = self.catalogue().ok_or_else(not_leading)?;
+        self.keep_origin(&catalogue, origin).await.map(drop)
+    }
+}
+
+/// The route of this file.
+pub(crate) fn routes() -> Router<Arc<Primary>> {
+    Router::new().route(ORIGINS_PATH, post(keep))
+}
+
+/// Answers a voter that knows the secret.
+async fn keep(State(primary): State<Arc<Primary>>, request: Request) -> Response {
+    let (head, body) = request.into_parts();
+    if primary.config.cluster_secret.admit(&head.headers).is_none() {
+        return stranger();
+    }
+    if let Err(misdirected) = meant_for(&primary, &head.headers) {
+        return misdirected.into_response();
+    }
+    let kept = timeout(ANSWER_WAIT, async {
+        let body = to_bytes(body, BODY_BYTES_MAX).await.ok();
+        let origin = body.and_then(|body| Origin::parse(std::str::from_utf8(&body).ok()?));
+        let malformed = || Failure::new(FailureKind::BadRequest, "the body names no state");
+        primary.keep_for_leader(origin.ok_or_else(malformed)?).await
+    });
+    match kept.await {
+        Ok(Ok(())) => StatusCode::NO_CONTENT.into_response(),
+        Ok(Err(failure)) => (StatusCode::CONFLICT, failure.message).into_response(),
+        Err(_elapsed) => StatusCode::REQUEST_TIMEOUT.into_response(),
+    }
+}

@@ -1,0 +1,174 @@
+//! A large branch is usable before its content is there, and no node ever shows it empty.
+
+use reqwest::Method;
+use serde_json::{Value, json};
+use tidemark_tests::{Api, Cell, Node, Point, Reply, wait};
+
+use super::{alone, restore_out_of};
+use crate::PROGRAM;
+
+/// Where the leader is about to write the content of a branch.
+pub(crate) const BEFORE_FILL: &str = "primary::before_fill";
+const HOLD_BACK: Point = Point::Set {
+    name: BEFORE_FILL,
+    actions: "return",
+};
+const LET_COME: Point = Point::Set {
+    name: BEFORE_FILL,
+    actions: "off",
+};
+/// More than a branch has that gets its content before its name.
+const LARGE: &str = "CREATE TABLE t(v); INSERT INTO t VALUES ('first'); \
+                     CREATE TABLE large AS SELECT zeroblob(17000000) AS content";
+/// An empty database answers it as well.
+const TABLES: &str = "SELECT count(*) AS tables FROM sqlite_schema";
+const VALUES: &str = "SELECT group_concat(v) AS v FROM t";
+const INSERT: &str = "INSERT INTO t VALUES ('own')";
+
+async fn send(node: &Node, method: Method, path: &str, body: &Value) -> Reply {
+    let headers = [("content-type", "application/json")];
+    let (api, path) = (node.api(), Api::path(path));
+    let body = body.as_object().map(|_| body.to_string());
+    let reply = api.send(method, &path, &headers, body.unwrap_or_default());
+    reply.await.expect("the node answers")
+}
+
+/// Makes the branch `copy` of `shop`, as it is now.
+async fn branch(node: &Node) -> Value {
+    let body = json!({ "name": "copy" });
+    let made = send(node, Method::POST, "shop/branch", &body).await;
+    assert_eq!(made.status, 200, "{}", made.text);
+    assert_eq!(made.json["result"]["num_tables"], 2, "{}", made.text);
+    made.json["result"].clone()
+}
+
+/// Whether the files of this node have the content of `copy`. `None`: it does not know the branch yet.
+async fn has_content(node: &Node) -> Option<bool> {
+    let status = node.api().status().await.ok()?;
+    let copy = status.databases.iter().find(|it| it.name == "copy")?;
+    Some(copy.position.seq.0 > 0)
+}
+
+/// What is at stake: a branch that was acknowledged is seen empty at some node, or is lost with its leader.
+#[tokio::test(flavor = "multi_thread")]
+async fn branch_is_read_at_every_node_and_completed_by_the_next_leader() {
+    let mut cell = Cell::start(PROGRAM).await;
+    let leader = cell.leader().await;
+    let api = cell.voters[leader].api();
+    api.create("shop").await;
+    api.query("shop", LARGE).ok().await;
+    cell.verified(wait::SOON).await;
+    for voter in &mut cell.voters {
+        voter.tell(&HOLD_BACK).await;
+    }
+    branch(&cell.replicas[0]).await;
+    api.query("shop", "UPDATE t SET v = 'later'").ok().await;
+    let mark = api.query("copy", TABLES).ok().await.bookmark();
+
+    for node in cell.nodes() {
+        let (api, name) = (node.api(), node.name());
+        let has = wait::soon("the node knows the branch", async || {
+            has_content(node).await
+        });
+        assert!(!has.await, "{name}");
+        for session in ["first-unconstrained", "first-primary", &mark] {
+            let read = api.query("copy", VALUES).bookmark(session).ok().await;
+            assert_eq!(read.rows()[0]["v"], "first", "{name}, {session}");
+            assert_eq!(read.bookmark(), mark, "{name}, {session}");
+        }
+        if name != cell.voters[leader].name() {
+            for on_miss in ["stale", "error"] {
+                let read = api.query("copy", TABLES).bookmark("first-unconstrained");
+                let read = read.header("tidemark-on-miss", on_miss);
+                let read = read.header("tidemark-deadline", "200ms").send().await;
+                let read = read.expect("the node answers");
+                assert!(matches!(read.status, 408 | 412), "{name}: {}", read.text);
+            }
+        }
+        let info = send(node, Method::GET, "copy", &Value::Null).await;
+        assert_eq!(
+            info.json["result"]["num_tables"], 2,
+            "{name}: {}",
+            info.text
+        );
+    }
+    let write = api
+        .query("copy", INSERT)
+        .header("tidemark-deadline", "300ms");
+    let refused = write.send().await.expect("the node answers");
+    assert_eq!(refused.status, 503, "{}", refused.text);
+    assert!(refused.error().1.contains("still being copied"));
+    assert!(refused.header("retry-after").is_some());
+
+    let crash = Point::Crash {
+        name: BEFORE_FILL,
+        nth: 1,
+    };
+    cell.voters[leader].tell(&crash).await;
+    cell.voters[leader].dies_at(BEFORE_FILL, wait::SOON).await;
+    let successor = cell.successor(leader).await;
+    let api = cell.voters[successor].api();
+    let read = api.query("copy", VALUES).bookmark(&mark).ok().await;
+    assert_eq!(read.rows()[0]["v"], "first");
+    assert_eq!(has_content(&cell.voters[successor]).await, Some(false));
+    cell.voters[successor].tell(&LET_COME).await;
+    let write = api.query("copy", INSERT).bookmark(&mark);
+    let written = write.header("tidemark-deadline", "30s").ok().await;
+
+    // With a voter that cannot confirm the origin, the content comes before the name.
+    cell.voters[successor].tell(&HOLD_BACK).await;
+    let body = json!({ "name": "twig", "bookmark": mark });
+    let twig = send(&cell.voters[successor], Method::POST, "copy/branch", &body).await;
+    assert_eq!(twig.status, 200, "{}", twig.text);
+    api.query("twig", INSERT).ok().await;
+
+    cell.voters[leader].start();
+    cell.voters[leader].ready().await;
+    cell.verified(wait::SOON).await;
+    for node in cell.nodes() {
+        let read = node
+            .api()
+            .query("copy", VALUES)
+            .bookmark(&written.bookmark());
+        let read = read.header("tidemark-on-miss", "error").ok().await;
+        assert_eq!(read.rows()[0]["v"], "first,own", "{}", node.name());
+    }
+    cell.stop().await;
+}
+
+/// What is at stake: every node is lost while a branch has its name alone.
+#[tokio::test(flavor = "multi_thread")]
+async fn branch_without_its_content_is_restored_from_its_origin() {
+    let mut cell = alone().await;
+    let node = &mut cell.voters[0];
+    let api = node.api();
+    api.create("shop").await;
+    api.query("shop", LARGE).ok().await;
+    node.tell(&HOLD_BACK).await;
+    let uuid = branch(node).await["uuid"].clone();
+    api.query("shop", "UPDATE t SET v = 'later'").ok().await;
+    let mark = api.query("copy", TABLES).ok().await.bookmark();
+    assert_eq!(has_content(node).await, Some(false));
+    node.stop().await;
+
+    let lost = tempfile::tempdir_in(node.data().parent().expect("a home")).expect("a directory");
+    let archive = lost.path().join("archive");
+    std::fs::rename(node.data().join("archive"), &archive).expect("keep the history");
+    node.lose_disk();
+    let files = lost.path().join("files");
+    for wanted in [
+        &["--database", "copy"][..],
+        &["--database", super::text(&uuid), "--at", &mark],
+    ] {
+        restore_out_of(&archive, &files, wanted).expect("a file");
+        let file = std::fs::metadata(files.join(format!("{}.db", wanted[1])));
+        assert!(file.expect("the file").len() > 17_000_000);
+    }
+    restore_out_of(&archive, &node.data(), &[]).expect("a cluster");
+    node.start();
+    node.ready().await;
+    assert_eq!(has_content(node).await, Some(true));
+    api.query("copy", INSERT).bookmark(&mark).ok().await;
+    let read = api.query("copy", VALUES).ok().await;
+    assert_eq!(read.rows()[0]["v"], "first,own");
+}
