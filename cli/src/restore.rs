@@ -15,9 +15,9 @@ use std::time::{Duration, Instant};
 use anyhow::{Context as _, bail, ensure};
 use tidemark_archive::{Found, History, Pages, State};
 use tidemark_engine::{Control, Database, Options, Owner, Rebuild, page_hash};
-use tidemark_protocol::catalogue::CatalogueReading;
+use tidemark_protocol::catalogue::{CatalogueReading, Origin};
 use tidemark_protocol::{
-    Bookmark, Catalogue, CatalogueReader, DatabaseId, PAGE_SIZE, PageNo, Position,
+    Bookmark, Catalogue, CatalogueReader, DatabaseId, PAGE_SIZE, PageNo, Position, Seq,
 };
 
 use self::source::Source;
@@ -113,6 +113,17 @@ fn restore(args: &Args) -> anyhow::Result<()> {
         let history = source.history(database)?;
         let position = position(&history, args.at);
         let position = position.with_context(|| format!("find the state of database {name}"))?;
+        let origin = match lacks_content(&history, position) {
+            true => catalogue(args, &source)
+                .context("read the catalogue")?
+                .origin(database),
+            false => None,
+        };
+        let is_wanted = |origin: &Origin| position.is_none_or(|at| origin.first().reached(&at));
+        let (history, position) = match origin.filter(is_wanted) {
+            Some(origin) => (source.history(origin.database)?, Some(origin.position)),
+            None => (history, position),
+        };
         let position = position.with_context(|| format!("no state of database {name} was kept"))?;
         let state = State::build(&history, position, &path, PAGES);
         let state = state.with_context(|| format!("restore database {name}"))?;
@@ -134,6 +145,12 @@ fn position(history: &History, at: Option<When>) -> anyhow::Result<Option<Positi
         Some(When::Time(time)) => at_time(history, time),
         None => Ok(newest(history)),
     }
+}
+
+/// Whether a database has no content at this position of its history. If it is a branch, its origin has.
+fn lacks_content(history: &History, position: Option<Position>) -> bool {
+    let is_empty = |position: Option<Position>| position.is_none_or(|at| at.seq == Seq::ZERO);
+    is_empty(position) || is_empty(newest(history))
 }
 
 /// `None`: it has none.
