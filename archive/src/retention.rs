@@ -10,7 +10,7 @@ use tidemark_protocol::Position;
 
 use crate::Pages;
 use crate::error::{ArchiveError, at};
-use crate::files::{self, SEGMENT};
+use crate::files::{self, NEW, SEGMENT};
 use crate::history::History;
 use crate::image::{self, Image, ImageHeader};
 use crate::state::State;
@@ -122,7 +122,10 @@ impl History {
         let segments = self.segments[..index].iter();
         let old = images.chain(segments.map(|segment| segment.path.as_path()));
         inventory::let_go(self.directory(), old.clone())?;
-        for path in old {
+        // Images that a kill cut short. One of a later state may be on its way.
+        let mut begun = files::list(self.directory(), NEW)?;
+        begun.retain(|path| files::age(path, NEW) < Some((begin.epoch, begin.seq)));
+        for path in begun.iter().map(PathBuf::as_path).chain(old) {
             std::fs::remove_file(path).map_err(at("remove", path))?;
         }
         files::sync_directory(self.directory())

@@ -1,6 +1,7 @@
 //! What is removed is what nobody can ask for any more, and nothing else.
 
 use std::collections::BTreeMap;
+use std::path::{Path, PathBuf};
 
 use tidemark_archive::History;
 
@@ -43,6 +44,90 @@ fn what_is_in_the_window_comes_back_after_each_removal() {
     }
 }
 
+fn files_in(directory: &Path) -> BTreeMap<PathBuf, Vec<u8>> {
+    let entries = std::fs::read_dir(directory).unwrap();
+    let paths = entries.map(|entry| entry.unwrap().path());
+    paths
+        .map(|path| (path.clone(), std::fs::read(path).unwrap()))
+        .collect()
+}
+
+/// What is at stake: a removal that is killed costs a state of the window, raises a false alarm, or leaves files for ever.
+#[test]
+fn removal_that_is_killed_at_any_step_loses_nothing_and_is_completed() {
+    let mut model = Model::new(5);
+    for _ in 0..24 {
+        model.step();
+    }
+    let newest = model.past.last().unwrap().clock_ms;
+    let horizon = model.past[model.past.len() * 3 / 4].clock_ms;
+    let first = model.past.iter().rposition(|past| past.clock_ms <= horizon);
+    let window = &model.past[first.unwrap()..];
+    let directory = model.directory();
+    let forget = |horizon| {
+        if History::is_due(directory, horizon).unwrap() {
+            let history = History::open(directory).unwrap();
+            history
+                .forget_before(horizon, &model.scratch(), PAGES)
+                .unwrap();
+        }
+    };
+    model.prove(0, horizon).unwrap().note_proved().unwrap();
+    let before = files_in(directory);
+    forget(horizon);
+    let after = files_in(directory);
+    forget(newest);
+    let at_last = files_in(directory);
+    let (image, bytes) = after
+        .iter()
+        .find(|(path, _)| !before.contains_key(*path))
+        .unwrap();
+    let mut old: Vec<_> = before
+        .keys()
+        .filter(|path| !after.contains_key(*path))
+        .collect();
+    // Images go first.
+    old.sort_by_key(|path| path.extension());
+    assert!(old.len() >= 3 && after.len() > at_last.len(), "{old:?}");
+
+    // What lies there while the image is written, when it is in place, and before each removal.
+    let with = |path: PathBuf, bytes: &[u8]| {
+        let mut files = before.clone();
+        files.insert(path, bytes.to_vec());
+        files
+    };
+    let mut kills = vec![
+        with(image.with_extension("new"), &bytes[..bytes.len() / 2]),
+        with(image.clone(), bytes),
+    ];
+    kills.extend((0..old.len()).map(|removed| {
+        let left = old[removed..].iter();
+        let left = left.map(|path| ((*path).clone(), before[*path].clone()));
+        after.clone().into_iter().chain(left).collect()
+    }));
+    for (step, left) in kills.iter().enumerate() {
+        // The next start comes at once, or when more is due.
+        for (due, expected) in [(horizon, &after), (newest, &at_last)] {
+            std::fs::remove_dir_all(directory).unwrap();
+            std::fs::create_dir(directory).unwrap();
+            for (path, bytes) in left {
+                std::fs::write(path, bytes).unwrap();
+            }
+            let proved = model.prove(0, horizon);
+            let history = proved.unwrap_or_else(|error| panic!("step {step}: {error}"));
+            history.note_proved().unwrap();
+            for past in window {
+                let checked = model.check(&history, past);
+                checked.unwrap_or_else(|error| panic!("step {step}, {}: {error}", past.position));
+            }
+            forget(due);
+            let there: Vec<_> = files_in(directory).into_keys().collect();
+            assert!(there.iter().eq(expected.keys()), "step {step}: {there:?}");
+            model.prove(0, due).unwrap();
+        }
+    }
+}
+
 /// The image that everything rests on is damaged: nothing goes.
 #[test]
 fn nothing_is_removed_that_cannot_be_proved() {
@@ -79,14 +164,7 @@ fn image_of_an_earlier_try_is_proved_before_anything_is_removed() {
     for _ in 0..30 {
         model.step();
     }
-    let files = || {
-        let paths = std::fs::read_dir(model.directory())
-            .unwrap()
-            .map(|entry| entry.unwrap().path());
-        paths
-            .map(|path| (path.clone(), std::fs::read(path).unwrap()))
-            .collect::<BTreeMap<_, _>>()
-    };
+    let files = || files_in(model.directory());
     let forget = || {
         let history = History::open(model.directory()).unwrap();
         history.forget_before(model.past.last().unwrap().clock_ms, &model.scratch(), PAGES)

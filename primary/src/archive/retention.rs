@@ -9,13 +9,14 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
-use tidemark_archive::{ArchiveError, History};
+use tidemark_archive::{ArchiveError, History, sync_directory};
 use tidemark_protocol::{DatabaseId, Position};
 use tokio::time::{MissedTickBehavior, interval};
 
 use super::proof::is_unproved;
-use super::{Archive, HistoryError, PAGES, room};
+use super::{Archive, Folder, HistoryError, PAGES, room};
 use crate::databases::Databases;
+use crate::files;
 
 /// File in the folder of a deleted database that says since when it is known to be deleted.
 const DELETED: &str = "deleted";
@@ -106,12 +107,14 @@ impl Archive {
         }
         let common = Arc::clone(&self.common);
         let swept = self.on_thread(move || {
+            // Declared first: it is removed when the lock is released, or else at the next start.
+            let scratch = Folder::new(scratch);
             let _alone = alone;
             let moment = Moment {
                 now_ms,
                 horizon_ms: now_ms.saturating_sub(kept_ms),
             };
-            let swept = sweep_folder(&directory, &scratch, is_listed, moment);
+            let swept = sweep_folder(&directory, scratch.path(), is_listed, moment);
             if !matches!(swept, Ok(None)) || !directory.exists() {
                 common.removals.fetch_add(1, Ordering::AcqRel);
             }
@@ -131,7 +134,7 @@ struct Moment {
     horizon_ms: u64,
 }
 
-/// Where the history of the folder begins from now on, if that moved.
+/// Where the history of the folder begins from now on, if that moved. A folder that has to go altogether is moved to `scratch`.
 fn sweep_folder(
     directory: &Path,
     scratch: &Path,
@@ -147,7 +150,9 @@ fn sweep_folder(
     if is_listed {
         remove(&marker).map_err(io)?;
     } else if deleted_ms(&marker, now_ms).map_err(io)? <= horizon_ms {
-        std::fs::remove_dir_all(directory).map_err(io)?;
+        // In one step: a part of the files would pass for the whole history of a database that ended earlier.
+        std::fs::rename(directory, scratch).map_err(io)?;
+        directory.parent().map(sync_directory).transpose()?;
         return Ok(None);
     }
     if is_unproved(directory).map_err(io)? || !History::is_due(directory, horizon_ms)? {
@@ -174,17 +179,15 @@ pub(super) fn folders(root: &Path) -> io::Result<Vec<DatabaseId>> {
 
 /// Since when it is known that the database is deleted, which may be now.
 fn deleted_ms(marker: &Path, now_ms: u64) -> io::Result<u64> {
-    match std::fs::read_to_string(marker) {
-        Ok(text) => text.trim().parse().map_err(|_| {
-            let text = format!("{} is no moment: '{text}'", marker.display());
-            io::Error::new(io::ErrorKind::InvalidData, text)
-        }),
-        Err(error) if error.kind() == io::ErrorKind::NotFound => {
-            std::fs::write(marker, now_ms.to_string())?;
-            Ok(now_ms)
-        }
-        Err(error) => Err(error),
+    let noted = match std::fs::read_to_string(marker) {
+        Err(error) if error.kind() == io::ErrorKind::NotFound => None,
+        // A kill may have left it empty. Then the history stays longer, and not for ever.
+        text => text?.trim().parse().ok(),
+    };
+    if noted.is_none() {
+        files::replace(marker, now_ms.to_string().as_bytes())?;
     }
+    Ok(noted.unwrap_or(now_ms))
 }
 
 fn remove(path: &Path) -> io::Result<()> {
@@ -221,5 +224,27 @@ mod tests {
         assert!(sweep(true, 1200), "back again");
         assert!(sweep(false, 1300));
         assert!(!sweep(false, 1400));
+    }
+
+    /// What is at stake: a kill leaves a history that never goes, or a part of one, from which an undeletion brings an older state.
+    #[test]
+    fn folder_of_a_deleted_database_goes_in_one_step_though_a_kill_left_its_marker_empty() {
+        let home = tempfile::tempdir().unwrap();
+        let directory = home.path().join("database");
+        std::fs::create_dir(&directory).unwrap();
+        let names = [DELETED, "first.log", "second.log"];
+        for name in names {
+            std::fs::write(directory.join(name), "").unwrap();
+        }
+        let scratch = home.path().join("scratch");
+        for (now_ms, whole) in [(1000, &directory), (1099, &directory), (1100, &scratch)] {
+            let moment = Moment {
+                now_ms,
+                horizon_ms: now_ms - 100,
+            };
+            sweep_folder(&directory, &scratch, false, moment).unwrap();
+            assert_eq!(names.map(|name| whole.join(name).exists()), [true; 3]);
+        }
+        assert!(!directory.exists());
     }
 }

@@ -2,6 +2,8 @@
 
 #![allow(clippy::unwrap_used)]
 
+mod window;
+
 use std::sync::Arc;
 use std::time::Duration;
 

@@ -3,18 +3,21 @@
 #![allow(clippy::unwrap_used)]
 
 use std::path::{Path as Folder, PathBuf};
-use std::sync::atomic::{AtomicUsize, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use async_trait::async_trait;
 use futures_util::stream::BoxStream;
+use futures_util::{StreamExt, TryStreamExt};
 use object_store::memory::InMemory;
 use object_store::path::Path;
 use object_store::{
     CopyOptions, Error, GetOptions, GetResult, ListResult, MultipartUpload, ObjectMeta,
-    ObjectStore, PutMode, PutMultipartOptions, PutOptions, PutPayload, PutResult, Result,
+    ObjectStore, ObjectStoreExt, PutMode, PutMultipartOptions, PutOptions, PutPayload, PutResult,
+    Result,
 };
+use tidemark_archive::History;
 use tidemark_protocol::Node;
 use tokio_util::sync::CancellationToken;
 
@@ -38,6 +41,10 @@ enum Fault {
     Replaces,
     /// It takes so many objects. Then it takes one more, never answers, and has its client killed.
     Kills(AtomicUsize, CancellationToken),
+    /// All that it lists is from 1970. It removes so many objects, and then has its client killed.
+    KillsAtRemoval(Arc<AtomicUsize>, CancellationToken),
+    /// It takes no object while this is true.
+    Full(Arc<AtomicBool>),
 }
 
 #[derive(Debug)]
@@ -91,6 +98,9 @@ impl ObjectStore for Faulty {
             options.mode = PutMode::Overwrite;
         }
         let is_lost = self.luck().await?;
+        if matches!(&self.fault, Fault::Full(is_full) if is_full.load(Ordering::Relaxed)) {
+            return Err(failure());
+        }
         let put = self.store.put_opts(location, payload, options).await;
         if let Fault::Kills(left, kill) = &self.fault
             && left.fetch_sub(1, Ordering::Relaxed) == 0
@@ -119,12 +129,34 @@ impl ObjectStore for Faulty {
         locations: BoxStream<'static, Result<Path>>,
     ) -> BoxStream<'static, Result<Path>> {
         self.requests.fetch_add(1, Ordering::Relaxed);
-        self.store.delete_stream(locations)
+        let Fault::KillsAtRemoval(left, kill) = &self.fault else {
+            return self.store.delete_stream(locations);
+        };
+        let (store, left, kill) = (Arc::clone(&self.store), Arc::clone(left), kill.clone());
+        let remove = move |location: Path| {
+            let (store, kill) = (Arc::clone(&store), kill.clone());
+            let is_killed = left.fetch_sub(1, Ordering::Relaxed) == 0;
+            async move {
+                if is_killed {
+                    kill.cancel();
+                    std::future::pending::<()>().await;
+                }
+                store.delete(&location).await.map(|()| location)
+            }
+        };
+        locations.and_then(remove).boxed()
     }
 
     fn list(&self, prefix: Option<&Path>) -> BoxStream<'static, Result<ObjectMeta>> {
         self.requests.fetch_add(1, Ordering::Relaxed);
-        self.store.list(prefix)
+        let is_old = matches!(self.fault, Fault::KillsAtRemoval(..));
+        let aged = move |mut object: ObjectMeta| {
+            if is_old {
+                object.last_modified = std::time::UNIX_EPOCH.into();
+            }
+            object
+        };
+        self.store.list(prefix).map_ok(aged).boxed()
     }
 
     async fn list_with_delimiter(&self, prefix: Option<&Path>) -> Result<ListResult> {
@@ -278,6 +310,125 @@ async fn copy_is_completed_after_a_kill_at_any_upload() {
             break;
         }
     }
+}
+
+/// What is at stake: the copy loses what is still needed, has a part of a history that passes for the whole, or keeps the rest for ever.
+#[tokio::test(flavor = "multi_thread")]
+async fn copy_is_whole_after_a_kill_at_any_removal() {
+    let home = tempfile::tempdir().unwrap();
+    let here = home.path().join("archive");
+    let primary = start_in_time(home.path()).await;
+    let archive = primary.archive.as_ref().unwrap();
+    let kept = database(&primary).await;
+    let deleted = database_in(&primary, "deleted", None).await;
+    let term = serving_after(&primary, Default::default()).await;
+    let copier = async |place| {
+        let copier = Copier::new(Arc::clone(&primary), Arc::clone(archive), &place);
+        copier.await.unwrap()
+    };
+    // Both databases are in batches and in several objects of their own.
+    let full = Arc::new(InMemory::new());
+    let mut first = copier(sound(&full, None)).await;
+    let mut last = None;
+    for sql in [TABLE, INSERT, INSERT] {
+        first.pass().await.unwrap();
+        write(&kept, sql, term).await.unwrap();
+        last = Some(write(&deleted, sql, term).await.unwrap());
+        first.copy_changes().await.unwrap();
+    }
+    first.pass().await.unwrap();
+    write(&kept, INSERT, term).await.unwrap();
+    let id = deleted.id();
+    drop(deleted);
+    primary.delete(id, None).await.unwrap();
+    first.copy_changes().await.unwrap();
+    archive
+        .sweep_older(&primary.databases, Duration::ZERO)
+        .await;
+    assert!(!archive.histories().await.unwrap().contains(&id));
+
+    for removals in 0.. {
+        let store = Arc::new(full.fork());
+        // An object goes at the second pass that finds its file gone.
+        let is_killed = async |removals: usize| {
+            let kill = CancellationToken::new();
+            let fault = Fault::KillsAtRemoval(Arc::new(removals.into()), kill.clone());
+            let mut copier = copier(place(&store, fault)).await;
+            let passes = async {
+                copier.pass().await.unwrap();
+                copier.pass().await.unwrap();
+            };
+            kill.run_until_cancelled(passes).await.is_none()
+        };
+        let was_killed = is_killed(removals).await;
+        let sound = sound(&store, None);
+        is_the_same(&sound, &primary, &here).await;
+        let there = tempfile::tempdir().unwrap();
+        let fetch = Fetch::begin(&sound, there.path()).await.unwrap();
+        fetch.database(id).await.unwrap();
+        let left = History::open(&there.path().join(id.to_string())).unwrap();
+        let newest = left.stretches().pop().map(|stretch| stretch.last);
+        assert!(newest.is_none() || newest == last, "{removals}: {newest:?}");
+
+        assert!(!is_killed(usize::MAX).await);
+        is_the_same(&sound, &primary, &here).await;
+        let listed = sound.list().await.unwrap();
+        let mut names = listed.iter().map(|(name, _)| name);
+        assert_eq!(names.find(|name| name.contains(&id.to_string())), None);
+        if !was_killed {
+            assert!(removals >= 8, "{removals} removals");
+            break;
+        }
+    }
+    drop(kept);
+    primary.stop().await;
+}
+
+/// What is at stake: writes wait for the store, or the copy lacks what was written while it was full.
+#[tokio::test(flavor = "multi_thread")]
+async fn writes_go_on_while_the_store_is_full_and_are_copied_afterwards() {
+    let home = tempfile::tempdir().unwrap();
+    let primary = start(home.path()).await;
+    let line = database(&primary).await;
+    let term = serving_after(&primary, Default::default()).await;
+    write(&line, TABLE, term).await.unwrap();
+    let (store, is_full) = (Arc::new(InMemory::new()), Arc::<AtomicBool>::default());
+    let (place, requests) = counted(&store, Fault::Full(Arc::clone(&is_full)));
+    let archive = Arc::clone(primary.archive.as_ref().unwrap());
+    let copier = Copier::new(Arc::clone(&primary), archive, &place);
+    let mut copier = copier.await.unwrap();
+    copier.pass().await.unwrap();
+
+    is_full.store(true, Ordering::Relaxed);
+    requests.store(0, Ordering::Relaxed);
+    write(&line, INSERT, term).await.unwrap();
+    let written = async {
+        // Until the store has refused twice.
+        while requests.load(Ordering::Relaxed) < 3 {
+            write(&line, INSERT, term).await.unwrap();
+        }
+        is_full.store(false, Ordering::Relaxed);
+    };
+    let both = async { tokio::join!(copier.copy_changes(), written) };
+    let both = tokio::time::timeout(Duration::from_secs(60), both);
+    both.await.unwrap().0.unwrap();
+    copier.copy_changes().await.unwrap();
+    is_the_same(&sound(&store, None), &primary, &home.path().join("archive")).await;
+    drop(line);
+    primary.stop().await;
+}
+
+/// What is at stake: one request that the store never answers ends the copy.
+#[tokio::test(start_paused = true)]
+async fn store_that_stalls_is_given_up_on_and_asked_again() {
+    let store = Arc::new(InMemory::new());
+    let stalls = place(&store, Fault::Kills(0.into(), CancellationToken::new()));
+    let silent = stalls.create("x", "one".into()).await;
+    assert!(
+        matches!(silent, Err(OffsiteError::Silent { .. })),
+        "{silent:?}"
+    );
+    stalls.create("x", "one".into()).await.unwrap();
 }
 
 /// What is at stake: all nodes are lost while a new voter uploads its first copy, and the restore picks that one.

@@ -59,13 +59,22 @@ impl Clock for Fixed {
 impl Random for Fixed {
     fn bytes16(&self) -> [u8; 16] {
         let drawn = self.0.fetch_add(1, Ordering::Relaxed) + 1;
-        (u128::from(drawn) << 64 | u128::from(drawn)).to_le_bytes()
+        // In the last bytes too, by which bookmarks tell databases apart.
+        (u128::from(drawn) << 96 | u128::from(drawn) << 64 | u128::from(drawn)).to_le_bytes()
     }
 }
 
 /// No two looks at it see the same time.
 #[derive(Default)]
-struct Ticking(AtomicU64);
+pub(crate) struct Ticking(AtomicU64);
+
+impl Ticking {
+    /// So much time passes at once.
+    pub(crate) fn pass(&self, time: Duration) {
+        let ms = u64::try_from(time.as_millis()).unwrap();
+        self.0.fetch_add(ms, Ordering::Relaxed);
+    }
+}
 
 impl Clock for Ticking {
     fn unix_ms(&self) -> u64 {
@@ -75,8 +84,12 @@ impl Clock for Ticking {
 
 /// As [`start`], with a clock that goes.
 pub(crate) async fn start_in_time(directory: &Path) -> Arc<Primary> {
+    start_by(directory, Arc::default()).await
+}
+
+/// As [`start`], by this clock.
+pub(crate) async fn start_by(directory: &Path, clock: Arc<Ticking>) -> Arc<Primary> {
     let threads = Arc::new(OnTokio(Handle::current()));
-    let clock = Arc::new(Ticking::default());
     start_on(directory, COMMITTED_BYTES_MAX, threads, clock).await
 }
 
