@@ -68,7 +68,7 @@ pub const REVOKED: &str = "revoked/";
 /// the database. It stays when the database is deleted.
 pub const EMBEDDED: &str = "embedded/";
 /// What the key of a setting begins with that has the [`Former`] of an undeleted database; the rest is its UUID. It stays
-/// when the database is deleted, which may come back once more.
+/// when the database is deleted, which may come back once more, and goes when the former history is too old to be kept.
 pub const FORMER: &str = "former/";
 /// What the key of a setting begins with that has the [`Origin`] of a branch; the rest is its UUID. Only a branch has one that
 /// got its name before its content.
@@ -162,12 +162,14 @@ pub struct Former {
     pub uuid: DatabaseId,
     /// When it got that UUID, in ISO 8601.
     pub created_at: String,
+    /// When it was undeleted, in milliseconds since 1970. Every state under that UUID is older.
+    pub undeleted_ms: u64,
 }
 
 /// The value of the setting.
 impl std::fmt::Display for Former {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        write!(f, "{} {}", self.uuid, self.created_at)
+        write!(f, "{} {} {}", self.uuid, self.created_at, self.undeleted_ms)
     }
 }
 
@@ -332,6 +334,12 @@ impl Catalogue {
     pub fn former(&self, database: DatabaseId) -> impl Iterator<Item = &Former> {
         let all = &self.rest.former;
         std::iter::successors(all.get(&database), |former| all.get(&former.uuid)).take(all.len())
+    }
+
+    /// All databases that were undeleted, also those that are deleted again, with what each was before.
+    pub fn undeleted(&self) -> impl Iterator<Item = (DatabaseId, &Former)> {
+        let all = self.rest.former.iter();
+        all.map(|(database, former)| (*database, former))
     }
 
     /// What a branch begins with, if it got its name before its content. A copy of it that is empty must not be read.

@@ -2,7 +2,7 @@
 //!
 //! It gets a new UUID. That of a deleted database is never used again: each node learns of the deletion in its own time, and
 //! what the log still has of the old one must not pass for the new one. The catalogue notes the former UUID, under which
-//! the older history stays.
+//! the older history stays. Each undeletion removes the notes of earlier ones whose older history is gone.
 
 use std::time::Duration;
 
@@ -10,11 +10,12 @@ use tidemark_archive::Found;
 use tidemark_protocol::catalogue::{CatalogueReading, FORMER, Former, ORIGIN, Origin};
 use tidemark_protocol::node::{CreateDatabase, DatabaseInfo, Undelete};
 use tidemark_protocol::{
-    CatalogueEntry, CatalogueReader, DatabaseId, Failure, FailureKind, Position,
+    Catalogue, CatalogueEntry, CatalogueReader, DatabaseId, Failure, FailureKind, Position,
+    Statement,
 };
 use tokio::time::{Instant, sleep, timeout};
 
-use super::admin::add_setting;
+use super::admin::{add_setting, remove_setting};
 use super::making::{New, Plan, check_size};
 use crate::cell::{Primary, read_with};
 use crate::failures::{no_database, not_leading};
@@ -23,6 +24,10 @@ use crate::failures::{no_database, not_leading};
 const CATALOGUE_WAIT: Duration = Duration::from_secs(30);
 /// How often it is looked whether it does.
 const CATALOGUE_LOOK: Duration = Duration::from_millis(20);
+/// How much longer than history a former UUID stays on record: voters remove old files in their own time.
+const FORMER_MARGIN: Duration = Duration::from_secs(24 * 3600);
+/// Former UUIDs that one undeletion takes off the record, at most.
+const FORGOTTEN_MAX: usize = 100;
 
 /// Where a deleted database stood in the end, and what the catalogue said of it.
 struct Lost {
@@ -80,9 +85,11 @@ impl Primary {
         let former = Former {
             uuid: database,
             created_at: entry.created_at,
+            undeleted_ms: self.environment.clock.unix_ms(),
         };
         let new = self.new_database();
-        let mut settings = vec![add_setting(FORMER, new, &former)];
+        let mut settings = self.forget_former(&catalogue, former.undeleted_ms);
+        settings.push(add_setting(FORMER, new, &former));
         // Without it, the time before the first transaction of a branch would show an empty database.
         settings.extend(origin.map(|origin| add_setting(ORIGIN, database, &origin)));
         Ok(Plan::Make(New {
@@ -92,6 +99,21 @@ impl Primary {
             settings,
             term,
         }))
+    }
+
+    /// What removes the settings of former UUIDs whose last state is older than history is kept.
+    fn forget_former(&self, catalogue: &Catalogue, now_ms: u64) -> Vec<Statement> {
+        let kept = self.config.history.saturating_add(FORMER_MARGIN);
+        let horizon_ms = u128::from(now_ms).saturating_sub(kept.as_millis());
+        let all = catalogue.undeleted();
+        let old = all.filter(|(_, former)| u128::from(former.undeleted_ms) < horizon_ms);
+        let removals = old.take(FORGOTTEN_MAX).flat_map(|(database, former)| {
+            [
+                remove_setting(FORMER, database),
+                remove_setting(ORIGIN, former.uuid),
+            ]
+        });
+        removals.collect()
     }
 
     /// The jurisdiction of a database, whether or not it was deleted.
@@ -156,5 +178,52 @@ impl Primary {
             origin: catalogue.origin(database),
             entry: entry.ok_or_else(|| no_database(&database.to_string()))?,
         })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    #![allow(clippy::unwrap_used)]
+
+    use std::sync::Arc;
+
+    use tidemark_protocol::{Node, Term};
+
+    use super::*;
+    use crate::pipeline::tests::{TABLE, Ticking, database, serving_after, start_by, write};
+
+    /// What is at stake: every node reads all settings after each change of the catalogue.
+    #[tokio::test(flavor = "multi_thread")]
+    async fn former_uuid_is_forgotten_once_its_history_is_too_old() {
+        let home = tempfile::tempdir().unwrap();
+        let clock = Arc::new(Ticking::default());
+        let primary = start_by(home.path(), Arc::clone(&clock)).await;
+        let line = database(&primary).await;
+        let term = serving_after(&primary, Term(0)).await;
+        write(&line, TABLE, term).await.unwrap();
+        let mut uuids = vec![line.id()];
+        drop(line);
+        let kept = primary.config.history;
+        for (later, known) in [(Duration::ZERO, 1), (kept, 2), (2 * FORMER_MARGIN, 2)] {
+            clock.pass(later);
+            let database = *uuids.last().unwrap();
+            primary.delete(database, None).await.unwrap();
+            let undelete = Undelete {
+                database,
+                new_name: None,
+                request: None,
+                deadline: CATALOGUE_WAIT,
+            };
+            let back = primary.undelete(undelete).await.unwrap().uuid;
+            let catalogue = primary.catalogue().unwrap();
+            let former: Vec<_> = catalogue.former(back).map(|former| former.uuid).collect();
+            assert!(
+                former.iter().eq(uuids.iter().rev().take(known)),
+                "{later:?}"
+            );
+            assert_eq!(catalogue.undeleted().count(), known, "{later:?}");
+            uuids.push(back);
+        }
+        primary.stop().await;
     }
 }

@@ -182,10 +182,12 @@ fn former(setting: &[Value]) -> Option<(DatabaseId, Former)> {
         return None;
     };
     let database = key.strip_prefix(FORMER)?.parse().ok()?;
-    let (uuid, created_at) = value.split_once(' ')?;
+    let (uuid, times) = value.split_once(' ')?;
+    let (created_at, undeleted_ms) = times.split_once(' ')?;
     let former = Former {
         uuid: uuid.parse().ok()?,
         created_at: created_at.to_owned(),
+        undeleted_ms: undeleted_ms.parse().ok()?,
     };
     Some((database, former))
 }
