@@ -34,6 +34,15 @@ impl History {
         }
     }
 
+    /// This horizon, or an earlier one with which [`History::forget_before`] leaves the state at a position.
+    pub fn sparing(&self, at: Position, horizon_ms: u64) -> u64 {
+        let starts = self.segments.iter().map(|segment| &segment.start);
+        let later = starts.filter(|start| !at.reached(&start.base));
+        later.fold(horizon_ms, |horizon_ms, start| {
+            horizon_ms.min(start.clock_ms.saturating_sub(1))
+        })
+    }
+
     /// Removes the files that only states older than `horizon_ms` need. Returns the position at which the
     /// history begins from now on, if it moved. `scratch` is the path of a file for the time that it takes.
     pub fn forget_before(

@@ -44,6 +44,26 @@ fn what_is_in_the_window_comes_back_after_each_removal() {
     }
 }
 
+/// What is at stake: the state that a branch begins with goes for its age, or keeps everything before it.
+#[test]
+fn spared_state_stays_and_older_ones_go() {
+    let mut model = Model::new(5);
+    for _ in 0..24 {
+        model.step();
+    }
+    let open = || History::open(model.directory()).unwrap();
+    for spared in model.past.iter().step_by(7) {
+        let history = open();
+        let horizon = history.sparing(spared.position, u64::MAX);
+        history
+            .forget_before(horizon, &model.scratch(), PAGES)
+            .unwrap();
+        let checked = model.check(&open(), spared);
+        checked.unwrap_or_else(|error| panic!("{}: {error}", spared.position));
+    }
+    assert!(model.check(&open(), &model.past[0]).is_err());
+}
+
 fn files_in(directory: &Path) -> BTreeMap<PathBuf, Vec<u8>> {
     let entries = std::fs::read_dir(directory).unwrap();
     let paths = entries.map(|entry| entry.unwrap().path());

@@ -207,7 +207,7 @@ pub(crate) struct Archive {
     proofs: Proofs,
     /// What is known of the copy elsewhere.
     copying: Copying,
-    /// Histories that branches need.
+    /// States that branches need.
     pub(crate) spared: Spared,
 }
 

@@ -1,5 +1,5 @@
 //! What is older than is asked for goes, an hour late at most; nothing of a history that failed its last proof
-//! ([`super::proof`]), or that a branch needs ([`super::spared`]). Databases that were deleted keep their history for as
+//! ([`super::proof`]), and no state that a branch needs ([`super::spared`]). Databases that were deleted keep their history for as
 //! long as others. Where the disk gets full, the time for which history is kept is halved until there is room: it may
 //! take what nobody else needs, and no more.
 
@@ -62,7 +62,9 @@ impl Archive {
 
     /// Looks at all databases, one after the other.
     pub(crate) async fn sweep_older(&self, databases: &Arc<Databases>, kept_for: Duration) {
-        self.spared.are_known().await;
+        if !self.spared.are_known().await {
+            return;
+        }
         let root = self.root.clone();
         let found = self.on_thread(move || folders(&root)).await;
         let folders = match found {
@@ -102,9 +104,7 @@ impl Archive {
         // Who reads files wants them to stay.
         let alone = Arc::clone(&self.reading).write_owned().await;
         // Under the lock: a request for a branch asks first, and reads afterwards.
-        if self.spared.has(database, databases) {
-            return Ok(());
-        }
+        let spared = self.spared.oldest(database, databases);
         let common = Arc::clone(&self.common);
         let swept = self.on_thread(move || {
             // Declared first: it is removed when the lock is released, or else at the next start.
@@ -114,7 +114,7 @@ impl Archive {
                 now_ms,
                 horizon_ms: now_ms.saturating_sub(kept_ms),
             };
-            let swept = sweep_folder(&directory, scratch.path(), is_listed, moment);
+            let swept = sweep_folder(&directory, scratch.path(), is_listed, spared, moment);
             if !matches!(swept, Ok(None)) || !directory.exists() {
                 common.removals.fetch_add(1, Ordering::AcqRel);
             }
@@ -139,6 +139,7 @@ fn sweep_folder(
     directory: &Path,
     scratch: &Path,
     is_listed: bool,
+    spared: Option<Position>,
     Moment { now_ms, horizon_ms }: Moment,
 ) -> Result<Option<Position>, HistoryError> {
     let io = |source| ArchiveError::Io {
@@ -149,7 +150,7 @@ fn sweep_folder(
     let marker = directory.join(DELETED);
     if is_listed {
         remove(&marker).map_err(io)?;
-    } else if deleted_ms(&marker, now_ms).map_err(io)? <= horizon_ms {
+    } else if deleted_ms(&marker, now_ms).map_err(io)? <= horizon_ms && spared.is_none() {
         // In one step: a part of the files would pass for the whole history of a database that ended earlier.
         std::fs::rename(directory, scratch).map_err(io)?;
         directory.parent().map(sync_directory).transpose()?;
@@ -159,6 +160,7 @@ fn sweep_folder(
         return Ok(None);
     }
     let history = History::open(directory)?;
+    let horizon_ms = spared.map_or(horizon_ms, |at| history.sparing(at, horizon_ms));
     // The state at which the rest begins is made again, and then its image.
     room::check(directory, 2 * history.state_bytes_max())?;
     Ok(history.forget_before(horizon_ms, scratch, PAGES)?)
@@ -215,7 +217,7 @@ mod tests {
                 now_ms,
                 horizon_ms: now_ms - 100,
             };
-            sweep_folder(&directory, &scratch, is_listed, moment).unwrap();
+            sweep_folder(&directory, &scratch, is_listed, None, moment).unwrap();
             directory.exists()
         };
         assert!(sweep(true, 1000));
@@ -242,7 +244,7 @@ mod tests {
                 now_ms,
                 horizon_ms: now_ms - 100,
             };
-            sweep_folder(&directory, &scratch, false, moment).unwrap();
+            sweep_folder(&directory, &scratch, false, None, moment).unwrap();
             assert_eq!(names.map(|name| whole.join(name).exists()), [true; 3]);
         }
         assert!(!directory.exists());

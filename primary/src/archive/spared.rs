@@ -1,81 +1,83 @@
-//! Histories of which nothing is removed, whatever its age: a branch that lacks its content begins with one of their states.
+//! States that are not removed, whatever their age: a branch that lacks its content begins with them.
 
-use std::collections::HashMap;
-use std::sync::{Mutex, PoisonError};
+use std::collections::VecDeque;
+use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
-use tidemark_protocol::{Catalogue, DatabaseId, Seq};
+use tidemark_protocol::catalogue::Origin;
+use tidemark_protocol::{Catalogue, DatabaseId, Position, Seq};
 use tokio::sync::watch;
 use tokio::time::{Instant, timeout};
 
 use crate::databases::Databases;
 
-/// How long a history is spared for a branch that the catalogue does not list yet: longer than a request may take.
+/// How long a state is spared for a branch that the catalogue does not list yet: longer than a request may take.
 const ASKED_FOR: Duration = Duration::from_secs(600);
+/// Such states at most. Beyond that the oldest request is forgotten, which so many others have overtaken.
+const ASKED_MAX: usize = 65_536;
 /// Longest wait for the catalogue after a start.
 const CATALOGUE_WAIT: Duration = Duration::from_secs(60);
 
 /// See the module.
 #[derive(Debug, Default)]
 pub(crate) struct Spared {
-    /// For branches that are about to be made: until when.
-    asked: Mutex<HashMap<DatabaseId, Instant>>,
-    /// `None`: the catalogue was not read yet.
-    listed: watch::Sender<Option<Vec<Listed>>>,
-}
-
-#[derive(Debug)]
-struct Listed {
-    branch: DatabaseId,
-    history: DatabaseId,
+    /// For branches that are about to be made, each until when. The oldest first.
+    asked: Mutex<VecDeque<(Origin, Instant)>>,
+    /// The branches that the catalogue lists. `None`: it was not read yet.
+    listed: watch::Sender<Option<Vec<(DatabaseId, Origin)>>>,
 }
 
 impl Spared {
-    /// A branch of this database is about to be made.
-    pub(crate) fn ask(&self, history: DatabaseId) {
-        let now = Instant::now();
-        let mut asked = self.asked.lock().unwrap_or_else(PoisonError::into_inner);
-        asked.retain(|_, until| *until > now);
-        asked.insert(history, now + ASKED_FOR);
+    /// A branch of this state is about to be made.
+    pub(crate) fn ask(&self, origin: Origin) {
+        let mut asked = self.asked();
+        if asked.len() == ASKED_MAX {
+            asked.pop_front();
+        }
+        asked.push_back((origin, Instant::now() + ASKED_FOR));
     }
 
     /// Takes note of the branches in a newer catalogue.
     pub(crate) fn follow(&self, catalogue: &Catalogue) {
-        let listed = catalogue.origins().map(|(branch, origin)| Listed {
-            branch,
-            history: origin.database,
-        });
-        self.listed.send_replace(Some(listed.collect()));
+        self.listed
+            .send_replace(Some(catalogue.origins().collect()));
     }
 
-    /// Waits a while for the catalogue to be read. Until then every history is spared.
-    pub(super) async fn are_known(&self) {
+    /// Waits a while for the catalogue to be read. Until then nothing may be removed.
+    pub(super) async fn are_known(&self) -> bool {
         let mut listed = self.listed.subscribe();
-        // Late or not, `has` decides.
-        let _ = timeout(CATALOGUE_WAIT, listed.wait_for(Option::is_some)).await;
+        let known = timeout(CATALOGUE_WAIT, listed.wait_for(Option::is_some));
+        known.await.is_ok()
     }
 
-    /// Whether this history is spared now.
-    pub(super) fn has(&self, history: DatabaseId, databases: &Databases) -> bool {
-        let asked = self.asked.lock().unwrap_or_else(PoisonError::into_inner);
-        let until = asked.get(&history).copied();
-        drop(asked);
-        let needs_it = |listed: &Listed| {
-            let is_empty = || {
-                let position = databases.position(listed.branch);
-                position.is_none_or(|at| at.seq == Seq::ZERO)
-            };
-            listed.history == history && is_empty()
+    /// The oldest state of a database that is spared now.
+    pub(super) fn oldest(&self, database: DatabaseId, databases: &Databases) -> Option<Position> {
+        let is_empty = |branch| {
+            let position = databases.position(branch);
+            position.is_none_or(|at| at.seq == Seq::ZERO)
         };
-        let listed = self.listed.borrow();
-        until.is_some_and(|until| until > Instant::now())
-            || listed.as_ref().is_none_or(|all| all.iter().any(needs_it))
+        let (asked, listed) = (self.asked(), self.listed.borrow());
+        let asked = asked.iter().map(|(origin, _)| origin);
+        let asked = asked.filter(|origin| origin.database == database);
+        let listed = listed.iter().flatten();
+        let listed =
+            listed.filter(|(branch, origin)| origin.database == database && is_empty(*branch));
+        let all = asked.chain(listed.map(|(_, origin)| origin));
+        all.map(|origin| origin.position).min_by(Position::age)
     }
 
-    /// As if the time had passed for which branches were expected.
+    /// As if the time had passed in which branches were expected.
     #[cfg(test)]
     pub(crate) fn forget_asked(&self) {
+        self.asked().clear();
+    }
+
+    /// Those whose time has not passed.
+    fn asked(&self) -> MutexGuard<'_, VecDeque<(Origin, Instant)>> {
         let mut asked = self.asked.lock().unwrap_or_else(PoisonError::into_inner);
-        asked.clear();
+        let now = Instant::now();
+        let over = asked.partition_point(|(_, until)| *until <= now);
+        asked.drain(..over);
+        asked
     }
 }

@@ -1,7 +1,7 @@
 //! Whether every member of the cell could complete a branch: `POST /tidemark/v1/cell/origins`.
 //!
-//! The request's body is the [`Origin`] as text. A member answers 204 if its history has that state. It then removes nothing of
-//! that history until the catalogue has had time to list the branch. Version 0.1.0 has no such route.
+//! The request's body is the [`Origin`] as text. A member answers 204 if its history has that state. It then keeps that
+//! state until the catalogue has had time to list the branch. Version 0.1.0 has no such route.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -37,9 +37,10 @@ impl Primary {
     pub(super) async fn keep_origin(
         &self,
         catalogue: &Catalogue,
-        Origin { database, position }: Origin,
+        origin: Origin,
     ) -> Result<u32, Failure> {
-        self.history()?.spared.ask(database);
+        let Origin { database, position } = origin;
+        self.history()?.spared.ask(origin);
         if self.databases.position(database) == Some(position) {
             // Nobody may have written to it since history is kept.
             self.keep_present(catalogue, database, position).await?;

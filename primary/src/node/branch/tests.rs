@@ -2,6 +2,7 @@
 
 #![allow(clippy::unwrap_used)]
 
+use std::path::Path;
 use std::time::Duration;
 
 use serde_json::{Value as Json, json};
@@ -13,7 +14,7 @@ use tidemark_protocol::{
 
 use super::*;
 use crate::archive::FOLDER;
-use crate::pipeline::tests::{database, request, serving_after, start_in_time, write};
+use crate::pipeline::tests::{Ticking, database, request, serving_after, start_by, write};
 
 const LIMIT: Duration = Duration::from_secs(20);
 /// More than is spread over the log.
@@ -22,8 +23,8 @@ const LARGE: &str = "CREATE TABLE t(v); INSERT INTO t VALUES ('first'); \
 const ALL: &str = "SELECT group_concat(v), (SELECT length(content) FROM large) FROM t";
 
 /// A cell of one with a large database, which stands at this position.
-async fn large(home: &std::path::Path) -> (Arc<Primary>, DatabaseId, Position) {
-    let primary = start_in_time(home).await;
+async fn large(home: &Path, clock: Arc<Ticking>) -> (Arc<Primary>, DatabaseId, Position) {
+    let primary = start_by(home, clock).await;
     let line = database(&primary).await;
     let term = serving_after(&primary, Term(0)).await;
     let position = write(&line, LARGE, term).await.unwrap();
@@ -75,7 +76,7 @@ async fn check(primary: &Primary, database: DatabaseId, values: &str) {
 #[tokio::test(flavor = "multi_thread")]
 async fn branch_is_read_before_its_content_comes_and_its_bookmarks_stay_valid() {
     let home = tempfile::tempdir().unwrap();
-    let (primary, parent, stood) = large(home.path()).await;
+    let (primary, parent, stood) = large(home.path(), Arc::default()).await;
     let asked = Branch {
         request: Some(RequestId::from_bytes([9; 16])),
         ..branch(parent, "present", None)
@@ -162,7 +163,8 @@ async fn branch_is_read_before_its_content_comes_and_its_bookmarks_stay_valid() 
 #[tokio::test(flavor = "multi_thread")]
 async fn origin_outlives_its_parent_and_its_age_until_the_branch_has_it() {
     let home = tempfile::tempdir().unwrap();
-    let (primary, parent, _) = large(home.path()).await;
+    let clock = Arc::new(Ticking::default());
+    let (primary, parent, _) = large(home.path(), Arc::clone(&clock)).await;
     let folder = home.path().join(FOLDER).join(parent.to_string());
     let sweep = async |primary: &Primary| {
         let archive = primary.archive.as_ref().unwrap();
@@ -186,7 +188,7 @@ async fn origin_outlives_its_parent_and_its_age_until_the_branch_has_it() {
     drop((making, making_unwanted));
     drop(primary);
 
-    let primary = start_in_time(home.path()).await;
+    let primary = start_by(home.path(), clock).await;
     check(&primary, kept, "first").await;
     sql(&primary, kept, "INSERT INTO t VALUES ('own')").await;
     assert!(!sweep(&primary).await, "nothing needs it any more");
