@@ -17,7 +17,7 @@
 //! From step 3 on. The entry is in the log of a majority. The content is in the history of every member, or in the part of its
 //! log that a start repeats, and is not removed before that member's copy has it. So whichever of them leads next completes the
 //! branch, also if the parent was written to, restored or deleted meanwhile. A leader whose history lacks the origin all the
-//! same, such as one that joined since, hands over. After step 5 the branch depends on no history.
+//! same, such as one that joined since, hands over to a voter that has it. After step 5 the branch depends on no history.
 
 mod content;
 mod filling;

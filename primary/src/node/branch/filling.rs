@@ -39,7 +39,7 @@ struct Filling<'p> {
     term: Term,
     /// Whether its readers see a copy, which does not need the parent.
     has_copy: bool,
-    /// Whether this node has yet to ask another one to lead in its place. It asks once: perhaps none has the origin.
+    /// Whether this node has yet to hand over for this branch. It does so once: the origin may be damaged everywhere.
     may_hand_over: bool,
 }
 
@@ -228,12 +228,19 @@ impl Filling<'_> {
         Ok(())
     }
 
+    /// Has a voter lead whose history has the origin, if there is one.
     async fn hand_over(&mut self) {
-        let consensus = &self.primary.consensus;
-        if self.may_hand_over && consensus.has_other_voters() {
-            self.may_hand_over = false;
-            if let Err(error) = consensus.transfer(None, HAND_OVER_WAIT).await {
-                tracing::warn!(%error, "nobody took over");
+        let primary = self.primary;
+        if self.may_hand_over
+            && let Some(voter) = primary.voter_that_keeps(self.origin).await
+        {
+            match primary
+                .consensus
+                .transfer(Some(voter), HAND_OVER_WAIT)
+                .await
+            {
+                Ok(_) => self.may_hand_over = false,
+                Err(error) => tracing::warn!(%voter, %error, "a voter did not take over"),
             }
         }
     }

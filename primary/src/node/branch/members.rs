@@ -14,7 +14,7 @@ use axum::response::{IntoResponse, Response};
 use axum::routing::post;
 use futures_util::future::join_all;
 use tidemark_protocol::catalogue::Origin;
-use tidemark_protocol::{Catalogue, Failure, FailureKind};
+use tidemark_protocol::{Catalogue, Failure, FailureKind, NodeId};
 use tokio::time::{sleep, timeout};
 
 use crate::cell::Primary;
@@ -50,18 +50,30 @@ impl Primary {
 
     /// Whether all other members confirm that they keep an origin.
     pub(super) async fn all_keep(&self, origin: Origin) -> bool {
+        let answers = self.ask_members(origin).await;
+        answers.iter().all(|(_, keeps)| *keeps)
+    }
+
+    /// Another voter that confirms that it keeps an origin.
+    pub(super) async fn voter_that_keeps(&self, origin: Origin) -> Option<NodeId> {
+        let mut answers = self.ask_members(origin).await.into_iter();
+        answers.find_map(|(member, keeps)| (keeps && member.voter).then_some(member.node))
+    }
+
+    /// The other members, and whether each confirms.
+    async fn ask_members(&self, origin: Origin) -> Vec<(MemberStatus, bool)> {
         let client = PeerClient::new(&self.config.cluster_secret, &self.environment.connector, 0);
-        let members = self.consensus.members().members;
-        let others = members.iter().filter(|it| it.node != self.config.node);
+        let members = self.consensus.members().members.into_iter();
+        let others = members.filter(|member| member.node != self.config.node);
         let answers = others.map(async |member| {
-            let kept = self.ask_to_keep(&client, member, origin).await;
+            let kept = self.ask_to_keep(&client, &member, origin).await;
             if let Err(reason) = &kept {
                 let node = member.node;
-                tracing::info!(%node, %origin, reason, "a branch gets its content first: a member does not confirm its origin");
+                tracing::info!(%node, %origin, reason, "a member does not confirm the origin of a branch");
             }
-            kept.is_ok()
+            (member, kept.is_ok())
         });
-        !join_all(answers).await.contains(&false)
+        join_all(answers).await
     }
 
     async fn ask_to_keep(

@@ -2,7 +2,7 @@
 
 use reqwest::Method;
 use serde_json::{Value, json};
-use tidemark_tests::{Api, Cell, Node, Point, Reply, wait};
+use tidemark_tests::{Api, Cell, Layout, Node, Point, Reply, wait};
 
 use super::{alone, restore_out_of};
 use crate::PROGRAM;
@@ -133,7 +133,45 @@ async fn branch_is_read_at_every_node_and_completed_by_the_next_leader() {
         let read = read.header("tidemark-on-miss", "error").ok().await;
         assert_eq!(read.rows()[0]["v"], "first,own", "{}", node.name());
     }
-    cell.stop().await;
+}
+
+/// What is at stake: a branch never gets its content, because the one voter that has its origin does not lead.
+#[tokio::test(flavor = "multi_thread")]
+async fn leader_without_the_origin_hands_over_to_a_voter_that_has_it() {
+    let layout = Layout {
+        replicas: 0,
+        ..Layout::default()
+    };
+    let mut cell = Cell::of(PROGRAM, layout).await;
+    let leader = cell.leader().await;
+    let api = cell.voters[leader].api();
+    let parent = api.create("shop").await;
+    api.query("shop", LARGE).ok().await;
+    cell.voters[leader].tell(&HOLD_BACK).await;
+    branch(&cell.voters[leader]).await;
+    let deleted = send(&cell.voters[leader], Method::DELETE, &parent, &Value::Null).await;
+    assert_eq!(deleted.status, 200, "{}", deleted.text);
+    for other in cell.members().filter(|at| *at != leader) {
+        let history = cell.voters[other].data().join("archive").join(&parent);
+        std::fs::remove_dir_all(history).expect("the history of the parent");
+    }
+    cell.voters[leader].kill();
+    let successor = cell.successor(leader).await;
+    let read = cell.voters[successor].api().query("copy", TABLES);
+    let read = read.header("tidemark-deadline", "200ms").send().await;
+    let read = read.expect("the node answers");
+    assert_eq!(read.status, 503, "{}", read.text);
+
+    cell.voters[leader].start();
+    cell.voters[leader].ready().await;
+    for voter in &cell.voters {
+        wait::soon("the content comes", async || {
+            has_content(voter).await.filter(|has| *has)
+        })
+        .await;
+    }
+    let read = api.query("copy", VALUES).ok().await;
+    assert_eq!(read.rows()[0]["v"], "first");
 }
 
 /// What is at stake: every node is lost while a branch has its name alone.
