@@ -9,7 +9,7 @@ use std::time::{Duration, Instant};
 use anyhow::Context;
 use futures_util::{StreamExt, TryStreamExt, stream};
 use shop::Shop;
-use tidemark_client::Client;
+use tidemark_client::{Client, Past};
 use tidemark_tests::Cluster;
 use tokio::net::TcpListener;
 use tokio::process::Command;
@@ -27,7 +27,7 @@ const ORDERS: u64 = 10_000;
 const KEPT_WITHIN: Duration = Duration::from_secs(15);
 /// Rows of a large database, of a MiB each, which one request may write.
 const LARGE_ROWS: u64 = 128;
-/// Longest that a restore takes.
+/// Longest that a restore takes, or the content of a branch.
 const RESTORE_WAIT: Duration = Duration::from_secs(120);
 
 pub(crate) async fn run(
@@ -120,14 +120,21 @@ pub(crate) async fn run(
     let line = |what, seconds: f64| {
         println!("| {what} | {seconds:.2} | {:.0} |", mib as f64 / seconds);
     };
-    let begun = Instant::now();
-    client.branch_database("large", "branch", None).await?;
-    let count = client.database("branch").prepare("SELECT count(*) FROM t");
-    count.raw().await?;
-    line(
-        "a branch answers its first query",
-        begun.elapsed().as_secs_f64(),
-    );
+    let (read, written) = branch(&client, "present", None).await?;
+    line("a branch of the present answers its first query", read);
+    line("it answers its first write", written);
+    // A branch waits for what is being written to the history, which is now all of the first one.
+    tokio::time::sleep(KEPT_WITHIN).await;
+    // Rows from the beginning, the middle and the end: their old pages lie all over the history.
+    let large = client.database("large");
+    let past = large.prepare("SELECT 1").raw().await?.bookmark;
+    let past = past.context("an answer without a bookmark")?.parse()?;
+    let (middle, last) = (mib / 2, mib);
+    let mistake = format!("UPDATE t SET content = x'' WHERE rowid IN (1, {middle}, {last})");
+    large.exec(mistake).await?;
+    let (read, written) = branch(&client, "past", Some(past)).await?;
+    line("a branch of a past state answers its first query", read);
+    line("it answers its first write", written);
     let there = tempfile::tempdir_in(cluster.primary.data())?;
     let begun = Instant::now();
     restore(&program, &folder, there.path()).await?;
@@ -188,6 +195,21 @@ async fn large(client: &Client, mib: u64) -> anyhow::Result<()> {
         database.exec(sql).await?;
     }
     Ok(())
+}
+
+/// Makes a branch of the large database. Returns the seconds from that request to the answer to its first query, and to its first
+/// write.
+async fn branch(client: &Client, name: &str, at: Option<Past>) -> anyhow::Result<(f64, f64)> {
+    let begun = Instant::now();
+    client.branch_database("large", name, at).await?;
+    let branch = client.database(name);
+    branch.prepare("SELECT count(*) FROM t").raw().await?;
+    let read = begun.elapsed();
+    // Each try waits for the content as long as its deadline allows.
+    while let Err(error) = branch.exec("INSERT INTO t VALUES (x'')").await {
+        anyhow::ensure!(begun.elapsed() < RESTORE_WAIT, error);
+    }
+    Ok((read.as_secs_f64(), begun.elapsed().as_secs_f64()))
 }
 
 /// Writes the newest state that is kept.
