@@ -109,7 +109,8 @@ impl Client {
     }
 
     /// Makes a database that begins with what `source`, a name or UUID, holds, or held at a moment. From then on both go
-    /// their own ways. This copies the whole database, so its deadline is two minutes instead of the client's.
+    /// their own ways. The node may have to copy the whole database first, so the deadline is two minutes instead of the
+    /// client's. Mostly a large branch can be read at once, and its writes wait until it is copied.
     ///
     /// ```no_run
     /// # async fn example(client: tidemark_client::Client) -> Result<(), Box<dyn std::error::Error>> {
