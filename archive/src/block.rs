@@ -1,8 +1,8 @@
 //! Transactions of one database that follow each other, packed together.
 //!
 //! Pages are sorted by number, then by age, and each is kept as the difference (XOR) to the one before it if that
-//! is of the same number: what an update leaves alone becomes zeros, which cost next to nothing. A block needs no
-//! other block to be read. Both ways are streams: neither holds more than one page, and a few bytes for each.
+//! is of the same number. The parts that an update leaves alone are left out, so the packer does not go through them. A
+//! block needs no other block to be read. Both ways are streams: neither holds more than one page, and a few bytes for each.
 //!
 //! The byte table is in `docs/formats.md`.
 
@@ -14,7 +14,9 @@ use tidemark_protocol::transaction::{
 };
 use tidemark_protocol::{PAGE_SIZE, PageNo, Position, RequestId, Transaction};
 
-const MAGIC: [u8; 4] = *b"TMHB";
+const MAGIC: [u8; 4] = *b"TMHC";
+/// Of a block whose differences have all their parts. Such blocks are only read.
+const MAGIC_ALL_PARTS: [u8; 4] = *b"TMHB";
 /// Bytes before the packed ones.
 pub const HEADER_BYTES: usize = 72;
 /// Transactions of a block at most.
@@ -54,6 +56,8 @@ pub struct BlockHeader {
     pub pages: u32,
     /// How many transactions there are.
     pub count: u32,
+    /// Whether its differences have all their parts, and no mask.
+    pub has_all_parts: bool,
 }
 
 /// Bytes that are no block.
@@ -128,14 +132,14 @@ pub fn write(
     let count = u32::try_from(order.len()).expect("bounded by PAGES_MAX");
     packer.write_all(&count.to_le_bytes())?;
     for (page, index, _) in &order {
-        packer.write_all(&page.0.to_le_bytes())?;
-        packer.write_all(&index.to_le_bytes())?;
+        packer.write_all([page.0, *index].map(u32::to_le_bytes).as_flattened())?;
     }
     let mut before: Option<(PageNo, &[u8; PAGE_SIZE])> = None;
+    let mut changed = Vec::new();
     for (page, index, place) in order {
         let (_, image) = transactions[index as usize].page(place);
         match before.filter(|(of, _)| *of == page) {
-            Some((_, older)) => packer.write_all(&difference(image, older))?,
+            Some((_, older)) => packer.write_all(difference(image, older, &mut changed))?,
             None => packer.write_all(image)?,
         }
         before = Some((page, image));
@@ -152,6 +156,7 @@ pub fn write(
         clock_ms,
         pages: last.pages_after,
         count: u32::try_from(transactions.len()).expect("bounded by TRANSACTIONS_MAX"),
+        has_all_parts: false,
     };
     to.seek(SeekFrom::Start(begin))?;
     to.write_all(&header.encode())?;
@@ -188,29 +193,40 @@ impl<W: Write> Write for Counted<W> {
     }
 }
 
-/// Bytes that are compared before they are told apart one by one: most are the same.
-const PART: usize = 128;
+/// A page is compared in parts of so many bytes: one for each bit of a mask.
+const PART: usize = PAGE_SIZE / u32::BITS as usize;
 
-/// What changed between two versions of a page: each byte of the one XOR that of the other.
-fn difference(new: &[u8; PAGE_SIZE], old: &[u8; PAGE_SIZE]) -> [u8; PAGE_SIZE] {
-    let mut changed = [0; PAGE_SIZE];
-    for start in (0..PAGE_SIZE).step_by(PART) {
-        let part = start..start + PART;
-        if new[part.clone()] != old[part.clone()] {
-            part.for_each(|at| changed[at] = new[at] ^ old[at]);
-        }
+/// What changed between two versions of a page, written to `to`: the mask of the parts that differ, then the XOR of each.
+fn difference<'t>(new: &[u8; PAGE_SIZE], old: &[u8; PAGE_SIZE], to: &'t mut Vec<u8>) -> &'t [u8] {
+    let mut mask = 0_u32;
+    to.clear();
+    to.put_u32_le(mask);
+    let parts = new
+        .as_chunks::<PART>()
+        .0
+        .iter()
+        .zip(old.as_chunks::<PART>().0);
+    for (bit, (new, old)) in parts.enumerate().filter(|(_, (new, old))| new != old) {
+        mask |= 1 << bit;
+        to.extend(new.iter().zip(old).map(|(new, old)| new ^ old));
     }
-    changed
+    to[..4].copy_from_slice(&mask.to_le_bytes());
+    to
 }
 
-/// Makes the next version of a page of what changed in it.
-fn change(image: &mut [u8; PAGE_SIZE], changed: &[u8; PAGE_SIZE]) {
-    for start in (0..PAGE_SIZE).step_by(PART) {
-        let part = start..start + PART;
-        if changed[part.clone()] != [0; PART] {
-            part.for_each(|at| image[at] ^= changed[at]);
-        }
+/// Makes the next version of a page from the parts of its difference, which `mask` names.
+fn change(image: &mut [u8; PAGE_SIZE], mask: u32, from: &mut impl Read) -> io::Result<()> {
+    let mut changed = [0; PAGE_SIZE];
+    let changed = &mut changed[..mask.count_ones() as usize * PART];
+    from.read_exact(changed)?;
+    let parts = image.chunks_exact_mut(PART).enumerate();
+    let named = parts.filter(|(bit, _)| mask >> bit & 1 == 1);
+    for ((_, part), changed) in named.zip(changed.chunks_exact(PART)) {
+        part.iter_mut()
+            .zip(changed)
+            .for_each(|(byte, changed)| *byte ^= changed);
     }
+    Ok(())
 }
 
 /// Bytes of a [`Point`] before they are packed.
@@ -227,9 +243,14 @@ impl BlockHeader {
             clock_ms,
             pages,
             count,
+            has_all_parts,
         } = self;
         let mut to = Vec::with_capacity(HEADER_BYTES);
-        to.put_slice(&MAGIC);
+        to.put_slice(if *has_all_parts {
+            &MAGIC_ALL_PARTS
+        } else {
+            &MAGIC
+        });
         to.put_u32_le(*packed);
         to.put_u32_le(*packed_crc);
         put_position(&mut to, base);
@@ -245,8 +266,9 @@ impl BlockHeader {
     /// Reads what [`BlockHeader::encode`] made.
     pub fn decode(bytes: &[u8; HEADER_BYTES]) -> Result<Self, BlockError> {
         let (fields, mut crc) = bytes.split_at(HEADER_BYTES - 4);
-        let mut from = fields.strip_prefix(&MAGIC).ok_or(BlockError::Header)?;
-        if crc.get_u32_le() != crc32fast::hash(fields) {
+        let (magic, mut from) = fields.split_at(MAGIC.len());
+        let has_all_parts = magic == MAGIC_ALL_PARTS;
+        if (magic != MAGIC && !has_all_parts) || crc.get_u32_le() != crc32fast::hash(fields) {
             return Err(BlockError::Header);
         }
         let header = Self {
@@ -257,6 +279,7 @@ impl BlockHeader {
             clock_ms: from.get_u64_le(),
             pages: from.get_u32_le(),
             count: from.get_u32_le(),
+            has_all_parts,
         };
         let bounded = (1..=TRANSACTIONS_MAX).contains(&(header.count as usize));
         let grows = header.last.age(&header.base).is_gt();
@@ -279,6 +302,7 @@ pub struct Block<R> {
     from: zstd::stream::read::Decoder<'static, BufReader<io::Take<R>>>,
     before: PageNo,
     image: Box<[u8; PAGE_SIZE]>,
+    has_all_parts: bool,
 }
 
 impl<R> std::fmt::Debug for Block<R> {
@@ -361,6 +385,7 @@ impl<R: Read + Seek> Block<R> {
             from,
             before: PageNo(0),
             image: Box::new([0; PAGE_SIZE]),
+            has_all_parts: header.has_all_parts,
         })
     }
 
@@ -380,12 +405,14 @@ impl<R: Read + Seek> Block<R> {
         let Some((page, index)) = self.pages.next() else {
             return Ok(None);
         };
-        let mut bytes = [0; PAGE_SIZE];
-        self.from.read_exact(&mut bytes)?;
         if page == self.before {
-            change(&mut self.image, &bytes);
+            let mut mask = [0xff; 4];
+            if !self.has_all_parts {
+                self.from.read_exact(&mut mask)?;
+            }
+            change(&mut self.image, u32::from_le_bytes(mask), &mut self.from)?;
         } else {
-            *self.image = bytes;
+            self.from.read_exact(&mut *self.image)?;
         }
         self.before = page;
         Ok(Some((page, index as usize, &self.image)))
