@@ -32,6 +32,8 @@ const SPARES_MAX: usize = 6;
 const BUFFER_BYTES: usize = 1 << 20;
 /// Zeros ahead of the records: as many as the file has bytes, within these bounds.
 const AHEAD_BYTES: (u64, u64) = (16 << 10, 512 << 10);
+/// Zeros for one call. Linux caches a file in pieces as large as its writes, and each later write dirties a whole piece.
+static ZEROS: [u8; 16 << 10] = [0; _];
 /// From this size on a write gains less than its zeros would cost.
 const LARGE_BYTES: usize = 64 << 10;
 
@@ -109,12 +111,15 @@ impl Files {
     fn write_buffer(&mut self) -> io::Result<()> {
         let Self { open, buffer, .. } = self;
         let used = open.used + buffer.len() as u64;
-        if used > open.length && buffer.len() < LARGE_BYTES {
-            let ahead = used.clamp(AHEAD_BYTES.0, AHEAD_BYTES.1);
-            buffer.resize(buffer.len() + usize::try_from(ahead).unwrap_or(0), 0);
-        }
         open.file.write_all_at(buffer, open.used)?;
-        open.length = open.length.max(open.used + buffer.len() as u64);
+        if used > open.length {
+            open.length = used;
+            let ahead = used.clamp(AHEAD_BYTES.0, AHEAD_BYTES.1);
+            while buffer.len() < LARGE_BYTES && open.length < used + ahead {
+                open.file.write_all_at(&ZEROS, open.length)?;
+                open.length += ZEROS.len() as u64;
+            }
+        }
         open.used = used;
         buffer.clear();
         Ok(())

@@ -159,7 +159,7 @@ fn without_the_synced_offset_old_bytes_are_still_told_from_a_damaged_record() {
 #[test]
 fn whatever_sectors_of_a_flush_reach_the_disk_the_log_keeps_what_was_durable() {
     let seed = std::env::var("TIDEMARK_SEED").map_or(7, |seed| seed.parse().unwrap());
-    println!("seed {seed}");
+    eprintln!("TIDEMARK_SEED={seed}");
     let mut random = fastrand::Rng::with_seed(seed);
     let mut log = Log::on(&Disk::new());
     let (mut term, mut in_reused) = (1, 0);
