@@ -22,6 +22,7 @@ use crate::registry::OpenDirectory;
 use crate::shared::Shared;
 use crate::snapshot::Snapshot;
 use crate::sql::{Access, RunError, Sql, Terms, Texts};
+use crate::stand_in::{StandIn, StatePages};
 use crate::turns::{Turn, Turns};
 
 /// An open database: the shared half and its one owner.
@@ -110,6 +111,29 @@ impl Database {
     /// The state that readers see; `None` while unidentified.
     pub fn position(&self) -> Option<Position> {
         self.shared.position()
+    }
+
+    /// Has readers see these pages, at this position, for as long as the files are empty. The caller has compared their checksum.
+    pub fn show(&self, position: Position, pages: Arc<dyn StatePages>) {
+        let pages = Some(pages);
+        drop(self.shared.show(StandIn { position, pages }));
+    }
+
+    /// The pages that [`Database::show`] was given, unless they were withdrawn.
+    pub fn shown(&self) -> Option<Arc<dyn StatePages>> {
+        self.shared.stand_in()?.pages
+    }
+
+    /// Lets go of the pages that are shown, and returns them. Reads that have begun keep them to their end.
+    pub fn withdraw(&self) -> Option<Arc<dyn StatePages>> {
+        let position = self.shared.stand_in()?.position;
+        let pages = None;
+        self.shared.show(StandIn { position, pages })?.pages
+    }
+
+    /// The position that reads report: [`Database::position`], or that of the stand-in while the files are empty.
+    pub fn read_position(&self) -> Option<Position> {
+        self.shared.read_position()
     }
 
     /// Runs read-only statements on one snapshot, streaming into the sink. Returns the snapshot's

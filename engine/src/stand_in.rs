@@ -12,8 +12,6 @@ use std::sync::Arc;
 
 use tidemark_protocol::{PAGE_SIZE, PageNo, Position};
 
-use crate::database::Database;
-
 /// The pages of one state that does not change.
 pub trait StatePages: Debug + Send + Sync {
     /// How many there are.
@@ -29,29 +27,4 @@ pub(crate) struct StandIn {
     pub(crate) position: Position,
     /// `None`: they are withdrawn.
     pub(crate) pages: Option<Arc<dyn StatePages>>,
-}
-
-impl Database {
-    /// Has readers see these pages, at this position, for as long as the files are empty. The caller has compared their checksum.
-    pub fn show(&self, position: Position, pages: Arc<dyn StatePages>) {
-        let pages = Some(pages);
-        drop(self.shared().show(StandIn { position, pages }));
-    }
-
-    /// The pages that [`Database::show`] was given, unless they were withdrawn.
-    pub fn shown(&self) -> Option<Arc<dyn StatePages>> {
-        self.shared().stand_in()?.pages
-    }
-
-    /// Lets go of the pages that are shown, and returns them. Reads that have begun keep them to their end.
-    pub fn withdraw(&self) -> Option<Arc<dyn StatePages>> {
-        let position = self.shared().stand_in()?.position;
-        let pages = None;
-        self.shared().show(StandIn { position, pages })?.pages
-    }
-
-    /// The position that reads report: [`Database::position`], or that of the stand-in while the files are empty.
-    pub fn read_position(&self) -> Option<Position> {
-        self.shared().read_position()
-    }
 }

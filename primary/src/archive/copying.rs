@@ -3,19 +3,17 @@
 
 use std::collections::{BTreeMap, HashMap};
 use std::io;
-use std::path::Path;
 use std::sync::atomic::Ordering;
 use std::sync::{Mutex, PoisonError};
 
 use prometheus_client::metrics::counter::Counter;
 use prometheus_client::metrics::gauge::Gauge;
 use prometheus_client::registry::Registry;
-use tidemark_archive::ArchiveError;
 use tidemark_protocol::DatabaseId;
 use tokio::sync::watch;
 
 use super::keeper::Keeper;
-use super::retention::folders;
+use super::root::{failed, folders};
 use super::{Archive, HistoryError};
 use crate::files;
 
@@ -226,13 +224,5 @@ impl Archive {
     /// How long history is kept, in milliseconds.
     pub(crate) fn kept_ms(&self) -> u64 {
         u64::try_from(self.kept_for.as_millis()).unwrap_or(u64::MAX)
-    }
-}
-
-pub(super) fn failed(doing: &'static str, path: &Path, source: io::Error) -> ArchiveError {
-    ArchiveError::Io {
-        doing,
-        path: path.to_owned(),
-        source,
     }
 }

@@ -11,7 +11,7 @@ use tidemark_archive::{Appender, ArchiveError};
 use tidemark_protocol::env::Clock;
 use tidemark_protocol::{DatabaseId, Transaction};
 
-use super::copying::failed;
+use super::root::failed;
 use super::{Common, room};
 use crate::consensus::LogIndex;
 

@@ -23,6 +23,7 @@ mod proof;
 mod reach;
 mod retention;
 pub(crate) mod room;
+mod root;
 mod spared;
 #[cfg(test)]
 mod tests;

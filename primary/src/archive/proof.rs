@@ -27,7 +27,7 @@ use tidemark_protocol::{DatabaseId, Position, Seq};
 use tokio::time::{Instant, sleep};
 
 use super::idle::standing;
-use super::retention::folders;
+use super::root::folders;
 use super::{Archive, HistoryError, PAGES};
 use crate::databases::Databases;
 use crate::environment::timestamp;

@@ -14,6 +14,7 @@ use tidemark_protocol::{DatabaseId, Position};
 use tokio::time::{MissedTickBehavior, interval};
 
 use super::proof::is_unproved;
+use super::root::folders;
 use super::{Archive, Folder, HistoryError, PAGES, room};
 use crate::databases::Databases;
 use crate::files;
@@ -164,19 +165,6 @@ fn sweep_folder(
     // The state at which the rest begins is made again, and then its image.
     room::check(directory, 2 * history.state_bytes_max())?;
     Ok(history.forget_before(horizon_ms, scratch, PAGES)?)
-}
-
-/// The databases that have a history.
-pub(super) fn folders(root: &Path) -> io::Result<Vec<DatabaseId>> {
-    let mut found: Vec<DatabaseId> = Vec::new();
-    for entry in std::fs::read_dir(root)? {
-        if let Some(Ok(database)) = entry?.file_name().to_str().map(str::parse) {
-            found.push(database);
-        }
-    }
-    // In an order that does not depend on the disk.
-    found.sort_unstable_by_key(|database| database.to_bytes());
-    Ok(found)
 }
 
 /// Since when it is known that the database is deleted, which may be now.

@@ -15,8 +15,8 @@ use tidemark_protocol::{
 };
 use tokio::time::Instant;
 
-use super::branch::is_unfilled;
 use super::reading::read_failure;
+use super::unfilled::is_unfilled;
 use crate::cell::Primary;
 use crate::environment::timestamp;
 use crate::failures::{no_database, not_leading};

@@ -8,7 +8,7 @@
 //! 2. The leader gets at the origin's pages, mostly without a copy, and compares their checksum ([`content`]).
 //! 3. One commit lists the branch in the catalogue with its origin, under the client's request id. The request is answered.
 //! 4. The leader's readers see the origin's pages, at the position that the first transaction will lead to. So their bookmarks
-//!    stay valid. All other requests wait for the content ([`waiting`]). Followers and replicas do not read an empty copy of a
+//!    stay valid. All other requests wait for the content ([`super::unfilled`]). Followers and replicas do not read an empty copy of a
 //!    database that has an origin.
 //! 5. The leader commits the first transaction, or its successor does ([`filling`]).
 //!
@@ -24,22 +24,20 @@ mod filling;
 mod members;
 #[cfg(test)]
 mod tests;
-mod waiting;
 
 use std::sync::Arc;
 
 use tidemark_engine::StatePages;
 use tidemark_protocol::catalogue::Origin;
 use tidemark_protocol::node::{Branch, CreateDatabase, DatabaseInfo};
-use tidemark_protocol::{Catalogue, Failure, Seq, Term};
+use tidemark_protocol::{Catalogue, Failure, Seq};
 use tokio::sync::{Notify, Semaphore};
 use tokio::time::Instant;
 
 use self::content::Base;
 pub(crate) use self::members::routes;
-pub(super) use self::waiting::{is_empty, is_unfilled};
 use super::history::present;
-use super::making::{Making, New, Plan, check_size, transaction_bytes};
+use super::making::{Early, Making, New, Plan, check_size, transaction_bytes};
 use crate::cell::Primary;
 use crate::failures::{no_database, not_leading};
 
@@ -69,21 +67,6 @@ impl Branches {
     /// The catalogue changed, or this node began to lead.
     pub(crate) fn look_again(&self) {
         self.changed.notify_one();
-    }
-}
-
-/// A branch that gets its name before its content.
-pub(super) struct Early {
-    create: CreateDatabase,
-    origin: Origin,
-    content: Arc<dyn StatePages>,
-    /// The leadership in which the request was let in.
-    term: Term,
-}
-
-impl Early {
-    pub(super) fn name(&self) -> &str {
-        &self.create.name
     }
 }
 

@@ -10,7 +10,7 @@ use tidemark_protocol::{
 };
 use tokio::time::{Instant, timeout_at};
 
-use super::branch::is_unfilled;
+use super::unfilled::is_unfilled;
 use crate::archive::{Archive, Copy, HistoryError, PAGES, room};
 use crate::cell::Primary;
 use crate::environment::timestamp;

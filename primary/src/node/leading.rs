@@ -10,8 +10,8 @@ use tidemark_protocol::{
 };
 use tokio::time::{Instant, timeout_at};
 
-use super::branch::{is_empty, is_unfilled};
 use super::reading::{Read, read_outcome};
+use super::unfilled::{is_empty, is_unfilled};
 use crate::cell::Primary;
 use crate::consensus::ConfirmError;
 use crate::failures::{deadline, no_database, not_leading, shut_down};

@@ -13,10 +13,12 @@
 //! A large branch gets its name before its content where that is safe: see [`super::branch`].
 
 use std::collections::HashSet;
-use std::sync::{Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use tidemark_archive::State;
+use tidemark_engine::StatePages;
+use tidemark_protocol::catalogue::Origin;
 use tidemark_protocol::node::{CreateDatabase, DatabaseInfo};
 use tidemark_protocol::transaction::RECORD_BYTES_MAX;
 use tidemark_protocol::{
@@ -25,7 +27,6 @@ use tidemark_protocol::{
 use tokio::time::{Instant, timeout_at};
 
 use super::admin::{exists, name_taken};
-use super::branch::Early;
 use crate::cell::Primary;
 use crate::environment::timestamp;
 use crate::failures::{deadline, not_leading};
@@ -48,6 +49,15 @@ pub(super) struct New {
     pub(super) content: Option<State>,
     /// What else is written to the catalogue when it gets its name.
     pub(super) settings: Vec<Statement>,
+    /// The leadership in which the request was let in.
+    pub(super) term: Term,
+}
+
+/// A branch that gets its name before its content.
+pub(super) struct Early {
+    pub(super) create: CreateDatabase,
+    pub(super) origin: Origin,
+    pub(super) content: Arc<dyn StatePages>,
     /// The leadership in which the request was let in.
     pub(super) term: Term,
 }
@@ -100,7 +110,7 @@ impl Primary {
             Plan::Made(made) => Ok(made),
             Plan::Make(new) => self.make_new(new, (limit, expires)).await,
             Plan::Early(early) => {
-                let name = early.name().to_owned();
+                let name = early.create.name.clone();
                 drop(self.list_early(early).await?);
                 self.measured(&name).await
             }

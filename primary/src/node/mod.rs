@@ -22,6 +22,7 @@ mod revocation;
 mod sessions;
 mod standing;
 mod undelete;
+mod unfilled;
 
 use std::sync::Arc;
 use std::time::Duration;

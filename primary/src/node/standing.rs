@@ -15,8 +15,8 @@ use tidemark_protocol::{
 };
 use tokio::time::Instant;
 
-use super::branch::is_unfilled;
 use super::leading::check_bookmark;
+use super::unfilled::is_unfilled;
 use crate::cell::Primary;
 use crate::failures::{no_database, not_leading};
 use crate::pipeline::{Begun, Finished, Line, Outcome, Start, Taken, Until};

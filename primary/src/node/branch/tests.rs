@@ -9,7 +9,7 @@ use serde_json::{Value as Json, json};
 use tidemark_protocol::node::{Past, Undelete};
 use tidemark_protocol::{
     Bookmark, DatabaseId, Execute, Executed, FailureKind, Freshness, Node, Position, ReadContract,
-    RequestId,
+    RequestId, Term,
 };
 
 use super::*;

@@ -6,41 +6,33 @@ use std::time::Duration;
 use tidemark_protocol::{Catalogue, Failure, Seq};
 use tokio::time::{Instant, timeout_at};
 
+use super::exporting::leaving;
 use crate::cell::Primary;
-use crate::node::exporting::leaving;
 use crate::pipeline::Line;
 
 /// How often a request that waits makes sure that there is still something to wait for.
 const LOOK_AGAIN: Duration = Duration::from_millis(100);
 
 /// Whether it is a branch whose files here lack their content.
-pub(in crate::node) fn is_unfilled(catalogue: &Catalogue, line: &Line) -> bool {
+pub(super) fn is_unfilled(catalogue: &Catalogue, line: &Line) -> bool {
     catalogue.origin(line.id()).is_some() && is_empty(line)
 }
 
 /// Whether its files are not known to hold any transaction.
-pub(in crate::node) fn is_empty(line: &Line) -> bool {
+pub(super) fn is_empty(line: &Line) -> bool {
     let position = line.database().position();
     position.is_none_or(|at| at.seq == Seq::ZERO)
 }
 
 impl Primary {
     /// Waits until readers see the content of a branch, in its files or in its origin.
-    pub(in crate::node) async fn readable(
-        &self,
-        line: &Line,
-        expires: Instant,
-    ) -> Result<(), Failure> {
+    pub(super) async fn readable(&self, line: &Line, expires: Instant) -> Result<(), Failure> {
         let is_met = || line.database().shown().is_some() || !is_empty(line);
         self.wait_for_branch(line, expires, is_met).await
     }
 
     /// Waits until the files of a branch have its content.
-    pub(in crate::node) async fn filled(
-        &self,
-        line: &Line,
-        expires: Instant,
-    ) -> Result<(), Failure> {
+    pub(super) async fn filled(&self, line: &Line, expires: Instant) -> Result<(), Failure> {
         self.wait_for_branch(line, expires, || !is_empty(line))
             .await
     }
