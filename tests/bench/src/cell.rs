@@ -10,7 +10,7 @@ use crate::load::{self, Request, post};
 use crate::median::median;
 use crate::server::{cpu_seconds, node_program, written_bytes};
 
-const ROWS: u64 = 50_000;
+pub(crate) const ROWS: u64 = 50_000;
 /// Figures of a round, in the order of the table's columns.
 const FIGURES: usize = 10;
 
@@ -28,7 +28,7 @@ pub(crate) async fn run(
             relays: false,
         };
         let cell = Cell::of(&node_program()?, layout).await;
-        fill(&cell).await?;
+        fill(&cell.voters[cell.leader().await]).await?;
         cells.push(cell);
     }
 
@@ -69,9 +69,9 @@ pub(crate) async fn run(
     Ok(())
 }
 
-async fn fill(cell: &Cell) -> anyhow::Result<()> {
-    let leader = cell.leader().await;
-    let client = Client::builder(cell.voters[leader].url()).build()?;
+/// Makes the table that is read and updated, here and in [`crate::http`].
+pub(crate) async fn fill(leader: &Node) -> anyhow::Result<()> {
+    let client = Client::builder(leader.url()).build()?;
     client.create_database("bench").await?;
     let database = client.database("bench");
     database

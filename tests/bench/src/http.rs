@@ -9,14 +9,13 @@ use std::time::Duration;
 use tidemark_tests::Cluster;
 
 use crate::append;
-use crate::cell::account;
+use crate::cell::{ROWS, account, fill};
 use crate::empty::ANSWER;
 use crate::load::{self, Request, Round, post};
 use crate::median::median;
 use crate::postgres::Postgres;
 use crate::server::{Empty, cpu_seconds, node_program};
 
-const ROWS: u64 = 50_000;
 const PATH: &str = "/client/v4/accounts/bench/d1/database/bench/query";
 
 pub(crate) async fn run(
@@ -204,18 +203,7 @@ pub(crate) async fn run(
 /// A node of this program, with the table that is read and updated.
 async fn filled(program: &str) -> anyhow::Result<Cluster> {
     let cluster = Cluster::start(program, &[]).await;
-    let client = Cluster::client(&cluster.primary);
-    client.create_database("bench").await?;
-    let database = client.database("bench");
-    database
-        .exec("CREATE TABLE item(id INTEGER PRIMARY KEY, value INTEGER NOT NULL, note TEXT)")
-        .await?;
-    database
-        .exec(format!(
-            "WITH RECURSIVE n(i) AS (SELECT 1 UNION ALL SELECT i + 1 FROM n WHERE i < {ROWS}) \
-             INSERT INTO item SELECT i, i * 7, 'a note of some length on item ' || i FROM n"
-        ))
-        .await?;
+    fill(&cluster.primary).await?;
     Ok(cluster)
 }
 
