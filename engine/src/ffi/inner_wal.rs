@@ -8,6 +8,8 @@ use libsql_ffi as c;
 use tidemark_protocol::{PAGE_SIZE, PageNo};
 
 use super::code::Code;
+use super::diverted::{OwnFile, with_writes_diverted};
+use super::gathered::Gathered;
 
 /// Flags for `xFrames` and `xCheckpoint` that amount to `synchronous=NORMAL`: no sync at a commit, a
 /// sync of the WAL header when the WAL starts over (bits 2 and 3 are for everything but commits).
@@ -215,17 +217,28 @@ impl InnerWal {
             // SAFETY: both indexes are within `headers`, which is not moved from here on.
             unsafe { (*first.add(index - 1)).pDirty = first.add(index) };
         }
+        let wal_file = self.data().pWalFd;
         // SAFETY (of the list): it outlives the call; libSQL reads `pData`, `pgno` and `pDirty` and
         // writes `flags`, nothing else, when it has no encryption compiled in.
         // The frame count it could return is null on purpose: it is wrong after a spill.
-        Code::check(call!(self.xFrames(
-            PAGE_SIZE_C,
-            first,
-            committed.unwrap_or(0),
-            c_int::from(committed.is_some()),
-            SYNC_NORMAL,
-            ptr::null_mut()
-        )))
+        let append = || {
+            call!(self.xFrames(
+                PAGE_SIZE_C,
+                first,
+                committed.unwrap_or(0),
+                c_int::from(committed.is_some()),
+                SYNC_NORMAL,
+                ptr::null_mut()
+            ))
+        };
+        let mut gathered = Gathered::new(pages.len());
+        let mut gather = |file: &OwnFile, bytes: &[u8], offset| {
+            gathered.add(bytes, offset, |bytes, offset| file.write(bytes, offset))
+        };
+        // SAFETY: the file belongs to the object, which `&mut self` holds alone, and which keeps it open.
+        Code::check(unsafe { with_writes_diverted(wal_file, &mut gather, append) })?;
+        let is_written = gathered.is_written();
+        is_written.then_some(()).ok_or(Code(Code::INTERNAL))
     }
 
     /// Reads a page of the database file, past the WAL. Bytes beyond the end of the file are zero, as

@@ -16,6 +16,8 @@ mod apart;
 mod check;
 mod code;
 mod connection;
+mod diverted;
+mod gathered;
 mod inner_wal;
 mod mapped;
 mod math;

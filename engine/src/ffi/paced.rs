@@ -4,12 +4,12 @@
 //! all, on which every write and the leader's term depend. A disk that takes 50 MB/s needs five seconds for the pages of a
 //! large transaction. So they are handed over in steps, and others get their turn in between.
 
-use std::cell::Cell;
-use std::ffi::{c_int, c_void};
 use std::fs::File;
 use std::io;
 
 use libsql_ffi as c;
+
+use super::diverted::{OwnFile, with_writes_diverted};
 
 /// Bytes written between two syncs of a large file.
 pub(crate) const STEP_BYTES: usize = 1 << 20;
@@ -48,58 +48,23 @@ pub fn write_back(_file: &File) -> io::Result<()> {
     Ok(())
 }
 
-/// The methods of a file with another way of writing. SQLite sees the first field.
-#[repr(C)]
-struct Paced {
-    methods: c::sqlite3_io_methods,
-    own: *const c::sqlite3_io_methods,
-    unsynced: Cell<usize>,
-}
-
 /// Runs `work`, during which the file is synced each time that a step was written to it.
 ///
 /// # Safety
 /// `file` is open, and nobody uses it meanwhile but `work`, which does not close it.
 pub(super) unsafe fn synced_in_steps<R>(file: *mut c::sqlite3_file, work: impl FnOnce() -> R) -> R {
-    // SAFETY: by this function's contract; the methods of an open file are a constant of its VFS.
-    unsafe {
-        let own = (*file).pMethods;
-        let paced = Paced {
-            methods: c::sqlite3_io_methods {
-                xWrite: Some(write),
-                ..*own
-            },
-            own,
-            unsynced: Cell::new(0),
-        };
-        (*file).pMethods = (&raw const paced).cast();
-        let done = work();
-        (*file).pMethods = own;
-        done
-    }
-}
-
-unsafe extern "C" fn write(
-    file: *mut c::sqlite3_file,
-    from: *const c_void,
-    bytes: c_int,
-    offset: c::sqlite3_int64,
-) -> c_int {
-    // SAFETY: `synced_in_steps` put these methods there, and waits for whoever calls them.
-    unsafe {
-        let paced = &*(*file).pMethods.cast::<Paced>();
-        let (Some(write), Some(sync)) = ((*paced.own).xWrite, (*paced.own).xSync) else {
-            return c::SQLITE_IOERR_WRITE;
-        };
-        let written = write(file, from, bytes, offset);
-        let unsynced = paced.unsynced.get() + usize::try_from(bytes).unwrap_or(0);
-        let is_due = written == c::SQLITE_OK && unsynced >= STEP_BYTES;
-        paced.unsynced.set(if is_due { 0 } else { unsynced });
-        if !is_due {
-            return written;
+    let mut unsynced = 0;
+    let mut write = |file: &OwnFile, bytes: &[u8], offset| {
+        file.write(bytes, offset)?;
+        unsynced += bytes.len();
+        if unsynced < STEP_BYTES {
+            return Ok(());
         }
-        sync(file, c::SQLITE_SYNC_NORMAL)
-    }
+        unsynced = 0;
+        file.sync()
+    };
+    // SAFETY: by this function's contract.
+    unsafe { with_writes_diverted(file, &mut write, work) }
 }
 
 #[cfg(test)]
