@@ -13,9 +13,10 @@
 use std::collections::HashSet;
 use std::io;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 
 use bytes::Bytes;
-use futures_util::future::join_all;
+use futures_util::{StreamExt, TryStreamExt, stream};
 use tidemark_engine::{Threads, genesis_position, on_thread};
 use tidemark_protocol::{DatabaseId, Position, Transaction};
 
@@ -24,8 +25,15 @@ use crate::chain::{Chain, ChainFile};
 use crate::consensus::{Command, Committed, LogIndex, Machine, MachineError, Persisting};
 use crate::databases::{Databases, DatabasesError};
 use crate::install::Installer;
+use crate::pipeline::Line;
 use crate::recent::Recent;
 use crate::ship::Followers;
+
+/// Before the log is cut, databases take turns with their checkpoints: all at once would take the disk from the log, and each
+/// writer would wait for all of them. So many go together at least.
+const AT_ONCE_MIN: usize = 2;
+/// More go together if it would take more turns than this.
+const TURNS_MAX: usize = 100;
 
 /// The databases of a cell, as consensus sees them.
 #[derive(Debug)]
@@ -38,6 +46,8 @@ pub(crate) struct CellMachine {
     archive: Option<Arc<Archive>>,
     installer: Installer,
     committed: Chain,
+    /// The last persist has not succeeded.
+    is_unpersisted: Arc<AtomicBool>,
 }
 
 /// A database has no writer at the moment that could say how far its files are.
@@ -81,6 +91,7 @@ impl CellMachine {
             archive,
             installer,
             committed,
+            is_unpersisted: Arc::default(),
         }
     }
 
@@ -120,6 +131,27 @@ impl CellMachine {
         self.recent.push(transaction);
         self.followers.committed(header.database);
         Ok(())
+    }
+}
+
+/// Makes a database durable in its own files, at least up to `committed`, which it was handed before.
+async fn persist_line(line: Arc<Line>, committed: Option<Position>) -> Result<(), MachineError> {
+    const DOING: &str = "persist a database";
+    let (database, durable) = (line.id(), line.persist());
+    // Whoever closes its files waits for that.
+    drop(line);
+    let durable = durable.await;
+    let durable = durable.map_err(|error| MachineError::new(DOING, error))?;
+    match committed.filter(|committed| !durable.reached(committed)) {
+        None => Ok(()),
+        Some(committed) => {
+            let behind = NotDurable {
+                database,
+                durable,
+                committed,
+            };
+            Err(MachineError::new(DOING, behind))
+        }
     }
 }
 
@@ -193,42 +225,29 @@ impl Machine for CellMachine {
             database: *database,
             committed: *committed,
         });
-        // Each line is asked now, behind all it was handed so far; the answers come later.
-        let asked: Vec<_> = lines
-            .into_iter()
-            .map(|line| (line.id(), line.persist()))
-            .collect();
-        let archive = self.archive.as_ref();
-        let kept = archive.map(|archive| archive.sync(committed.index));
+        // Taking turns is slower, and a database that is deleted meanwhile makes it fail.
+        let is_retry = self.is_unpersisted.swap(true, Ordering::AcqRel);
+        let turns = if is_retry { 1 } else { TURNS_MAX };
+        let at_once = lines.len().div_ceil(turns).max(AT_ONCE_MIN);
+        let is_unpersisted = Arc::clone(&self.is_unpersisted);
+        let archive = self.archive.clone();
         Box::pin(async move {
             if let Some(missing) = missing {
                 return Err(MachineError::new("persist a database", missing));
             }
-            let answers = asked.into_iter().map(async |(database, durable)| {
-                let failed = |error| MachineError::new("persist a database", error);
-                let durable = durable.await.map_err(failed)?;
-                match committed.positions.get(&database) {
-                    Some(&committed) if !durable.reached(&committed) => Err(MachineError::new(
-                        "persist a database",
-                        NotDurable {
-                            database,
-                            durable,
-                            committed,
-                        },
-                    )),
-                    _ => Ok(()),
-                }
+            let each = stream::iter(lines).map(|line| {
+                let committed = committed.positions.get(&line.id()).copied();
+                persist_line(line, committed)
             });
-            join_all(answers)
-                .await
-                .into_iter()
-                .collect::<Result<(), _>>()?;
-            if let Some(kept) = kept {
-                kept.await;
+            each.buffer_unordered(at_once).try_collect::<()>().await?;
+            // After the databases: it may sync the whole disk.
+            if let Some(archive) = archive {
+                archive.sync(committed.index).await;
             }
             let manifest = Bytes::from(committed.encode());
             fail::fail_point!("primary::before_cut");
             save(file, threads, committed.index, manifest.clone()).await?;
+            is_unpersisted.store(false, Ordering::Release);
             Ok(manifest)
         })
     }

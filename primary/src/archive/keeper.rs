@@ -24,8 +24,8 @@ const WAITING_BYTES_MAX: usize = 32 << 20;
 /// A segment is followed by another at this size, or after this time: what is removed later is removed by segment.
 const SEGMENT_BYTES_MAX: u64 = 64 << 20;
 const SEGMENT_MS_MAX: u64 = 24 * 3600 * 1000;
-/// Files that are synced one by one. More are synced with all else on their disk.
-const SYNCED_ALONE_MAX: usize = 32;
+/// Files that are synced one by one. More are synced with all else on their disk, which holds up the log meanwhile.
+const SYNCED_ALONE_MAX: usize = 256;
 
 /// The history of one database, and what is to be written to it.
 #[derive(Debug)]

@@ -355,14 +355,10 @@ impl Archive {
         }
     }
 
-    /// Makes durable what was handed over so far, all that was committed up to `index`. Asks at once; the future is
-    /// only the answer, and never fails: what cannot be kept is a gap.
-    pub(crate) fn sync(&self, index: Option<LogIndex>) -> impl Future<Output = ()> + Send + use<> {
-        let synced = self.ask(move |keeper| keeper.sync(index));
-        async move {
-            // One that is gone has said so.
-            let _ = synced.await;
-        }
+    /// Makes durable what was handed over so far, all that was committed up to `index`. Never fails: what cannot be kept is a gap.
+    pub(crate) async fn sync(&self, index: Option<LogIndex>) {
+        // One that is gone has said so.
+        let _ = self.ask(move |keeper| keeper.sync(index)).await;
     }
 
     /// The databases jumped to where a peer had them, at `index`: what led there is not known here.
