@@ -37,6 +37,8 @@ use crate::sabotage;
 const NOT_KEPT: Bytes = Bytes::from_static(b"[]");
 /// What an execution may take for another to be expected that takes no longer.
 const SHORT_MAX: Duration = Duration::from_micros(500);
+/// Writes in flight up to which the writer's own thread sends their answers. More would keep it from the writes that wait.
+const FEW_MAX: usize = 4;
 /// Wait before a client should retry what a moment will mend.
 const SOON: Duration = Duration::from_millis(50);
 
@@ -478,7 +480,11 @@ impl Writer {
         }
         fail::fail_point!("primary::before_answer");
         line.tell_readers();
-        eager::scope(|| self.answer());
+        if self.in_flight.len() <= FEW_MAX {
+            eager::scope(|| self.answer());
+        } else {
+            self.answer();
+        }
         if self.database.id() == DatabaseId::CATALOGUE {
             self.context.catalogue_changed.notify_one();
         }
