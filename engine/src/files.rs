@@ -47,6 +47,11 @@ pub fn replace_file(path: &Path, content: &[u8]) -> io::Result<()> {
     write_back(&file)?;
     file.sync_all()?;
     fs::rename(&beside, path)?;
+    sync_entries(directory)
+}
+
+/// Makes the entries of a directory durable.
+pub fn sync_entries(directory: &Path) -> io::Result<()> {
     File::open(directory)?.sync_all()
 }
 
@@ -63,11 +68,9 @@ pub(crate) fn rename(directory: &Path, from: &Path, name: &str) -> Result<(), En
     sync_directory(directory)
 }
 
-/// Makes the entries of a directory durable.
+/// The same as [`sync_entries`] for the directory of a database.
 pub(crate) fn sync_directory(directory: &Path) -> Result<(), EngineError> {
-    File::open(directory)
-        .and_then(|directory| directory.sync_all())
-        .map_err(at("sync", directory))
+    sync_entries(directory).map_err(at("sync", directory))
 }
 
 /// Removes a file if it is there.

@@ -68,7 +68,7 @@ pub use error::{
 };
 pub use export::{FileError, SqliteFile};
 pub use ffi::{bound_statement_memory, caches_share_a_lock, write_back};
-pub use files::{is_marked, mark_damaged, replace_file};
+pub use files::{is_marked, mark_damaged, replace_file, sync_entries};
 pub use finding::{Finding, Severity};
 pub use genesis::position as genesis_position;
 pub use hash::{LOCK_PAGE, page_hash};

@@ -70,7 +70,7 @@ pub(crate) fn keep_fetched(directory: &Path, table: &Bytes) -> io::Result<bool> 
 /// log no longer has.
 pub(crate) fn adopt(directory: &Path) -> io::Result<()> {
     std::fs::rename(directory.join(FETCHED), directory.join(FILE))?;
-    std::fs::File::open(directory)?.sync_all()
+    tidemark_engine::sync_entries(directory)
 }
 
 /// What became of a request.

@@ -21,6 +21,8 @@ use std::io;
 use std::os::unix::fs::FileExt;
 use std::path::{Path, PathBuf};
 
+use tidemark_engine::sync_entries;
+
 use super::contents::{Changes, Step};
 use super::record::{LogState, Record, Salt};
 use super::synced::Synced;
@@ -30,8 +32,8 @@ use super::{disposal, segment};
 const SPARES_MAX: usize = 6;
 /// Bytes of records that are collected for one call.
 const BUFFER_BYTES: usize = 1 << 20;
-/// Zeros ahead of the records: as many as the file has bytes, within these bounds.
-const AHEAD_BYTES: (u64, u64) = (16 << 10, 512 << 10);
+/// Zeros ahead of the records: as many as the file has bytes, within these bounds. The flush that writes them takes longer.
+const AHEAD_BYTES: (u64, u64) = (16 << 10, 128 << 10);
 /// Zeros for one call. Linux caches a file in pieces as large as its writes, and each later write dirties a whole piece.
 static ZEROS: [u8; 16 << 10] = [0; _];
 /// From this size on a write gains less than its zeros would cost.
@@ -153,7 +155,7 @@ impl Files {
             std::fs::rename(spare, &path)?;
         }
         fail::fail_point!("log::after_segment");
-        File::open(&self.directory)?.sync_all()
+        sync_entries(&self.directory)
     }
 
     /// Cuts the open segment to its records, durably.
@@ -176,7 +178,7 @@ impl Files {
                 disposal::unlink(&path, &mut unnamed)?;
             }
         }
-        File::open(&self.directory)?.sync_all()?;
+        sync_entries(&self.directory)?;
         disposal::free(unnamed);
         Ok(())
     }

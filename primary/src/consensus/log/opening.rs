@@ -4,6 +4,7 @@ use std::fs::{File, TryLockError};
 use std::io;
 use std::path::Path;
 
+use tidemark_engine::sync_entries;
 use tidemark_protocol::NodeId;
 
 use super::contents::Contents;
@@ -25,8 +26,8 @@ pub(in crate::consensus) fn open(options: &LogOptions) -> io::Result<(Contents, 
         synced: synced_before(directory)?,
         is_used: options.is_used,
     };
-    tail::settle(directory, known)?;
     remove_spares(directory)?;
+    tail::settle(directory, known)?;
     if segment::list(directory)?.is_empty() {
         let mut first = Vec::new();
         Record::State(LogState::default()).encode(Salt::default(), &mut first)?;
@@ -103,7 +104,7 @@ fn create_directory(path: &Path) -> io::Result<()> {
         let above = created
             .parent()
             .filter(|above| !above.as_os_str().is_empty());
-        File::open(above.unwrap_or(Path::new(".")))?.sync_all()?;
+        sync_entries(above.unwrap_or(Path::new(".")))?;
     }
     Ok(())
 }

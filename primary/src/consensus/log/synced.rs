@@ -14,6 +14,8 @@ use std::io;
 use std::os::unix::fs::FileExt;
 use std::path::{Path, PathBuf};
 
+use tidemark_engine::sync_entries;
+
 use crate::consensus::records::damaged;
 
 const MAGIC: &[u8; 8] = b"TMSYN\0\0\x02";
@@ -50,7 +52,7 @@ impl Synced {
         file.set_len(BYTES as u64)?;
         file.sync_all()?;
         let directory = path.parent().expect("a log lies in a directory");
-        File::open(directory)?.sync_all()?;
+        sync_entries(directory)?;
         Ok(Self(file))
     }
 

@@ -27,10 +27,12 @@
 //! In place: a crash on the way leaves the same bytes, and a full disk is no obstacle. Costs reading and
 //! writing one segment per start.
 
-use std::fs::{File, OpenOptions};
+use std::fs::OpenOptions;
 use std::io;
 use std::os::unix::fs::FileExt;
 use std::path::Path;
+
+use tidemark_engine::sync_entries;
 
 use super::segment;
 use crate::consensus::records::damaged;
@@ -63,7 +65,7 @@ pub(super) fn settle(directory: &Path, known: Known) -> io::Result<()> {
         return Err(damaged("there is nothing in it, and there was"));
     }
     empty.iter().try_for_each(std::fs::remove_file)?;
-    File::open(directory)?.sync_all()
+    sync_entries(directory)
 }
 
 /// Cuts off what follows the whole records, if it was never synced. Refuses to lose anything that was.
