@@ -18,7 +18,7 @@ use tidemark_engine::{
     Database, EngineError, OpenError, Options, Prepared, RebuildError, SMALL_BYTES_MAX, Threads,
     genesis_position,
 };
-use tidemark_protocol::{DatabaseId, Position};
+use tidemark_protocol::{DatabaseId, Position, Seq};
 use tokio::sync::{Mutex, oneshot};
 
 pub(crate) use self::slot::Asleep;
@@ -243,6 +243,11 @@ impl Databases {
             Slot::Open(line) => line.database().position(),
             Slot::Asleep(slot) => Some(slot.durable),
         }
+    }
+
+    /// Whether its files here are not known to hold any transaction.
+    pub(crate) fn is_empty(&self, database: DatabaseId) -> bool {
+        self.position(database).is_none_or(|at| at.seq == Seq::ZERO)
     }
 
     /// One that is here, opened if it sleeps. `None`: it is not here, or cannot be opened at the moment.

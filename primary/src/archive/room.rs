@@ -5,6 +5,10 @@ use std::path::Path;
 
 use tidemark_archive::ArchiveError;
 
+use super::root::failed;
+
+/// What fails if there is no room.
+const DOING: &str = "write the history in";
 /// Bytes that stay free, or this part of a small disk.
 const FREE_BYTES_MIN: u64 = 1 << 30;
 const FREE_PART_MIN: u64 = 20;
@@ -27,7 +31,7 @@ pub(crate) fn check(folder: &Path, bytes: u64) -> Result<(), ArchiveError> {
         "{free} bytes are free, and {wanted} must be: {bytes} for this, the rest for the log and the databases"
     );
     let full = io::Error::new(io::ErrorKind::StorageFull, text);
-    Err(failed(folder, full))
+    Err(failed(DOING, folder, full))
 }
 
 /// Whether so little is free that old history has to make room, before none can be kept.
@@ -37,18 +41,10 @@ pub(crate) fn is_scarce(folder: &Path) -> Result<bool, ArchiveError> {
 }
 
 fn look(folder: &Path) -> Result<Room, ArchiveError> {
-    let disk = rustix::fs::statvfs(folder).map_err(|error| failed(folder, error.into()))?;
+    let disk = rustix::fs::statvfs(folder).map_err(|error| failed(DOING, folder, error.into()))?;
     let all = disk.f_blocks.saturating_mul(disk.f_frsize);
     Ok(Room {
         free: disk.f_bavail.saturating_mul(disk.f_frsize),
         reserved: FREE_BYTES_MIN.min(all / FREE_PART_MIN),
     })
-}
-
-fn failed(folder: &Path, source: io::Error) -> ArchiveError {
-    ArchiveError::Io {
-        doing: "write the history in",
-        path: folder.to_owned(),
-        source,
-    }
 }

@@ -5,7 +5,7 @@ use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use tidemark_protocol::catalogue::Origin;
-use tidemark_protocol::{Catalogue, DatabaseId, Position, Seq};
+use tidemark_protocol::{Catalogue, DatabaseId, Position};
 use tokio::sync::watch;
 use tokio::time::{Instant, timeout};
 
@@ -52,16 +52,12 @@ impl Spared {
 
     /// The oldest state of a database that is spared now.
     pub(super) fn oldest(&self, database: DatabaseId, databases: &Databases) -> Option<Position> {
-        let is_empty = |branch| {
-            let position = databases.position(branch);
-            position.is_none_or(|at| at.seq == Seq::ZERO)
-        };
         let (asked, listed) = (self.asked(), self.listed.borrow());
         let asked = asked.iter().map(|(origin, _)| origin);
         let asked = asked.filter(|origin| origin.database == database);
         let listed = listed.iter().flatten();
-        let listed =
-            listed.filter(|(branch, origin)| origin.database == database && is_empty(*branch));
+        let listed = listed
+            .filter(|(branch, origin)| origin.database == database && databases.is_empty(*branch));
         let all = asked.chain(listed.map(|(_, origin)| origin));
         all.map(|origin| origin.position).min_by(Position::age)
     }

@@ -12,7 +12,7 @@ use futures_util::stream::FuturesUnordered;
 use tidemark_engine::{LOCK_PAGE, StatePages, page_hash};
 use tidemark_protocol::catalogue::Origin;
 use tidemark_protocol::{
-    Catalogue, DatabaseId, Failure, FailureKind, PAGE_SIZE, PageNo, Seq, StateChecksum, Term,
+    Catalogue, DatabaseId, Failure, FailureKind, PAGE_SIZE, PageNo, StateChecksum, Term,
 };
 use tokio::time::{Instant, sleep, timeout_at};
 
@@ -109,8 +109,7 @@ impl Primary {
 
     /// Also if its copy here is being replaced or is damaged: then it is not known.
     fn lacks_content(&self, branch: DatabaseId) -> bool {
-        let position = self.databases.position(branch);
-        !self.databases.is_gone(branch) && position.is_none_or(|at| at.seq == Seq::ZERO)
+        !self.databases.is_gone(branch) && self.databases.is_empty(branch)
     }
 
     /// Lets go of the pages that the readers of a branch were shown.

@@ -28,8 +28,23 @@ impl Writer {
             spans.repeated();
             return;
         };
-        match self.run_restore(past, answer, request, term) {
-            Ok((rendered, transaction)) => {
+        let restored = self.run_restore(past, answer, request, term);
+        self.conclude(restored, request, term, waiter, spans);
+    }
+
+    /// Proposes what was made, or refuses.
+    fn conclude(
+        &mut self,
+        made: Result<(Bytes, Option<Transaction>), Failure>,
+        request: Option<RequestId>,
+        term: Term,
+        waiter: Waiter,
+        spans: Spans,
+    ) {
+        match made {
+            Ok((results, transaction)) => {
+                let tally = Tally::default();
+                let rendered = Rendered { results, tally };
                 self.propose(request, term, rendered, transaction, waiter, spans);
             }
             Err(failure) => self.refuse(failure, waiter, spans),
@@ -44,7 +59,7 @@ impl Writer {
         answer: impl FnOnce(Position) -> Vec<u8>,
         request: Option<RequestId>,
         term: Term,
-    ) -> Result<(Rendered, Option<Transaction>), Failure> {
+    ) -> Result<(Bytes, Option<Transaction>), Failure> {
         self.may_run(term)?;
         let stamp = self.stamp(request, Seq::ZERO);
         let answer = self.owner.tip().map(answer).unwrap_or_default();
@@ -54,11 +69,7 @@ impl Writer {
         let transaction = restored
             .inspect_err(|_| self.end_if_failed())
             .map_err(|error| execute_failure(error, Duration::ZERO))?;
-        let rendered = Rendered {
-            results: Bytes::from(answer),
-            tally: Tally::default(),
-        };
-        Ok((rendered, transaction))
+        Ok((Bytes::from(answer), transaction))
     }
 
     /// As [`Writer::restore`], for the first transaction of a branch. Writes nothing if there is one already.
@@ -70,18 +81,9 @@ impl Writer {
         waiter: Waiter,
         spans: Spans,
     ) {
-        match self.run_fill(content, hashes, term) {
-            Ok(transaction) => {
-                let rendered = Rendered {
-                    results: Bytes::new(),
-                    tally: Tally::default(),
-                };
-                self.propose(None, term, rendered, transaction, waiter, spans);
-            }
-            Err(failure) => self.refuse(failure, waiter, spans),
-        }
-        self.meter.overlay(self.owner.overlay_bytes());
-        self.propose_held();
+        let filled = self.run_fill(content, hashes, term);
+        let filled = filled.map(|transaction| (Bytes::new(), transaction));
+        self.conclude(filled, None, term, waiter, spans);
     }
 
     fn run_fill(
