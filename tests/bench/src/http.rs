@@ -6,17 +6,21 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
-use tidemark_tests::Cluster;
+use tidemark_protocol::headers::BOOKMARK;
+use tidemark_tests::{Cluster, Place};
 
+use crate::agreed::agreed;
 use crate::append;
 use crate::cell::{ROWS, account, fill};
 use crate::empty::ANSWER;
 use crate::load::{self, Request, Round, post};
 use crate::median::median;
-use crate::postgres::Postgres;
+use crate::postgres::{By, Postgres};
 use crate::server::{Empty, cpu_seconds, node_program};
 
 const PATH: &str = "/client/v4/accounts/bench/d1/database/bench/query";
+/// How long a replica may take to have the table.
+const FOLLOWED_WITHIN: Duration = Duration::from_secs(30);
 
 pub(crate) async fn run(
     duration: Duration,
@@ -25,15 +29,18 @@ pub(crate) async fn run(
     only: &str,
     other: Option<&str>,
 ) -> anyhow::Result<()> {
-    let cluster = filled(&node_program()?).await?;
+    let cluster = filled(&node_program()?, &[]).await?;
     let row = |number: u64| 1 + number.wrapping_mul(0x9E37_79B9_7F4A_7C15) % ROWS;
-    let read: Request = Arc::new(move |number| {
-        let body = format!(
-            r#"{{"sql":"SELECT id, value FROM item WHERE id = ?","params":[{}]}}"#,
-            row(number)
-        );
-        post(PATH, "", &body)
-    });
+    let read_with = |headers: String| -> Request {
+        Arc::new(move |number| {
+            let body = format!(
+                r#"{{"sql":"SELECT id, value FROM item WHERE id = ?","params":[{}]}}"#,
+                row(number)
+            );
+            post(PATH, &headers, &body)
+        })
+    };
+    let read = read_with(String::new());
     let range: Request = Arc::new(move |number| {
         let from = row(number).min(ROWS - 100);
         let body = format!(
@@ -51,7 +58,7 @@ pub(crate) async fn run(
     });
     let (node, node_pid) = (cluster.primary.address(), cluster.primary.pid());
     let empty = Empty::start(ANSWER.as_bytes())?;
-    let same_bytes = Empty::start(&answer(node, &range).await?)?;
+    let same_bytes = Empty::start(&answer(node, &range).await?.bytes().await?)?;
     let http = |address, pid, request: &Request| Load::Http {
         address,
         pid,
@@ -89,8 +96,24 @@ pub(crate) async fn run(
             http(node, node_pid, &update),
         ),
     ];
+    // Of another primary: it would follow the updates.
+    let followed = filled(&node_program()?, &[Place::near("WEUR")]).await?;
+    agreed(&followed, 0, FOLLOWED_WITHIN).await?;
+    let newest = answer(followed.primary.address(), &read).await?;
+    let in_session = |session: &str| {
+        let (replica, header) = (&followed.replicas[0], format!("{BOOKMARK}: {session}\r\n"));
+        http(replica.address(), replica.pid(), &read_with(header))
+    };
+    lines.extend([
+        Line::new("a replica's read", None, in_session("first-unconstrained")),
+        Line::new(
+            "the same with a bookmark",
+            Some("a replica's read"),
+            in_session(newest.headers()[BOOKMARK].to_str()?),
+        ),
+    ]);
     let other = match other {
-        Some(program) => Some(filled(program).await?),
+        Some(program) => Some(filled(program, &[]).await?),
         None => None,
     };
     if let Some(Cluster { primary, .. }) = &other {
@@ -115,7 +138,7 @@ pub(crate) async fn run(
          INSERT INTO item SELECT i, i * 7, 'a note of some length on item ' || i FROM generate_series(1, {ROWS}) AS i"
     );
     if let Some(server) = Postgres::start(&tables)?.map(Arc::new) {
-        let same = |name, beside, last, statement: &str| {
+        let same = |name, beside, by, last, statement: &str| {
             let transaction = format!("\\set id random(1, {last})\n{statement};\n");
             let server = Arc::clone(&server);
             Line::new(
@@ -123,28 +146,40 @@ pub(crate) async fn run(
                 Some(beside),
                 Load::Postgres {
                     server,
+                    by,
                     transaction,
                 },
             )
         };
+        let update = "UPDATE item SET value = value + 1 WHERE id = :id";
         lines.extend([
             same(
                 "PostgreSQL's point read",
                 "point read",
+                By::Socket,
                 ROWS,
                 "SELECT id, value FROM item WHERE id = :id",
             ),
             same(
                 "PostgreSQL's range",
                 "100-row range",
+                By::Socket,
                 ROWS - 99,
                 "SELECT id, value FROM item WHERE id BETWEEN :id AND :id + 99",
             ),
             same(
                 "PostgreSQL's durable update",
                 "durable update",
+                By::Socket,
                 ROWS,
-                "UPDATE item SET value = value + 1 WHERE id = :id",
+                update,
+            ),
+            same(
+                "PostgreSQL's durable update by TCP",
+                "durable update",
+                By::Tcp,
+                ROWS,
+                update,
             ),
         ]);
     } else {
@@ -161,6 +196,8 @@ pub(crate) async fn run(
         .collect();
     lines.retain(|line| kept.contains(&Some(line.name)));
 
+    // What others left unwritten, a build for example, would hold up the disk in some round.
+    rustix::fs::sync();
     println!(
         "| workload | connections | requests/s | p50 us | p99 us | server CPU us/request | beside | requests/s of that | CPU of that |"
     );
@@ -201,8 +238,8 @@ pub(crate) async fn run(
 }
 
 /// A node of this program, with the table that is read and updated.
-async fn filled(program: &str) -> anyhow::Result<Cluster> {
-    let cluster = Cluster::start(program, &[]).await;
+async fn filled(program: &str, replicas: &[Place]) -> anyhow::Result<Cluster> {
+    let cluster = Cluster::start(program, replicas).await;
     fill(&cluster.primary).await?;
     Ok(cluster)
 }
@@ -230,6 +267,7 @@ enum Load {
     },
     Postgres {
         server: Arc<Postgres>,
+        by: By,
         transaction: String,
     },
     /// Writers in this process, whose CPU is the generator's as well.
@@ -256,10 +294,11 @@ impl Load {
             }
             Self::Postgres {
                 server,
+                by,
                 transaction,
             } => {
-                let (server, transaction) = (Arc::clone(server), transaction.clone());
-                let round = move || server.round(&transaction, connections, duration);
+                let (server, by, transaction) = (Arc::clone(server), *by, transaction.clone());
+                let round = move || server.round(by, &transaction, connections, duration);
                 tokio::task::spawn_blocking(round).await?
             }
         }
@@ -267,13 +306,13 @@ impl Load {
 }
 
 /// What the node answers to such a request, of which all answers are about as long.
-async fn answer(node: SocketAddr, request: &Request) -> anyhow::Result<Vec<u8>> {
+async fn answer(node: SocketAddr, request: &Request) -> anyhow::Result<reqwest::Response> {
     let request = request(ROWS / 2);
     let body = request.windows(4).position(|bytes| bytes == b"\r\n\r\n");
     let body = request[body.unwrap_or(0) + 4..].to_vec();
     let url = format!("http://{node}{PATH}");
     let sent = reqwest::Client::new().post(url).body(body).send().await?;
-    Ok(sent.error_for_status()?.bytes().await?.to_vec())
+    Ok(sent.error_for_status()?)
 }
 
 /// What the log writes per update when many share an fsync.

@@ -4,6 +4,7 @@
 //! the user that the package made for it.
 
 use std::io::Write;
+use std::net::TcpListener;
 use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
@@ -22,10 +23,20 @@ const USER: &str = "postgres";
 const SAMPLED: &str = "0.1";
 const START_WAIT: Duration = Duration::from_secs(30);
 
+/// How clients reach the server.
+#[derive(Clone, Copy)]
+pub(crate) enum By {
+    /// A Unix socket, which is its default on one machine.
+    Socket,
+    /// TCP on loopback, as they reach a node.
+    Tcp,
+}
+
 /// A server of its own, stopped when dropped.
 pub(crate) struct Postgres {
     home: TempDir,
     programs: PathBuf,
+    port: String,
     process: Child,
     /// Of the server, whose children do the work.
     pid: u32,
@@ -45,10 +56,22 @@ impl Postgres {
         std::fs::set_permissions(home.path(), PermissionsExt::from_mode(0o777))?;
         let data = home.path().join("data");
         done(as_user(&programs.join("initdb")).arg("-D").arg(&data))?;
+        let port = TcpListener::bind(("127.0.0.1", 0))?
+            .local_addr()?
+            .port()
+            .to_string();
         let process = as_user(&programs.join("postgres"))
             .arg("-D")
             .arg(&data)
-            .args(["-c", "listen_addresses=", "-c", "max_connections=300", "-k"])
+            .args([
+                "-h",
+                "127.0.0.1",
+                "-p",
+                &port,
+                "-c",
+                "max_connections=300",
+                "-k",
+            ])
             .arg(home.path())
             .stdout(Stdio::null())
             .stderr(Stdio::null())
@@ -56,6 +79,7 @@ impl Postgres {
         let mut server = Self {
             home,
             programs,
+            port,
             process,
             pid: 0,
         };
@@ -68,23 +92,32 @@ impl Postgres {
         server.pid = pid.lines().next().unwrap_or("").parse()?;
         done(
             server
-                .client("psql")
+                .client("psql", By::Socket)
                 .args(["-qc", tables, "-c", "VACUUM ANALYZE"]),
         )?;
         Ok(Some(server))
     }
 
     fn is_ready(&self) -> anyhow::Result<bool> {
-        let asked = self.client("pg_isready").stdout(Stdio::null()).status()?;
+        let asked = self
+            .client("pg_isready", By::Socket)
+            .stdout(Stdio::null())
+            .status()?;
         Ok(asked.success())
     }
 
-    fn client(&self, program: &str) -> Command {
+    fn client(&self, program: &str, by: By) -> Command {
+        let host = match by {
+            By::Socket => self.home.path(),
+            By::Tcp => Path::new("127.0.0.1"),
+        };
         let mut command = as_user(&self.programs.join(program));
         command
             .arg("-h")
-            .arg(self.home.path())
-            .args(["-U", USER, "-d", "postgres"]);
+            .arg(host)
+            .args(["-p", &self.port, "-U", USER]);
+        // Not as an argument: to pgbench, `-d` asks for a line of debugging for each step.
+        command.env("PGDATABASE", "postgres");
         command
     }
 
@@ -92,6 +125,7 @@ impl Postgres {
     /// and p99 in microseconds, and the server's CPU microseconds per request.
     pub(crate) fn round(
         &self,
+        by: By,
         transaction: &str,
         connections: u64,
         duration: Duration,
@@ -103,7 +137,7 @@ impl Postgres {
         let seconds = duration.as_secs().max(1).to_string();
         let cpu = cpu_of_all(self.pid)?;
         let output = self
-            .client("pgbench")
+            .client("pgbench", by)
             .args(["-n", "-M", "prepared", "-T", &seconds, "-f"])
             .arg(&script)
             .args(["-c", &connections.to_string()])
