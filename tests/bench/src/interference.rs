@@ -1,4 +1,7 @@
 //! Point reads while the same node has much else to do.
+//!
+//! An empty handler in a process of its own is asked at the same time, and as often. It shares nothing with the node but the
+//! machine, so its latency is what the kernel's scheduler and the host alone account for.
 
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -8,9 +11,10 @@ use tidemark_tests::{Cluster, Place};
 use tokio::task::JoinHandle;
 
 use crate::agreed::agreed;
+use crate::empty::ANSWER;
 use crate::load::{Request, Round, post};
 use crate::rate;
-use crate::server::{cpu_seconds, node_program};
+use crate::server::{Empty, cpu_seconds, node_program};
 
 const ROWS: u64 = 50_000;
 /// Connections that read.
@@ -55,10 +59,12 @@ pub(crate) async fn run(per_second: u32, duration: Duration, import_mb: u64) -> 
             &body,
         )
     });
+    let empty = Empty::start(ANSWER.as_bytes())?;
+    let read = |address| rate::run(address, READERS, per_second, duration, request.clone());
     println!(
-        "| beside point reads at {per_second}/s | s | reads | p50 us | p99 us | p99.9 us | max us | p99 in p50s | primary's CPU, cores |"
+        "| beside point reads at {per_second}/s | s | reads | p50 us | p99 us | p99.9 us | max us | p99 in p50s | primary's CPU, cores | empty handler: p50 us | p99 us | p99 in p50s |"
     );
-    println!("| --- | --- | --- | --- | --- | --- | --- | --- | --- |");
+    println!("|{}", " --- |".repeat(12));
     for beside in [
         Beside::Nothing,
         Beside::Checkpoints,
@@ -67,7 +73,7 @@ pub(crate) async fn run(per_second: u32, duration: Duration, import_mb: u64) -> 
         Beside::All,
     ] {
         let cpu = cpu_seconds(cluster.primary.pid())?;
-        let (mut round, mut note) = (None, String::new());
+        let (mut round, mut control, mut note) = (None, None, String::new());
         let address = cluster.primary.address();
         let mut work: Vec<JoinHandle<anyhow::Result<()>>> = Vec::new();
         if matches!(beside, Beside::Checkpoints | Beside::All) {
@@ -86,8 +92,9 @@ pub(crate) async fn run(per_second: u32, duration: Duration, import_mb: u64) -> 
         });
         // As long as the longest of them takes.
         loop {
-            let part = rate::run(address, READERS, per_second, duration, request.clone()).await?;
-            add(&mut round, part);
+            let parts = tokio::try_join!(read(address), read(empty.address))?;
+            add(&mut round, parts.0);
+            add(&mut control, parts.1);
             let busy = import.as_ref().is_some_and(|import| !import.is_finished());
             let behind = matches!(beside, Beside::Bootstrap | Beside::All)
                 && agreed(&cluster, 10_000, LOOK).await.is_err();
@@ -106,8 +113,10 @@ pub(crate) async fn run(per_second: u32, duration: Duration, import_mb: u64) -> 
         let cores = (cpu_seconds(cluster.primary.pid())? - cpu) / elapsed;
         let micros = round.expect("one at least").micros;
         let at = |quantile| micros.value_at_quantile(quantile);
+        let control = control.expect("one at least").micros;
+        let [p50, p99] = [0.5, 0.99].map(|quantile| control.value_at_quantile(quantile));
         println!(
-            "| {}{note} | {elapsed:.0} | {} | {} | {} | {} | {} | {:.1} | {cores:.2} |",
+            "| {}{note} | {elapsed:.0} | {} | {} | {} | {} | {} | {:.1} | {cores:.2} | {p50} | {p99} | {:.1} |",
             match beside {
                 Beside::Nothing => "nothing",
                 Beside::Checkpoints => "updates and checkpoints of the same database",
@@ -121,6 +130,7 @@ pub(crate) async fn run(per_second: u32, duration: Duration, import_mb: u64) -> 
             at(0.999),
             at(1.0),
             at(0.99) as f64 / at(0.5) as f64,
+            p99 as f64 / p50 as f64,
         );
     }
     Ok(())

@@ -1,8 +1,8 @@
 //! Durable updates for long enough to have checkpoints and cuts of the log in them, to one database and to many.
-//! The disk by itself comes last, for it may stall too.
+//! The disk by itself comes last, for it may stall too, and so may the whole machine.
 
 use std::sync::Arc;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use tidemark_tests::Cluster;
 use uuid::Uuid;
@@ -16,6 +16,10 @@ use crate::server::{cpu_seconds, node_program};
 const ROWS: u64 = 50_000;
 /// What the log writes for one update.
 const UPDATE_BYTES: usize = 4536;
+/// A thread that does not run for so long has stood still: longer than the kernel lets another have its core.
+const STILL_FROM: Duration = Duration::from_millis(5);
+/// How long that is watched for.
+const WATCHED: Duration = Duration::from_secs(5);
 
 /// What to run: a row of the table for each combination, each on a new node.
 #[derive(clap::Args)]
@@ -43,6 +47,8 @@ pub(crate) async fn run(args: Args) -> anyhow::Result<()> {
             for &has_ids in &args.ids {
                 let cluster = filled(databases).await?;
                 let (address, pid) = (cluster.primary.address(), cluster.primary.pid());
+                // What others left unwritten, a build for example, would hold up the disk in the middle of the row.
+                rustix::fs::sync();
                 let before = cpu_seconds(pid)?;
                 let round =
                     load::run(address, connections, duration, update(databases, has_ids)).await?;
@@ -60,7 +66,32 @@ pub(crate) async fn run(args: Args) -> anyhow::Result<()> {
         let names = format!("raw writes | {connections} |");
         print_row(&names, &round, cpu_seconds(pid)? - before);
     }
+    print_standstills().await
+}
+
+/// A host that limits a machine's CPU time stops it when that is used up, and counts the work for its disk too.
+async fn print_standstills() -> anyhow::Result<()> {
+    let directory = tempfile::tempdir()?;
+    let writes = append::run(directory.path().to_owned(), UPDATE_BYTES, 1, WATCHED);
+    let (written, stills) = tokio::join!(writes, tokio::task::spawn_blocking(standstills));
+    let (_, stills) = (written?, stills?);
+    let (count, longest) = (stills.len(), stills.into_iter().max().unwrap_or_default());
+    println!(
+        "\nBeside one raw writer, a thread that only reads the clock stood still for {STILL_FROM:?} or more \
+         {count} times in {WATCHED:?}, at most for {longest:.0?}."
+    );
     Ok(())
+}
+
+fn standstills() -> Vec<Duration> {
+    let begun = Instant::now();
+    let (mut last, mut stills) = (begun, Vec::new());
+    while last - begun < WATCHED {
+        let now = Instant::now();
+        stills.extend(Some(now - last).filter(|still| *still >= STILL_FROM));
+        last = now;
+    }
+    stills
 }
 
 fn print_row(names: &str, round: &Round, cpu_seconds: f64) {
