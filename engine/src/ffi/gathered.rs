@@ -9,11 +9,16 @@ use tidemark_protocol::PAGE_SIZE;
 use super::code::Code;
 
 /// Bytes of the WAL before its first frame. SQLite syncs them, so they are not held back.
-const WAL_HEADER_BYTES: i64 = 32;
+const WAL_HEADER_BYTES: usize = 32;
 /// A page with its header.
 const FRAME_BYTES: usize = 24 + PAGE_SIZE;
 /// Bytes of one call. SQLite's own VFS takes less than 128 KiB.
 const CALL_BYTES_MAX: usize = 16 * FRAME_BYTES;
+
+/// Bytes of a WAL with so many frames.
+pub(super) fn wal_bytes(frames: usize) -> usize {
+    WAL_HEADER_BYTES + frames * FRAME_BYTES
+}
 
 /// Frames on their way to the end of the WAL.
 pub(super) struct Gathered {
@@ -41,7 +46,7 @@ impl Gathered {
         offset: i64,
         write: impl FnOnce(&[u8], i64) -> Result<(), Code>,
     ) -> Result<(), Code> {
-        if offset < WAL_HEADER_BYTES {
+        if offset < WAL_HEADER_BYTES as i64 {
             return write(bytes, offset);
         }
         if self.end.is_some_and(|end| end != offset) || bytes.len() > self.missing {

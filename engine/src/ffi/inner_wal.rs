@@ -1,6 +1,7 @@
 //! libSQL's own WAL object of one connection, with safe methods.
 
 use std::ffi::{CStr, c_int};
+use std::fs::File;
 use std::ptr;
 use std::time::{Duration, Instant};
 
@@ -9,7 +10,8 @@ use tidemark_protocol::{PAGE_SIZE, PageNo};
 
 use super::code::Code;
 use super::diverted::{OwnFile, with_writes_diverted};
-use super::gathered::Gathered;
+use super::gathered::{Gathered, wal_bytes};
+use super::paced::{begin_write_back, filled_pieces};
 
 /// Flags for `xFrames` and `xCheckpoint` that amount to `synchronous=NORMAL`: no sync at a commit, a
 /// sync of the WAL header when the WAL starts over (bits 2 and 3 are for everything but commits).
@@ -185,6 +187,14 @@ impl InnerWal {
         let last = (pages.len() - 1) / FRAMES_AT_ONCE;
         for (index, piece) in pages.chunks(FRAMES_AT_ONCE).enumerate() {
             self.write_frames(piece, (index == last).then_some(pages_after))?;
+        }
+        let frames = self.key().frames() as usize;
+        let written = wal_bytes(frames.saturating_sub(pages.len()))..wal_bytes(frames);
+        if let Some(filled) = filled_pieces(written)
+            // Without it the checkpoint has more to write.
+            && let Ok(wal) = File::open(self.path())
+        {
+            begin_write_back(&wal, filled);
         }
         Ok(())
     }
