@@ -252,3 +252,6 @@ impl Machine for CellMachine {
         })
     }
 }
+
+#[cfg(test)]
+mod tests;
