@@ -55,6 +55,7 @@ mod strand;
 mod threads;
 mod turns;
 mod verify;
+mod wal_format;
 mod window;
 
 pub use assembly::{Assembled, Assembly, AssemblyError, OldPages, PageError, PageSource};

@@ -4,21 +4,11 @@
 //! gathered here. The last one is in the file when its own write returns: SQLite shows the frames to readers only after
 //! that, and hears of any error in time.
 
-use tidemark_protocol::PAGE_SIZE;
-
 use super::code::Code;
+use crate::wal_format::{FRAME_BYTES, HEADER_BYTES};
 
-/// Bytes of the WAL before its first frame. SQLite syncs them, so they are not held back.
-const WAL_HEADER_BYTES: usize = 32;
-/// A page with its header.
-const FRAME_BYTES: usize = 24 + PAGE_SIZE;
 /// Bytes of one call. SQLite's own VFS takes less than 128 KiB.
 const CALL_BYTES_MAX: usize = 16 * FRAME_BYTES;
-
-/// Bytes of a WAL with so many frames.
-pub(super) fn wal_bytes(frames: usize) -> usize {
-    WAL_HEADER_BYTES + frames * FRAME_BYTES
-}
 
 /// Frames on their way to the end of the WAL.
 pub(super) struct Gathered {
@@ -46,7 +36,8 @@ impl Gathered {
         offset: i64,
         write: impl FnOnce(&[u8], i64) -> Result<(), Code>,
     ) -> Result<(), Code> {
-        if offset < WAL_HEADER_BYTES as i64 {
+        // SQLite syncs the header, so that is not held back.
+        if offset < HEADER_BYTES as i64 {
             return write(bytes, offset);
         }
         if self.end.is_some_and(|end| end != offset) || bytes.len() > self.missing {
@@ -71,6 +62,8 @@ impl Gathered {
 
 #[cfg(test)]
 mod tests {
+    use tidemark_protocol::PAGE_SIZE;
+
     use super::*;
 
     /// The writes by which SQLite begins a WAL with so many frames.

@@ -10,8 +10,9 @@ use tidemark_protocol::{PAGE_SIZE, PageNo};
 
 use super::code::Code;
 use super::diverted::{OwnFile, with_writes_diverted};
-use super::gathered::{Gathered, wal_bytes};
+use super::gathered::Gathered;
 use super::paced::{begin_write_back, filled_pieces};
+use crate::wal_format::wal_bytes;
 
 /// Flags for `xFrames` and `xCheckpoint` that amount to `synchronous=NORMAL`: no sync at a commit, a
 /// sync of the WAL header when the WAL starts over (bits 2 and 3 are for everything but commits).

@@ -23,10 +23,8 @@ use tidemark_protocol::{PAGE_SIZE, PageNo};
 
 use super::hex;
 use crate::finding::Finding;
+use crate::wal_format::{FRAME_BYTES, FRAME_HEADER_BYTES, HEADER_BYTES};
 
-const HEADER_BYTES: usize = 32;
-const FRAME_HEADER_BYTES: usize = 24;
-const FRAME_BYTES: usize = FRAME_HEADER_BYTES + PAGE_SIZE;
 const MAGIC: u32 = 0x377f_0682;
 const VERSION: u32 = 3_007_000;
 
