@@ -11,10 +11,12 @@ use std::time::Duration;
 
 use tidemark_deploy::Link;
 use tidemark_tests::{Cell, Cluster, Layout, Node, Place};
+use tokio::sync::RwLockReadGuard;
 use tokio::task::spawn_blocking;
 use tokio::time::timeout;
 
 use crate::PROGRAM;
+use crate::containers::INTERFACES;
 use crate::d1::tools::skipped;
 use crate::d1::workshop::{Workshop, sources};
 
@@ -55,6 +57,7 @@ fn browser() -> Option<&'static str> {
 pub(crate) struct Script {
     process: Child,
     lines: BufReader<ChildStdout>,
+    _interfaces: RwLockReadGuard<'static, ()>,
     // Last: its files go when it has ended.
     _home: Workshop,
 }
@@ -69,6 +72,7 @@ impl Script {
     pub(crate) async fn start_with(name: &str, url: &str, more: &[&Path]) -> Option<Self> {
         let browser = browser()?;
         let home = Workshop::open(SOURCES, &PARTS).await?;
+        let interfaces = INTERFACES.read().await;
         let mut command = Command::new("node");
         command
             .current_dir(home.path())
@@ -85,6 +89,7 @@ impl Script {
         Some(Self {
             process,
             lines: BufReader::new(lines),
+            _interfaces: interfaces,
             _home: home,
         })
     }

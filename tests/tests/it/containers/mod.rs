@@ -14,6 +14,7 @@ use std::time::{Duration, Instant};
 use serde_json::json;
 use tidemark_client::{Client, OnMiss, SessionStart};
 use tidemark_tests::wait;
+use tokio::sync::RwLock;
 
 use self::cluster::{Cluster, Service};
 use self::engine::Engine;
@@ -24,8 +25,13 @@ const OC_ROUND_TRIP: Duration = Duration::from_millis(201);
 /// Time for a cell to have another leader and for replicas to find it.
 const FAILOVER_WAIT: Duration = Duration::from_secs(40);
 
+/// The network interfaces of this machine, which containers add and remove. A browser needs them to stay as they are: at any
+/// change Chromium fails its requests with `ERR_NETWORK_CHANGED`.
+pub(crate) static INTERFACES: RwLock<()> = RwLock::const_new(());
+
 #[tokio::test]
 async fn nine_containers_serve_survive_and_stop() {
+    let _changing = INTERFACES.write().await;
     let Some(engine) = Engine::of_this_machine().await else {
         return;
     };
