@@ -16,7 +16,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
 use bytes::Bytes;
-use futures_util::{StreamExt, TryStreamExt, stream};
+use futures_util::{StreamExt, stream};
 use tidemark_engine::{Threads, genesis_position, on_thread};
 use tidemark_protocol::{DatabaseId, Position, Transaction};
 
@@ -34,6 +34,8 @@ use crate::ship::Followers;
 const AT_ONCE_MIN: usize = 2;
 /// More go together if it would take more turns than this.
 const TURNS_MAX: usize = 100;
+/// What fails if one of them does not become durable.
+const PERSIST: &str = "persist a database";
 
 /// The databases of a cell, as consensus sees them.
 #[derive(Debug)]
@@ -136,12 +138,11 @@ impl CellMachine {
 
 /// Makes a database durable in its own files, at least up to `committed`, which it was handed before.
 async fn persist_line(line: Arc<Line>, committed: Option<Position>) -> Result<(), MachineError> {
-    const DOING: &str = "persist a database";
     let (database, durable) = (line.id(), line.persist());
     // Whoever closes its files waits for that.
     drop(line);
     let durable = durable.await;
-    let durable = durable.map_err(|error| MachineError::new(DOING, error))?;
+    let durable = durable.map_err(|error| MachineError::new(PERSIST, error))?;
     match committed.filter(|committed| !durable.reached(committed)) {
         None => Ok(()),
         Some(committed) => {
@@ -150,7 +151,7 @@ async fn persist_line(line: Arc<Line>, committed: Option<Position>) -> Result<()
                 durable,
                 committed,
             };
-            Err(MachineError::new(DOING, behind))
+            Err(MachineError::new(PERSIST, behind))
         }
     }
 }
@@ -232,18 +233,19 @@ impl Machine for CellMachine {
         let is_unpersisted = Arc::clone(&self.is_unpersisted);
         let archive = self.archive.clone();
         Box::pin(async move {
-            if let Some(missing) = missing {
-                return Err(MachineError::new("persist a database", missing));
-            }
             let each = stream::iter(lines).map(|line| {
                 let committed = committed.positions.get(&line.id()).copied();
                 persist_line(line, committed)
             });
-            each.buffer_unordered(at_once).try_collect::<()>().await?;
-            // After the databases: it may sync the whole disk.
+            let answers: Vec<_> = each.buffer_unordered(at_once).collect().await;
+            // After the databases, for it may sync the whole disk. Also if one of them failed: the node may be stopping.
             if let Some(archive) = archive {
                 archive.sync(committed.index).await;
             }
+            if let Some(missing) = missing {
+                return Err(MachineError::new(PERSIST, missing));
+            }
+            answers.into_iter().collect::<Result<(), _>>()?;
             let manifest = Bytes::from(committed.encode());
             fail::fail_point!("primary::before_cut");
             save(file, threads, committed.index, manifest.clone()).await?;
