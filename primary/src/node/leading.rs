@@ -55,15 +55,9 @@ impl Primary {
             expires,
             limit: request.deadline,
         };
-        let seen = match check_bookmark(&catalogue, &line, request.read, until).await {
-            // A deposed leader that has not heard of it must not call a newer state lost.
-            Err(failure) if failure.kind == FailureKind::LostBookmark && self.has_peers() => {
-                if !self.leads(term, expires).await {
-                    return Ok(None);
-                }
-                return Err(failure);
-            }
-            seen => seen?,
+        let seen = self.seen(&catalogue, &line, request.read, term, until);
+        let Some(seen) = seen.await? else {
+            return Ok(None);
         };
         // A write finds out by itself: without a quorum it does not commit. Unless it writes nothing.
         let mut delivered = Delivered::default();
@@ -96,6 +90,29 @@ impl Primary {
             tally: written.rendered.tally,
             delivered,
         }))
+    }
+
+    /// As [`check_bookmark`], but calls a bookmark lost only with everything applied that was committed. `None`: this node
+    /// may lead no more.
+    pub(super) async fn seen(
+        &self,
+        catalogue: &Catalogue,
+        line: &Line,
+        read: ReadContract,
+        term: Term,
+        until: Until,
+    ) -> Result<Option<Seq>, Failure> {
+        match check_bookmark(catalogue, line, read, until).await {
+            // It may be of a follower that applied the log sooner, or of a new leader that this one has not heard of.
+            Err(failure) if failure.kind == FailureKind::LostBookmark => {
+                if !self.leads(term, until.expires).await {
+                    return Ok(None);
+                }
+                let again = Box::pin(check_bookmark(catalogue, line, read, until));
+                again.await.map(Some)
+            }
+            seen => seen.map(Some),
+        }
     }
 
     /// Whether another voter could have been elected without this one.
@@ -238,7 +255,7 @@ fn goes_to_writer(line: &Line, request: &Execute) -> bool {
 
 /// What a bookmark asks of the primary: nothing, for it has everything; but it must be one of this
 /// history. Gives the sequence number it names, which the next write must exceed (Lamport's rule).
-pub(super) async fn check_bookmark(
+async fn check_bookmark(
     catalogue: &Catalogue,
     line: &Line,
     read: ReadContract,

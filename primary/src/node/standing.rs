@@ -15,7 +15,6 @@ use tidemark_protocol::{
 };
 use tokio::time::Instant;
 
-use super::leading::check_bookmark;
 use super::unfilled::is_unfilled;
 use crate::cell::Primary;
 use crate::failures::{no_database, not_leading};
@@ -62,7 +61,9 @@ impl Primary {
         };
         let came = match act {
             Act::Begin { keyless, mode } => {
-                let after = check_bookmark(&catalogue, &line, read, until).await?;
+                let Some(after) = self.seen(&catalogue, &line, read, term, until).await? else {
+                    return self.turn_elsewhere();
+                };
                 if mode != Mode::Write {
                     let begun = Begun {
                         keyless,

@@ -16,8 +16,8 @@ use tidemark_protocol::env::{Clock, Random};
 use tidemark_protocol::node::CreateDatabase;
 use tidemark_protocol::render::{RowShape, ValueForm};
 use tidemark_protocol::{
-    DatabaseId, Execute, Executed, FailureKind, Freshness, Incarnation, Node, NodeId, OnMiss,
-    Position, ReadContract, RequestId, Rights, Rules, Seq, Statement, Term, Transaction,
+    Bookmark, DatabaseId, Execute, Executed, FailureKind, Freshness, Incarnation, Node, NodeId,
+    OnMiss, Position, ReadContract, RequestId, Rights, Rules, Seq, Statement, Term, Transaction,
 };
 use tokio::runtime::{Handle, Runtime};
 use tokio::sync::oneshot;
@@ -378,6 +378,54 @@ async fn log_is_applied_no_further_than_there_is_room_for_what_writers_have_yet_
     propose(&primary, term, &chain[2]).await;
     assert!(line.drained().await);
     assert_eq!(line.database().position(), Some(positions[3]));
+    drop(line);
+    primary.stop().await;
+}
+
+/// A follower may apply a committed transaction before its leader does, and hand out the bookmark.
+#[tokio::test(flavor = "multi_thread")]
+async fn bookmark_of_what_is_committed_and_not_applied_yet_is_not_lost() {
+    let (twin, directory) = (tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
+    let (chain, positions) = chain_of_three(twin.path()).await;
+    let primary = start_with_room(directory.path(), 1).await;
+    let line = database(&primary).await;
+    let term = serving_after(&primary, Term(0)).await;
+    let before = primary.consensus.metrics().appended.unwrap();
+    let held = line.hold_writer().await;
+    propose(&primary, term, &chain[0]).await;
+    let applied = {
+        let (primary, transaction) = (Arc::clone(&primary), chain[1].clone());
+        tokio::spawn(async move { propose(&primary, term, &transaction).await })
+    };
+    wait_until(|| {
+        primary
+            .consensus
+            .metrics()
+            .committed
+            .filter(|at| at.0 >= before.0 + 2)
+    })
+    .await;
+    let catalogue = primary.catalogue().unwrap();
+    let bookmark = Bookmark::issue(catalogue.bookmark_key(), line.id(), positions[2]);
+    let mut read = request(line.id(), "SELECT 1");
+    read.read = ReadContract::Bookmark(bookmark);
+    let mut answered = {
+        let primary = Arc::clone(&primary);
+        tokio::spawn(async move { primary.execute(read).await })
+    };
+    // The first look at the bookmark ends before the writer has the second transaction.
+    line.has_queued(2).await;
+    let behind = line.hold_writer_next();
+    drop(held);
+    applied.await.unwrap();
+    tokio::select! {
+        early = &mut answered => panic!("it did not look again: {early:?}"),
+        () = line.has_queued(2) => drop(behind),
+    }
+    let Ok(Executed::Answer(answer)) = answered.await.unwrap() else {
+        panic!("no answer");
+    };
+    assert_eq!(answer.bookmark, bookmark);
     drop(line);
     primary.stop().await;
 }
