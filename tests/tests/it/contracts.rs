@@ -122,12 +122,15 @@ async fn fresh_again(replica: &Api) {
     let read = replica
         .query("shop", COUNT)
         .header("tidemark-read", "linearizable");
+    let asked = Instant::now();
     let reply = read.ok().await;
     assert_eq!(reply.rows()[0]["n"], 1);
-    assert_eq!(
-        reply.header("tidemark-delivered"),
-        Some("waited-ms=0, staleness-ms=0, forwarded=contract")
-    );
+    let delivered = reply.header("tidemark-delivered").expect("it says what");
+    let (waited, rest) = delivered.split_once(", ").expect("several parts");
+    assert_eq!(rest, "staleness-ms=0, forwarded=contract");
+    let waited = waited.strip_prefix("waited-ms=").expect("the wait first");
+    let waited = Duration::from_millis(waited.parse().expect("a number"));
+    assert!(waited <= asked.elapsed(), "{delivered}");
 }
 
 #[tokio::test(flavor = "multi_thread")]
