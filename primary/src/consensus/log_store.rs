@@ -64,7 +64,7 @@ struct Shared {
     wanted: [Condvar; 2],
     /// Told when a flush has ended, and when the log is closed.
     flushed: Notify,
-    /// [`Contents::unsynced_bytes`], for those who need no lock.
+    /// Bytes that wait for the disk, for those who need no lock.
     unflushed_bytes: AtomicU64,
     flushes: Flushes,
     slow_disk: Option<Arc<dyn SlowDisk>>,

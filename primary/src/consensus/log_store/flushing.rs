@@ -87,11 +87,21 @@ impl Shared {
         if sabotage::forgets_fsync() {
             return std::mem::take(&mut state.waiting).complete(&Ok(()));
         }
-        let unflushed = state.log.unsynced_bytes();
-        self.unflushed_bytes.store(unflushed, Ordering::Relaxed);
-        if !std::mem::replace(&mut state.flushing.is_wanted, true) {
+        let was_wanted = std::mem::replace(&mut state.flushing.is_wanted, true);
+        self.count_unflushed(&state);
+        if !was_wanted {
             self.call(state);
         }
+    }
+
+    /// Marks of what is committed want no flush. While there is nothing else, nothing waits for the disk.
+    fn count_unflushed(&self, state: &State) {
+        let bytes = if state.flushing.is_wanted {
+            state.log.unsynced_bytes()
+        } else {
+            0
+        };
+        self.unflushed_bytes.store(bytes, Ordering::Relaxed);
     }
 
     /// Has somebody begin a flush, if one is due.
@@ -171,10 +181,9 @@ impl Shared {
                 Err(error)
             }
             Some(Ok(written)) => {
-                let log = &mut self.lock().log;
-                log.note_synced(written.end);
-                let unflushed = log.unsynced_bytes();
-                self.unflushed_bytes.store(unflushed, Ordering::Relaxed);
+                let mut state = self.lock();
+                state.log.note_synced(written.end);
+                self.count_unflushed(&state);
                 let bytes = written.end - written.start;
                 self.flushes.done(waiting.entries, bytes, took);
                 Ok(())

@@ -211,3 +211,20 @@ async fn segments_follow_each_other_while_others_read() {
     let all = log.try_get_log_entries(0..u64::MAX).await.expect("read");
     assert!(all.iter().map(|entry| entry.index()).eq(0..count));
 }
+
+/// A mark of what is committed goes with a later flush. It comes before, during or after this one, as the threads have it.
+#[tokio::test]
+#[allow(clippy::disallowed_methods, reason = "finer than the runtime's timer")]
+async fn idle_log_has_no_bytes_that_wait_for_the_disk() {
+    let directory = tempfile::tempdir().expect("temporary directory");
+    let options = options(directory.path());
+    let mut log = LogStore::open(&options, None, Fence::default(), Failure::new()).expect("opens");
+    for index in 0..200 {
+        let appended = append(&log, index..index + 1).await;
+        std::thread::sleep(Duration::from_micros(index));
+        let mark = log.save_committed(Some(blank(index).log_id));
+        mark.await.expect("taken");
+        appended.await.expect("flushed");
+        assert_eq!(log.unflushed_bytes(), 0, "after entry {index}");
+    }
+}

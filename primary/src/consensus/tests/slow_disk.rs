@@ -89,7 +89,7 @@ impl Hanging {
         let (done, outcome) = oneshot::channel();
         let propose = move |outcome| done.send(outcome).unwrap();
         leader.1.propose(leader.2, command(2), propose);
-        let has_second = || (follower.metrics().unflushed_bytes > 0).then_some(());
+        let has_second = || (follower.metrics().appended > Some(first)).then_some(());
         wait_until(has_second).await;
         Self {
             wires,
