@@ -88,13 +88,13 @@ fn flush(mut segment: Segment, bytes: usize, queued: &Receiver<Waiter>) -> anyho
 }
 
 /// A file that is written from its start again and again.
-struct Segment {
+pub(crate) struct Segment {
     file: File,
     used: u64,
 }
 
 impl Segment {
-    fn open(directory: &Path) -> anyhow::Result<Self> {
+    pub(crate) fn open(directory: &Path) -> anyhow::Result<Self> {
         let path = directory.join("appended");
         if !path.exists() {
             std::fs::write(&path, vec![0x5a; usize::try_from(SEGMENT_BYTES)?])?;
@@ -104,7 +104,7 @@ impl Segment {
         Ok(Self { file, used: 0 })
     }
 
-    fn append(&mut self, bytes: &[u8]) -> anyhow::Result<()> {
+    pub(crate) fn append(&mut self, bytes: &[u8]) -> anyhow::Result<()> {
         if self.used + bytes.len() as u64 > SEGMENT_BYTES {
             self.used = 0;
         }

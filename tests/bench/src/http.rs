@@ -19,6 +19,8 @@ use crate::postgres::{By, Postgres};
 use crate::server::{Empty, cpu_seconds, node_program};
 
 const PATH: &str = "/client/v4/accounts/bench/d1/database/bench/query";
+/// About what a log of rows, not pages, would write for an update.
+const ROW_BYTES: usize = 128;
 /// How long a replica may take to have the table.
 const FOLLOWED_WITHIN: Duration = Duration::from_secs(30);
 
@@ -64,9 +66,17 @@ pub(crate) async fn run(
         pid,
         request: request.clone(),
     };
-    let appends = Load::Append {
-        directory: cluster.primary.data(),
-        bytes: log_bytes_per_update(&cluster, &update).await?,
+    let directory = cluster.primary.data();
+    let bytes = log_bytes_per_update(&cluster, &update).await?;
+    let syncs_page = Empty::syncing(ANSWER.as_bytes(), &directory, bytes)?;
+    let syncs_row = Empty::syncing(ANSWER.as_bytes(), &directory, ROW_BYTES)?;
+    let only_syncs = |name, handler: &Empty| Line {
+        connections_max: 1,
+        ..Line::new(
+            name,
+            Some("durable update"),
+            http(handler.address, handler.pid(), &update),
+        )
     };
     let mut lines = vec![
         Line::new(
@@ -89,12 +99,14 @@ pub(crate) async fn run(
             Some("the range's bytes"),
             http(node, node_pid, &range),
         ),
-        Line::new("raw write", None, appends),
+        Line::new("raw write", None, Load::Append { directory, bytes }),
         Line::new(
             "durable update",
             Some("raw write"),
             http(node, node_pid, &update),
         ),
+        only_syncs("a handler that only syncs an update's page", &syncs_page),
+        only_syncs("a handler that only syncs an update's row", &syncs_row),
     ];
     // Of another primary: it would follow the updates.
     let followed = filled(&node_program()?, &[Place::near("WEUR")]).await?;
@@ -203,6 +215,8 @@ pub(crate) async fn run(
     );
     println!("| --- | --- | --- | --- | --- | --- | --- | --- | --- |");
     for &connections in connections {
+        let fits = |line: &&Line| connections <= line.connections_max;
+        let lines: Vec<_> = lines.iter().filter(fits).collect();
         let mut figures: Vec<Vec<[f64; 4]>> = vec![Vec::new(); lines.len()];
         for _ in 0..rounds {
             // One round of each, in turn, so that a noisy minute touches all alike.
@@ -250,11 +264,18 @@ struct Line {
     /// The line that bounds it.
     beside: Option<&'static str>,
     load: Load,
+    /// It is left out above this.
+    connections_max: u64,
 }
 
 impl Line {
     fn new(name: &'static str, beside: Option<&'static str>, load: Load) -> Self {
-        Self { name, beside, load }
+        Self {
+            name,
+            beside,
+            load,
+            connections_max: u64::MAX,
+        }
     }
 }
 

@@ -276,7 +276,7 @@ enum What {
     },
     /// The handler to compare with. Prints its address.
     #[command(hide = true)]
-    Empty,
+    Empty(empty::Syncing),
 }
 
 #[tokio::main]
@@ -399,6 +399,6 @@ async fn main() -> anyhow::Result<()> {
         }
         What::Failover { times } => workloads::failover(times).await,
         What::All { only, json, plot } => all::run(&only, json.as_deref(), plot.as_deref()),
-        What::Empty => empty::serve().await,
+        What::Empty(syncing) => empty::serve(syncing).await,
     }
 }

@@ -2,7 +2,7 @@
 
 use std::io::{BufRead, BufReader, Write};
 use std::net::SocketAddr;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
 
 /// A process that serves, killed when dropped.
@@ -14,8 +14,19 @@ pub(crate) struct Empty {
 impl Empty {
     /// Starts this program as the handler that does nothing but return `answer`.
     pub(crate) fn start(answer: &[u8]) -> anyhow::Result<Self> {
+        Self::start_with(answer, &[])
+    }
+
+    /// The same, but it first makes a record of `bytes` durable in `directory`.
+    pub(crate) fn syncing(answer: &[u8], directory: &Path, bytes: usize) -> anyhow::Result<Self> {
+        let (directory, bytes) = (directory.to_string_lossy(), bytes.to_string());
+        Self::start_with(answer, &["--directory", &directory, "--bytes", &bytes])
+    }
+
+    fn start_with(answer: &[u8], flags: &[&str]) -> anyhow::Result<Self> {
         let mut process = Command::new(std::env::current_exe()?)
             .arg("empty")
+            .args(flags)
             .stdin(Stdio::piped())
             .stdout(Stdio::piped())
             .spawn()?;
