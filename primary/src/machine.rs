@@ -14,9 +14,11 @@ use std::collections::HashSet;
 use std::io;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::Duration;
 
 use bytes::Bytes;
-use futures_util::{StreamExt, stream};
+use futures_util::StreamExt;
+use futures_util::stream::FuturesUnordered;
 use tidemark_engine::{Threads, genesis_position, on_thread};
 use tidemark_protocol::{DatabaseId, Position, Transaction};
 
@@ -34,6 +36,9 @@ use crate::ship::Followers;
 const AT_ONCE_MIN: usize = 2;
 /// More go together if it would take more turns than this.
 const TURNS_MAX: usize = 100;
+/// After this time all that still wait go together. A turn may wait for an open transaction, while the log grows and the
+/// others keep their files open.
+const TURNS_WITHIN: Duration = Duration::from_secs(5);
 /// What fails if one of them does not become durable.
 const PERSIST: &str = "persist a database";
 
@@ -156,6 +161,26 @@ async fn persist_line(line: Arc<Line>, committed: Option<Position>) -> Result<()
     }
 }
 
+/// Runs all of these, so many at once, until [`TURNS_WITHIN`] has passed.
+async fn in_turns<F: Future>(
+    mut waiting: impl Iterator<Item = F>,
+    at_once: usize,
+) -> Vec<F::Output> {
+    let mut running: FuturesUnordered<_> = waiting.by_ref().take(at_once).collect();
+    let mut answers = Vec::new();
+    let turns = async {
+        while let Some(answer) = running.next().await {
+            answers.push(answer);
+            running.extend(waiting.next());
+        }
+    };
+    if tokio::time::timeout(TURNS_WITHIN, turns).await.is_err() {
+        running.extend(waiting);
+        answers.extend(running.collect::<Vec<_>>().await);
+    }
+    answers
+}
+
 /// Makes a chain durable. Not on the runtime's threads: a slow disk takes seconds, and heartbeats have to be answered.
 async fn save(
     file: Arc<ChainFile>,
@@ -233,11 +258,11 @@ impl Machine for CellMachine {
         let is_unpersisted = Arc::clone(&self.is_unpersisted);
         let archive = self.archive.clone();
         Box::pin(async move {
-            let each = stream::iter(lines).map(|line| {
+            let each = lines.into_iter().map(|line| {
                 let committed = committed.positions.get(&line.id()).copied();
                 persist_line(line, committed)
             });
-            let answers: Vec<_> = each.buffer_unordered(at_once).collect().await;
+            let answers = in_turns(each, at_once).await;
             // After the databases, for it may sync the whole disk. Also if one of them failed: the node may be stopping.
             if let Some(archive) = archive {
                 archive.sync(committed.index).await;

@@ -9,7 +9,7 @@ use std::time::Duration;
 use futures_util::FutureExt;
 use tidemark_protocol::Term;
 
-use super::AT_ONCE_MIN;
+use super::{AT_ONCE_MIN, TURNS_WITHIN, in_turns};
 use crate::pipeline::Line;
 use crate::pipeline::tests::{TABLE, database_in, serving_after, start, write};
 
@@ -74,4 +74,17 @@ async fn databases_take_turns_and_go_all_at_once_after_a_deletion_made_that_fail
     assert!(second.await.unwrap().unwrap().is_some());
     drop(lines);
     primary.stop().await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn turns_that_take_long_are_given_up_and_nobody_is_left_out() {
+    let (begun, each) = (tokio::time::Instant::now(), TURNS_WITHIN.mul_f64(0.4));
+    let turns = (0..100).map(|_| async {
+        let began = begun.elapsed();
+        tokio::time::sleep(each).await;
+        began
+    });
+    let mut expected = [[Duration::ZERO; 2], [each; 2], [2 * each; 2]].concat();
+    expected.resize(100, TURNS_WITHIN);
+    assert_eq!(in_turns(turns, 2).await, expected);
 }
