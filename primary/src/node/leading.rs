@@ -105,7 +105,7 @@ impl Primary {
         match check_bookmark(catalogue, line, read, until).await {
             // It may be of a follower that applied the log sooner, or of a new leader that this one has not heard of.
             Err(failure) if failure.kind == FailureKind::LostBookmark => {
-                if !self.leads(term, until.expires).await {
+                if !in_time(self.leads(term, until.expires).await, until)? {
                     return Ok(None);
                 }
                 let again = Box::pin(check_bookmark(catalogue, line, read, until));
@@ -165,13 +165,10 @@ impl Primary {
         self.still_leads(term, confirmed)
     }
 
-    /// The same for a request that may have little time left. Its deadline is no sign that another node leads.
+    /// The same for a request that may have little time left.
     pub(super) async fn leads_in_time(&self, term: Term, until: Until) -> Result<bool, Failure> {
         let leads = !self.has_peers() || self.leads(term, until.expires).await;
-        if !leads && Instant::now() >= until.expires {
-            return Err(deadline(until.limit));
-        }
-        Ok(leads)
+        in_time(leads, until)
     }
 
     /// The same by the lease, without asking anybody.
@@ -242,6 +239,14 @@ impl Primary {
         }
         Ok(Some(written))
     }
+}
+
+/// A request's deadline is no sign that another node leads.
+fn in_time(leads: bool, until: Until) -> Result<bool, Failure> {
+    if !leads && Instant::now() >= until.expires {
+        return Err(deadline(until.limit));
+    }
+    Ok(leads)
 }
 
 fn left_until(expires: Instant) -> Duration {
