@@ -382,6 +382,8 @@ impl Consensus {
         let inner = &*self.inner;
         let take = async {
             let _one_at_a_time = inner.snapshot.lock().await;
+            // An earlier persist may have ended after its caller's time, and this one may too.
+            inner.begin_purge().await?;
             inner.persist().await?;
             inner.purge().await?;
             Ok(inner
@@ -535,7 +537,9 @@ impl Inner {
         let begun = persists.borrow().begun;
         let result = loop {
             // Ignored while an earlier one goes on, whose caller has left: so again, until it is heard.
-            self.raft.trigger().snapshot().await.map_err(stopped)?;
+            if persists.borrow().begun == begun {
+                self.raft.trigger().snapshot().await.map_err(stopped)?;
+            }
             tokio::select! {
                 ended = persists.wait_for(|persists| persists.ended > begun) => {
                     break ended.map_err(|_closed| WaitError::Stopped)?.result.clone();
@@ -551,13 +555,19 @@ impl Inner {
     }
 
     async fn purge(&self) -> Result<(), WaitError> {
+        let upto = self.begin_purge().await?;
+        self.wait_for(|m| m.purged.map(|log_id| log_id.index) >= upto)
+            .await
+    }
+
+    /// Returns the last entry that is to go.
+    async fn begin_purge(&self) -> Result<Option<u64>, WaitError> {
         let Some(upto) = self.purgeable(&self.metrics()) else {
-            return Ok(());
+            return Ok(None);
         };
         self.purging.begin(upto);
         self.raft.trigger().purge_log(upto).await.map_err(stopped)?;
-        self.wait_for(|m| m.purged.is_some_and(|log_id| log_id.index >= upto))
-            .await
+        Ok(Some(upto))
     }
 
     /// Last entry that this node need not keep, for itself or for others.

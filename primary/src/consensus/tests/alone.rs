@@ -1,7 +1,6 @@
 //! A cell of one: what is acknowledged survives, what is refused leaves no trace.
 
 use std::sync::Arc;
-use std::time::Duration;
 
 use tidemark_protocol::{NodeId, Term};
 use tokio::sync::mpsc;
@@ -12,14 +11,13 @@ use crate::consensus::*;
 #[tokio::test(flavor = "multi_thread")]
 async fn a_cell_of_one_leads_at_once_and_commits() {
     let directory = tempfile::tempdir().unwrap();
-    let begun = std::time::Instant::now();
-    let (consensus, recorder, term) = start(directory.path()).await;
-    // Well under an election timeout, were there one to wait for.
-    assert!(
-        begun.elapsed() < Duration::from_millis(450),
-        "took {:?}",
-        begun.elapsed()
-    );
+    // It would miss the deadline if it waited for an election timeout.
+    let config = ConsensusConfig {
+        election_min: 2 * DEADLINE,
+        election_max: 3 * DEADLINE,
+        ..config(directory.path())
+    };
+    let (consensus, recorder, term) = start_with(config).await;
     let first = index(&propose(&consensus, term, command(1)).await);
     let second = index(&propose(&consensus, term, command(2)).await);
     assert!(first < second);
@@ -218,6 +216,28 @@ async fn a_persist_that_fails_keeps_the_log_and_may_be_tried_again() {
     *recorder.0.fail_persist.lock().unwrap() = false;
     let last = index(&propose(&consensus, term, command(2)).await);
     assert_eq!(consensus.snapshot(DEADLINE).await, Ok(Some(last)));
+    consensus.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn the_log_is_purged_though_every_persist_takes_longer_than_its_caller_waits() {
+    let directory = tempfile::tempdir().unwrap();
+    let (consensus, recorder, term) = start(directory.path()).await;
+    let mut durable = None;
+    for seq in 1..=3 {
+        let last = index(&propose(&consensus, term, command(seq)).await);
+        recorder.0.hold_persist.send_replace(true);
+        let has_begun = || (*recorder.0.persists.lock().unwrap() == seq).then_some(());
+        wait_until(|| (consensus.metrics().applied == Some(last)).then_some(())).await;
+        tokio::select! {
+            ended = consensus.snapshot(DEADLINE) => panic!("{ended:?}"),
+            () = wait_until(has_begun) => {}
+        }
+        wait_until(|| (consensus.metrics().purged == durable).then_some(())).await;
+        recorder.0.hold_persist.send_replace(false);
+        durable = Some(last);
+        wait_until(|| (consensus.metrics().durable == durable).then_some(())).await;
+    }
     consensus.stop().await;
 }
 

@@ -69,6 +69,8 @@ pub(super) struct Recorded {
     pub(super) persists: Mutex<u64>,
     pub(super) fail: Mutex<bool>,
     pub(super) fail_persist: Mutex<bool>,
+    /// Persisting takes until this is over.
+    pub(super) hold_persist: watch::Sender<bool>,
     /// Where states were installed from, or would have been.
     pub(super) installs: Mutex<Vec<String>>,
     pub(super) fail_install: Mutex<bool>,
@@ -110,7 +112,11 @@ impl Machine for Recorder {
             format!("{} {} {seq}\n", entry.index, entry.term.0)
         };
         let manifest: String = self.applied().into_iter().map(line).collect();
-        std::future::ready(Ok(Bytes::from(manifest))).boxed()
+        let mut held = self.0.hold_persist.subscribe();
+        Box::pin(async move {
+            held.wait_for(|held| !held).await.unwrap();
+            Ok(Bytes::from(manifest))
+        })
     }
 
     async fn install(&mut self, manifest: Bytes, source: &str) -> Result<(), MachineError> {
