@@ -222,8 +222,15 @@ impl Read<'_> {
         let mut answers = soundings.answers();
         let mut standing = self.copy.standing();
         loop {
-            standing.borrow_and_update();
+            let is_asleep = standing.borrow_and_update().asleep();
             answers.borrow_and_update();
+            // It will be read whatever comes, and at the end there is little time to open it.
+            if on_miss == OnMiss::Stale {
+                self.copy.touch();
+                if is_asleep {
+                    self.copy.feed(Item::Wake);
+                }
+            }
             let verdict = self.judge(true);
             match verdict {
                 Verdict::Wait => {}

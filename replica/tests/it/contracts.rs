@@ -7,7 +7,7 @@ use tidemark_protocol::{
 };
 
 use crate::source::KEY;
-use crate::world::{DB, World, at_least, first_value, ms, unconstrained};
+use crate::world::{DB, PATIENCE, World, at_least, first_value, ms, unconstrained};
 
 /// Far enough above what a busy machine does to a test.
 const LATENCY: Duration = ms(250);
@@ -220,6 +220,25 @@ async fn no_answer_within_a_bound_misses_a_write_from_while_an_image_came() {
     world
         .eventually("a proof", async || check(2).await.is_some())
         .await;
+}
+
+/// At the end of its wait, a tenth of its time would be left for that.
+#[tokio::test(flavor = "multi_thread")]
+async fn read_that_is_content_with_a_stale_copy_opens_it_while_it_waits() {
+    let world = World::new().await;
+    world.source.pause();
+    let request = Execute {
+        on_miss: OnMiss::Stale,
+        deadline: 2 * PATIENCE,
+        ..wanting(insert(&world))
+    };
+    let is_closed = async || world.files_are_closed(DB);
+    world.eventually("asleep", is_closed).await;
+    let (rows, ()) = tokio::join!(world.value(request), async {
+        world.eventually("open", async || !is_closed().await).await;
+        world.source.resume();
+    });
+    assert_eq!(rows, 1);
 }
 
 #[tokio::test(flavor = "multi_thread")]
