@@ -6,11 +6,12 @@ use std::sync::atomic::{AtomicBool, Ordering};
 
 use serde_json::json;
 use tidemark_primary::PrimaryConfig;
+use tidemark_protocol::cell::{TRANSFER_PATH, TransferRequest};
 use tidemark_protocol::node::CreateDatabase;
 use tidemark_protocol::{DatabaseId, Node, NodeId, Value};
 
 use crate::harness::{named, request, rows};
-use crate::voters::{Cell, eventually};
+use crate::voters::{Cell, SECRET, eventually};
 
 const TABLE: &str = "CREATE TABLE t(n INTEGER PRIMARY KEY, content)";
 pub(crate) const ROWS: i64 = 100;
@@ -83,22 +84,22 @@ pub(crate) async fn kill_a_follower(cell: &Cell) -> (NodeId, u64) {
     (node, last)
 }
 
-/// Ends leaders until it is this one.
+/// Has this voter stand for election, until it leads.
+///
+/// To end leaders would not do: a voter draws its election timeout once, and with a long one it never stands.
 pub(crate) async fn make_leader(cell: &Cell, node: NodeId) {
-    for _ in 0..20 {
+    let http = reqwest::Client::new();
+    eventually("the voter leads", async || {
         let (leader, _) = cell.leader().await;
         if leader == node {
-            return;
+            return Some(());
         }
-        cell.kill(leader);
-        let (next, _) = cell.leader().await;
-        cell.start_voter(leader).await;
-        if next == node {
-            return;
-        }
-        cell.settled().await;
-    }
-    panic!("voter {node} never led");
+        let transfer = http.post(format!("{}{TRANSFER_PATH}", cell.url(leader)));
+        let to = serde_json::to_vec(&TransferRequest { to: Some(node) }).unwrap();
+        transfer.bearer_auth(SECRET).body(to).send().await.unwrap();
+        None
+    })
+    .await;
 }
 
 #[tokio::test(flavor = "multi_thread")]

@@ -4,7 +4,7 @@
 use tidemark_protocol::node::{ListDatabases, Node};
 use tidemark_protocol::{DatabaseId, Executed, OnMiss, Why};
 
-use crate::world::{DB, World, at_least, unconstrained};
+use crate::world::{DB, World, at_least, here_at_least, unconstrained};
 
 #[tokio::test(flavor = "multi_thread")]
 async fn committed_write_becomes_readable_and_is_confirmed() {
@@ -13,7 +13,9 @@ async fn committed_write_becomes_readable_and_is_confirmed() {
         .source
         .write(DB, "INSERT INTO t VALUES (1, 'one')", vec![]);
     let bookmark = world.source.bookmark(DB);
-    let answer = world.answer(at_least("SELECT v FROM t", bookmark)).await;
+    let answer = world
+        .answer(here_at_least("SELECT v FROM t", bookmark))
+        .await;
     assert_eq!(crate::world::first_value(&answer), "one");
     assert_eq!(
         answer.bookmark, bookmark,
@@ -171,7 +173,8 @@ async fn created_database_appears_and_deleted_one_goes_with_its_files() {
     let executed = world.execute(request).await.unwrap();
     let unknown = Executed::Forward(Why::UnknownDatabase);
     assert_eq!(executed, unknown);
-    assert!(world.source.state().seen.unfollows.contains(&other));
+    let is_told = async || world.source.state().seen.unfollows.contains(&other);
+    world.eventually("the source is told", is_told).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -311,7 +314,7 @@ async fn idle_database_closes_its_files_and_opens_them_for_reads_and_for_the_str
         .write(DB, "INSERT INTO t VALUES (1, 'one')", vec![]);
     assert_eq!(
         world
-            .value(at_least("SELECT v FROM t", world.source.bookmark(DB)))
+            .value(here_at_least("SELECT v FROM t", world.source.bookmark(DB)))
             .await,
         "one"
     );
@@ -345,9 +348,7 @@ async fn start_opens_no_database_that_was_closed_and_tells_where_it_is() {
     world
         .source
         .write(DB, "INSERT INTO t VALUES (2, 'two')", vec![]);
-    let mut read = at_least("SELECT v FROM t WHERE id = 2", world.source.bookmark(DB));
-    // On a busy machine the stream may be late, and such a read forwarded.
-    read.on_miss = OnMiss::Error;
+    let read = here_at_least("SELECT v FROM t WHERE id = 2", world.source.bookmark(DB));
     assert_eq!(world.value(read).await, "two");
 }
 

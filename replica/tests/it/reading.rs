@@ -9,7 +9,7 @@ use tidemark_protocol::{
 };
 
 use crate::source::KEY;
-use crate::world::{DB, World, at_least, first_value, ms, request, unconstrained};
+use crate::world::{DB, World, at_least, first_value, here_at_least, ms, request, unconstrained};
 
 #[tokio::test(flavor = "multi_thread")]
 async fn bookmark_ahead_is_waited_for() {
@@ -215,7 +215,7 @@ async fn virtual_table_that_contradicts_itself_is_an_sql_error_here() {
     ] {
         world.source.write(DB, sql, vec![]);
     }
-    let request = at_least(
+    let request = here_at_least(
         "SELECT v FROM f WHERE f MATCH 'row'",
         world.source.bookmark(DB),
     );

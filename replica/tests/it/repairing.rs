@@ -9,7 +9,7 @@ use tidemark_protocol::node::Node;
 use tidemark_protocol::{Executed, FailureKind, OnMiss, Why};
 
 use crate::source::{Tamper, copy_tree};
-use crate::world::{DB, World, at_least, ms, unconstrained};
+use crate::world::{DB, World, at_least, here_at_least, ms, unconstrained};
 
 /// A database of some hundred pages at both ends.
 async fn grown_world() -> World {
@@ -85,7 +85,7 @@ async fn copy_that_is_too_old_gets_only_the_pages_that_differ() {
     let bookmark = world.source.bookmark(DB);
     assert_eq!(
         world
-            .value(at_least("SELECT v FROM t WHERE id = 7", bookmark))
+            .value(here_at_least("SELECT v FROM t WHERE id = 7", bookmark))
             .await,
         "again"
     );
@@ -248,18 +248,9 @@ async fn killed_in_the_middle_of_an_image_it_starts_with_the_old_state_and_is_re
     world.source.state().image_pages_max = Some(30);
     world.source.hang_up();
     world.source.resume();
-    let building = |world: &World| {
-        let known = ["main.db", "main.db-wal", "main.db-shm", "positions"];
-        std::fs::read_dir(world.files_of(DB)).unwrap().any(|entry| {
-            let entry = entry.unwrap();
-            let name = entry.file_name();
-            !known.iter().any(|known| name == *known)
-                && entry.metadata().is_ok_and(|metadata| metadata.len() > 0)
-        })
-    };
-    world
-        .eventually("an image is half there", async || building(&world))
-        .await;
+    let image = world.files_of(DB).join("main.db.new");
+    let is_begun = async || image.metadata().is_ok_and(|file| file.len() > 0);
+    world.eventually("an image is half there", is_begun).await;
 
     // The files as a kill would leave them, under a new process.
     let elsewhere = tempfile::tempdir().unwrap();

@@ -706,8 +706,9 @@ pub fn copy_tree(from: &Path, to: &Path) {
         let to = to.join(entry.file_name());
         if entry.file_type().unwrap().is_dir() {
             copy_tree(&entry.path(), &to);
-        } else {
-            std::fs::copy(entry.path(), &to).unwrap();
+        } else if let Err(error) = std::fs::copy(entry.path(), &to) {
+            // The node runs, and may have renamed it.
+            assert_eq!(error.kind(), std::io::ErrorKind::NotFound, "{to:?}");
         }
     }
 }

@@ -231,6 +231,14 @@ pub fn at_least(sql: &str, bookmark: Bookmark) -> Execute {
     request(sql, ReadContract::Bookmark(bookmark))
 }
 
+/// The same, and never forwarded. On a busy machine the stream may be late, and then waiting looks longer than the trip.
+pub fn here_at_least(sql: &str, bookmark: Bookmark) -> Execute {
+    Execute {
+        on_miss: OnMiss::Error,
+        ..at_least(sql, bookmark)
+    }
+}
+
 pub const fn ms(milliseconds: u64) -> Duration {
     Duration::from_millis(milliseconds)
 }

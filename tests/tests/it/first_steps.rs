@@ -48,6 +48,8 @@ async fn write_through_one_region_is_read_at_another_by_its_bookmark() {
     let read = apac
         .query(&uuid, "SELECT page FROM visits")
         .bookmark(&write.bookmark())
+        // On a busy machine the stream may be late, and the read forwarded.
+        .header("tidemark-on-miss", "error")
         .ok()
         .await;
     assert_eq!(read.rows(), &vec![serde_json::json!({ "page": "/home" })]);
