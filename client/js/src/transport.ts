@@ -89,7 +89,8 @@ export class Transport {
         }
         if (performance.now() + pause + TRY_MIN_MS < until) {
           await new Promise((resolve) => setTimeout(resolve, pause));
-          continue;
+          // A busy program wakes late.
+          if (performance.now() + TRY_MIN_MS < until) continue;
         }
       }
       const { kind, reason, text } = doubt ?? outcome;

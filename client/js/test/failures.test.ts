@@ -125,6 +125,22 @@ test("without any connection nothing happened, in words that programs for D1 kno
   assert.ok(performance.now() - started < 2_000, "the deadline holds");
 });
 
+test("a program that wakes too late from its pause makes no try that could only end in doubt", async (context) => {
+  const deadline = 1_000;
+  const block = () => {
+    const until = performance.now() + deadline;
+    while (performance.now() < until);
+  };
+  let tries = 0;
+  const blocking = (url: string, init: RequestInit) => {
+    tries += 1;
+    return fetch(url, init).finally(() => setTimeout(block, 0));
+  };
+  const db = connect({ url: await nobody(context), database: "any", deadline, fetch: blocking });
+  const error = await failure(db.prepare("SELECT 1").all());
+  assert.deepEqual([tries, error.outcome, error.kind], [1, "failed", "unavailable"]);
+});
+
 test("of several nodes the next is asked when one is gone, overloaded or silent", async (context) => {
   const database = await newDatabase("several-nodes");
   const busy = await standIn(context, (_, response) => {
@@ -143,12 +159,12 @@ test("a node that asks to be left alone is", async (context) => {
   const times: number[] = [];
   const url = await standIn(context, (_, response) => {
     times.push(performance.now());
-    const headers = { "tidemark-failure": "overloaded", "retry-after": "1" };
+    const headers = { "tidemark-failure": "overloaded", "retry-after": "2" };
     response.writeHead(429, headers).end('{"success":false,"error":"D1 DB is overloaded."}');
   });
-  const error = await failure(connect({ url, database: "any", deadline: 1_500 }).prepare("SELECT 1").all());
+  const error = await failure(connect({ url, database: "any", deadline: 3_900 }).prepare("SELECT 1").all());
   assert.deepEqual([error.outcome, error.kind, times.length], ["failed", "overloaded", 2]);
-  assert.ok((times[1] as number) - (times[0] as number) >= 990);
+  assert.ok((times[1] as number) - (times[0] as number) >= 1_990);
 });
 
 test("a redirection is not followed, and a page that no node wrote is no answer", async (context) => {
