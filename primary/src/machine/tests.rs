@@ -8,6 +8,7 @@ use std::time::Duration;
 
 use futures_util::FutureExt;
 use tidemark_protocol::Term;
+use tokio::time::Instant;
 
 use super::{AT_ONCE_MIN, TURNS_WITHIN, in_turns};
 use crate::pipeline::Line;
@@ -68,8 +69,9 @@ async fn databases_take_turns_and_go_all_at_once_after_a_deletion_made_that_fail
     removed.await.unwrap();
 
     let held = hold(&lines).await;
-    let second = cut();
+    let (begun, second) = (Instant::now(), cut());
     assert_eq!(asked(&lines, lines.len()).await, lines.len());
+    assert!(begun.elapsed() < TURNS_WITHIN, "they took turns first");
     drop(held);
     assert!(second.await.unwrap().unwrap().is_some());
     drop(lines);
@@ -78,7 +80,7 @@ async fn databases_take_turns_and_go_all_at_once_after_a_deletion_made_that_fail
 
 #[tokio::test(start_paused = true)]
 async fn turns_that_take_long_are_given_up_and_nobody_is_left_out() {
-    let (begun, each) = (tokio::time::Instant::now(), TURNS_WITHIN.mul_f64(0.4));
+    let (begun, each) = (Instant::now(), TURNS_WITHIN.mul_f64(0.4));
     let turns = (0..100).map(|_| async {
         let began = begun.elapsed();
         tokio::time::sleep(each).await;
