@@ -114,7 +114,13 @@ test("exec counts its lines and names the one that failed", async () => {
 
 test("a session reads its own writes at a replica, and so does who goes on from its bookmark", async () => {
   await db.exec("CREATE TABLE visits (page TEXT)");
-  const session = db.withSession();
+  // On a busy machine the stream may be late, and a read forwarded.
+  const waiting = (url: string, init: RequestInit) => {
+    const headers = new Headers(init.headers);
+    headers.set("tidemark-on-miss", "error");
+    return fetch(url, { ...init, headers });
+  };
+  const session = connect({ url: REPLICA, database, fetch: waiting }).withSession();
   assert.equal(session.getBookmark(), null);
   let last = "";
   for (let visits = 1; visits <= 5; visits += 1) {

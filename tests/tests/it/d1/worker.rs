@@ -96,6 +96,19 @@ fn deployed() -> PathBuf {
     Path::new(env!("CARGO_MANIFEST_DIR")).join("../deploy/workerd")
 }
 
+/// A copy of the documented configuration with the line that it offers for this. On a busy machine the stream may be late,
+/// and a read forwarded.
+fn never_forwarding(directory: &Path) -> PathBuf {
+    const LINE: &str = r#"(name = "tidemark-on-miss", value = "error")"#;
+    for file in std::fs::read_dir(deployed()).expect("the sample is there") {
+        let file = file.expect("a file of it");
+        let text = std::fs::read_to_string(file.path()).expect("text");
+        let text = text.replace(&format!("# {LINE}"), LINE);
+        std::fs::write(directory.join(file.file_name()), text).expect("written");
+    }
+    directory.join("config.capnp")
+}
+
 /// The documented Worker: what a visitor wrote in the primary's region they read in their own, with a
 /// cookie elsewhere too.
 #[tokio::test(flavor = "multi_thread")]
@@ -114,7 +127,7 @@ async fn worker_reads_its_own_writes_at_a_replica() {
     cluster.settled(wait::SOON).await;
 
     let directory = tempfile::tempdir().expect("make a temporary directory");
-    let config = deployed().join("config.capnp");
+    let config = never_forwarding(directory.path());
     let mut workers = Vec::new();
     for replica in &cluster.replicas {
         let node = replica.address().to_string();
