@@ -24,13 +24,12 @@ use crate::consensus::{Channel, Member, Transport, TransportError};
 async fn a_second_append_leaves_before_the_first_is_answered() {
     let root = tempfile::tempdir().unwrap();
     let (wires, recorders) = cell_of(3, root.path()).await;
-    let first = commit(&wires, 1).await;
-    let (node, leader, term) = wires.leader().await;
+    let (node, ..) = wires.leader().await;
     // One follower is enough to be waited for, and to be watched.
-    let others: Vec<NodeId> = recorders.keys().copied().filter(|n| *n != node).collect();
-    wires.cut_off(others[0]);
-    let commits = || (leader.metrics().committed >= Some(first)).then_some(());
-    wait_until(commits).await;
+    wires.cut_off(*recorders.keys().find(|other| **other != node).unwrap());
+    // That one has answered then. Until the leader knows where a follower is, it sends one message at a time.
+    commit(&wires, 1).await;
+    let (_, leader, term) = wires.leader().await;
 
     wires.0.hold_answers.send_replace(true);
     let (done, mut outcomes) = mpsc::unbounded_channel();
