@@ -355,6 +355,8 @@ async fn outlive_their_leader(spread_from: usize) {
     for task in tasks {
         task.await.unwrap();
     }
+    // Each proposal without an outcome holds them. One that is spread could be overtaken by the last command.
+    wait_until(|| (Arc::strong_count(&outcomes) == 1).then_some(())).await;
     // Every voter follows again once all have applied the same last command.
     let last = commit(&wires, 1).await;
     for recorder in recorders.values() {
