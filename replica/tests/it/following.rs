@@ -213,8 +213,7 @@ async fn silent_source_is_left_and_found_again() {
     world
         .source
         .write(DB, "INSERT INTO t VALUES (1, 'one')", vec![]);
-    let mut request = at_least("SELECT v FROM t", world.source.bookmark(DB));
-    request.on_miss = OnMiss::Error;
+    let request = here_at_least("SELECT v FROM t", world.source.bookmark(DB));
     assert_eq!(world.value(request).await, "one");
 }
 
@@ -267,9 +266,8 @@ async fn many_databases_share_one_connection_and_survive_a_restart() {
         );
     }
     for number in 1..=60 {
-        let mut request = at_least("SELECT x FROM u", world.source.bookmark(id(number)));
+        let mut request = here_at_least("SELECT x FROM u", world.source.bookmark(id(number)));
         request.database = id(number);
-        request.on_miss = OnMiss::Error;
         assert_eq!(world.value(request).await, number);
     }
     assert_eq!(

@@ -18,8 +18,7 @@ async fn bookmark_ahead_is_waited_for() {
     world
         .source
         .write(DB, "INSERT INTO t VALUES (1, 'one')", vec![]);
-    let mut waiting = at_least("SELECT v FROM t", world.source.bookmark(DB));
-    waiting.on_miss = OnMiss::Error;
+    let waiting = here_at_least("SELECT v FROM t", world.source.bookmark(DB));
     let (value, ()) = tokio::join!(world.value(waiting), async {
         world
             .eventually("nothing yet", async || {

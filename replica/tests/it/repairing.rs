@@ -9,7 +9,7 @@ use tidemark_protocol::node::Node;
 use tidemark_protocol::{Executed, FailureKind, OnMiss, Why};
 
 use crate::source::{Tamper, copy_tree};
-use crate::world::{DB, World, at_least, here_at_least, ms, unconstrained};
+use crate::world::{DB, World, here_at_least, ms, unconstrained};
 
 /// A database of some hundred pages at both ends.
 async fn grown_world() -> World {
@@ -187,8 +187,7 @@ async fn transaction_with_other_content_than_it_says_is_never_visible() {
     let after = world
         .source
         .write(DB, "UPDATE t SET v = 'x' WHERE id = 1", vec![]);
-    let mut request = at_least("SELECT v FROM t WHERE id = 1", world.source.bookmark(DB));
-    request.on_miss = OnMiss::Error;
+    let request = here_at_least("SELECT v FROM t WHERE id = 1", world.source.bookmark(DB));
     let answer = world.answer(request).await;
     assert_eq!(answer.bookmark.claimed(), after);
     assert!(after.reached(&before));
