@@ -18,10 +18,9 @@
 
 use std::ops::RangeInclusive;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU32, Ordering};
 use std::time::Duration;
 
-use backon::{ExponentialBuilder, Retryable as _};
+use backon::{BackoffBuilder as _, ExponentialBuilder};
 use bytes::{Bytes, BytesMut};
 use reqwest::header::{CONTENT_TYPE, HeaderMap, HeaderValue, RETRY_AFTER};
 use reqwest::{Method, Response, StatusCode};
@@ -31,7 +30,7 @@ use serde::de::{DeserializeOwned, IntoDeserializer as _};
 use tidemark_protocol::contract::DEADLINE_MAX;
 use tidemark_protocol::headers::{BOOKMARK, DEADLINE, FAILURE, REQUEST_ID};
 use tidemark_protocol::{FailureKind, RequestId, with_causes};
-use tokio::time::{Instant, timeout};
+use tokio::time::{Instant, sleep, timeout};
 
 use crate::atlas::NodeUrl;
 use crate::client::Client;
@@ -157,63 +156,60 @@ impl Client {
     pub(crate) async fn call(&self, call: &Call) -> Result<Reply, Error> {
         self.look_around_if_due();
         let until = Instant::now() + call.deadline;
-        let attempts = AtomicU32::new(0);
-        let mut doubt = None;
-        let mut hops = 0;
-        // The longest that a node has asked us to stay away, in this round through all of them.
-        let mut told = Duration::ZERO;
-
+        let leaves_a_try = |wait| Instant::now() + wait + TRY_MIN < until;
         let (wait_min, wait_max) = self.backoff();
-        let waits = ExponentialBuilder::default()
+        let mut waits = ExponentialBuilder::default()
             .with_min_delay(wait_min)
             .with_max_delay(wait_max)
             .without_max_times()
-            .with_jitter();
-        let outcome = (|| {
-            let attempt = attempts.fetch_add(1, Ordering::Relaxed) + 1;
-            self.attempt(call, until, attempt)
-        })
-        .retry(waits)
-        .when(|miss| match miss.error.kind() {
-            Some(kind) => kind.retryable(),
-            None => false,
-        })
-        .adjust(|miss, wait| {
+            .with_jitter()
+            .build();
+        let (mut attempts, mut hops) = (0, 0);
+        let mut doubt = None;
+        // The longest that a node has asked us to stay away, in this round through all of them.
+        let mut told = Duration::ZERO;
+
+        let error = loop {
+            attempts += 1;
+            let miss = match self.attempt(call, until, attempts).await {
+                Ok(reply) => return Ok(reply),
+                Err(miss) => miss,
+            };
+            if !miss.error.kind().is_some_and(|kind| kind.retryable()) {
+                break miss.error;
+            }
             if let Error::Unknown { reason, .. } = &miss.error {
                 doubt = Some(reason.clone());
             }
             let crowded = miss.error.kind() == Some(FailureKind::Overloaded);
             self.nodes().disappointed(&miss.node, crowded, self.dice());
             told = told.max(retry_after(&miss.error));
+            let grown = waits.next().unwrap_or(wait_max);
             let wait = if miss.is_this_nodes_affair() && hops + 1 < self.nodes().count() {
                 hops += 1;
                 Duration::ZERO
             } else {
                 hops = 0;
-                wait?.max(std::mem::take(&mut told))
+                grown.max(std::mem::take(&mut told))
             };
-            (Instant::now() + wait + TRY_MIN < until).then_some(wait)
-        })
-        .notify(|miss, wait| {
+            if !leaves_a_try(wait) {
+                break miss.error;
+            }
             tracing::debug!(request = %call.request, node = %miss.node, ?wait, error = %miss.error,
                 "try failed, trying again");
-        })
-        .await;
-
-        match (outcome, doubt) {
-            (Ok(reply), _) => Ok(reply),
-            (
-                Err(Miss {
-                    error: Error::Failed { message, .. },
-                    ..
-                }),
-                Some(reason),
-            ) => Err(Error::Unknown {
+            sleep(wait).await;
+            // A busy program wakes late.
+            if !leaves_a_try(Duration::ZERO) {
+                break miss.error;
+            }
+        };
+        Err(match (error, doubt) {
+            (Error::Failed { message, .. }, Some(reason)) => Error::Unknown {
                 request: call.request,
                 reason: format!("{reason}; then: {message}"),
-            }),
-            (Err(miss), _) => Err(miss.error),
-        }
+            },
+            (error, _) => error,
+        })
     }
 
     async fn attempt(&self, call: &Call, until: Instant, attempts: u32) -> Result<Reply, Miss> {

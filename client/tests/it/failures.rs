@@ -1,6 +1,7 @@
 //! At stake: nothing is done twice, and nobody is told that nothing happened when something may have.
 
 use std::collections::BTreeSet;
+use std::pin::pin;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
@@ -193,6 +194,22 @@ async fn refused_connection_is_failed_never_unknown() {
         .unwrap_err();
     assert_eq!(error.kind(), Some(FailureKind::Unavailable), "{error:?}");
     assert!(!error.may_have_happened());
+}
+
+#[tokio::test]
+async fn program_that_wakes_too_late_makes_no_try_that_could_only_end_in_doubt() {
+    const DEADLINE: Duration = Duration::from_secs(5);
+    let crowded = Act::failure(429, "overloaded", 7500, "queue is full");
+    let server = Scripted::start([crowded.with("retry-after", "3"), Act::Silence]).await;
+    let database = server.client().database("s");
+    let mut call = pin!(database.exec("INSERT").deadline(DEADLINE).into_future());
+    // The call is in its pause by then, and is not looked at until its time is over.
+    let early = tokio::time::timeout(DEADLINE / 3, &mut call).await;
+    assert!(early.is_err(), "{early:?}");
+    tokio::time::sleep(DEADLINE).await;
+    let error = call.await.unwrap_err();
+    assert_eq!(error.kind(), Some(FailureKind::Overloaded), "{error:?}");
+    assert_eq!(server.asked().len(), 1);
 }
 
 #[tokio::test]
