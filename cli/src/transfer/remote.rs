@@ -4,6 +4,7 @@
 //! the uploaded file along, and the file is sent again to its successor.
 
 use std::path::Path;
+use std::pin::pin;
 use std::time::Duration;
 
 use anyhow::{Context as _, anyhow, bail};
@@ -19,19 +20,20 @@ use tidemark_protocol::dump::DumpOptions;
 use tidemark_protocol::headers::REQUEST_ID;
 use tokio::io::AsyncWriteExt as _;
 use tokio::sync::mpsc;
-use tokio::time::{Instant, sleep};
+use tokio::time::{Instant, sleep, timeout, timeout_at};
 
 use super::script::Written;
 use super::{bytes_bar, spinner};
 
-/// Longest that an answer may take. A node holds one back for a second.
+/// Longest that an answer may take. A node holds one back for a second. A file is given up when it stands still for longer.
 const ANSWER_WAIT: Duration = Duration::from_secs(60);
 /// How long nodes may be without a leader, or busy, before it is given up.
 const PATIENCE: Duration = Duration::from_secs(60);
+/// How long after its first try an import may be begun again. It may then run for ten minutes, and a node remembers the
+/// request id for fifteen: later than that it could count twice.
+const AGAIN_MAX: Duration = Duration::from_secs(4 * 60);
 /// Pause before another try.
 const PAUSE: Duration = Duration::from_millis(500);
-/// A link is good for an hour.
-const UPLOAD_MAX: Duration = Duration::from_secs(3600);
 /// Bytes that are read at a time, and pieces that wait to be sent.
 const PIECE_BYTES: usize = 256 << 10;
 const PIECES_MAX: usize = 4;
@@ -83,7 +85,8 @@ impl Remote {
         let http = http.connect_timeout(Duration::from_secs(5));
         let url = |text: &String| Url::parse(text).with_context(|| format!("--url {text}"));
         Ok(Self {
-            http: http.read_timeout(ANSWER_WAIT).build()?,
+            // No `read_timeout`: it would count the whole of an upload as silence.
+            http: http.build()?,
             urls: urls.iter().map(url).collect::<Result<_, _>>()?,
             token: token.map(str::to_owned),
             database: database.to_owned(),
@@ -108,9 +111,9 @@ impl Remote {
         script: &Written,
         request: RequestId,
     ) -> anyhow::Result<Option<String>> {
-        let until = Instant::now() + PATIENCE;
+        let (mut begun, first_try) = self.begin_import(script, request).await?;
         loop {
-            let report = self.try_import(script, request).await?;
+            let report = self.end_of_import(begun, request).await?;
             match report.status {
                 Some(Status::Complete) => {
                     let result = report.result.unwrap_or_default();
@@ -120,27 +123,44 @@ impl Remote {
                     return Err(Refused(report.error.unwrap_or_default()).into());
                 }
                 // The node that had the file does not lead any more.
-                _ if Instant::now() < until => sleep(PAUSE).await,
-                _ => bail!(
-                    "{}",
-                    report.error.unwrap_or_else(
-                        || "the node did not report how the import ended".to_owned()
-                    )
-                ),
+                Some(Status::Active) | None => {}
             }
+            let again = async {
+                sleep(PAUSE).await;
+                self.begin_import(script, request).await
+            };
+            let Ok(again) = timeout_at(first_try + AGAIN_MAX, again).await else {
+                let untold = || "the node did not report how the import ended".to_owned();
+                bail!("{}", report.error.unwrap_or_else(untold));
+            };
+            (begun, _) = again?;
         }
     }
 
-    async fn try_import(&self, script: &Written, request: RequestId) -> anyhow::Result<Report> {
+    /// Sends the file if the node lacks it. Also returns when the node was asked to run it.
+    async fn begin_import(
+        &self,
+        script: &Written,
+        request: RequestId,
+    ) -> anyhow::Result<(Report, Instant)> {
         let etag = &script.md5;
         let init = json!({ "action": "init", "etag": etag });
-        let mut report = self.ask("import", &init, request).await?;
-        if let Some(url) = &report.upload_url {
-            self.upload(url, script).await?;
-            let filename = &report.filename;
-            let ingest = json!({ "action": "ingest", "etag": etag, "filename": filename });
-            report = self.ask("import", &ingest, request).await?;
-        }
+        let asked = Instant::now();
+        let report = self.ask("import", &init, request).await?;
+        let Some(url) = &report.upload_url else {
+            return Ok((report, asked));
+        };
+        self.upload(url, script).await?;
+        let ingest = json!({ "action": "ingest", "etag": etag, "filename": report.filename });
+        let asked = Instant::now();
+        Ok((self.ask("import", &ingest, request).await?, asked))
+    }
+
+    async fn end_of_import(
+        &self,
+        mut report: Report,
+        request: RequestId,
+    ) -> anyhow::Result<Report> {
         let bar = spinner("running");
         while report.status == Some(Status::Active) {
             let poll = json!({ "action": "poll", "current_bookmark": report.at_bookmark });
@@ -153,19 +173,14 @@ impl Remote {
     async fn upload(&self, url: &str, script: &Written) -> anyhow::Result<()> {
         let bar = bytes_bar("sending", script.bytes);
         let body = FileBody::new(script.file.path(), script.bytes, bar.clone())?;
-        let sent = self
-            .http
-            .put(url)
-            .timeout(UPLOAD_MAX)
-            .body(Body::wrap(body))
-            .send()
-            .await;
-        bar.finish_and_clear();
-        let answer = sent.context("send the file")?;
-        if !answer.status().is_success() {
-            bail!("the node refuses the file: {}", told(answer).await);
-        }
-        Ok(())
+        let sending = async {
+            let answer = self.http.put(url).body(Body::wrap(body)).send().await?;
+            if !answer.status().is_success() {
+                bail!("the node refuses it: {}", told(answer).await);
+            }
+            Ok(())
+        };
+        while_moving(&bar, sending).await.context("send the file")
     }
 
     /// Writes the database into a file, as SQL of one state.
@@ -196,16 +211,17 @@ impl Remote {
                     .unwrap_or_else(|| "the export has no link".to_owned())
             );
         };
-        let mut answer = self
-            .http
-            .get(link)
-            .send()
-            .await
-            .context("fetch the export")?;
+        let bar = bytes_bar("receiving", 0);
+        while_moving(&bar, self.download(link, into, &bar)).await
+    }
+
+    async fn download(&self, link: &str, into: &Path, bar: &ProgressBar) -> anyhow::Result<()> {
+        let answer = self.http.get(link).send().await;
+        let mut answer = answer.context("fetch the export")?;
         if !answer.status().is_success() {
             bail!("the node refuses the export: {}", told(answer).await);
         }
-        let bar = bytes_bar("receiving", answer.content_length().unwrap_or_default());
+        bar.set_length(answer.content_length().unwrap_or_default());
         let mut file = tokio::fs::File::create(into)
             .await
             .context("write the export")?;
@@ -213,9 +229,7 @@ impl Remote {
             file.write_all(&piece).await.context("write the export")?;
             bar.inc(piece.len() as u64);
         }
-        file.flush().await.context("write the export")?;
-        bar.finish_and_clear();
-        Ok(())
+        file.flush().await.context("write the export")
     }
 
     /// Asks until somebody answers who can. All of these questions may be asked again.
@@ -277,6 +291,7 @@ impl Remote {
             .extend(segments)
             .extend([self.database.as_str(), action]);
         let mut asked = self.http.request(Method::POST, url).body(body.to_string());
+        asked = asked.timeout(ANSWER_WAIT);
         asked = asked.header("content-type", "application/json");
         asked = asked.header(REQUEST_ID, request.to_string());
         Ok(match &self.token {
@@ -284,6 +299,28 @@ impl Remote {
             None => asked,
         })
     }
+}
+
+/// Waits for a transfer for as long as it moves its bar.
+async fn while_moving(
+    bar: &ProgressBar,
+    transfer: impl Future<Output = anyhow::Result<()>>,
+) -> anyhow::Result<()> {
+    let mut transfer = pin!(transfer);
+    let ended = loop {
+        let before = bar.position();
+        match timeout(ANSWER_WAIT, &mut transfer).await {
+            Ok(ended) => break ended,
+            Err(_) if bar.position() > before => {}
+            Err(_) => {
+                break Err(anyhow!(
+                    "the file stood still for {ANSWER_WAIT:?} at byte {before}"
+                ));
+            }
+        }
+    };
+    bar.finish_and_clear();
+    ended
 }
 
 /// What a node says that refuses.
@@ -357,3 +394,6 @@ impl HttpBody for FileBody {
         SizeHint::with_exact(self.left)
     }
 }
+
+#[cfg(test)]
+mod tests;
