@@ -10,10 +10,12 @@ use openraft::async_runtime::WatchReceiver;
 use openraft::errors::{Fatal, InitializeError, LinearizableReadError, RaftError};
 use openraft::metrics::RaftServerMetrics;
 use openraft::type_config::alias::WatchReceiverOf;
-use openraft::{Instant as _, Raft, RaftLogReader, RaftMetrics, ReadPolicy, ServerState};
+use openraft::{
+    Instant as _, Raft, RaftLogReader, RaftMetrics, RaftState, ReadPolicy, ServerState,
+};
 use tidemark_protocol::{Incarnation, NodeId, Term};
 use tokio::runtime::Handle;
-use tokio::sync::{Mutex, watch};
+use tokio::sync::{Mutex, oneshot, watch};
 use tokio::task::JoinHandle;
 use tokio::time::{Instant, sleep_until, timeout};
 use tokio_util::sync::CancellationToken;
@@ -323,7 +325,6 @@ impl Consensus {
     /// left that a majority answered last; as follower, since the leader's last sign of life. `None` if
     /// nobody leads.
     pub(crate) async fn quorum_seen_ago(&self) -> Option<Duration> {
-        let raft = &self.inner.raft;
         let metrics = self.inner.metrics();
         if metrics.state == ServerState::Leader {
             if metrics.membership_config.voter_ids().eq([metrics.id]) {
@@ -334,8 +335,8 @@ impl Consensus {
                 .map(|at| at.into_inner().elapsed());
         }
         metrics.current_leader?;
-        let seen = raft.with_raft_state(|state| state.vote_last_modified().map(|at| at.elapsed()));
-        seen.await.ok().flatten()
+        let seen = self.inner.in_state(|state| state.vote_last_modified());
+        Some(seen.await.ok()??.elapsed())
     }
 
     /// Returns when it is certain that this node led at a moment after the call, and that everything
@@ -506,7 +507,7 @@ impl Inner {
     async fn stand(&self, config: &ConsensusConfig) -> Result<(), ConsensusError> {
         let failed = |error| fatal(&self.failure, &error);
         let node = config.node.0;
-        let known = move |state: &openraft::RaftState<Cell>| {
+        let known = move |state: &RaftState<Cell>| {
             let membership = state.membership_state.effective().membership();
             let this = membership.get_node(&node).map(|member| member.incarnation);
             (this, membership.voter_ids().eq([node]))
@@ -529,8 +530,8 @@ impl Inner {
     /// Raft's snapshot is the machine's persist, with the file that says so.
     async fn persist(&self) -> Result<(), WaitError> {
         let index = |log_id: Option<LogId>| log_id.map(|log_id| LogIndex(log_id.index));
-        let metrics = self.metrics();
-        if index(metrics.snapshot) >= index(metrics.last_applied) {
+        let committed = self.in_state(|state| state.local_committed().copied());
+        if index(committed.await?) <= index(self.metrics().snapshot) {
             return Ok(());
         }
         let mut persists = self.persists.subscribe();
@@ -583,6 +584,18 @@ impl Inner {
             .fold(kept, std::cmp::min);
         let too_long = self.log.index_before(self.log_bytes_kept);
         had_by_all.max(too_long.map(|index| index.min(durable)))
+    }
+
+    /// What `look` finds in the core's state, which the metrics may lag behind. Unlike `with_raft_state`, this logs no error if
+    /// the caller has left meanwhile.
+    pub(super) async fn in_state<T: Send + 'static>(
+        &self,
+        look: impl FnOnce(&RaftState<Cell>) -> T + Send + 'static,
+    ) -> Result<T, WaitError> {
+        let (tell, found) = oneshot::channel();
+        let look = move |state: &RaftState<Cell>| drop(tell.send(look(state)));
+        self.raft.external_request(look).await.map_err(stopped)?;
+        found.await.map_err(|_closed| WaitError::Stopped)
     }
 
     /// A copy: the original is locked against the core task.

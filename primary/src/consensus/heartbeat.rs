@@ -42,15 +42,14 @@ impl Consensus {
 
     /// Returns true once all of it holds that the module's documentation lists; false if the core has to say.
     async fn follows(&self, vote: CellVote, before: Option<LogId>, since: InstantOf<Cell>) -> bool {
-        let raft = &self.inner.raft;
-        let promised = raft.with_raft_state(move |state| {
+        let promised = self.inner.in_state(move |state| {
             *state.vote_ref() == vote && state.vote_last_modified() >= Some(since)
         });
         if !matches!(promised.await, Ok(true)) {
             return false;
         }
         let on_disk = Some(FlushPoint::new(vote, before));
-        let mut flushed = raft.watch_log_progress();
+        let mut flushed = self.inner.raft.watch_log_progress();
         flushed.wait_until_ge(&on_disk).await.is_ok()
     }
 }

@@ -334,7 +334,7 @@ impl Consensus {
                 && effective.log_id() == state.membership_state.committed().log_id();
             (*effective.log_id(), membership, settled)
         };
-        let read = self.inner.raft.with_raft_state(read).await;
+        let read = self.inner.in_state(read).await;
         read.map_err(|_stopped| MembersError::Stopped)
     }
 
