@@ -16,5 +16,4 @@ mod terms;
 mod voters;
 mod wires;
 
-pub(super) use harness::transaction;
-pub(crate) use harness::{close_fence, depose, wait_until};
+pub(crate) use harness::{close_fence, depose, transaction, wait_until};

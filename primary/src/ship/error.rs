@@ -7,7 +7,7 @@ use tidemark_protocol::stream::StreamError;
 
 use super::image::HashesError;
 
-/// Time for the first message, and for any one message to leave: the largest, on a slow link.
+/// Time for the first message to come, and for a small one to leave.
 pub(super) const PATIENCE: Duration = Duration::from_secs(60);
 
 /// Why a session ended.

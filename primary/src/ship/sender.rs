@@ -4,19 +4,23 @@
 //! transactions at a time, is always packed, for bytes between regions are paid for. What comes in bulk, images and the
 //! transactions that a replica has missed, is packed as long as the link is found to take less than
 //! [`FAST_BYTES_PER_SECOND`].
+//!
+//! A large message is made on a SQL thread, which may take long. Heartbeats go on meanwhile: the replica would leave a silent
+//! source, and the message would be made again.
 
+use std::pin::{Pin, pin};
 use std::sync::Arc;
 use std::time::Duration;
 
-use axum::extract::ws::{Message, WebSocket};
+use axum::extract::ws::Message;
 use bytes::Bytes;
-use futures_util::SinkExt;
-use futures_util::stream::SplitSink;
+use futures_util::{Sink, SinkExt};
 use tidemark_engine::{Threads, on_thread};
 use tidemark_net::Packer;
+use tidemark_protocol::Term;
 use tidemark_protocol::stream::SourceMessage;
 use tokio::task::yield_now;
-use tokio::time::{Instant, timeout};
+use tokio::time::{Instant, Interval, MissedTickBehavior, interval, timeout};
 
 use super::error::{PATIENCE, SessionError};
 use crate::metrics::Metrics;
@@ -37,6 +41,10 @@ const BULK_BYTES: usize = 64 << 10;
 const LOOK_BYTES: usize = 1 << 20;
 /// What a link must take to get bulk unpacked: about what packing gives.
 const FAST_BYTES_PER_SECOND: f64 = 200e6;
+/// What the slowest link takes that a large message is to get through.
+const SLOWEST_BYTES_PER_SECOND: usize = 32 << 10;
+
+type Connection = Pin<Box<dyn Sink<Message, Error = axum::Error> + Send>>;
 
 /// How fast the link takes what is given to it.
 #[derive(Debug, Default)]
@@ -59,9 +67,47 @@ impl Pace {
     }
 }
 
+/// The heartbeats of one connection.
+pub(crate) struct Heartbeats {
+    term: Term,
+    /// What their stamps count from.
+    started: Instant,
+    turns: Interval,
+}
+
+impl Heartbeats {
+    pub(crate) fn new(term: Term, every: Duration) -> Self {
+        let mut turns = interval(every);
+        turns.set_missed_tick_behavior(MissedTickBehavior::Delay);
+        Self {
+            term,
+            started: Instant::now(),
+            turns,
+        }
+    }
+
+    /// Resolves when the next one is to be sent.
+    pub(crate) async fn due(&mut self) {
+        self.turns.tick().await;
+    }
+
+    /// How long ago the one with this stamp was sent. `None`: the stamp was never given.
+    pub(crate) fn age_of(&self, stamp: u64) -> Option<Duration> {
+        let sent = Duration::from_micros(stamp);
+        self.started.elapsed().checked_sub(sent)
+    }
+
+    fn message(&self) -> SourceMessage {
+        let stamp = u64::try_from(self.started.elapsed().as_micros()).unwrap_or(u64::MAX);
+        let term = self.term;
+        SourceMessage::Heartbeat { stamp, term }
+    }
+}
+
 /// The way out.
 pub(crate) struct Sender {
-    sink: SplitSink<WebSocket, Message>,
+    pub(crate) heartbeats: Heartbeats,
+    sink: Connection,
     /// Not there while a thread has it, or if the replica wants none.
     packer: Option<Packer>,
     pace: Pace,
@@ -74,13 +120,15 @@ pub(crate) struct Sender {
 impl Sender {
     /// With `packed` the other side understands [`SourceMessage::Packed`].
     pub(crate) fn new(
-        sink: SplitSink<WebSocket, Message>,
+        sink: Connection,
         packed: bool,
+        heartbeats: Heartbeats,
         threads: Arc<dyn Threads>,
         metrics: Arc<Metrics>,
     ) -> Result<Self, SessionError> {
         let packer = packed.then(Packer::new).transpose();
         Ok(Self {
+            heartbeats,
             sink,
             packer: packer.map_err(SessionError::Pack)?,
             pace: Pace::default(),
@@ -99,8 +147,7 @@ impl Sender {
     /// The same, but it may stay here until the next [`Self::flush`].
     pub(crate) async fn feed(&mut self, message: SourceMessage) -> Result<(), SessionError> {
         let bytes = weight(&message);
-        self.fed_bytes += bytes;
-        let bulk = self.fed_bytes >= BULK_BYTES;
+        let bulk = self.fed_bytes + bytes >= BULK_BYTES;
         let packer = self.packer.take_if(|_| !(bulk && self.pace.fast));
         let large = if packer.is_some() {
             LARGE_PACKED_BYTES
@@ -110,18 +157,19 @@ impl Sender {
         let (encoded, packer) = if bytes < large {
             encode(&message, packer)
         } else {
-            let made = on_thread(&*self.threads, move || encode(&message, packer)).await;
-            made.ok_or(SessionError::Thread)?
+            self.on_thread(move || encode(&message, packer)).await?
         };
         if packer.is_some() {
             self.packer = packer;
         }
         let encoded = encoded.map_err(SessionError::Pack)?;
+        // Only now: a heartbeat meanwhile has flushed what came before.
+        self.fed_bytes += bytes;
         let sent = encoded.len();
         self.metrics.sent_bytes.inc_by(sent as u64);
         let begun = Instant::now();
         let sending = self.sink.feed(Message::Binary(encoded));
-        finish(timeout(PATIENCE, sending).await)?;
+        in_time(self.fed_bytes, sending).await?;
         if bulk {
             self.pace.took(sent, begun.elapsed());
         }
@@ -131,10 +179,34 @@ impl Sender {
         Ok(())
     }
 
+    /// Has a SQL thread do `work`, and sends the heartbeats that become due meanwhile.
+    async fn on_thread<T: Send + 'static>(
+        &mut self,
+        work: impl FnOnce() -> T + Send + 'static,
+    ) -> Result<T, SessionError> {
+        let threads = Arc::clone(&self.threads);
+        let mut done = pin!(on_thread(&*threads, work));
+        loop {
+            tokio::select! {
+                done = &mut done => return done.ok_or(SessionError::Thread),
+                () = self.heartbeats.due() => self.send_heartbeat().await?,
+            }
+        }
+    }
+
+    /// Sends a heartbeat, which is never packed.
+    pub(crate) async fn send_heartbeat(&mut self) -> Result<(), SessionError> {
+        // By itself, so that its time counts for the pace.
+        self.flush().await?;
+        let encoded = self.heartbeats.message().encode();
+        self.metrics.sent_bytes.inc_by(encoded.len() as u64);
+        in_time(0, self.sink.send(Message::Binary(encoded))).await
+    }
+
     /// Waits until the connection has taken everything.
     pub(crate) async fn flush(&mut self) -> Result<(), SessionError> {
         let begun = Instant::now();
-        let flushed = finish(timeout(PATIENCE, self.sink.flush()).await);
+        let flushed = in_time(self.fed_bytes, self.sink.flush()).await;
         if self.fed_bytes >= BULK_BYTES {
             self.pace.took(0, begun.elapsed());
         }
@@ -182,15 +254,60 @@ fn pack(message: &Bytes, packer: &mut Packer) -> std::io::Result<Bytes> {
     Ok(packed.encode())
 }
 
-fn finish(
-    result: Result<Result<(), axum::Error>, tokio::time::error::Elapsed>,
+/// Waits for the connection, which may have so many bytes to take. One that stands still is ended sooner, by the server.
+async fn in_time(
+    bytes: usize,
+    taken: impl Future<Output = Result<(), axum::Error>>,
 ) -> Result<(), SessionError> {
-    match result {
-        Ok(Ok(())) => Ok(()),
-        Ok(Err(error)) => Err(SessionError::Connection(error.to_string())),
-        Err(_) => Err(SessionError::Silent {
-            what: "take a message",
-            limit: PATIENCE,
-        }),
+    let limit = PATIENCE + Duration::from_secs((bytes / SLOWEST_BYTES_PER_SECOND) as u64);
+    let what = "take a message";
+    let taken = timeout(limit, taken).await;
+    let taken = taken.map_err(|_| SessionError::Silent { what, limit })?;
+    taken.map_err(|error| SessionError::Connection(error.to_string()))
+}
+
+#[cfg(test)]
+mod tests {
+    use futures_util::sink;
+    use prometheus_client::registry::Registry;
+    use tokio::time::sleep;
+
+    use super::*;
+    use crate::consensus::transaction;
+
+    /// No time passes while a message is made.
+    struct AtOnce;
+
+    impl Threads for AtOnce {
+        fn run(&self, job: Box<dyn FnOnce() + Send>) {
+            job();
+        }
+    }
+
+    /// Sends 8 MiB over a link that takes so many bytes a second.
+    async fn send_at(bytes_per_second: usize) -> Result<(), SessionError> {
+        let link = sink::unfold((), move |(), message: Message| async move {
+            let seconds = message.into_data().len() / bytes_per_second;
+            sleep(Duration::from_secs(seconds as u64)).await;
+            Ok(())
+        });
+        let heartbeats = Heartbeats::new(Term(1), PATIENCE);
+        let threads = Arc::new(AtOnce);
+        let metrics = Arc::new(Metrics::new(&mut Registry::default()));
+        let mut sender = Sender::new(Box::pin(link), false, heartbeats, threads, metrics)?;
+        let (term, transaction) = (Term(1), transaction(1, 2048));
+        sender
+            .send(SourceMessage::Transaction { term, transaction })
+            .await
+    }
+
+    /// At stake: the replica would be sent the same transaction time after time, and get no later one.
+    #[tokio::test(start_paused = true)]
+    async fn a_large_message_has_the_time_that_a_slow_link_needs_and_no_more() {
+        let begun = Instant::now();
+        send_at(SLOWEST_BYTES_PER_SECOND).await.expect("it is sent");
+        assert!(begun.elapsed() > PATIENCE);
+        let late = send_at(SLOWEST_BYTES_PER_SECOND / 2).await;
+        assert!(matches!(late, Err(SessionError::Silent { .. })), "{late:?}");
     }
 }

@@ -14,6 +14,7 @@
 //! them to a question that it put before the image had ended.
 
 use std::collections::{HashMap, HashSet, VecDeque};
+use std::convert::Infallible;
 use std::future::Future;
 use std::pin::Pin;
 use std::sync::Arc;
@@ -29,14 +30,14 @@ use tidemark_protocol::stream::{
 };
 use tidemark_protocol::{DatabaseId, NodeId, Position, Region, Regions, Term};
 use tokio::sync::{mpsc, watch};
-use tokio::time::{Instant, MissedTickBehavior, interval, timeout};
+use tokio::time::timeout;
 use tokio_util::sync::CancellationToken;
 
 use super::error::{PATIENCE, SessionError};
 use super::followers::{Follower, Followers};
 use super::image::{self, HashesInProgress};
 use super::listed::Listed;
-use super::sender::Sender;
+use super::sender::{Heartbeats, Sender};
 use crate::consensus::Consensus;
 use crate::databases::Databases;
 use crate::environment::Environment;
@@ -51,8 +52,9 @@ const IMAGE_MESSAGES_AHEAD: usize = 4;
 const MESSAGES_AHEAD: usize = 64;
 /// Time for consensus to confirm the lease.
 const CONFIRM_WAIT: Duration = Duration::from_secs(1);
-/// Heartbeats without an echo after which the replica is taken for gone.
-const ECHOES_MISSED_MAX: u32 = 20;
+/// Heartbeats without a word from the replica after which it is taken for gone. Not only echoes count: one whose disk is busy
+/// reads nothing, and goes on asking.
+const UNANSWERED_MAX: u32 = 20;
 
 /// What all sessions of a node share.
 #[derive(Debug)]
@@ -93,9 +95,12 @@ pub(crate) async fn serve(context: Arc<ShipContext>, request: Request, socket: W
     let (messages, inbox) = mpsc::channel(MESSAGES_AHEAD);
     // Reading has a task of its own, so that a large send never keeps echoes from being read.
     let reading = tokio::spawn(read(stream, messages));
-    let result = Session::begin(&context, request, sink, inbox).await;
+    let result = Session::begin(&context, &request, sink, inbox).await;
     let (node, error) = match result {
-        Ok(session) => (Some(session.follower.node()), session.run().await),
+        Ok(session) => {
+            let node = session.follower.node();
+            (Some(node), session.run(request.admitted).await)
+        }
         Err(error) => (None, error),
     };
     reading.abort();
@@ -118,6 +123,10 @@ async fn read(
             Ok(Message::Text(_) | Message::Ping(_) | Message::Pong(_)) => Err(SessionError::Frame),
             Err(error) => Err(SessionError::Connection(error.to_string())),
         };
+        // Questions come all the time, also while a large message leaves. They must not block the replica's way out.
+        if matches!(result, Ok(FollowerMessage::Ask { .. })) && to.capacity() == 0 {
+            continue;
+        }
         let ended = result.is_err();
         if to.send(result).await.is_err() || ended {
             return;
@@ -144,7 +153,6 @@ enum Question {
 
 struct Session<'a> {
     context: &'a Arc<ShipContext>,
-    admitted: Admitted,
     sender: Sender,
     inbox: mpsc::Receiver<Result<FollowerMessage, SessionError>>,
     follower: Arc<Follower>,
@@ -162,16 +170,14 @@ struct Session<'a> {
     question: Option<Question>,
     /// The voters that the replica was told of, if it wants to know.
     told: Option<Vec<(NodeId, String)>>,
-    /// Heartbeats sent since the last echo.
-    unechoed: u32,
-    /// What the stamps of heartbeats count from.
-    started: Instant,
+    /// Heartbeats sent since the replica's last message.
+    unanswered: u32,
 }
 
 impl<'a> Session<'a> {
     async fn begin(
         context: &'a Arc<ShipContext>,
-        request: Request,
+        request: &Request,
         sink: SplitSink<WebSocket, Message>,
         mut inbox: mpsc::Receiver<Result<FollowerMessage, SessionError>>,
     ) -> Result<Self, SessionError> {
@@ -199,12 +205,12 @@ impl<'a> Session<'a> {
         tracing::info!(replica = %node, %region, packed = request.packed, "replica connected");
         let threads = Arc::clone(&context.environment.threads);
         let metrics = Arc::clone(&context.metrics);
+        let heartbeats = Heartbeats::new(term, context.heartbeat);
         let mut session = Self {
             context,
-            admitted: request.admitted,
-            sender: Sender::new(sink, request.packed, threads, metrics)?,
+            sender: Sender::new(Box::pin(sink), request.packed, heartbeats, threads, metrics)?,
             inbox,
-            follower: context.followers.connect(node, region, request.url),
+            follower: context.followers.connect(node, region, request.url.clone()),
             term,
             sent: HashMap::new(),
             hashes: HashesInProgress::default(),
@@ -214,8 +220,7 @@ impl<'a> Session<'a> {
             asked: None,
             question: None,
             told: request.told_voters.then(Vec::new),
-            unechoed: 0,
-            started: Instant::now(),
+            unanswered: 0,
         };
         let heartbeat_ms = u32::try_from(context.heartbeat.as_millis()).unwrap_or(u32::MAX);
         session
@@ -230,47 +235,41 @@ impl<'a> Session<'a> {
         Ok(session)
     }
 
-    async fn run(mut self) -> SessionError {
-        self.context.metrics.followers.inc();
-        let error = match self.work().await {
-            Ok(never) => never,
-            Err(error) => error,
+    async fn run(mut self, mut admitted: Admitted) -> SessionError {
+        let (context, term) = (self.context, self.term);
+        let mut serving = context.serving.clone();
+        context.metrics.followers.inc();
+        // Also in the middle of a message: heartbeats must not go on for a term that is over.
+        let error = tokio::select! {
+            biased;
+            () = context.stop.cancelled() => SessionError::SteppedDown,
+            _ = serving.wait_for(|serving| *serving != Some(term)) => SessionError::SteppedDown,
+            () = admitted.expelled() => SessionError::Expelled,
+            Err(error) = self.work() => error,
         };
-        self.context.metrics.followers.dec();
+        context.metrics.followers.dec();
         self.sender.close().await;
         error
     }
 
-    async fn work(&mut self) -> Result<SessionError, SessionError> {
-        let started = self.started;
+    async fn work(&mut self) -> Result<Infallible, SessionError> {
         let follower = Arc::clone(&self.follower);
-        let mut serving = self.context.serving.clone();
-        let mut heartbeat = interval(self.context.heartbeat);
-        heartbeat.set_missed_tick_behavior(MissedTickBehavior::Delay);
         loop {
             tokio::select! {
-                () = self.context.stop.cancelled() => return Ok(SessionError::SteppedDown),
-                () = self.admitted.expelled() => return Ok(SessionError::Expelled),
                 message = self.inbox.recv() => {
                     self.on_message(message.ok_or(SessionError::Closed)??).await?;
                 }
                 piece = next_piece(&mut self.image) => self.on_image_piece(piece).await?,
                 () = follower.news() => {}
                 leads = confirmed(&mut self.question) => self.on_confirmed(leads),
-                _ = heartbeat.tick() => {
-                    let stamp = u64::try_from(started.elapsed().as_micros()).unwrap_or(u64::MAX);
-                    self.sender.send(SourceMessage::Heartbeat { stamp, term: self.term }).await?;
+                () = self.sender.heartbeats.due() => {
+                    self.sender.send_heartbeat().await?;
                     self.tell_voters().await?;
                     // Counted, not timed: while a large message leaves, none is sent and none missed.
-                    self.unechoed += 1;
-                    if self.unechoed > ECHOES_MISSED_MAX {
-                        let limit = self.context.heartbeat * ECHOES_MISSED_MAX;
-                        return Err(SessionError::Silent { what: "echo a heartbeat", limit });
-                    }
-                }
-                changed = serving.changed() => {
-                    if changed.is_err() || *serving.borrow_and_update() != Some(self.term) {
-                        return Ok(SessionError::SteppedDown);
+                    self.unanswered += 1;
+                    if self.unanswered > UNANSWERED_MAX {
+                        let limit = self.context.heartbeat * UNANSWERED_MAX;
+                        return Err(SessionError::Silent { what: "say anything", limit });
                     }
                 }
             }
@@ -344,6 +343,7 @@ impl<'a> Session<'a> {
     }
 
     async fn on_message(&mut self, message: FollowerMessage) -> Result<(), SessionError> {
+        self.unanswered = 0;
         match message {
             FollowerMessage::Hello { .. } => {}
             FollowerMessage::Follow { database, position } => {
@@ -373,10 +373,7 @@ impl<'a> Session<'a> {
             }
             FollowerMessage::Ask { stamp } => self.asked = Some(stamp),
             FollowerMessage::Echo { stamp } => {
-                self.unechoed = 0;
-                let sent = Duration::from_micros(stamp);
-                // A stamp that was never given says nothing.
-                if let Some(round_trip) = self.started.elapsed().checked_sub(sent) {
+                if let Some(round_trip) = self.sender.heartbeats.age_of(stamp) {
                     self.follower.echoed(round_trip);
                 }
             }

@@ -1,4 +1,4 @@
-//! What the stream promises to a replica that asks whether it has everything.
+//! What the stream promises to a replica.
 
 use std::future::IntoFuture;
 use std::net::SocketAddr;
@@ -83,35 +83,42 @@ impl Follower {
         .await;
     }
 
-    /// What comes, up to what is `last`. Signs of life are left out.
+    /// The next message. A heartbeat is echoed.
+    async fn next(&mut self) -> SourceMessage {
+        let bytes = loop {
+            if let Message::Binary(bytes) = self.socket.next().await.unwrap().unwrap() {
+                break bytes;
+            }
+        };
+        self.received += bytes.len();
+        let mut message = SourceMessage::decode(&bytes).unwrap();
+        if let SourceMessage::Packed {
+            message_bytes,
+            packed,
+        } = &message
+        {
+            let bytes = *message_bytes as usize;
+            let unpacked = self.unpacker.unpack(packed, bytes).unwrap();
+            assert_eq!(unpacked.len(), bytes);
+            message = SourceMessage::decode(&unpacked.into()).unwrap();
+        }
+        if let SourceMessage::Heartbeat { stamp, .. } = message {
+            self.say(FollowerMessage::Echo { stamp }).await;
+        }
+        message
+    }
+
+    /// What comes, up to what is `last`. Heartbeats are left out.
     async fn until(&mut self, last: impl Fn(&SourceMessage) -> bool) -> Vec<SourceMessage> {
         let mut messages = Vec::new();
         let all = async {
             while !messages.last().is_some_and(&last) {
-                let Message::Binary(bytes) = self.socket.next().await.unwrap().unwrap() else {
-                    continue;
-                };
-                self.received += bytes.len();
-                let mut message = SourceMessage::decode(&bytes).unwrap();
-                if let SourceMessage::Packed {
-                    message_bytes,
-                    packed,
-                } = &message
-                {
-                    let bytes = *message_bytes as usize;
-                    let unpacked = self.unpacker.unpack(packed, bytes).unwrap();
-                    assert_eq!(unpacked.len(), bytes);
-                    message = SourceMessage::decode(&unpacked.into()).unwrap();
-                }
-                if let SourceMessage::Heartbeat { stamp, .. } = message {
-                    self.say(FollowerMessage::Echo { stamp }).await;
-                } else {
-                    messages.push(message);
-                }
+                messages.push(self.next().await);
             }
         };
         let all = tokio::time::timeout(PATIENCE, all).await;
         all.expect("not within 20 s");
+        messages.retain(|message| !is_heartbeat(message));
         messages
     }
 
@@ -131,6 +138,10 @@ async fn serve(primary: &Arc<Primary>) -> (SocketAddr, JoinHandle<std::io::Resul
     let address = listener.local_addr().unwrap();
     let server = axum::serve(listener, primary.routes()).into_future();
     (address, tokio::spawn(server))
+}
+
+fn is_heartbeat(message: &SourceMessage) -> bool {
+    matches!(message, SourceMessage::Heartbeat { .. })
 }
 
 fn transactions(messages: &[SourceMessage], of: DatabaseId) -> usize {
@@ -232,6 +243,41 @@ async fn packed_stream_says_the_same_in_fewer_bytes() {
     drop(told);
     server.abort();
     primary.stop().await;
+}
+
+/// At stake: a replica leaves a source that is silent, and the message would be made again, time after time.
+#[test]
+fn heartbeats_go_on_while_a_large_transaction_waits_for_a_thread() {
+    const THREADS: usize = 8;
+    let mut runtime = tokio::runtime::Builder::new_multi_thread();
+    let runtime = runtime.enable_all().max_blocking_threads(THREADS);
+    runtime.build().unwrap().block_on(async {
+        let directory = tempfile::tempdir().unwrap();
+        let primary = start(directory.path()).await;
+        let database = create(&primary, "shop").await;
+        let write = async |sql: &str| run(&primary, request(database, sql, &[])).await.unwrap();
+        let position = Some(write("CREATE TABLE t(v)").await.bookmark.claimed());
+        write(&format!("INSERT INTO t VALUES (zeroblob({ROW_BYTES}))")).await;
+        let (address, server) = serve(&primary).await;
+        let mut follower = Follower::connect(address, 9, "").await;
+
+        let busy = [(); THREADS].map(|()| {
+            let (held, released) = std::sync::mpsc::channel::<()>();
+            tokio::task::spawn_blocking(move || released.recv());
+            held
+        });
+        let follow = FollowerMessage::Follow { database, position };
+        follower.say(follow).await;
+        for _ in 0..4 {
+            let before = follower.until(is_heartbeat).await;
+            assert_eq!(transactions(&before, database), 0);
+        }
+        drop(busy);
+        assert_eq!(transactions(&follower.ask(1).await, database), 1);
+
+        server.abort();
+        primary.stop().await;
+    });
 }
 
 /// At stake: a proxy that keeps connections alive by pings must not end them; but what only looks like a ping may be a

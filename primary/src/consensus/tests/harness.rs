@@ -27,7 +27,7 @@ use crate::consensus::*;
 pub(super) const DEADLINE: Duration = Duration::from_secs(20);
 
 /// A transaction from `seq` to the next, of `pages` pages.
-pub(in crate::consensus) fn transaction(seq: u64, pages: u32) -> Transaction {
+pub(crate) fn transaction(seq: u64, pages: u32) -> Transaction {
     let mut builder = TransactionBuilder::new();
     for page in 1..=pages {
         let byte = u8::try_from((seq + u64::from(page)) % 251).unwrap();
