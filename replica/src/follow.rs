@@ -17,6 +17,7 @@ mod dial;
 mod search;
 
 use std::convert::Infallible;
+use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -25,6 +26,7 @@ use futures_util::{SinkExt, StreamExt};
 use tidemark_protocol::stream::{self, SourceMessage};
 use tidemark_protocol::{DatabaseId, PAGE_SIZE, Term};
 use tokio::sync::{OwnedSemaphorePermit, watch};
+use tokio::time::timeout;
 use tokio_tungstenite::WebSocketStream;
 use tokio_tungstenite::tungstenite::{self, Message};
 use tokio_util::sync::CancellationToken;
@@ -74,6 +76,33 @@ struct Silence {
     max: Duration,
 }
 
+impl Silence {
+    /// Waits for a message as long as bytes come, and tells `quiet` while none do.
+    async fn wait(
+        self,
+        read: &Progress,
+        quiet: &watch::Sender<bool>,
+        message: impl Future<Output = Result<SourceMessage, Lost>>,
+    ) -> Result<SourceMessage, Lost> {
+        let mut message = pin!(message);
+        loop {
+            if let Ok(message) = read.wait(self.doubtful, &mut message).await {
+                return message;
+            }
+            quiet.send_replace(true);
+            let before = read.moved();
+            let heard = timeout(self.max - self.doubtful, &mut message).await;
+            if heard.is_err() && read.moved() == before {
+                return Err(Lost::Silent { silence: self.max });
+            }
+            quiet.send_replace(false);
+            if let Ok(message) = heard {
+                return message;
+            }
+        }
+    }
+}
+
 impl Follower {
     pub(crate) fn new(core: Arc<Core>, environment: Environment) -> Self {
         Self {
@@ -93,7 +122,7 @@ impl Follower {
 
     async fn follow_for_ever(&mut self) -> Infallible {
         let mut backoff = Backoff::new(self.core.config.backoff_min);
-        let mut source = self.search(Duration::ZERO, &mut backoff).await;
+        let mut source = self.search(Duration::ZERO, None, &mut backoff).await;
         loop {
             let url = source.source.url.clone();
             source = match self.connection(source, &mut backoff).await {
@@ -107,7 +136,7 @@ impl Follower {
                 }
                 Ended::Lost(lost) => {
                     let pause = self.note(&url, &lost, &mut backoff);
-                    self.search(pause, &mut backoff).await
+                    self.search(pause, None, &mut backoff).await
                 }
             };
         }
@@ -159,7 +188,7 @@ impl Follower {
     }
 
     /// Looks for another source whenever this one is quiet: by the time that it may be given up, a successor has
-    /// long been elected.
+    /// long been elected. It is not its own successor: a new stream would begin anew what is on its way.
     async fn successor(&self, source: &Source, mut quiet: watch::Receiver<bool>) -> Welcomed {
         let sources = &self.core.sources;
         loop {
@@ -170,7 +199,7 @@ impl Follower {
             sources.miss(source);
             let mut backoff = Backoff::new(self.core.config.backoff_min);
             tokio::select! {
-                successor = self.search(Duration::ZERO, &mut backoff) => return successor,
+                successor = self.search(Duration::ZERO, Some(source), &mut backoff) => return successor,
                 _ = quiet.wait_for(|quiet| !*quiet) => sources.follow(source),
             }
         }
@@ -195,19 +224,10 @@ impl Follower {
         let mut yielded_at = 0;
         loop {
             // The time that a full queue takes does not count as silence, nor does a large message.
-            let mut heard = read.wait(silence.doubtful, receive(&mut stream)).await;
-            if heard.is_err() {
-                quiet.send_replace(true);
-                let rest = silence.max - silence.doubtful;
-                heard = read.wait(rest, receive(&mut stream)).await;
-                quiet.send_replace(heard.is_err());
-            }
-            let received = match heard {
-                Ok(Ok(message)) => self.dispatch(message, &mut inlet, outbox, backoff).await,
-                Ok(Err(lost)) => Err(lost),
-                Err(_) => Err(Lost::Silent {
-                    silence: silence.max,
-                }),
+            let message = silence.wait(&read, &quiet, receive(&mut stream)).await;
+            let received = match message {
+                Ok(message) => self.dispatch(message, &mut inlet, outbox, backoff).await,
+                Err(lost) => Err(lost),
             };
             if let Err(lost) = received {
                 return lost;

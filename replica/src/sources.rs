@@ -77,7 +77,7 @@ impl Source {
     }
 
     /// Whether both are known to be one node, perhaps by two addresses.
-    fn is(&self, other: &Self) -> bool {
+    pub(crate) fn is(&self, other: &Self) -> bool {
         self.upstream == other.upstream || (self.node.is_some() && self.node == other.node)
     }
 }

@@ -17,6 +17,7 @@ use super::dial::{Welcomed, dial};
 use crate::backoff::Backoff;
 use crate::config::SUCCESSOR_WAIT;
 use crate::lost::Lost;
+use crate::sources::Source;
 
 /// Time for one node to let this one in before the next is tried as well.
 const ALONE_WAIT: Duration = Duration::from_millis(400);
@@ -28,12 +29,17 @@ const SEARCH_PAUSE_MAX: Duration = Duration::from_millis(300);
 const SUCCESSOR_PAUSE_MAX: Duration = Duration::from_millis(100);
 
 impl Follower {
-    /// Looks until a node lets this one in. Begins after `pause`.
-    pub(super) async fn search(&self, mut pause: Duration, backoff: &mut Backoff) -> Welcomed {
+    /// Looks until a node lets this one in. Begins after `pause`, and leaves out `but`.
+    pub(super) async fn search(
+        &self,
+        mut pause: Duration,
+        but: Option<&Source>,
+        backoff: &mut Backoff,
+    ) -> Welcomed {
         let core = &self.core;
         let connector = &*self.environment.connector;
         let mut tried = FuturesUnordered::new();
-        let mut busy = Vec::new();
+        let mut busy: Vec<_> = but.iter().map(|but| but.upstream.clone()).collect();
         let mut told = None;
         let mut due = pin!(sleep(pause));
         loop {
@@ -51,12 +57,15 @@ impl Follower {
                 }
                 Some((source, outcome)) = tried.next() => {
                     let lost = match outcome {
+                        // By another of its addresses, which stays busy.
+                        Ok(welcomed) if but.is_some_and(|but| but.node == Some(welcomed.node)) => continue,
                         Ok(welcomed) => return welcomed,
                         Err(lost) => lost,
                     };
                     busy.retain(|upstream| *upstream != source.upstream);
                     pause = self.note(&source.url, &lost, backoff);
                     told = lost.leader().and_then(|leader| core.sources.way_to(leader, &source));
+                    told.take_if(|told| but.is_some_and(|but| but.is(told)));
                 }
             }
             due.as_mut().reset(Instant::now() + pause);

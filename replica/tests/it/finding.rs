@@ -7,7 +7,7 @@ use tidemark_replica::CONNECT_WAIT;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpListener;
 
-use crate::world::{DB, World};
+use crate::world::{DB, SILENCE_SLACK, World};
 
 /// A voter that leads nothing and says who does. Returns its base URL.
 async fn follower(leader: &str) -> String {
@@ -76,4 +76,23 @@ async fn node_that_takes_connections_and_says_nothing_is_not_waited_for() {
     let took = begun.elapsed();
     assert!(took < CONNECT_WAIT - Duration::from_secs(1), "{took:?}");
     assert_eq!(world.node().upstream(), Some(leader));
+}
+
+/// At stake: a new stream begins anew whatever was on its way, and a large transaction might never arrive.
+#[tokio::test(flavor = "multi_thread")]
+async fn quiet_source_is_not_its_own_successor() {
+    let mut world = World::without_replica().await;
+    let leader = world.source.url();
+    let alias = leader.replace("127.0.0.1", "localhost");
+    world.upstreams = vec![leader.clone(), follower(&leader).await, alias];
+    world.source.state().beating = false;
+    let begun = Instant::now();
+    world.start().await;
+    world
+        .eventually("the stream is given up", async || {
+            world.metric("tidemark_replica_disconnects_total{reason=\"silent\"}") > 0
+        })
+        .await;
+    let took = begun.elapsed();
+    assert!(took > SILENCE_SLACK, "given up after {took:?}");
 }

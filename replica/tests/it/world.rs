@@ -21,6 +21,8 @@ use crate::source::{SECRET, Source};
 
 /// Long enough for a slow machine; nothing that works takes as long.
 pub const PATIENCE: Duration = Duration::from_secs(15);
+/// Silence that the replica bears besides three heartbeats.
+pub const SILENCE_SLACK: Duration = Duration::from_millis(1500);
 /// The database most tests use.
 pub const DB: DatabaseId = DatabaseId::from_bytes([0xd1; 16]);
 
@@ -94,7 +96,7 @@ impl World {
         // Smaller than some transactions: back-pressure is at work in every test.
         config.queue_bytes_max = 256 << 10;
         config.idle_wait = self.idle_wait;
-        config.silence_slack = Duration::from_millis(1500);
+        config.silence_slack = SILENCE_SLACK;
         let environment = Environment {
             threads: Arc::new(SpawnedThreads),
             random: Arc::new(Counter(AtomicU64::new(1))),
