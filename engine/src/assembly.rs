@@ -3,9 +3,13 @@
 //! The peer is told the hash of each old page, and sends the pages that differ, in ascending order. The pages between
 //! them are copied from the old file. None is trusted: each is hashed again when it is copied, and the whole must give
 //! the checksum of the target. The old file never changes.
+//!
+//! The old pages are copied last, when the peer has sent everything. That may take minutes, and a peer gives up on a receiver that
+//! takes nothing for so long.
 
 use std::error::Error;
 use std::fmt::Debug;
+use std::ops::Range;
 use std::path::Path;
 use std::sync::Arc;
 
@@ -59,6 +63,20 @@ impl OldPages {
     pub fn hashes(&self) -> &Arc<Vec<u64>> {
         &self.hashes
     }
+
+    /// Reads a page, which must be as the peer was told.
+    fn read(&mut self, number: PageNo, into: &mut [u8; PAGE_SIZE]) -> Result<(), AssemblyError> {
+        let PageNo(page) = number;
+        let hash = self.hashes.get(page as usize - 1);
+        let (Some(source), Some(hash)) = (&mut self.source, hash) else {
+            return Err(AssemblyError::Missing { page });
+        };
+        source.read(number, into).map_err(AssemblyError::Old)?;
+        if page_hash(number, into) != *hash {
+            return Err(AssemblyError::Changed { page });
+        }
+        Ok(())
+    }
 }
 
 /// No file came of an image.
@@ -94,10 +112,11 @@ pub struct Assembly {
     old: OldPages,
     rebuild: Rebuild,
     page_count: u32,
-    /// All pages before this one are in the new file.
+    /// The peer has sent what it has to send before this page.
     next: u32,
+    /// What it has left out of those.
+    left_out: Vec<Range<u32>>,
     received: u64,
-    kept: u64,
 }
 
 /// The peer's state in a file of its own, verified and durable.
@@ -127,8 +146,8 @@ impl Assembly {
             rebuild: Rebuild::begin(directory, database, target, page_count)?,
             page_count,
             next: 1,
+            left_out: Vec::new(),
             received: 0,
-            kept: 0,
         })
     }
 
@@ -142,7 +161,9 @@ impl Assembly {
         if !(next..=self.page_count).contains(&page) {
             return Err(AssemblyError::Order { page, next });
         }
-        self.keep_before(page)?;
+        if page > next {
+            self.left_out.push(next..page);
+        }
         self.rebuild.write(PageNo(page), image)?;
         self.next = page + 1;
         self.received += 1;
@@ -150,34 +171,22 @@ impl Assembly {
     }
 
     /// Completes the file once all pages that differ have come, and releases the old one.
-    pub fn finish(mut self) -> Result<Assembled, AssemblyError> {
-        self.keep_before(self.page_count + 1)?;
-        drop(self.old);
-        Ok(Assembled {
-            prepared: self.rebuild.prepare()?,
-            received: self.received,
-            kept: self.kept,
-        })
-    }
-
-    /// Copies the old pages from `next` up to but without `end`.
-    fn keep_before(&mut self, end: u32) -> Result<(), AssemblyError> {
+    pub fn finish(self) -> Result<Assembled, AssemblyError> {
+        let (mut old, mut rebuild) = (self.old, self.rebuild);
+        let left_out = self.left_out.into_iter().flatten();
+        let left_out = left_out.chain(self.next..=self.page_count).map(PageNo);
         let mut image = [0; PAGE_SIZE];
-        for page in (self.next..end).filter(|page| *page != LOCK_PAGE.0) {
-            let hash = self.old.hashes.get(page as usize - 1);
-            let (Some(source), Some(hash)) = (&mut self.old.source, hash) else {
-                return Err(AssemblyError::Missing { page });
-            };
-            let number = PageNo(page);
-            source
-                .read(number, &mut image)
-                .map_err(AssemblyError::Old)?;
-            if page_hash(number, &image) != *hash {
-                return Err(AssemblyError::Changed { page });
-            }
-            self.rebuild.write(number, &image)?;
-            self.kept += 1;
+        let mut kept = 0;
+        for page in left_out.filter(|page| *page != LOCK_PAGE) {
+            old.read(page, &mut image)?;
+            rebuild.write(page, &image)?;
+            kept += 1;
         }
-        Ok(())
+        drop(old);
+        Ok(Assembled {
+            prepared: rebuild.prepare()?,
+            received: self.received,
+            kept,
+        })
     }
 }

@@ -1,6 +1,11 @@
 //! A copy made anew from the pages of another.
 
-use tidemark_engine::{Database, Options, Rebuild, RebuildError};
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
+
+use tidemark_engine::{
+    Assembly, Database, OldPages, Options, PageError, PageSource, Rebuild, RebuildError, Snapshot,
+};
 use tidemark_protocol::{PAGE_SIZE, PageNo, StateChecksum};
 
 use crate::support::{Node, id, statement};
@@ -140,4 +145,38 @@ fn a_damaged_copy_still_tells_its_pages() {
     let mut image = [0; PAGE_SIZE];
     copy.owner.page(PageNo(4), &mut image).unwrap();
     assert_eq!(image[..], bytes[3 * PAGE_SIZE..4 * PAGE_SIZE]);
+}
+
+/// Counts the pages that are read.
+#[derive(Debug)]
+struct Counted(Snapshot, Arc<AtomicU64>);
+
+impl PageSource for Counted {
+    fn read(&mut self, page: PageNo, into: &mut [u8; PAGE_SIZE]) -> Result<(), PageError> {
+        self.1.fetch_add(1, Ordering::Relaxed);
+        self.0.read(page, into)
+    }
+}
+
+/// At stake: the peer gives up while gigabytes are copied, and each try begins with the same copy.
+#[test]
+fn old_pages_are_copied_when_the_peer_has_sent_everything() {
+    let source = filled();
+    let [mut sent, old] = [(); 2].map(|()| source.database.snapshot().unwrap());
+    let (target, count) = (sent.position(), sent.page_count());
+    let read = Arc::new(AtomicU64::new(0));
+    let old = OldPages::new(Counted(old, Arc::clone(&read)), sent.hashes().unwrap());
+    let directory = tempfile::tempdir().unwrap();
+    let mut assembly = Assembly::begin(id(), directory.path(), old, target, count).unwrap();
+    let mut image = [0; PAGE_SIZE];
+    for page in [2, 3, count - 1].map(PageNo) {
+        sent.page(page, &mut image).unwrap();
+        assembly.receive(page, &image).unwrap();
+    }
+    assert_eq!(read.load(Ordering::Relaxed), 0);
+    let assembled = assembly.finish().unwrap();
+    let others = u64::from(count) - 3;
+    assert_eq!((assembled.received, assembled.kept), (3, others));
+    assert_eq!(read.load(Ordering::Relaxed), others);
+    assert_eq!(assembled.prepared.position(), target);
 }
