@@ -82,12 +82,17 @@ impl Archive {
         let _ = timeout(BEHIND_WAIT, line.caught_up()).await;
         let source = Arc::clone(line.database());
         let (directory, root) = (self.directory(database), self.root.clone());
+        let common = Arc::clone(&self.common);
         let begun = self.on_thread(move || {
             // Packed it takes less.
             room::check(&root, source.file_size()).map_err(HistoryError::Large)?;
             let pinned = source.snapshot()?;
             if !pinned.position().reached(&base) {
                 // What is between is on its way to the files: a later transaction finds it there.
+                return Err(HistoryError::Busy);
+            }
+            if common.imaging().contains(&(database, pinned.position())) {
+                // Both would write one file.
                 return Err(HistoryError::Busy);
             }
             let marker = mark(&directory, base)?;
@@ -140,7 +145,8 @@ impl Archive {
         let directory = self.directory(database);
         let common = Arc::clone(&self.common);
         let clock = Arc::clone(&self.environment.clock);
-        common.imaging().insert(database);
+        let state = (database, of.position());
+        common.imaging().push(state);
         move || {
             let _held = permit;
             let header = ImageHeader {
@@ -157,8 +163,7 @@ impl Archive {
             };
             let written = image::write(&directory, &header, PAGES, page).and_then(|path| {
                 common.is_on_disk(&path);
-                let removed = std::fs::remove_file(&marker);
-                removed.map_err(|source| HistoryError::from(io("remove", &marker, source)))
+                Ok(unmark(&marker)?)
             });
             if let Err(error) = written {
                 tracing::error!(%database, %error, "no image for the history of a database");
@@ -166,7 +171,7 @@ impl Archive {
                 common.missed(database, clock.unix_ms());
             }
             drop(line);
-            common.imaging().remove(&database);
+            common.imaging().retain(|other| *other != state);
             common.imaged.notify_waiters();
         }
     }
@@ -192,17 +197,25 @@ pub(super) fn look(
     })
 }
 
-/// Leaves a durable marker for the history that begins at `base`. Those of earlier tries go: nothing will complete them.
+/// Leaves a durable marker for the history that begins at `base`. Those of earlier tries go: their histories have ended.
 fn mark(directory: &Path, base: Position) -> Result<PathBuf, ArchiveError> {
     std::fs::create_dir_all(directory).map_err(|error| io("create", directory, error))?;
     let marker = directory.join(format!("{}.{IMAGELESS}", base.seq));
     let made = File::create(&marker).and_then(|file| file.sync_all());
     made.map_err(|error| io("create", &marker, error))?;
     for old in markers(directory)?.iter().filter(|old| **old != marker) {
-        std::fs::remove_file(old).map_err(|error| io("remove", old, error))?;
+        unmark(old)?;
     }
     sync_directory(directory)?;
     Ok(marker)
+}
+
+/// After a gap two images may be written at once. Whichever comes first removes the older marker: its image, or the later [`mark`].
+fn unmark(marker: &Path) -> Result<(), ArchiveError> {
+    match std::fs::remove_file(marker) {
+        Err(error) if error.kind() == std::io::ErrorKind::NotFound => Ok(()),
+        removed => removed.map_err(|error| io("remove", marker, error)),
+    }
 }
 
 fn markers(directory: &Path) -> Result<Vec<PathBuf>, ArchiveError> {
@@ -225,5 +238,43 @@ fn io(doing: &'static str, path: &Path, source: std::io::Error) -> ArchiveError 
         doing,
         path: path.to_owned(),
         source,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    #![allow(clippy::unwrap_used)]
+
+    use super::*;
+    use crate::pipeline::tests::{INSERT, TABLE, database, serving_after, start, write};
+
+    /// At stake: each image that ends would have another one begin, for as long as the database is written to.
+    #[tokio::test(flavor = "multi_thread")]
+    async fn an_image_that_ends_leaves_a_later_beginning_alone() {
+        let home = tempfile::tempdir().unwrap();
+        let primary = start(home.path()).await;
+        let line = database(&primary).await;
+        let term = serving_after(&primary, Default::default()).await;
+        let (archive, id) = (primary.archive.as_ref().unwrap(), line.id());
+        let begin_after = async |sql| {
+            let base = write(&line, sql, term).await.unwrap();
+            let marker = mark(&archive.directory(id), base).unwrap();
+            let pinned = line.database().snapshot().unwrap();
+            archive.image(Arc::clone(&line), pinned, marker, None)
+        };
+        let (earlier, later) = (begin_after(TABLE).await, begin_after(INSERT).await);
+        earlier();
+        assert!(archive.common.joined().contains(&id));
+        let newest = line.database().position().unwrap();
+        assert_eq!(*archive.common.imaging(), [(id, newest)]);
+
+        archive.common.joined().clear();
+        let twice = archive.begin(&line, newest, newest).await;
+        assert!(matches!(twice, Err(HistoryError::Busy)), "{twice:?}");
+        later();
+        assert!(archive.common.imaging().is_empty());
+        assert!(markers(&archive.directory(id)).unwrap().is_empty());
+        drop(line);
+        primary.stop().await;
     }
 }

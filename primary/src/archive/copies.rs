@@ -65,9 +65,10 @@ pub(super) struct Known {
 }
 
 impl Archive {
-    /// The state at a position of a database, to be read.
+    /// The state at a position of a database, to be read. Once begun it is made whether or not the caller waits, so that
+    /// a query which took too long finds it the next time.
     pub(crate) async fn copy(
-        &self,
+        self: &Arc<Self>,
         database: DatabaseId,
         position: Position,
         options: Options,
@@ -75,15 +76,30 @@ impl Archive {
         if let Some(copy) = self.known_copy(database, position) {
             return Ok(copy);
         }
+        // Not in its turn, which others wait for.
+        self.image_written(database).await;
         let turn = self.turn().await;
         // Perhaps the turn before was for the same.
         if let Some(copy) = self.known_copy(database, position) {
             return Ok(copy);
         }
+        let archive = Arc::clone(self);
+        let making = tokio::spawn(async move {
+            let _turn = turn;
+            archive.make_copy(database, position, options).await
+        });
+        making.await.map_err(|_| HistoryError::Stopped)?
+    }
+
+    async fn make_copy(
+        &self,
+        database: DatabaseId,
+        position: Position,
+        options: Options,
+    ) -> Result<Arc<Copy>, HistoryError> {
         let folder = self.scratch(database);
         let root = self.folder().to_owned();
         let made = self.read(database, move |history| {
-            let _turn = turn;
             room::check(&root, history.state_bytes_max())?;
             let folder = Folder(folder);
             make(&folder.0)?;

@@ -41,7 +41,7 @@ use prometheus_client::metrics::gauge::Gauge;
 use prometheus_client::registry::Registry;
 use tidemark_archive::{ArchiveError, History, Pages};
 use tidemark_engine::{EngineError, OpenError, Owner, RebuildError, Strand, on_thread, page_hash};
-use tidemark_protocol::{DatabaseId, Incarnation, Transaction};
+use tidemark_protocol::{DatabaseId, Incarnation, Position, Transaction};
 use tokio::sync::{Notify, OwnedMutexGuard, RwLock, Semaphore, oneshot};
 use tokio::time::{MissedTickBehavior, interval};
 use tokio_util::sync::CancellationToken;
@@ -114,8 +114,8 @@ struct Common {
     joined: Mutex<HashSet<DatabaseId>>,
     /// Databases whose history could not begin: tried again a little later.
     refused: Mutex<HashSet<DatabaseId>>,
-    /// Databases of which an image is being written.
-    imaging: Mutex<HashSet<DatabaseId>>,
+    /// States of which an image is being written.
+    imaging: Mutex<Vec<(DatabaseId, Position)>>,
     /// Told when one was written, or not.
     imaged: Notify,
     /// Since when no transaction was missed.
@@ -143,7 +143,7 @@ impl Common {
         self.refused.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    fn imaging(&self) -> MutexGuard<'_, HashSet<DatabaseId>> {
+    fn imaging(&self) -> MutexGuard<'_, Vec<(DatabaseId, Position)>> {
         self.imaging.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
@@ -402,7 +402,7 @@ impl Archive {
         loop {
             let mut written = pin!(self.common.imaged.notified());
             written.as_mut().enable();
-            if !self.common.imaging().contains(&database) {
+            if self.common.imaging().iter().all(|(of, _)| *of != database) {
                 return;
             }
             written.await;

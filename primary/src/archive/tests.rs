@@ -5,8 +5,10 @@
 mod window;
 
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 
+use futures_util::FutureExt;
 use tidemark_protocol::node::{Past, Restore};
 use tidemark_protocol::{Bookmark, FailureKind, Incarnation, Node, Position};
 
@@ -62,6 +64,25 @@ async fn restored(
     restored
         .map(drop)
         .map_err(|failure| (failure.kind, failure.message))
+}
+
+/// At stake: a state that takes longer to make than a query may wait could never be read.
+#[tokio::test(flavor = "multi_thread")]
+async fn past_state_is_made_once_although_its_first_reader_gave_up() {
+    let home = tempfile::tempdir().unwrap();
+    let primary = start(home.path()).await;
+    let line = database(&primary).await;
+    let term = serving_after(&primary, Default::default()).await;
+    let past = write(&line, TABLE, term).await.unwrap();
+    let archive = archive(&primary);
+    let begun = || archive.scratches.load(Ordering::Relaxed);
+    let before = begun();
+    let copy = || archive.copy(line.id(), past, primary.config.engine.clone());
+    drop(copy().now_or_never());
+    assert_eq!(copy().await.unwrap().database().position(), Some(past));
+    assert_eq!(begun() - before, 1);
+    drop(line);
+    primary.stop().await;
 }
 
 /// While the disk is full nothing is kept: what is lost by that is refused by its ends, and no more than that.
