@@ -5,10 +5,14 @@ use std::fs::{File, OpenOptions};
 use std::ops::Range;
 use std::os::unix::fs::FileExt;
 use std::path::{Path, PathBuf};
+use std::sync::Arc;
+use std::time::Duration;
 
 use bytes::Bytes;
 use futures_util::{StreamExt, TryStreamExt, stream};
 use tidemark_protocol::DatabaseId;
+use tokio::sync::RwLock;
+use tokio::time::sleep;
 
 use super::names::{
     ELSEWHERE, REACH, database_of, front, is_batch, is_image, missing, part_of, says_complete,
@@ -18,11 +22,13 @@ use super::{Offsite, OffsiteError, apart, batch, io};
 
 /// Objects that are on their way at a time.
 const AT_ONCE: usize = 8;
+/// Pauses, in seconds, before an object that did not come is asked for again. A download of hours meets hiccups.
+const PAUSES: [u64; 6] = [0, 1, 2, 4, 8, 16];
 
 /// A copy, and the folder that it comes to.
 #[derive(Debug)]
 pub struct Fetch {
-    copy: Offsite,
+    copy: Arc<Objects>,
     name: String,
     written_ms: i64,
     folder: PathBuf,
@@ -33,6 +39,41 @@ pub struct Fetch {
     /// Batches that cannot be read. What was in them may be in other objects by now.
     damaged: Vec<String>,
     unfinished: Vec<String>,
+}
+
+/// The objects of a copy.
+#[derive(Debug)]
+pub(super) struct Objects {
+    place: Offsite,
+    /// Shared by first tries. The link may be too slow for [`AT_ONCE`] objects, so later tries have it to themselves.
+    link: RwLock<()>,
+}
+
+impl Objects {
+    pub(super) fn new(place: Offsite) -> Self {
+        let link = RwLock::new(());
+        Self { place, link }
+    }
+
+    pub(super) async fn get(&self, name: &str) -> Result<Bytes, OffsiteError> {
+        let mut got = {
+            let _shared = self.link.read().await;
+            self.place.get(name).await
+        };
+        let mut alone = None;
+        for pause in PAUSES {
+            let Some(error) = got.as_ref().err().filter(|error| error.may_pass()) else {
+                break;
+            };
+            tracing::warn!(%error, "an object of the copy is asked for again");
+            if alone.is_none() {
+                alone = Some(self.link.write().await);
+            }
+            sleep(Duration::from_secs(pause)).await;
+            got = self.place.get(name).await;
+        }
+        got
+    }
 }
 
 #[derive(Clone, Debug, Default)]
@@ -128,7 +169,7 @@ impl Fetch {
         let is_wanted = |file: &str| wanted.is_none_or(|wanted| wanted.contains(file));
         let files = listed.files.into_iter();
         let mut fetch = Self {
-            copy,
+            copy: Arc::new(Objects::new(copy)),
             name,
             written_ms: listed.written_ms,
             folder: folder.to_owned(),
@@ -176,7 +217,7 @@ impl Fetch {
         is_wanted: &(dyn Fn(&str) -> bool + Sync),
     ) -> Result<(), OffsiteError> {
         names.sort_unstable();
-        let copy = self.copy.clone();
+        let copy = Arc::clone(&self.copy);
         let read = |name: String| {
             let copy = &copy;
             async move {

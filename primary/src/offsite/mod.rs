@@ -132,6 +132,18 @@ pub enum OffsiteError {
 }
 
 impl OffsiteError {
+    /// Another try may do better: the store was not reached, was slow, or failed without saying why.
+    fn may_pass(&self) -> bool {
+        matches!(
+            self,
+            Self::Silent { .. }
+                | Self::Store {
+                    because: object_store::Error::Generic { .. },
+                    ..
+                }
+        )
+    }
+
     /// An object of this name exists.
     fn is_there(&self) -> bool {
         let Self::Store { because, .. } = self else {

@@ -8,6 +8,7 @@ use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use async_trait::async_trait;
+use futures_util::future::try_join_all;
 use futures_util::stream::BoxStream;
 use futures_util::{StreamExt, TryStreamExt};
 use object_store::memory::InMemory;
@@ -22,9 +23,10 @@ use tidemark_protocol::Node;
 use tokio_util::sync::CancellationToken;
 
 use super::copier::Copier;
+use super::fetch::Objects;
 use super::proof::Prover;
 use super::seal::ArchiveKeys;
-use super::{Fetch, Offsite, OffsiteError};
+use super::{Fetch, OBJECT_WAIT, Offsite, OffsiteError};
 use crate::cell::Primary;
 use crate::pipeline::tests::{
     INSERT, TABLE, database, database_in, serving_after, start, start_in_time, write,
@@ -45,6 +47,8 @@ enum Fault {
     KillsAtRemoval(Arc<AtomicUsize>, CancellationToken),
     /// It takes no object while this is true.
     Full(Arc<AtomicBool>),
+    /// Its objects come one after the other, each in this time.
+    Slow(tokio::sync::Mutex<Duration>),
 }
 
 #[derive(Debug)]
@@ -121,6 +125,10 @@ impl ObjectStore for Faulty {
 
     async fn get_opts(&self, location: &Path, options: GetOptions) -> Result<GetResult> {
         self.luck().await?;
+        if let Fault::Slow(link) = &self.fault {
+            let each = link.lock().await;
+            tokio::time::sleep(*each).await;
+        }
         self.store.get_opts(location, options).await
     }
 
@@ -666,4 +674,29 @@ fn place_that_is_none_is_refused_by_its_name() {
         assert!(refused.contains(url) && refused.contains(why), "{refused}");
     }
     assert!(!Offsite::is_url(Folder::new("/mnt/archive")));
+}
+
+/// At stake: when all nodes are lost, a restore of hours ends at the first object that is late, and keeps nothing.
+#[tokio::test(start_paused = true)]
+async fn objects_come_from_a_shaky_store_and_over_a_slow_link() {
+    let store = Arc::new(InMemory::new());
+    let sound = sound(&store, None);
+    sound.create("one", "content".into()).await.unwrap();
+    let eight_from = async |fault| {
+        let objects = Objects::new(place(&store, fault));
+        try_join_all([(); 8].map(|()| objects.get("one"))).await
+    };
+    let shaky = Fault::Shaky(Mutex::new(fastrand::Rng::with_seed(1)));
+    for fault in [shaky, Fault::Slow((OBJECT_WAIT * 2 / 3).into())] {
+        assert_eq!(eight_from(fault).await.unwrap(), ["content"; 8]);
+    }
+    let never = eight_from(Fault::Slow((OBJECT_WAIT * 2).into())).await;
+    assert!(
+        matches!(never, Err(OffsiteError::Silent { .. })),
+        "{never:?}"
+    );
+
+    let (place, requests) = counted(&store, Fault::None);
+    Objects::new(place).get("missing").await.unwrap_err();
+    assert_eq!(requests.load(Ordering::Relaxed), 1);
 }
