@@ -164,10 +164,13 @@ async fn pull_here(
     let database = resolved(&gateway.node, name)?;
     let held = Arc::new(Mutex::new(Held::default()));
     let output: DumpOutput = {
-        let (held, transfers) = (Arc::clone(&held), Arc::clone(&gateway.transfers));
+        let (held, transfers) = (Arc::downgrade(&held), Arc::clone(&gateway.transfers));
         Box::new(move |piece| {
-            let mut held = held.lock().unwrap_or_else(PoisonError::into_inner);
-            held.take(&piece, &transfers)
+            // Gone with the request: the node stops copying then.
+            held.upgrade().is_some_and(|held| {
+                let mut held = held.lock().unwrap_or_else(PoisonError::into_inner);
+                held.take(&piece, &transfers)
+            })
         })
     };
     let pull = Pull {

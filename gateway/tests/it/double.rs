@@ -8,6 +8,7 @@ use std::time::Duration;
 use async_trait::async_trait;
 use bytes::Bytes;
 use tidemark_protocol::dump::{DumpOptions, DumpOutput};
+use tidemark_protocol::embedded::{Pull, Pulled};
 use tidemark_protocol::node::{
     Answer, Branch, CreateDatabase, DatabaseInfo, DatabaseList, DatabaseStatus, EditDatabase,
     Import, ListDatabases, NodeStatus, Restore, Restored, Role, Verification,
@@ -39,6 +40,17 @@ pub(crate) enum Turn {
 #[derive(Debug, Default)]
 pub(crate) struct Double {
     state: Mutex<State>,
+    pub(crate) pulling: Pulling,
+}
+
+/// Where the pages for an embedded replica go.
+#[derive(Default)]
+pub(crate) struct Pulling(pub(crate) Mutex<Option<DumpOutput>>);
+
+impl std::fmt::Debug for Pulling {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.write_str("Pulling")
+    }
 }
 
 #[derive(Debug, Default)]
@@ -303,6 +315,12 @@ impl Node for Double {
 
     fn abandon(&self, _: DatabaseId, transaction: RequestId) {
         self.with(|state| state.abandoned.push(transaction));
+    }
+
+    /// Is late, and leaves its output to the test.
+    async fn pull(&self, _: Pull, output: DumpOutput) -> Result<Pulled, Failure> {
+        *self.pulling.0.lock().unwrap() = Some(output);
+        Err(Failure::new(FailureKind::Deadline, "the copy is late"))
     }
 
     async fn export(

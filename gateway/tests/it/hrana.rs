@@ -268,3 +268,14 @@ async fn questions_of_embedded_replicas_that_make_no_sense_are_refused() {
     let nameless = server.get("/info").send().await;
     assert_eq!(nameless.status.as_u16(), 404);
 }
+
+/// At stake: each try of a client would leave a thread behind that copies a whole database into the spool.
+#[tokio::test]
+async fn a_copy_for_an_embedded_replica_ends_with_its_request() {
+    let server = Server::start(Double::leading()).await;
+    let got = server.get("/db/shop/export/1").send().await;
+    assert!(!got.status.is_success(), "{}", got.text());
+    let output = server.node.pulling.0.lock().unwrap().take();
+    let mut output = output.expect("the node was asked");
+    assert!(!output(Bytes::from_static(b"a page")));
+}
