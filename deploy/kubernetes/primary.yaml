@@ -102,11 +102,11 @@ spec:
             - {name: TIDEMARK_CLUSTER_SECRET_FILE, value: /secrets/cluster-secret}
           ports:
             - {name: http, containerPort: 8787}
-          # Recovery of a large log may take minutes; nothing is killed meanwhile.
+          # A start reads the log and all large databases. It has two hours for that: one that is killed begins again.
           startupProbe:
             httpGet: {path: /health, port: http}
             periodSeconds: 2
-            failureThreshold: 150
+            failureThreshold: 3600
           livenessProbe:
             httpGet: {path: /health, port: http}
             periodSeconds: 10

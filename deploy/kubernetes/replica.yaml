@@ -98,7 +98,7 @@ spec:
           startupProbe:
             httpGet: {path: /health, port: http}
             periodSeconds: 2
-            failureThreshold: 150
+            failureThreshold: 3600
           livenessProbe:
             httpGet: {path: /health, port: http}
             periodSeconds: 10
