@@ -115,8 +115,9 @@ pub(crate) fn with(sql: &str, params: Vec<Value>) -> Statement {
     }
 }
 
+/// Ends a statement that hangs. The longest that does not takes seconds, and many times that on a busy machine.
 pub(crate) fn soon() -> Control {
-    Control::until(Instant::now() + Duration::from_secs(20))
+    Control::until(Instant::now() + Duration::from_secs(120))
 }
 
 pub(crate) fn stamp() -> Stamp {

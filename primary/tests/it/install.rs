@@ -59,6 +59,12 @@ pub(crate) async fn filled(cell: &Cell, name: &str, id: u128) -> DatabaseId {
 /// `absent` stopped. Request ids count from `id`; gives the last.
 pub(crate) async fn write_past(cell: &Cell, db: DatabaseId, absent: u64, mut id: u128) -> u128 {
     loop {
+        // First: earlier writes may have done it already, and the last id must be one that was used.
+        for _ in 0..20 {
+            id += 1;
+            let change = request(db, CHANGE, &[Value::Integer(7)]);
+            cell.run(named(id, change)).await;
+        }
         let purged = |node| cell.counted(node, "tidemark_log_purged_index");
         if cell
             .running()
@@ -66,11 +72,6 @@ pub(crate) async fn write_past(cell: &Cell, db: DatabaseId, absent: u64, mut id:
             .all(|(node, _)| purged(*node) > absent)
         {
             return id;
-        }
-        for _ in 0..20 {
-            id += 1;
-            let change = request(db, CHANGE, &[Value::Integer(7)]);
-            cell.run(named(id, change)).await;
         }
     }
 }
@@ -88,6 +89,7 @@ pub(crate) async fn kill_a_follower(cell: &Cell) -> (NodeId, u64) {
 ///
 /// To end leaders would not do: a voter draws its election timeout once, and with a long one it never stands.
 pub(crate) async fn make_leader(cell: &Cell, node: NodeId) {
+    tidemark_net::choose_cryptography();
     let http = reqwest::Client::new();
     eventually("the voter leads", async || {
         let (leader, _) = cell.leader().await;

@@ -259,11 +259,20 @@ async fn a_crash_between_install_and_the_note_of_it_installs_again() {
     let before = tempfile::tempdir().unwrap();
     let home = world.home(behind);
     copy(&home.join("log"), &before.path().join("log"));
+    world.wires.cut_off(behind);
     world.start(behind).await;
-    world.settled().await;
+    let held = world.recorders[&behind].0.hold_install.clone();
+    held.send_replace(true);
+    world.wires.heal();
+    wait_until(|| (!world.installs(behind).is_empty()).then_some(())).await;
+    // The leader must not hear of the end: no crash takes back what a voter has confirmed.
+    world.wires.cut_off(behind);
+    held.send_replace(false);
+    wait_until(|| (world.recorders[&behind].seqs().len() > 10).then_some(())).await;
     world.kill(behind).await;
     std::fs::remove_dir_all(&home).unwrap();
     copy(&before.path().join("log"), &home.join("log"));
+    world.wires.heal();
     world.start(behind).await;
     world.settled().await;
     assert_eq!(world.installs(behind).len(), 1);

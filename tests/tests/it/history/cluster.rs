@@ -25,11 +25,10 @@ async fn cluster_begins_again_without_any_of_its_nodes() {
     api.create("unwritten").await;
     let table = "CREATE TABLE t(n INTEGER PRIMARY KEY)";
     api.query("shop", table).ok().await;
-    let mut mark = String::new();
-    for _ in 0..KEPT {
-        mark = add(&cell.voters[0]).await;
+    for _ in 1..KEPT {
+        add(&cell.voters[0]).await;
     }
-    history_has(&cell.voters[0], &mark).await;
+    let mark = add_to_history(&cell.voters[0]).await;
     for _ in 0..KEPT {
         add(&cell.voters[0]).await;
     }
@@ -101,23 +100,25 @@ async fn count(node: &Node, bookmark: &str) -> usize {
     usize::try_from(rows).expect("few rows")
 }
 
-/// Waits until the state of this bookmark can be had from the files, as it is within seconds.
-async fn history_has(node: &Node, bookmark: &str) {
+/// As [`add`], and waits until that state can be had from the files, as it is within seconds.
+async fn add_to_history(node: &Node) -> String {
     let written = async || {
         let api = node.api();
         let written = api.metric("tidemark_history_written_bytes_total");
         written.await.ok()?
     };
     let before = written().await;
+    let bookmark = add(node).await;
     wait::soon("the history is written", async || {
         (written().await > before).then_some(())
     })
     .await;
     let archive = node.data().join("archive");
-    let wanted = ["--database", "shop", "--at", bookmark];
+    let wanted = ["--database", "shop", "--at", &bookmark];
     wait::soon("the history has the bookmark", async || {
         let into = tempfile::tempdir().expect("a directory");
         restore_out_of(&archive, into.path(), &wanted).ok()
     })
     .await;
+    bookmark
 }
