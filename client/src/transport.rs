@@ -154,7 +154,6 @@ enum Reach {
 impl Client {
     /// Makes the call, within its deadline.
     pub(crate) async fn call(&self, call: &Call) -> Result<Reply, Error> {
-        self.look_around_if_due();
         let until = Instant::now() + call.deadline;
         let leaves_a_try = |wait| Instant::now() + wait + TRY_MIN < until;
         let (wait_min, wait_max) = self.backoff();
@@ -170,6 +169,8 @@ impl Client {
         let mut told = Duration::ZERO;
 
         let error = loop {
+            // At each try: only a look tells dead nodes from those that failed once.
+            self.look_around_if_due();
             attempts += 1;
             let miss = match self.attempt(call, until, attempts).await {
                 Ok(reply) => return Ok(reply),

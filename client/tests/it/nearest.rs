@@ -94,6 +94,26 @@ async fn node_that_fails_hands_over_to_the_next_nearest_within_the_request() {
     assert_eq!(asked, [1, 2, 0]);
 }
 
+/// At stake: nearer nodes that are dead would take turns until the deadline, although a far one answers.
+#[tokio::test]
+async fn request_that_is_tried_again_goes_on_looking() {
+    let unable = || Act::failure(503, "unavailable", 7905, "no primary");
+    let given = node(1, Duration::ZERO, (0..1000).map(|_| unable())).await;
+    let other = node(2, FAR, [fine()]).await;
+    let client = Client::builder(given.url()).nearest();
+    let client = client
+        .look_every(Duration::from_millis(100))
+        .build()
+        .unwrap();
+    let database = client.database("s");
+    let changes = async {
+        given.until_asked(3).await;
+        given.tell(map(&[(1, &given.url()), (2, &other.url())]));
+    };
+    let (answered, ()) = tokio::join!(database.exec("INSERT"), changes);
+    answered.unwrap();
+}
+
 /// At stake: what a map says of addresses is true within the cluster, and not everywhere else.
 #[tokio::test]
 async fn addresses_that_lead_nowhere_or_to_others_get_no_token_and_cost_no_request_anything() {
