@@ -58,7 +58,10 @@ async fn program_written_for_0_1_0_of_the_client_runs() {
         .find(|node| node.role == Some(Role::Primary))
         .expect("the primary is known");
     assert!(*url == cluster.primary.url() && region.is_some() && role.is_some());
-    assert!(round_trip.is_some() && *fit && *asked);
+    assert!(round_trip.is_some() && *fit);
+    // Which of the two is nearer is chance.
+    let is_other_asked = |node: &KnownNode| node.url != *url && node.asked;
+    assert_ne!(*asked, seen.iter().any(is_other_asked));
 }
 
 async fn administers(client: &Client) -> Result<(), Error> {
