@@ -1,11 +1,11 @@
 //! Imports and exports at a node, by the API that D1's tools use.
 //!
 //! An import has one request id through all of its tries, so it counts once whatever gets lost: a leader that dies takes
-//! the uploaded file along, and the file is sent again to its successor.
+//! the uploaded file along, and the file is sent again to its successor, within [`AGAIN_MAX`].
 
 use std::path::Path;
 use std::pin::pin;
-use std::time::Duration;
+use std::time::{Duration, SystemTime};
 
 use anyhow::{Context as _, anyhow, bail};
 use bytes::Bytes;
@@ -32,6 +32,7 @@ const PATIENCE: Duration = Duration::from_secs(60);
 /// How long after its first try an import may be begun again. It may then run for ten minutes, and a node remembers the
 /// request id for fifteen: later than that it could count twice.
 const AGAIN_MAX: Duration = Duration::from_secs(4 * 60);
+const TOO_LATE: &str = "it is too late to try the import again";
 /// Pause before another try.
 const PAUSE: Duration = Duration::from_millis(500);
 /// Bytes that are read at a time, and pieces that wait to be sent.
@@ -75,6 +76,29 @@ pub(super) struct Refused(pub(super) String);
 #[error("whether it took effect is unknown (request {0})")]
 pub(super) struct Unsettled(RequestId);
 
+/// When a node was asked to run a file. By two clocks: the monotonic one stands still while the machine sleeps.
+#[derive(Clone, Copy)]
+struct Tried(Instant, SystemTime);
+
+impl Tried {
+    #[expect(
+        clippy::disallowed_methods,
+        reason = "a command, which no simulation runs"
+    )]
+    fn now() -> Self {
+        Self(Instant::now(), SystemTime::now())
+    }
+
+    /// Now, unless that is too long after the `first` try.
+    fn after(first: Option<Self>) -> anyhow::Result<Self> {
+        let now = Self::now();
+        if first.is_some_and(|first| now.1 > first.1 + AGAIN_MAX) {
+            bail!(TOO_LATE);
+        }
+        Ok(now)
+    }
+}
+
 impl Remote {
     pub(super) fn new(
         http: ClientBuilder,
@@ -111,7 +135,7 @@ impl Remote {
         script: &Written,
         request: RequestId,
     ) -> anyhow::Result<Option<String>> {
-        let (mut begun, first_try) = self.begin_import(script, request).await?;
+        let (mut begun, first) = self.begin_import(script, request, None).await?;
         loop {
             let report = self.end_of_import(begun, request).await?;
             match report.status {
@@ -127,13 +151,12 @@ impl Remote {
             }
             let again = async {
                 sleep(PAUSE).await;
-                self.begin_import(script, request).await
+                self.begin_import(script, request, Some(first)).await
             };
-            let Ok(again) = timeout_at(first_try + AGAIN_MAX, again).await else {
-                let untold = || "the node did not report how the import ended".to_owned();
-                bail!("{}", report.error.unwrap_or_else(untold));
-            };
-            (begun, _) = again?;
+            let again = timeout_at(first.0 + AGAIN_MAX, again).await;
+            let again = again.unwrap_or_else(|_| Err(anyhow!(TOO_LATE)));
+            let untold = || "the node did not report how the import ended".to_owned();
+            (begun, _) = again.with_context(|| report.error.unwrap_or_else(untold))?;
         }
     }
 
@@ -142,17 +165,18 @@ impl Remote {
         &self,
         script: &Written,
         request: RequestId,
-    ) -> anyhow::Result<(Report, Instant)> {
+        first: Option<Tried>,
+    ) -> anyhow::Result<(Report, Tried)> {
         let etag = &script.md5;
         let init = json!({ "action": "init", "etag": etag });
-        let asked = Instant::now();
+        let asked = Tried::after(first)?;
         let report = self.ask("import", &init, request).await?;
         let Some(url) = &report.upload_url else {
             return Ok((report, asked));
         };
         self.upload(url, script).await?;
         let ingest = json!({ "action": "ingest", "etag": etag, "filename": report.filename });
-        let asked = Instant::now();
+        let asked = Tried::after(first)?;
         Ok((self.ask("import", &ingest, request).await?, asked))
     }
 

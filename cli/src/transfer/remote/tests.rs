@@ -106,6 +106,13 @@ async fn an_import_does_not_run_again_long_after_its_first_try() {
     );
 }
 
+#[test]
+fn time_in_which_the_machine_slept_counts() {
+    let Tried(awake, now) = Tried::now();
+    assert!(Tried::after(Some(Tried(awake, now))).is_ok());
+    assert!(Tried::after(Some(Tried(awake, now - 2 * AGAIN_MAX))).is_err());
+}
+
 #[tokio::test(start_paused = true)]
 async fn a_file_that_stands_still_is_given_up() {
     let bar = ProgressBar::hidden();
