@@ -123,8 +123,10 @@ async fn read(
             Ok(Message::Text(_) | Message::Ping(_) | Message::Pong(_)) => Err(SessionError::Frame),
             Err(error) => Err(SessionError::Connection(error.to_string())),
         };
-        // Questions come all the time, also while a large message leaves. They must not block the replica's way out.
-        if matches!(result, Ok(FollowerMessage::Ask { .. })) && to.capacity() == 0 {
+        // Questions come all the time, also while a large message leaves. They leave room for the rest, or the replica's way out
+        // would be blocked.
+        if matches!(result, Ok(FollowerMessage::Ask { .. })) && to.capacity() <= MESSAGES_AHEAD / 2
+        {
             continue;
         }
         let ended = result.is_err();
