@@ -46,32 +46,34 @@ pub struct Fetch {
 pub(super) struct Objects {
     place: Offsite,
     /// Shared by first tries. The link may be too slow for [`AT_ONCE`] objects, so later tries have it to themselves.
-    link: RwLock<()>,
+    /// True once an object has used up its tries: no other gets any then.
+    link: RwLock<bool>,
 }
 
 impl Objects {
     pub(super) fn new(place: Offsite) -> Self {
-        let link = RwLock::new(());
+        let link = RwLock::new(false);
         Self { place, link }
     }
 
     pub(super) async fn get(&self, name: &str) -> Result<Bytes, OffsiteError> {
+        let may_pass = |got: &Result<_, _>| got.as_ref().is_err_and(OffsiteError::may_pass);
         let mut got = {
             let _shared = self.link.read().await;
             self.place.get(name).await
         };
-        let mut alone = None;
+        if !may_pass(&got) {
+            return got;
+        }
+        let mut is_hopeless = self.link.write().await;
         for pause in PAUSES {
-            let Some(error) = got.as_ref().err().filter(|error| error.may_pass()) else {
-                break;
-            };
-            tracing::warn!(%error, "an object of the copy is asked for again");
-            if alone.is_none() {
-                alone = Some(self.link.write().await);
+            if *is_hopeless || !may_pass(&got) {
+                return got;
             }
             sleep(Duration::from_secs(pause)).await;
             got = self.place.get(name).await;
         }
+        *is_hopeless = may_pass(&got);
         got
     }
 }
