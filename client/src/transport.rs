@@ -169,7 +169,7 @@ impl Client {
         let mut told = Duration::ZERO;
 
         let error = loop {
-            // At each try: only a look tells dead nodes from those that failed once.
+            // Before each try, or a long call would never learn which nodes are dead.
             self.look_around_if_due();
             attempts += 1;
             let miss = match self.attempt(call, until, attempts).await {

@@ -203,8 +203,12 @@ async fn program_that_wakes_too_late_makes_no_try_that_could_only_end_in_doubt()
     let server = Scripted::start([crowded.with("retry-after", "3"), Act::Silence]).await;
     let database = server.client().database("s");
     let mut call = pin!(database.exec("INSERT").deadline(DEADLINE).into_future());
+    tokio::select! {
+        early = &mut call => panic!("{early:?}"),
+        () = server.until_asked(1) => {}
+    }
     // The call is in its pause by then, and is not looked at until its time is over.
-    let early = tokio::time::timeout(DEADLINE / 3, &mut call).await;
+    let early = tokio::time::timeout(DEADLINE / 5, &mut call).await;
     assert!(early.is_err(), "{early:?}");
     tokio::time::sleep(DEADLINE).await;
     let error = call.await.unwrap_err();
