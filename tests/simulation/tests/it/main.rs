@@ -64,7 +64,8 @@ fn check_found(point: &str, words: &[&str]) {
 
 #[test]
 fn clusters_that_answer_before_they_commit_are_found() {
-    check_found("sabotage::gate", &["lost", "is not there"]);
+    // A client that shows the bookmark of such a write may hear of the loss before the judges look.
+    check_found("sabotage::gate", &["lost", "is not there", "LOST_BOOKMARK"]);
 }
 
 #[test]
