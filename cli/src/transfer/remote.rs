@@ -5,7 +5,7 @@
 
 use std::path::Path;
 use std::pin::pin;
-use std::time::{Duration, SystemTime};
+use std::time::Duration;
 
 use anyhow::{Context as _, anyhow, bail};
 use bytes::Bytes;
@@ -17,6 +17,7 @@ use serde::Deserialize;
 use serde_json::{Value, json};
 use tidemark_client::{ACCOUNT_DEFAULT, RequestId};
 use tidemark_protocol::dump::DumpOptions;
+use tidemark_protocol::env::Clock as _;
 use tidemark_protocol::headers::REQUEST_ID;
 use tokio::io::AsyncWriteExt as _;
 use tokio::sync::mpsc;
@@ -24,6 +25,7 @@ use tokio::time::{Instant, sleep, timeout, timeout_at};
 
 use super::script::Written;
 use super::{bytes_bar, spinner};
+use crate::system::SystemClock;
 
 /// Longest that an answer may take. A node holds one back for a second. A file is given up when it stands still for longer.
 const ANSWER_WAIT: Duration = Duration::from_secs(60);
@@ -78,24 +80,20 @@ pub(super) struct Unsettled(RequestId);
 
 /// When a node was asked to run a file. By two clocks: the monotonic one stands still while the machine sleeps.
 #[derive(Clone, Copy)]
-struct Tried(Instant, SystemTime);
+struct Tried {
+    at: Instant,
+    since_1970: Duration,
+}
 
 impl Tried {
-    #[expect(
-        clippy::disallowed_methods,
-        reason = "a command, which no simulation runs"
-    )]
-    fn now() -> Self {
-        Self(Instant::now(), SystemTime::now())
-    }
-
     /// Now, unless that is too long after the `first` try.
     fn after(first: Option<Self>) -> anyhow::Result<Self> {
-        let now = Self::now();
-        if first.is_some_and(|first| now.1 > first.1 + AGAIN_MAX) {
+        let since_1970 = Duration::from_millis(SystemClock.unix_ms());
+        if first.is_some_and(|first| since_1970 > first.since_1970 + AGAIN_MAX) {
             bail!(TOO_LATE);
         }
-        Ok(now)
+        let at = Instant::now();
+        Ok(Self { at, since_1970 })
     }
 }
 
@@ -153,7 +151,7 @@ impl Remote {
                 sleep(PAUSE).await;
                 self.begin_import(script, request, Some(first)).await
             };
-            let again = timeout_at(first.0 + AGAIN_MAX, again).await;
+            let again = timeout_at(first.at + AGAIN_MAX, again).await;
             let again = again.unwrap_or_else(|_| Err(anyhow!(TOO_LATE)));
             let untold = || "the node did not report how the import ended".to_owned();
             (begun, _) = again.with_context(|| report.error.unwrap_or_else(untold))?;

@@ -108,9 +108,10 @@ async fn an_import_does_not_run_again_long_after_its_first_try() {
 
 #[test]
 fn time_in_which_the_machine_slept_counts() {
-    let Tried(awake, now) = Tried::now();
-    assert!(Tried::after(Some(Tried(awake, now))).is_ok());
-    assert!(Tried::after(Some(Tried(awake, now - 2 * AGAIN_MAX))).is_err());
+    let mut first = Tried::after(None).unwrap();
+    assert!(Tried::after(Some(first)).is_ok());
+    first.since_1970 -= 2 * AGAIN_MAX;
+    assert!(Tried::after(Some(first)).is_err());
 }
 
 #[tokio::test(start_paused = true)]
