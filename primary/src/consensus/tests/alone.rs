@@ -205,9 +205,7 @@ async fn the_log_shrinks_after_a_snapshot_and_restarts_from_there() {
 async fn a_persist_that_fails_keeps_the_log_and_may_be_tried_again() {
     let directory = tempfile::tempdir().unwrap();
     let (consensus, recorder, term) = start(directory.path()).await;
-    let first = index(&propose(&consensus, term, command(1)).await);
-    // The metrics tell whether there is anything to persist, and may hear of it after the proposer.
-    wait_until(|| (consensus.metrics().applied == Some(first)).then_some(())).await;
+    propose(&consensus, term, command(1)).await;
     *recorder.0.fail_persist.lock().unwrap() = true;
     let refused = consensus.snapshot(DEADLINE).await;
     assert!(
