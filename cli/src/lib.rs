@@ -217,7 +217,7 @@ mod tests {
     #[test]
     fn commands_of_the_manual_exist() {
         let installed = commands("tidemark ");
-        let built = commands("cargo run --profile quick -- ");
+        let built = commands("cargo run --release -- ");
         assert!(installed.len() >= 20, "{installed:?}");
         assert!(!built.is_empty());
         for words in installed.iter().chain(&built) {
