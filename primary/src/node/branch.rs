@@ -4,7 +4,7 @@
 //! one is usable earlier:
 //!
 //! 1. Every member of the cell confirms that its history has the origin, and keeps it ([`members`]). If one does not, because
-//!    it is down, joined later or is of version 0.1.0, the branch is made as a small one is.
+//!    it is down, joined later or runs the first 0.1.0, the branch is made as a small one is.
 //! 2. The leader gets at the origin's pages, mostly without a copy, and compares their checksum ([`content`]).
 //! 3. One commit lists the branch in the catalogue with its origin, under the client's request id. The request is answered.
 //! 4. The leader's readers see the origin's pages, at the position that the first transaction will lead to. So their bookmarks

@@ -22,7 +22,7 @@
 //! and then synced.
 //!
 //! The last is enough: a segment is written only after the one before it was synced. If nothing of the last one is whole, it
-//! is removed, and the one before it is the last. Version 0.1.0 created a segment before it had synced that one.
+//! is removed, and the one before it is the last. The first 0.1.0 created a segment before it had synced that one.
 //!
 //! In place: a crash on the way leaves the same bytes, and a full disk is no obstacle. Costs reading and
 //! writing one segment per start.

@@ -1,7 +1,7 @@
 //! Whether every member of the cell could complete a branch: `POST /tidemark/v1/cell/origins`.
 //!
 //! The request's body is the [`Origin`] as text. A member answers 204 if its history has that state. It then keeps that
-//! state until the catalogue has had time to list the branch. Version 0.1.0 has no such route.
+//! state until the catalogue has had time to list the branch. The first 0.1.0 has no such route.
 
 use std::sync::Arc;
 use std::time::Duration;
