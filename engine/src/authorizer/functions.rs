@@ -173,8 +173,28 @@ const PERMITTED: [&str; 163] = [
     "zeroblob",
 ];
 
+/// Functions that sqld adds to libSQL, and that D1 lacks. In order.
+const OF_SQLD: [&str; 11] = [
+    "gen_random_uuid",
+    "regexp",
+    "regexp_capture",
+    "regexp_like",
+    "regexp_replace",
+    "regexp_substr",
+    "uuid4",
+    "uuid7",
+    "uuid7_timestamp_ms",
+    "uuid_blob",
+    "uuid_str",
+];
+
 pub(super) fn is_permitted(name: &str) -> bool {
-    PERMITTED.binary_search(&name).is_ok()
+    PERMITTED.binary_search(&name).is_ok() || is_of_sqld(name)
+}
+
+/// Whether sqld adds this function to libSQL. D1's limits refuse such a function.
+pub(crate) fn is_of_sqld(name: &str) -> bool {
+    OF_SQLD.binary_search(&name).is_ok()
 }
 
 /// Whether a function is one of FTS5's that take the name of its table first. As a value the name is the number of a
@@ -206,6 +226,7 @@ mod tests {
     #[test]
     fn the_list_is_in_order() {
         assert!(PERMITTED.is_sorted());
+        assert!(OF_SQLD.is_sorted());
     }
 
     #[test]

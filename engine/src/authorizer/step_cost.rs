@@ -24,7 +24,7 @@ pub(crate) enum StepCost {
 }
 
 /// Functions, and tables that do much before their first row. In order.
-const COSTS: [(&str, StepCost); 19] = [
+const COSTS: [(&str, StepCost); 24] = [
     ("count", StepCost::Pages),
     ("format", StepCost::Argument),
     ("glob", StepCost::Argument),
@@ -36,6 +36,11 @@ const COSTS: [(&str, StepCost); 19] = [
     ("match", StepCost::Pages),
     ("printf", StepCost::Argument),
     ("randomblob", StepCost::Argument),
+    ("regexp", StepCost::Product),
+    ("regexp_capture", StepCost::Product),
+    ("regexp_like", StepCost::Product),
+    ("regexp_replace", StepCost::Product),
+    ("regexp_substr", StepCost::Product),
     ("replace", StepCost::Product),
     ("rtreecheck", StepCost::Pages),
     ("rtrim", StepCost::Argument),

@@ -8,7 +8,7 @@ use std::{ptr, slice};
 use libsql_ffi as c;
 
 use super::code::Code;
-use super::{schema, texts};
+use super::{call, regexp, schema, texts, uuids};
 
 /// A number that SQLite gave or gets.
 #[derive(Clone, Copy, PartialEq, Debug)]
@@ -92,6 +92,8 @@ pub(super) unsafe fn add_to(connection: *mut c::sqlite3) -> Result<(), Code> {
     // SAFETY: as above.
     unsafe {
         texts::add_to(connection)?;
+        call::add_to(connection, &regexp::FUNCTIONS)?;
+        call::add_to(connection, &uuids::FUNCTIONS)?;
         schema::add_to(connection)
     }
 }

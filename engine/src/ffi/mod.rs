@@ -13,6 +13,7 @@
 #![allow(unsafe_code)]
 
 mod apart;
+mod call;
 mod check;
 mod code;
 mod connection;
@@ -23,11 +24,13 @@ mod mapped;
 mod math;
 mod paced;
 mod plain;
+mod regexp;
 mod schema;
 mod statement;
 mod temporary;
 mod text;
 mod texts;
+mod uuids;
 mod virtual_wal;
 
 pub(crate) use apart::make_apart;

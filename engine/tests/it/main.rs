@@ -22,6 +22,7 @@ mod rebuild;
 mod rights;
 mod rules;
 mod scripts;
+mod sqld_functions;
 mod stand_in;
 mod standing;
 mod strands;

@@ -1,0 +1,151 @@
+//! The operator `REGEXP` and the functions `regexp_*`, as sqld offers them.
+//!
+//! sqld matches with PCRE2. Here [`syntax`] rewrites a pattern for `fancy-regex`, and [`pattern`] compiles it within bounds.
+//!
+//! As in sqld, numbers and blobs are read as text, a text ends at its first zero byte, and one that is not UTF-8 matches
+//! nothing. Unlike there, a search that reaches its bound is an error and not a mismatch.
+
+mod pattern;
+mod replacement;
+mod syntax;
+
+use std::sync::Arc;
+
+use tidemark_protocol::Value;
+
+use self::pattern::Pattern;
+use self::replacement::Replacement;
+use super::call::{Call, Class, Failure, Function, Outcome};
+
+pub(super) static FUNCTIONS: [Function; 6] = [
+    Function {
+        // `text REGEXP pattern` passes the pattern first.
+        name: c"regexp",
+        argument_count: 2,
+        is_deterministic: true,
+        run: |call| like(call, 1, 0),
+    },
+    Function {
+        name: c"regexp_like",
+        argument_count: 2,
+        is_deterministic: true,
+        run: |call| like(call, 0, 1),
+    },
+    Function {
+        name: c"regexp_substr",
+        argument_count: 2,
+        is_deterministic: true,
+        run: |call| capture(call, Class::Integer(0)),
+    },
+    Function {
+        name: c"regexp_capture",
+        argument_count: 2,
+        is_deterministic: true,
+        run: |call| capture(call, Class::Integer(0)),
+    },
+    Function {
+        name: c"regexp_capture",
+        argument_count: 3,
+        is_deterministic: true,
+        run: |call| capture(call, call.class(2)),
+    },
+    Function {
+        name: c"regexp_replace",
+        argument_count: 3,
+        is_deterministic: true,
+        run: replace,
+    },
+];
+
+const NULL: Outcome = Outcome::Value(Value::Null);
+
+/// Returns 1 if the pattern occurs in the text, and otherwise 0, also for NULL.
+fn like(call: &Call<'_>, text_index: usize, pattern_index: usize) -> Result<Outcome, Failure> {
+    let mut is_match = false;
+    if let Some(text) = call.text(text_index)? {
+        let pattern = compiled(call, pattern_index, text)?;
+        if let Ok(text) = str::from_utf8(text) {
+            is_match = pattern.is_match(text)?;
+        }
+    }
+    Ok(Outcome::Value(Value::Integer(is_match.into())))
+}
+
+/// Returns a group of the first match. Group 0 is the whole match.
+fn capture(call: &Call<'_>, group: Class) -> Result<Outcome, Failure> {
+    let Some(text) = call.text(0)? else {
+        return Ok(NULL);
+    };
+    let pattern = compiled(call, 1, text)?;
+    let Class::Integer(group) = group else {
+        let message = "group number should be integer";
+        return Err(Failure::Message(message.to_owned()));
+    };
+    let (Ok(text), Ok(group)) = (str::from_utf8(text), usize::try_from(group)) else {
+        return Ok(NULL);
+    };
+    let Some(groups) = pattern.groups(text, 0)? else {
+        return Ok(NULL);
+    };
+    // In sqld a group that took no part is empty if a later group took part, and otherwise NULL.
+    if groups.iter().skip(group).all(|found| found.is_none()) {
+        return Ok(NULL);
+    }
+    let found = groups.get(group).map_or("", |found| found.as_str());
+    Ok(Outcome::Value(Value::Text(found.to_owned())))
+}
+
+/// Replaces every match. As in sqld, the value stays as it is if the replacement is NULL or cannot be applied.
+fn replace(call: &Call<'_>) -> Result<Outcome, Failure> {
+    const UNCHANGED: Outcome = Outcome::Argument(0);
+    let Some(text) = call.text(0)? else {
+        return Ok(NULL);
+    };
+    let pattern = compiled(call, 1, text)?;
+    let (Ok(text), Some(Ok(replacement))) =
+        (str::from_utf8(text), call.text(2)?.map(str::from_utf8))
+    else {
+        return Ok(UNCHANGED);
+    };
+    let replacement = Replacement::new(replacement, call.value_bytes_max());
+    let mut made = String::new();
+    // The end of the last match, and where the next search begins.
+    let (mut copied, mut from) = (None, 0);
+    while from <= text.len()
+        && let Some(groups) = pattern.groups(text, from)?
+        && let Some(found) = groups.get(0)
+    {
+        let Some(between) = text.get(copied.unwrap_or(0)..found.start()) else {
+            return Ok(UNCHANGED); // `\K` in a lookbehind can make matches overlap
+        };
+        made.push_str(between);
+        if !replacement.append(&groups, &mut made)? {
+            return Ok(UNCHANGED);
+        }
+        copied = Some(found.end());
+        from = found.end();
+        if found.range().is_empty() {
+            from += text[from..].chars().next().map_or(1, char::len_utf8);
+        }
+    }
+    Ok(copied.map_or(UNCHANGED, |copied| {
+        Outcome::Value(Value::Text(made + &text[copied..]))
+    }))
+}
+
+/// The pattern in the argument `index`, compiled for a search in `text`.
+fn compiled(call: &Call<'_>, index: usize, text: &[u8]) -> Result<Arc<Pattern>, Failure> {
+    let ends_in_newline = text.ends_with(b"\n");
+    let kept = call.kept::<Arc<Pattern>>(index);
+    if let Some(kept) = kept.filter(|kept| kept.suits(ends_in_newline)) {
+        return Ok(kept);
+    }
+    let failure = |message: &str| Failure::Message(message.to_owned());
+    let source = call.text(index)?;
+    let source = source.ok_or_else(|| failure("missing regexp pattern"))?;
+    let source = str::from_utf8(source);
+    let source = source.map_err(|_| failure("invalid regexp pattern: it is not UTF-8"))?;
+    let pattern = Pattern::cached(source, ends_in_newline)?;
+    call.keep(index, Arc::clone(&pattern));
+    Ok(pattern)
+}
