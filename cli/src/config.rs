@@ -165,6 +165,8 @@ pub(crate) struct Config {
     pub(crate) token_file: Option<PathBuf>,
     /// Public keys of signed tokens.
     pub(crate) token_key_file: Option<PathBuf>,
+    /// The audiences that a signed token may be meant for.
+    pub(crate) token_audiences: Vec<String>,
     /// What nodes show each other.
     pub(crate) cluster_secret: Option<Secret>,
     /// The same, in a file.
@@ -266,6 +268,7 @@ impl Default for Config {
             token: None,
             token_file: None,
             token_key_file: None,
+            token_audiences: Vec::new(),
             cluster_secret: None,
             cluster_secret_file: None,
             log: None,

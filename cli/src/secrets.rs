@@ -60,6 +60,8 @@ impl Secrets {
                 open(Kind::TokenKeys, &config.token_key_file)?,
             ],
         };
+        let audiences = config.token_audiences.clone();
+        secrets.clients.set_audiences(audiences);
         if let Some(secret) = &config.cluster_secret {
             secrets.cluster.change(&[secret.reveal()])?;
         }

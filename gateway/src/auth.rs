@@ -71,7 +71,10 @@ impl Tokens {
             return (who, Ok(Leave::Everything));
         }
         match given.and_then(|given| self.keyring.signed(given)) {
-            Some(signed) => (signed.who(), signed.leave(now_ms, is_revoked)),
+            Some(signed) => {
+                let (who, meant) = (signed.who(), self.keyring.check_audience(&signed));
+                (who, meant.and_then(|()| signed.leave(now_ms, is_revoked)))
+            }
             None => {
                 let refused = Failure::new(FailureKind::Unauthenticated, "Authentication error");
                 (Who::Stranger, Err(refused))

@@ -554,6 +554,16 @@ pub trait Node: Send + Sync + 'static {
         Err(Failure::new(FailureKind::Unavailable, text))
     }
 
+    /// Returns the name that a deleted database had. Primary only.
+    async fn former_name(
+        &self,
+        database: DatabaseId,
+        deadline: Duration,
+    ) -> Result<String, Failure> {
+        let text = format!("this node cannot look up database {database} within {deadline:?}");
+        Err(Failure::new(FailureKind::Unavailable, text))
+    }
+
     /// Makes a database out of a state of another one. Primary only.
     async fn branch(&self, branch: Branch) -> Result<DatabaseInfo, Failure> {
         let text = format!(

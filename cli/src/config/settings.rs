@@ -143,6 +143,16 @@ pub(crate) struct Settings {
     #[arg(long, env = "TIDEMARK_TOKEN_KEY_FILE", value_name = "FILE")]
     pub(crate) token_key_file: Option<PathBuf>,
 
+    /// Audiences that mean this cluster. A signed token that has the claim `aud` must name one of them [default: none]
+    #[arg(
+        long,
+        env = "TIDEMARK_TOKEN_AUDIENCE",
+        value_name = "AUDIENCE",
+        value_delimiter = ','
+    )]
+    #[serde(deserialize_with = "one_or_several")]
+    pub(crate) token_audience: Option<Vec<String>>,
+
     /// Secret that the nodes of the cluster share; prefer --cluster-secret-file
     #[arg(
         long,
@@ -331,6 +341,7 @@ impl Settings {
             token,
             token_file,
             token_key_file,
+            token_audience,
             cluster_secret,
             cluster_secret_file,
             log,
@@ -387,6 +398,7 @@ impl Settings {
         overwrite(&mut config.token, token);
         overwrite(&mut config.token_file, token_file);
         overwrite(&mut config.token_key_file, token_key_file);
+        overwrite(&mut config.token_audiences, token_audience);
         overwrite(&mut config.cluster_secret, cluster_secret);
         overwrite(&mut config.cluster_secret_file, cluster_secret_file);
         overwrite(&mut config.log, log);

@@ -17,6 +17,7 @@ use tidemark_protocol::{DatabaseId, Failure};
 use tokio::time::Instant;
 use tracing::info;
 
+use super::Owner;
 use super::trail::{AuditEntry, AuditTrail, Wanted};
 
 /// What a filter calls these lines.
@@ -46,6 +47,8 @@ pub(crate) struct Subject {
     name: String,
     /// Its identifier, or its place in the file.
     token: String,
+    /// Who owns the transactions that this token opens.
+    pub(super) owner: Owner,
     /// Requests that are going on by this token.
     pub(super) busy: AtomicUsize,
     /// Rows that were read for it lately, as `pace` counts them.
@@ -54,21 +57,23 @@ pub(crate) struct Subject {
 
 impl Subject {
     /// Whoever has the token at this place in the file, from 1 on.
-    pub(crate) fn of_file(place: usize) -> Self {
+    pub(crate) fn of_file(place: usize, owner: Owner) -> Self {
         Self {
             name: "token-file".to_owned(),
             token: place.to_string(),
+            owner,
             busy: AtomicUsize::new(0),
             rows: AtomicU64::new(0),
         }
     }
 
     /// Whom a signed token names, and its identifier.
-    pub(crate) fn signed(name: Option<&str>, token: Option<&str>) -> Self {
+    pub(crate) fn signed(name: Option<&str>, token: Option<&str>, owner: Owner) -> Self {
         let cut = |text: Option<&str>| text.map_or_else(String::new, cut);
         Self {
             name: cut(name),
             token: cut(token),
+            owner,
             busy: AtomicUsize::new(0),
             rows: AtomicU64::new(0),
         }

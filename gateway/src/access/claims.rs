@@ -6,10 +6,15 @@
 use std::borrow::Cow;
 use std::collections::BTreeMap;
 
-use serde::{Deserialize, Serialize};
+use serde::{Deserialize, Deserializer, Serialize};
 use tidemark_protocol::{DatabaseId, Right, Rights};
 
-/// The claims of a token that is made here.
+use super::Owner;
+
+/// A pattern matches UUIDs only if it has this many hex digits. A shorter one, such as `*db*`, would match by chance.
+const UUID_DIGITS_MIN: usize = 8;
+
+/// The claims of a token that is made here. Times that are read with a fraction are rounded up.
 #[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
 #[serde(default)]
 pub struct Claims {
@@ -20,31 +25,72 @@ pub struct Claims {
     #[serde(skip_serializing_if = "Option::is_none")]
     pub jti: Option<String>,
     /// When it was made, in seconds since 1970.
-    #[serde(skip_serializing_if = "Option::is_none")]
+    #[serde(skip_serializing_if = "Option::is_none", deserialize_with = "seconds")]
     pub iat: Option<u64>,
     /// From when on it counts.
-    #[serde(skip_serializing_if = "Option::is_none")]
+    #[serde(skip_serializing_if = "Option::is_none", deserialize_with = "seconds")]
     pub nbf: Option<u64>,
     /// Until when.
-    #[serde(skip_serializing_if = "Option::is_none")]
+    #[serde(skip_serializing_if = "Option::is_none", deserialize_with = "seconds")]
     pub exp: Option<u64>,
     /// Databases by right: names, UUIDs, or patterns in which `*` stands for any text.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub tidemark: Option<BTreeMap<Right, Vec<String>>>,
 }
 
-/// All claims of a token that mean something here.
-#[derive(Clone, PartialEq, Eq, Debug, Default, Deserialize)]
+fn seconds<'de, D: Deserializer<'de>>(from: D) -> Result<Option<u64>, D::Error> {
+    let date = Option::<NumericDate>::deserialize(from)?;
+    Ok(date.map(|date| date.unix_ms().div_ceil(1000)))
+}
+
+/// A time in seconds since 1970, which may have a fraction (RFC 7519, section 2).
+#[derive(Clone, Copy, PartialEq, Debug, Deserialize)]
+pub(crate) struct NumericDate(f64);
+
+impl NumericDate {
+    /// Returns the time in milliseconds. A time before 1970 is 0.
+    #[expect(clippy::cast_possible_truncation, reason = "the cast saturates")]
+    pub(crate) fn unix_ms(self) -> u64 {
+        (self.0 * 1000.0) as u64
+    }
+}
+
+/// The services that a token is meant for (RFC 7519, section 4.1.3).
+#[derive(Clone, PartialEq, Eq, Debug, Deserialize)]
+#[serde(untagged)]
+pub(crate) enum Audience {
+    One(String),
+    Several(Vec<String>),
+}
+
+impl Audience {
+    pub(crate) fn names(&self) -> &[String] {
+        match self {
+            Self::One(name) => std::slice::from_ref(name),
+            Self::Several(names) => names,
+        }
+    }
+}
+
+/// The claims of a token that a client presents.
+#[derive(Clone, PartialEq, Debug, Default, Deserialize)]
 #[serde(default)]
 pub(crate) struct Said {
-    #[serde(flatten)]
-    pub(crate) own: Claims,
+    pub(crate) sub: Option<String>,
+    pub(crate) jti: Option<String>,
+    pub(crate) aud: Option<Audience>,
+    pub(crate) nbf: Option<NumericDate>,
+    pub(crate) exp: Option<NumericDate>,
+    tidemark: Option<BTreeMap<Right, Vec<String>>>,
     /// libSQL: the one database that it is for. None: all.
     id: Option<String>,
     /// libSQL: whether it may write.
     a: Option<Kind>,
     /// libSQL: databases by what may be done with them.
     p: Option<Scopes>,
+    /// All other claims. They only serve to tell tokens apart.
+    #[serde(flatten)]
+    others: BTreeMap<String, serde_json::Value>,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Deserialize)]
@@ -65,6 +111,7 @@ struct Scopes {
     rw: Option<Scope>,
     roa: Option<Scope>,
     rwa: Option<Scope>,
+    ddl: Option<Scope>,
 }
 
 #[derive(Clone, PartialEq, Eq, Debug, Default, Deserialize)]
@@ -86,8 +133,24 @@ enum Databases {
 }
 
 impl Said {
+    /// Returns what stays the same when the token is renewed: its issuer and subject. Without a subject, that is every
+    /// claim but the times.
+    pub(crate) fn owner(&self) -> Owner {
+        let identity = match self.sub.as_deref() {
+            Some(subject) if !subject.is_empty() => {
+                format!("subject {:?}", (self.others.get("iss"), subject))
+            }
+            Some(_) | None => {
+                let others = self.others.iter().filter(|(name, _)| *name != "iat");
+                let others: Vec<_> = others.collect();
+                format!("claims {:?}", (&self.jti, &self.aud, self.grants(), others))
+            }
+        };
+        Owner::of(&identity)
+    }
+
     pub(crate) fn grants(&self) -> Grants {
-        if let Some(own) = &self.own.tidemark {
+        if let Some(own) = &self.tidemark {
             let grants = own.iter().flat_map(|(right, patterns)| {
                 let grant = |pattern: &String| (Databases::like(pattern), Rights::from(*right));
                 patterns.iter().map(grant)
@@ -95,12 +158,13 @@ impl Said {
             return Grants(grants.collect());
         }
         // Who may write may also change the schema: libSQL makes no difference.
-        if let Some(Scopes { ro, rw, roa, rwa }) = &self.p {
+        if let Some(scopes) = &self.p {
             let scopes = [
-                (ro, Right::Read),
-                (roa, Right::Read),
-                (rw, Right::Schema),
-                (rwa, Right::Schema),
+                (&scopes.ro, Right::Read),
+                (&scopes.roa, Right::Read),
+                (&scopes.rw, Right::Schema),
+                (&scopes.rwa, Right::Schema),
+                (&scopes.ddl, Right::Schema),
             ];
             let scopes = scopes.into_iter();
             let grants = scopes.flat_map(|(scope, right)| {
@@ -162,12 +226,16 @@ impl Databases {
         match self {
             Self::All => false,
             Self::Named(name) => is_part(name),
-            Self::Like(parts) => parts.iter().all(is_part),
+            Self::Like(parts) => {
+                let bytes = parts.iter().flat_map(|part| part.bytes());
+                parts.iter().all(is_part)
+                    && bytes.filter(u8::is_ascii_hexdigit).count() >= UUID_DIGITS_MIN
+            }
         }
     }
 
     fn like(pattern: &str) -> Self {
-        if pattern == "*" {
+        if !pattern.is_empty() && pattern.bytes().all(|byte| byte == b'*') {
             Self::All
         } else if pattern.contains('*') {
             Self::Like(pattern.split('*').map(str::to_owned).collect())
@@ -180,7 +248,9 @@ impl Databases {
         match self {
             Self::All => true,
             Self::Named(own) => own == name,
-            Self::Like(parts) => is_like(parts, name),
+            Self::Like(parts) => {
+                is_like(parts, name) && (self.may_be_id() || name.parse::<DatabaseId>().is_err())
+            }
         }
     }
 }
@@ -235,6 +305,7 @@ mod tests {
                 schema,
                 read,
             ),
+            (r#"{"p":{"ddl":{"ns":["shop"]}}}"#, schema, Rights::NONE),
             (r#"{"p":{}}"#, Rights::NONE, Rights::NONE),
             (r#"{"p":{"ro":{"ns":["*"]}}}"#, Rights::NONE, Rights::NONE),
         ] {
@@ -266,7 +337,10 @@ mod tests {
             ("5e0d*-9a73-*", true),
             ("blog", false),
             ("5e0d5bd4", false),
-            ("6e0d*", false),
+            ("6e0d*-9a73-*", false),
+            // Patterns for names, which this UUID happens to fit.
+            ("*bd*", false),
+            ("*-*", false),
         ] {
             let said: Said =
                 serde_json::from_str(&format!(r#"{{"tidemark":{{"read":["{pattern}"]}}}}"#))
@@ -274,6 +348,28 @@ mod tests {
             let rights = said.grants().of(id, || Cow::Borrowed("shop"));
             assert_eq!(rights.has(Right::Read), has, "{pattern}");
         }
+    }
+
+    #[test]
+    fn renewed_token_has_the_same_owner_and_no_other_token_has() {
+        let owner = |claims| serde_json::from_str::<Said>(claims).unwrap().owner();
+        for (one, other, is_same) in [
+            (r#"{"sub":"a","jti":"1"}"#, r#"{"sub":"a","jti":"2"}"#, true),
+            (r#"{"iat":1,"exp":2}"#, r#"{"iat":3,"exp":4.5}"#, true),
+            (r#"{"sub":"a"}"#, r#"{"sub":"b"}"#, false),
+            (r#"{"sub":"a","iss":"x"}"#, r#"{"sub":"a"}"#, false),
+            (r#"{"jti":"1"}"#, r#"{"jti":"2"}"#, false),
+            (r#"{"user":1}"#, r#"{"user":2}"#, false),
+            (r#"{"id":"shop"}"#, "{}", false),
+        ] {
+            assert_eq!(owner(one) == owner(other), is_same, "{one} {other}");
+        }
+    }
+
+    #[test]
+    fn revocation_outlasts_an_expiry_with_a_fraction() {
+        let claims: Claims = serde_json::from_str(r#"{"exp":7.25,"iat":3}"#).unwrap();
+        assert_eq!((claims.exp, claims.iat), (Some(8), Some(3)));
     }
 
     #[test]

@@ -29,8 +29,10 @@ use tidemark_protocol::standing::{Act, Mode, Turn, Turned};
 use tidemark_protocol::{
     Bookmark, ClusterId, DatabaseId, Failure, FailureKind, Node, RequestId, Right, Rights,
 };
+use tokio::time::Instant;
 
 use super::audit::{Audit, Object, Who};
+use super::owners::{Holder, Owners, Transaction};
 use super::{Leave, Pace};
 use crate::limits::Limits;
 
@@ -94,6 +96,7 @@ pub(crate) struct Guarded {
     node: Arc<dyn Node>,
     pub(crate) audit: Audit,
     pace: Pace,
+    owners: Owners,
     /// Time that SQLite may work on the statements of one request.
     sql_time_max: Option<Duration>,
 }
@@ -104,6 +107,7 @@ impl Guarded {
             node,
             audit,
             pace: Pace::new(limits),
+            owners: Owners::default(),
             sql_time_max: limits.sql_time_max,
         }
     }
@@ -184,14 +188,57 @@ impl Guarded {
         }
     }
 
+    /// Returns the token of the current request as a holder of transactions. `None`: the request has no token.
+    fn holder(&self, database: DatabaseId) -> Option<Holder> {
+        let Who::Known(subject) = who() else {
+            return None;
+        };
+        Some(Holder {
+            owner: subject.owner,
+            rights: self.rights(database),
+        })
+    }
+
+    /// Records the holder of a transaction, unless it belongs to another. Returns whether it was recorded before.
+    fn claim(&self, transaction: Transaction, holder: Holder) -> Result<bool, Failure> {
+        let undo = |(database, name)| self.node.abandon(database, name);
+        self.owners.claim(transaction, holder, undo)
+    }
+
+    /// Refuses a turn in another token's transaction. Returns whether the turn begins one that had no owner.
+    fn may_take(&self, turn: &Turn, holder: Holder) -> Result<bool, Failure> {
+        let transaction = (turn.database, turn.transaction);
+        let is_new = if matches!(turn.act, Act::Begin { .. }) {
+            self.claim(transaction, holder).map(|was_known| !was_known)
+        } else {
+            self.owners.check(transaction, holder).map(|_| false)
+        };
+        is_new.inspect_err(|failure| self.tell_refusal(failure, || self.object(turn.database)))
+    }
+
+    /// Checks an undeletion under `new_name`. Rights follow names, so a new name gives the content to other tokens, as a
+    /// branch does. It needs the same rights as a branch.
+    async fn may_rename(&self, undelete: &Undelete, new_name: &str) -> Result<(), Failure> {
+        let database = undelete.database;
+        if !self.rights(database).has(Right::Read) {
+            let former = self.node.former_name(database, undelete.deadline).await?;
+            if former == new_name {
+                return Ok(());
+            }
+            if !rights_on(&former).has(Right::Read) {
+                let text = "The token does not have the right 'read' for the deleted database, which a new name \
+                            needs: undelete it under its former name, or use a token that may read it";
+                let failure = Failure::new(FailureKind::Forbidden, text);
+                self.tell_refusal(&failure, || Object::database(Some(former), database));
+                return Err(failure);
+            }
+        }
+        self.may_make(new_name)
+    }
+
     /// Whether the request in hand may make a database of this name.
     fn may_make(&self, name: &str) -> Result<(), Failure> {
-        let rights = ASKING.try_with(|asking| match &asking.leave {
-            Leave::Everything => Rights::ALL,
-            Leave::Nothing => Rights::NONE,
-            Leave::Some(grants) => grants.on(&[name]),
-        });
-        if rights.is_ok_and(|rights| rights.has(Right::Administer)) {
+        if rights_on(name).has(Right::Administer) {
             return Ok(());
         }
         let failure = Failure::lacks(Right::Administer);
@@ -246,6 +293,16 @@ impl Guarded {
     }
 }
 
+/// Returns what the current request may do with a database of this name.
+fn rights_on(name: &str) -> Rights {
+    let rights = ASKING.try_with(|asking| match &asking.leave {
+        Leave::Everything => Rights::ALL,
+        Leave::Nothing => Rights::NONE,
+        Leave::Some(grants) => grants.on(&[name]),
+    });
+    rights.unwrap_or(Rights::NONE)
+}
+
 /// Whose request is in hand.
 fn who() -> Who {
     let who = ASKING.try_with(|asking| asking.who.clone());
@@ -284,6 +341,8 @@ impl Guarded {
             self.node.execute(Execute {
                 rights,
                 run_max,
+                // Only writes are remembered: a token that cannot write would get the answer to another token's write.
+                request: request.request.filter(|_| rights.has(Right::Write)),
                 ..request
             })
         });
@@ -338,6 +397,11 @@ impl Guarded {
             Act::Begin { .. } => self.keeps_pace(database),
             Act::Run { .. } | Act::Commit | Act::RollBack => Ok(()),
         });
+        let (transaction, holder) = ((database, turn.transaction), self.holder(database));
+        let ends = matches!(turn.act, Act::Commit | Act::RollBack);
+        let is_new =
+            allowed.and_then(|()| holder.map_or(Ok(false), |holder| self.may_take(&turn, holder)));
+        let (is_new, allowed) = (matches!(is_new, Ok(true)), is_new.map(drop));
         let done = if_allowed(allowed, move || {
             self.node.turn(Turn {
                 rights,
@@ -349,12 +413,26 @@ impl Guarded {
             if let Turned::Answer(answer) = turned {
                 self.count(database, answer);
             }
+            let Some(holder) = holder else { return };
+            match turned {
+                Turned::Answer(_) if ends => self.owners.release(transaction),
+                // The holder may have more rights by now. Should another token have the name, it keeps it.
+                Turned::Answer(_) => drop(self.claim(transaction, holder)),
+                Turned::Over(_) => self.owners.release(transaction),
+                // A leader that is out of touch forwards too, and keeps what was open before.
+                Turned::Forward(_) if is_new => self.owners.release(transaction),
+                Turned::Forward(_) | Turned::Refused { .. } | Turned::OutOfTurn => {}
+            }
         })
     }
 
-    /// Whoever knows its name was let begin it, and there may be no request any more.
+    /// Undoes a transaction, unless it belongs to another token.
     pub(crate) fn abandon(&self, database: DatabaseId, transaction: RequestId) {
-        self.node.abandon(database, transaction);
+        let (name, holder) = ((database, transaction), self.holder(database));
+        if holder.is_none_or(|holder| self.owners.check(name, holder).is_ok()) {
+            self.node.abandon(database, transaction);
+            self.owners.release(name);
+        }
     }
 
     pub(crate) async fn database(&self, name_or_id: &str) -> Result<Option<DatabaseInfo>, Failure> {
@@ -500,14 +578,15 @@ impl Guarded {
         if_allowed(allowed, move || self.node.preview(database, to, deadline))
     }
 
-    pub(crate) fn undelete(
-        &self,
-        undelete: Undelete,
-    ) -> impl Future<Output = Result<DatabaseInfo, Failure>> + Send {
-        let allowed = self.check(undelete.database, Right::Administer);
-        if_allowed(allowed, move || {
-            self.deed("undelete", undelete.database, self.node.undelete(undelete))
-        })
+    pub(crate) async fn undelete(&self, mut undelete: Undelete) -> Result<DatabaseInfo, Failure> {
+        let (database, begun) = (undelete.database, Instant::now());
+        self.check(database, Right::Administer)?;
+        if let Some(new_name) = &undelete.new_name {
+            self.may_rename(&undelete, new_name).await?;
+            undelete.deadline = undelete.deadline.saturating_sub(begun.elapsed());
+        }
+        let work = self.node.undelete(undelete);
+        self.deed("undelete", database, work).await
     }
 
     /// Reads one database and makes another.

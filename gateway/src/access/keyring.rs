@@ -7,14 +7,15 @@ use std::collections::HashMap;
 use std::fmt;
 use std::hint::black_box;
 use std::sync::{Arc, PoisonError, RwLock};
-use std::time::{Duration, SystemTime};
 
 use arc_swap::ArcSwap;
 use foldhash::quality::RandomState;
+use jiff::Timestamp;
 use tidemark_protocol::{Failure, FailureKind};
 
 use super::audit::{Subject, Who};
-use super::{Grants, Leave, Said, TokenKeys};
+use super::claims::{Audience, NumericDate};
+use super::{Grants, Leave, Owner, Said, TokenKeys};
 
 /// Signed tokens whose check is remembered. When there are more, all are forgotten.
 const CHECKED_MAX: usize = 4096;
@@ -30,6 +31,8 @@ struct Ring {
     /// Those that open everything.
     tokens: ArcSwap<Vec<(String, Arc<Subject>)>>,
     signatures: ArcSwap<Signatures>,
+    /// The names by which a token's `aud` may mean this node.
+    audiences: ArcSwap<Vec<String>>,
 }
 
 #[derive(Default)]
@@ -46,16 +49,20 @@ pub(crate) struct Signed {
     id: Option<Arc<str>>,
     subject: Arc<Subject>,
     grants: Arc<Grants>,
-    /// Seconds since 1970.
-    from: u64,
-    until: u64,
+    audience: Option<Arc<Audience>>,
+    /// When it becomes valid and when it expires, in milliseconds since 1970.
+    from_ms: u64,
+    until_ms: u64,
 }
 
 impl Keyring {
     /// Has these tokens open everything from now on, and no others. Without any, and without keys, the API is open to all.
     pub fn set_tokens(&self, tokens: Vec<String>) {
         let tokens = (1..).zip(tokens);
-        let tokens = tokens.map(|(place, token)| (token, Arc::new(Subject::of_file(place))));
+        let tokens = tokens.map(|(place, token)| {
+            let owner = Owner::of(&format!("file {token}"));
+            (token, Arc::new(Subject::of_file(place, owner)))
+        });
         self.0.tokens.store(Arc::new(tokens.collect()));
     }
 
@@ -65,6 +72,28 @@ impl Keyring {
         self.0
             .signatures
             .store(Arc::new(Signatures { keys, checked }));
+    }
+
+    /// Sets the audiences that this node accepts. A signed token that has an `aud` must name one of them.
+    pub fn set_audiences(&self, audiences: Vec<String>) {
+        self.0.audiences.store(Arc::new(audiences));
+    }
+
+    /// Refuses a token that is meant for other services only.
+    pub(crate) fn check_audience(&self, signed: &Signed) -> Result<(), Failure> {
+        let Some(audience) = &signed.audience else {
+            return Ok(());
+        };
+        let (named, accepted) = (audience.names(), self.0.audiences.load());
+        if named.iter().any(|name| accepted.contains(name)) {
+            return Ok(());
+        }
+        let text = format!(
+            "The token is for the audience {named:?} (aud), but this node accepts {accepted:?}: use a token that is \
+             meant for this node, or add the audience to --token-audience on all nodes",
+            accepted = accepted.as_slice(),
+        );
+        Err(Failure::new(FailureKind::Unauthenticated, text))
     }
 
     /// Whether nothing is asked for.
@@ -120,14 +149,16 @@ impl fmt::Debug for Keyring {
 impl Signed {
     fn new(said: &Said) -> Self {
         Self {
-            id: said.own.jti.as_deref().map(Arc::from),
+            id: said.jti.as_deref().map(Arc::from),
             subject: Arc::new(Subject::signed(
-                said.own.sub.as_deref(),
-                said.own.jti.as_deref(),
+                said.sub.as_deref(),
+                said.jti.as_deref(),
+                said.owner(),
             )),
             grants: Arc::new(said.grants()),
-            from: said.own.nbf.unwrap_or(0),
-            until: said.own.exp.unwrap_or(u64::MAX),
+            audience: said.aud.clone().map(Arc::new),
+            from_ms: said.nbf.map_or(0, NumericDate::unix_ms),
+            until_ms: said.exp.map_or(u64::MAX, NumericDate::unix_ms),
         }
     }
 
@@ -141,17 +172,14 @@ impl Signed {
         now_ms: u64,
         is_revoked: impl FnOnce(&str) -> bool,
     ) -> Result<Leave, Failure> {
-        let date = |seconds| {
-            let time = SystemTime::UNIX_EPOCH.checked_add(Duration::from_secs(seconds));
-            time.map_or_else(String::new, |time| {
-                humantime::format_rfc3339_seconds(time).to_string()
-            })
+        let date = |unix_ms: u64| {
+            let time = Timestamp::from_millisecond(i64::try_from(unix_ms).unwrap_or(i64::MAX));
+            time.unwrap_or(Timestamp::MAX)
         };
-        let now = now_ms / 1000;
-        let text = if now >= self.until {
-            format!("The token expired at {}", date(self.until))
-        } else if now < self.from {
-            format!("The token is not valid before {}", date(self.from))
+        let text = if now_ms >= self.until_ms {
+            format!("The token expired at {}", date(self.until_ms))
+        } else if now_ms < self.from_ms {
+            format!("The token is not valid before {}", date(self.from_ms))
         } else if self.id.is_some_and(|id| is_revoked(&id)) {
             "The token was revoked".to_owned()
         } else {

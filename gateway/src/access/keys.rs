@@ -98,7 +98,7 @@ impl TokenKeys {
         self.0.is_empty()
     }
 
-    /// What a token says that one of them has signed. Whether its time has come, or passed, is another matter.
+    /// What a token says that one of them has signed. The caller checks its times and its audience.
     pub(crate) fn check(&self, token: &[u8]) -> Option<Said> {
         install();
         let mut validation = Validation::new(Algorithm::EdDSA);
@@ -268,7 +268,9 @@ mod tests {
         };
         let token = key.sign(&claims);
         let both = keys(&(other.public_pem() + &key.public_pem())).unwrap();
-        assert_eq!(both.check(token.as_bytes()).unwrap().own, claims);
+        let said = both.check(token.as_bytes()).unwrap();
+        assert_eq!(said.sub, claims.sub);
+        assert_eq!(said.exp.unwrap().unix_ms(), 1000);
         let stranger = keys(&other.public_pem()).unwrap();
         assert_eq!(stranger.check(token.as_bytes()), None);
         let raw = keys(&BASE64_URL_SAFE.encode(&key.public)).unwrap();

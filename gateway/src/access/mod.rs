@@ -4,6 +4,7 @@
 //! 2. [`mod@table`] says what each kind of request needs of the database that it names.
 //! 3. [`guarded`] stands before the node and lets through what is allowed; the statements of a request go on with its rights,
 //!    and where SQLite runs them, one that needs more is refused.
+//!    [`owners`] keeps each open transaction to the token that began it.
 //! 4. [`audit`] tells of what was done, and of what was refused; [`trail`] keeps it for who asks.
 
 pub(crate) mod audit;
@@ -11,6 +12,7 @@ mod claims;
 pub(crate) mod guarded;
 mod keyring;
 mod keys;
+mod owners;
 mod pace;
 mod share;
 mod table;
@@ -23,6 +25,7 @@ pub(crate) use self::claims::{Grants, Said};
 pub(crate) use self::guarded::Guarded;
 pub use self::keyring::Keyring;
 pub use self::keys::{KeyError, SigningKey, TokenKeys};
+pub(crate) use self::owners::Owner;
 pub(crate) use self::pace::Pace;
 pub(crate) use self::share::Share;
 pub(crate) use self::table::needed;

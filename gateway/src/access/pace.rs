@@ -122,7 +122,8 @@ mod tests {
             database_rows_max: Some(10_000),
             ..Limits::default()
         });
-        let token = |place| Who::Known(Arc::new(Subject::of_file(place)));
+        let owner = crate::access::Owner::of("any");
+        let token = |place| Who::Known(Arc::new(Subject::of_file(place, owner)));
         let (shop, blog) = (token(1), token(2));
         let (one, other) = (DatabaseId::CATALOGUE, DatabaseId::from_bytes([7; 16]));
         // What a second allows may be had at once, again and again.

@@ -209,6 +209,14 @@ impl Node for Primary {
         self.undelete_database(undelete).await
     }
 
+    async fn former_name(
+        &self,
+        database: DatabaseId,
+        deadline: Duration,
+    ) -> Result<String, Failure> {
+        self.name_before_deletion(database, deadline).await
+    }
+
     async fn branch(&self, branch: Branch) -> Result<DatabaseInfo, Failure> {
         self.branch_database(branch).await
     }

@@ -4,6 +4,7 @@
 //! what the log still has of the old one must not pass for the new one. The catalogue notes the former UUID, under which
 //! the older history stays. Each undeletion removes the notes of earlier ones whose older history is gone.
 
+use std::sync::Arc;
 use std::time::Duration;
 
 use tidemark_archive::Found;
@@ -18,7 +19,7 @@ use tokio::time::{Instant, sleep, timeout};
 use super::admin::{add_setting, remove_setting};
 use super::making::{New, Plan, check_size};
 use crate::cell::{Primary, read_with};
-use crate::failures::{no_database, not_leading};
+use crate::failures::{deadline, no_database, not_leading};
 
 /// Longest wait for the catalogue to list a database that is there.
 const CATALOGUE_WAIT: Duration = Duration::from_secs(30);
@@ -55,14 +56,7 @@ impl Primary {
             deadline: _,
         } = undelete;
         let term = self.leading_soon().await?;
-        let catalogue = self.catalogue().ok_or_else(not_leading)?;
-        if let Some(entry) = catalogue.get(database) {
-            let text = format!(
-                "database {database} is not deleted: its name is '{}'",
-                entry.name
-            );
-            return Err(Failure::new(FailureKind::BadRequest, text));
-        }
+        let catalogue = self.catalogue_without(database)?;
         let Lost {
             position,
             entry,
@@ -99,6 +93,32 @@ impl Primary {
             settings,
             term,
         }))
+    }
+
+    pub(super) async fn name_before_deletion(
+        &self,
+        database: DatabaseId,
+        limit: Duration,
+    ) -> Result<String, Failure> {
+        let name = async {
+            self.leading_soon().await?;
+            self.catalogue_without(database)?;
+            Ok(self.lost(database).await?.entry.final_name().to_owned())
+        };
+        timeout(limit, name).await.map_err(|_| deadline(limit))?
+    }
+
+    /// Returns the catalogue. Fails if it still lists the database.
+    fn catalogue_without(&self, database: DatabaseId) -> Result<Arc<Catalogue>, Failure> {
+        let catalogue = self.catalogue().ok_or_else(not_leading)?;
+        if let Some(entry) = catalogue.get(database) {
+            let text = format!(
+                "database {database} is not deleted: its name is '{}'",
+                entry.name
+            );
+            return Err(Failure::new(FailureKind::BadRequest, text));
+        }
+        Ok(catalogue)
     }
 
     /// What removes the settings of former UUIDs whose last state is older than history is kept.
@@ -184,8 +204,6 @@ impl Primary {
 #[cfg(test)]
 mod tests {
     #![allow(clippy::unwrap_used)]
-
-    use std::sync::Arc;
 
     use tidemark_protocol::{Node, Term};
 
