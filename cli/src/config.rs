@@ -701,9 +701,11 @@ impl Config {
         let body_bytes_max = usize::try_from(self.body_bytes).expect("validated: at most 1 GiB");
         let Limits {
             bodies_bytes_max,
-            query,
+            mut query,
             ..
         } = Limits::default();
+        // A node that takes larger bodies than the default takes more parameters in proportion.
+        query.values_max = query.values_max.max(body_bytes_max / 7);
         Limits {
             body_bytes_max,
             bodies_bytes_max: bodies_bytes_max

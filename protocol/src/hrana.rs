@@ -3,11 +3,13 @@
 //! Integers come as strings or as numbers, blobs with padding or without, and a list may be missing or null: each of
 //! these is what some client sends. What is not known here is passed over.
 
+mod bounded;
 mod fields;
 
 use serde::{Deserialize, Serialize};
 
-use self::fields::{Fields, MessageFields, StmtFields, ValueFields};
+pub use self::bounded::is_too_large;
+use self::fields::{ConditionFields, Fields, MessageFields, StmtFields, ValueFields};
 use crate::value::Value;
 
 /// The body of `pipeline`.
@@ -16,6 +18,7 @@ pub struct Pipeline {
     /// Which stream goes on; none: a new one begins.
     pub baton: Option<String>,
     /// What to do, in order.
+    #[serde(deserialize_with = "bounded::requests")]
     pub requests: Vec<Request>,
 }
 
@@ -128,8 +131,10 @@ pub enum SocketRequest {
 #[derive(Clone, PartialEq, Eq, Debug, Default, Deserialize, Serialize)]
 pub struct Text {
     /// The text itself.
+    #[serde(skip_serializing_if = "Option::is_none")]
     pub sql: Option<String>,
     /// Its number.
+    #[serde(skip_serializing_if = "Option::is_none")]
     pub sql_id: Option<i32>,
 }
 
@@ -141,10 +146,13 @@ pub struct Stmt {
     #[serde(flatten)]
     pub text: Text,
     /// Values by position.
+    #[serde(skip_serializing_if = "Option::is_none")]
     pub args: Option<Vec<Argument>>,
     /// Values by name.
+    #[serde(skip_serializing_if = "Option::is_none")]
     pub named_args: Option<Vec<NamedArgument>>,
     /// Whether rows are wanted; they are unless this says no.
+    #[serde(skip_serializing_if = "Option::is_none")]
     pub want_rows: Option<bool>,
 }
 
@@ -161,6 +169,7 @@ pub struct NamedArgument {
 #[derive(Clone, PartialEq, Debug, Default, Deserialize, Serialize)]
 pub struct Batch {
     /// In order.
+    #[serde(deserialize_with = "bounded::steps")]
     pub steps: Vec<Step>,
 }
 
@@ -168,6 +177,7 @@ pub struct Batch {
 #[derive(Clone, PartialEq, Debug, Default, Deserialize, Serialize)]
 pub struct Step {
     /// When to run it; always if there is none.
+    #[serde(skip_serializing_if = "Option::is_none")]
     pub condition: Option<Condition>,
     /// What to run.
     pub stmt: Stmt,
@@ -175,7 +185,7 @@ pub struct Step {
 
 /// What must be true of earlier steps.
 #[derive(Clone, PartialEq, Eq, Debug, Deserialize, Serialize)]
-#[serde(tag = "type", rename_all = "snake_case")]
+#[serde(tag = "type", rename_all = "snake_case", try_from = "ConditionFields")]
 pub enum Condition {
     /// This one ran and did not fail.
     Ok {
@@ -262,11 +272,23 @@ mod tests {
         for (json, why) in [
             (r#"{"type":"integer","value":"1.5"}"#, "'1.5'"),
             (r#"{"type":"blob","base64":"?"}"#, "base64"),
+            (r#"{"type":"text","value":[1,[2]]}"#, "sequence"),
             (r#"{"type":"date","value":"1"}"#, "date"),
         ] {
             let text = argument(json).unwrap_err();
             assert!(text.contains(why), "{json}: {text}");
         }
+    }
+
+    /// A replica writes a WebSocket's request anew for the leader, which has the same limit on its size.
+    #[test]
+    fn a_request_is_written_no_longer_than_it_was_read() {
+        let sent = concat!(
+            r#"{"type":"batch","batch":{"steps":[{"stmt":{"sql":"a","args":[{"type":"null"},"#,
+            r#"{"type":"text","value":""},{"type":"blob","base64":""}]}}]}}"#
+        );
+        let request: Request = serde_json::from_str(sent).unwrap();
+        assert_eq!(serde_json::to_string(&request).unwrap(), sent);
     }
 
     #[test]

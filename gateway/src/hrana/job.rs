@@ -4,13 +4,13 @@ use axum::http::request::Parts;
 use axum::http::{HeaderName, HeaderValue, StatusCode, Uri};
 use axum::response::Response;
 use bytes::Bytes;
-use serde_json::json;
+use serde::Serialize;
 use tidemark_protocol::hrana::{self, Batch};
 use tidemark_protocol::{Failure, FailureKind, Freshness, ReadContract, Why, headers};
 use tokio::time::Instant;
 
 use super::address::addressed;
-use super::answers::{cursor_answer, perform, pipeline_answer};
+use super::answers::{cursor_answer, perform, pipeline_answer, write};
 use super::baton::{self, Baton};
 use super::first::{self, Whole};
 use super::stream::{Stop, Stream};
@@ -184,14 +184,14 @@ impl Job<'_> {
         }
         let baton = baton::write(self.baton.seen.as_ref(), &self.baton.kept);
         let (path, body) = match self.work {
-            Work::Message(one) => ("/v3/pipeline", json!({ "baton": baton, "requests": [one] })),
-            Work::Requests(all) => ("/v3/pipeline", json!({ "baton": baton, "requests": all })),
-            Work::Cursor(batch) => ("/v3/cursor", json!({ "baton": baton, "batch": batch })),
+            Work::Message(one) => ("/v3/pipeline", body_of(&baton, "requests", &[one])),
+            Work::Requests(all) => ("/v3/pipeline", body_of(&baton, "requests", all)),
+            Work::Cursor(batch) => ("/v3/cursor", body_of(&baton, "batch", batch)),
             Work::Whole(_) => unreachable!("version 1 of HTTP has a body"),
         };
         let mut head = self.head.clone();
         head.uri = Uri::from_static(path);
-        (addressed(&head, self.name), body.to_string().into())
+        (addressed(&head, self.name), body)
     }
 
     /// How fresh a read has to be whose client does not say.
@@ -240,6 +240,16 @@ impl Job<'_> {
         }
         Ok(Reply::Http(response))
     }
+}
+
+/// Writes the body of a request. It builds no JSON tree, which would take forty times the bytes.
+fn body_of(baton: &str, key: &str, work: &impl Serialize) -> Bytes {
+    let mut body = br#"{"baton":"#.to_vec();
+    write(&mut body, &baton);
+    body.extend_from_slice(format!(r#","{key}":"#).as_bytes());
+    write(&mut body, work);
+    body.push(b'}');
+    body.into()
 }
 
 fn steps(request: &hrana::Request) -> usize {

@@ -46,7 +46,7 @@ use axum::http::request::Parts;
 use axum::response::{IntoResponse, Response};
 use bytes::Bytes;
 use serde::de::DeserializeOwned;
-use tidemark_protocol::hrana::{Cursor, Pipeline};
+use tidemark_protocol::hrana::{Cursor, Pipeline, is_too_large};
 use tidemark_protocol::{Failure, FailureKind};
 
 use self::address::{database, refuse_key};
@@ -256,6 +256,9 @@ async fn run(gateway: &Gateway, named: Option<Named>, request: Request, form: Fo
 
 fn read<T: DeserializeOwned>(body: &Bytes) -> Result<T, Failure> {
     serde_json::from_slice(body).map_err(|error| {
+        if is_too_large(&error) {
+            return Failure::new(FailureKind::TooLarge, error.to_string());
+        }
         let text = format!("The request is malformed: {error}");
         Failure::new(FailureKind::BadRequest, text)
     })

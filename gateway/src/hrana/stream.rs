@@ -22,7 +22,7 @@ use super::arguments::bind;
 use super::baton::{Kept, Open};
 use super::refusal::{of_statement, refusal};
 use super::results::{elements, without_rows};
-use super::text::{Kind, statements};
+use super::text::{Kind, only_statement, statements};
 use crate::ask::Ask;
 use crate::gateway::Gateway;
 use crate::handover::settled;
@@ -130,16 +130,7 @@ impl<'r> Stream<'r> {
     /// Reads a statement without running it.
     pub(super) fn ready(&self, stmt: &Stmt) -> Result<Ready, Refusal> {
         let sql = self.sql(&stmt.text)?;
-        let found = statements(sql);
-        let [one] = found.as_slice() else {
-            return Err(match found.len() {
-                0 => refusal("SQL_NO_STATEMENT", "the text has no statement"),
-                many => refusal(
-                    "SQL_MANY_STATEMENTS",
-                    format!("the text has {many} statements, one is expected"),
-                ),
-            });
-        };
+        let one = only_statement(sql).map_err(not_one)?;
         Ok(Ready {
             kind: one.kind,
             statement: Statement {
@@ -307,19 +298,9 @@ impl<'r> Stream<'r> {
             Ok(sql) => sql,
             Err(refusal) => return Ok(Err(refusal)),
         };
-        let found = statements(sql);
-        let known = match found.as_slice() {
-            [one] => one.kind,
-            [] => {
-                return Ok(Err(refusal(
-                    "SQL_NO_STATEMENT",
-                    "the text has no statement",
-                )));
-            }
-            [..] => {
-                let text = format!("the text has {} statements, one is expected", found.len());
-                return Ok(Err(refusal("SQL_MANY_STATEMENTS", text)));
-            }
+        let known = match only_statement(sql) {
+            Ok(one) => one.kind,
+            Err(count) => return Ok(Err(not_one(count))),
         };
         if known == Kind::JournalMode {
             return Ok(Ok(Bytes::from_static(JOURNAL_MODE_DESCRIBED.as_bytes())));
@@ -470,6 +451,15 @@ impl Drop for Stream<'_> {
             self.gateway.node.abandon(self.database, transaction);
         }
     }
+}
+
+/// Refuses a text that has `count` statements where one is expected.
+fn not_one(count: usize) -> Refusal {
+    if count == 0 {
+        return refusal("SQL_NO_STATEMENT", "the text has no statement");
+    }
+    let text = format!("the text has {count} statements, one is expected");
+    refusal("SQL_MANY_STATEMENTS", text)
 }
 
 /// A result with the rows that its statement wants.

@@ -6,6 +6,8 @@ use tidemark_protocol::standing::Mode;
 
 /// SQLite's bound on the number of a parameter. One beyond it is refused when it is compiled.
 const PARAMETERS_MAX: usize = 32_766;
+/// Parameters that are noted of one statement. No request can bring values for more.
+const NOTED_MAX: usize = 1 << 21;
 /// Tokens at the beginning of a statement that tell what it is: `ROLLBACK TRANSACTION x TO SAVEPOINT y`.
 const HEAD_TOKENS: usize = 8;
 
@@ -48,24 +50,39 @@ pub(super) struct Statement<'t> {
     pub(super) start: usize,
     pub(super) end: usize,
     pub(super) kind: Kind,
-    /// The names of its parameters in SQLite's order, each with the character before it. `None` for `?`.
+    /// The names of its parameters in SQLite's order, each with the character before it. `None` for `?`. Only the first
+    /// statement of a text has them: a text of several takes no values.
     pub(super) parameters: Vec<Option<&'t str>>,
 }
 
-/// The statements of `sql`, without what is blank.
-pub(super) fn statements(sql: &str) -> Vec<Statement<'_>> {
-    let mut all = Vec::new();
-    let mut open: Option<Open<'_>> = None;
-    for token in tokens(sql) {
-        if token.ends_statement {
-            all.extend(open.take().map(Open::close));
-            continue;
+/// Returns the statements of `sql` one by one, without what is blank. A text can have millions.
+pub(super) fn statements(sql: &str) -> impl Iterator<Item = Statement<'_>> {
+    let mut tokens = tokens(sql);
+    let mut is_first = true;
+    std::iter::from_fn(move || {
+        let first = tokens.find(|token| !token.ends_statement)?;
+        let mut open = Open::new(first.start);
+        let rest = tokens.by_ref().take_while(|token| !token.ends_statement);
+        for token in std::iter::once(first).chain(rest) {
+            let parameters = &mut open.statement.parameters;
+            if is_first && token.kind == TokenKind::Parameter && parameters.len() < NOTED_MAX {
+                parameter(parameters, token.text);
+            }
+            open.take(&token);
         }
-        open.get_or_insert_with(|| Open::new(token.start))
-            .take(&token);
+        is_first = false;
+        Some(open.close())
+    })
+}
+
+/// Returns the only statement of `sql`, or else how many it has.
+pub(super) fn only_statement(sql: &str) -> Result<Statement<'_>, usize> {
+    let mut found = statements(sql);
+    let first = found.next().ok_or(0_usize)?;
+    match found.count() {
+        0 => Ok(first),
+        more => Err(1 + more),
     }
-    all.extend(open.map(Open::close));
-    all
 }
 
 /// A statement whose end is not found yet.
@@ -89,9 +106,6 @@ impl<'t> Open<'t> {
 
     fn take(&mut self, token: &Token<'t>) {
         self.statement.end = token.end();
-        if token.kind == TokenKind::Parameter {
-            parameter(&mut self.statement.parameters, token.text);
-        }
         if self.head.len() < HEAD_TOKENS {
             self.head.push(token.text);
         }
@@ -199,15 +213,13 @@ mod tests {
     use super::*;
 
     fn texts(sql: &str) -> Vec<&str> {
-        let found = statements(sql).into_iter();
+        let found = statements(sql);
         found.map(|one| &sql[one.start..one.end]).collect()
     }
 
     #[track_caller]
     fn check_kind(sql: &str, want: Kind) {
-        let found = statements(sql);
-        assert_eq!(found.len(), 1, "{sql}");
-        assert_eq!(found[0].kind, want, "{sql}");
+        assert_eq!(only_statement(sql).map(|one| one.kind), Ok(want), "{sql}");
     }
 
     #[test]
@@ -275,7 +287,7 @@ mod tests {
 
     #[test]
     fn parameters_are_numbered_as_sqlite_does() {
-        let names = |sql| statements(sql).remove(0).parameters;
+        let names = |sql| only_statement(sql).expect("one").parameters;
         assert_eq!(
             names("SELECT ?, :a, '?', $b, :a, @a, ?"),
             [None, Some(":a"), Some("$b"), Some("@a"), None]

@@ -69,12 +69,60 @@ async fn sql_text_is_bounded_by_the_body_alone() {
     got.result(); // the engine bounds each of its statements
 }
 
+/// A parameter takes sixteen times its bytes in memory, so the size of the body is no bound for them.
+#[tokio::test]
+async fn parameters_of_all_statements_together_are_bounded() {
+    let server = Server::start_with(Double::leading(), |config| {
+        config.limits.query.values_max = 4;
+    })
+    .await;
+    let batch = |last| format!(r#"[{{"sql":"a","params":[1,2]}},{{"sql":"b","params":{last}}}]"#);
+    let rest = |last| server.query(format!(r#"{{"batch":{}}}"#, batch(last)));
+    rest("[3,4]").send().await.result();
+    for ask in [
+        rest("[3,4,5]"),
+        server.post("/d1/shop/query", batch("[3,4,5]")),
+    ] {
+        let got = ask.send().await;
+        assert_eq!(got.status, 413, "{}", got.text());
+        let words = "limit of 4 parameters at batch[1].params[2]";
+        assert!(got.text().contains(words), "{}", got.text());
+    }
+    assert_eq!(server.node.executed().len(), 1);
+}
+
+/// A list of statements is refused while it is read, before it fills the memory. What follows is never looked at.
+#[tokio::test]
+async fn endless_statements_of_libsql_are_refused_before_their_end() {
+    let server = Server::start(Double::leading()).await;
+    let steps = |count| vec![r#"{"stmt":{}}"#; count].join(",");
+    let batch = format!(
+        r#"{{"type":"batch","batch":{{"steps":[{}]}}}},"#,
+        steps(5000)
+    );
+    for (path, body) in [
+        (
+            "v3/cursor",
+            format!(r#"{{"batch":{{"steps":[{},"#, steps(100_001)),
+        ),
+        (
+            "v3/pipeline",
+            format!(r#"{{"requests":[{}"#, batch.repeat(21)),
+        ),
+    ] {
+        let got = server.post(&format!("/db/shop/{path}"), body).send().await;
+        assert_eq!(got.status, 413, "{path}: {}", got.text());
+        assert!(got.text().contains("the limit is 10000"), "{}", got.text());
+    }
+}
+
 #[tokio::test]
 async fn batch_and_parameters_are_bounded() {
     let server = Server::start_with(Double::leading(), |config| {
         config.limits.query = QueryBounds {
             statements_max: 2,
             params_max: 3,
+            ..QueryBounds::default()
         };
     })
     .await;

@@ -191,7 +191,7 @@ impl Primary {
     /// nothing, and this node may lead no more.
     async fn run(&self, line: &Arc<Line>, task: Task) -> Result<Option<Written>, Failure> {
         let Task {
-            request,
+            mut request,
             to_writer,
             unfilled,
             seen,
@@ -200,7 +200,7 @@ impl Primary {
         } = task;
         if !to_writer {
             let served_by = &self.context.served_by;
-            let read = self.read(line, &request, expires, served_by).await;
+            let read = self.read(line, &mut request, expires, served_by).await;
             match read_outcome(read.ok_or_else(shut_down)?, request.time_max()) {
                 Ok(Read::Done(rendered, position)) => {
                     return Ok(Some(Written {

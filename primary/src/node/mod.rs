@@ -54,7 +54,7 @@ const OUTAGE_WAIT: Duration = Duration::from_secs(1);
 
 #[async_trait]
 impl Node for Primary {
-    async fn execute(&self, request: Execute) -> Result<Executed, Failure> {
+    async fn execute(&self, mut request: Execute) -> Result<Executed, Failure> {
         // Everything below shares this time.
         let expires = Instant::now() + request.deadline;
         // How old this copy is, nothing proves here: the leader is near.
@@ -65,7 +65,7 @@ impl Node for Primary {
             );
         if in_session
             && !(self.serves() && self.contact.is_fresh())
-            && let Some(answer) = Box::pin(self.read_copy(&request)).await?
+            && let Some(answer) = Box::pin(self.read_copy(&mut request)).await?
         {
             return Ok(Executed::Answer(answer));
         }

@@ -33,11 +33,11 @@ pub(super) enum Read {
 
 impl Primary {
     /// Runs statements where the readers are, if SQLite says that they only read, until `expires`. `None`: the node
-    /// is shutting down.
+    /// is shutting down. After that, and after its deadline, the request may have lost its statements.
     pub(super) async fn read(
         &self,
         line: &Arc<Line>,
-        request: &Execute,
+        request: &mut Execute,
         expires: tokio::time::Instant,
         served_by: &ServedBy,
     ) -> Option<Result<Read, ReadError>> {
@@ -62,19 +62,27 @@ impl Primary {
     async fn read_long(
         &self,
         line: &Arc<Line>,
-        request: &Execute,
+        request: &mut Execute,
         deadline: Instant,
         served_by: &ServedBy,
     ) -> Option<Result<Read, ReadError>> {
-        let (source, request) = (Arc::clone(line.database()), request.clone());
+        // The thread borrows the statements: their parameters can take hundreds of megabytes.
+        let statements = Arc::new(std::mem::take(&mut request.statements));
+        let (source, lent) = (Arc::clone(line.database()), Arc::clone(&statements));
+        let asked = request.clone();
         let (answer, served_by) = (self.context.answer, served_by.clone());
         let read = move |turn: &Turn| {
-            let mut sink = renderer(&request, answer, &served_by);
-            let position = source.read_in(turn, request.run_max, &request.statements, &mut sink)?;
+            let mut sink = renderer(&asked, answer, &served_by);
+            let position = source.read_in(turn, asked.run_max, &lent, &mut sink)?;
             Ok(Read::Done(sink.finish(), position))
         };
         let threads = &*self.environment.threads;
-        line.database().take_turn(threads, deadline, read).await
+        let read = line.database().take_turn(threads, deadline, read).await?;
+        // After the deadline the thread may still have them, and the request is over.
+        if !matches!(read, Err(ReadError::Deadline)) {
+            request.statements = Arc::unwrap_or_clone(statements);
+        }
+        Some(read)
     }
 
     /// Runs what blocks on a thread for that.

@@ -37,7 +37,7 @@ const LOOK_AGAIN: Duration = Duration::from_millis(500);
 
 impl Primary {
     /// Answers a session's read from this node's copy. `None`: the leader should.
-    pub(super) async fn read_copy(&self, request: &Execute) -> Result<Option<Answer>, Failure> {
+    pub(super) async fn read_copy(&self, request: &mut Execute) -> Result<Option<Answer>, Failure> {
         let Some(catalogue) = self.catalogue() else {
             return Ok(None);
         };

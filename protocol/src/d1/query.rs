@@ -29,6 +29,9 @@ use crate::error::{Failure, FailureKind};
 use crate::render::ValueForm;
 use crate::value::{Statement, Value};
 
+/// A list of more parameters than this gives its spare capacity back.
+const SHRUNK_FROM: usize = 64;
+
 /// Bounds of one query. SQL is bounded by the body as a whole, and statement by statement by the engine,
 /// which knows where one ends.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -37,6 +40,8 @@ pub struct QueryBounds {
     pub statements_max: usize,
     /// Parameters of one statement.
     pub params_max: usize,
+    /// Parameters of all statements together. One takes two bytes in a body and 32 in memory.
+    pub values_max: usize,
 }
 
 impl Default for QueryBounds {
@@ -45,6 +50,8 @@ impl Default for QueryBounds {
         Self {
             statements_max: 10_000,
             params_max: 32_766,
+            // They take 150 to 200 MiB. The body, SQLite and the transaction need the rest of 512 MiB.
+            values_max: 5_000_000,
         }
     }
 }
@@ -95,6 +102,16 @@ pub enum BadQuery {
         /// The bound.
         max: usize,
     },
+    /// The statements together have too many parameters.
+    #[error(
+        "the batch exceeds the limit of {max} parameters at {place}: split it into several requests"
+    )]
+    TooManyValues {
+        /// The first parameter over the limit.
+        place: Place,
+        /// The limit.
+        max: usize,
+    },
     /// An empty batch.
     #[error("No SQL statements detected.")]
     NoStatements,
@@ -109,9 +126,9 @@ impl From<BadQuery> for Failure {
             | BadQuery::NoSql { .. }
             | BadQuery::Parameter { .. } => FailureKind::BadRequest,
             BadQuery::NoStatements => FailureKind::Sql,
-            BadQuery::TooManyStatements { .. } | BadQuery::TooManyParameters { .. } => {
-                FailureKind::TooLarge
-            }
+            BadQuery::TooManyStatements { .. }
+            | BadQuery::TooManyParameters { .. }
+            | BadQuery::TooManyValues { .. } => FailureKind::TooLarge,
         };
         Failure::new(kind, bad.to_string())
     }
@@ -164,6 +181,8 @@ pub(super) struct Context {
     bounds: QueryBounds,
     /// Index in the batch of the statement in hand.
     statement: Option<usize>,
+    /// Parameters read so far, of all statements.
+    values: usize,
     /// Why the parse was broken off, when it was for a reason of ours.
     refusal: Option<BadQuery>,
 }
@@ -180,6 +199,7 @@ impl Context {
             form,
             bounds: *bounds,
             statement: None,
+            values: 0,
             refusal: None,
         };
         let mut from = serde_json::Deserializer::from_slice(body);
@@ -393,12 +413,20 @@ impl<'de> Visitor<'de> for ParamsSeed<'_> {
                 parameter: values.len(),
             };
             let Some(value) = seq.next_element_seed(ParamSeed { context, place })? else {
+                if values.len() > SHRUNK_FROM {
+                    values.shrink_to_fit();
+                }
                 return Ok(values);
             };
             let max = context.bounds.params_max;
             if values.len() == max {
                 return Err(context.refuse(BadQuery::TooManyParameters { place, max }));
             }
+            let max = context.bounds.values_max;
+            if context.values == max {
+                return Err(context.refuse(BadQuery::TooManyValues { place, max }));
+            }
+            context.values += 1;
             values.push(value);
         }
     }

@@ -105,6 +105,7 @@ fn every_kind_of_bad_body_has_its_own_error() {
     let bounds = QueryBounds {
         statements_max: 1,
         params_max: 1,
+        ..QueryBounds::default()
     };
     let over = |body: &str| parse_query(body.as_bytes(), ValueForm::D1, &bounds).expect_err(body);
     assert_eq!(

@@ -9,7 +9,9 @@ use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 use serde_json::Value as Json;
 
-use super::{Argument, Batch, Message, NamedArgument, Request, SocketRequest, Stmt, Text};
+use super::{
+    Argument, Batch, Condition, Message, NamedArgument, Request, SocketRequest, Stmt, Text,
+};
 use crate::value::Value;
 
 /// Takes padding and its absence.
@@ -145,6 +147,50 @@ impl Fields {
 }
 
 #[derive(Deserialize)]
+pub(super) struct ConditionFields {
+    r#type: ConditionType,
+    step: Option<usize>,
+    cond: Option<Box<Condition>>,
+    conds: Option<Vec<Condition>>,
+}
+
+#[derive(Deserialize)]
+#[serde(rename_all = "snake_case")]
+enum ConditionType {
+    Ok,
+    Error,
+    Not,
+    And,
+    Or,
+    IsAutocommit,
+}
+
+impl TryFrom<ConditionFields> for Condition {
+    type Error = String;
+
+    fn try_from(sent: ConditionFields) -> Result<Self, String> {
+        Ok(match sent.r#type {
+            ConditionType::Ok => Self::Ok {
+                step: needed(sent.step, "step")?,
+            },
+            ConditionType::Error => Condition::Error {
+                step: needed(sent.step, "step")?,
+            },
+            ConditionType::Not => Self::Not {
+                cond: needed(sent.cond, "cond")?,
+            },
+            ConditionType::And => Self::And {
+                conds: needed(sent.conds, "conds")?,
+            },
+            ConditionType::Or => Self::Or {
+                conds: needed(sent.conds, "conds")?,
+            },
+            ConditionType::IsAutocommit => Self::IsAutocommit,
+        })
+    }
+}
+
+#[derive(Deserialize)]
 pub(super) struct StmtFields {
     sql: Option<String>,
     sql_id: Option<i32>,
@@ -168,7 +214,13 @@ impl From<StmtFields> for Stmt {
 #[derive(Deserialize, Serialize)]
 pub(super) struct ValueFields {
     r#type: ValueType,
+    #[serde(
+        default,
+        deserialize_with = "super::bounded::scalar",
+        skip_serializing_if = "Option::is_none"
+    )]
     value: Option<Json>,
+    #[serde(skip_serializing_if = "Option::is_none")]
     base64: Option<String>,
 }
 
