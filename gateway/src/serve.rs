@@ -5,16 +5,20 @@
 //! is taken, and those that there are have [`LAST_WAIT`] for one more request: some were made a moment ago. Idle ones
 //! are closed; busy ones finish the request in hand; after [`ServeConfig::drain`] whatever is left is cut.
 //!
+//! A WebSocket keeps the place of its connection until it ends. The sockets of clients never time out, so they may take only
+//! nine tenths of the places: other nodes and health checks must still get in. Stopping does not wait for WebSockets.
+//!
 //! Trap: HTTP/1.1 cannot close an idle connection without the chance that a request is just on its way to it,
 //! which then meets a reset. The farewell makes that rare: who sends often has been told to go.
 
 mod clock;
+mod lent;
 mod patient;
 
 use std::convert::Infallible;
 use std::io;
-use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use axum::extract::Request;
@@ -30,6 +34,7 @@ use hyper_util::rt::TokioIo;
 use tidemark_net::eager::eager;
 use tidemark_net::{Io, Listen, Transport, Way};
 use tidemark_protocol::{Failure, FailureKind};
+use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::sync::Semaphore;
 use tokio::time::{sleep, timeout};
 use tokio_util::sync::CancellationToken;
@@ -42,6 +47,7 @@ use crate::forwarded::FORWARDED_PROTO;
 use crate::guard::{self, Came};
 use crate::names::{OWN, READY};
 use crate::serve::clock::Clock;
+use crate::serve::lent::Lent;
 use crate::serve::patient::Patient;
 
 /// How long to wait after a failed accept: out of file descriptors, most likely.
@@ -51,10 +57,19 @@ const ACCEPT_RETRY_WAIT: Duration = Duration::from_millis(100);
 /// just been made.
 const LAST_WAIT: Duration = Duration::from_millis(100);
 
+/// One in this many places is never given to a client's WebSocket.
+const RESERVED_ONE_IN: usize = 10;
+/// How long a client should wait whose WebSocket found no place.
+const SOCKET_RETRY_WAIT: Duration = Duration::from_secs(1);
+/// How long the client of a closed WebSocket may be silent before the node stops reading from it.
+const LINGER_SILENCE: Duration = Duration::from_secs(5);
+/// Bytes that are discarded at a time.
+const DISCARDED_BYTES: usize = 16 << 10;
+
 /// Bounds on connections.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct ServeConfig {
-    /// Open connections. At the bound new ones wait in the kernel's queue. 10,000.
+    /// Open connections, WebSockets included. At the bound new ones wait in the kernel's queue. 10,000.
     pub connections_max: usize,
     /// Longest wait for the head of the next request, idle time included. 75 s.
     pub head_wait: Duration,
@@ -85,9 +100,9 @@ pub async fn serve<L: Listen>(
     stop: CancellationToken,
     config: ServeConfig,
 ) {
-    let places = Arc::new(Semaphore::new(
-        config.connections_max.min(Semaphore::MAX_PERMITS),
-    ));
+    let places_max = config.connections_max.min(Semaphore::MAX_PERMITS);
+    let places = Arc::new(Semaphore::new(places_max));
+    let sockets_max = places_max - places_max / RESERVED_ONE_IN;
     let connections = TaskTracker::new();
     let cut = CancellationToken::new();
     let closing = CancellationToken::new();
@@ -95,6 +110,9 @@ pub async fn serve<L: Listen>(
         dispatch,
         way: None,
         leaving: Arc::default(),
+        sockets: Arc::new(Semaphore::new(sockets_max)),
+        sockets_max,
+        socket: Arc::default(),
     };
     let leaving = Arc::clone(&service.leaving);
     let farewell = async {
@@ -129,6 +147,7 @@ pub async fn serve<L: Listen>(
         };
         let service = Service {
             way: L::way(&stream),
+            socket: Arc::default(),
             ..service.clone()
         };
         let ends = Ends {
@@ -173,6 +192,11 @@ struct Service {
     way: Option<Way>,
     /// The server is to stop. No token: to look at one takes a lock that all connections share.
     leaving: Arc<AtomicBool>,
+    /// The places for the WebSockets of clients, and their number.
+    sockets: Arc<Semaphore>,
+    sockets_max: usize,
+    /// This connection's place among them, once it is a client's WebSocket.
+    socket: Arc<OnceLock<Seat>>,
 }
 
 impl Service {
@@ -186,8 +210,9 @@ impl Service {
             return Ok(plain_is_refused());
         }
         // For the ways of nodes, which may depend on a certificate. Queries need not carry it.
+        let is_own = request.uri().path().starts_with(OWN);
         if let Some(way) = &self.way
-            && request.uri().path().starts_with(OWN)
+            && is_own
         {
             request.extensions_mut().insert(way.clone());
         }
@@ -201,6 +226,13 @@ impl Service {
             Came::Node(request) => guard::guard_answer(self.dispatch.answer(request).await?).await,
             Came::Damaged(refusal) => guard::guard_answer(refusal).await,
         };
+        if response.status() == StatusCode::SWITCHING_PROTOCOLS && !is_own {
+            match Arc::clone(&self.sockets).try_acquire_owned() {
+                // A connection is upgraded once.
+                Ok(seat) => drop(self.socket.set(seat)),
+                Err(_) => response = socket_is_refused(self.sockets_max),
+            }
+        }
         if self.leaving.load(Ordering::Acquire) {
             if asks_for_readiness {
                 response = (StatusCode::SERVICE_UNAVAILABLE, "stopping").into_response();
@@ -213,6 +245,18 @@ impl Service {
         }
         Ok(response)
     }
+}
+
+/// Returns the answer to a client that asks for one WebSocket too many. The connection ends with it.
+fn socket_is_refused(max: usize) -> Response {
+    let text = format!(
+        "This node has {max} WebSockets open, which is its limit: try again later, or use HTTP or another node"
+    );
+    let failure = Failure::new(FailureKind::Overloaded, text).retry_after(SOCKET_RETRY_WAIT);
+    let mut response = envelope::failure(&failure);
+    let close = HeaderValue::from_static("close");
+    response.headers_mut().insert(CONNECTION, close);
+    response
 }
 
 /// The answer to plain HTTP from whoever was to encrypt. What it showed was seen by all on the way: nothing is done with
@@ -248,10 +292,31 @@ fn connection(
     ends: Ends,
     config: ServeConfig,
 ) -> BoxFuture<'static, ()> {
-    Box::pin(eager(serve_http(stream, service, ends, config)))
+    Box::pin(async move {
+        let (stream, returned) = Lent::new(stream);
+        let (socket, closing) = (Arc::clone(&service.socket), ends.closing.clone());
+        eager(serve_http(stream, service, ends, config)).await;
+        // The stream is back already, unless the connection has become a WebSocket.
+        let upgraded = async {
+            if let (Ok(stream), Some(_)) = (returned.await, socket.get()) {
+                // However that ends, the connection is over.
+                let _ = timeout(config.write_wait, linger(stream)).await;
+            }
+        };
+        closing.run_until_cancelled(upgraded).await;
+    })
 }
 
-async fn serve_http(stream: Box<dyn Io>, service: Service, ends: Ends, config: ServeConfig) {
+/// Discards what the client of a closed WebSocket still sends. Closing with unread bytes would reset the connection, and
+/// the client would lose the frame that says why.
+async fn linger(mut stream: Box<dyn Io>) -> io::Result<()> {
+    stream.shutdown().await?;
+    let mut discarded = vec![0; DISCARDED_BYTES];
+    while timeout(LINGER_SILENCE, stream.read(&mut discarded)).await?? > 0 {}
+    Ok(())
+}
+
+async fn serve_http(stream: Lent, service: Service, ends: Ends, config: ServeConfig) {
     // Its requests count on this, and not on the parts, which all threads share.
     let service = Arc::new(service);
     let service = service_fn(move |request| Arc::clone(&service).answer(request));

@@ -3,8 +3,9 @@
 //! Each request is a [`Job`](super::job::Job), as over HTTP: it shows its token, counts among the requests, and finds its way to the
 //! leader. A socket adds that streams have numbers instead of batons, and that stored texts belong to the connection.
 //!
-//! Within a stream requests are done in order, those of different streams at the same time. A client is never cut off
-//! for being idle: it is sent pings, and some clients do not connect again.
+//! Within a stream requests are done in order, those of different streams at the same time. A client whose `hello` was
+//! accepted is never cut off for being idle: it is sent pings, and some clients do not connect again. Any other socket is
+//! closed after [`HELLO_WAIT`], so that strangers cannot keep the node's connections.
 
 mod connection;
 mod exchange;
@@ -20,9 +21,11 @@ use axum::http::header::{
 use axum::http::request::Parts;
 use axum::http::{Method, StatusCode};
 use axum::response::{IntoResponse, Response};
+use futures_util::SinkExt;
 use tidemark_net::eager::eager;
 use tidemark_protocol::headers;
-use tokio::time::interval;
+use tokio::time::{Instant, interval, sleep_until};
+use tokio_tungstenite::tungstenite::error::{CapacityError, Error as SocketError};
 
 use self::connection::{Connection, Violation};
 use self::exchange::Client;
@@ -32,6 +35,8 @@ use crate::gateway::Gateway;
 const PROTOCOLS: [&str; 3] = ["hrana3", "hrana2", "hrana1"];
 /// How often to make sure that ways through firewalls stay open.
 const PING_EVERY: Duration = Duration::from_secs(20);
+/// How long a socket stays open without an accepted `hello`.
+const HELLO_WAIT: Duration = Duration::from_secs(75);
 /// Bytes read at a time. The library clears as many before each read.
 const READ_BYTES: usize = 4096;
 /// Longest reason that a frame can close a socket with.
@@ -99,10 +104,14 @@ fn template(mut head: Parts) -> Parts {
 /// Reads and answers messages until the client goes or breaks the protocol.
 async fn serve(mut socket: WebSocket, connection: &mut Connection) {
     let mut pings = interval(PING_EVERY);
+    let mut hello_due = std::pin::pin!(sleep_until(Instant::now() + HELLO_WAIT));
     loop {
-        let has_room = connection.has_room();
+        let (has_room, was_admitted) = (connection.has_room(), connection.was_admitted);
         let outgoing = tokio::select! {
             biased;
+            () = &mut hello_due, if !was_admitted => {
+                close(close_code::POLICY, &format!("no hello was accepted within {HELLO_WAIT:?}"))
+            }
             Some(answer) = connection.next_answer() => Message::text(answer),
             message = socket.recv(), if has_room => match message {
                 Some(Ok(Message::Text(text))) => match connection.receive(&text).await {
@@ -113,7 +122,16 @@ async fn serve(mut socket: WebSocket, connection: &mut Connection) {
                     close(close_code::UNSUPPORTED, "this protocol has text alone")
                 }
                 Some(Ok(Message::Ping(_) | Message::Pong(_))) => continue,
-                Some(Ok(Message::Close(_)) | Err(_)) | None => return,
+                Some(Ok(Message::Close(_))) => {
+                    // The library has queued the answer to it. A client that is gone needs none.
+                    let _ = socket.flush().await;
+                    return;
+                }
+                Some(Err(error)) => match explain(error) {
+                    Some(close) => close,
+                    None => return,
+                },
+                None => return,
             },
             _ = pings.tick() => Message::Ping(Vec::new().into()),
         };
@@ -121,6 +139,23 @@ async fn serve(mut socket: WebSocket, connection: &mut Connection) {
         if socket.send(outgoing).await.is_err() || is_last {
             return;
         }
+    }
+}
+
+/// Returns the frame that tells the client why its message could not be read. `None`: the connection is broken.
+fn explain(error: axum::Error) -> Option<Message> {
+    let error = *error.into_inner().downcast::<SocketError>().ok()?;
+    if let SocketError::Capacity(CapacityError::MessageTooLong { max_size, .. }) = error {
+        let reason = format!(
+            "the message exceeds the limit of {max_size} bytes: send less at a time, or raise --body-size"
+        );
+        Some(close(close_code::SIZE, &reason))
+    } else if matches!(error, SocketError::Utf8(_)) {
+        Some(close(close_code::INVALID, "the message is not UTF-8"))
+    } else if matches!(error, SocketError::Protocol(_)) {
+        Some(close(close_code::PROTOCOL, &error.to_string()))
+    } else {
+        None
     }
 }
 

@@ -17,5 +17,7 @@ mod queries;
 mod rights;
 mod server;
 mod serving;
+mod sockets;
+mod tokens;
 mod tools;
 mod transfer;

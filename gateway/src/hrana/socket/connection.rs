@@ -14,7 +14,7 @@ use futures_util::StreamExt;
 use futures_util::future::{BoxFuture, join_all};
 use futures_util::stream::FuturesUnordered;
 use serde_json::json;
-use tidemark_protocol::hrana::{Message, Refusal, Request, SocketRequest, Text};
+use tidemark_protocol::hrana::{Message, Refusal, Request, SocketRequest, Text, is_too_large};
 
 use super::exchange::{AROUND_BYTES, Client};
 use crate::hrana::answers::write;
@@ -39,10 +39,21 @@ fn violation(text: impl Into<String>) -> Violation {
     Violation(close_code::POLICY, text.into())
 }
 
+fn unreadable(error: &serde_json::Error) -> Violation {
+    let code = if is_too_large(error) {
+        close_code::SIZE
+    } else {
+        close_code::INVALID
+    };
+    Violation(code, error.to_string())
+}
+
 pub(super) struct Connection {
     client: Arc<Client>,
     /// How the last `hello` was answered.
     greeted: Option<Result<(), Refusal>>,
+    /// Whether any `hello` was accepted.
+    pub(super) was_admitted: bool,
     /// The streams that the client has not closed, by its numbers. `None`: it failed to open.
     numbers: BTreeMap<i32, Option<Key>>,
     streams: BTreeMap<Key, Stream>,
@@ -97,6 +108,7 @@ impl Connection {
         Self {
             client: Arc::new(client),
             greeted: None,
+            was_admitted: false,
             numbers: BTreeMap::new(),
             streams: BTreeMap::new(),
             last_key: 0,
@@ -116,7 +128,7 @@ impl Connection {
     /// Does what a message asks for, or queues it.
     pub(super) async fn receive(&mut self, text: &str) -> Result<(), Violation> {
         let message = serde_json::from_str(text);
-        match message.map_err(|error| Violation(close_code::INVALID, error.to_string()))? {
+        match message.map_err(|error| unreadable(&error))? {
             Message::Hello(token) => Box::pin(self.hello(token)).await,
             Message::Request(id, request) => {
                 self.waiting += 1;
@@ -174,6 +186,7 @@ impl Connection {
         let answer = match &greeted {
             Ok(_) => {
                 self.client = Arc::new(client);
+                self.was_admitted = true;
                 json!({ "type": "hello_ok" })
             }
             Err(error) => json!({ "type": "hello_error", "error": error }),

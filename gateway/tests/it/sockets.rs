@@ -1,0 +1,137 @@
+//! WebSockets stay within the bounds on connections and messages, and learn why they are closed.
+
+use std::time::Duration;
+
+use futures_util::{SinkExt, StreamExt};
+use tidemark_gateway::{GatewayConfig, ServeConfig};
+use tidemark_protocol::node::Role;
+use tokio::net::TcpStream;
+use tokio::time::timeout;
+use tokio_tungstenite::tungstenite::protocol::frame::Frame;
+use tokio_tungstenite::tungstenite::protocol::frame::coding::{Data, OpCode};
+use tokio_tungstenite::tungstenite::{Error, Message};
+use tokio_tungstenite::{MaybeTlsStream, WebSocketStream, connect_async};
+
+use crate::double::Double;
+use crate::server::{PATIENCE, Server};
+
+type Socket = WebSocketStream<MaybeTlsStream<TcpStream>>;
+
+const MESSAGE_BYTES_MAX: usize = 100_000;
+
+async fn start(connections_max: usize) -> Server {
+    let serving = ServeConfig {
+        connections_max,
+        ..ServeConfig::default()
+    };
+    let change = |config: &mut GatewayConfig| config.limits.body_bytes_max = MESSAGE_BYTES_MAX;
+    Server::start_as(Double::leading(), Role::Primary, change, serving).await
+}
+
+async fn connect(server: &Server) -> Result<Socket, Error> {
+    let url = format!("{}/db/shop/", server.base.replace("http", "ws"));
+    let connected = timeout(PATIENCE, connect_async(url)).await.unwrap();
+    connected.map(|(socket, _)| socket)
+}
+
+/// Returns the next message that is not a ping.
+async fn receive(socket: &mut Socket) -> Message {
+    loop {
+        let message = timeout(PATIENCE, socket.next()).await.unwrap();
+        let message = message.unwrap().unwrap();
+        if !message.is_ping() {
+            return message;
+        }
+    }
+}
+
+async fn greet(socket: &mut Socket) {
+    socket.send(r#"{"type":"hello"}"#.into()).await.unwrap();
+    assert_eq!(receive(socket).await, r#"{"type":"hello_ok"}"#.into());
+}
+
+async fn closed(socket: &mut Socket) -> (u16, String) {
+    let message = receive(socket).await;
+    let Message::Close(Some(frame)) = message else {
+        panic!("{message:?}");
+    };
+    (frame.code.into(), frame.reason.to_string())
+}
+
+#[tokio::test]
+async fn socket_keeps_the_place_of_its_connection_until_it_ends() {
+    let server = start(1).await;
+    let mut socket = connect(&server).await.unwrap();
+    greet(&mut socket).await;
+    let mut waiting = tokio::spawn(server.get("/health").send());
+    let early = timeout(Duration::from_millis(200), &mut waiting).await;
+    assert!(early.is_err(), "{early:?}");
+    drop(socket);
+    assert_eq!(waiting.await.unwrap().status, 200);
+}
+
+#[tokio::test]
+async fn sockets_leave_places_for_other_requests_and_do_not_delay_a_stop() {
+    let server = start(10).await;
+    let mut sockets = Vec::new();
+    for _ in 0..9 {
+        sockets.push(connect(&server).await.unwrap());
+    }
+    let Err(Error::Http(refusal)) = connect(&server).await else {
+        panic!("the tenth socket was not refused");
+    };
+    assert_eq!(refusal.status(), 429);
+    assert_eq!(server.get("/health").send().await.status, 200);
+    server.stop.cancel();
+    let drain = ServeConfig::default().drain;
+    timeout(drain / 2, server.ended).await.unwrap().unwrap();
+}
+
+#[tokio::test]
+async fn socket_without_hello_is_closed_and_an_idle_client_is_not() {
+    let server = start(10).await;
+    let mut stranger = connect(&server).await.unwrap();
+    // The first ping shows that the node serves the socket.
+    assert!(stranger.next().await.unwrap().unwrap().is_ping());
+    let mut client = connect(&server).await.unwrap();
+    greet(&mut client).await;
+    stranger.flush().await.unwrap();
+    tokio::time::pause();
+    tokio::time::advance(Duration::from_secs(76)).await;
+    tokio::time::resume();
+    let (code, reason) = closed(&mut stranger).await;
+    assert_eq!(code, 1008, "{reason}");
+    greet(&mut client).await;
+}
+
+/// The client reads only after it has sent everything, which is more than the kernel's buffers hold.
+#[tokio::test]
+async fn message_above_the_limit_is_answered_with_1009_and_the_limit() {
+    let server = start(10).await;
+    for (frames, bytes) in [(1, MESSAGE_BYTES_MAX + 1), (1, 16 << 20), (256, 64 << 10)] {
+        let mut socket = connect(&server).await.unwrap();
+        greet(&mut socket).await;
+        for number in 1..=frames {
+            let data = if number == 1 {
+                Data::Text
+            } else {
+                Data::Continue
+            };
+            let frame = Frame::message(vec![b' '; bytes], OpCode::Data(data), number == frames);
+            let sent = timeout(PATIENCE, socket.send(Message::Frame(frame))).await;
+            sent.unwrap().unwrap();
+        }
+        let (code, reason) = closed(&mut socket).await;
+        assert_eq!(code, 1009, "{frames} of {bytes}: {reason}");
+        assert!(reason.contains("limit of 100000 bytes"), "{reason}");
+    }
+}
+
+#[tokio::test]
+async fn text_that_is_not_utf_8_is_answered_with_1007() {
+    let server = start(10).await;
+    let mut socket = connect(&server).await.unwrap();
+    let frame = Frame::message(vec![0xff], OpCode::Data(Data::Text), true);
+    socket.send(Message::Frame(frame)).await.unwrap();
+    assert_eq!(closed(&mut socket).await.0, 1007);
+}

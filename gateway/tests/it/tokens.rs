@@ -1,0 +1,103 @@
+//! Signed tokens as other issuers write them.
+
+use std::path::Path;
+
+use base64::Engine as _;
+use base64::prelude::BASE64_URL_SAFE_NO_PAD;
+use ring::signature::{Ed25519KeyPair, KeyPair as _};
+use tidemark_gateway::{GatewayConfig, TokenKeys};
+
+use crate::double::Double;
+use crate::server::{Ask, Server};
+
+fn key() -> Ed25519KeyPair {
+    Ed25519KeyPair::from_seed_unchecked(&[7; 32]).unwrap()
+}
+
+async fn start(audiences: &[&str]) -> Server {
+    let public = BASE64_URL_SAFE_NO_PAD.encode(key().public_key());
+    let change = |config: &mut GatewayConfig| {
+        let keys = TokenKeys::parse(Path::new("key"), &public).unwrap();
+        config.keyring.set_keys(keys);
+        let audiences = audiences.iter().map(|&name| name.to_owned());
+        config.keyring.set_audiences(audiences.collect());
+    };
+    Server::start_with(Double::leading(), change).await
+}
+
+fn query(server: &Server, claims: &str) -> Ask {
+    let parts = [r#"{"alg":"EdDSA"}"#, claims].map(|part| BASE64_URL_SAFE_NO_PAD.encode(part));
+    let signed = parts.join(".");
+    let signature = BASE64_URL_SAFE_NO_PAD.encode(key().sign(signed.as_bytes()));
+    let ask = server.query(r#"{"sql":"x"}"#);
+    ask.header("authorization", &format!("Bearer {signed}.{signature}"))
+}
+
+/// Checks that a token is accepted, or refused with these words.
+async fn check(server: &Server, claims: &str, refusal: Option<&str>) {
+    let got = query(server, claims).send().await;
+    let status = if refusal.is_some() { 401 } else { 200 };
+    assert_eq!(got.status, status, "{claims}: {}", got.text());
+    let words = refusal.unwrap_or_default();
+    assert!(got.text().contains(words), "{claims}: {}", got.text());
+}
+
+#[tokio::test]
+async fn token_with_an_audience_must_name_one_that_the_node_accepts() {
+    let refused = Some("--token-audience");
+    let server = start(&[]).await;
+    check(&server, "{}", None).await;
+    check(&server, r#"{"aud":"db"}"#, refused).await;
+    let server = start(&["db", "sql"]).await;
+    for (claims, refusal) in [
+        ("{}", None),
+        (r#"{"aud":"db"}"#, None),
+        (r#"{"aud":["app","sql"]}"#, None),
+        (r#"{"aud":"app"}"#, refused),
+        (r#"{"aud":"DB"}"#, refused),
+        (r#"{"aud":["app"],"tidemark":{"read":["*"]}}"#, refused),
+        (r#"{"aud":[]}"#, refused),
+        (r#"{"aud":7}"#, Some("Authentication error")),
+    ] {
+        check(&server, claims, refusal).await;
+    }
+}
+
+/// The server's clock stands at 1767227400.
+#[tokio::test]
+async fn times_may_have_a_fraction_and_any_size() {
+    let server = start(&[]).await;
+    for (claims, refusal) in [
+        (
+            r#"{"iat":1767227399.5,"nbf":1767227399.5,"exp":1767227400.5}"#,
+            None,
+        ),
+        (r#"{"nbf":-1,"exp":1e300}"#, None),
+        (
+            r#"{"exp":1767227399.5}"#,
+            Some("expired at 2026-01-01T00:29:59.5Z"),
+        ),
+        (
+            r#"{"exp":1767227400}"#,
+            Some("expired at 2026-01-01T00:30:00Z"),
+        ),
+        (r#"{"exp":-1}"#, Some("expired")),
+        (r#"{"nbf":1767227400.5}"#, Some("not valid before")),
+        (r#"{"nbf":1767227400000}"#, Some("not valid before")),
+    ] {
+        check(&server, claims, refusal).await;
+    }
+}
+
+#[tokio::test]
+async fn token_that_cannot_write_does_not_ask_for_a_remembered_answer() {
+    let server = start(&[]).await;
+    for claims in [r#"{"a":"ro"}"#, r#"{"a":"rw"}"#] {
+        let id = "0190a000-0000-7000-8000-000000000001";
+        let ask = query(&server, claims).header("tidemark-request-id", id);
+        ask.send().await.result();
+    }
+    let executed = server.node.executed();
+    let named: Vec<_> = executed.iter().map(|ran| ran.request.is_some()).collect();
+    assert_eq!(named, [false, true]);
+}
