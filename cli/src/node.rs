@@ -11,7 +11,7 @@
 use std::net::SocketAddr;
 use std::sync::Arc;
 
-use anyhow::{Context, bail};
+use anyhow::Context;
 use prometheus_client::metrics::info::Info;
 use prometheus_client::registry::Registry;
 use tidemark_engine::{Options, Pool, Threads};
@@ -297,7 +297,7 @@ async fn run_replica(
     let router = face.router(Role::Replica, replica.clone())?;
     let served = tokio::select! {
         served = door.serve(router, stop) => served,
-        () = replica.failed() => bail!("the replica failed; its log says why"),
+        error = replica.failed() => return Err(error).context("the replica failed"),
     };
     replica.stop().await;
     served

@@ -8,6 +8,7 @@ use axum::http::request::Parts;
 use axum::http::{HeaderMap, HeaderName, HeaderValue, StatusCode};
 use axum::response::Response;
 use futures_util::FutureExt;
+use tidemark_net::panic_text;
 use tidemark_protocol::{Failure, FailureKind, Node, headers};
 use tracing::{Instrument, error, warn};
 
@@ -18,7 +19,6 @@ use crate::auth::Tokens;
 use crate::config::{GatewayConfig, Handles};
 use crate::envelope::{self, FAULTS};
 use crate::forward::Forwarder;
-use crate::handover::panic_text;
 use crate::limits::Gate;
 use crate::metrics::Route;
 use crate::seen::Seen;

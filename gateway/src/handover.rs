@@ -1,10 +1,10 @@
 //! Handing a change to the node: from then on only the node can say that nothing happened.
 
-use std::any::Any;
 use std::panic::AssertUnwindSafe;
 use std::time::Duration;
 
 use futures_util::FutureExt;
+use tidemark_net::panic_text;
 use tidemark_protocol::{Failure, FailureKind};
 use tokio::time::timeout;
 use tracing::error;
@@ -39,11 +39,4 @@ pub(crate) fn unknown(reason: impl std::fmt::Display) -> Failure {
         FailureKind::Unknown,
         format!("{reason}; whether it took effect is unknown"),
     )
-}
-
-/// What was said as the panic began.
-pub(crate) fn panic_text(panic: &(dyn Any + Send)) -> &str {
-    let text = panic.downcast_ref::<&str>().copied();
-    text.or_else(|| panic.downcast_ref::<String>().map(String::as_str))
-        .unwrap_or("no text")
 }

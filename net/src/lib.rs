@@ -6,6 +6,7 @@
 //! does not look into answers. [`TlsConnector`] and [`TlsListener`] encrypt connections.
 //! By the [`ClusterSecret`] they know each other. [`Packer`] and [`Unpacker`] compress what a connection carries.
 //! [`eager`] tasks carry a message from one connection to the next without a change of threads.
+//! A [`Supervisor`] reports the panic of a background task.
 
 mod address;
 mod connector;
@@ -15,6 +16,7 @@ mod http;
 mod listen;
 mod packing;
 mod secret;
+mod supervisor;
 mod tls;
 
 pub use address::{Address, AddressError};
@@ -24,6 +26,7 @@ pub use http::{Answer, HttpClient, HttpError, HttpOptions, read_whole};
 pub use listen::Listen;
 pub use packing::{Packer, UnpackError, Unpacker};
 pub use secret::{Admitted, ClusterSecret, ClusterSecretError};
+pub use supervisor::{Supervisor, TaskFailure, panic_text};
 pub use tls::{
     Accepted, Certificate, CertificateError, PlainHttp, TlsConnector, TlsListener, Transport,
     Trust, TrustError, Uncertified, Way, choose_cryptography,

@@ -17,6 +17,7 @@ use std::time::Duration;
 
 use futures_util::future::{BoxFuture, join_all};
 use prometheus_client::registry::Registry;
+use tidemark_net::Supervisor;
 use tidemark_protocol::render::ServedBy;
 use tidemark_protocol::{Catalogue, DatabaseId, Failure, FailureKind, Node, Position, Seq, Term};
 use tokio::sync::{Notify, Semaphore, watch};
@@ -83,6 +84,7 @@ pub struct Primary {
     refreshing: tokio::sync::Mutex<Option<Position>>,
     stop: CancellationToken,
     tasks: std::sync::Mutex<Vec<JoinHandle<()>>>,
+    supervisor: Supervisor,
 }
 
 impl Primary {
@@ -212,44 +214,9 @@ impl Primary {
             refreshing: tokio::sync::Mutex::default(),
             stop,
             tasks: std::sync::Mutex::default(),
+            supervisor: Supervisor::default(),
         });
-        let tasks = [
-            tokio::spawn({
-                let primary = Arc::clone(&primary);
-                async move {
-                    primary
-                        .contact
-                        .follow(&primary.consensus, &primary.stop)
-                        .await
-                }
-            }),
-            tokio::spawn(Arc::clone(&primary).follow_leadership()),
-            tokio::spawn(Arc::clone(&primary).follow_catalogue()),
-            tokio::spawn(Arc::clone(&primary).fill_branches()),
-            tokio::spawn(Arc::clone(&primary).persist_as_the_log_grows()),
-            tokio::spawn(Arc::clone(&primary).repair_damaged()),
-            tokio::spawn({
-                let context = Arc::clone(&primary.context);
-                async move { context.open.attend().await }
-            }),
-            tokio::spawn(Arc::clone(&primary.databases).close_idle(
-                primary.config.idle_wait,
-                primary.config.open_max,
-                primary.stop.clone(),
-            )),
-        ];
-        for task in tasks {
-            primary.keep(task);
-        }
-        if let Some(archive) = &primary.archive {
-            let (archive, databases) = (Arc::clone(archive), Arc::clone(&primary.databases));
-            primary.keep(tokio::spawn(archive.run(databases, primary.stop.clone())));
-        }
-        if let (Some(archive), Some(offsite)) = (&primary.archive, &primary.config.offsite) {
-            let (archive, offsite) = (Arc::clone(archive), offsite.clone());
-            let copied = offsite::run(Arc::clone(&primary), archive, offsite, primary.stop.clone());
-            primary.keep(tokio::spawn(copied));
-        }
+        primary.spawn_background_tasks();
         if let Err(error) = primary.enter_the_cell().await {
             primary.stop().await;
             return Err(error);
@@ -257,8 +224,45 @@ impl Primary {
         Ok(primary)
     }
 
-    /// Has a task end with this node.
-    pub(crate) fn keep(&self, task: JoinHandle<()>) {
+    fn spawn_background_tasks(self: &Arc<Self>) {
+        let (this, stop) = (|| Arc::clone(self), || self.stop.clone());
+        let databases = || Arc::clone(&self.databases);
+        let primary = this();
+        self.spawn("follow the contact with a majority", async move {
+            let contact = &primary.contact;
+            contact.follow(&primary.consensus, &primary.stop).await;
+        });
+        self.spawn("follow the leadership", this().follow_leadership());
+        self.spawn("follow the catalogue", this().follow_catalogue());
+        self.spawn("fill branches", this().fill_branches());
+        self.spawn("purge the log", this().persist_as_the_log_grows());
+        self.spawn("repair databases", this().repair_damaged());
+        let open = Arc::clone(&self.context.open);
+        self.spawn(
+            "end overdue transactions",
+            async move { open.attend().await },
+        );
+        let (idle_wait, open_max) = (self.config.idle_wait, self.config.open_max);
+        let close_idle = databases().close_idle(idle_wait, open_max, stop());
+        self.spawn("close idle databases", close_idle);
+        let Some(archive) = &self.archive else { return };
+        self.spawn(
+            "keep the history",
+            Arc::clone(archive).run(databases(), stop()),
+        );
+        if let Some(offsite) = &self.config.offsite {
+            let copy = offsite::run(this(), Arc::clone(archive), offsite.clone(), stop());
+            self.spawn("copy the history", copy);
+        }
+    }
+
+    /// Runs a background task until this node stops. If it panics, the node has [failed](Self::failed).
+    pub(crate) fn spawn(
+        &self,
+        name: &'static str,
+        task: impl Future<Output = ()> + Send + 'static,
+    ) {
+        let task = tokio::spawn(self.supervisor.watch(name, task));
         let mut tasks = self.tasks.lock().unwrap_or_else(PoisonError::into_inner);
         tasks.push(task);
     }
@@ -269,6 +273,7 @@ impl Primary {
         tokio::select! {
             error = self.consensus.failed() => error.into(),
             error = self.members.broken() => PrimaryError::Members(error),
+            failure = self.supervisor.failed() => PrimaryError::Task(failure),
             // The sender lives in self.
             Ok(reason) = fatal.wait_for(Option::is_some) => {
                 PrimaryError::Files(reason.clone().unwrap_or_default())
@@ -440,5 +445,25 @@ impl Primary {
                 Err(error) => tracing::warn!(%error, "the log could not be purged"),
             }
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    #![allow(clippy::unwrap_used)]
+
+    use super::*;
+    use crate::pipeline::tests::start;
+
+    /// Without its tasks a voter would look healthy while its log grows or its catalogue goes stale.
+    #[tokio::test(flavor = "multi_thread")]
+    async fn panic_of_a_background_task_ends_the_voter_with_its_cause() {
+        let home = tempfile::tempdir().unwrap();
+        let primary = start(home.path()).await;
+        primary.spawn("purge the log", async { panic!("out of order") });
+        let failed = tokio::time::timeout(STOP_DEADLINE, primary.failed()).await;
+        let cause = failed.unwrap().to_string();
+        assert_eq!(cause, "the task 'purge the log' panicked: out of order");
+        primary.stop().await;
     }
 }

@@ -2,6 +2,8 @@
 
 use std::sync::Arc;
 
+use tidemark_net::TaskFailure;
+
 use crate::consensus::ConsensusError;
 use crate::databases::DatabasesError;
 use crate::members::MembersError;
@@ -41,6 +43,9 @@ pub enum PrimaryError {
     /// This node cannot be part of its cell.
     #[error(transparent)]
     Members(Arc<MembersError>),
+    /// A background task panicked.
+    #[error(transparent)]
+    Task(TaskFailure),
 }
 
 impl From<ConsensusError> for PrimaryError {

@@ -440,7 +440,8 @@ impl Copy {
         self.empty();
         self.inbox().items.clear();
         self.publish(None, Condition::Damaged("its applier failed".into()));
-        self.site.failed.cancel();
+        let cause = format!("panicked at database {}", self.id);
+        self.site.supervisor.fail("apply transactions", cause);
     }
 
     fn inbox(&self) -> MutexGuard<'_, Inbox> {

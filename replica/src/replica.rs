@@ -9,6 +9,7 @@ use std::time::Duration;
 use futures_util::future::BoxFuture;
 use prometheus_client::registry::Registry;
 use tidemark_engine::{IdleRule, on_thread, open_files};
+use tidemark_net::{Supervisor, TaskFailure};
 use tidemark_protocol::DatabaseId;
 use tokio::runtime::Handle;
 use tokio::sync::{Semaphore, oneshot};
@@ -115,7 +116,7 @@ impl Replica {
             looks: AtomicU64::new(0),
             exports: Arc::new(Semaphore::new(EXPORTS_MAX)),
             resyncs: Arc::new(Semaphore::new(config.resyncs_max)),
-            failed: CancellationToken::new(),
+            supervisor: Supervisor::default(),
         });
         site.metrics.register(registry);
         registry.register_collector(Box::new(AtScrape {
@@ -139,10 +140,22 @@ impl Replica {
             tasks: Mutex::default(),
         });
         let stop = replica.stop.clone();
-        replica.spawn(keep_catalogue(Arc::clone(&core), stop.clone()));
-        replica.spawn(close_idle(Arc::clone(&core), stop.clone()));
-        replica.spawn(audit(Arc::clone(&core), age, stop.clone()));
-        replica.spawn(Follower::new(core, environment).run(stop));
+        replica.spawn(
+            "follow the catalogue",
+            keep_catalogue(Arc::clone(&core), stop.clone()),
+        );
+        replica.spawn(
+            "close idle databases",
+            close_idle(Arc::clone(&core), stop.clone()),
+        );
+        replica.spawn(
+            "check the copies",
+            audit(Arc::clone(&core), age, stop.clone()),
+        );
+        replica.spawn(
+            "follow the leader",
+            Follower::new(core, environment).run(stop),
+        );
         Ok(replica)
     }
 
@@ -172,9 +185,9 @@ impl Replica {
         }
     }
 
-    /// Resolves when a part of the node has failed for good: the process must end.
-    pub async fn failed(&self) {
-        self.core.site.failed.cancelled().await;
+    /// Resolves with the cause when a part of the node has failed for good. The process must then end.
+    pub async fn failed(&self) -> TaskFailure {
+        self.core.site.supervisor.failed().await
     }
 
     pub(crate) fn core(&self) -> &Core {
@@ -182,19 +195,18 @@ impl Replica {
     }
 
     /// Runs a task whose end before [`Replica::stop`], by panic or not, is the node's failure.
-    fn spawn(&self, task: impl Future<Output = ()> + Send + 'static) {
-        let guard = self.core.site.failed.clone().drop_guard();
-        let stop = self.stop.clone();
-        let task = tokio::spawn(async move {
+    fn spawn(&self, name: &'static str, task: impl Future<Output = ()> + Send + 'static) {
+        let (supervisor, stop) = (self.core.site.supervisor.clone(), self.stop.clone());
+        let task = supervisor.clone().watch(name, async move {
             task.await;
-            if stop.is_cancelled() {
-                guard.disarm();
+            if !stop.is_cancelled() {
+                supervisor.fail(name, "ended before the node stopped".to_owned());
             }
         });
         self.tasks
             .lock()
             .unwrap_or_else(PoisonError::into_inner)
-            .push(task);
+            .push(tokio::spawn(task));
     }
 }
 

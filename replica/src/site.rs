@@ -5,10 +5,10 @@ use std::sync::Arc;
 use std::sync::atomic::AtomicU64;
 
 use tidemark_engine::{Options, Threads};
+use tidemark_net::Supervisor;
 use tidemark_protocol::DatabaseId;
 use tokio::runtime::Handle;
 use tokio::sync::Semaphore;
-use tokio_util::sync::CancellationToken;
 
 use crate::metrics::Metrics;
 use crate::soundings::Soundings;
@@ -30,8 +30,8 @@ pub(crate) struct Site {
     pub(crate) looks: AtomicU64,
     /// Held by each export.
     pub(crate) exports: Arc<Semaphore>,
-    /// Cancelled when a part of the node has failed for good.
-    pub(crate) failed: CancellationToken,
+    /// Learns when a part of the node has failed for good.
+    pub(crate) supervisor: Supervisor,
 }
 
 impl Site {

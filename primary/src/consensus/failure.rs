@@ -3,8 +3,10 @@
 use std::fmt;
 use std::sync::Arc;
 
+use tidemark_net::TaskFailure;
 use tidemark_protocol::with_causes;
 use tokio::sync::watch;
+use tokio::task::JoinHandle;
 
 /// Set once, by whoever fails first: the log, the machine, the core task.
 #[derive(Clone, Debug)]
@@ -40,6 +42,20 @@ impl Failure {
             }
             unset
         });
+    }
+
+    /// Spawns a task whose panic is recorded here.
+    pub(super) fn spawn(
+        &self,
+        name: &'static str,
+        task: impl Future<Output = ()> + Send + 'static,
+    ) -> JoinHandle<()> {
+        let failure = self.clone();
+        tokio::spawn(async move {
+            if let Err(error) = TaskFailure::catch(name, task).await {
+                failure.set("consensus stopped", &error);
+            }
+        })
     }
 
     pub(super) fn get(&self) -> Option<Fatal> {

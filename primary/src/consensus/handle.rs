@@ -194,7 +194,7 @@ impl Consensus {
         }
 
         let (publish, leadership) = watch::channel(Leadership::default());
-        let follower = tokio::spawn({
+        let follower = failure.spawn("publish the leadership", {
             let (server, metrics) = (raft.server_metrics(), raft.metrics());
             let failure = failure.clone();
             async move {
@@ -246,11 +246,11 @@ impl Consensus {
             }),
         };
         let finisher = members::finish_changes(Arc::downgrade(&consensus.inner), server);
-        consensus.keep(tokio::spawn(finisher));
+        consensus.spawn("finish changes of members", finisher);
         if let Some(until) = promised_until {
             let raft = consensus.inner.raft.clone();
             let stopping = consensus.inner.stopping.clone();
-            consensus.keep(tokio::spawn(async move {
+            consensus.spawn("allow elections", async move {
                 if stopping
                     .run_until_cancelled(sleep_until(until))
                     .await
@@ -258,7 +258,7 @@ impl Consensus {
                 {
                     raft.runtime_config().elect(true);
                 }
-            }));
+            });
         }
         if let Err(error) = consensus.inner.stand(&config).await {
             consensus.stop().await;
@@ -267,7 +267,8 @@ impl Consensus {
         Ok(consensus)
     }
 
-    fn keep(&self, task: JoinHandle<()>) {
+    fn spawn(&self, name: &'static str, task: impl Future<Output = ()> + Send + 'static) {
+        let task = self.inner.failure.spawn(name, task);
         let tasks = self.inner.tasks.lock();
         tasks.unwrap_or_else(PoisonError::into_inner).push(task);
     }

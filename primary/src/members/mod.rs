@@ -110,7 +110,7 @@ impl Primary {
             }
         }
         let primary = Arc::clone(self);
-        self.keep(tokio::spawn(async move {
+        self.spawn("enter the cell and watch for removal", async move {
             let entered = match &primary.config.join {
                 Some(join) => primary.join(join).await,
                 None => primary.bootstrap().await,
@@ -119,7 +119,7 @@ impl Primary {
                 Ok(()) => primary.watch_for_removal().await,
                 Err(error) => primary.members.give_up(error),
             }
-        }));
+        });
         Ok(())
     }
 

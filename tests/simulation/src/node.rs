@@ -150,7 +150,7 @@ impl Site {
         tokio::select! {
             ended = serve(listener, router) => ended,
             () = self.look(&replica) => unreachable!("looks for ever"),
-            () = replica.failed() => Err(anyhow::anyhow!("the replica cannot go on")),
+            error = replica.failed() => Err(error.into()),
         }
     }
 

@@ -1,0 +1,91 @@
+//! Watches the background tasks of a node, so that the node ends when one of them fails.
+
+use std::any::Any;
+use std::panic::AssertUnwindSafe;
+use std::sync::Arc;
+
+use futures_util::FutureExt;
+use tokio::sync::watch;
+
+/// A background task has failed, and its node cannot go on without it.
+#[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
+#[error("the task '{task}' {cause}")]
+pub struct TaskFailure {
+    task: &'static str,
+    cause: String,
+}
+
+impl TaskFailure {
+    /// Runs `work`, and turns its panic into a failure of the task with this name.
+    pub async fn catch(task: &'static str, work: impl Future<Output = ()>) -> Result<(), Self> {
+        // The node ends after a panic, so no code relies on what the task left half done.
+        let ended = AssertUnwindSafe(work).catch_unwind().await;
+        ended.map_err(|panic| Self {
+            task,
+            cause: format!("panicked: {}", panic_text(&*panic)),
+        })
+    }
+}
+
+/// Returns the message of a panic.
+pub fn panic_text(panic: &(dyn Any + Send)) -> &str {
+    let text = panic.downcast_ref::<&str>().copied();
+    text.or_else(|| panic.downcast_ref::<String>().map(String::as_str))
+        .unwrap_or("no text")
+}
+
+/// Keeps the first failure among the tasks of a node. Clones share it.
+#[derive(Clone, Debug, Default)]
+pub struct Supervisor(Arc<watch::Sender<Option<TaskFailure>>>);
+
+impl Supervisor {
+    /// Runs `work` and records its panic. The caller spawns the result.
+    pub fn watch<F: Future<Output = ()>>(
+        &self,
+        task: &'static str,
+        work: F,
+    ) -> impl Future<Output = ()> + use<F> {
+        let supervisor = self.clone();
+        // Boxed, because each `async` frame around it would hold it once more.
+        let work = Box::pin(work);
+        async move {
+            if let Err(TaskFailure { task, cause }) = TaskFailure::catch(task, work).await {
+                supervisor.fail(task, cause);
+            }
+        }
+    }
+
+    /// Records that a task has failed. `cause` completes the sentence "the task …".
+    pub fn fail(&self, task: &'static str, cause: String) {
+        let failure = TaskFailure { task, cause };
+        tracing::error!(%failure, "this node cannot go on");
+        self.0.send_modify(|first| {
+            first.get_or_insert(failure);
+        });
+    }
+
+    /// Resolves with the first failure.
+    pub async fn failed(&self) -> TaskFailure {
+        let mut changes = self.0.subscribe();
+        let first = changes.wait_for(Option::is_some).await;
+        let first = first.expect("self holds the sender").clone();
+        first.expect("it was waited for")
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[tokio::test]
+    async fn first_panic_is_reported_with_its_task_and_a_return_is_not() {
+        let supervisor = Supervisor::default();
+        supervisor.watch("done", async {}).await;
+        assert_eq!(supervisor.failed().now_or_never(), None);
+        for task in ["first", "second"] {
+            supervisor.watch(task, async { panic!("in {task}") }).await;
+        }
+        let failure = supervisor.failed().await.to_string();
+        assert_eq!(failure, "the task 'first' panicked: in first");
+    }
+}
