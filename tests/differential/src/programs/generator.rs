@@ -1,35 +1,9 @@
-//! A world of a few tables, and statements about it.
+//! Makes up a few tables, and random writes and queries on them.
 
 use fastrand::Rng;
 
 use super::expression::{Class, Column, condition, expression, one, value};
-
-/// What is asked of both.
-pub(super) struct Statement {
-    pub(super) sql: String,
-    /// Whether it gives all its rows an order.
-    pub(super) ordered: bool,
-    /// Whether it changes nothing.
-    pub(super) reads: bool,
-}
-
-impl Statement {
-    fn write(sql: String) -> Self {
-        Self {
-            sql,
-            ordered: false,
-            reads: false,
-        }
-    }
-
-    fn read(sql: String) -> Self {
-        Self {
-            sql,
-            ordered: false,
-            reads: true,
-        }
-    }
-}
+use crate::program::{Statement, Step};
 
 /// A table that was made, as far as statements need to know.
 #[derive(Clone)]
@@ -80,35 +54,24 @@ impl Generator {
         generator
     }
 
-    /// The next one.
-    pub(super) fn statement(&mut self) -> Statement {
+    /// Returns the next step.
+    pub(super) fn step(&mut self) -> Step {
         if let Some(sql) = self.pending.pop() {
-            return Statement::write(sql);
+            return Step::one(sql);
         }
-        match self.rng.u8(..20) {
+        Step::one(match self.rng.u8(..22) {
             0..4 => self.insert(),
             4..6 => self.update(),
             6 => self.delete(),
             7 => self.alter(),
-            8 => self.transaction(),
+            8 => return self.transaction(),
             9..12 => self.aggregate(),
             12 => self.window(),
             13 => self.compound(),
             14 => self.common(),
+            15 | 16 => "SELECT last_insert_rowid(), changes(), total_changes()".to_owned(),
             _ => self.query(),
-        }
-    }
-
-    /// Everything there is in the end.
-    pub(super) fn contents(&self) -> Vec<Statement> {
-        let names = self.tables.iter().map(|table| table.name.as_str());
-        let tables = names.chain([COUNTER]);
-        let mut all: Vec<_> = tables
-            .map(|name| Statement::read(format!("SELECT * FROM {name}")))
-            .collect();
-        let schema = "SELECT type, name, tbl_name, sql FROM sqlite_schema";
-        all.push(Statement::read(schema.to_owned()));
-        all
+        })
     }
 
     fn name(&mut self, prefix: &str) -> String {
@@ -232,14 +195,16 @@ impl Generator {
         self.tables[self.rng.usize(..self.tables.len())].clone()
     }
 
-    fn insert(&mut self) -> Statement {
+    fn insert(&mut self) -> String {
         let table = self.any();
         let rng = &mut self.rng;
         let count = rng.usize(1..4);
         let rows = rows(rng, &table, count);
         let column = table.columns[1].name.clone();
-        let sql = match rng.u8(..6) {
+        match rng.u8(..8) {
             0 => format!("INSERT {rows}"),
+            5 => format!("INSERT OR FAIL {rows}"),
+            6 => format!("INSERT OR ABORT {rows}"),
             1 => format!("INSERT OR REPLACE {rows}"),
             2 => format!("INSERT {rows} ON CONFLICT DO NOTHING RETURNING k"),
             3 => format!(
@@ -247,11 +212,10 @@ impl Generator {
             ),
             4 => format!("INSERT {rows} RETURNING k, typeof({column}), {column}"),
             _ => format!("INSERT OR IGNORE {rows}"),
-        };
-        Statement::write(sql)
+        }
     }
 
-    fn update(&mut self) -> Statement {
+    fn update(&mut self) -> String {
         let table = self.any();
         let rng = &mut self.rng;
         let writable = &table.columns[1..table.columns.len() - table.generated];
@@ -260,22 +224,18 @@ impl Generator {
         let test = condition(rng, &table.columns, 1);
         let returning = one(rng, &["", " RETURNING *", " RETURNING k"]);
         let (name, column) = (&table.name, &column.name);
-        Statement::write(format!(
-            "UPDATE {name} SET {column} = {new} WHERE {test}{returning}"
-        ))
+        format!("UPDATE {name} SET {column} = {new} WHERE {test}{returning}")
     }
 
-    fn delete(&mut self) -> Statement {
+    fn delete(&mut self) -> String {
         let table = self.any();
         let test = condition(&mut self.rng, &table.columns, 1);
         let returning = one(&mut self.rng, &["", " RETURNING k"]);
         let name = &table.name;
-        Statement::write(format!(
-            "DELETE FROM {name} WHERE {test} AND k > 3{returning}"
-        ))
+        format!("DELETE FROM {name} WHERE {test} AND k > 3{returning}")
     }
 
-    fn alter(&mut self) -> Statement {
+    fn alter(&mut self) -> String {
         let name = self.name("a");
         let at = self.rng.usize(..self.tables.len());
         let default = present(&mut self.rng, Class::Integer);
@@ -293,26 +253,18 @@ impl Generator {
                 plain: true,
             },
         );
-        Statement::write(sql)
+        sql
     }
 
-    /// Several writes, of which one may fail: then none counts.
-    fn transaction(&mut self) -> Statement {
-        let parts: Vec<String> = (0..self.rng.usize(2..4))
-            .map(|_| match self.rng.u8(..3) {
-                0 => self.insert().sql,
-                1 => self.update().sql,
-                _ => self.delete().sql,
-            })
-            // Whose rows would be the answer's depends on who answers.
-            .map(|sql| {
-                sql.split(" RETURNING")
-                    .next()
-                    .unwrap_or_default()
-                    .to_owned()
-            })
-            .collect();
-        Statement::write(parts.join("; "))
+    /// Returns several statements that are undone together if one fails.
+    fn transaction(&mut self) -> Step {
+        let statements = (0..self.rng.usize(2..5)).map(|_| match self.rng.u8(..4) {
+            0 => self.insert(),
+            1 => self.update(),
+            2 => self.delete(),
+            _ => self.query(),
+        });
+        Step::Own(statements.map(Statement::new).collect())
     }
 
     /// One or several tables, with the columns of all.
@@ -337,7 +289,10 @@ impl Generator {
                 let rng = &mut self.rng;
                 let here = &own[rng.usize(..own.len())].name;
                 let there = &columns[rng.usize(..columns.len())].name;
-                let join = one(rng, &["JOIN", "LEFT JOIN"]);
+                let join = one(
+                    rng,
+                    &["JOIN", "JOIN", "LEFT JOIN", "RIGHT JOIN", "FULL JOIN"],
+                );
                 let operator = one(rng, &["=", "=", "=", "IS", "<"]);
                 text = format!("{text} {join} {name} AS {alias} ON {here} {operator} {there}");
             }
@@ -361,7 +316,7 @@ impl Generator {
         }
     }
 
-    fn query(&mut self) -> Statement {
+    fn query(&mut self) -> String {
         let (source, columns) = self.source();
         let test = self.test(&columns);
         let rng = &mut self.rng;
@@ -371,24 +326,20 @@ impl Generator {
             .collect();
         let inner = format!("SELECT {} FROM {source} WHERE {test}", shown.join(", "));
         if rng.bool() {
-            return Statement::read(inner);
+            return inner;
         }
         // Every value decides, so that equal rows are the same.
         let order: Vec<String> = (0..count)
             .map(|number| format!("s{number} COLLATE BINARY, typeof(s{number})"))
             .collect();
         let (limit, offset) = (rng.u8(1..8), rng.u8(..3));
-        Statement {
-            sql: format!(
-                "SELECT * FROM ({inner}) ORDER BY {} LIMIT {limit} OFFSET {offset}",
-                order.join(", ")
-            ),
-            ordered: true,
-            reads: true,
-        }
+        format!(
+            "SELECT * FROM ({inner}) ORDER BY {} LIMIT {limit} OFFSET {offset}",
+            order.join(", ")
+        )
     }
 
-    fn aggregate(&mut self) -> Statement {
+    fn aggregate(&mut self) -> String {
         let (source, columns) = self.source();
         let test = self.test(&columns);
         let rng = &mut self.rng;
@@ -410,16 +361,16 @@ impl Generator {
             _ => format!("sum(DISTINCT {number})"),
         };
         let having = one(rng, &["", "", " HAVING count(*) > 1"]);
-        Statement::read(match rng.u8(..3) {
+        match rng.u8(..3) {
             0 => format!("SELECT {function}, count(*) FROM {source} WHERE {test}"),
             1 => format!("SELECT DISTINCT {key} FROM {source} WHERE {test}"),
             _ => format!(
                 "SELECT {key}, {function}, count(*) FROM {source} WHERE {test} GROUP BY {key}{having}"
             ),
-        })
+        }
     }
 
-    fn window(&mut self) -> Statement {
+    fn window(&mut self) -> String {
         let table = self.any();
         let rng = &mut self.rng;
         let plain: Vec<Column> = table.columns.iter().filter(|c| c.plain).cloned().collect();
@@ -434,12 +385,10 @@ impl Generator {
         };
         let frame = one(rng, &["", " ROWS BETWEEN 1 PRECEDING AND CURRENT ROW"]);
         let name = &table.name;
-        Statement::read(format!(
-            "SELECT k, {function} OVER (PARTITION BY {part} ORDER BY k{frame}) FROM {name}"
-        ))
+        format!("SELECT k, {function} OVER (PARTITION BY {part} ORDER BY k{frame}) FROM {name}")
     }
 
-    fn compound(&mut self) -> Statement {
+    fn compound(&mut self) -> String {
         let (one_table, other_table) = (self.any(), self.any());
         let rng = &mut self.rng;
         let class = [Class::Integer, Class::Text][rng.usize(..2)];
@@ -450,10 +399,10 @@ impl Generator {
         };
         let (first, second) = (of(&one_table), of(&other_table));
         let operator = one(rng, &["UNION", "UNION ALL", "EXCEPT", "INTERSECT"]);
-        Statement::read(format!("{first} {operator} {second}"))
+        format!("{first} {operator} {second}")
     }
 
-    fn common(&mut self) -> Statement {
+    fn common(&mut self) -> String {
         let (source, columns) = self.source();
         let rng = &mut self.rng;
         let (a, b) = (
@@ -461,11 +410,11 @@ impl Generator {
             expression(rng, &columns, Class::Text, 1),
         );
         let most = rng.u8(2..20);
-        Statement::read(format!(
+        format!(
             "WITH RECURSIVE n (i) AS (SELECT 1 UNION ALL SELECT i + 1 FROM n WHERE i < {most}), \
              w (a, b) AS (SELECT {a}, {b} FROM {source}) \
              SELECT i, a, b FROM n JOIN w ON w.a = n.i"
-        ))
+        )
     }
 }
 

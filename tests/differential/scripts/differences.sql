@@ -1,0 +1,16 @@
+-- Statements that the table of differences names, and that no other program has.
+CREATE TABLE t (a)
+ATTACH ':memory:' AS more
+VACUUM INTO ':memory:'
+CREATE TEMP TABLE scratch (a)
+CREATE TEMP VIEW seen AS SELECT 1
+CREATE TABLE temp.scratch (a)
+SELECT 'abc' REGEXP 'b+'
+SELECT length(uuid4())
+SELECT sqrt(4)
+CREATE VIRTUAL TABLE f USING fts5(a)
+DELETE FROM f_data
+SELECT length(zeroblob(900000000))
+SELECT 1.8446744073709551e19
+PRAGMA foreign_keys = OFF
++ PRAGMA foreign_keys

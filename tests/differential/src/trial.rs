@@ -1,0 +1,245 @@
+//! Runs one program on the oracle and through one route, each on a new database.
+
+use std::fmt;
+use std::path::PathBuf;
+use std::sync::atomic::{AtomicUsize, Ordering};
+use std::time::Duration;
+
+use anyhow::{Context, anyhow, ensure};
+use serde_json::json;
+
+use crate::Settings;
+use crate::compare::{Mismatch, as_bound, compare};
+use crate::oracle::{Expected, Oracle};
+use crate::paths::{Client, Database, Path, Route, Site};
+use crate::program::{Program, Statement, Step};
+use crate::programs::OTHER_TABLE;
+use crate::table::{Kind, Table};
+
+/// The longest wait for the answer to one step.
+const STEP_WAIT: Duration = Duration::from_secs(300);
+
+/// Lists a query for each table. The tables behind search indexes are left out: their content depends on chance and
+/// on when the index was flushed.
+const CONTENT_QUERIES: &str = "SELECT format('SELECT %s* FROM \"%w\"', iif(wr, '', 'rowid, '), name) \
+    FROM pragma_table_list WHERE schema = 'main' AND type IN ('table', 'virtual') \
+    AND name NOT GLOB '*_shadow' AND name <> 'sqlite_schema' ORDER BY name";
+const OTHER_CONTENT: [&str; 4] = [
+    "SELECT type, name, tbl_name, sql FROM sqlite_schema ORDER BY name",
+    "PRAGMA user_version",
+    "PRAGMA application_id",
+    "PRAGMA integrity_check",
+];
+
+/// What all trials of a run share.
+pub(crate) struct Bench {
+    pub(crate) table: Table,
+    http: reqwest::Client,
+    program: PathBuf,
+    leader: String,
+    replica: String,
+    trials: AtomicUsize,
+    statements: AtomicUsize,
+    rows: AtomicUsize,
+    errors: AtomicUsize,
+}
+
+/// A difference that the table does not list.
+pub(crate) struct Difference {
+    /// The index of the step. It is the number of steps if the final content differs.
+    pub(crate) at: usize,
+    pub(crate) step: Step,
+    pub(crate) mismatch: Mismatch,
+}
+
+impl Bench {
+    pub(crate) fn new(settings: &Settings, table: Table) -> anyhow::Result<Self> {
+        Ok(Self {
+            table,
+            http: reqwest::Client::builder().timeout(STEP_WAIT).build()?,
+            program: settings.program.clone(),
+            leader: settings.leader.clone(),
+            replica: settings.replica.clone(),
+            trials: AtomicUsize::new(0),
+            statements: AtomicUsize::new(0),
+            rows: AtomicUsize::new(0),
+            errors: AtomicUsize::new(0),
+        })
+    }
+
+    /// Says how much was compared so far.
+    pub(crate) fn counts(&self) -> String {
+        let [trials, statements, rows, errors] =
+            [&self.trials, &self.statements, &self.rows, &self.errors]
+                .map(|count| count.load(Ordering::Relaxed));
+        format!("{trials} programs, {statements} statements, {rows} rows and {errors} errors")
+    }
+
+    /// Runs the program and returns its differences. Only a survey has more than one.
+    pub(crate) async fn trial(
+        &self,
+        route: Route,
+        program: &Program,
+    ) -> anyhow::Result<Vec<Difference>> {
+        let number = self.trials.fetch_add(1, Ordering::Relaxed);
+        let database = Database {
+            http: self.http.clone(),
+            program: self.program.clone(),
+            node: match route.site {
+                Site::Leader => self.leader.clone(),
+                Site::Replica => self.replica.clone(),
+            },
+            name: format!("trial-{}-{number}", std::process::id()),
+        };
+        let create = self.http.post(database.collection_url());
+        let create = create.body(json!({ "name": database.name }).to_string());
+        create.send().await?.error_for_status()?;
+        let differences = self.run(route.path, &database, program).await;
+        let url = format!("{}/{}", database.collection_url(), database.name);
+        let deleted = self.http.delete(url).send().await;
+        let differences = differences?;
+        deleted?.error_for_status()?;
+        Ok(differences)
+    }
+
+    async fn run(
+        &self,
+        path: Path,
+        database: &Database,
+        program: &Program,
+    ) -> anyhow::Result<Vec<Difference>> {
+        let mut oracle = Oracle::new()?;
+        let mut client = Client::new(path, database);
+        let mut other = Client::new(Path::Http, database);
+        let mut differences = Vec::new();
+        write_elsewhere(&oracle, &mut other, &[Statement::new(OTHER_TABLE)]).await?;
+        for (at, step) in program.steps.iter().enumerate() {
+            match step {
+                Step::Own(statements) => {
+                    let found = self.step(path, &mut oracle, &mut client, statements).await;
+                    let found = found.with_context(|| format!("run step {at}:\n{step}"))?;
+                    differences.extend(found.map(|found| Difference::new(at, statements, found)));
+                }
+                Step::Other(statements) if oracle.is_autocommit() => {
+                    write_elsewhere(&oracle, &mut other, statements).await?;
+                }
+                Step::Other(_) => {}
+            }
+            if !differences.is_empty() && !program.is_survey {
+                break;
+            }
+        }
+        client.close().await.context("close the connection")?;
+        if differences.is_empty() {
+            oracle.reconnect()?;
+            let found = self.content(&mut oracle, database, program.steps.len());
+            differences.extend(found.await.context("read the final content")?);
+        }
+        Ok(differences)
+    }
+
+    /// Runs one step of the client on both sides.
+    async fn step(
+        &self,
+        path: Path,
+        oracle: &mut Oracle,
+        client: &mut Client,
+        statements: &[Statement],
+    ) -> anyhow::Result<Option<Mismatch>> {
+        if !path.keeps_connection() {
+            oracle.reconnect()?;
+        }
+        // A single statement needs no BEGIN, but a request also undoes what `OR FAIL` would keep.
+        let is_request = !path.keeps_connection() && statements[0].changes_rows();
+        let atomic = oracle.is_autocommit() && (statements.len() > 1 || is_request);
+        let outcome = tokio::time::timeout(STEP_WAIT, client.run(statements, atomic)).await;
+        let outcome = outcome.with_context(|| format!("no answer in {STEP_WAIT:?}"))??;
+
+        let bound = as_bound(&self.table, path, statements);
+        let judge = |expected: Expected| {
+            self.count(statements, &expected);
+            compare(&self.table, path, expected, &outcome)
+        };
+        let listed = self.table.about(path, statements);
+        let mut mismatch = None;
+        if outcome.is_err() && listed.iter().any(|entry| entry.is(Kind::Refused)) {
+            // The oracle must not keep the effect of a statement that the node has refused.
+            let copy = oracle.copy()?;
+            mismatch = judge(copy.run(&bound, atomic));
+        }
+        if mismatch.is_none() {
+            mismatch = judge(oracle.run(&bound, atomic));
+        }
+        if path == Path::Shell && outcome.is_err() {
+            // The first error ends a piped shell.
+            oracle.reconnect()?;
+        }
+        let excused = |kind| self.table.excuses(path, statements, kind);
+        mismatch = mismatch.filter(|mismatch| !mismatch.kind.is_some_and(excused));
+        let state = |is_autocommit| format!("autocommit is {is_autocommit}");
+        let autocommit = client.is_autocommit();
+        let wrong = autocommit.filter(|ours| *ours != oracle.is_autocommit());
+        Ok(mismatch.or(wrong.map(|ours| Mismatch {
+            kind: None,
+            index: None,
+            libsql: state(!ours),
+            tidemark: state(ours),
+        })))
+    }
+
+    /// Compares the schema and all tables. A new stream reads them, because it carries every value exactly.
+    async fn content(
+        &self,
+        oracle: &mut Oracle,
+        database: &Database,
+        at: usize,
+    ) -> anyhow::Result<Option<Difference>> {
+        let mut reader = Client::new(Path::Http, database);
+        let tables = oracle.texts(CONTENT_QUERIES)?;
+        for sql in OTHER_CONTENT.map(str::to_owned).into_iter().chain(tables) {
+            let query = [Statement::new(sql)];
+            if let Some(found) = self.step(Path::Http, oracle, &mut reader, &query).await? {
+                return Ok(Some(Difference::new(at, &query, found)));
+            }
+        }
+        Ok(None)
+    }
+
+    fn count(&self, statements: &[Statement], expected: &Expected) {
+        let rows = expected.iter().flatten().map(|answer| answer.rows.len());
+        let errors = usize::from(expected.is_err());
+        self.rows.fetch_add(rows.sum(), Ordering::Relaxed);
+        self.errors.fetch_add(errors, Ordering::Relaxed);
+        let count = statements.len();
+        self.statements.fetch_add(count, Ordering::Relaxed);
+    }
+}
+
+/// Runs a transaction of the other client on both sides. It must succeed.
+async fn write_elsewhere(
+    oracle: &Oracle,
+    other: &mut Client,
+    statements: &[Statement],
+) -> anyhow::Result<()> {
+    let expected = oracle.run_other(statements);
+    expected.map_err(|failure| anyhow!("the other client fails on libSQL: {failure}"))?;
+    let outcome = other.run(statements, true).await?;
+    ensure!(outcome.is_ok(), "the other client fails: {outcome:?}");
+    Ok(())
+}
+
+impl Difference {
+    fn new(at: usize, statements: &[Statement], mismatch: Mismatch) -> Self {
+        let one = mismatch.index.map(|index| &statements[index..=index]);
+        let step = Step::Own(one.unwrap_or(statements).to_vec());
+        Self { at, step, mismatch }
+    }
+}
+
+impl fmt::Display for Difference {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "{}", self.step)?;
+        writeln!(f, "    libSQL:   {}", self.mismatch.libsql)?;
+        write!(f, "    Tidemark: {}", self.mismatch.tidemark)
+    }
+}
