@@ -63,9 +63,13 @@ fn sample_file_names_every_setting_and_no_other() {
 
 #[test]
 fn settings_of_earlier_releases_are_understood() {
-    let of_0_1_0 = include_str!("../../../tests/released/0.1.0/tidemark.toml");
-    each_setting_parses(of_0_1_0);
-    load(of_0_1_0, &[], Role::Primary).unwrap();
+    for file in [
+        include_str!("../../../tests/released/0.1.0/tidemark.toml"),
+        include_str!("../../../tests/released/c6b0eee/tidemark.toml"),
+    ] {
+        each_setting_parses(file);
+        load(file, &[], Role::Primary).unwrap();
+    }
 }
 
 /// Those that are commented out, too.

@@ -1,6 +1,6 @@
 //! Every route, parameter, header and property that an earlier release described is described still.
 
-use serde_json::Value;
+use serde_json::{Value, json};
 
 use super::{RELEASES, text};
 
@@ -9,14 +9,31 @@ fn what_earlier_releases_offered_over_http_is_there() {
     let now = read(tidemark_gateway::DESCRIPTION);
     for release in RELEASES {
         let was = read(&text(release, "openapi.json"));
-        let mut lost = Vec::new();
-        compare(&was, &now, Within::Document, &mut "#".to_owned(), &mut lost);
+        let lost = losses(&was, &now);
         assert!(
             lost.is_empty(),
             "gone since {release}:\n{}",
             lost.join("\n")
         );
     }
+}
+
+#[test]
+fn lost_alternative_is_found_among_others_of_its_type() {
+    let request = |name| json!({ "type": "object", "properties": { "type": { "const": name } } });
+    let was = json!({ "anyOf": [request("execute"), request("close")] });
+    let more = json!({ "anyOf": [request("batch"), request("close"), request("execute")] });
+    assert_eq!(losses(&was, &more), [""; 0]);
+    let other = json!({ "anyOf": [request("execute"), request("batch")] });
+    let lost = r##"#/anyOf/"object"/properties/type/const"##;
+    assert_eq!(losses(&was, &other), [lost]);
+}
+
+/// The paths of what `was` has and `now` lacks.
+fn losses(was: &Value, now: &Value) -> Vec<String> {
+    let mut lost = Vec::new();
+    compare(was, now, Within::Document, &mut "#".to_owned(), &mut lost);
+    lost
 }
 
 /// A description, with each parameter in the place that refers to it: whether it is shared does not matter.
@@ -94,6 +111,10 @@ fn compare(was: &Value, now: &Value, within: Within, path: &mut String, lost: &m
                 if within == Within::Document && (is_text || key == "required") {
                     continue;
                 }
+                if within == Within::Document && key == "const" {
+                    step(key, value, now.get(key).filter(|now| *now == value), within);
+                    continue;
+                }
                 let names = matches!(
                     key.as_str(),
                     "properties" | "schemas" | "parameters" | "headers" | "paths"
@@ -109,7 +130,9 @@ fn compare(was: &Value, now: &Value, within: Within, path: &mut String, lost: &m
         // Lists of parameters, alternatives and words have no order that matters.
         (Value::Array(was), Value::Array(now)) => {
             for value in was {
-                let same = now.iter().find(|now| identity(now) == identity(value));
+                // Several alternatives may be objects. The one that has lost least is the same.
+                let alike = now.iter().filter(|now| identity(now) == identity(value));
+                let same = alike.min_by_key(|now| losses(value, now).len());
                 step(&identity(value), value, same, Within::Document);
             }
         }

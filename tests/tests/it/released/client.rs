@@ -1,4 +1,4 @@
-//! A program written for 0.1.0 of the Rust client: it compiles with this build, and does what it did. Every public
+//! A program written for the first release of the Rust client: it compiles with this build, and does what it did. Every public
 //! item of that release is used here once; what is added later belongs elsewhere.
 
 use std::sync::Arc;

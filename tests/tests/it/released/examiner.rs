@@ -1,0 +1,136 @@
+//! Asks a node the questions that a release was asked, and compares the answers with those that it gave.
+
+use reqwest::Method;
+use serde_json::{Value, json};
+use tidemark_tests::{Api, Node, Reply};
+
+/// The token that the kept nodes were started with.
+pub(super) const TOKEN: &str = "token-of-the-fixture";
+
+/// A client of one node. Each method panics at an answer that differs.
+pub(super) struct Examiner {
+    node: String,
+    api: Api,
+}
+
+impl Examiner {
+    pub(super) fn of(node: &Node) -> Self {
+        Self {
+            node: node.name().to_owned(),
+            api: node.api(),
+        }
+    }
+
+    /// Checks the databases, their bookmarks, the kept queries and the remembered request of a primary.
+    pub(super) async fn present(&self, expected: &Value) {
+        self.databases(expected).await;
+        for (database, bookmark) in expected["bookmarks"].as_object().expect("bookmarks") {
+            let query = json!({ "database": database, "sql": "SELECT 1", "rows": [[1]] });
+            let bookmark = word(bookmark);
+            let read = self.query(&query, &[("x-d1-bookmark", bookmark)]).await;
+            assert_eq!(read.bookmark(), bookmark, "a session of {database} goes on");
+        }
+        for query in list(&expected["queries"]) {
+            self.query(query, &[]).await;
+        }
+        let repeat = &expected["repeat"];
+        let request = [("tidemark-request-id", word(&repeat["request"]))];
+        let repeated = self.query(repeat, &request).await;
+        assert_eq!(
+            repeated.header("tidemark-repeated"),
+            Some("true"),
+            "a write under a remembered request id counts once"
+        );
+    }
+
+    /// Checks that the node has the kept databases with their properties, and no others.
+    pub(super) async fn databases(&self, expected: &Value) {
+        let databases = list(&expected["databases"]);
+        for database in databases {
+            let name = word(&database["name"]);
+            let now = self.get(&Api::path(name)).await;
+            for (property, was) in database.as_object().expect("an object") {
+                assert_eq!(&now[property], was, "{}: {property} of {name}", self.node);
+            }
+        }
+        let listed = self.get(&format!("{}?per_page=100", Api::path(""))).await;
+        assert_eq!(list(&listed).len(), databases.len(), "{}", self.node);
+    }
+
+    /// Makes a new write. Returns the query that finds it, and its bookmark.
+    pub(super) async fn write(&self) -> (Value, String) {
+        let query = |sql| json!({ "database": "shop", "sql": sql, "rows": [["Lisbon"]] });
+        let insert =
+            query("INSERT INTO customers(name) VALUES ('after the upgrade') RETURNING city");
+        let bookmark = self.query(&insert, &[]).await.bookmark();
+        let select = query("SELECT city FROM customers WHERE name = 'after the upgrade'");
+        (select, bookmark)
+    }
+
+    /// Sends a kept query, with its own `token` if it has one. Its `rows` are the rows, or the status of a refusal.
+    pub(super) async fn query(&self, query: &Value, headers: &[(&str, &str)]) -> Reply {
+        let (database, sql) = (word(&query["database"]), word(&query["sql"]));
+        let path = Api::path(&format!("{database}/raw"));
+        let token = query["token"].as_str().unwrap_or(TOKEN);
+        let body = json!({ "sql": sql }).to_string();
+        let reply = self.send(Method::POST, &path, token, headers, body).await;
+        let answer = match reply.status {
+            200 => reply.json["result"][0]["results"]["rows"].clone(),
+            status => json!(status),
+        };
+        let (node, error) = (&self.node, reply.error().1);
+        assert_eq!(
+            answer, query["rows"],
+            "{node}, {database}, {headers:?}: {sql} {error}"
+        );
+        reply
+    }
+
+    /// Returns the result of a GET, which must succeed.
+    pub(super) async fn get(&self, path: &str) -> Value {
+        self.call(Method::GET, path, String::new()).await
+    }
+
+    /// Sends a POST to an operation of a database, which must succeed.
+    pub(super) async fn post(&self, operation: &str, body: &Value) {
+        self.call(Method::POST, &Api::path(operation), body.to_string())
+            .await;
+    }
+
+    async fn call(&self, method: Method, path: &str, body: String) -> Value {
+        let reply = self.send(method, path, TOKEN, &[], body).await;
+        assert_eq!(reply.status, 200, "{}, {path}: {}", self.node, reply.text);
+        reply.json["result"].clone()
+    }
+
+    async fn send(
+        &self,
+        method: Method,
+        path: &str,
+        token: &str,
+        more: &[(&str, &str)],
+        body: String,
+    ) -> Reply {
+        let bearer = format!("Bearer {token}");
+        let mut headers = vec![
+            ("authorization", bearer.as_str()),
+            ("content-type", "application/json"),
+            ("tidemark-values", "exact"),
+        ];
+        headers.extend(more);
+        let reply = self.api.send(method, path, &headers, body).await;
+        reply.expect("the node answers")
+    }
+}
+
+/// The elements of a kept list. An empty one would check nothing.
+pub(super) fn list(value: &Value) -> &[Value] {
+    let list = value.as_array().expect("a list");
+    assert!(!list.is_empty());
+    list
+}
+
+/// The text of a kept string.
+pub(super) fn word(value: &Value) -> &str {
+    value.as_str().expect("a string")
+}
