@@ -222,11 +222,7 @@ fn answers(node: &Node, questions: &[String]) -> Vec<String> {
 
 /// Whether the `sqlite3` program is there.
 fn has_shell() -> bool {
-    let has = Command::new("sqlite3").arg("--version").output().is_ok();
-    if !has {
-        eprintln!("skipped: the sqlite3 program is not installed");
-    }
-    has
+    tidemark_skip::is_installed("sqlite3")
 }
 
 /// Runs SQL in the `sqlite3` program, which must like all of it.

@@ -45,13 +45,9 @@ pub enum Errno {
 }
 
 impl Faults {
-    /// Whether libfiu is installed. Says on standard error when it is not.
+    /// Returns whether libfiu is installed (Debian: fiu-utils). Reports a skip if it is not.
     pub fn available() -> bool {
-        let found = Command::new("fiu-ctrl").arg("-h").output().is_ok();
-        if !found {
-            eprintln!("skipped: libfiu is not installed (Debian: fiu-utils)");
-        }
-        found
+        tidemark_skip::is_installed("fiu-ctrl")
     }
 
     /// For nodes of `program`. Each checkpoints after `checkpoint_every` of log, a size as the command line

@@ -49,13 +49,13 @@ struct Disk {
 }
 
 impl PoweredCell {
-    /// Whether file systems can be served here. Says on standard error when they cannot.
+    /// Returns whether file systems can be served here. Reports a skip if they cannot.
     pub fn available() -> bool {
         let directory = tempfile::tempdir().expect("make a temporary directory");
         match Disk::mount(directory.path()) {
             Ok(_) => true,
             Err(error) => {
-                eprintln!("skipped: file systems cannot be served here (FUSE): {error}");
+                tidemark_skip::skipped(&format!("FUSE cannot be used here: {error}"));
                 false
             }
         }

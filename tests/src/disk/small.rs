@@ -30,7 +30,7 @@ struct Mounts {
 }
 
 impl SmallDiskCell {
-    /// Whether file systems can be mounted here. Says on standard error when they cannot.
+    /// Returns whether file systems can be mounted here. Reports a skip if they cannot.
     pub fn available() -> bool {
         let directory = tempfile::tempdir().expect("make a temporary directory");
         let mounted = Command::new("mount")
@@ -41,7 +41,7 @@ impl SmallDiskCell {
         if mounted {
             unmount(directory.path());
         } else {
-            eprintln!("skipped: file systems cannot be mounted here");
+            tidemark_skip::skipped("file systems cannot be mounted here");
         }
         mounted
     }

@@ -10,6 +10,7 @@ use std::process::{Child, ChildStdout, Command, Stdio};
 use std::time::Duration;
 
 use tidemark_deploy::Link;
+use tidemark_skip::skipped;
 use tidemark_tests::{Cell, Cluster, Layout, Node, Place};
 use tokio::sync::RwLockReadGuard;
 use tokio::task::spawn_blocking;
@@ -17,7 +18,6 @@ use tokio::time::timeout;
 
 use crate::PROGRAM;
 use crate::containers::INTERFACES;
-use crate::d1::tools::skipped;
 use crate::d1::workshop::{Workshop, sources};
 
 /// Where the console's sources are.

@@ -89,8 +89,7 @@ impl Drop for Dev {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn printed_lines_work_as_they_stand_and_data_stays() {
-    if Command::new("curl").arg("--version").output().is_err() {
-        eprintln!("skipped: the curl program is not installed");
+    if !tidemark_skip::is_installed("curl") {
         return;
     }
     let directory = tempfile::tempdir().expect("make a temporary directory");
@@ -124,6 +123,40 @@ async fn printed_lines_work_as_they_stand_and_data_stays() {
     let dev = Dev::start(directory.path(), port).await;
     let shown = shell(&read.replace("$BOOKMARK", bookmark.unwrap_or_default()));
     assert!(shown.contains("\"customers\":1001"), "{shown}");
+    dev.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn demonstration_of_the_readme_runs_as_printed() {
+    const README: &str = include_str!("../../../README.md");
+
+    let blocks = README.split("```console\n").skip(1);
+    let blocks: Vec<_> = blocks.filter_map(|rest| rest.split("```").next()).collect();
+    assert_eq!(blocks[0], "cargo run --release\n");
+    if !tidemark_skip::is_installed("curl") {
+        return;
+    }
+    let directory = tempfile::tempdir().expect("make a temporary directory");
+    let port = free_ports(3);
+    let dev = Dev::start(directory.path(), port).await;
+    let here = |block: &str| {
+        block
+            .replace(":8788", &format!(":{}", port + 1))
+            .replace(":8789", &format!(":{}", port + 2))
+            .replace("cargo run --release --", PROGRAM)
+    };
+    // Whether the first read counts the new customer depends on the speed of the machine. The last one must.
+    let shown = shell(&format!("set -euo pipefail\n{}", here(blocks[1])));
+    assert_eq!(
+        shown.matches("\"served_by_region\":\"APAC\"").count(),
+        2,
+        "{shown}"
+    );
+    let last = shown.rsplit("\"customers\":").next().unwrap_or_default();
+    assert!(last.starts_with("1001"), "{shown}");
+    let typed = "SELECT city FROM customers WHERE name = 'Ada Lovelace';";
+    let shown = shell(&format!("echo \"{typed}\" | {}", here(blocks[2])));
+    assert!(shown.contains("London"), "{shown}");
     dev.stop().await;
 }
 

@@ -71,7 +71,9 @@ async fn transactions_of_hundreds_of_megabytes_cost_no_lease_and_fail_nobody() {
 async fn large_transactions_on_a_slow_disk_cost_no_lease_and_fail_nobody() {
     let slow = match Confined::new(PROGRAM, Bound::Writes(SLOW)) {
         Ok(slow) => slow,
-        Err(error) => return eprintln!("skipped: no disk can be made slow here: {error}"),
+        Err(error) => {
+            return tidemark_skip::skipped(&format!("no disk can be made slow here: {error}"));
+        }
     };
     let rows = match std::env::var_os(ROUNDS) {
         Some(_) => ROWS,

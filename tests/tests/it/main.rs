@@ -3,11 +3,11 @@
 mod audit;
 mod bad_input;
 mod catch_up;
-mod chinook;
 mod console;
 mod containers;
 mod contracts;
 mod d1;
+mod data_set;
 mod dev;
 mod disk;
 mod examples;

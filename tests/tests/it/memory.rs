@@ -32,7 +32,9 @@ impl Small {
         let confined = match Confined::new(PROGRAM, Bound::Memory(MEMORY)) {
             Ok(confined) => confined,
             Err(error) => {
-                eprintln!("skipped: the memory of a process cannot be bounded here: {error}");
+                tidemark_skip::skipped(&format!(
+                    "the memory of a process cannot be bounded here: {error}"
+                ));
                 return None;
             }
         };

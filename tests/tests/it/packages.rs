@@ -4,11 +4,11 @@ use std::path::Path;
 use std::process::Command;
 use std::time::Duration;
 
+use tidemark_skip::skipped;
 use tidemark_tests::{Api, free_ports, wait};
 
 use crate::PROGRAM;
 use crate::d1::program::{self, Group};
-use crate::d1::tools::skipped;
 
 /// Longest that making or installing a package may take.
 const WORK_WAIT: Duration = Duration::from_secs(300);

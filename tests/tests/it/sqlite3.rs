@@ -7,13 +7,9 @@ use std::process::{Child, Command, Stdio};
 use serde_json::Value;
 use tidemark_client::Value as Sql;
 
-/// Whether it is installed. Says on standard error when it is not.
+/// Returns whether the program is installed. Reports a skip if it is not.
 pub(crate) fn available() -> bool {
-    let found = Command::new("sqlite3").arg("--version").output().is_ok();
-    if !found {
-        eprintln!("skipped: the sqlite3 program is not installed");
-    }
-    found
+    tidemark_skip::is_installed("sqlite3")
 }
 
 /// The program on a database file, which ends at the first failure.

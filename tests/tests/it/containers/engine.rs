@@ -6,9 +6,9 @@ use std::process::{Child, Command, Stdio};
 use std::time::{Duration, Instant};
 
 use tempfile::TempDir;
+use tidemark_skip::skipped;
 
 use crate::d1::program::{self, Ran};
-use crate::d1::tools::skipped;
 
 /// Longest that an engine may take to start.
 const START_WAIT: Duration = Duration::from_secs(60);

@@ -6,10 +6,10 @@ use std::time::Duration;
 
 use serde_json::Value;
 use tempfile::TempDir;
+use tidemark_skip::skipped;
 use tidemark_tests::{Api, free_ports, wait};
 
 use super::cluster::{Cluster, Service};
-use crate::d1::tools::skipped;
 use crate::operator::{queries, text};
 
 /// Time for Prometheus to start and to have looked at every node twice, for rates.

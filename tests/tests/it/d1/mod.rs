@@ -9,7 +9,6 @@ pub(crate) mod python;
 mod sdk;
 mod sdk_python;
 mod sdk_typescript;
-pub(crate) mod tools;
 mod worker;
 pub(crate) mod workshop;
 mod wrangler;

@@ -6,10 +6,10 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::time::Duration;
 
+use tidemark_skip::skipped;
 use tokio::sync::Mutex;
 
 use super::program::{self, Ran};
-use super::tools::skipped;
 
 /// Installations under way: one at a time in this process.
 static INSTALLING: Mutex<()> = Mutex::const_new(());

@@ -9,10 +9,10 @@ use std::process::Command;
 use std::time::Duration;
 
 use tempfile::TempDir;
+use tidemark_skip::skipped;
 use tokio::sync::Mutex;
 
 use super::program;
-use super::tools::skipped;
 
 /// One at a time installs packages.
 static INSTALLING: Mutex<()> = Mutex::const_new(());

@@ -120,7 +120,7 @@ async fn pods_have_the_certificates_of_their_names() {
             assert!(ran.success(), "{ran:?}");
             ran.out
         }
-        Err(error) => return eprintln!("skipped: no kubectl: {error}"),
+        Err(error) => return tidemark_skip::skipped(&format!("no kubectl: {error}")),
     };
     let objects: Vec<Value> = serde_saphyr::from_multiple(&objects).expect("YAML");
     let sets = objects

@@ -216,7 +216,7 @@ async fn units_are_what_systemd_understands() {
                 let said: Vec<_> = ran.err.lines().filter(ours).collect();
                 assert!(said.is_empty(), "{said:?}");
             }
-            Err(error) => eprintln!("skipped: no systemd-analyze: {error}"),
+            Err(error) => tidemark_skip::skipped(&format!("no systemd-analyze: {error}")),
         }
     }
 }
