@@ -705,7 +705,7 @@ impl Config {
             ..
         } = Limits::default();
         // A node that takes larger bodies than the default takes more parameters in proportion.
-        query.values_max = query.values_max.max(body_bytes_max / 7);
+        query.values_max = query.values_max.max(body_bytes_max / 8);
         Limits {
             body_bytes_max,
             bodies_bytes_max: bodies_bytes_max

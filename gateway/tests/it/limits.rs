@@ -117,6 +117,16 @@ async fn endless_statements_of_libsql_are_refused_before_their_end() {
 }
 
 #[tokio::test]
+async fn endless_tables_of_an_export_are_refused_unread() {
+    let server = Server::start(Double::leading()).await;
+    let tables = r#""","#.repeat(3_000_000);
+    let body = format!(r#"{{"dump_options":{{"tables":[{tables}"#);
+    let path = "/client/v4/accounts/a1/d1/database/shop/export";
+    let got = server.post(path, body).send().await;
+    assert_eq!(got.status, 413, "{}", got.text());
+}
+
+#[tokio::test]
 async fn batch_and_parameters_are_bounded() {
     let server = Server::start_with(Double::leading(), |config| {
         config.limits.query = QueryBounds {

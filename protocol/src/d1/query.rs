@@ -50,8 +50,8 @@ impl Default for QueryBounds {
         Self {
             statements_max: 10_000,
             params_max: 32_766,
-            // They take 150 to 200 MiB. The body, SQLite and the transaction need the rest of 512 MiB.
-            values_max: 5_000_000,
+            // They take up to 160 MiB. The body, SQLite and the transaction need the rest of 512 MiB.
+            values_max: 4 << 20,
         }
     }
 }

@@ -41,6 +41,8 @@ const UNASKED_MAX: Duration = Duration::from_secs(15);
 /// Tables that may be named, each in up to [`TABLE_BYTES_MAX`].
 const TABLES_MAX: usize = 1000;
 const TABLE_BYTES_MAX: usize = 1024;
+/// Longest request: all those names with every byte escaped. A list of short names takes twenty times its bytes in memory.
+const BODY_BYTES_MAX: usize = 8 * TABLES_MAX * TABLE_BYTES_MAX;
 /// A remark is made each time that the file has grown by this.
 const PART_BYTES: u64 = 8 << 20;
 
@@ -80,6 +82,11 @@ pub(super) enum Wish {
 
 impl Wish {
     pub(super) fn parse(body: &[u8]) -> Result<Self, Failure> {
+        if body.len() > BODY_BYTES_MAX {
+            let text =
+                format!("the request for an export exceeds the limit of {BODY_BYTES_MAX} bytes");
+            return Err(Failure::new(FailureKind::TooLarge, text));
+        }
         let invalid = |text: String| Failure::new(FailureKind::BadRequest, text);
         let Body {
             output_format,
