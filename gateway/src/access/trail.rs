@@ -12,6 +12,7 @@ use std::fmt;
 use std::fs::{self, File, OpenOptions};
 use std::io::{self, Read as _, Seek as _, SeekFrom, Write as _};
 use std::os::unix::fs::OpenOptionsExt as _;
+use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::path::{Path, PathBuf};
 use std::sync::mpsc::{Receiver, SyncSender, sync_channel};
 use std::sync::{Arc, Mutex, PoisonError};
@@ -19,6 +20,7 @@ use std::thread::JoinHandle;
 use std::time::{Duration, SystemTime};
 
 use serde::{Deserialize, Serialize};
+use tidemark_net::panic_text;
 use tidemark_protocol::{DatabaseId, Failure, FailureKind};
 use tokio::sync::oneshot;
 use tracing::warn;
@@ -104,7 +106,15 @@ impl AuditTrail {
         };
         let (orders, incoming) = sync_channel(ORDERS_MAX);
         let thread = std::thread::Builder::new().name("audit".to_owned());
-        let thread = thread.spawn(move || clerk.work(&incoming))?;
+        let thread = thread.spawn(move || {
+            // A panic costs one order, not the rest of the trail. The log has every entry too.
+            while let Err(panic) = catch_unwind(AssertUnwindSafe(|| clerk.work(&incoming))) {
+                warn!(
+                    panic = panic_text(&*panic),
+                    "the audit trail panicked, and continues"
+                );
+            }
+        })?;
         Ok(Self(Arc::new(Desk {
             orders: Mutex::new(Some(orders)),
             thread: Mutex::new(Some(thread)),
