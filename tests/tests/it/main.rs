@@ -28,6 +28,7 @@ mod migrations;
 mod nearest;
 mod openapi;
 mod operator;
+mod owners;
 mod packages;
 mod read_replication;
 mod released;

@@ -1,0 +1,164 @@
+//! What belongs to one token stays out of the reach of another: deleted content, and open transactions.
+
+use std::collections::BTreeMap;
+
+use reqwest::Method;
+use serde_json::{Value, json};
+use tidemark_gateway::{Claims, SigningKey};
+use tidemark_protocol::Right::{self, Administer, Read, Schema, Write};
+use tidemark_tests::{Api, Cluster, Place, Reply};
+
+use crate::PROGRAM;
+
+const ROOT: &str = "token-of-the-file";
+
+/// A leader and a replica that have the database `pay`, and the key of their tokens.
+struct Secured {
+    cluster: Cluster,
+    key: SigningKey,
+    uuid: String,
+    _keys: tempfile::NamedTempFile,
+}
+
+impl Secured {
+    async fn start() -> Self {
+        let key = SigningKey::generate();
+        let keys = tempfile::NamedTempFile::new().expect("a file");
+        std::fs::write(&keys, key.public_pem()).expect("write the key");
+        let path = keys.path().display().to_string();
+        let words = ["--token-key-file", &path, "--token", ROOT];
+        let cluster = Cluster::told(PROGRAM, &[Place::near("WEUR")], &words).await;
+        let api = cluster.primary.api();
+        let made = post(&api, ROOT, &Api::path(""), &json!({ "name": "pay" })).await;
+        let filled = sql(&api, "pay", "CREATE TABLE t (v); INSERT INTO t VALUES (0)").await;
+        assert_eq!(filled.status, 200, "{}", filled.text);
+        Self {
+            cluster,
+            key,
+            uuid: uuid(&made),
+            _keys: keys,
+        }
+    }
+
+    fn token(&self, name: Option<&str>, id: &str, rights: &[(Right, &str)]) -> String {
+        let rights = rights.iter().map(|&(right, on)| (right, vec![on.into()]));
+        self.key.sign(&Claims {
+            sub: name.map(str::to_owned),
+            jti: Some(id.to_owned()),
+            tidemark: Some(rights.collect::<BTreeMap<_, _>>()),
+            ..Claims::default()
+        })
+    }
+}
+
+async fn send(api: &Api, method: Method, token: &str, path: &str, body: String) -> Reply {
+    let bearer = format!("Bearer {token}");
+    let headers = [("authorization", bearer.as_str())];
+    let sent = api.send(method, path, &headers, body).await;
+    sent.expect("the node answers")
+}
+
+async fn post(api: &Api, token: &str, path: &str, body: &Value) -> Reply {
+    send(api, Method::POST, token, path, body.to_string()).await
+}
+
+async fn sql(api: &Api, database: &str, sql: &str) -> Reply {
+    let path = Api::path(&format!("{database}/query"));
+    post(api, ROOT, &path, &json!({ "sql": sql })).await
+}
+
+#[track_caller]
+fn uuid(made: &Reply) -> String {
+    assert_eq!(made.status, 200, "{}", made.text);
+    let uuid = made.json["result"]["uuid"].as_str();
+    uuid.expect("a UUID").to_owned()
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn undeleting_under_a_new_name_needs_the_right_to_read() {
+    let secured = Secured::start().await;
+    let leader = secured.cluster.primary.api();
+    let replica = secured.cluster.replicas[0].api();
+    let token = |rights| secured.token(None, "1", rights);
+    let operator = token(&[(Administer, "*")]);
+    let previewer = token(&[(Administer, "*"), (Schema, "preview-*")]);
+    let reader = token(&[(Administer, "*"), (Read, "pay")]);
+    let mut current = secured.uuid.clone();
+    for (api, allowed, body) in [
+        (&leader, &operator, json!({})),
+        (&replica, &operator, json!({ "new_name": "pay" })),
+        (&replica, &reader, json!({ "new_name": "preview-1" })),
+    ] {
+        let path = Api::path(&current);
+        let deleted = send(&leader, Method::DELETE, &operator, &path, String::new()).await;
+        assert_eq!(deleted.status, 200, "{}", deleted.text);
+        let path = format!("{path}/undelete");
+        let renamed = json!({ "new_name": "preview-1" });
+        let by_uuid = token_by_uuid(&secured, &current);
+        for (token, words) in [
+            (&operator, "'read' for the deleted database"),
+            (&previewer, "'read' for the deleted database"),
+            (&by_uuid, "'administer'"),
+        ] {
+            let refused = post(api, token, &path, &renamed).await;
+            assert_eq!(refused.status, 403, "{}", refused.text);
+            assert!(refused.text.contains(words), "{}", refused.text);
+        }
+        current = uuid(&post(api, allowed, &path, &body).await);
+        let rows = sql(&leader, &current, "SELECT v FROM t").await;
+        assert_eq!(rows.rows()[0]["v"], 0, "{}", rows.text);
+    }
+}
+
+/// Returns a token that may do everything with one database, but may not make another.
+fn token_by_uuid(secured: &Secured, uuid: &str) -> String {
+    secured.token(None, "2", &[(Administer, uuid), (Schema, uuid)])
+}
+
+/// Sends one request of a stream. Returns its result and the next baton.
+async fn step(api: &Api, token: &str, baton: &Value, request: Value) -> (Value, Value) {
+    let body = json!({ "baton": baton, "requests": [request] });
+    let mut reply = post(api, token, "/db/pay/v3/pipeline", &body).await;
+    assert_eq!(reply.status, 200, "{}", reply.text);
+    (reply.json["results"][0].take(), reply.json["baton"].take())
+}
+
+fn execute(sql: &str) -> Value {
+    json!({ "type": "execute", "stmt": { "sql": sql } })
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn open_transaction_obeys_only_its_own_token_and_its_renewal() {
+    let secured = Secured::start().await;
+    let leader = secured.cluster.primary.api();
+    let replica = secured.cluster.replicas[0].api();
+    let owner = secured.token(Some("till"), "1", &[(Write, "pay")]);
+    let renewed = secured.token(Some("till"), "2", &[(Write, "pay")]);
+    let others = [
+        secured.token(Some("till"), "3", &[(Read, "pay")]),
+        secured.token(Some("shop"), "4", &[(Schema, "pay")]),
+        secured.token(None, "1", &[(Write, "pay")]),
+        ROOT.to_owned(),
+    ];
+    let rounds = [(&leader, "BEGIN IMMEDIATE"), (&replica, "BEGIN")];
+    for (committed, (api, begin)) in rounds.into_iter().enumerate() {
+        let (_, baton) = step(api, &owner, &Value::Null, execute(begin)).await;
+        let (_, baton) = step(api, &owner, &baton, execute("UPDATE t SET v = v + 1")).await;
+        for other in &others {
+            for text in ["SELECT v FROM t", "DELETE FROM t", "COMMIT"] {
+                let (result, _) = step(api, other, &baton, execute(text)).await;
+                let message = result["error"]["message"].as_str().unwrap_or_default();
+                assert!(message.contains("another token"), "{text}: {result}");
+            }
+            // These end the other token's own view of the stream, and nothing else.
+            step(api, other, &baton, execute("ROLLBACK")).await;
+            step(api, other, &baton, json!({ "type": "close" })).await;
+        }
+        let before = sql(&leader, "pay", "SELECT v FROM t").await;
+        assert_eq!(before.rows()[0]["v"], committed, "{}", before.text);
+        let (result, _) = step(api, &renewed, &baton, execute("COMMIT")).await;
+        assert_eq!(result["type"], "ok", "{result}");
+        let after = sql(&leader, "pay", "SELECT v FROM t").await;
+        assert_eq!(after.rows()[0]["v"], committed + 1, "{}", after.text);
+    }
+}
