@@ -1,113 +1,36 @@
-//! What statements of clients may not do, decided while they are compiled.
+//! What statements of clients may do, decided while they are compiled.
 //!
-//! SQLite asks for every action a statement contains, inside triggers and views too. The list follows
-//! D1: no attached databases, no temporary objects, no transaction control (every request is one
-//! transaction already), PRAGMAs from a list, virtual tables of the modules that are part of the
-//! product, functions from a list: one that is compiled in and not on it, `fts3_tokenizer`, takes and gives
-//! addresses of code. Shadow statements of those modules pass through here as well (full-text search reads
-//! `data_version`, R-trees read `page_size`).
+//! SQLite asks about every action that a statement contains, inside triggers and views too. It asks again when it
+//! recompiles a kept statement, and about the statements that its modules run themselves (full-text search reads
+//! `data_version`, a vector index inserts its blocks). So no verdict may depend on how often it has asked before.
+//!
+//! | module | question |
+//! |---|---|
+//! | this one, [`functions`], [`pragmas`] | Is the action permitted? |
+//! | [`guards`] | Would the statement run into a known fault of SQLite? |
+//! | [`marks`] | What does the engine have to know in order to run it? |
+//! | [`refusal`] | What is the client told? |
+//!
+//! Refused is what would reach beyond the database or outlast a request on a shared connection: attached databases,
+//! temporary objects, the control of transactions, and functions that deal in code or addresses.
 
-mod counts;
 mod functions;
+mod guards;
+mod marks;
+pub(crate) mod pragmas;
+mod refusal;
 mod step_cost;
 
 use libsql_ffi as c;
+use tidemark_protocol::Rules;
 
-use self::counts::Counts;
+pub(crate) use self::guards::Guards;
+pub(crate) use self::marks::Marks;
+pub(crate) use self::refusal::Refusal;
 pub(crate) use self::step_cost::StepCost;
-use crate::sql::Touched;
 
 /// Modules that `CREATE VIRTUAL TABLE` may name.
 const MODULES: [&str; 4] = ["fts5", "fts5vocab", "rtree", "rtree_i32"];
-
-/// PRAGMAs that are switches, which last until the request ends.
-const PRAGMAS_TO_SWITCH: [&str; 7] = [
-    "case_sensitive_like",
-    "defer_foreign_keys",
-    "foreign_keys",
-    "ignore_check_constraints",
-    "legacy_alter_table",
-    "recursive_triggers",
-    "reverse_unordered_selects",
-];
-
-/// What a switch may be set to. SQLite takes any other word for "off".
-const SWITCH_VALUES: [&str; 8] = ["0", "1", "false", "no", "off", "on", "true", "yes"];
-
-/// PRAGMAs that are questions with an argument.
-const PRAGMAS_TO_ASK: [&str; 11] = [
-    "foreign_key_check",
-    "foreign_key_list",
-    "index_info",
-    "index_list",
-    "index_xinfo",
-    "integrity_check",
-    "optimize",
-    "quick_check",
-    "table_info",
-    "table_list",
-    "table_xinfo",
-];
-
-/// PRAGMAs that may be read. SQLAlchemy asks each connection for `read_uncommitted`.
-const PRAGMAS_TO_READ: [&str; 14] = [
-    "application_id",
-    "auto_vacuum",
-    "collation_list",
-    "compile_options",
-    "data_version",
-    "encoding",
-    "freelist_count",
-    "function_list",
-    "module_list",
-    "page_count",
-    "page_size",
-    "read_uncommitted",
-    "schema_version",
-    "user_version",
-];
-
-/// PRAGMAs that programs which write files of SQL put into them, for the sake of the file that the shell will make of it.
-/// Here that is made already, and how is not the client's to say.
-const PRAGMAS_OF_FILES: [&str; 26] = [
-    "auto_vacuum",
-    "automatic_index",
-    "busy_timeout",
-    "cache_size",
-    "cache_spill",
-    "checkpoint_fullfsync",
-    "count_changes",
-    "default_cache_size",
-    "encoding",
-    "full_column_names",
-    "fullfsync",
-    "journal_mode",
-    "journal_size_limit",
-    "legacy_file_format",
-    "locking_mode",
-    "mmap_size",
-    "page_size",
-    "secure_delete",
-    "short_column_names",
-    "synchronous",
-    "temp_store",
-    "threads",
-    "trusted_schema",
-    "wal_autocheckpoint",
-    "wal_checkpoint",
-    "writable_schema",
-];
-
-/// D1's words, though there is no such API here: programs and people know them.
-const TRANSACTION: &str = "To execute a transaction, please use the state.storage.transaction() or \
-    state.storage.transactionSync() APIs instead of the SQL BEGIN TRANSACTION or SAVEPOINT statements. \
-    The JavaScript API is safer because it will automatically roll back on exceptions, and because it \
-    interacts correctly with Durable Objects' automatic atomic write coalescing.";
-
-const TERMS: &str = "too many columns and aggregate functions in one statement with aggregates, 32000 at most: \
-    SQLITE_ERROR";
-const WRITES: &str =
-    "triggers and foreign keys lead this statement to too many tables, 500 at most: SQLITE_ERROR";
 
 /// An action a statement contains, as SQLite puts it.
 #[derive(Clone, Copy, Debug)]
@@ -116,143 +39,75 @@ pub(crate) struct Action<'a> {
     pub(crate) first: Option<&'a str>,
     pub(crate) second: Option<&'a str>,
     pub(crate) database: Option<&'a str>,
+    /// Whether it is part of a trigger or a view.
+    pub(crate) is_indirect: bool,
 }
 
-/// What was noticed about a statement besides whether it is allowed.
+/// The circumstances in which statements are judged.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
-pub(crate) struct Marks {
-    /// It may change the schema.
-    pub(crate) schema: bool,
-    /// A function of FTS5 was named, and not yet the table that it takes: what to say if none comes.
-    pub(crate) lacks_table: Option<&'static str>,
-    /// It makes a view.
-    pub(crate) view: bool,
-    /// It contains a PRAGMA, which may have taken effect while it was compiled.
-    pub(crate) pragma: bool,
-    /// It sets a savepoint, releases one or goes back to it.
-    pub(crate) savepoint: bool,
-    /// What its longest step grows with.
-    pub(crate) step: StepCost,
-    /// How much of what is bounded it contains.
-    counts: Counts,
-    /// What it does to the tables of vector indexes.
-    pub(crate) vectors: Touched,
+pub(crate) struct Policy {
+    pub(crate) rules: Rules,
+    /// The node refuses what D1 refuses.
+    pub(crate) as_d1: bool,
+    /// The transaction stays open between requests.
+    pub(crate) stands: bool,
+    /// The client has a connection, as libSQL's clients and the shell have.
+    pub(crate) is_connected: bool,
 }
 
-/// A statement is not allowed.
-#[derive(Clone, PartialEq, Eq, Debug)]
-pub(crate) enum Refusal {
-    /// It controls transactions.
-    Transaction,
-    /// It has more aggregate terms than SQLite can number.
-    Terms,
-    /// It writes to more tables than SQLite can compile.
-    Writes,
-    /// It gives a function of FTS5 something else than the table's name.
-    Table(&'static str),
-    /// Something else; SQLite's own words will do.
-    Other,
+/// What becomes of an action that is not refused.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(crate) enum Verdict {
+    /// SQLite does it.
+    Allow,
+    /// SQLite compiles a statement that does nothing, or reads NULL for a column.
+    Ignore,
 }
 
-impl Refusal {
-    /// The whole message in place of SQLite's, if there is one: D1's, or our own.
-    pub(crate) fn message(&self) -> Option<&'static str> {
-        match self {
-            Self::Transaction => Some(TRANSACTION),
-            Self::Terms => Some(TERMS),
-            Self::Writes => Some(WRITES),
-            Self::Table(words) => Some(words),
-            Self::Other => None,
-        }
-    }
-}
-
-/// Whether it is what files of SQL have around what they hold, and does nothing here: what begins or commits a
-/// transaction, though not what undoes one, and settings of the file that the shell would write.
-pub(crate) fn is_frame(action: &Action<'_>) -> bool {
+/// Judges one action. `is_pragma`: the engine is compiling a client's PRAGMA, so it can answer in SQLite's place.
+pub(crate) fn judge(
+    action: &Action<'_>,
+    policy: Policy,
+    is_pragma: bool,
+) -> Result<Verdict, Refusal> {
+    let first = action.first.unwrap_or_default();
+    let second = action.second.unwrap_or_default();
+    let is_file = policy.rules == Rules::Script;
     match action.code {
-        c::SQLITE_TRANSACTION => matches!(action.first, Some("BEGIN" | "COMMIT")),
-        c::SQLITE_PRAGMA => {
-            let name = action.first.unwrap_or_default();
-            // FTS5 and R*Tree ask while a file is loaded.
-            let is_question = action.second.is_none() && among(&PRAGMAS_TO_READ, name);
-            among(&PRAGMAS_OF_FILES, name) && !is_question
-        }
-        _ => false,
-    }
-}
-
-/// Judges one action of a statement and notes what it tells about the statement.
-pub(crate) fn judge(action: &Action<'_>, marks: &mut Marks) -> Result<(), Refusal> {
-    let refuse_unless = |allowed: bool| if allowed { Ok(()) } else { Err(Refusal::Other) };
-    // What comes behind a function is its first argument.
-    if let Some(words) = marks.lacks_table
-        && (action.code != c::SQLITE_READ || action.first != action.second)
-    {
-        return Err(Refusal::Table(words));
-    }
-    marks.lacks_table = match action.code {
-        c::SQLITE_FUNCTION => functions::without_table(action.second.unwrap_or_default()),
-        _ => None,
-    };
-    marks.counts.add(action)?;
-    marks.vectors.note(action, marks.schema);
-    marks.view |= action.code == c::SQLITE_CREATE_VIEW;
-    marks.step = marks.step.max(StepCost::of(action));
-    match action.code {
+        // A file is one transaction already.
+        c::SQLITE_TRANSACTION if is_file && first != "ROLLBACK" => Ok(Verdict::Ignore),
+        c::SQLITE_SAVEPOINT if is_file || policy.stands => Ok(Verdict::Allow),
         c::SQLITE_TRANSACTION | c::SQLITE_SAVEPOINT => Err(Refusal::Transaction),
-        c::SQLITE_ATTACH
-        | c::SQLITE_DETACH
-        | c::SQLITE_CREATE_TEMP_INDEX
+        c::SQLITE_ATTACH | c::SQLITE_DETACH => Err(Refusal::Attach),
+        c::SQLITE_CREATE_TEMP_INDEX
         | c::SQLITE_CREATE_TEMP_TABLE
         | c::SQLITE_CREATE_TEMP_TRIGGER
         | c::SQLITE_CREATE_TEMP_VIEW
         | c::SQLITE_DROP_TEMP_INDEX
         | c::SQLITE_DROP_TEMP_TABLE
         | c::SQLITE_DROP_TEMP_TRIGGER
-        | c::SQLITE_DROP_TEMP_VIEW => Err(Refusal::Other),
+        | c::SQLITE_DROP_TEMP_VIEW => Err(Refusal::Temporary),
         // `CREATE TABLE temp.t` is no CREATE_TEMP_TABLE, but every object is a row of its schema.
-        c::SQLITE_INSERT => refuse_unless(action.database != Some("temp")),
-        c::SQLITE_FUNCTION => {
-            refuse_unless(functions::is_permitted(action.second.unwrap_or_default()))
+        c::SQLITE_INSERT if action.database == Some("temp") => Err(Refusal::Temporary),
+        // The path of the file is the node's own business.
+        c::SQLITE_READ if second == "file" && first.eq_ignore_ascii_case(pragmas::DATABASES) => {
+            Ok(Verdict::Ignore)
         }
-        c::SQLITE_PRAGMA => {
-            marks.pragma = true;
-            let name = action.first.unwrap_or_default();
-            let listed = |list: &[&str]| among(list, name);
-            refuse_unless(match action.second {
-                None => {
-                    listed(&PRAGMAS_TO_READ)
-                        || listed(&PRAGMAS_TO_SWITCH)
-                        || listed(&PRAGMAS_TO_ASK)
-                }
-                Some(value) => {
-                    listed(&PRAGMAS_TO_ASK)
-                        || (listed(&PRAGMAS_TO_SWITCH) && among(&SWITCH_VALUES, value))
-                }
-            })
+        c::SQLITE_FUNCTION if !functions::is_permitted(second) => {
+            Err(Refusal::Function(second.to_owned()))
         }
-        c::SQLITE_CREATE_VTABLE => {
-            marks.schema = true;
-            let module = action.second.unwrap_or_default();
-            refuse_unless(among(&MODULES, module))
+        c::SQLITE_FUNCTION if policy.as_d1 && second == functions::ALTER_COLUMN => {
+            Err(Refusal::NotInD1("ALTER COLUMN".to_owned()))
         }
-        c::SQLITE_CREATE_INDEX
-        | c::SQLITE_CREATE_TABLE
-        | c::SQLITE_CREATE_TRIGGER
-        | c::SQLITE_CREATE_VIEW
-        | c::SQLITE_DROP_INDEX
-        | c::SQLITE_DROP_TABLE
-        | c::SQLITE_DROP_TRIGGER
-        | c::SQLITE_DROP_VIEW
-        | c::SQLITE_DROP_VTABLE
-        | c::SQLITE_ALTER_TABLE
-        | c::SQLITE_REINDEX
-        | c::SQLITE_ANALYZE => {
-            marks.schema = true;
-            Ok(())
+        c::SQLITE_FUNCTION if policy.as_d1 && functions::is_of_sqld(second) => {
+            Err(Refusal::NotInD1(format!("the function {second}")))
         }
-        _ => Ok(()),
+        c::SQLITE_PRAGMA => pragmas::judge(first, action.second, policy, is_pragma),
+        c::SQLITE_CREATE_VTABLE if !among(&MODULES, second) => Err(Refusal::Module {
+            table: first.to_owned(),
+            module: second.to_owned(),
+        }),
+        _ => Ok(Verdict::Allow),
     }
 }
 

@@ -7,7 +7,7 @@ use std::sync::atomic::AtomicBool;
 use std::time::{Duration, Instant};
 
 use tidemark_protocol::render::{AnswerLimit, ResultSink, StatementStatistics};
-use tidemark_protocol::{DatabaseId, PAGE_SIZE, Position, Rights, Rules, Statement, ValueRef};
+use tidemark_protocol::{DatabaseId, PAGE_SIZE, Position, Rights, Rules, Seq, Statement, ValueRef};
 
 use crate::control::Control;
 use crate::error::{EngineError, OpenError, ReadError};
@@ -294,12 +294,18 @@ pub(crate) fn run_on<S: ResultSink>(
         let located = probe.lock().ok().and_then(|probe| probe.located());
         located.map_or_else(|| shared.pages(), |located| located.pages)
     };
+    let seq_known = || {
+        let located = probe.lock().ok().and_then(|probe| probe.located());
+        let position = located.map_or_else(|| shared.position(), |located| Some(located.position));
+        position.map_or(Seq::ZERO, |position| position.seq)
+    };
     let terms = Terms {
         access: Access::Read,
         rules: Rules::Request,
         rights: Rights::ALL,
         control,
         pages_known: &pages_known,
+        seq_known: &seq_known,
         between: &|| (),
         stands,
     };

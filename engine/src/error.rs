@@ -5,7 +5,9 @@ use std::path::PathBuf;
 
 use tidemark_protocol::dump::PlanError;
 use tidemark_protocol::render::AnswerLimit;
-use tidemark_protocol::{DatabaseId, Position, Right, StateChecksum};
+use tidemark_protocol::{
+    ConnectionState, DatabaseId, Failure, FailureKind, Position, Right, StateChecksum,
+};
 
 /// The machine failed: a file, SQLite's own machinery, or an assumption of ours.
 #[derive(Debug, thiserror::Error)]
@@ -83,6 +85,18 @@ pub struct SqlError {
     pub statement: usize,
     /// In which text of the request, from 0. `None`: it failed as a whole.
     pub text: Option<usize>,
+    /// The state of the client's connection behind it, if the client has one.
+    pub connection: Option<Box<ConnectionState>>,
+}
+
+impl From<SqlError> for Failure {
+    fn from(error: SqlError) -> Self {
+        Self {
+            text: error.text,
+            connection: error.connection,
+            ..Self::new(FailureKind::Sql, error.message)
+        }
+    }
 }
 
 impl SqlError {

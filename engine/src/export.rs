@@ -86,6 +86,7 @@ pub(crate) fn read<S: ResultSink>(
         control,
         // Only an answer's statistics would say how many there are.
         pages_known: &|| 0,
+        seq_known: &|| tidemark_protocol::Seq::ZERO,
         between: &|| (),
         stands: false,
     };

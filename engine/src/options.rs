@@ -71,6 +71,8 @@ pub struct Limits {
     pub variables: u32,
     /// Depth of triggers that fire triggers.
     pub trigger_depth: u32,
+    /// Refuse what D1 refuses and libSQL runs, such as most PRAGMAs, `VACUUM` and `ALTER COLUMN`.
+    pub as_d1: bool,
 }
 
 impl Default for Limits {
@@ -89,6 +91,7 @@ impl Default for Limits {
             like_pattern_length: 50_000,
             variables: 32_766,
             trigger_depth: 1000,
+            as_d1: false,
         }
     }
 }
@@ -115,6 +118,7 @@ impl Limits {
             like_pattern_length: 50,
             variables: 100,
             trigger_depth: 10,
+            as_d1: true,
         }
     }
 }

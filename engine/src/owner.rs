@@ -44,9 +44,8 @@ use std::collections::VecDeque;
 use std::io;
 use std::marker::PhantomData;
 use std::sync::{Arc, Mutex, MutexGuard};
-use std::time::Instant;
 
-use tidemark_protocol::render::ResultSink;
+use tidemark_protocol::render::{Interest, ResultSink};
 use tidemark_protocol::transaction::{
     RECORD_BYTES_MAX, TRANSACTION_BYTES_MAX, TransactionError, TransactionHeader,
 };
@@ -68,7 +67,7 @@ use crate::hash::{Ahead, Change, LOCK_PAGE, PageHashes};
 use crate::journal::Journal;
 use crate::overlay::Overlay;
 use crate::shared::Shared;
-use crate::sql::{Access, Ran, RunError, Sql, Terms, engine_error};
+use crate::sql::{Access, Ran, RunError, Sql, Terms};
 use crate::sql_file::SqlFile;
 
 /// Fewest differing pages of the tip that are worth a sweep.
@@ -207,7 +206,8 @@ impl Owner {
     /// Runs statements as one transaction on top of the tip. The change stays in memory, invisible to
     /// readers, until acknowledged. `None`: nothing was written; the answer depends on the tip.
     ///
-    /// Whatever fails, nothing happened.
+    /// Whatever fails, nothing happened. A `VACUUM` by itself is a transaction like any other, whose record holds the
+    /// whole database.
     pub fn execute<S: ResultSink>(
         &mut self,
         statements: &[Statement],
@@ -267,7 +267,7 @@ impl Owner {
         }
         self.end_abandoned()?;
         let base = self.ready_to_write()?;
-        let ran = self.run_transaction(given, rights, control, sink);
+        let ran = self.run_transaction(given, (base.seq, rights), control, sink);
         if ran.is_err() {
             sink.reset();
         }
@@ -278,30 +278,6 @@ impl Owner {
         self.record(base, pages, pages_after, stamp, sink.recorded())
             .map(Some)
             .inspect_err(|_| sink.reset())
-    }
-
-    /// Rewrites the database without its free pages, as a transaction like any other. Its record holds
-    /// the whole database, so only small ones can be vacuumed; a larger one is [`TooLarge`].
-    ///
-    /// [`TooLarge`]: ExecuteError::TooLarge
-    pub fn vacuum(&mut self, stamp: &Stamp) -> Result<Option<Transaction>, ExecuteError> {
-        self.end_abandoned()?;
-        let base = self.ready_to_write()?;
-        let connection = self.sql.connection();
-        connection.allow_attached(true);
-        let ran = connection
-            .run_internal(c"VACUUM")
-            .map_err(|code| RunError::Storage(engine_error(self.sql.connection(), code, "vacuum")));
-        self.sql.connection().allow_attached(false);
-        let unbounded = Control {
-            deadline: Instant::now(),
-            steps_max: None,
-        };
-        let sealed = self.settle(ran, &unbounded)?;
-        let Some((pages, pages_after)) = sealed else {
-            return Ok(None);
-        };
-        self.record(base, pages, pages_after, stamp, &[]).map(Some)
     }
 
     /// Checks that a transaction may begin and returns the state it begins on. It is bounded like that of a request.
@@ -366,19 +342,22 @@ impl Owner {
     fn run_transaction<S: ResultSink>(
         &mut self,
         (rules, given): (Rules, Given<'_>),
-        rights: Rights,
+        (seq, rights): (Seq, Rights),
         control: &Control,
         sink: &mut S,
     ) -> Result<(), RunError> {
+        let is_vacuum = rules == Rules::Request
+            && matches!(given, Given::Statements(statements) if self.sql.is_vacuum(statements))
+            && sink.interest() != Interest::Description;
+        if is_vacuum || rules == Rules::Script {
+            let mut wal = self.lock().map_err(RunError::Storage)?;
+            wal.bound(RECORD_BYTES_MAX);
+        }
         let pages = self.tip.page_count();
         let limits = &self.shared.options.limits;
         let statement_bytes_max = match rules {
             Rules::Request => limits.sql_length,
-            Rules::Script => {
-                let mut wal = self.lock().map_err(RunError::Storage)?;
-                wal.bound(RECORD_BYTES_MAX);
-                limits.script_sql_length()
-            }
+            Rules::Script => limits.script_sql_length(),
         };
         let connection = self.sql.connection();
         connection.set_statement_bytes_max(statement_bytes_max);
@@ -389,8 +368,10 @@ impl Owner {
                 source,
             })
         })?;
-        self.sql.heed_head(&script.head());
-        self.sql.begin_write().map_err(RunError::Storage)?;
+        if !is_vacuum {
+            self.sql.begin_write().map_err(RunError::Storage)?;
+        }
+        self.sql.forget_savepoints();
         let wal = Arc::clone(&self.wal);
         let terms = Terms {
             access: Access::Write,
@@ -398,12 +379,8 @@ impl Owner {
             rights,
             control,
             pages_known: &|| pages,
-            between: &|| {
-                // After a panic inside of it the next statement fails on its own.
-                if let Ok(mut wal) = wal.lock() {
-                    wal.release_savepoints();
-                }
-            },
+            seq_known: &|| seq,
+            between: &|| release_savepoints(&wal),
             stands: false,
         };
         script.make_numbers(self.sql.connection(), rights)?;
@@ -412,13 +389,37 @@ impl Owner {
             script.make_tables(self.sql.connection(), rights, control)?;
             Ok(ran)
         });
-        let Ran { count, unended } = ran.map_err(|error| script.place(error))?;
-        self.sql.commit(count - 1)?;
+        let Ran {
+            count,
+            unended,
+            is_void,
+        } = ran.map_err(|error| script.place(error))?;
+        if is_void {
+            self.sql.roll_back().map_err(RunError::Storage)?;
+        } else if !is_vacuum {
+            self.commit_for(count - 1, sink)?;
+        }
         if let Some(last) = unended {
             let sealed = self.lock().map_err(RunError::Storage)?.sealed_pages();
             last.end(sealed.unwrap_or(pages), sink)?;
         }
         Ok(())
+    }
+
+    /// Commits a request. Full-text search writes rows then, and a deferred constraint may fail: both count for the client.
+    fn commit_for<S: ResultSink>(
+        &mut self,
+        statement: usize,
+        sink: &mut S,
+    ) -> Result<(), RunError> {
+        let mut committed = self.sql.commit(statement);
+        if let Some(state) = sink.connection() {
+            state.counters = self.sql.connection().counters();
+            if let Err(RunError::Sql(error)) = &mut committed {
+                error.connection = Some(Box::new(state.clone()));
+            }
+        }
+        committed
     }
 
     /// Makes the record of a transaction that SQLite has committed into the overlay.
@@ -627,6 +628,14 @@ impl Owner {
             database: self.shared.id,
             reason: "the connection has no WAL".to_owned(),
         }
+    }
+}
+
+/// Frees what the overlay keeps in order to undo a statement.
+fn release_savepoints(wal: &Mutex<Overlay>) {
+    // After a panic inside of it the next statement fails on its own.
+    if let Ok(mut wal) = wal.lock() {
+        wal.release_savepoints();
     }
 }
 

@@ -3,8 +3,8 @@
 //! It has a reader of its own and sees one state, that of the first statement. The owner goes on meanwhile, but the WAL
 //! cannot start over while it lives.
 //!
-//! Its client may want to write after all. Then the owner begins a transaction on the same state and first repeats what
-//! was set up here: savepoints and switches ([`Pinned::settings`]).
+//! Its client may want to write after all. Then the owner begins a transaction on the same state and first repeats the
+//! savepoints that were set here ([`Pinned::savepoints`]).
 
 use std::sync::Arc;
 
@@ -17,8 +17,8 @@ use crate::error::{EngineError, ReadError};
 use crate::readers::Reader;
 use crate::turns::Turn;
 
-/// Savepoints and switches that are kept to be repeated. What sets another is the owner's to run.
-const SETTINGS_MAX: usize = 1000;
+/// Statements about savepoints that are kept to be repeated. What comes behind them is the owner's to run.
+const SAVEPOINTS_MAX: usize = 1000;
 
 /// See the module.
 #[derive(Debug)]
@@ -27,7 +27,7 @@ pub struct Pinned {
     reader: Option<Reader>,
     database: Arc<Database>,
     has_answered: bool,
-    settings: Vec<Statement>,
+    savepoints: Vec<Statement>,
 }
 
 impl Pinned {
@@ -35,13 +35,13 @@ impl Pinned {
     pub fn begin(database: &Arc<Database>) -> Result<Self, EngineError> {
         let mut reader = database.readers().detach(database.shared())?;
         reader.forget();
-        reader.sql.take_settings();
+        reader.sql.take_savepoint();
         reader.sql.begin_read()?;
         Ok(Self {
             reader: Some(reader),
             database: Arc::clone(database),
             has_answered: false,
-            settings: Vec::new(),
+            savepoints: Vec::new(),
         })
     }
 
@@ -56,9 +56,9 @@ impl Pinned {
         self.has_answered
     }
 
-    /// The statements that set up something for those behind them, in their order.
-    pub fn settings(&self) -> &[Statement] {
-        &self.settings
+    /// The statements that set savepoints, released them or went back to them, in their order.
+    pub fn savepoints(&self) -> &[Statement] {
+        &self.savepoints
     }
 
     /// Runs statements that read, savepoints among them. Whatever fails, the transaction stays open.
@@ -96,16 +96,16 @@ impl Pinned {
         let (Some(reader), Some(newest)) = (&mut self.reader, shared.position()) else {
             return Err(damaged);
         };
-        if self.settings.len() >= SETTINGS_MAX {
+        if self.savepoints.len() >= SAVEPOINTS_MAX {
             return Err(ReadError::NotReadOnly { statement: 0 });
         }
         let ran = run_on(reader, shared, turn, statements, (control, true), sink);
-        let has_set = reader.sql.take_settings();
+        let has_set = reader.sql.take_savepoint();
         match ran {
             Ok(()) => {
                 self.has_answered = true;
                 if has_set {
-                    self.settings.extend_from_slice(statements);
+                    self.savepoints.extend_from_slice(statements);
                 }
                 // Statements that touched no page are true at any position.
                 Ok(reader.position().unwrap_or(newest))

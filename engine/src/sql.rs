@@ -2,12 +2,11 @@
 //!
 //! [`Sql`] is a connection with its prepared statements. [`Sql::run`] takes the statements of one
 //! request, compiles each with SQLite's own splitter, streams rows into the sink, and leaves the
-//! connection as it found it: values unbound, PRAGMA switches back, bounds lifted. Transactions are the
-//! caller's affair.
+//! values unbound and the bounds lifted. Transactions are the caller's affair. [`settings`] says how the
+//! connection becomes the client's for that time.
 //!
-//! A request that begins with `PRAGMA foreign_keys=off` runs without them, as a migration that makes a table
-//! anew has to: [`Sql::heed_head`] compiles that statement before the transaction begins, because inside of one
-//! SQLite ignores it, and [`Sql::run`] ends with a check of all foreign keys instead.
+//! A request or a file may turn foreign keys off, as a migration that makes a table anew has to. Unless its client has a
+//! connection, and so can mend them later, [`Sql::run`] then ends with a check of all foreign keys.
 //!
 //! Rules of a request (D1's): a text may hold several statements, but only its last may have
 //! parameters, and then exactly as many as values are given; a text without any statement is an error,
@@ -15,45 +14,36 @@
 
 mod cache;
 mod failures;
+mod head;
 mod own;
 mod running;
+mod settings;
 mod texts;
 mod vectors;
+mod views;
 
-use std::ffi::{CStr, CString};
+use std::collections::BTreeMap;
+use std::ffi::CString;
 
-use tidemark_protocol::render::{AnswerLimit, ResultSink, StatementStatistics};
-use tidemark_protocol::{PAGE_SIZE, Right, Rights, Rules, Statement, ValueRef};
+use tidemark_protocol::connection::DEFER_FOREIGN_KEYS;
+use tidemark_protocol::render::{AnswerLimit, Interest, ResultSink, StatementStatistics};
+use tidemark_protocol::{PAGE_SIZE, Right, Rights, Rules, Seq, Statement, ValueRef};
 
-use crate::blank::skip_blank;
+use crate::authorizer::Policy;
 use crate::caches::Untold;
 use crate::control::Control;
 use crate::error::{EngineError, SqlError};
 use crate::ffi::{Code, Connection, Prepared, Step};
-use crate::window::Window;
 
 use self::cache::StatementCache;
 pub(crate) use self::failures::engine_error;
 use self::failures::{failure, own_words, with_codes};
 use self::running::Run;
 pub(crate) use self::texts::Texts;
-pub(crate) use self::vectors::Touched;
+pub(crate) use self::vectors::{Touched, Vacuum, before_node_is_deleted, deletes_node};
 
-/// How a head begins that may turn foreign keys off.
-const PRAGMA: &[u8] = b"PRAGMA";
 /// D1's words for a text of blank space and comments.
 const NO_STATEMENT: &str = "No SQL statements detected.";
-
-/// What puts back every switch that a PRAGMA of a client can turn.
-const SWITCHES_BACK: [&CStr; 7] = [
-    c"PRAGMA foreign_keys=1",
-    c"PRAGMA defer_foreign_keys=0",
-    c"PRAGMA case_sensitive_like=0",
-    c"PRAGMA ignore_check_constraints=0",
-    c"PRAGMA legacy_alter_table=0",
-    c"PRAGMA recursive_triggers=0",
-    c"PRAGMA reverse_unordered_selects=0",
-];
 
 /// Whether statements may write.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -74,9 +64,11 @@ pub(crate) struct Terms<'a> {
     pub(crate) control: &'a Control,
     /// Pages of the database before the first write, from one who knows without asking SQLite.
     pub(crate) pages_known: &'a dyn Fn() -> u32,
-    /// Called before each statement, when none runs.
+    /// The number of the last transaction that the statements see, once they have read anything.
+    pub(crate) seq_known: &'a dyn Fn() -> Seq,
+    /// Called before each statement, when none runs and there is no savepoint.
     pub(crate) between: &'a dyn Fn(),
-    /// The transaction stays open behind them: it may have savepoints, and its end is the time to look at foreign keys.
+    /// The transaction stays open behind them, and may have savepoints.
     pub(crate) stands: bool,
 }
 
@@ -118,12 +110,12 @@ pub(crate) struct Sql {
     rollback: Option<Prepared>,
     page_count: Option<Prepared>,
     schema_version: Option<Prepared>,
-    /// A PRAGMA was compiled: switches may be turned.
-    switched: bool,
-    /// A savepoint was compiled.
+    /// The settings of the client's connection that differ from their defaults.
+    settings: BTreeMap<String, i64>,
+    /// A savepoint was compiled in this transaction.
     has_savepoints: bool,
-    /// What was compiled may have set something for the rest of its transaction.
-    has_settings: bool,
+    /// One was compiled since [`Sql::take_savepoint`].
+    has_new_savepoint: bool,
     /// Rows are taken to refer to what is there, or was where they come from.
     trusts_references: bool,
     untold: Untold,
@@ -137,6 +129,8 @@ pub(crate) struct Ran {
     pub(crate) count: usize,
     /// The last of them, if it writes: the sink has yet to hear of its end.
     pub(crate) unended: Option<Unended>,
+    /// They were only explained or described. What libSQL wrote while it compiled them was undone, and need not be committed.
+    pub(crate) is_void: bool,
 }
 
 /// The last statement of a request that writes. How many pages the database has then, the commit tells for nothing;
@@ -171,9 +165,9 @@ impl Sql {
             rollback: None,
             page_count: None,
             schema_version: None,
-            switched: false,
+            settings: BTreeMap::new(),
             has_savepoints: false,
-            has_settings: false,
+            has_new_savepoint: false,
             trusts_references: false,
             untold: Untold::default(),
             connection,
@@ -208,19 +202,19 @@ impl Sql {
             .map_err(|code| engine_error(&self.connection, code, "turn foreign keys off"))
     }
 
-    /// Whether the open transaction may have savepoints of its client's.
-    pub(crate) fn has_savepoints(&self) -> bool {
-        self.has_savepoints
-    }
-
     /// To be called when a transaction has begun.
     pub(crate) fn forget_savepoints(&mut self) {
         self.has_savepoints = false;
     }
 
-    /// Whether a switch was turned or a savepoint touched since this was asked last.
-    pub(crate) fn take_settings(&mut self) -> bool {
-        std::mem::take(&mut self.has_settings)
+    /// Whether a savepoint was set, released or gone back to since this was asked last.
+    pub(crate) fn take_savepoint(&mut self) -> bool {
+        std::mem::take(&mut self.has_new_savepoint)
+    }
+
+    /// Whether the request is a VACUUM by itself, which must run outside of a transaction.
+    pub(crate) fn is_vacuum(&self, statements: &[Statement]) -> bool {
+        matches!(statements, [one] if head::is_vacuum(&one.sql)) && !self.connection.policy().as_d1
     }
 
     /// Whether the request is one statement that needs no transaction around it to see one state.
@@ -231,30 +225,11 @@ impl Sql {
 
     /// Whether it is as [`Sql::roll_back`] and [`Sql::switch_back`] leave it.
     pub(crate) fn is_at_rest(&self) -> bool {
-        self.connection.is_autocommit() && !self.switched
-    }
-
-    /// Turns foreign keys off if that is what the request begins with. To be called outside a transaction.
-    pub(crate) fn heed_head(&mut self, statements: &[Statement]) {
-        let Some(first) = statements.first() else {
-            return;
-        };
-        let head = skip_blank(&first.sql);
-        let word = head.as_bytes().get(..PRAGMA.len());
-        if !word.is_some_and(|word| word.eq_ignore_ascii_case(PRAGMA)) {
-            return;
-        }
-        let start = first.sql.len() - head.len();
-        let mut window = Window::new(&first.sql, self.connection.statement_bytes_max());
-        if let Ok(head) = window.at(start) {
-            // SQLite turns its switches when it compiles. Whatever is wrong with the statement will be said
-            // when it is its turn.
-            drop(self.compile(head, false, start, 0));
-        }
+        self.connection.is_autocommit() && self.settings.is_empty()
     }
 
     /// Looks for a row that refers to none.
-    pub(crate) fn check_foreign_keys(&self, statement: usize) -> Result<(), RunError> {
+    fn check_foreign_keys(&self, statement: usize) -> Result<(), RunError> {
         let connection = &self.connection;
         let failed = |code| failure(connection, code, None, statement, "check foreign keys");
         // Compiled each time: it is made for the tables that there are.
@@ -275,13 +250,11 @@ impl Sql {
         let (table, row, parent) = (text(0), text(1), text(2));
         let code = Code(Code::CONSTRAINT_FOREIGNKEY);
         let message = with_codes("FOREIGN KEY constraint failed".to_owned(), code);
+        let message =
+            format!("{message}: {row} of table \"{table}\" refers to no row of \"{parent}\"");
         Err(RunError::Sql(SqlError {
-            message: format!(
-                "{message}: {row} of table \"{table}\" refers to no row of \"{parent}\""
-            ),
             code: code.name(),
-            statement,
-            text: None,
+            ..own_words(&message, statement)
         }))
     }
 
@@ -296,17 +269,19 @@ impl Sql {
             deadline,
             steps_max,
         } = *terms.control;
+        let brought = sink.connection();
+        let is_connected = brought.is_some();
+        self.connection.set_policy(Policy {
+            rules: terms.rules,
+            stands: terms.stands,
+            is_connected,
+            ..self.connection.policy()
+        });
+        if let Some(state) = brought {
+            self.adopt(state).map_err(RunError::Storage)?;
+        }
         self.connection.bound(deadline, steps_max);
-        self.connection.set_rules(terms.rules);
-        self.connection.allow_savepoints(terms.stands);
-        let mut run = Run {
-            terms,
-            statement: 0,
-            start: 0,
-            in_last_text: false,
-            pages: None,
-            unended: None,
-        };
+        let mut run = Run::new(terms, sink.interest() == Interest::Description);
         let count = texts.len();
         let result = texts
             .enumerate()
@@ -321,39 +296,35 @@ impl Sql {
             })
             .and_then(|count| {
                 let unchecked = terms.access == Access::Write
-                    && !terms.stands
-                    && self.switched
-                    && !self.trusts_references
-                    && !self.connection.enforces_foreign_keys();
+                    && run.skipped_foreign_keys
+                    && !is_connected
+                    && !self.trusts_references;
                 if unchecked {
                     self.check_foreign_keys(count - 1)?;
                 }
                 Ok(count)
             });
-        let result = result.map(|count| Ran {
-            count,
-            unended: run.unended,
-        });
         self.connection.unbound();
+        let mut result = result.map(|count| Ran {
+            count,
+            is_void: run.is_void,
+            unended: run.unended.take(),
+        });
+        if let Some(kept) = sink.connection() {
+            let mut state = self.state();
+            if !terms.stands && !run.has_only_pragmas {
+                state.settings.remove(DEFER_FOREIGN_KEYS);
+            }
+            match &mut result {
+                Ok(_) => *kept = state,
+                Err(RunError::Sql(error)) => error.connection = Some(Box::new(state)),
+                Err(_) => {}
+            }
+        }
         if result.is_err() {
             sink.reset();
         }
         result
-    }
-
-    /// Puts back the switches that PRAGMAs of the request turned. Not before its transaction has ended:
-    /// `defer_foreign_keys` must hold until the commit.
-    pub(crate) fn switch_back(&mut self) -> Result<(), EngineError> {
-        if !self.switched {
-            return Ok(());
-        }
-        for switch in SWITCHES_BACK {
-            self.connection
-                .run_internal(switch)
-                .map_err(|code| engine_error(&self.connection, code, "turn a switch back"))?;
-        }
-        self.switched = false;
-        Ok(())
     }
 }
 

@@ -38,6 +38,7 @@ const SHOULD_RETRY: HeaderName = HeaderName::from_static(headers::SHOULD_RETRY);
 /// What the node ran.
 pub(crate) fn answer(answer: Answer) -> Response {
     let Answer {
+        connection: _,
         tally: _,
         results,
         bookmark,

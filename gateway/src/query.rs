@@ -238,6 +238,7 @@ impl Job<'_> {
                     rules: Rules::Request,
                     rights: Rights::NONE,
                     run_max: None,
+                    connection: None,
                 };
                 let deadline = execute.deadline;
                 let executed = settled(deadline, gateway.node.execute(execute)).await?;

@@ -7,6 +7,7 @@ use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
 
+use crate::connection::ConnectionState;
 use crate::id::DatabaseId;
 use crate::rights::Right;
 
@@ -167,6 +168,8 @@ pub struct Failure {
     pub retry_after: Option<Duration>,
     /// Which text of SQL of the request failed, from 0, if it was one of them.
     pub text: Option<usize>,
+    /// The state of the client's connection behind a statement that SQLite refused.
+    pub connection: Option<Box<ConnectionState>>,
 }
 
 impl Failure {
@@ -185,6 +188,7 @@ impl Failure {
             message: message.into(),
             retry_after: None,
             text: None,
+            connection: None,
         }
     }
 

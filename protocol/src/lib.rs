@@ -10,6 +10,7 @@ pub mod bookmark;
 pub mod catalogue;
 pub mod cell;
 pub mod cluster;
+pub mod connection;
 pub mod contract;
 pub mod convert;
 pub mod d1;
@@ -35,6 +36,7 @@ pub mod value;
 
 pub use bookmark::{Bookmark, BookmarkError, BookmarkKey};
 pub use catalogue::{Catalogue, CatalogueEntry, CatalogueReader};
+pub use connection::ConnectionState;
 pub use contract::{Delivered, Freshness, OnMiss, ReadContract, Why};
 pub use error::{Failure, FailureKind, with_causes};
 pub use id::{

@@ -9,6 +9,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::bookmark::Bookmark;
 use crate::cell::CellStatus;
+use crate::connection::ConnectionState;
 pub use crate::contract::Past;
 use crate::contract::{Delivered, Freshness, OnMiss, ReadContract, Why};
 use crate::d1::parsed;
@@ -17,7 +18,7 @@ use crate::embedded::{Pull, Pulled};
 use crate::error::{Failure, FailureKind};
 use crate::id::{ClusterId, DatabaseId, NodeId, Region, RequestId, Term};
 use crate::position::Position;
-use crate::render::{AnswerShape, Tally, ValueForm};
+use crate::render::{AnswerBounds, AnswerShape, Renderer, ServedBy, Tally, ValueForm};
 use crate::rights::Rights;
 use crate::standing::{Turn, Turned};
 use crate::value::Statement;
@@ -51,9 +52,16 @@ pub struct Execute {
     /// How long SQLite may work on the statements, if that is bounded beside the deadline: waiting does not count. The HTTP
     /// face puts it in, whatever its handlers say.
     pub run_max: Option<Duration>,
+    /// The state of the client's connection. `None`: it has none, and the request runs as on a new one.
+    pub connection: Option<ConnectionState>,
 }
 
 impl Execute {
+    /// A sink for its answer.
+    pub fn renderer(&self, bounds: AnswerBounds, served_by: &ServedBy) -> Renderer {
+        Renderer::new(self.shape, self.form, bounds, served_by).on(self.connection.clone())
+    }
+
     /// The tighter one of the bounds on time, for messages.
     pub fn time_max(&self) -> Duration {
         let run_max = self.run_max.unwrap_or(Duration::MAX);
@@ -78,8 +86,8 @@ pub struct Import {
 
 /// How the statements of a request are taken.
 ///
-/// Under either, a request whose first statement is `PRAGMA foreign_keys = off` runs without enforcement of
-/// foreign keys, and commits only if none is violated at its end.
+/// `PRAGMA foreign_keys = off` takes effect as the first statement of a request, and in a file outside of its own `BEGIN`
+/// and `COMMIT`. Unless the client has a connection, the statements then commit only if no foreign key is violated.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub enum Rules {
     /// As statements of one transaction that is not theirs to begin or end.
@@ -113,6 +121,8 @@ pub struct Answer {
     pub tally: Tally,
     /// How fresh it is, and what that took.
     pub delivered: Delivered,
+    /// The state of the client's connection now, if it brought one. `None` also if the answer was repeated.
+    pub connection: Option<ConnectionState>,
 }
 
 /// An export that was written to its end.

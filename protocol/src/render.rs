@@ -27,7 +27,7 @@ use self::room::Room;
 pub use self::room::bound_answer_memory;
 pub use self::script::ScriptRenderer;
 use crate::value::ValueRef;
-use crate::{Failure, FailureKind};
+use crate::{ConnectionState, Failure, FailureKind};
 
 /// After which other answers may have been sent.
 const SENT_WAIT: Duration = Duration::from_secs(1);
@@ -65,6 +65,11 @@ pub trait ResultSink {
     /// What it wants to be told. The same for all statements of a request.
     fn interest(&self) -> Interest {
         Interest::Rows
+    }
+
+    /// The state of its client's connection, if that has one. The statements begin with it, and change it if they succeed.
+    fn connection(&mut self) -> Option<&mut ConnectionState> {
+        None
     }
 
     /// Called in place of `columns` for [`Interest::TypedRows`]: with the declared type of each column that has
@@ -167,7 +172,7 @@ pub struct StatementStatistics {
     pub rows_written: u64,
     /// Rows that the statement itself changed, without triggers and cascades.
     pub affected: i64,
-    /// The rowid of the last row that it inserted, if it is an INSERT that did.
+    /// The rowid of the last row that it inserted. For an UPDATE or a DELETE, of the last that its connection inserted.
     pub inserted: Option<i64>,
 }
 
@@ -196,6 +201,8 @@ pub struct Rendered {
     pub results: Bytes,
     /// What its statements came to.
     pub tally: Tally,
+    /// The state of the client's connection behind them, if it has one.
+    pub connection: Option<ConnectionState>,
 }
 
 /// What the statements of a request came to, for statistics.
@@ -346,6 +353,7 @@ pub struct Renderer {
     first_cell: bool,
     /// A cell was left out because it would have burst the bound on bytes.
     overflowed: bool,
+    connection: Option<ConnectionState>,
 }
 
 impl Renderer {
@@ -375,7 +383,15 @@ impl Renderer {
             key_ranges: Vec::new(),
             first_cell: true,
             overflowed: false,
+            connection: None,
         }
+    }
+
+    /// The same for a client that may have a connection.
+    #[must_use]
+    pub fn on(mut self, connection: Option<ConnectionState>) -> Self {
+        self.connection = connection;
+        self
     }
 
     /// The finished `result` array.
@@ -383,6 +399,7 @@ impl Renderer {
         Rendered {
             results: self.room.keep(self.out),
             tally: self.tally,
+            connection: self.connection,
         }
     }
 
@@ -418,6 +435,10 @@ impl Renderer {
 }
 
 impl ResultSink for Renderer {
+    fn connection(&mut self) -> Option<&mut ConnectionState> {
+        self.connection.as_mut()
+    }
+
     fn interest(&self) -> Interest {
         match self.shape {
             RowShape::Objects | RowShape::Arrays => Interest::Rows,
@@ -585,6 +606,10 @@ impl ResultSink for Renderer {
         self.tally.add(statistics);
         if self.shape == RowShape::Typed {
             typed::statistics(&mut self.out, statistics);
+            if self.form == ValueForm::Exact {
+                // Only our own client asks for this form, and it reports D1's account on every route.
+                self.meta.write(&mut self.out, statistics);
+            }
             self.out.extend_from_slice(b"}]");
             return self.check_bytes();
         }

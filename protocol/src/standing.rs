@@ -5,11 +5,12 @@
 
 use std::time::Duration;
 
+use crate::connection::ConnectionState;
 use crate::contract::{ReadContract, Why};
 use crate::error::Failure;
 use crate::id::{DatabaseId, RequestId};
 use crate::node::Answer;
-use crate::render::{AnswerShape, ValueForm};
+use crate::render::{AnswerBounds, AnswerShape, Renderer, ServedBy, ValueForm};
 use crate::rights::Rights;
 use crate::value::Statement;
 
@@ -37,24 +38,35 @@ pub struct Turn {
 pub enum Act {
     /// Begin it. An open one of the same name is undone.
     Begin {
-        /// Without enforcement of foreign keys. None may be violated at the end.
-        keyless: bool,
         /// What for.
         mode: Mode,
     },
     /// Run statements, savepoints among them.
-    Run {
-        /// Which.
-        statements: Vec<Statement>,
-        /// Shape of the answer.
-        shape: AnswerShape,
-        /// Form of the values in it.
-        form: ValueForm,
-    },
+    Run(Run),
     /// Commit it.
     Commit,
     /// Undo it. Whatever its number.
     RollBack,
+}
+
+/// Statements for an open transaction.
+#[derive(Clone, PartialEq, Debug)]
+pub struct Run {
+    /// The statements.
+    pub statements: Vec<Statement>,
+    /// Shape of the answer.
+    pub shape: AnswerShape,
+    /// Form of the values in it.
+    pub form: ValueForm,
+    /// The state of the client's connection.
+    pub connection: ConnectionState,
+}
+
+impl Run {
+    /// A sink for their answer.
+    pub fn renderer(&self, bounds: AnswerBounds, served_by: &ServedBy) -> Renderer {
+        Renderer::new(self.shape, self.form, bounds, served_by).on(Some(self.connection.clone()))
+    }
 }
 
 /// What a transaction is begun for.

@@ -19,7 +19,7 @@ use std::time::{Duration, Instant};
 use tidemark_engine::{Control, ReadError, Turn};
 use tidemark_protocol::catalogue::Catalogue;
 use tidemark_protocol::node::Answer;
-use tidemark_protocol::render::{Rendered, Renderer};
+use tidemark_protocol::render::Rendered;
 use tidemark_protocol::trace::TARGET;
 use tidemark_protocol::{
     Bookmark, BookmarkError, DatabaseId, Delivered, Execute, Executed, Failure, FailureKind,
@@ -328,15 +328,10 @@ impl Read<'_> {
 
     /// Runs the statements.
     async fn read(&mut self, open: Arc<Open>) -> Result<Executed, Failure> {
-        let Execute {
-            shape,
-            form,
-            database,
-            ..
-        } = self.request;
+        let database = self.request.database;
         let core = self.core;
         let answer = core.config.answer;
-        let mut renderer = Renderer::new(shape, form, answer, &core.served_by);
+        let mut renderer = self.request.renderer(answer, &core.served_by);
         let inline = Control {
             deadline: self.deadline.min(Instant::now() + INLINE_WAIT),
             steps_max: Some(core.config.inline_steps_max),
@@ -348,14 +343,14 @@ impl Read<'_> {
         if let Err(ReadError::Budget { .. } | ReadError::Busy { .. } | ReadError::Deadline) = result
         {
             let statements = std::mem::take(&mut self.request.statements);
-            let run_max = self.request.run_max;
+            let request = self.request.clone();
             let (source, served_by) = (Arc::clone(&open), core.served_by.clone());
             let read = move |turn: &Turn| {
-                let mut renderer = Renderer::new(shape, form, answer, &served_by);
+                let mut renderer = request.renderer(answer, &served_by);
                 let position =
                     source
                         .database
-                        .read_in(turn, run_max, &statements, &mut renderer)?;
+                        .read_in(turn, request.run_max, &statements, &mut renderer)?;
                 Ok((position, renderer.finish()))
             };
             let threads = &*core.site.threads;
@@ -363,7 +358,14 @@ impl Read<'_> {
             let panicked = || Failure::new(FailureKind::Internal, "the read panicked");
             result = Box::pin(turn).await.ok_or_else(panicked)?;
         }
-        let (position, Rendered { results, tally }) = match result {
+        let (
+            position,
+            Rendered {
+                results,
+                tally,
+                connection,
+            },
+        ) = match result {
             Ok(read) => read,
             Err(error) => return self.failed(&error),
         };
@@ -378,6 +380,7 @@ impl Read<'_> {
             bookmark: Bookmark::issue(self.catalogue.bookmark_key(), database, position),
             repeated: false,
             tally,
+            connection,
             delivered: self.delivered,
         }))
     }
@@ -394,7 +397,7 @@ impl Read<'_> {
                 if self.may_be_a_retry() || self.may_be_too_old_for(error.code) {
                     return Ok(forward(self.core, Why::Sql));
                 }
-                FailureKind::Sql
+                return Err(error.clone().into());
             }
             ReadError::Answer(limit) => return Err((*limit).into()),
             ReadError::Deadline | ReadError::Budget { .. } => return Err(self.too_late()),

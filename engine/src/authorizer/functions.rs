@@ -6,8 +6,11 @@
 //!
 //! SQLite gives a function's own name, in lower case.
 
+/// The function by which libSQL runs `ALTER COLUMN`.
+pub(super) const ALTER_COLUMN: &str = "libsql_alter_column";
+
 /// In order.
-const PERMITTED: [&str; 163] = [
+const PERMITTED: [&str; 164] = [
     "->",
     "->>",
     "abs",
@@ -89,6 +92,7 @@ const PERMITTED: [&str; 163] = [
     "last_value",
     "lead",
     "length",
+    ALTER_COLUMN,
     "libsql_vector_idx",
     "like",
     "likelihood",
@@ -197,26 +201,11 @@ pub(crate) fn is_of_sqld(name: &str) -> bool {
     OF_SQLD.binary_search(&name).is_ok()
 }
 
-/// Whether a function is one of FTS5's that take the name of its table first. As a value the name is the number of a
-/// cursor, and a number of the client's own may be that of one which is at its end (CVE-2026-152923). Gives SQLite's words
-/// for a call without the table.
-pub(super) fn without_table(name: &str) -> Option<&'static str> {
-    macro_rules! words {
-        ($name:literal) => {
-            concat!(
-                "unable to use function ",
-                $name,
-                " in the requested context: SQLITE_ERROR"
-            )
-        };
-    }
-    Some(match name {
-        "bm25" => words!("bm25"),
-        "fts5_get_locale" => words!("fts5_get_locale"),
-        "highlight" => words!("highlight"),
-        "snippet" => words!("snippet"),
-        _ => return None,
-    })
+/// The function's name, if it is one of FTS5's that take the name of its table first. As a value the name is the number of a
+/// cursor, and a number of the client's own may be that of one which is at its end (CVE-2026-152923).
+pub(super) fn that_takes_table(name: &str) -> Option<&'static str> {
+    let functions = ["bm25", "fts5_get_locale", "highlight", "snippet"];
+    functions.into_iter().find(|known| *known == name)
 }
 
 #[cfg(test)]

@@ -140,6 +140,7 @@ impl SqliteFile {
             rights: Rights::ALL,
             control: &control,
             pages_known: &|| 0,
+            seq_known: &|| tidemark_protocol::Seq::ZERO,
             between: &|| (),
             stands: false,
         };

@@ -15,7 +15,6 @@ impl Code {
     pub(crate) const ERROR: i32 = c::SQLITE_ERROR;
     pub(crate) const FULL: i32 = c::SQLITE_FULL;
     pub(crate) const INTERNAL: i32 = c::SQLITE_INTERNAL;
-    pub(crate) const INTERRUPT: i32 = c::SQLITE_INTERRUPT;
     pub(crate) const IOERR: i32 = c::SQLITE_IOERR;
     pub(crate) const MISUSE: i32 = c::SQLITE_MISUSE;
     pub(crate) const NOMEM: i32 = c::SQLITE_NOMEM;

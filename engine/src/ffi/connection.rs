@@ -1,7 +1,9 @@
 //! A connection: opening it over a virtual WAL, its bounds, its counters, its errors.
 
 mod account;
+mod counters;
 mod memory;
+mod vectors;
 
 use std::cell::{Cell, OnceCell, RefCell};
 use std::ffi::{CStr, CString, c_char, c_int, c_uint, c_void};
@@ -10,24 +12,25 @@ use std::os::unix::ffi::OsStrExt;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::path::Path;
 use std::ptr;
-use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicPtr, AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 
 use libsql_ffi as c;
-use tidemark_protocol::Rules;
 
 use super::code::Code;
 use super::math;
 use super::statement::Prepared;
 use super::virtual_wal::{VirtualWal, manager};
-use crate::authorizer::{Action, Marks, Refusal, is_frame, judge};
+use crate::authorizer::{Action, Guards, Marks, Policy, Refusal, Verdict, judge};
 use crate::options::Limits;
+use crate::sql::{Vacuum, deletes_node};
 
 pub use self::account::bound_statement_memory;
 pub(crate) use self::account::{Account, refusal};
 pub use self::memory::caches_share_a_lock;
 pub(super) use self::memory::initialize;
+pub(crate) use self::vectors::Block;
 
 const PERSISTENT: c_uint = c::SQLITE_PREPARE_PERSISTENT.cast_unsigned();
 /// Steps of the virtual machine between two looks at the deadline.
@@ -70,14 +73,22 @@ impl fmt::Debug for Pulse {
 /// What the callbacks of a connection see. Shared with its statements, so that it outlives them.
 #[derive(Debug, Default)]
 pub(super) struct Context {
-    /// Statements of our own are not subject to the authorizer.
+    /// Statements of our own are not subject to the authorizer, nor to the bounds.
     internal: Cell<bool>,
-    /// How statements of clients are taken.
-    rules: Cell<Rules>,
-    /// The transaction around them is the client's to divide.
-    savepoints: Cell<bool>,
-    /// What the authorizer noticed while the last statement was compiled.
-    marks: Cell<Marks>,
+    /// VACUUM runs statements of SQLite's own, which are subject to the bounds alone.
+    vacuum: Cell<Option<Vacuum>>,
+    /// How statements of clients are judged.
+    policy: Cell<Policy>,
+    /// What the authorizer has noticed, while [`Connection::prepare`] compiles a statement.
+    marks: RefCell<Option<Marks>>,
+    guards: RefCell<Guards>,
+    /// Where the stack was when SQLite was called last.
+    stack_start: Cell<usize>,
+    offsets: counters::Offsets,
+    /// The connection, for its callbacks.
+    raw: AtomicPtr<c::sqlite3>,
+    /// The statements inside of the client's are watched, and this came of it so far.
+    watched: Cell<Option<Result<(), Code>>>,
     refusal: RefCell<Option<Refusal>>,
     deadline: Cell<Option<Instant>>,
     /// See [`Connection::end_once`].
@@ -146,6 +157,7 @@ impl Connection {
 
     fn set_up(&self, setup: &Setup<'_>) -> Result<(), Code> {
         let context = Arc::as_ptr(&self.context).cast_mut().cast::<c_void>();
+        self.context.raw.store(self.raw, Ordering::Relaxed);
         let busy_ms = c_int::try_from(setup.busy_timeout.as_millis()).unwrap_or(c_int::MAX);
         // SAFETY: the connection is open; the context lives as long as it and its statements.
         unsafe {
@@ -166,6 +178,7 @@ impl Connection {
                 context,
             ))?;
         }
+        self.add_counters(context)?;
         self.look_every(PROGRESS_STEPS);
         self.limit(setup.limits);
         Ok(())
@@ -192,7 +205,12 @@ impl Connection {
             like_pattern_length,
             variables,
             trigger_depth,
+            as_d1,
         } = *limits;
+        self.set_policy(Policy {
+            as_d1,
+            ..Policy::default()
+        });
         let settings: [(c_int, u32); 12] = [
             (c::SQLITE_LIMIT_LENGTH, length),
             (c::SQLITE_LIMIT_SQL_LENGTH, sql_length),
@@ -214,10 +232,17 @@ impl Connection {
         }
     }
 
-    /// Allows one attached database, which VACUUM needs, or none.
-    pub(crate) fn allow_attached(&self, allowed: bool) {
-        // SAFETY: the connection is open.
-        unsafe { c::sqlite3_limit(self.raw, c::SQLITE_LIMIT_ATTACHED, c_int::from(allowed)) };
+    /// Runs a VACUUM, which attaches a database and fills it by statements that no client could send.
+    pub(crate) fn vacuuming<R>(&self, work: impl FnOnce() -> R) -> R {
+        let allow = |allowed: bool| {
+            self.context.vacuum.set(allowed.then(Vacuum::default));
+            // SAFETY: the connection is open.
+            unsafe { c::sqlite3_limit(self.raw, c::SQLITE_LIMIT_ATTACHED, c_int::from(allowed)) };
+        };
+        allow(true);
+        let result = work();
+        allow(false);
+        result
     }
 
     /// Compiles the first statement of `sql`. `None`: there is only blank space and comments. Also the
@@ -227,30 +252,42 @@ impl Connection {
         sql: &CStr,
         kept: bool,
     ) -> Result<(Option<Prepared>, usize), Code> {
-        self.context.marks.set(Marks::default());
-        self.context.refusal.replace(None);
+        let (compiled, marks) = self.prepare_marked(sql, kept, Marks::default());
+        compiled.map(|(prepared, used)| (prepared.map(|one| one.with(marks)), used))
+    }
+
+    /// The same, beginning with what is known of the statement. Returns the marks apart from it, also after a failure.
+    pub(crate) fn prepare_marked(
+        &self,
+        sql: &CStr,
+        kept: bool,
+        marks: Marks,
+    ) -> (Result<(Option<Prepared>, usize), Code>, Marks) {
+        let context = &self.context;
+        context.begin_statement();
+        context.enter();
+        context.marks.replace(Some(marks));
         let flags: c_uint = if kept { PERSISTENT } else { 0 };
         let mut statement = ptr::null_mut();
         let mut tail: *const c_char = ptr::null();
-        // SAFETY: `sql` is terminated by a zero, so -1 for the length saves SQLite a copy of all that
-        // follows; `tail` points into it.
-        let used = unsafe {
-            let text = sql.as_ptr();
-            Code::check(c::sqlite3_prepare_v3(
-                self.raw,
-                text,
-                -1,
-                flags,
-                &mut statement,
-                &mut tail,
-            ))?;
-            usize::try_from(tail.offset_from(text)).expect("the tail lies within the text")
-        };
+        let text = sql.as_ptr();
+        // SAFETY: `sql` is terminated by a zero, so -1 for the length saves SQLite a copy of all that follows.
+        let code =
+            unsafe { c::sqlite3_prepare_v3(self.raw, text, -1, flags, &mut statement, &mut tail) };
+        let marks = context.marks.take().unwrap_or_default();
         // SAFETY: SQLite made the statement for this connection, and nobody else has it.
-        let prepared = (!statement.is_null()).then(|| unsafe {
-            Prepared::new(statement, self.context.clone(), self.context.marks.get())
+        let prepared =
+            (!statement.is_null()).then(|| unsafe { Prepared::new(statement, context.clone()) });
+        let compiled = Code::check(code).and_then(|()| {
+            if let Err(refusal) = context.guards.borrow_mut().finish() {
+                context.refusal.replace(Some(refusal));
+                return Err(Code(Code::AUTH));
+            }
+            // SAFETY: after a success `tail` points into the text.
+            let used = usize::try_from(unsafe { tail.offset_from(text) });
+            Ok((prepared, used.expect("the tail lies within the text")))
         });
-        Ok((prepared, used))
+        (compiled, marks)
     }
 
     /// Compiles and runs a statement of our own that yields nothing of interest.
@@ -273,25 +310,23 @@ impl Connection {
         result
     }
 
-    /// Sets how statements are taken that are compiled from now on.
-    pub(crate) fn set_rules(&self, rules: Rules) {
-        self.context.rules.set(rules);
+    /// Sets how statements are judged that are compiled from now on.
+    pub(crate) fn set_policy(&self, policy: Policy) {
+        self.context.policy.set(policy);
     }
 
-    /// Sets whether statements that are compiled from now on may set savepoints and go back to them.
-    pub(crate) fn allow_savepoints(&self, allowed: bool) {
-        self.context.savepoints.set(allowed);
+    /// How statements are judged.
+    pub(crate) fn policy(&self) -> Policy {
+        self.context.policy.get()
     }
 
-    /// Whether foreign keys are enforced.
-    pub(crate) fn enforces_foreign_keys(&self) -> bool {
-        let mut enforced: c_int = 1;
-        let out: *mut c_int = &mut enforced;
-        // SAFETY: the connection is open. A negative value changes nothing; the pointer is good for the call.
-        unsafe {
-            c::sqlite3_db_config(self.raw, c::SQLITE_DBCONFIG_ENABLE_FKEY, -1 as c_int, out);
-        }
-        enforced != 0
+    /// Turns foreign keys on or off, also inside of a transaction.
+    pub(crate) fn enforce_foreign_keys(&self, enforced: bool) -> Result<(), Code> {
+        let (option, enforced) = (c::SQLITE_DBCONFIG_ENABLE_FKEY, c_int::from(enforced));
+        // SAFETY: the connection is open, and the option takes these two arguments.
+        Code::check(unsafe {
+            c::sqlite3_db_config(self.raw, option, enforced, ptr::null_mut::<c_int>())
+        })
     }
 
     /// Sets the bytes of the longest statement that SQLite compiles.
@@ -337,6 +372,7 @@ impl Connection {
     pub(crate) fn unbound(&self) {
         self.context.deadline.set(None);
         self.context.steps_max.set(None);
+        self.context.stopped.set(None);
     }
 
     /// Ends what runs from now on once this is true, as if the deadline had passed.
@@ -353,9 +389,9 @@ impl Connection {
     /// Says whether the bounds are passed.
     pub(crate) fn check_bounds(&self, steps_before: u64, statement_steps: u64) -> Option<Stopped> {
         let context = &self.context;
-        context
-            .steps
-            .set(steps_before.saturating_add(statement_steps));
+        // The handler has also seen those of the statements that modules ran inside of this one.
+        let steps = steps_before.saturating_add(statement_steps);
+        context.steps.set(steps.max(context.steps.get()));
         context.passed()
     }
 
@@ -364,7 +400,7 @@ impl Connection {
         self.context.steps.get()
     }
 
-    /// Why SQLite was interrupted.
+    /// Why SQLite was interrupted since [`Connection::bound`]. Modules may report that as another error, or as none.
     pub(crate) fn stopped(&self) -> Option<Stopped> {
         self.context.stopped.get()
     }
@@ -372,11 +408,6 @@ impl Connection {
     /// What the authorizer refused, if that is why compiling failed.
     pub(crate) fn take_refusal(&self) -> Option<Refusal> {
         self.context.refusal.take()
-    }
-
-    /// What the authorizer noticed while the last statement was compiled.
-    pub(crate) fn marks(&self) -> Marks {
-        self.context.marks.get()
     }
 
     /// The message of the last failure.
@@ -465,6 +496,36 @@ impl Drop for Connection {
 }
 
 impl Context {
+    /// Forgets what the authorizer found in the statement before.
+    pub(super) fn begin_statement(&self) {
+        self.guards.take();
+        self.refusal.take();
+    }
+
+    /// To be called before SQLite may compile anything.
+    pub(super) fn enter(&self) {
+        self.stack_start.set(stack_address());
+    }
+
+    fn authorize(&self, action: &Action<'_>) -> Result<Verdict, Refusal> {
+        if let Some(mut vacuum) = self.vacuum.get() {
+            let verdict = vacuum.judge(action);
+            self.vacuum.set(Some(vacuum));
+            return Ok(verdict);
+        }
+        let stack_bytes = self.stack_start.get().abs_diff(stack_address());
+        self.guards.borrow_mut().check(action, stack_bytes)?;
+        let mut marks = self.marks.borrow_mut();
+        let is_pragma = marks.as_ref().is_some_and(|marks| marks.pragma);
+        let verdict = judge(action, self.policy.get(), is_pragma)?;
+        match marks.as_mut() {
+            Some(marks) => marks.note(action, verdict),
+            None if deletes_node(action) => self.watch_nested(),
+            None => {}
+        }
+        Ok(verdict)
+    }
+
     fn passed(&self) -> Option<Stopped> {
         let stopped = if self
             .steps_max
@@ -496,6 +557,12 @@ impl Context {
     }
 }
 
+/// About where the stack of this thread ends now.
+fn stack_address() -> usize {
+    let here = 0_u8;
+    ptr::from_ref(std::hint::black_box(&here)).addr()
+}
+
 unsafe extern "C" fn x_progress(context: *mut c_void) -> c_int {
     // SAFETY: `set_up` passed the connection's context, which the connection and every statement keep
     // alive; SQLite calls this on the thread that runs the statement.
@@ -523,7 +590,7 @@ unsafe extern "C" fn x_authorize(
     first: *const c_char,
     second: *const c_char,
     database: *const c_char,
-    _inside: *const c_char,
+    inside: *const c_char,
 ) -> c_int {
     // SAFETY: `set_up` passed the connection's context, see `x_progress`.
     let context = unsafe { &*context.cast::<Context>() };
@@ -539,29 +606,20 @@ unsafe extern "C" fn x_authorize(
         }
     };
     let verdict = catch_unwind(AssertUnwindSafe(|| {
-        let mut marks = context.marks.get();
-        let action = Action {
+        context.authorize(&Action {
             code: action,
             first: text(first),
             second: text(second),
             database: text(database),
-        };
-        if context.rules.get() == Rules::Script && is_frame(&action) {
-            return Ok(c::SQLITE_IGNORE); // which leaves a statement that does nothing
-        }
-        if context.savepoints.get() && action.code == c::SQLITE_SAVEPOINT {
-            marks.savepoint = true;
-            context.marks.set(marks);
-            return Ok(c::SQLITE_OK);
-        }
-        let verdict = judge(&action, &mut marks);
-        context.marks.set(marks);
-        verdict.map(|()| c::SQLITE_OK)
+            is_indirect: !inside.is_null(),
+        })
     }));
     match verdict {
-        Ok(Ok(code)) => code,
+        Ok(Ok(Verdict::Allow)) => c::SQLITE_OK,
+        Ok(Ok(Verdict::Ignore)) => c::SQLITE_IGNORE,
         Ok(Err(refusal)) => {
-            context.refusal.replace(Some(refusal));
+            // SQLite may go on asking. The first refusal is the cause.
+            context.refusal.borrow_mut().get_or_insert(refusal);
             c::SQLITE_DENY
         }
         Err(_panic) => c::SQLITE_DENY,

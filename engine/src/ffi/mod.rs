@@ -36,7 +36,9 @@ mod virtual_wal;
 pub(crate) use apart::make_apart;
 pub(crate) use check::check;
 pub(crate) use code::Code;
-pub(crate) use connection::{Account, Connection, Setup, Stopped, open_connections, refusal};
+pub(crate) use connection::{
+    Account, Block, Connection, Setup, Stopped, open_connections, refusal,
+};
 pub use connection::{bound_statement_memory, caches_share_a_lock};
 pub(crate) use inner_wal::{InnerWal, WalKey};
 pub(crate) use mapped::{MappedText, blank_out, map, unmap};

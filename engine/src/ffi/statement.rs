@@ -30,8 +30,9 @@ pub(crate) enum Step {
 pub(crate) struct Prepared {
     raw: *mut c::sqlite3_stmt,
     /// The callbacks' context: a statement may outlive its connection's handle.
-    _context: Arc<Context>,
-    marks: Marks,
+    context: Arc<Context>,
+    /// Boxed: each request moves its statement out of the cache and back.
+    marks: Box<Marks>,
 }
 
 // SAFETY: statements stay beside their connection in `Sql` and move with it; see `Connection`.
@@ -40,21 +41,27 @@ unsafe impl Send for Prepared {}
 impl Prepared {
     /// # Safety
     /// `raw` is a statement that nobody else has.
-    pub(super) unsafe fn new(
-        raw: *mut c::sqlite3_stmt,
-        context: Arc<Context>,
-        marks: Marks,
-    ) -> Self {
+    pub(super) unsafe fn new(raw: *mut c::sqlite3_stmt, context: Arc<Context>) -> Self {
         Self {
             raw,
-            _context: context,
-            marks,
+            context,
+            marks: Box::default(),
         }
     }
 
-    /// What the authorizer noticed when it was compiled.
-    pub(crate) fn marks(&self) -> Marks {
-        self.marks
+    /// The same with what the authorizer noticed.
+    pub(crate) fn with(mut self, marks: Marks) -> Self {
+        *self.marks = marks;
+        self
+    }
+
+    /// What the authorizer noticed when it was compiled first.
+    pub(crate) fn marks(&self) -> &Marks {
+        &self.marks
+    }
+
+    pub(crate) fn marks_mut(&mut self) -> &mut Marks {
+        &mut self.marks
     }
 
     /// Whether it cannot write. EXPLAIN never does, whatever it explains.
@@ -119,6 +126,7 @@ impl Prepared {
     /// Binds `values` to all parameters, by position. They are lent until the returned guard goes,
     /// because SQLite reads texts and blobs in place.
     pub(crate) fn bind<'run>(&'run mut self, values: &'run [Value]) -> Result<Bound<'run>, Code> {
+        self.context.begin_statement();
         let bound = Bound {
             statement: self,
             _lent: PhantomData,
@@ -159,6 +167,7 @@ impl Prepared {
 
     /// Runs until the next row or the end.
     pub(crate) fn step(&mut self) -> Result<Step, Code> {
+        self.context.enter();
         // SAFETY: the statement is alive.
         match unsafe { c::sqlite3_step(self.raw) } {
             c::SQLITE_ROW => Ok(Step::Row),
@@ -240,6 +249,26 @@ impl Prepared {
         };
         // SAFETY: the statement is alive.
         unsafe { c::sqlite3_column_int64(self.raw, column) }
+    }
+
+    /// Reads the one parameter of another statement, by lending it to this one, which must be `SELECT ?`. SQLite has no
+    /// call that reads a parameter.
+    ///
+    /// # Safety
+    /// `other` is alive, is of the same connection, and does not use its parameter meanwhile.
+    pub(super) unsafe fn integer_bound_to(
+        &mut self,
+        other: *mut c::sqlite3_stmt,
+    ) -> Result<i64, Code> {
+        // SAFETY: as above. SQLite compares the numbers of parameters.
+        Code::check(unsafe { c::sqlite3_transfer_bindings(other, self.raw) })?;
+        let value = self.step().map(|_| self.integer(0));
+        // SAFETY: as above. A reset keeps the value.
+        Code::check(unsafe {
+            c::sqlite3_reset(self.raw);
+            c::sqlite3_transfer_bindings(self.raw, other)
+        })?;
+        value
     }
 
     /// libSQL's counter of rows read, set back to zero.

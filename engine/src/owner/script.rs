@@ -20,7 +20,6 @@ mod fts5;
 mod statements;
 mod virtual_tables;
 
-use std::borrow::Cow;
 use std::ffi::CStr;
 use std::io;
 use std::ops::Range;
@@ -160,25 +159,6 @@ impl<'s> Script<'s> {
         }
     }
 
-    /// What may turn foreign keys off, which must be before the transaction begins: the first statement of a request,
-    /// and of a file any of the PRAGMAs that it begins with.
-    pub(super) fn head(&self) -> Cow<'_, [Statement]> {
-        if let (Rules::Request, Given::Statements(statements)) = (self.rules, self.given) {
-            return Cow::Borrowed(statements);
-        }
-        let first = self.texts().next().map_or("", |first| first.sql);
-        let pragmas = Statements::new(first)
-            .map(|(_, statement)| statement)
-            .take_while(|statement| begins_with(statement, &["PRAGMA"]));
-        let head = pragmas
-            .filter(|statement| begins_with(statement, &["PRAGMA", "foreign_keys"]))
-            .map(|statement| Statement {
-                sql: statement.to_owned(),
-                params: Vec::new(),
-            });
-        Cow::Owned(head.take(1).collect())
-    }
-
     /// Makes the table of AUTOINCREMENT's numbers if the file says that there is one. To be called before anything runs.
     pub(super) fn make_numbers(
         &self,
@@ -271,16 +251,6 @@ fn row_of_virtual_table(statement: &str) -> Option<(String, String)> {
         .then(|| (unquoted(name).into_owned(), unquoted(made_by).into_owned()))
 }
 
-/// Whether a statement begins with these words.
-fn begins_with(statement: &str, words: &[&str]) -> bool {
-    let mut tokens = tokens(statement);
-    words.iter().all(|word| {
-        tokens
-            .next()
-            .is_some_and(|(_, token)| token.eq_ignore_ascii_case(word))
-    })
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -310,7 +280,6 @@ mod tests {
         assert_eq!(run(&by_file), run(&by_text));
         assert!(!run(&by_file).contains("VIRTUAL"));
         assert_eq!(by_file.tables, by_text.tables);
-        assert_eq!(by_file.head(), by_text.head());
         assert_eq!(file.text(), sql, "the file is as it was");
     }
 
@@ -346,19 +315,5 @@ mod tests {
         }
         let request = taken(Rules::Request, &statements);
         assert!(request.tables.is_empty());
-    }
-
-    #[test]
-    fn the_head_of_a_file_is_the_foreign_keys_among_its_first_pragmas() {
-        let head = |sql: &str| {
-            let statements = texts(sql);
-            let script = taken(Rules::Script, &statements);
-            script.head().first().map(|first| first.sql.clone())
-        };
-        let off = "PRAGMA foreign_keys=OFF";
-        let sql = format!("-- a file\nPRAGMA synchronous=OFF; {off}; BEGIN;");
-        assert_eq!(head(&sql).as_deref(), Some(off));
-        assert_eq!(head(&format!("BEGIN; {off};")), None);
-        assert_eq!(head("SELECT 1"), None);
     }
 }

@@ -11,10 +11,12 @@
 //! Whatever else changes the files ends it first: it was begun on a state that is none any more, and SQLite's locks would
 //! be in the way. A statement that SQLite refuses is undone alone; anything worse ends the transaction.
 
+use std::sync::Arc;
+
 use tidemark_protocol::render::ResultSink;
 use tidemark_protocol::{Position, Right, Rights, Rules, Statement, Transaction};
 
-use super::Owner;
+use super::{Owner, release_savepoints};
 use crate::control::{Control, Stamp};
 use crate::error::{EngineError, ExecuteError};
 use crate::sql::{Access, RunError, Terms, Texts};
@@ -26,23 +28,13 @@ pub(super) struct Standing {
     base: Position,
     /// Pages that the database has within it.
     pages: u32,
-    /// Foreign keys are looked at when it ends, and not before.
-    keyless: bool,
 }
 
 impl Owner {
-    /// Begins a transaction that stays open, on the tip. `keyless`: foreign keys are not enforced, and none may be
-    /// violated at its end.
-    pub fn begin(&mut self, keyless: bool, control: &Control) -> Result<(), ExecuteError> {
+    /// Begins a transaction that stays open, on the tip.
+    pub fn begin(&mut self, control: &Control) -> Result<(), ExecuteError> {
         self.end_abandoned()?;
         let base = self.ready_to_write()?;
-        if keyless {
-            let off = Statement {
-                sql: "PRAGMA foreign_keys=off".to_owned(),
-                params: Vec::new(),
-            };
-            self.sql.heed_head(&[off]);
-        }
         if let Err(error) = self.sql.begin_write() {
             return self
                 .settle(Err(RunError::Storage(error)), control)
@@ -52,7 +44,6 @@ impl Owner {
         self.standing = Some(Standing {
             base,
             pages: self.tip.page_count(),
-            keyless,
         });
         Ok(())
     }
@@ -71,14 +62,12 @@ impl Owner {
         control: &Control,
         sink: &mut S,
     ) -> Result<(), ExecuteError> {
-        let Standing { pages, .. } = self.check_standing()?;
+        let Standing { base, pages } = self.check_standing()?;
         let right = Right::Write;
         if !rights.has(right) {
             return Err(ExecuteError::Forbidden { right });
         }
-        if !self.sql.has_savepoints() {
-            self.lock()?.release_savepoints();
-        }
+        let wal = Arc::clone(&self.wal);
         let bytes_max = self.shared.options.limits.sql_length;
         self.sql.connection().set_statement_bytes_max(bytes_max);
         let terms = Terms {
@@ -87,7 +76,8 @@ impl Owner {
             rights,
             control,
             pages_known: &|| pages,
-            between: &|| {},
+            seq_known: &|| base.seq,
+            between: &|| release_savepoints(&wal),
             stands: true,
         };
         let ran = self.sql.run(Texts::of(statements), terms, sink);
@@ -119,14 +109,8 @@ impl Owner {
         stamp: &Stamp,
         control: &Control,
     ) -> Result<Option<Transaction>, ExecuteError> {
-        let Standing { base, keyless, .. } = self.check_standing()?;
-        let mut ended = Ok(());
-        if keyless {
-            self.sql.connection().bound(control.deadline, None);
-            ended = self.sql.check_foreign_keys(0);
-            self.sql.connection().unbound();
-        }
-        if let Err(error) = ended.and_then(|()| self.sql.commit(0)) {
+        let Standing { base, .. } = self.check_standing()?;
+        if let Err(error) = self.sql.commit(0) {
             return self.fail(error, control).map(|()| None);
         }
         self.standing = None;

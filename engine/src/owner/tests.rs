@@ -1,5 +1,7 @@
 //! A failed write is final for the owner, and for nobody else.
 
+use std::time::Instant;
+
 use tidemark_protocol::DatabaseId;
 use tidemark_protocol::render::{AnswerBounds, Renderer, RowShape, ServedBy, ValueForm};
 

@@ -33,6 +33,10 @@ impl StatementCache {
         }
     }
 
+    pub(super) fn clear(&mut self) {
+        self.statements.clear();
+    }
+
     pub(super) fn take(&mut self, sql: &str) -> Option<Prepared> {
         let cached = self.statements.get_mut(&hash(sql))?;
         cached.prepared.take_if(|_| *cached.text == *sql)

@@ -1,7 +1,6 @@
 //! What SQLite says of a failure, as the engine and D1's users know it.
 
 use super::RunError;
-use crate::authorizer::Refusal;
 use crate::error::{EngineError, SqlError};
 use crate::ffi::{Code, Connection, Stopped, refusal};
 
@@ -12,7 +11,16 @@ pub(super) fn own_words(message: &str, statement: usize) -> SqlError {
         code: "SQLITE_ERROR",
         statement,
         text: None,
+        connection: None,
     }
+}
+
+/// A failure in our words, with one of SQLite's codes behind them.
+pub(super) fn coded(message: String, code: Code, statement: usize) -> RunError {
+    RunError::Sql(SqlError {
+        code: code.name(),
+        ..own_words(&with_codes(message, code), statement)
+    })
 }
 
 /// SQLite's last failure as an [`EngineError`].
@@ -37,44 +45,55 @@ pub(super) fn failure(
     statement: usize,
     doing: &'static str,
 ) -> RunError {
+    // First: a vector index reports the interruption of its own statements as any kind of error.
+    if let Some(stopped) = connection.stopped() {
+        return stopped.into();
+    }
     if code.primary() == Code::NOMEM
         && let Some(refusal) = refusal()
     {
-        return RunError::Sql(SqlError {
-            code: code.name(),
-            ..own_words(&with_codes(refusal, code), statement)
-        });
+        return coded(refusal, code, statement);
     }
-    match (code.primary(), connection.stopped()) {
-        (Code::INTERRUPT, Some(Stopped::Budget)) => return RunError::Budget,
-        (Code::INTERRUPT, Some(Stopped::Deadline)) => return RunError::Deadline,
-        (Code::READONLY, _) => return RunError::NotReadOnly { statement },
-        _ if code.is_machine() => {
-            return RunError::Storage(engine_error(connection, code, doing));
-        }
-        _ => {}
+    if code.primary() == Code::READONLY {
+        return RunError::NotReadOnly { statement };
     }
-    // SQLite says ERROR where a function is refused, and also where a text goes wrong behind a BEGIN.
-    let refusal = connection.take_refusal().filter(|refusal| {
-        let is_of_function = *refusal != Refusal::Transaction;
-        code.primary() == Code::AUTH || (is_of_function && code.primary() == Code::ERROR)
-    });
-    if let Some(message) = refusal.and_then(|refusal| refusal.message()) {
-        return RunError::Sql(SqlError {
-            code: code.name(),
-            ..own_words(message, statement)
-        });
+    if code.is_machine() {
+        return RunError::Storage(engine_error(connection, code, doing));
     }
     let mut message = connection.message();
+    // SQLite says ERROR where a function is refused, and also where a text goes wrong behind a BEGIN.
+    let is_syntax = message.ends_with("syntax error");
+    let refusal = connection
+        .take_refusal()
+        .filter(|_| code.primary() == Code::AUTH || (code.primary() == Code::ERROR && !is_syntax));
+    if let Some(refusal) = refusal {
+        let policy = connection.policy();
+        if let Some(words) = refusal.in_words_of_d1(policy) {
+            return RunError::Sql(SqlError {
+                code: code.name(),
+                ..own_words(words, statement)
+            });
+        }
+        if let Some(words) = refusal.message(policy) {
+            if refusal.is_error() {
+                return coded(words, Code(Code::ERROR), statement);
+            }
+            message = words;
+        }
+    }
     if let (Some(start), Some(offset)) = (start, connection.error_offset()) {
         message.push_str(&format!(" at offset {}", start + offset));
     }
-    RunError::Sql(SqlError {
-        message: with_codes(message, code),
-        code: code.name(),
-        statement,
-        text: None,
-    })
+    coded(message, code, statement)
+}
+
+impl From<Stopped> for RunError {
+    fn from(stopped: Stopped) -> Self {
+        match stopped {
+            Stopped::Budget => Self::Budget,
+            Stopped::Deadline => Self::Deadline,
+        }
+    }
 }
 
 /// D1's form of a message.

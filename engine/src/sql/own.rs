@@ -80,9 +80,35 @@ impl Sql {
         )
     }
 
-    pub(super) fn view_count(&self) -> Result<u64, EngineError> {
-        let count = c"SELECT count(*) FROM sqlite_schema WHERE type = 'view'";
-        integer(&self.connection, &mut None, count, "count views")
+    /// Makes SQLite look whether another connection has changed the schema. A reader takes its snapshot.
+    pub(super) fn read_schema(&self) {
+        // Whatever is wrong, the client's statement finds it too.
+        let _ = self
+            .connection
+            .run_internal(c"SELECT 1 FROM sqlite_schema LIMIT 0");
+    }
+
+    /// Runs `work` in a savepoint, and undoes what it did unless it succeeds and is `to_keep`.
+    pub(super) fn in_savepoint<R>(
+        &mut self,
+        to_keep: bool,
+        work: impl FnOnce(&mut Self) -> Result<R, RunError>,
+    ) -> Result<R, RunError> {
+        let run = |sql: &Self, statement| {
+            let done = sql.connection.run_internal(statement);
+            let doing = "keep a savepoint around a statement";
+            done.map_err(|code| RunError::Storage(engine_error(&sql.connection, code, doing)))
+        };
+        run(self, c"SAVEPOINT tidemark_statement")?;
+        let result = work(self);
+        // Some failures end the whole transaction.
+        if !self.connection.is_autocommit() {
+            if !to_keep || result.is_err() {
+                run(self, c"ROLLBACK TO tidemark_statement")?;
+            }
+            run(self, c"RELEASE tidemark_statement")?;
+        }
+        result
     }
 }
 

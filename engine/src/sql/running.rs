@@ -3,16 +3,18 @@
 use std::ffi::CStr;
 use std::time::Instant;
 
+use tidemark_protocol::connection::QUERY_ONLY;
 use tidemark_protocol::render::{Description, Interest, ResultSink, StatementStatistics};
 use tidemark_protocol::{PAGE_SIZE, Right, Rules, Value, ValueRef};
 
-use super::failures::{failure, own_words};
+use super::failures::{coded, failure, own_words};
+use super::head::{Head, Verb, is_vacuum_into};
+use super::settings::NOTHING;
 use super::texts::Text;
-use super::{Access, NO_STATEMENT, RunError, Sql, Terms, Unended};
-use crate::authorizer::StepCost;
+use super::{Access, NO_STATEMENT, RunError, Sql, Terms, Unended, views};
+use crate::authorizer::{Marks, StepCost};
 use crate::blank::skip_blank;
-use crate::error::SqlError;
-use crate::ffi::{Account, Code, Prepared, Step, Stopped};
+use crate::ffi::{Account, Code, Prepared, Step};
 use crate::window::Window;
 
 /// Texts longer than this are compiled each time.
@@ -22,9 +24,6 @@ const CACHED_TEXT_BYTES_MAX: usize = 16 << 10;
 const SHORT_BYTES_MAX: usize = 32 << 10;
 /// Pages of a database that are read one after the other in well under a millisecond.
 const PAGES_SOON_READ: u32 = 1024;
-
-/// Views of a database. Each may read from the one before, and 2 MiB of stack are enough for twice as many.
-const VIEWS_MAX: u64 = 2000;
 
 /// D1's words.
 const WRONG_COUNT: &str = "Wrong number of parameter bindings for SQL query.";
@@ -42,9 +41,35 @@ pub(super) struct Run<'a> {
     pub(super) pages: Option<u32>,
     /// The last statement, if its end is left to the caller.
     pub(super) unended: Option<Unended>,
+    /// The statements are described, and do not run.
+    pub(super) describes: bool,
+    /// Those so far were explained or described.
+    pub(super) is_void: bool,
+    /// Those so far were PRAGMAs, which end no transaction.
+    pub(super) has_only_pragmas: bool,
+    /// A file is between its own BEGIN and COMMIT.
+    pub(super) has_begun: bool,
+    /// A PRAGMA has turned foreign keys off.
+    pub(super) skipped_foreign_keys: bool,
 }
 
-impl Run<'_> {
+impl<'a> Run<'a> {
+    pub(super) fn new(terms: Terms<'a>, describes: bool) -> Self {
+        Self {
+            terms,
+            statement: 0,
+            start: 0,
+            in_last_text: false,
+            pages: None,
+            unended: None,
+            describes,
+            is_void: true,
+            has_only_pragmas: true,
+            has_begun: false,
+            skipped_foreign_keys: false,
+        }
+    }
+
     fn pages(&self) -> u32 {
         self.pages.unwrap_or_else(self.terms.pages_known)
     }
@@ -79,13 +104,10 @@ impl Sql {
         sink: &mut S,
     ) -> Result<(), RunError> {
         sink.begin_text();
-        let describes = sink.interest() == Interest::Description;
-        let prepared = if describes {
+        let prepared = if run.describes {
             // A kept statement knows the columns of its last run, and a new one those of the schema in memory: either
             // may be older than the database, which a statement that runs finds out.
-            let _ = self
-                .connection
-                .run_internal(c"SELECT 1 FROM sqlite_schema LIMIT 0");
+            self.read_schema();
             None
         } else {
             self.cached.take(text.sql)
@@ -96,6 +118,7 @@ impl Sql {
         if let Some(mut prepared) = prepared {
             run.start = text.sql.len() - skip_blank(text.sql).len();
             let is_last = run.in_last_text;
+            self.between(run);
             let result = self.run_one(&mut prepared, text.params, is_last, run, sink);
             self.cached.put(text.sql, prepared);
             return result;
@@ -113,102 +136,182 @@ impl Sql {
                 false => Err(RunError::Sql(own_words(WRONG_COUNT, run.statement))),
             };
         }
-        let is_whole = |rest: &str| skip_blank(rest).is_empty();
-        let mut start = text.sql.len() - first.len();
         let mut window = Window::new(text.sql, self.connection.statement_bytes_max());
-        loop {
-            let sql = &text.sql[start..];
-            run.start = start;
-            let kept = sql.len() <= CACHED_TEXT_BYTES_MAX;
-            let (prepared, used) = loop {
-                let Ok(shown) = window.at(start) else {
-                    let message = "unrecognized token: \"\\0\": SQLITE_ERROR";
-                    return Err(RunError::Sql(own_words(message, run.statement)));
-                };
-                let compiled = self.compile(shown, kept, start, run.statement);
-                let ends_inside = matches!(&compiled, Ok((_, used)) if *used < shown.count_bytes());
-                // Perhaps it is only cut off.
-                if ends_inside || !window.grow() {
-                    break compiled?;
-                }
+        run.start = text.sql.len() - first.len();
+        while run.start < text.sql.len() {
+            let head = Head::of(&text.sql[run.start..]);
+            self.between(run);
+            let is_defining = head.verb == Verb::Define;
+            if is_defining {
+                // libSQL's own statements must not find another schema than the one that it is compiling against.
+                self.read_schema();
+            }
+            let is_void = head.is_explained || run.describes;
+            // A request that fails is undone as a whole. Here the transaction goes on.
+            let needs_savepoint =
+                is_defining && run.terms.access == Access::Write && (is_void || run.terms.stands);
+            let mut next = |sql: &mut Self| sql.run_next(text, head, &mut window, run, sink);
+            run.start = if needs_savepoint {
+                self.in_savepoint(!is_void, next)?
+            } else {
+                next(self)?
             };
-            let after = sql.get(used..).unwrap_or_default();
-            let is_last = is_whole(after);
-            if let Some(mut prepared) = prepared {
-                if is_last {
-                    let is_last = run.in_last_text;
-                    let result = self.run_one(&mut prepared, text.params, is_last, run, sink);
-                    let is_only = skip_blank(text.sql).len() == sql.len();
-                    // A PRAGMA may do its work when it is compiled, so it must be, each time. What a script may hold
-                    // is judged when it is compiled, and not allowed in a request.
-                    // So is a savepoint.
-                    let by_request = run.terms.rules == Rules::Request;
-                    let marks = prepared.marks();
-                    let is_judged = by_request && !marks.pragma && !marks.savepoint;
-                    if is_only && kept && is_judged && !describes {
-                        self.cached.put(text.sql, prepared);
-                    }
-                    return result;
-                }
-                if prepared.parameter_count() > 0 {
-                    let message = "When executing multiple SQL statements in a single call, only \
-                                   the last statement can have parameters.";
-                    return Err(RunError::Sql(own_words(message, run.statement)));
-                }
-                self.run_one(&mut prepared, &[], false, run, sink)?;
-            }
-            if (is_last || used == 0) && run.statement == before {
-                return Err(RunError::Sql(own_words(NO_STATEMENT, before)));
-            }
-            if is_last || used == 0 {
-                return Ok(());
-            }
-            start = text.sql.len() - skip_blank(after).len();
+        }
+        if run.statement == before {
+            return Err(RunError::Sql(own_words(NO_STATEMENT, before)));
+        }
+        Ok(())
+    }
+
+    fn between(&self, run: &Run<'_>) {
+        if !self.has_savepoints {
+            (run.terms.between)();
         }
     }
 
-    pub(super) fn compile(
+    /// Compiles and runs the statement at `run.start`. Returns where the next one begins.
+    fn run_next<S: ResultSink>(
+        &mut self,
+        text: Text<'_>,
+        head: Head,
+        window: &mut Window<'_>,
+        run: &mut Run<'_>,
+        sink: &mut S,
+    ) -> Result<usize, RunError> {
+        let sql = &text.sql[run.start..];
+        let kept = sql.len() <= CACHED_TEXT_BYTES_MAX;
+        let (prepared, used) = loop {
+            let Ok(shown) = window.at(run.start) else {
+                let message = "unrecognized token: \"\\0\": SQLITE_ERROR";
+                return Err(RunError::Sql(own_words(message, run.statement)));
+            };
+            let compiled = self.compile(shown, head, kept, run);
+            let ends_inside = matches!(&compiled, Ok((_, used)) if *used < shown.count_bytes());
+            // Perhaps it is only cut off.
+            if ends_inside || !window.grow() {
+                break compiled?;
+            }
+        };
+        let rest = match used {
+            0 => "",
+            _ => skip_blank(sql.get(used..).unwrap_or_default()),
+        };
+        let next = text.sql.len() - rest.len();
+        let Some(mut prepared) = prepared else {
+            return Ok(next);
+        };
+        if !rest.is_empty() && prepared.parameter_count() > 0 {
+            let message = "When executing multiple SQL statements in a single call, only \
+                           the last statement can have parameters.";
+            return Err(RunError::Sql(own_words(message, run.statement)));
+        }
+        let params = if rest.is_empty() { text.params } else { &[] };
+        let is_last = rest.is_empty() && run.in_last_text;
+        let is_vacuum = head.verb == Verb::Vacuum && !head.is_explained && !run.describes;
+        if is_vacuum && run.terms.access == Access::Write {
+            self.run_vacuum((prepared, params), sql, is_last, run, sink)?;
+            return Ok(next);
+        }
+        let unanswered = prepared.marks_mut().unanswered.take();
+        if let Some(pragma) = unanswered.filter(|_| !head.is_explained) {
+            let answer = self.answer_pragma(&pragma, run);
+            prepared = answer.map_err(RunError::Storage)?;
+        }
+        run.has_begun = prepared.marks().begins.unwrap_or(run.has_begun);
+        let result = self.run_one(&mut prepared, params, is_last, run, sink);
+        // The others may do their work when they are compiled, or are judged by the circumstances of that moment.
+        let is_plain = head.verb == Verb::Other
+            && run.terms.rules == Rules::Request
+            && !prepared.marks().savepoint;
+        let is_only = rest.is_empty() && skip_blank(text.sql).len() == sql.len();
+        if is_plain && is_only && kept && !run.describes {
+            self.cached.put(text.sql, prepared);
+        }
+        result.map(|()| next)
+    }
+
+    fn compile(
         &mut self,
         sql: &CStr,
+        head: Head,
         kept: bool,
-        start: usize,
-        statement: usize,
+        run: &Run<'_>,
     ) -> Result<(Option<Prepared>, usize), RunError> {
-        let mut compiled = self.connection.prepare(sql, kept);
-        if let Err(code) = compiled
-            && code.primary() == Code::ERROR
+        let statement = run.statement;
+        let connection = &self.connection;
+        let prepare = || {
+            let known = Marks {
+                pragma: head.verb == Verb::Pragma,
+                ..Marks::default()
+            };
+            connection.prepare_marked(sql, kept, known)
+        };
+        let was_open = !connection.is_autocommit();
+        let (mut compiled, mut marks) = prepare();
+        if head.verb != Verb::Define
+            && matches!(compiled, Err(code) if code.primary() == Code::ERROR)
         {
             // Perhaps another connection changed the schema. SQLite looks again by itself for some
             // messages only ("no such table"), but running a statement makes it look for any.
-            let _ = self
-                .connection
-                .run_internal(c"SELECT 1 FROM sqlite_schema LIMIT 0");
-            compiled = self.connection.prepare(sql, kept);
+            self.read_schema();
+            (compiled, marks) = prepare();
         }
-        if let (Ok(_), Some(words)) = (&compiled, self.connection.marks().lacks_table) {
-            return Err(RunError::Sql(own_words(words, statement)));
+        // libSQL does not look whether it could drop the tables of a vector index.
+        if let Some(stopped) = connection.stopped() {
+            return Err(stopped.into());
         }
-        let marks = self.connection.marks();
-        self.switched |= marks.pragma;
+        if was_open && connection.is_autocommit() {
+            compiled = compiled.and(Err(Code(Code::IOERR)));
+        }
         self.has_savepoints |= marks.savepoint;
-        let has_rows = matches!(&compiled, Ok((Some(prepared), _)) if prepared.column_count() > 0);
-        self.has_settings |= (marks.pragma || marks.savepoint) && !has_rows;
-        compiled.map_err(|code| {
-            if code.primary() == Code::TOOBIG {
-                // With an open end, SQLite notices the limit token by token and says it otherwise.
-                return RunError::Sql(SqlError {
-                    code: code.name(),
-                    ..own_words("statement too long: SQLITE_TOOBIG", statement)
-                });
+        self.has_new_savepoint |= marks.savepoint;
+        match compiled {
+            Ok((prepared, used)) => Ok((prepared.map(|one| one.with(marks)), used)),
+            Err(_) if run.terms.access == Access::Read && marks.vectors.makes_index() => {
+                Err(RunError::NotReadOnly { statement })
             }
-            failure(
-                &self.connection,
-                code,
-                Some(start),
-                statement,
-                "compile a statement",
-            )
-        })
+            // With an open end, SQLite notices the limit token by token and says it otherwise.
+            Err(code) if code.primary() == Code::TOOBIG => {
+                Err(coded("statement too long".to_owned(), code, statement))
+            }
+            Err(code) => {
+                let doing = "compile a statement";
+                Err(failure(connection, code, Some(run.start), statement, doing))
+            }
+        }
+    }
+
+    /// Runs a VACUUM, if the owner has begun no transaction for it. `sql` begins with it.
+    fn run_vacuum<S: ResultSink>(
+        &mut self,
+        (mut prepared, params): (Prepared, &[Value]),
+        sql: &str,
+        is_last: bool,
+        run: &mut Run<'_>,
+        sink: &mut S,
+    ) -> Result<(), RunError> {
+        let statement = run.statement;
+        let refused = |message: &str, code| Err(coded(message.to_owned(), Code(code), statement));
+        if self.connection.is_autocommit() {
+            if run.is_try() {
+                return Err(RunError::Budget);
+            }
+            let marks = prepared.marks_mut();
+            (marks.schema, marks.vacuum) = (true, true);
+        } else if self.connection.policy().as_d1 {
+            // SQLite refuses it in D1's words.
+        } else if is_vacuum_into(sql) {
+            let message = "not authorized: VACUUM INTO is refused, because a statement writes no file on a node; export \
+                           the database instead";
+            return refused(message, Code::AUTH);
+        } else if run.terms.rules == Rules::Script {
+            // A file is one transaction, and its content does not depend on this.
+            prepared = self.in_place(NOTHING).map_err(RunError::Storage)?;
+        } else if !run.terms.stands {
+            let message = "cannot VACUUM from within a transaction, and each request is one; send VACUUM by itself";
+            return refused(message, Code::ERROR);
+        }
+        self.run_one(&mut prepared, params, is_last, run, sink)
     }
 
     fn run_one<S: ResultSink>(
@@ -222,13 +325,19 @@ impl Sql {
         let statement = run.statement;
         run.statement += 1;
         let is_read_only = prepared.is_read_only();
-        if sink.interest() == Interest::Description {
+        run.is_void &= run.describes || prepared.is_explain();
+        run.has_only_pragmas &= run.describes || prepared.marks().pragma;
+        if run.describes {
             sink.begin_statement();
             sink.describe(&described(prepared))?;
             return Ok(());
         }
         let is_savepoint = run.terms.stands && prepared.marks().savepoint;
         let may_write = !is_read_only || (prepared.is_command() && !is_savepoint);
+        if !is_read_only && self.settings.contains_key(QUERY_ONLY) {
+            let message = "attempt to write a readonly database".to_owned();
+            return Err(coded(message, Code(Code::READONLY), statement));
+        }
         if run.terms.access == Access::Read && may_write {
             return Err(RunError::NotReadOnly { statement });
         }
@@ -243,15 +352,24 @@ impl Sql {
         if (run.is_try() || self.connection.is_in_haste()) && run.may_hang(prepared, params) {
             return Err(RunError::Budget);
         }
-        let vectors = prepared.marks().vectors;
-        self.refuse(
-            statement,
-            vectors.index_changed(&self.connection),
-            |index| format!("only libSQL changes the tables of the vector index {index}"),
-        )?;
-        (run.terms.between)();
+        let Marks {
+            schema,
+            rows,
+            trigger_asks_changes,
+            vacuum,
+            pragma,
+            ..
+        } = *prepared.marks();
+        if !is_read_only {
+            let changed = prepared.marks().vectors.index_changed(&self.connection);
+            self.refuse(statement, changed, |index| {
+                format!("only libSQL changes the tables of the vector index {index}; change the indexed table, or drop the index")
+            })?;
+        }
         let pages_before = run.pages();
-        let schema_before = match is_read_only || !prepared.marks().schema {
+        // These two change the file in any case. After a VACUUM it cannot be read until its transaction is recorded.
+        let writes_header = !is_read_only && schema && (vacuum || pragma);
+        let schema_before = match is_read_only || !schema || writes_header {
             true => None,
             false => Some(self.schema_version().map_err(RunError::Storage)?),
         };
@@ -261,42 +379,46 @@ impl Sql {
 
         sink.begin_statement();
         let started = Instant::now();
-        let stepped = self.step_all(prepared, params, run, statement, sink);
+        let connection = &self.connection;
+        let changes_rows = !is_read_only && rows && !schema;
+        let stepped = connection.counting(changes_rows, trigger_asks_changes, || {
+            let mut step_all = || self.step_all(prepared, params, run, statement, sink);
+            match vacuum {
+                true => connection.vacuuming(step_all),
+                false => step_all(),
+            }
+        });
         let duration = started.elapsed();
         let (rows_read, rows_written) = (prepared.take_rows_read(), prepared.take_rows_written());
         let steps = prepared.take_steps();
+        let watched = connection.unwatch_nested();
         stepped?;
-        match self.connection.check_bounds(steps_before, steps) {
-            Some(Stopped::Budget) => return Err(RunError::Budget),
-            Some(Stopped::Deadline) => return Err(RunError::Deadline),
-            None => {}
+        watched
+            .map_err(|code| failure(connection, code, None, statement, "mend a vector index"))?;
+        if let Some(stopped) = self.connection.check_bounds(steps_before, steps) {
+            return Err(stopped.into());
         }
-
-        if prepared.marks().view && self.view_count().map_err(RunError::Storage)? > VIEWS_MAX {
-            let message = format!("a database may have {VIEWS_MAX} views: SQLITE_ERROR");
-            return Err(RunError::Sql(own_words(&message, statement)));
+        if !is_read_only {
+            self.check_made(prepared.marks(), statement)?;
         }
-
-        self.refuse(
-            statement,
-            vectors.index_damaged(&self.connection),
-            |index| {
-                format!(
-                    "the vector index {index} is damaged; drop its tables, and it is built anew"
-                )
-            },
-        )?;
 
         let changes = self.connection.total_changes() - changes_before;
         let last_row_id = self.connection.last_insert_rowid();
         // SQLite's counter is left as it was by a statement that changes no rows.
         let affected = if changes == 0 { 0 } else { prepared.changes() };
-        let inserts =
-            affected > 0 && (last_row_id != rowid_before || prepared.begins_with_insert());
+        // An INSERT that did nothing has no rowid. UPDATE and DELETE report that of the connection, as a local one does.
+        let has_rowid = match prepared.begins_with_insert() {
+            true => affected > 0,
+            false => changes_rows && (last_row_id != 0 || last_row_id != rowid_before),
+        };
         let schema_changed = match schema_before {
             Some(before) => self.schema_version().map_err(RunError::Storage)? != before,
-            None => false,
+            None => writes_header,
         };
+        if schema_changed {
+            // The marks of kept statements tell of the triggers and views that there were.
+            self.cached.clear();
+        }
         let changed_db = !is_read_only
             && (changes != 0 || rows_written != 0 || last_row_id != rowid_before || schema_changed);
         let mut statistics = StatementStatistics {
@@ -308,7 +430,7 @@ impl Sql {
             rows_read,
             rows_written,
             affected,
-            inserted: inserts.then_some(last_row_id),
+            inserted: has_rowid.then_some(last_row_id),
         };
         if !is_read_only && is_last {
             run.unended = Some(Unended {
@@ -326,6 +448,28 @@ impl Sql {
         statistics.size_after = u64::from(pages_after) * PAGE_SIZE as u64;
         sink.end_statement(&statistics)?;
         Ok(())
+    }
+
+    /// Refuses a statement that has made something with which SQLite could end the process.
+    fn check_made(&self, marks: &Marks, statement: usize) -> Result<(), RunError> {
+        let connection = &self.connection;
+        let failed = |code| failure(connection, code, None, statement, "look at views");
+        if marks.view && views::chain_is_too_long(connection).map_err(failed)? {
+            let message = format!(
+                "more than {} views would read from each other in a chain; let this one read the tables",
+                views::CHAIN_MAX
+            );
+            return Err(coded(message, Code(Code::ERROR), statement));
+        }
+        self.refuse(
+            statement,
+            marks.vectors.index_damaged(connection),
+            |index| {
+                format!(
+                    "the vector index {index} is damaged; drop its tables, and it is built anew"
+                )
+            },
+        )
     }
 
     /// Refuses a statement for the vector index that was found, if one was.

@@ -6,13 +6,16 @@
 //! tables that are there already, as dumps do it; then they are read here before libSQL does. A dump also adds its own indexes
 //! to what the blocks of all are like: behind that, all that are there are read.
 
+mod twins;
+
 use std::ffi::CString;
 
 use libsql_ffi as c;
 use tidemark_protocol::{Value, ValueRef};
-use xxhash_rust::xxh3::xxh3_64;
 
-use crate::authorizer::Action;
+pub(crate) use self::twins::before_node_is_deleted;
+use crate::authorizer::{Action, Verdict};
+use crate::blank::{tokens, unquoted};
 use crate::ffi::{Code, Connection, Step};
 
 /// How the name of an index's table ends.
@@ -20,13 +23,18 @@ const SHADOW: &str = "_shadow";
 /// What libSQL knows of all indexes.
 const META: &str = "libsql_vector_meta_shadow";
 
-/// What a statement does to tables that may belong to vector indexes: hashes of their names.
-#[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
+/// The function by which an index is one of vectors.
+const MARKER: &str = "libsql_vector_idx";
+
+/// What a statement does to tables that may belong to vector indexes.
+#[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub(crate) struct Touched {
-    /// It changes this one; 0: several.
-    changed: Option<u64>,
-    /// It makes an index that would have this one.
-    made: Option<u64>,
+    /// The tables that it changes, in lower case.
+    changed: Vec<String>,
+    /// The index that it makes.
+    made: Option<String>,
+    /// That index is one of vectors.
+    is_of_vectors: bool,
     /// It changes what the blocks of indexes are like.
     describes: bool,
 }
@@ -37,12 +45,16 @@ impl Touched {
     pub(crate) fn note(&mut self, action: &Action<'_>, is_after_schema: bool) {
         let table = match action.code {
             c::SQLITE_DROP_INDEX => {
-                self.changed = None;
+                self.changed.clear();
+                return;
+            }
+            c::SQLITE_FUNCTION => {
+                self.is_of_vectors |= self.made.is_some() && action.second == Some(MARKER);
                 return;
             }
             _ if is_after_schema => return,
             c::SQLITE_CREATE_INDEX => {
-                self.made = action.first.map(|index| hash(&format!("{index}{SHADOW}")));
+                self.made = action.first.map(str::to_owned);
                 return;
             }
             c::SQLITE_INSERT | c::SQLITE_CREATE_TABLE
@@ -61,35 +73,40 @@ impl Touched {
             c::SQLITE_ALTER_TABLE => action.second,
             _ => return,
         };
-        let ends = |table: &&str| {
-            let at = table.len().checked_sub(SHADOW.len());
-            at.and_then(|at| table.get(at..))
-                .is_some_and(|end| end.eq_ignore_ascii_case(SHADOW))
-        };
-        if let Some(table) = table.filter(ends).map(hash)
-            && self.changed != Some(table)
+        if let Some(table) = table
+            .filter(|table| is_shadow(table))
+            .map(str::to_ascii_lowercase)
+            && !self.changed.contains(&table)
         {
-            self.changed = Some(if self.changed.is_some() { 0 } else { table });
+            self.changed.push(table);
         }
     }
 
+    /// Whether the statement makes a vector index, so that compiling it writes.
+    pub(crate) fn makes_index(&self) -> bool {
+        self.is_of_vectors
+    }
+
     /// The vector index whose table the statement is about to change.
-    pub(crate) fn index_changed(self, connection: &Connection) -> Result<Option<String>, Code> {
-        let Some(changed) = self.changed else {
+    pub(crate) fn index_changed(&self, connection: &Connection) -> Result<Option<String>, Code> {
+        if self.changed.is_empty() {
             return Ok(None);
+        }
+        let is_changed = |index: &String| {
+            let own = format!("{index}{SHADOW}").to_ascii_lowercase();
+            let mut changed = self.changed.iter();
+            changed.any(|table| table == META || *table == own)
         };
-        let is_changed =
-            |index: &String| [0, hash(META), hash(&format!("{index}{SHADOW}"))].contains(&changed);
         Ok(indexes(connection)?.into_iter().find(is_changed))
     }
 
     /// A vector index that the statement has made or described, if it is not as its description says.
-    pub(crate) fn index_damaged(self, connection: &Connection) -> Result<Option<String>, Code> {
-        if self.made.is_none() && !self.describes {
+    pub(crate) fn index_damaged(&self, connection: &Connection) -> Result<Option<String>, Code> {
+        if !self.is_of_vectors && !self.describes {
             return Ok(None);
         }
         for index in indexes(connection)? {
-            let is_made = self.made == Some(hash(&format!("{index}{SHADOW}")));
+            let is_made = self.made.as_ref() == Some(&index);
             if (is_made || self.describes) && !is_sound(connection, &index)? {
                 return Ok(Some(index));
             }
@@ -98,34 +115,67 @@ impl Touched {
     }
 }
 
-fn hash(table: &str) -> u64 {
-    xxh3_64(table.to_ascii_lowercase().as_bytes())
+/// Whether a table is named like that of an index.
+fn is_shadow(table: &str) -> bool {
+    let at = table.len().checked_sub(SHADOW.len());
+    at.and_then(|at| table.get(at..))
+        .is_some_and(|end| end.eq_ignore_ascii_case(SHADOW))
 }
 
+/// Whether an action inside of a running statement may be libSQL's deletion of a node.
+pub(crate) fn deletes_node(action: &Action<'_>) -> bool {
+    action.code == c::SQLITE_DELETE && action.first.is_some_and(is_shadow)
+}
+
+/// A VACUUM at work. libSQL builds each index anew and describes it. Then it copies the old descriptions as well, without
+/// looking at their primary key, which damages that table. So the copy is left out.
+#[derive(Clone, Copy, Debug, Default)]
+pub(crate) struct Vacuum {
+    /// libSQL makes sure that the table is there before each description that it writes.
+    is_describing: bool,
+}
+
+impl Vacuum {
+    pub(crate) fn judge(&mut self, action: &Action<'_>) -> Verdict {
+        match (action.code, action.first) {
+            (c::SQLITE_CREATE_TABLE, Some(META)) => self.is_describing = true,
+            (c::SQLITE_INSERT, Some(META)) if self.is_describing => self.is_describing = false,
+            (c::SQLITE_INSERT, Some(META)) => return Verdict::Ignore,
+            _ => {}
+        }
+        Verdict::Allow
+    }
+}
+
+/// The names of the vector indexes.
 fn indexes(connection: &Connection) -> Result<Vec<String>, Code> {
+    // A client may have made LIKE tell upper case from lower.
     let mut all = connection.prepare_internal(
-        c"SELECT name FROM sqlite_schema WHERE type = 'index' AND sql LIKE '%libsql_vector_idx%'",
+        c"SELECT name, sql FROM sqlite_schema WHERE type = 'index' AND instr(lower(sql), 'libsql_vector_idx')",
     )?;
     let mut names = Vec::new();
     while all.step()? == Step::Row {
-        if let ValueRef::Text(name) = all.column(0) {
+        if matches!(all.column(1), ValueRef::Text(sql) if calls_marker(&String::from_utf8_lossy(sql)))
+            && let ValueRef::Text(name) = all.column(0)
+        {
             names.push(String::from_utf8_lossy(name).into_owned());
         }
     }
     Ok(names)
 }
 
+/// Whether the definition of an index calls the function, and does not merely have its name in another.
+fn calls_marker(sql: &str) -> bool {
+    let tokens: Vec<&str> = tokens(sql).map(|(_, token)| token).collect();
+    let is_call = |three: &[&str]| {
+        three[0] == "(" && unquoted(three[1]).eq_ignore_ascii_case(MARKER) && three[2] == "("
+    };
+    tokens.windows(3).any(is_call)
+}
+
 /// Whether every block of an index is as its parameters say.
 fn is_sound(connection: &Connection, index: &str) -> Result<bool, Code> {
-    let sql = c"SELECT metadata FROM libsql_vector_meta_shadow WHERE name = ?1";
-    let mut parameters = connection.prepare_internal(sql)?;
-    let name = [Value::Text(index.to_owned())];
-    let mut parameters = parameters.bind(&name)?;
-    parameters.step()?;
-    let ValueRef::Blob(found) = parameters.column(0) else {
-        return Ok(false);
-    };
-    let Some(layout) = Layout::read(found) else {
+    let Some(layout) = Layout::of(connection, index)? else {
         return Ok(false);
     };
     let table = format!("{index}{SHADOW}").replace('"', "\"\"");
@@ -147,14 +197,47 @@ fn is_sound(connection: &Connection, index: &str) -> Result<bool, Code> {
     Ok(true)
 }
 
+/// Bytes of an edge in a block: 4 unused ones, the distance, and the rowid.
+const EDGE_BYTES: u64 = 16;
+
 /// How a block is laid out.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 struct Layout {
     bytes: u64,
     neighbours_max: u64,
+    /// Bytes before the node's own vector, and of that.
+    head_bytes: u64,
+    vector_bytes: u64,
+    /// Bytes of the vector of each neighbour. These follow the node's own, and the edges follow them.
+    neighbour_bytes: u64,
 }
 
 impl Layout {
+    /// That of an index. `None`: it has no sound description.
+    fn of(connection: &Connection, index: &str) -> Result<Option<Self>, Code> {
+        let sql = c"SELECT metadata FROM libsql_vector_meta_shadow WHERE name = ?1";
+        let mut parameters = match connection.prepare_internal(sql) {
+            // The first indexes of libSQL are described in another table.
+            Err(Code(Code::ERROR)) => return Ok(None),
+            prepared => prepared?,
+        };
+        let name = [Value::Text(index.to_owned())];
+        let mut parameters = parameters.bind(&name)?;
+        parameters.step()?;
+        let ValueRef::Blob(found) = parameters.column(0) else {
+            return Ok(None);
+        };
+        Ok(Self::read(found))
+    }
+
+    fn neighbour_offset(self, at: u64) -> u64 {
+        self.head_bytes + self.vector_bytes + at * self.neighbour_bytes
+    }
+
+    fn edge_offset(self, at: u64) -> u64 {
+        self.neighbour_offset(self.neighbours_max) + at * EDGE_BYTES
+    }
+
     /// From the parameters of an index: a byte that names each, and 64 bits, the lowest first.
     fn read(parameters: &[u8]) -> Option<Self> {
         const FORMAT: u8 = 1;
@@ -170,8 +253,7 @@ impl Layout {
         let dimensions = value(DIMENSIONS).filter(|count| (1..=1 << 16).contains(count))?;
         let kind = value(KIND)?;
         let other = value(KIND_OF_NEIGHBOURS).filter(|kind| *kind != 0);
-        // With a row id and a distance each.
-        let neighbour = vector_bytes(other.unwrap_or(kind), dimensions)? + 16;
+        let neighbour_bytes = vector_bytes(other.unwrap_or(kind), dimensions)?;
         let head = if value(FORMAT).unwrap_or(0) <= 2 {
             10
         } else {
@@ -181,11 +263,15 @@ impl Layout {
             halves @ 0..=128 => halves << 9,
             bytes => bytes,
         };
-        let room = bytes.checked_sub(head + vector_bytes(kind, dimensions)?)?;
-        let neighbours_max = room / neighbour;
+        let own = vector_bytes(kind, dimensions)?;
+        let room = bytes.checked_sub(head + own)?;
+        let neighbours_max = room / (neighbour_bytes + EDGE_BYTES);
         (rest.is_empty() && neighbours_max > 0 && bytes <= 128 << 20).then_some(Self {
             bytes,
             neighbours_max,
+            head_bytes: head,
+            vector_bytes: own,
+            neighbour_bytes,
         })
     }
 }

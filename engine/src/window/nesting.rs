@@ -6,7 +6,8 @@
 
 use crate::blank::{Kind, first_token};
 
-/// Of both together in one statement. On 2 MiB of stack SQLite gets through twice as many.
+/// Common table expressions of a statement, and `COLLATE` inside of each other. On 2 MiB of stack SQLite gets through twice
+/// as many.
 const NESTED_MAX: usize = 2500;
 /// No statement below this has as many.
 const BYTES_MIN: usize = NESTED_MAX * "COLLATE x".len();
@@ -18,26 +19,70 @@ pub(super) fn refuse(text: &mut [u8]) {
     if text.len() < BYTES_MIN {
         return;
     }
-    let (mut at, mut start, mut nested) = (0, None, 0);
-    let mut is_after_as = false;
+    let (mut at, mut start, mut nesting) = (0, None, Nesting::default());
+    let (mut is_after_as, mut is_refused) = (false, false);
     while let Some((kind, bytes)) = first_token(&text[at..]) {
         let token = &text[at..at + bytes];
         if kind != Kind::Blank {
             let is = |word: &[u8]| token.eq_ignore_ascii_case(word);
-            let is_nested = is(b"COLLATE") || (is_after_as && is(b"("));
+            nesting.expressions += usize::from(is_after_as && is(b"("));
             // `AS (`, `AS MATERIALIZED (`, `AS NOT MATERIALIZED (`
             is_after_as = is(b"AS") || (is_after_as && (is(b"NOT") || is(b"MATERIALIZED")));
             let first = *start.get_or_insert(at);
+            nesting.take(token);
             if token == b";" {
-                (start, nested) = (None, 0);
-            } else if is_nested {
-                nested += 1;
-                if nested == NESTED_MAX + 1 {
-                    text[first..first + REFUSAL.len()].copy_from_slice(REFUSAL);
-                }
+                (start, nesting, is_refused) = (None, Nesting::default(), false);
+            } else if nesting.depth() > NESTED_MAX && !is_refused {
+                is_refused = true;
+                text[first..first + REFUSAL.len()].copy_from_slice(REFUSAL);
             }
         }
         at += bytes;
+    }
+}
+
+/// How deeply a statement nests, as far as it was read. What commas separate lies side by side.
+#[derive(Default)]
+struct Nesting {
+    /// Common table expressions. Any of them may read any other.
+    expressions: usize,
+    /// The list within the innermost parentheses, and those around it.
+    list: List,
+    outer: Vec<List>,
+    /// The most `COLLATE` inside of each other so far.
+    collations: usize,
+}
+
+/// The `COLLATE` of a list.
+#[derive(Default)]
+struct List {
+    /// In the item that is being read, outside of its parentheses.
+    own: usize,
+    /// In the deepest of its parentheses.
+    inner: usize,
+    /// In the deepest item so far.
+    deepest: usize,
+}
+
+impl Nesting {
+    fn take(&mut self, token: &[u8]) {
+        match token {
+            // As deep as any other nesting, and a bound on our own memory.
+            b"(" if self.outer.len() > NESTED_MAX => self.collations = self.outer.len(),
+            b"(" => self.outer.push(std::mem::take(&mut self.list)),
+            b")" => {
+                let inner = std::mem::replace(&mut self.list, self.outer.pop().unwrap_or_default());
+                self.list.inner = self.list.inner.max(inner.deepest);
+            }
+            b"," => (self.list.own, self.list.inner) = (0, 0),
+            _ => self.list.own += usize::from(token.eq_ignore_ascii_case(b"COLLATE")),
+        }
+        self.list.deepest = self.list.deepest.max(self.list.own + self.list.inner);
+        self.collations = self.collations.max(self.list.deepest);
+    }
+
+    fn depth(&self) -> usize {
+        self.expressions + self.collations
     }
 }
 
@@ -71,6 +116,12 @@ mod tests {
         check(
             &format!(" ;{}; {};", chain(NESTED_MAX), chain(many)),
             &[chain(NESTED_MAX).len() + 4],
+        );
+        let half = " COLLATE x".repeat(NESTED_MAX / 2 + 1);
+        check(&format!("SELECT f(1, a{half}, 2){half}"), &[0]);
+        check(
+            &format!("VALUES (1){}", ", ('a' COLLATE x)".repeat(many)),
+            &[],
         );
         check(&with(many, ""), &[0]);
         check(&with(many, "NOT MATERIALIZED "), &[0]);

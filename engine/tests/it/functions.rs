@@ -120,8 +120,8 @@ fn fts3_tokenizer_is_refused_in_every_form() {
         let Err(ReadError::Sql(error)) = result else {
             panic!("{sql}: {result:?}")
         };
-        let refused = "not authorized to use function: fts3_tokenizer at offset 7: SQLITE_ERROR";
-        assert_eq!(error.message.to_lowercase(), refused.to_lowercase());
+        let refused = "not authorized to use function: fts3_tokenizer, because it belongs to FTS3";
+        assert!(error.message.starts_with(refused), "{error}");
     }
     let message = node.refused("CREATE VIEW v AS SELECT 1; SELECT fts3_tokenizer('simple', x'00')");
     assert!(
@@ -135,8 +135,8 @@ fn fts3_tokenizer_is_refused_in_every_form() {
 fn what_our_own_statements_alone_may_call_is_refused() {
     let mut node = Node::new();
     let message = node.refused("SELECT tidemark_defensive(0)");
-    let refused = "not authorized to use function: tidemark_defensive at offset 7: SQLITE_ERROR";
-    assert_eq!(message, refused);
+    let refused = "not authorized to use function: tidemark_defensive, because";
+    assert!(message.starts_with(refused), "{message}");
     node.refused("CREATE TABLE t(a, b AS (tidemark_defensive(0)))");
 }
 

@@ -251,3 +251,28 @@ fn the_check_keeps_to_the_deadline() {
     );
     assert_eq!(node.owner.tip(), before);
 }
+
+#[test]
+fn a_column_is_altered_and_the_header_keeps_the_version() {
+    let mut node = Node::new();
+    node.commit("CREATE TABLE p(id INTEGER PRIMARY KEY, n TEXT)");
+    node.commit("ALTER TABLE p ALTER COLUMN n TO n TEXT NOT NULL DEFAULT 'x'");
+    node.commit("INSERT INTO p(id) VALUES(1); PRAGMA user_version = 7");
+    node.commit("PRAGMA application_id = -3");
+    let node = node.reopen();
+    assert_eq!(node.read("SELECT n FROM p").1.text(), "x");
+    assert_eq!(node.read("PRAGMA user_version").1.integer(), 7);
+    assert_eq!(node.read("PRAGMA application_id").1.integer(), -3);
+}
+
+#[test]
+fn a_vacuum_shrinks_the_file() {
+    let mut node = Node::new();
+    node.commit("CREATE TABLE t(a); INSERT INTO t VALUES(zeroblob(1000000)), (7)");
+    node.commit("DELETE FROM t WHERE a != 7");
+    assert!(node.bytes().len() > 1_000_000);
+    node.commit("vacuum main;");
+    assert_eq!(node.bytes().len(), 2 * 4096);
+    assert_eq!(node.read("SELECT a FROM t").1.integer(), 7);
+    node.refused("ATTACH ':memory:' AS other");
+}

@@ -73,7 +73,7 @@ fn mix(seed: u64) {
             let statements = request(&mut random, step, version + 1);
             let is_vacuum = random.below(60) == 0;
             let made = if is_vacuum {
-                primary.owner.vacuum(&stamp()).unwrap()
+                primary.execute("VACUUM").0
             } else {
                 let mut rows = Rows::default();
                 match primary

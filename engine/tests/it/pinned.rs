@@ -46,7 +46,7 @@ fn one_state_is_seen_until_it_is_dropped() {
 /// The owner goes on with what it began, so it has to know what was set up; and whoever has seen nothing may go on upon any
 /// state.
 #[test]
-fn what_writes_is_for_the_owner_which_can_repeat_the_settings() {
+fn what_writes_is_for_the_owner_which_can_repeat_the_savepoints() {
     let mut node = Node::new();
     node.commit("CREATE TABLE t(a)");
     let mut pinned = Pinned::begin(&Arc::clone(&node.database)).unwrap();
@@ -55,18 +55,14 @@ fn what_writes_is_for_the_owner_which_can_repeat_the_settings() {
     assert!(writes(read(&mut pinned, "DROP TABLE IF EXISTS none")));
     assert_eq!((pinned.position(), pinned.has_answered()), (None, false));
 
-    let settings = [
-        "SAVEPOINT a",
-        "PRAGMA defer_foreign_keys = on",
-        "ROLLBACK TO a",
-    ];
-    for sql in settings {
+    let savepoints = ["SAVEPOINT a", "SAVEPOINT c", "ROLLBACK TO a"];
+    for sql in savepoints {
         read(&mut pinned, sql).unwrap();
         read(&mut pinned, "SELECT count(*) FROM t").unwrap();
         read(&mut pinned, "PRAGMA table_info(t)").unwrap();
     }
-    let kept = pinned.settings().iter().map(|one| one.sql.as_str());
-    assert_eq!(kept.collect::<Vec<_>>(), settings);
+    let kept = pinned.savepoints().iter().map(|one| one.sql.as_str());
+    assert_eq!(kept.collect::<Vec<_>>(), savepoints);
     let refused = read(&mut pinned, "RELEASE b").unwrap_err().to_string();
     assert!(refused.contains("no such savepoint"), "{refused}");
     let refused = read(&mut pinned, "COMMIT").unwrap_err().to_string();

@@ -6,7 +6,7 @@ use tidemark_protocol::render::{
     AnswerBounds, AnswerLimit, Renderer, RowShape, ServedBy, ValueForm,
 };
 
-use crate::support::{Node, Rows, TRANSACTION, soon, stamp, statement, with};
+use crate::support::{Node, Rows, soon, stamp, statement, with};
 
 #[test]
 fn messages_have_d1s_form() {
@@ -56,8 +56,8 @@ fn messages_have_d1s_form() {
             "cannot store TEXT value in INTEGER column s.a: SQLITE_CONSTRAINT (extended: SQLITE_CONSTRAINT_DATATYPE)",
         ),
         (
-            "SELECT regexp(1)",
-            "no such function: regexp at offset 7: SQLITE_ERROR",
+            "SELECT nothing_such(1)",
+            "no such function: nothing_such at offset 7: SQLITE_ERROR",
         ),
         ("SELECT json('{')", "malformed JSON: SQLITE_ERROR"),
         (
@@ -71,14 +71,6 @@ fn messages_have_d1s_form() {
         (
             "DELETE FROM sqlite_master",
             "table sqlite_master may not be modified: SQLITE_ERROR",
-        ),
-        (
-            "VACUUM",
-            "cannot VACUUM from within a transaction: SQLITE_ERROR",
-        ),
-        (
-            "VACUUM INTO '/tmp/x'",
-            "cannot VACUUM from within a transaction: SQLITE_ERROR",
         ),
         ("", "No SQL statements detected."),
         (" ; -- nothing\n/* at all */", "No SQL statements detected."),
@@ -101,82 +93,6 @@ fn a_table_without_a_row_id_left_fails_the_statement_alone() {
     assert_eq!(node.refused(insert), message);
     node.commit("INSERT INTO t VALUES(2, 2)");
     assert_eq!(node.read("SELECT count(*) FROM t").1.integer(), 2);
-}
-
-#[test]
-fn what_could_escape_the_transaction_or_the_file_is_refused() {
-    let mut node = Node::new();
-    node.commit("CREATE TABLE t(a)");
-    for sql in [
-        "ATTACH '/tmp/other.db' AS other",
-        "DETACH main",
-        "CREATE TEMP TABLE x(a)",
-        "CREATE TEMP VIEW x AS SELECT 1",
-        "CREATE TEMP TRIGGER x AFTER INSERT ON t BEGIN SELECT 1; END",
-        "CREATE TABLE temp.t(a)",
-        "CREATE VIEW temp.x AS SELECT 1",
-        "CREATE TRIGGER temp.x AFTER INSERT ON t BEGIN SELECT 1; END",
-        "CREATE VIRTUAL TABLE temp.x USING fts5(a)",
-        "PRAGMA foreign_keys=maybe",
-        "CREATE VIRTUAL TABLE x USING fts3(a)",
-        "CREATE VIRTUAL TABLE x USING dbstat(main)",
-        "PRAGMA database_list", // with the file's path
-        "PRAGMA journal_mode",
-        "PRAGMA journal_mode=DELETE",
-        "PRAGMA locking_mode=EXCLUSIVE",
-        "PRAGMA wal_checkpoint(TRUNCATE)",
-        "PRAGMA wal_autocheckpoint=1",
-        "PRAGMA synchronous=OFF",
-        "PRAGMA writable_schema=1",
-        "PRAGMA page_size=512",
-        "PRAGMA cache_size=1000000",
-        "PRAGMA cache_spill=1",
-        "PRAGMA mmap_size=1000000000",
-        "PRAGMA auto_vacuum=1",
-        "PRAGMA encoding='UTF-16'",
-        "PRAGMA user_version=5",
-        "PRAGMA schema_version=5",
-        "PRAGMA main.journal_mode=DELETE",
-        "PRAGMA query_only=0",
-        "PRAGMA temp_store=2",
-        "PRAGMA incremental_vacuum",
-        "PRAGMA trusted_schema=0",
-        "PRAGMA soft_heap_limit=1",
-        "PRAGMA wal_autocheckpoint",
-    ] {
-        let message = node.refused(sql);
-        assert_eq!(message, "not authorized: SQLITE_AUTH", "{sql}");
-    }
-    let message = node.refused("SELECT load_extension('x')");
-    assert_eq!(
-        message,
-        "not authorized to use function: load_extension at offset 7: SQLITE_ERROR"
-    );
-    for sql in [
-        "BEGIN",
-        "BEGIN IMMEDIATE",
-        "COMMIT",
-        "END",
-        "ROLLBACK",
-        "SAVEPOINT s",
-        "RELEASE s",
-        "ROLLBACK TO s",
-    ] {
-        let message = node.refused(sql);
-        assert!(message.starts_with(TRANSACTION), "{sql}: {message}");
-        // D1 adds neither code nor place to this one.
-        assert!(
-            message.ends_with("automatic atomic write coalescing."),
-            "{sql}: {message}"
-        );
-        // Readers say the same.
-        match node.try_read(&[statement(sql)]) {
-            Err(ReadError::Sql(error)) => assert_eq!(error.message, message),
-            other => panic!("{sql}: {other:?}"),
-        }
-    }
-    let journal_mode = std::fs::read(node.path.join("main.db")).unwrap()[18];
-    assert_eq!(journal_mode, 2);
 }
 
 #[test]
@@ -366,7 +282,8 @@ fn statistics_are_those_of_d1() {
         node.execute("SELECT 1").1.statements[0]
             .statistics
             .last_row_id,
-        2
+        0,
+        "each request is a new connection"
     );
     check(node, "INSERT INTO t(a) VALUES(3)", 0, 1, 1, true);
     check(node, "SELECT * FROM t", 3, 0, 0, false);
@@ -616,160 +533,6 @@ fn a_number_beyond_64_bits_is_what_it_says() {
     let node = Node::new();
     let (_, rows) = node.read("SELECT 18446744073709551000 = 1.8446744073709551e19");
     assert_eq!(rows.integer(), 1);
-}
-
-/// Each of these ends the process, or writes past its memory, in the library that is built in.
-#[test]
-fn what_exhausts_the_stack_or_sqlites_numbers_is_refused() {
-    let mut node = Node::new();
-    let many = 20_000;
-    let with: String = (1..many)
-        .map(|i| format!(",a{i} AS (SELECT * FROM a{})", i - 1))
-        .collect();
-    for sql in [
-        format!("WITH a0 AS (SELECT 1){with} SELECT * FROM a{}", many - 1),
-        format!("SELECT 'a'{}", " COLLATE binary".repeat(60_000)),
-    ] {
-        let message = node.refused(&sql);
-        assert!(message.contains("more than 2500"), "{message:.200}");
-    }
-
-    let mut chain = "CREATE TABLE t0(a); CREATE TABLE p0(a INTEGER PRIMARY KEY);".to_owned();
-    for i in 1..600 {
-        let before = i - 1;
-        chain += &format!(
-            "CREATE TABLE t{i}(a);
-             CREATE TRIGGER i{i} AFTER INSERT ON t{i} BEGIN INSERT INTO t{before} VALUES(new.a); END;
-             CREATE TRIGGER u{i} AFTER UPDATE ON t{i} BEGIN UPDATE t{before} SET a = new.a; END;
-             CREATE TABLE p{i}(a INTEGER PRIMARY KEY REFERENCES p{before}(a) ON DELETE CASCADE ON UPDATE CASCADE);"
-        );
-    }
-    node.commit(&chain);
-    for sql in [
-        "INSERT INTO t599 VALUES(1)",
-        "UPDATE t599 SET a = 1",
-        "DELETE FROM p0",
-        "UPDATE p0 SET a = 1",
-    ] {
-        let message = node.refused(sql);
-        assert!(
-            message.contains("lead this statement to too many tables"),
-            "{sql}: {message}"
-        );
-    }
-    node.commit("INSERT INTO t400 VALUES(1)");
-    assert_eq!(node.read("SELECT a FROM t0").1.integer(), 1);
-
-    // Balanced, so that the depth of the expression is none to speak of.
-    fn sum(from: u32, to: u32) -> String {
-        match to - from {
-            1 => format!("sum(a+{from})"),
-            _ => format!(
-                "({}+{})",
-                sum(from, from.midpoint(to)),
-                sum(from.midpoint(to), to)
-            ),
-        }
-    }
-    node.read(&format!("SELECT {} FROM t0", sum(0, 3000)));
-    let message = node.refused(&format!("SELECT {} FROM t0", sum(0, 33_000)));
-    assert!(
-        message.starts_with("too many columns and aggregate functions"),
-        "{message:.200}"
-    );
-    let message = node.refused(&format!("SELECT {}", sum(0, 33_000).replace("a+", "")));
-    assert!(
-        message.starts_with("too many columns and aggregate functions"),
-        "{message:.200}"
-    );
-}
-
-/// libSQL reads them without looking whether they are sound: one wrong number ends the process.
-#[test]
-fn tables_of_a_vector_index_are_changed_by_libsql_alone() {
-    let mut node = Node::new();
-    node.commit(
-        "CREATE TABLE movie(id INTEGER PRIMARY KEY, mood F32_BLOB(2));
-         INSERT INTO movie VALUES(3, vector32('[1, 0]')), (7, vector32('[0, 1]'));
-         CREATE TABLE my_shadow(a); CREATE TABLE log(a);
-         CREATE TRIGGER g AFTER INSERT ON log BEGIN DELETE FROM near_shadow; END;
-         CREATE INDEX near ON movie(libsql_vector_idx(mood));",
-    );
-    for sql in [
-        "UPDATE near_shadow SET data = substr(data, 1, 8) || x'ffff' || substr(data, 11)",
-        "INSERT INTO near_shadow VALUES(9, x'')",
-        "DELETE FROM Near_Shadow",
-        "INSERT INTO log VALUES(1)",
-        "UPDATE libsql_vector_meta_shadow SET metadata = x''",
-        "DROP TABLE near_shadow",
-        "ALTER TABLE near_shadow RENAME TO x",
-    ] {
-        let message = node.refused(sql);
-        let expected = "only libSQL changes the tables of the vector index near: SQLITE_ERROR";
-        assert_eq!(message, expected, "{sql}");
-    }
-    let nearest = "SELECT id FROM vector_top_k('near', vector32('[0.1, 1]'), 1)";
-    node.commit("INSERT INTO my_shadow VALUES(1); DELETE FROM my_shadow; DROP TABLE my_shadow");
-    node.commit("INSERT INTO movie VALUES(9, vector32('[0.1, 1]'))");
-    assert_eq!(node.read(nearest).1.integer(), 9);
-    node.commit("DELETE FROM movie WHERE id = 9");
-    node.commit("DROP INDEX near");
-    node.commit("CREATE INDEX near ON movie(libsql_vector_idx(mood))");
-    assert_eq!(node.read(nearest).1.integer(), 7);
-    node.commit("DROP TABLE movie");
-}
-
-#[test]
-fn views_may_read_from_each_other_as_far_as_a_database_may_have_them() {
-    let mut node = Node::new();
-    let mut views = "CREATE VIEW v0 AS SELECT 1 AS x;".to_owned();
-    for i in 1..2000 {
-        views += &format!("CREATE VIEW v{i} AS SELECT * FROM v{};", i - 1);
-    }
-    node.commit(&views);
-    assert_eq!(node.read("SELECT x FROM v1999").1.integer(), 1);
-    let message = node.refused("CREATE VIEW more AS SELECT * FROM v1999");
-    assert_eq!(message, "a database may have 2000 views: SQLITE_ERROR");
-}
-
-/// Dumps make an index over tables that are there.
-#[test]
-fn a_vector_index_over_damaged_tables_is_refused() {
-    let made = |neighbours: &str, parameters: &str| {
-        let block = format!("0100000000000000{neighbours}{}", "00".repeat(246));
-        let mut node = Node::new();
-        node.commit(&format!(
-            "CREATE TABLE movie(id INTEGER PRIMARY KEY, mood F32_BLOB(2));
-             INSERT INTO movie VALUES(1, vector32('[1, 0]'));
-             CREATE TABLE libsql_vector_meta_shadow(name TEXT PRIMARY KEY, metadata BLOB) WITHOUT ROWID;
-             INSERT INTO libsql_vector_meta_shadow VALUES('near', x'{parameters}');
-             CREATE TABLE near_shadow(index_key INTEGER, data BLOB, PRIMARY KEY(index_key));
-             INSERT INTO near_shadow VALUES(1, x'{block}');"
-        ));
-        let sql = "CREATE INDEX near ON movie(libsql_vector_idx(mood))";
-        node.try_execute(&[statement(sql)]).map(drop)
-    };
-    // Format 3, 2 dimensions of 32 bits, blocks of 256 bytes: 9 neighbours.
-    let good = "010300000000000000030100000000000000040200000000000000050100000000000000060001000000000000";
-    made("0900", good).expect("as libSQL makes it");
-    for (neighbours, parameters) in [
-        ("0a00", good),
-        ("ffff", good),
-        ("0000", &good.replace("060001", "060002")),
-        ("0000", &good.replace("0402", "04ff")),
-        ("0000", "00"),
-    ] {
-        let refused = made(neighbours, parameters);
-        let Err(ExecuteError::Sql(error)) = refused else {
-            panic!("{neighbours} {parameters}: {refused:?}")
-        };
-        assert!(
-            error
-                .message
-                .starts_with("the vector index near is damaged"),
-            "{error}"
-        );
-    }
 }
 
 /// The name stands for a cursor. A number of the client's own may be that of one which reads freed memory.

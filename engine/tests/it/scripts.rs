@@ -134,20 +134,21 @@ fn every_spelling_of_begin_and_commit_does_nothing() {
 #[test]
 fn what_undoes_is_refused() {
     let mut node = Node::new();
-    for sql in [
-        "BEGIN; CREATE TABLE t(a); ROLLBACK",
-        "ROLLBACK",
-        "SAVEPOINT s",
-        "RELEASE s",
-        "CREATE TABLE t(a); ROLLBACK TO s",
-    ] {
+    for sql in ["BEGIN; CREATE TABLE t(a); ROLLBACK", "ROLLBACK"] {
         match try_import(&mut node, sql) {
             Err(ExecuteError::Sql(error)) => {
-                assert!(error.message.starts_with(TRANSACTION), "{error}");
+                let words = "not authorized: the file has a ROLLBACK";
+                assert!(error.message.starts_with(words), "{error}");
             }
             other => panic!("{sql}: {other:?}"),
         }
     }
+    // A savepoint undoes only a part.
+    import(
+        &mut node,
+        "CREATE TABLE u(a); SAVEPOINT s; INSERT INTO u VALUES(zeroblob(9000000)); INSERT INTO u VALUES(2); ROLLBACK TO s; RELEASE s",
+    );
+    assert_eq!(node.read("SELECT count(*) FROM u").1.integer(), 0);
     // A request after a file is none.
     import(&mut node, "BEGIN; CREATE TABLE t(a); COMMIT");
     let message = node.refused("BEGIN; INSERT INTO t VALUES(1); COMMIT");
@@ -178,9 +179,8 @@ fn settings_of_a_file_do_nothing_and_foreign_keys_are_heeded_among_them() {
         "WAL"
     );
     for sql in [
-        "PRAGMA query_only=1",
+        "PRAGMA query_only=1; DELETE FROM c",
         "PRAGMA temp_store_directory='/tmp'",
-        "PRAGMA no_such=1",
     ] {
         let refused = try_import(&mut node, sql);
         assert!(

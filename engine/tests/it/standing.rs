@@ -6,11 +6,11 @@ use tidemark_protocol::{PageNo, Rights, Transaction};
 use crate::support::{Node, Random, Rows, TRANSACTION, soon, stamp, statement};
 
 impl Node {
-    fn begin(&mut self) {
-        self.owner.begin(false, &soon()).expect("nothing is open");
+    pub(crate) fn begin(&mut self) {
+        self.owner.begin(&soon()).expect("nothing is open");
     }
 
-    fn try_go_on(&mut self, sql: &str) -> Result<Rows, ExecuteError> {
+    pub(crate) fn try_go_on(&mut self, sql: &str) -> Result<Rows, ExecuteError> {
         let mut rows = Rows::default();
         let run = self
             .owner
@@ -18,12 +18,12 @@ impl Node {
         run.map(|()| rows)
     }
 
-    fn go_on(&mut self, sql: &str) -> Rows {
+    pub(crate) fn go_on(&mut self, sql: &str) -> Rows {
         let ran = self.try_go_on(sql);
         ran.unwrap_or_else(|error| panic!("{sql}: {error}"))
     }
 
-    fn finish(&mut self) -> Option<Transaction> {
+    pub(crate) fn finish(&mut self) -> Option<Transaction> {
         let made = self.owner.finish(&stamp(), &soon()).expect("it commits");
         if let Some(made) = &made {
             self.owner
@@ -198,15 +198,12 @@ fn other_work_on_the_files_ends_it() {
 fn foreign_keys_that_are_violated_at_the_end_keep_it_open() {
     let mut node = Node::new();
     node.commit("CREATE TABLE p(id INTEGER PRIMARY KEY); CREATE TABLE t(p REFERENCES p DEFERRABLE INITIALLY DEFERRED)");
-    for keyless in [false, true] {
-        node.owner.begin(keyless, &soon()).expect("nothing is open");
-        node.go_on("INSERT INTO t VALUES(7)");
-        let refused = node.owner.finish(&stamp(), &soon());
-        assert!(matches!(refused, Err(ExecuteError::Sql(_))), "{refused:?}");
-        assert!(node.owner.is_standing());
-        node.go_on("INSERT OR IGNORE INTO p VALUES(7)");
-        node.finish().expect("it wrote");
-        node.commit("DELETE FROM t; DELETE FROM p");
-    }
+    node.begin();
+    node.go_on("INSERT INTO t VALUES(7)");
+    let refused = node.owner.finish(&stamp(), &soon());
+    assert!(matches!(refused, Err(ExecuteError::Sql(_))), "{refused:?}");
+    assert!(node.owner.is_standing());
+    node.go_on("INSERT OR IGNORE INTO p VALUES(7)");
+    node.finish().expect("it wrote");
     node.refused("INSERT INTO t VALUES(8)");
 }

@@ -9,7 +9,9 @@ use tidemark_engine::{
     CheckpointMode, Control, Database, ExecuteError, Opened, Options, Owner, ReadError, Stamp,
 };
 use tidemark_protocol::render::{AnswerLimit, ResultSink, StatementStatistics};
-use tidemark_protocol::{DatabaseId, Position, Seq, Statement, Transaction, Value, ValueRef};
+use tidemark_protocol::{
+    ConnectionState, DatabaseId, Position, Seq, Statement, Transaction, Value, ValueRef,
+};
 
 /// What one statement yielded.
 #[derive(Clone, PartialEq, Debug, Default)]
@@ -25,6 +27,7 @@ pub(crate) struct Rows {
     pub(crate) statements: Vec<Yielded>,
     pub(crate) resets: usize,
     pub(crate) rows_max: Option<u64>,
+    pub(crate) connection: Option<ConnectionState>,
 }
 
 impl Rows {
@@ -52,6 +55,9 @@ impl Rows {
 }
 
 impl ResultSink for Rows {
+    fn connection(&mut self) -> Option<&mut ConnectionState> {
+        self.connection.as_mut()
+    }
     fn begin_statement(&mut self) {
         self.statements.push(Yielded::default());
     }
@@ -97,9 +103,8 @@ impl ResultSink for Rows {
     }
 }
 
-/// How D1 refuses what controls transactions.
-pub(crate) const TRANSACTION: &str = "To execute a transaction, please use the state.storage.transaction() or \
-    state.storage.transactionSync() APIs instead of the SQL BEGIN TRANSACTION or SAVEPOINT statements.";
+/// How the refusal of what controls transactions begins.
+pub(crate) const TRANSACTION: &str = "not authorized: BEGIN, COMMIT, ROLLBACK and SAVEPOINT";
 
 pub(crate) fn statement(sql: &str) -> Statement {
     Statement {

@@ -63,6 +63,7 @@ pub(super) async fn run(stream: &mut Stream<'_>, batch: &Batch) -> Result<Vec<Ou
             Err(_) => None,
         };
         if let Some(mode) = mode
+            && stream.kept.may_begin(mode)
             && stream.is_autocommit()
             && !stream.is_interrupted()
             && let Some(program) = program(stream, batch, mode, &mut outcomes)
@@ -139,7 +140,7 @@ fn program(
                 outcomes.push(DONE);
                 return Some(program);
             }
-            Kind::Begin(_) | Kind::Rollback | Kind::Savepoint => break,
+            Kind::Begin(_) | Kind::Rollback | Kind::Savepoint | Kind::Vacuum => break,
         }
         outcomes.push(DONE);
     }
@@ -160,10 +161,12 @@ async fn transact(
         return Ok(());
     }
     let (steps, statements): (Vec<usize>, Vec<Statement>) = program.runs.into_iter().unzip();
-    if statements.is_empty() {
-        return Ok(());
-    }
-    match stream.run(statements, RowShape::Typed).await? {
+    let ran = match statements.is_empty() {
+        true => Ok(Vec::new()),
+        false => stream.run(statements, RowShape::Typed).await?,
+    };
+    stream.kept.end_transaction();
+    match ran {
         Ok(results) => {
             for (step, result) in steps.into_iter().zip(results) {
                 outcomes[step] = Outcome::Done(wanted(&batch.steps[step].stmt, result));

@@ -11,10 +11,15 @@
 use std::collections::BTreeMap;
 
 use serde::{Deserialize, Serialize};
+use tidemark_protocol::connection::{
+    ConnectionState, Counters, DEFER_FOREIGN_KEYS, FOREIGN_KEYS, QUERY_ONLY,
+};
 use tidemark_protocol::hrana::Refusal;
+use tidemark_protocol::standing::Mode;
 use tidemark_protocol::{Bookmark, Failure, FailureKind, RequestId};
 
 use super::refusal::refusal;
+use super::savepoints::Savepoints;
 use crate::limits::Limits;
 
 const MAGIC: &str = "tidemark1";
@@ -41,9 +46,19 @@ pub(super) struct Kept {
     /// Foreign keys are not enforced.
     #[serde(default, skip_serializing_if = "is_false")]
     pub(super) keyless: bool,
+    /// The other PRAGMAs that differ from their defaults.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    settings: BTreeMap<String, i64>,
+    #[serde(default, skip_serializing_if = "is_zero")]
+    pub(super) counters: Counters,
+    #[serde(default, skip_serializing_if = "Savepoints::is_empty")]
+    pub(super) savepoints: Savepoints,
     /// A transaction failed and was undone, and the client has not said yet that it knows.
     #[serde(default, skip_serializing_if = "is_false")]
     pub(super) undone: bool,
+    /// The last statement has rolled its own transaction back. Clients answer its failure with a ROLLBACK, which succeeds.
+    #[serde(default, skip_serializing_if = "is_false")]
+    pub(super) rolled_back: bool,
     /// The transaction that stays open.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(super) open: Option<Open>,
@@ -58,7 +73,39 @@ fn is_false(value: &bool) -> bool {
     !value
 }
 
+fn is_zero(counters: &Counters) -> bool {
+    *counters == Counters::default()
+}
+
 impl Kept {
+    /// The state of the stream's connection, for the node.
+    pub(super) fn connection(&self) -> ConnectionState {
+        let mut settings = self.settings.clone();
+        if self.keyless {
+            settings.insert(FOREIGN_KEYS.to_owned(), 0);
+        }
+        let counters = self.counters;
+        ConnectionState { counters, settings }
+    }
+
+    /// Keeps the state that the node has returned.
+    pub(super) fn keep(&mut self, state: &ConnectionState) {
+        self.counters = state.counters;
+        self.settings.clone_from(&state.settings);
+        self.keyless = self.settings.remove(FOREIGN_KEYS).is_some();
+    }
+
+    /// Whether the stream's settings let such a transaction begin.
+    pub(super) fn may_begin(&self, mode: Mode) -> bool {
+        mode != Mode::Write || !self.settings.contains_key(QUERY_ONLY)
+    }
+
+    /// Forgets what ends with a transaction.
+    pub(super) fn end_transaction(&mut self) {
+        self.settings.remove(DEFER_FOREIGN_KEYS);
+        self.savepoints = Savepoints::default();
+    }
+
     pub(super) fn text(&self, number: i32) -> Result<&str, Refusal> {
         stored(&self.texts, number)
     }

@@ -30,6 +30,7 @@ mod first;
 mod job;
 mod refusal;
 mod results;
+mod savepoints;
 mod socket;
 mod standing;
 mod stream;

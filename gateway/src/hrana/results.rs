@@ -5,6 +5,7 @@ use std::io::Write as _;
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 use serde_json::value::RawValue;
+use tidemark_protocol::connection::Counters;
 
 /// One result, its parts as they came.
 #[derive(Deserialize, Serialize)]
@@ -41,6 +42,42 @@ pub(super) fn elements(array: &Bytes, count: usize) -> Vec<Bytes> {
 
 pub(super) fn parts(result: &Bytes) -> Parts<'_> {
     serde_json::from_slice(result).expect("a result has these parts")
+}
+
+/// Counts what the results of an earlier try say, in place of the state that came with them then. Changes by triggers and
+/// foreign keys are not in there.
+pub(super) fn count_again(counters: &mut Counters, results: &Bytes) {
+    /// A statement's result, or the sum of a text.
+    #[derive(Deserialize)]
+    struct Counted {
+        #[serde(default)]
+        affected_row_count: i64,
+        last_insert_rowid: Option<String>,
+        meta: Option<Meta>,
+    }
+    #[derive(Deserialize)]
+    struct Meta {
+        changes: i64,
+        last_row_id: i64,
+    }
+    let all: Vec<Counted> = serde_json::from_slice(results).unwrap_or_default();
+    // An answer that was too long to keep tells nothing. 0 is better than the rowid of an older row.
+    if all.is_empty() {
+        counters.last_insert_rowid = 0;
+    }
+    counters.changes = 0;
+    for counted in all {
+        let rowid = counted.last_insert_rowid.and_then(|text| text.parse().ok());
+        let (changes, rowid) = match counted.meta {
+            Some(meta) => (meta.changes, Some(meta.last_row_id)),
+            None => (counted.affected_row_count, rowid),
+        };
+        counters.last_insert_rowid = rowid.unwrap_or(counters.last_insert_rowid);
+        if changes > 0 {
+            counters.changes = changes;
+            counters.total_changes = counters.total_changes.saturating_add(changes);
+        }
+    }
 }
 
 /// The same without its rows.

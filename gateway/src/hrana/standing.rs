@@ -14,13 +14,13 @@ use bytes::Bytes;
 use md5::{Digest, Md5};
 use tidemark_protocol::hrana::Refusal;
 use tidemark_protocol::render::{RowShape, ValueForm};
-use tidemark_protocol::standing::{Act, Mode, Over, Turn, Turned};
+use tidemark_protocol::standing::{Act, Mode, Over, Run, Turn, Turned};
 use tidemark_protocol::{Failure, FailureKind, RequestId, Rights, Statement};
 
 use super::baton::Open;
 use super::refusal::{of_statement, refusal};
 use super::results::elements;
-use super::stream::{Failed, NOTHING, Ran, Stop, Stream, failed, no_transaction};
+use super::stream::{Failed, NOTHING, Ran, Stop, Stream, no_transaction};
 use crate::handover::settled;
 
 /// What the answer to a statement that has none consists of.
@@ -30,8 +30,7 @@ impl Stream<'_> {
     /// BEGIN.
     pub(super) async fn begin(&mut self, mode: Mode) -> Result<Result<Bytes, Refusal>, Stop> {
         self.kept.open = Some(Open(self.transaction_name(), 0));
-        let keyless = self.kept.keyless;
-        let came = self.turn(Act::Begin { keyless, mode }).await?;
+        let came = self.turn(Act::Begin { mode }).await?;
         let failure = match came {
             Ok(Turned::Answer(answer)) => {
                 self.note_read(&answer);
@@ -61,11 +60,12 @@ impl Stream<'_> {
     ) -> Result<Ran, Stop> {
         let count = statements.len();
         let query = self.gateway.statistics.identify(&statements);
-        let act = Act::Run {
+        let act = Act::Run(Run {
             statements,
             shape: shape.into(),
             form: ValueForm::default(),
-        };
+            connection: self.kept.connection(),
+        });
         let (failure, is_open) = match self.turn(act).await? {
             Ok(Turned::Answer(answer)) => {
                 let now_ms = self.gateway.handles.clock.unix_ms();
@@ -88,10 +88,15 @@ impl Stream<'_> {
             Ok(Turned::OutOfTurn | Turned::Forward(_)) => (used(), false),
             Err(failure) => (failure, false),
         };
-        if !is_open {
+        let failed = self.failed(&failure);
+        if !is_open && failed.refusal.code == "SQLITE_CONSTRAINT" {
+            // `OR ROLLBACK` or `RAISE(ROLLBACK)`: the client's own SQL has ended the transaction, as on any connection.
+            self.let_go();
+            self.kept.rolled_back = true;
+        } else if !is_open {
             self.is_undone();
         }
-        Ok(Err(failed(&failure, 0)))
+        Ok(Err(failed))
     }
 
     /// COMMIT.

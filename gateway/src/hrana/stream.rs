@@ -21,7 +21,8 @@ use tidemark_protocol::{
 use super::arguments::bind;
 use super::baton::{Kept, Open};
 use super::refusal::{of_statement, refusal};
-use super::results::{elements, without_rows};
+use super::results::{count_again, elements, without_rows};
+use super::savepoints::Step;
 use super::text::{Kind, only_statement, statements};
 use crate::ask::Ask;
 use crate::gateway::Gateway;
@@ -54,9 +55,6 @@ const JOURNAL_MODE_DESCRIBED: &str = concat!(
 );
 /// Bytes of results after which a request runs no more statements.
 const ANSWER_BYTES_MAX: usize = 64 << 20;
-
-const SAVEPOINT_OUTSIDE: &str =
-    "a savepoint outside of a transaction is not supported: send BEGIN before it";
 
 /// Why a request ends before its last statement.
 pub(super) enum Stop {
@@ -170,25 +168,79 @@ impl<'r> Stream<'r> {
         kind: Kind,
         statement: Statement,
     ) -> Result<Result<Bytes, Refusal>, Stop> {
+        let was_autocommit = self.is_autocommit();
+        let is_outermost = was_autocommit || !self.kept.savepoints.is_empty();
+        let step = (kind == Kind::Savepoint && is_outermost).then(|| Step::read(&statement.sql));
+        let done = match step.flatten() {
+            Some(step) => Box::pin(self.savepoint(step, statement)).await?,
+            None => self.dispatch(kind, statement).await?,
+        };
+        if !was_autocommit && self.is_autocommit() {
+            self.kept.end_transaction();
+        }
+        Ok(done)
+    }
+
+    /// Takes a step outside of a transaction, or in one that a savepoint began.
+    async fn savepoint(
+        &mut self,
+        step: Step,
+        statement: Statement,
+    ) -> Result<Result<Bytes, Refusal>, Stop> {
+        if self.kept.savepoints.commits(&step) {
+            return self.dispatch(Kind::Commit, statement).await;
+        }
+        if let Err(refused) = self.kept.savepoints.check_room(&step) {
+            return Ok(Err(refused));
+        }
+        let begins = self.is_autocommit() && !self.is_interrupted();
+        if begins {
+            if let Step::Release(name) | Step::RollBackTo(name) = &step {
+                let text = format!("SQLite error: no such savepoint: {name}");
+                return Ok(Err(refusal("SQLITE_UNKNOWN", text)));
+            }
+            if let Err(refused) = self.begin(Mode::Deferred).await? {
+                return Ok(Err(refused));
+            }
+        }
+        let done = self.dispatch(Kind::Savepoint, statement).await?;
+        if done.is_ok() {
+            self.kept.savepoints.note(step);
+        } else if begins {
+            // What had ended is ended.
+            let _ = self.roll_back().await?;
+            self.kept.undone = false;
+        }
+        Ok(done)
+    }
+
+    async fn dispatch(
+        &mut self,
+        kind: Kind,
+        statement: Statement,
+    ) -> Result<Result<Bytes, Refusal>, Stop> {
         let known = |result: &'static str| Bytes::from_static(result.as_bytes());
         if let Some(refused) = self.interrupted(kind) {
             return Ok(refused.map(known));
         }
         let is_open = self.kept.open.is_some();
+        let rolled_back = std::mem::take(&mut self.kept.rolled_back);
         Ok(match kind {
-            Kind::Savepoint if !is_open => {
-                Err(refusal("TRANSACTION_UNSUPPORTED", SAVEPOINT_OUTSIDE))
-            }
-            Kind::Plain | Kind::Savepoint => {
+            Kind::Plain | Kind::Savepoint | Kind::Vacuum => {
                 let ran = self.run(vec![statement], RowShape::Typed).await?;
                 ran.map(|mut results| results.remove(0))
                     .map_err(|failed| failed.refusal)
             }
             Kind::Begin(_) if is_open => Err(begun_before()),
+            Kind::Begin(mode) if !self.kept.may_begin(mode) => {
+                let text = "SQLite error: attempt to write a readonly database";
+                Err(refusal("SQLITE_READONLY", text))
+            }
             Kind::Begin(mode) => self.begin(mode).await?,
             Kind::Commit if is_open => self.commit().await?,
             Kind::Commit => Err(no_transaction("commit")),
             Kind::Rollback if is_open => self.roll_back().await?,
+            Kind::Rollback if rolled_back => Ok(known(NOTHING)),
             Kind::Rollback => Err(no_transaction("rollback")),
             Kind::ForeignKeys(enforced) => {
                 // Within a transaction SQLite ignores it.
@@ -255,7 +307,9 @@ impl<'r> Stream<'r> {
                 Kind::Commit if !open => return Ok(Err(no_transaction("commit"))),
                 Kind::Commit => open = false,
                 Kind::Rollback if !open => return Ok(Err(no_transaction("rollback"))),
-                Kind::Rollback | Kind::Savepoint => return self.one_by_one(&sql).await,
+                Kind::Rollback | Kind::Savepoint | Kind::Vacuum => {
+                    return self.one_by_one(&sql).await;
+                }
                 Kind::ForeignKeys(enforced) if !open => keyless = !enforced,
                 // In a file of SQL they do nothing.
                 Kind::ForeignKeys(_) | Kind::JournalMode => {}
@@ -305,7 +359,7 @@ impl<'r> Stream<'r> {
         if known == Kind::JournalMode {
             return Ok(Ok(Bytes::from_static(JOURNAL_MODE_DESCRIBED.as_bytes())));
         }
-        if known != Kind::Plain {
+        if !matches!(known, Kind::Plain | Kind::Vacuum) {
             return Ok(Ok(Bytes::from_static(COMMAND.as_bytes())));
         }
         let statement = Statement {
@@ -330,33 +384,24 @@ impl<'r> Stream<'r> {
 
     async fn hand_over(
         &mut self,
-        mut statements: Vec<Statement>,
+        statements: Vec<Statement>,
         shape: RowShape,
         rules: Rules,
     ) -> Result<Ran, Stop> {
         if self.bytes > ANSWER_BYTES_MAX {
             let text = format!("the answer exceeds the limit of {ANSWER_BYTES_MAX} bytes");
             let failure = Failure::new(FailureKind::TooLarge, text);
-            return Ok(Err(failed(&failure, 0)));
+            return Ok(Err(self.failed(&failure)));
         }
         if self.kept.open.is_some() {
             return self.within(statements, shape).await;
-        }
-        // The node's own way to run without them.
-        let before = usize::from(self.kept.keyless && shape == RowShape::Typed);
-        if before > 0 {
-            let off = Statement {
-                sql: "PRAGMA foreign_keys=off".to_owned(),
-                params: Vec::new(),
-            };
-            statements.insert(0, off);
         }
         let count = statements.len();
         let gateway = self.gateway;
         let query = gateway.statistics.identify(&statements);
         let deadline = self.ask.remaining().map_err(Stop::Failed);
         let deadline = match deadline {
-            Err(Stop::Failed(failure)) if self.wrote => return Ok(Err(failed(&failure, 0))),
+            Err(Stop::Failed(failure)) if self.wrote => return Ok(Err(self.failed(&failure))),
             deadline => deadline?,
         };
         let execute = Execute {
@@ -372,6 +417,7 @@ impl<'r> Stream<'r> {
             rules,
             rights: Rights::NONE,
             run_max: None,
+            connection: Some(self.kept.connection()),
         };
         match settled(deadline, gateway.node.execute(execute)).await {
             Ok(Executed::Answer(answer)) => {
@@ -380,30 +426,33 @@ impl<'r> Stream<'r> {
                 let statistics = &gateway.statistics;
                 statistics.count(self.database, &query, tally, bytes, now_ms);
                 self.note(&answer);
-                if rules == Rules::Script {
-                    return Ok(Ok(Vec::new()));
+                let is_script = rules == Rules::Script;
+                if answer.repeated && !is_script && !has_shape(&answer.results, shape) {
+                    return Ok(Err(self.failed(&other_request())));
                 }
-                if answer.repeated && !has_shape(&answer.results, shape) {
-                    return Ok(Err(failed(&other_request(), 0)));
+                if answer.repeated {
+                    count_again(&mut self.kept.counters, &answer.results);
+                }
+                if is_script {
+                    return Ok(Ok(Vec::new()));
                 }
                 let mut results = elements(&answer.results, count);
                 if results.is_empty() {
                     // An earlier try took effect, and its answer was too long to keep.
                     results = vec![Bytes::from_static(NOTHING.as_bytes()); count];
                 }
-                results.drain(..before);
                 Ok(Ok(results))
             }
             Ok(Executed::Forward(why)) if !self.wrote => Err(Stop::Elsewhere(why)),
             Ok(Executed::Forward(_)) => {
                 let text = "this node leads no more: the statement did not run";
                 let failure = Failure::new(FailureKind::Unavailable, text);
-                Ok(Err(failed(&failure, 0)))
+                Ok(Err(self.failed(&failure)))
             }
             Err(failure) if self.wrote || is_of_a_statement(failure.kind) => {
                 // Perhaps it did: the whole must not be done again.
                 self.wrote |= failure.kind == FailureKind::Unknown;
-                Ok(Err(failed(&failure, before)))
+                Ok(Err(self.failed(&failure)))
             }
             Err(failure) => Err(Stop::Failed(failure)),
         }
@@ -439,6 +488,21 @@ impl<'r> Stream<'r> {
         self.ask.read = ReadContract::Bookmark(newest);
         self.bytes += answer.results.len();
         self.delivered = Some(answer.delivered);
+        if let Some(state) = &answer.connection {
+            self.kept.keep(state);
+        }
+    }
+
+    /// Statements have failed. They may have changed the state of the connection all the same.
+    pub(super) fn failed(&mut self, failure: &Failure) -> Failed {
+        if let Some(state) = &failure.connection {
+            self.kept.keep(state);
+        }
+        Failed {
+            refusal: of_statement(failure),
+            statement: failure.text,
+            is_unknown: failure.kind == FailureKind::Unknown,
+        }
     }
 }
 
@@ -476,15 +540,6 @@ fn is_of_a_statement(kind: FailureKind) -> bool {
         kind,
         FailureKind::Sql | FailureKind::TooLarge | FailureKind::Deadline
     )
-}
-
-/// `before`: statements that were not the client's.
-pub(super) fn failed(failure: &Failure, before: usize) -> Failed {
-    Failed {
-        refusal: of_statement(failure),
-        statement: failure.text.and_then(|text| text.checked_sub(before)),
-        is_unknown: failure.kind == FailureKind::Unknown,
-    }
 }
 
 /// SQLite's own words.

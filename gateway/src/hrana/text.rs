@@ -1,6 +1,7 @@
 //! What has to be known of SQL before SQLite sees it: where statements end, which of them are about transactions or
 //! settings, and which parameters they have.
 
+use tidemark_protocol::connection::is_on;
 use tidemark_protocol::sql::{Token, TokenKind, tokens};
 use tidemark_protocol::standing::Mode;
 
@@ -26,6 +27,8 @@ pub(super) enum Kind {
     ForeignKeys(bool),
     /// `PRAGMA journal_mode`, with a value or without.
     JournalMode,
+    /// VACUUM, which cannot be part of a transaction.
+    Vacuum,
 }
 
 impl Kind {
@@ -38,7 +41,8 @@ impl Kind {
             | Self::Rollback
             | Self::Savepoint
             | Self::ForeignKeys(_)
-            | Self::JournalMode => None,
+            | Self::JournalMode
+            | Self::Vacuum => None,
         }
     }
 }
@@ -140,6 +144,8 @@ fn kind(head: &[&str]) -> Kind {
         Kind::Savepoint
     } else if is(first, "PRAGMA") {
         pragma(rest)
+    } else if is(first, "VACUUM") {
+        Kind::Vacuum
     } else {
         Kind::Plain
     }
@@ -173,16 +179,8 @@ fn pragma(rest: &[&str]) -> Kind {
         [_, ".", rest @ ..] | rest => rest,
     };
     match rest {
-        [name, "=" | "(", value, ..] if is(name, "foreign_keys") => {
-            let value = value.trim_matches(['\'', '"']);
-            let among = |words: [&str; 4]| words.iter().any(|word| is(value, word));
-            if among(["0", "off", "no", "false"]) {
-                Kind::ForeignKeys(false)
-            } else if among(["1", "on", "yes", "true"]) {
-                Kind::ForeignKeys(true)
-            } else {
-                Kind::Plain
-            }
+        [name, "=", value] | [name, "(", value, ")"] if is(name, "foreign_keys") => {
+            Kind::ForeignKeys(is_on(value.trim_matches(['\'', '"'])))
         }
         [name, ..] if is(name, "journal_mode") => Kind::JournalMode,
         _ => Kind::Plain,
@@ -199,7 +197,8 @@ fn parameter<'t>(parameters: &mut Vec<Option<&'t str>>, text: &'t str) {
                 parameters.resize(number, None);
             }
             if let Some(named) = number.checked_sub(1) {
-                parameters[named] = Some(text);
+                // A parameter that has a name keeps it.
+                parameters[named].get_or_insert(text);
             }
         }
         Some(Err(_)) => parameters.push(None),
@@ -297,6 +296,7 @@ mod tests {
             names("SELECT $a::b(c), a:b"),
             [Some("$a::b(c)"), Some(":b")]
         );
+        assert_eq!(names("SELECT :b, :a, ?1"), [Some(":b"), Some(":a")]);
         assert_eq!(names("SELECT ?99999"), []);
         assert_eq!(names("SELECT a$b, 1"), []);
     }

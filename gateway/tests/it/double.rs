@@ -201,6 +201,7 @@ pub(crate) fn bookmark() -> Bookmark {
 /// These results, of one statement.
 pub(crate) fn answer(results: Bytes) -> Answer {
     Answer {
+        connection: None,
         results,
         bookmark: bookmark(),
         repeated: false,
@@ -295,6 +296,7 @@ impl Node for Double {
             rules: Rules::Script,
             rights: import.rights,
             run_max: None,
+            connection: None,
         };
         match self.execute(execute).await? {
             Executed::Answer(answer) => Ok(answer),

@@ -77,7 +77,7 @@ async fn a_program_is_one_request_to_the_node_and_other_steps_are_one_each() {
     let server = Server::start(Double::leading()).await;
     server
         .node
-        .script([Turn::Answer(results(2)), Turn::Answer(results(3))]);
+        .script([Turn::Answer(results(1)), Turn::Answer(results(2))]);
     let step = |sql: &str| json!({ "stmt": { "sql": sql } });
     let steps = [
         "PRAGMA foreign_keys=off",
@@ -99,12 +99,15 @@ async fn a_program_is_one_request_to_the_node_and_other_steps_are_one_each() {
             .map(|statement| statement.sql.as_str());
         texts.collect::<Vec<_>>()
     });
-    let off = "PRAGMA foreign_keys=off";
     let want = [
-        vec![off, "INSERT INTO t VALUES (1)"],
-        vec![off, "DELETE FROM t", "DELETE FROM u"],
+        vec!["INSERT INTO t VALUES (1)"],
+        vec!["DELETE FROM t", "DELETE FROM u"],
     ];
     assert_eq!(texts.collect::<Vec<_>>(), want);
+    for ran in executed {
+        let settings = ran.connection.expect("a stream has one").settings;
+        assert_eq!(settings.get("foreign_keys"), Some(&0));
+    }
 }
 
 /// What may have been committed is no rollback, and nothing is done again because of it.

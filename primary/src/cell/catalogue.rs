@@ -64,6 +64,7 @@ impl Primary {
             rules: Rules::Request,
             rights: Rights::ALL,
             run_max: None,
+            connection: None,
         };
         let expires = tokio::time::Instant::now() + CATALOGUE_DEADLINE;
         line.write(request, Seq::ZERO, term, expires).await

@@ -42,6 +42,7 @@ impl Primary {
             bookmark: Bookmark::issue(catalogue.bookmark_key(), database, written.position),
             repeated: written.repeated,
             tally: written.rendered.tally,
+            connection: written.rendered.connection,
             delivered: Delivered::default(),
         })
     }

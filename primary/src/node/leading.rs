@@ -88,6 +88,7 @@ impl Primary {
             bookmark,
             repeated: written.repeated,
             tally: written.rendered.tally,
+            connection: written.rendered.connection,
             delivered,
         }))
     }

@@ -5,7 +5,6 @@ use std::sync::Arc;
 use tidemark_engine::{Control, genesis_position};
 use tidemark_protocol::contract::Past;
 use tidemark_protocol::node::Answer;
-use tidemark_protocol::render::Renderer;
 use tidemark_protocol::{Bookmark, Delivered, Execute, Failure, FailureKind};
 use tokio::time::{Instant, timeout_at};
 
@@ -39,7 +38,7 @@ impl Primary {
         let copy = self.past_copy(&catalogue, kept_as, position).await?;
         let (answer, served_by) = (self.context.answer, self.context.served_by.clone());
         let read = self.on_sql_thread(move || {
-            let mut sink = Renderer::new(request.shape, request.form, answer, &served_by);
+            let mut sink = request.renderer(answer, &served_by);
             let control = Control::until(expires.into_std()).within(request.run_max);
             let source = Arc::clone(copy.database());
             let read = source.read(&request.statements, &control, &mut sink);
@@ -60,6 +59,7 @@ impl Primary {
             bookmark: Bookmark::issue(catalogue.bookmark_key(), database, position),
             repeated: false,
             tally: rendered.tally,
+            connection: rendered.connection,
             delivered: Delivered::default(),
         })
     }

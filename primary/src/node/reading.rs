@@ -9,7 +9,7 @@ use std::time::{Duration, Instant};
 
 use tidemark_engine::{Control, Database, ReadError, Turn, VerifyError};
 use tidemark_protocol::node::Verification;
-use tidemark_protocol::render::{AnswerBounds, Rendered, Renderer, ServedBy};
+use tidemark_protocol::render::{Rendered, ServedBy};
 use tidemark_protocol::{Execute, Failure, FailureKind, Position};
 use tokio::sync::oneshot;
 
@@ -47,7 +47,7 @@ impl Primary {
             deadline: deadline.min(now + INLINE_PATIENCE),
             steps_max: Some(self.config.inline_steps_max),
         };
-        let mut sink = renderer(request, self.context.answer, served_by);
+        let mut sink = request.renderer(self.context.answer, served_by);
         let database = line.database();
         let read = database.read(&request.statements, &inline, &mut sink);
         match read.map(|position| Read::Done(sink.finish(), position)) {
@@ -72,7 +72,7 @@ impl Primary {
         let asked = request.clone();
         let (answer, served_by) = (self.context.answer, served_by.clone());
         let read = move |turn: &Turn| {
-            let mut sink = renderer(&asked, answer, &served_by);
+            let mut sink = asked.renderer(answer, &served_by);
             let position = source.read_in(turn, asked.run_max, &lent, &mut sink)?;
             Ok(Read::Done(sink.finish(), position))
         };
@@ -97,10 +97,6 @@ impl Primary {
         }));
         answer.await.map_err(|_| shut_down())
     }
-}
-
-fn renderer(request: &Execute, answer: AnswerBounds, served_by: &ServedBy) -> Renderer {
-    Renderer::new(request.shape, request.form, answer, served_by)
 }
 
 /// Recomputes the checksum of all pages.
@@ -130,10 +126,7 @@ pub(super) fn read_outcome(
 /// What a failed read means to whoever asked.
 pub(super) fn read_failure(error: ReadError, limit: Duration) -> Failure {
     match error {
-        ReadError::Sql(error) => Failure {
-            text: error.text,
-            ..Failure::new(FailureKind::Sql, error.message)
-        },
+        ReadError::Sql(error) => error.into(),
         ReadError::Answer(limit) => limit.into(),
         ReadError::Deadline => deadline(limit),
         error @ ReadError::Busy { .. } => {

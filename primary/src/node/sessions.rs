@@ -114,6 +114,7 @@ impl Primary {
                     bookmark: Bookmark::issue(key, request.database, position),
                     repeated: false,
                     tally: rendered.tally,
+                    connection: rendered.connection,
                     delivered: Delivered {
                         waited,
                         ..Delivered::default()

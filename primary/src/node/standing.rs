@@ -8,7 +8,7 @@
 //! ([`reading`]).
 
 use tidemark_protocol::node::Answer;
-use tidemark_protocol::render::{Rendered, Tally};
+use tidemark_protocol::render::Rendered;
 use tidemark_protocol::standing::{Act, Mode, Turn, Turned};
 use tidemark_protocol::{
     Bookmark, Catalogue, DatabaseId, Delivered, Executed, Failure, Position, RequestId,
@@ -60,13 +60,12 @@ impl Primary {
             )))
         };
         let came = match act {
-            Act::Begin { keyless, mode } => {
+            Act::Begin { mode } => {
                 let Some(after) = self.seen(&catalogue, &line, read, term, until).await? else {
                     return self.turn_elsewhere();
                 };
                 if mode != Mode::Write {
                     let begun = Begun {
-                        keyless,
                         mode,
                         after,
                         reader: None,
@@ -74,11 +73,7 @@ impl Primary {
                     let position = self.begin_reading(&line, transaction, begun)?;
                     return answered(nothing(), position);
                 }
-                let start = Start {
-                    keyless,
-                    ..Start::default()
-                };
-                let begun = line.begin(transaction, start, (after, term), until);
+                let begun = line.begin(transaction, Start::default(), (after, term), until);
                 let position = begun.await?;
                 let leads = self.leads_in_time(term, until).await;
                 if !matches!(leads, Ok(true)) {
@@ -87,20 +82,16 @@ impl Primary {
                 }
                 return answered(nothing(), position);
             }
-            Act::Run {
-                statements,
-                shape,
-                form,
-            } => {
-                let (run, form) = ((rights, statements), (shape, form));
+            Act::Run(run) => {
+                let run = (rights, run);
                 match line.reading().take(transaction, number) {
                     Taken::OutOfTurn => Outcome::OutOfTurn,
                     Taken::NotHere => {
-                        let ran = line.go_on((transaction, number), run, form, until);
+                        let ran = line.go_on((transaction, number), run, until);
                         ran.await?
                     }
                     Taken::Here(work) => {
-                        let ran = self.read_on(&line, work, (run, form), term, until);
+                        let ran = self.read_on(&line, work, run, term, until);
                         match Box::pin(ran).await? {
                             Some(outcome) => outcome,
                             None => return self.turn_elsewhere(),
@@ -153,7 +144,7 @@ impl Primary {
 fn nothing() -> Rendered {
     Rendered {
         results: b"[]".as_slice().into(),
-        tally: Tally::default(),
+        ..Rendered::default()
     }
 }
 
@@ -163,6 +154,7 @@ fn answer(catalogue: &Catalogue, line: &Line, rendered: Rendered, position: Posi
         bookmark: Bookmark::issue(catalogue.bookmark_key(), line.id(), position),
         repeated: false,
         tally: rendered.tally,
+        connection: rendered.connection,
         delivered: Delivered::default(),
     }
 }

@@ -71,7 +71,6 @@ struct Entry {
 /// What a transaction was begun with, and its reader, if it has read.
 #[derive(Debug)]
 pub(crate) struct Begun {
-    pub(crate) keyless: bool,
     pub(crate) mode: Mode,
     /// The highest sequence number seen in a valid bookmark.
     pub(crate) after: Seq,

@@ -195,6 +195,7 @@ pub(crate) fn request(database: DatabaseId, sql: &str) -> Execute {
         rules: Rules::Request,
         rights: Rights::ALL,
         run_max: None,
+        connection: None,
     }
 }
 

@@ -14,7 +14,7 @@ use std::time::{Duration, Instant};
 use bytes::Bytes;
 use tidemark_engine::{ApplyError, Control, Database, EngineError, ExecuteError, Owner, Stamp};
 use tidemark_net::eager;
-use tidemark_protocol::render::{Rendered, Renderer, ResultSink, ScriptRenderer, Tally};
+use tidemark_protocol::render::{Rendered, ResultSink, ScriptRenderer};
 use tidemark_protocol::{
     DatabaseId, Execute, Failure, FailureKind, PAGE_SIZE, PageNo, Position, RequestId, Rules, Seq,
     Term, Transaction,
@@ -257,7 +257,7 @@ impl Writer {
             let written = Written {
                 rendered: Rendered {
                     results: outcome.answer.clone().unwrap_or(NOT_KEPT),
-                    tally: Tally::default(),
+                    ..Rendered::default()
                 },
                 position: outcome.position,
                 wrote: true,
@@ -329,15 +329,14 @@ impl Writer {
         let PipelineContext {
             answer, served_by, ..
         } = &*self.context;
-        let (shape, form) = (request.shape, request.form);
         let ran = match request.rules {
             Rules::Request => {
-                let mut sink = Renderer::new(shape, form, *answer, served_by);
+                let mut sink = request.renderer(*answer, served_by);
                 let ran = run_under(&mut self.owner, request, &stamp, &control, &mut sink);
                 ran.map(|transaction| (sink.finish(), transaction))
             }
             Rules::Script => {
-                let mut sink = ScriptRenderer::new(served_by);
+                let mut sink = ScriptRenderer::new(served_by).on(request.connection.clone());
                 let ran = run_under(&mut self.owner, request, &stamp, &control, &mut sink);
                 ran.map(|transaction| (sink.finish(), transaction))
             }
@@ -697,10 +696,7 @@ fn run_under<S: ResultSink>(
 
 fn execute_failure(error: ExecuteError, limit: Duration) -> Failure {
     match error {
-        ExecuteError::Sql(error) => Failure {
-            text: error.text,
-            ..Failure::new(FailureKind::Sql, error.message)
-        },
+        ExecuteError::Sql(error) => error.into(),
         ExecuteError::Answer(limit) => limit.into(),
         ExecuteError::Forbidden { right } => Failure::lacks(right),
         ExecuteError::Deadline => deadline(limit),

@@ -132,6 +132,7 @@ pub(crate) fn request(database: DatabaseId, sql: &str, params: &[Value]) -> Exec
         rules: Rules::Request,
         rights: Rights::ALL,
         run_max: None,
+        connection: None,
     }
 }
 

@@ -6,7 +6,7 @@ use std::time::{Duration, Instant};
 use tidemark_primary::Primary;
 use tidemark_protocol::node::Answer;
 use tidemark_protocol::render::{RowShape, ValueForm};
-use tidemark_protocol::standing::{Act, Mode, Over, Turn, Turned};
+use tidemark_protocol::standing::{Act, Mode, Over, Run, Turn, Turned};
 use tidemark_protocol::{
     DatabaseId, Failure, FailureKind, Node, ReadContract, RequestId, Rights, Statement,
 };
@@ -73,20 +73,20 @@ impl<'p> Open<'p> {
 
 pub(crate) fn begin(mode: Mode) -> Act {
     Act::Begin {
-        keyless: false,
         mode,
     }
 }
 
 fn statement(sql: &str) -> Act {
-    Act::Run {
+    Act::Run(Run {
         statements: vec![Statement {
             sql: sql.to_owned(),
             params: vec![],
         }],
         shape: RowShape::Arrays.into(),
         form: ValueForm::Exact,
-    }
+        connection: tidemark_protocol::ConnectionState::default(),
+    })
 }
 
 pub(crate) async fn begun(directory: &std::path::Path) -> (Arc<Primary>, DatabaseId) {

@@ -4,6 +4,7 @@ use bytes::Bytes;
 
 use super::meta::Meta;
 use super::{AnswerLimit, Rendered, ResultSink, ServedBy, StatementStatistics, Tally, json};
+use crate::connection::ConnectionState;
 use crate::value::ValueRef;
 
 /// Writes `[{"results":[],"success":true,"meta":{…},"num_queries":…}]`, where `meta` is the sum over all
@@ -15,6 +16,7 @@ pub struct ScriptRenderer {
     tally: Tally,
     /// A complete array between statements.
     out: Vec<u8>,
+    connection: Option<ConnectionState>,
 }
 
 impl ScriptRenderer {
@@ -25,7 +27,15 @@ impl ScriptRenderer {
             sum: None,
             tally: Tally::default(),
             out: b"[]".to_vec(),
+            connection: None,
         }
+    }
+
+    /// The same for a client that may have a connection.
+    #[must_use]
+    pub fn on(mut self, connection: Option<ConnectionState>) -> Self {
+        self.connection = connection;
+        self
     }
 
     /// The finished `result` array.
@@ -33,11 +43,16 @@ impl ScriptRenderer {
         Rendered {
             results: Bytes::from(self.out),
             tally: self.tally,
+            connection: self.connection,
         }
     }
 }
 
 impl ResultSink for ScriptRenderer {
+    fn connection(&mut self) -> Option<&mut ConnectionState> {
+        self.connection.as_mut()
+    }
+
     fn begin_statement(&mut self) {}
 
     fn columns(&mut self, _: &[&str]) -> Result<(), AnswerLimit> {

@@ -222,6 +222,7 @@ pub fn request(sql: &str, read: ReadContract) -> Execute {
         rules: Rules::Request,
         rights: Rights::ALL,
         run_max: None,
+        connection: None,
     }
 }
 

@@ -8,7 +8,7 @@ use tidemark_tests::{Api, Cluster, Line, Place, wait};
 use crate::PROGRAM;
 
 /// D1's words to whoever would begin or end a transaction.
-const TRANSACTION: &str = "To execute a transaction";
+const TRANSACTION: &str = "each request is one transaction";
 
 /// One bad request and what must come back.
 struct Case {
@@ -148,11 +148,10 @@ fn cases(foreign_bookmark: &str, bookmark: &str) -> Vec<Case> {
         sql("ATTACH '/etc/passwd' AS p", "not authorized"),
         sql("ATTACH ':memory:' AS m", "not authorized"),
         sql("DETACH main", "not authorized"),
-        sql("PRAGMA journal_mode = DELETE", "not authorized"),
         sql("PRAGMA writable_schema = 1", "not authorized"),
-        sql("PRAGMA wal_checkpoint", "not authorized"),
-        sql("PRAGMA page_size = 512", "not authorized"),
-        sql("VACUUM", "VACUUM"),
+        sql("PRAGMA schema_version = 1", "not authorized"),
+        sql("PRAGMA temp_store_directory = '.'", "not authorized"),
+        sql("VACUUM INTO 'copy'", "VACUUM INTO"),
         sql("CREATE TEMP TABLE x (a)", "not authorized"),
         sql("SELECT load_extension('x')", "load_extension"),
         sql("DELETE FROM sqlite_schema", "may not be modified"),

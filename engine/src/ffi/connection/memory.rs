@@ -13,6 +13,10 @@ use crate::ffi::Code;
 /// bytes past its buffer, if some of them are negative (CVE-2026-119373; mended in SQLite 3.54.0).
 const SPARE: c_int = 16;
 
+/// Bytes at the end of each allocation that are cleared. libSQL does not fill the padding at the end of vectors of 8 bits and
+/// of 1 bit, so a client would read there what another database left behind.
+const CLEARED: usize = 32;
+
 /// What SQLite allocates with by itself.
 struct Own {
     malloc: unsafe extern "C" fn(c_int) -> *mut c_void,
@@ -76,7 +80,14 @@ unsafe extern "C" fn x_malloc(bytes: c_int) -> *mut c_void {
         return ptr::null_mut();
     }
     // SAFETY: SQLite's own function, called as SQLite calls this one.
-    unsafe { (own.malloc)(whole) }
+    let memory = unsafe { (own.malloc)(whole) };
+    if !memory.is_null() {
+        let end = usize::try_from(bytes).unwrap_or(0);
+        let start = end.saturating_sub(CLEARED);
+        // SAFETY: the allocation has more than `end` bytes.
+        unsafe { memory.cast::<u8>().add(start).write_bytes(0, end - start) };
+    }
+    memory
 }
 
 unsafe extern "C" fn x_realloc(memory: *mut c_void, bytes: c_int) -> *mut c_void {

@@ -45,6 +45,7 @@ pub(super) fn make(connection: &Connection, tables: &[VirtualTable]) -> Result<(
         for table in tables {
             work(table).map_err(|failure| match failure {
                 Failure::Told(message) => RunError::Sql(SqlError {
+                    connection: None,
                     message: format!("virtual table {}: {message}: SQLITE_ERROR", table.name),
                     code: "SQLITE_ERROR",
                     statement: table.statement,

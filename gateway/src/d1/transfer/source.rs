@@ -93,6 +93,7 @@ async fn columns(
         rules: Rules::Request,
         rights: Rights::NONE,
         run_max: None,
+        connection: None,
     });
     let Executed::Answer(answer) = settled(DEADLINE_DEFAULT, read).await? else {
         let text = "this node does not lead its cell any more; nothing was imported";

@@ -4,20 +4,15 @@ use std::sync::{Arc, Mutex};
 use std::time::Instant;
 
 use tidemark_engine::{Control, ReadError, Turn};
-use tidemark_protocol::render::{AnswerShape, Rendered, Renderer, ValueForm};
-use tidemark_protocol::standing::Mode;
-use tidemark_protocol::{
-    Failure, FailureKind, Position, RequestId, Right, Rights, Statement, Term,
-};
+use tidemark_protocol::render::Rendered;
+use tidemark_protocol::standing::{Mode, Run};
+use tidemark_protocol::{Failure, FailureKind, Position, RequestId, Right, Rights, Term};
 use tokio::time::timeout_at;
 
 use crate::cell::Primary;
 use crate::failures::{deadline, not_leading, shut_down};
 use crate::node::reading::{INLINE_PATIENCE, read_failure};
 use crate::pipeline::{AtWork, Begun, Line, Outcome, Placed, Start, Until, check_unchanged, lock};
-
-/// Statements with the rights of whoever sent them, and the form of their answer.
-type Run = ((Rights, Vec<Statement>), (AnswerShape, ValueForm));
 
 impl Primary {
     /// Begins a transaction that takes its state with its first statement. Gives the newest state now.
@@ -43,15 +38,14 @@ impl Primary {
         &self,
         line: &Arc<Line>,
         mut work: AtWork<'_>,
-        run: Run,
+        (rights, run): (Rights, Run),
         term: Term,
         until: Until,
     ) -> Result<Option<Outcome>, Failure> {
         let Begun { mode, reader, .. } = work.begun();
         let (mode, known) = (*mode, reader.clone());
-        let ((rights, statements), (shape, form)) = run;
         // That verdict may be of before the schema changed, and this mode has no writer to correct it.
-        if mode == Mode::Read || !line.known_to_write(&statements) {
+        if mode == Mode::Read || !line.known_to_write(&run.statements) {
             let is_new = known.is_none();
             let reader = match known {
                 Some(reader) => reader,
@@ -65,7 +59,7 @@ impl Primary {
                     }
                 }
             };
-            let read = self.read_pinned(line, &reader, &statements, (shape, form), until);
+            let read = self.read_pinned(line, &reader, &run, until);
             let read = read.await?;
             if let Err(error @ ReadError::Deadline) = read {
                 // The thread may be at it still, and has the reader.
@@ -102,9 +96,9 @@ impl Primary {
         if !rights.has(Right::Write) {
             return Ok(Some(refused(work, Failure::lacks(Right::Write))));
         }
-        line.note_write(&statements);
-        let run = ((rights, statements), (shape, form));
-        self.go_on_writing(line, work, run, term, until).await
+        line.note_write(&run.statements);
+        self.go_on_writing(line, work, (rights, run), term, until)
+            .await
     }
 
     /// Takes a transaction to the writer, and runs there what writes.
@@ -112,7 +106,7 @@ impl Primary {
         &self,
         line: &Arc<Line>,
         mut work: AtWork<'_>,
-        (run, form): Run,
+        run: (Rights, Run),
         term: Term,
         until: Until,
     ) -> Result<Option<Outcome>, Failure> {
@@ -121,22 +115,16 @@ impl Primary {
         if let Err(failure) = check_unchanged(read, line.database().position()) {
             return Ok(Some(refused(work, failure)));
         }
-        let Begun {
-            keyless,
-            after,
-            reader,
-            ..
-        } = work.begun();
-        let settings = reader.as_deref().map(|reader| {
+        let Begun { after, reader, .. } = work.begun();
+        let savepoints = reader.as_deref().map(|reader| {
             let placed = lock(reader);
-            placed.pinned.settings().to_vec()
+            placed.pinned.savepoints().to_vec()
         });
         let (start, after) = (
             Start {
-                keyless: *keyless,
                 number,
                 read,
-                settings: settings.unwrap_or_default(),
+                savepoints: savepoints.unwrap_or_default(),
             },
             *after,
         );
@@ -160,7 +148,7 @@ impl Primary {
                 return Ok(leads.err().map(ended_late));
             }
         }
-        let ran = line.go_on((name, number), run, form, until).await;
+        let ran = line.go_on((name, number), run, until).await;
         ran.map(Some)
     }
 
@@ -169,8 +157,7 @@ impl Primary {
         &self,
         line: &Line,
         reader: &Arc<Mutex<Placed>>,
-        statements: &[Statement],
-        (shape, form): (AnswerShape, ValueForm),
+        run: &Run,
         until: Until,
     ) -> Result<Result<(Rendered, Position), ReadError>, Failure> {
         let limit = until.expires.into_std();
@@ -179,16 +166,20 @@ impl Primary {
             steps_max: Some(self.config.inline_steps_max),
         };
         let (bounds, served_by) = (self.context.answer, self.context.served_by.clone());
-        let mut sink = Renderer::new(shape, form, bounds, &served_by);
-        let read = lock(reader).pinned.read(statements, &inline, &mut sink);
+        let mut sink = run.renderer(bounds, &served_by);
+        let read = lock(reader)
+            .pinned
+            .read(&run.statements, &inline, &mut sink);
         match read {
             Err(ReadError::Budget { .. } | ReadError::Busy { .. } | ReadError::Deadline) => {}
             read => return Ok(read.map(|position| (sink.finish(), position))),
         }
-        let (reader, statements) = (Arc::clone(reader), statements.to_vec());
+        let (reader, run) = (Arc::clone(reader), run.clone());
         let read = move |turn: &Turn| {
-            let mut sink = Renderer::new(shape, form, bounds, &served_by);
-            let position = lock(&reader).pinned.read_in(turn, &statements, &mut sink)?;
+            let mut sink = run.renderer(bounds, &served_by);
+            let position = lock(&reader)
+                .pinned
+                .read_in(turn, &run.statements, &mut sink)?;
             Ok((sink.finish(), position))
         };
         let threads = &*self.environment.threads;

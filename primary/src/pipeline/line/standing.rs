@@ -3,9 +3,8 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use tidemark_protocol::render::{AnswerShape, ValueForm};
-use tidemark_protocol::standing::Over;
-use tidemark_protocol::{Failure, FailureKind, Position, RequestId, Rights, Seq, Statement, Term};
+use tidemark_protocol::standing::{Over, Run};
+use tidemark_protocol::{Failure, FailureKind, Position, RequestId, Rights, Seq, Term};
 use tokio::sync::oneshot;
 use tokio::time::{Instant, timeout_at};
 
@@ -48,7 +47,7 @@ impl Line {
             Failure::new(FailureKind::Deadline, text)
         };
         // Then no SQL of a client runs, which could take long.
-        let is_quick = self.is_unused() && start.settings.is_empty();
+        let is_quick = self.is_unused() && start.savepoints.is_empty();
         // Held as long as the transaction is open, and then until the outcome is known.
         let permits = Arc::clone(&self.permits);
         let permit = timeout_at(expires, permits.acquire_owned()).await;
@@ -89,14 +88,13 @@ impl Line {
     pub(crate) async fn go_on(
         &self,
         (name, number): (RequestId, u32),
-        (rights, statements): (Rights, Vec<Statement>),
-        rows: (AnswerShape, ValueForm),
+        (rights, run): (Rights, Run),
         until: Until,
     ) -> Result<Outcome, Failure> {
         let Until { expires, limit } = until;
         let ran = self.ask(move |writer| {
             let until = (expires.into_std(), limit);
-            writer.go_on((name, number), (rights, &statements), rows, until)
+            writer.go_on((name, number), (rights, &run), until)
         });
         // SQL stops at the deadline by itself and says so a moment later.
         match timeout_at(expires + GRACE, ran).await {

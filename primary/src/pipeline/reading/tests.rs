@@ -90,7 +90,6 @@ impl World {
         let read = lock(&reader).pinned.read(&count, &soon(), &mut sink());
         read.unwrap();
         let begun = Begun {
-            keyless: false,
             mode: Mode::Deferred,
             after: Seq::ZERO,
             reader: Some(reader),

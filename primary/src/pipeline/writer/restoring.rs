@@ -44,7 +44,11 @@ impl Writer {
         match made {
             Ok((results, transaction)) => {
                 let tally = Tally::default();
-                let rendered = Rendered { results, tally };
+                let rendered = Rendered {
+                    results,
+                    tally,
+                    connection: None,
+                };
                 self.propose(request, term, rendered, transaction, waiter, spans);
             }
             Err(failure) => self.refuse(failure, waiter, spans),

@@ -41,8 +41,8 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use tidemark_engine::{Control, ExecuteError};
-use tidemark_protocol::render::{AnswerShape, Rendered, Renderer, RowShape, Tally, ValueForm};
-use tidemark_protocol::standing::Over;
+use tidemark_protocol::render::{AnswerShape, Rendered, Renderer, RowShape, ValueForm};
+use tidemark_protocol::standing::{Over, Run};
 use tidemark_protocol::{
     Failure, FailureKind, Position, RequestId, Right, Rights, Seq, Statement, Term,
 };
@@ -75,14 +75,12 @@ type Job = Box<dyn FnOnce(&mut Writer) + Send>;
 /// What a transaction goes on from.
 #[derive(Debug, Default)]
 pub(crate) struct Start {
-    /// Foreign keys are not enforced, and none may be violated at its end.
-    pub(crate) keyless: bool,
     /// Turns that it has had.
     pub(crate) number: u32,
     /// It has read this state, and must not begin on another.
     pub(crate) read: Option<Position>,
-    /// Statements that set up something before: savepoints and switches.
-    pub(crate) settings: Vec<Statement>,
+    /// Its statements about savepoints so far.
+    pub(crate) savepoints: Vec<Statement>,
 }
 
 /// A transaction that wants to begin.
@@ -319,9 +317,9 @@ impl Writer {
         limit: Duration,
     ) -> Result<(), Failure> {
         check_unchanged(start.read, self.owner.position())?;
-        let begun = self.owner.begin(start.keyless, control);
+        let begun = self.owner.begin(control);
         begun.map_err(|error| execute_failure(error, limit))?;
-        if start.settings.is_empty() {
+        if start.savepoints.is_empty() {
             return Ok(());
         }
         let (answer, served_by) = (self.context.answer, &self.context.served_by);
@@ -330,7 +328,7 @@ impl Writer {
         let rights = Right::Write.into();
         let set = self
             .owner
-            .go_on(rights, &start.settings, control, &mut unread);
+            .go_on(rights, &start.savepoints, control, &mut unread);
         set.map_err(|error| {
             let failure = execute_failure(error, limit);
             if self.owner.give_up().is_err() {
@@ -349,17 +347,17 @@ impl Writer {
     pub(crate) fn go_on(
         &mut self,
         (name, number): (RequestId, u32),
-        (rights, statements): (Rights, &[Statement]),
-        (shape, form): (AnswerShape, ValueForm),
+        (rights, run): (Rights, &Run),
         (deadline, limit): (Instant, Duration),
     ) -> Outcome {
         if let Err(outcome) = self.take_turn(name, number) {
             return outcome;
         }
-        let (answer, served_by) = (self.context.answer, &self.context.served_by);
-        let mut sink = Renderer::new(shape, form, answer, served_by);
+        let mut sink = run.renderer(self.context.answer, &self.context.served_by);
         let control = Control::until(deadline);
-        let ran = self.owner.go_on(rights, statements, &control, &mut sink);
+        let ran = self
+            .owner
+            .go_on(rights, &run.statements, &control, &mut sink);
         self.note_use();
         match (ran, self.owner.position()) {
             (Ok(()), Some(position)) => Outcome::Done(sink.finish(), position),
@@ -407,7 +405,7 @@ impl Writer {
         };
         let rendered = Rendered {
             results: NOT_KEPT,
-            tally: Tally::default(),
+            ..Rendered::default()
         };
         self.propose(Some(name), term, rendered, transaction, waiter, spans);
         self.propose_held();

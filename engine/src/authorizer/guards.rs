@@ -1,0 +1,120 @@
+//! Guards against faults of SQLite by which a statement could write past its memory or exhaust the stack.
+//!
+//! Each guard looks at the thing that is at risk, and not at how many actions have come by: SQLite compiles one statement
+//! many times, and many statements inside of one. `docs/sqlite.md` lists the faults.
+
+use std::collections::{HashMap, HashSet};
+
+use libsql_ffi as c;
+use xxhash_rust::xxh3::xxh3_64;
+
+use super::{Action, Refusal, functions};
+
+/// Aggregate functions of one query, and its different columns: SQLite numbers both with 15 bits (CVE-2025-6965).
+pub(super) const TERMS_MAX: usize = 32_000;
+/// Tables in one FROM clause, by SQLite's own bound.
+const JOINED_MAX: usize = 200;
+/// Columns that are counted before it is worth finding out which of them are the same.
+const COLUMNS_FEW: usize = 1000;
+/// Stack that compiling may take, of the 2 MiB of a thread. Each trigger and each action of a foreign key is compiled
+/// inside of the one that fires it.
+const STACK_BYTES_MAX: usize = 1 << 20;
+
+/// In order.
+const AGGREGATES: [&str; 12] = [
+    "avg",
+    "count",
+    "group_concat",
+    "json_group_array",
+    "json_group_object",
+    "jsonb_group_array",
+    "jsonb_group_object",
+    "max",
+    "min",
+    "string_agg",
+    "sum",
+    "total",
+];
+
+/// What the guards remember from one action to the next.
+#[derive(Debug, Default)]
+pub(crate) struct Guards {
+    terms: Terms,
+    /// A function of FTS5 was named, and not yet the table that it takes.
+    lacks_table: Option<&'static str>,
+}
+
+impl Guards {
+    /// Looks at an action. `stack_bytes`: how much SQLite has taken since the engine called it.
+    pub(crate) fn check(&mut self, action: &Action<'_>, stack_bytes: usize) -> Result<(), Refusal> {
+        if stack_bytes > STACK_BYTES_MAX {
+            return Err(Refusal::Depth);
+        }
+        // What comes behind a function is its first argument.
+        if let Some(function) = self.lacks_table.take()
+            && (action.code != c::SQLITE_READ || action.first != action.second)
+        {
+            return Err(Refusal::Table(function));
+        }
+        match action.code {
+            c::SQLITE_FUNCTION => {
+                let name = action.second.unwrap_or_default();
+                self.lacks_table = functions::that_takes_table(name);
+                self.terms.aggregates += usize::from(AGGREGATES.binary_search(&name).is_ok());
+            }
+            c::SQLITE_READ => self.terms.add_column(action),
+            // SQLite resolves all names of a query in one go. Any other action begins a statement or a query.
+            _ => self.terms = Terms::default(),
+        }
+        self.terms.check()
+    }
+
+    /// To be called when a statement is compiled.
+    pub(crate) fn finish(&mut self) -> Result<(), Refusal> {
+        let lacking = std::mem::take(self).lacks_table;
+        lacking.map_or(Ok(()), |function| Err(Refusal::Table(function)))
+    }
+}
+
+/// The names in the query that SQLite is resolving, with its subqueries and views.
+#[derive(Debug, Default)]
+struct Terms {
+    aggregates: usize,
+    /// Each time that one is named.
+    columns: usize,
+    /// The different columns of each table behind the first few, by the hashes of their names.
+    of_tables: Option<HashMap<u64, HashSet<u64>>>,
+    /// The size of the largest of these sets.
+    widest: usize,
+}
+
+impl Terms {
+    fn add_column(&mut self, action: &Action<'_>) {
+        self.columns += 1;
+        if self.columns > COLUMNS_FEW {
+            let hash = |name: Option<&str>| xxh3_64(name.unwrap_or_default().as_bytes());
+            let tables = self.of_tables.get_or_insert_default();
+            let columns = tables.entry(hash(action.first)).or_default();
+            columns.insert(hash(action.second));
+            self.widest = self.widest.max(columns.len());
+        }
+    }
+
+    fn check(&self) -> Result<(), Refusal> {
+        let different = self.columns.min(COLUMNS_FEW + self.widest * JOINED_MAX);
+        if self.aggregates > TERMS_MAX || (self.aggregates > 0 && different > TERMS_MAX) {
+            return Err(Refusal::Terms);
+        }
+        Ok(())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_list_is_in_order() {
+        assert!(AGGREGATES.is_sorted());
+    }
+}

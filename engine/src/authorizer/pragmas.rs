@@ -1,0 +1,314 @@
+//! Every PRAGMA of libSQL, and who answers it.
+//!
+//! Clients share connections, and how files are written is the node's decision. So SQLite never sees a client set anything
+//! but the two numbers in the file's header. It ignores such a statement, and the engine answers in its place
+//! (`sql/settings.rs`).
+
+use std::ffi::CStr;
+
+use tidemark_protocol::Rules;
+use tidemark_protocol::connection::{DEFER_FOREIGN_KEYS, FOREIGN_KEYS, QUERY_ONLY, integer, is_on};
+
+use super::{Policy, Refusal, Verdict, among};
+
+/// The table that lists the attached databases.
+pub(super) const DATABASES: &str = "pragma_database_list";
+
+/// How a PRAGMA is taken.
+#[derive(Clone, Copy, Debug)]
+pub(crate) enum Pragma {
+    /// It describes the database, whatever its argument. SQLite answers.
+    Question,
+    /// A number in the file's header, which is content like any other. SQLite reads and sets it.
+    Header,
+    /// SQLite reads it. Setting it does nothing, as in any database that has content.
+    Fixed,
+    /// SQLite reads it. Setting it is refused, for this reason.
+    Guarded(&'static str),
+    /// It is refused, for this reason.
+    Refused(&'static str),
+    /// It is part of the state of the client's connection.
+    Setting(&'static Setting),
+    /// It does nothing, and this query is its answer.
+    Constant(&'static CStr),
+    /// `data_version`, which SQLite counts for each connection.
+    DataVersion,
+    /// It does nothing, and has no answer. SQLite treats unknown names like this.
+    Nothing,
+}
+
+/// A PRAGMA that a client sets for its connection.
+#[derive(Debug)]
+pub(crate) struct Setting {
+    pub(crate) name: &'static str,
+    pub(crate) default: i64,
+    /// A switch changes what statements do, so SQLite is told. The others tune the node's work, and have no effect.
+    pub(crate) is_switch: bool,
+    /// Setting it answers with the new value.
+    pub(crate) echoes: bool,
+    /// Reads a value as SQLite does. `None`: the setting stays as it is.
+    pub(crate) parse: fn(&str) -> Option<i64>,
+}
+
+impl Setting {
+    const fn tuning(name: &'static str, default: i64, parse: fn(&str) -> Option<i64>) -> Self {
+        Self {
+            name,
+            default,
+            is_switch: false,
+            echoes: false,
+            parse,
+        }
+    }
+
+    const fn flag(name: &'static str, default: i64) -> Self {
+        Self::tuning(name, default, |value| Some(is_on(value).into()))
+    }
+
+    const fn switch(mut self) -> Self {
+        self.is_switch = true;
+        self
+    }
+
+    const fn echoing(mut self) -> Self {
+        self.echoes = true;
+        self
+    }
+
+    /// The name of the column in which SQLite answers.
+    pub(crate) fn column(&self) -> &'static str {
+        match self.name {
+            "busy_timeout" => "timeout",
+            "default_cache_size" => "cache_size",
+            name => name,
+        }
+    }
+
+    /// A value as a literal of SQL.
+    pub(crate) fn literal(&self, value: i64) -> String {
+        match (self.name, value) {
+            ("locking_mode", 0) => "'normal'".to_owned(),
+            ("locking_mode", _) => "'exclusive'".to_owned(),
+            ("secure_delete", 2) => "'fast'".to_owned(),
+            _ => value.to_string(),
+        }
+    }
+}
+
+/// With the defaults of a new connection of libSQL.
+pub(crate) static SETTINGS: [Setting; 34] = [
+    Setting::tuning("analysis_limit", 0, not_negative)
+        .switch()
+        .echoing(),
+    Setting::flag("automatic_index", 1).switch(),
+    Setting::flag("case_sensitive_like", 0).switch(),
+    Setting::flag("cell_size_check", 0).switch(),
+    Setting::flag("count_changes", 0).switch(),
+    Setting::flag(DEFER_FOREIGN_KEYS, 0).switch(),
+    Setting::flag("empty_result_callbacks", 0).switch(),
+    Setting::flag(FOREIGN_KEYS, 1).switch(),
+    Setting::flag("full_column_names", 0).switch(),
+    Setting::flag("ignore_check_constraints", 0).switch(),
+    Setting::flag("legacy_alter_table", 0).switch(),
+    Setting::tuning("max_page_count", 0xffff_fffe, |value| {
+        Some(integer(value).min(0xffff_fffe)).filter(|pages| *pages > 0)
+    })
+    .switch()
+    .echoing(),
+    Setting::flag("read_uncommitted", 0).switch(),
+    Setting::flag("recursive_triggers", 0).switch(),
+    Setting::flag("reverse_unordered_selects", 0).switch(),
+    Setting::tuning("secure_delete", 0, |value| {
+        word(&["off", "on", "fast"], value).or(Some(is_on(value).into()))
+    })
+    .switch()
+    .echoing(),
+    Setting::flag("short_column_names", 1).switch(),
+    Setting::flag("trusted_schema", 1).switch(),
+    // The engine enforces it: SQLite's own is on for every reader.
+    Setting::flag(QUERY_ONLY, 0),
+    Setting::tuning("busy_timeout", 0, |value| Some(small(value).max(0))).echoing(),
+    Setting::tuning("cache_size", -2000, |value| Some(small(value))),
+    Setting::tuning("cache_spill", SPILL_PAGES, |value| match small(value) {
+        0 if !is_on(value) => Some(0),
+        pages => Some(pages.max(SPILL_PAGES)),
+    }),
+    Setting::flag("checkpoint_fullfsync", 0),
+    Setting::tuning("default_cache_size", -2000, |value| {
+        Some(small(value).abs())
+    }),
+    Setting::flag("fullfsync", 0),
+    Setting::tuning("hard_heap_limit", 0, not_negative).echoing(),
+    Setting::tuning("journal_size_limit", -1, |value| {
+        Some(integer(value).max(-1))
+    })
+    .echoing(),
+    Setting::tuning("locking_mode", 0, |value| {
+        word(&["normal", "exclusive"], value)
+    })
+    .echoing(),
+    Setting::tuning("mmap_size", 0, |value| {
+        Some(integer(value).clamp(0, 0x7fff_0000))
+    })
+    .echoing(),
+    Setting::tuning("soft_heap_limit", 0, not_negative).echoing(),
+    Setting::tuning("synchronous", 2, |value| {
+        let level = word(&["off", "normal", "full", "extra"], value);
+        let number = value.parse().ok().filter(|level| (0..7).contains(level));
+        let is_off = among(&["no", "false"], value);
+        level.or(number).or(Some((!is_off).into()))
+    }),
+    Setting::tuning("temp_store", 0, |value| {
+        let number = value.parse().ok().filter(|place| (0..3).contains(place));
+        word(&["default", "file", "memory"], value)
+            .or(number)
+            .or(Some(0))
+    }),
+    Setting::tuning("threads", 0, |value| Some(not_negative(value)?.min(8))).echoing(),
+    Setting::tuning("wal_autocheckpoint", 1000, |value| {
+        Some(small(value).max(0))
+    })
+    .echoing(),
+];
+
+/// The pages of libSQL's default cache, below which it does not spill.
+const SPILL_PAGES: i64 = 483;
+
+fn not_negative(value: &str) -> Option<i64> {
+    value.parse().ok().filter(|number| *number >= 0)
+}
+
+/// SQLite reads 0 for what does not fit into 32 bits.
+fn small(value: &str) -> i64 {
+    i32::try_from(integer(value)).map_or(0, i64::from)
+}
+
+/// The place of a word in a list.
+fn word(words: &[&str], value: &str) -> Option<i64> {
+    let mut numbered = (0..).zip(words);
+    let found = numbered.find(|(_, word)| value.eq_ignore_ascii_case(word));
+    found.map(|(number, _)| number)
+}
+
+/// Questions with an argument, which D1 answers too.
+const ASKED_IN_D1: [&str; 11] = [
+    "foreign_key_check",
+    "foreign_key_list",
+    "index_info",
+    "index_list",
+    "index_xinfo",
+    "integrity_check",
+    "optimize",
+    "quick_check",
+    "table_info",
+    "table_list",
+    "table_xinfo",
+];
+
+/// What may be read with D1's limits, because tools and modules do. SQLAlchemy asks each connection for `read_uncommitted`.
+const READ_IN_D1: [&str; 14] = [
+    "application_id",
+    "auto_vacuum",
+    "collation_list",
+    "compile_options",
+    "data_version",
+    "encoding",
+    "freelist_count",
+    "function_list",
+    "module_list",
+    "page_count",
+    "page_size",
+    "read_uncommitted",
+    "schema_version",
+    "user_version",
+];
+
+/// What D1 lets a request set, to one of these words.
+const SET_IN_D1: [&str; 7] = [
+    "case_sensitive_like",
+    DEFER_FOREIGN_KEYS,
+    FOREIGN_KEYS,
+    "ignore_check_constraints",
+    "legacy_alter_table",
+    "recursive_triggers",
+    "reverse_unordered_selects",
+];
+const VALUES_IN_D1: [&str; 8] = ["0", "1", "false", "no", "off", "on", "true", "yes"];
+
+/// How the PRAGMA of this name is taken.
+pub(crate) fn find(name: &str) -> Pragma {
+    let name = name.to_ascii_lowercase();
+    match name.as_str() {
+        name if ASKED_IN_D1.contains(&name) => Pragma::Question,
+        "collation_list" | "compile_options" | "freelist_count" | "function_list"
+        | "module_list" | "page_count" | "pragma_list" => Pragma::Question,
+        "application_id" | "user_version" => Pragma::Header,
+        "auto_vacuum" | "encoding" | "page_size" => Pragma::Fixed,
+        "schema_version" => Pragma::Guarded(
+            "SQLite counts the changes of the schema in it; keep your own number in user_version",
+        ),
+        "writable_schema" => Pragma::Guarded(
+            "a wrong row in sqlite_schema would damage every copy; use ALTER TABLE, or import the dump as a file",
+        ),
+        "data_store_directory" | "temp_store_directory" => {
+            Pragma::Refused("the node decides where its files lie; leave it out")
+        }
+        "database_list" => Pragma::Constant(c"SELECT 0 AS seq, 'main' AS name, '' AS file"),
+        "journal_mode" => Pragma::Constant(c"SELECT 'wal' AS journal_mode"),
+        "wal_checkpoint" => Pragma::Constant(c"SELECT 0 AS busy, 0 AS log, 0 AS checkpointed"),
+        "data_version" => Pragma::DataVersion,
+        name => {
+            let setting = SETTINGS.iter().find(|setting| setting.name == name);
+            setting.map_or(Pragma::Nothing, Pragma::Setting)
+        }
+    }
+}
+
+/// Judges a PRAGMA. Unless `is_statement`, a module asks: FTS5, R*Tree, or a table such as `pragma_table_info`.
+pub(super) fn judge(
+    name: &str,
+    value: Option<&str>,
+    policy: Policy,
+    is_statement: bool,
+) -> Result<Verdict, Refusal> {
+    let is_file = policy.rules == Rules::Script;
+    if policy.as_d1 && !is_file && !is_in_d1(name, value) {
+        return Err(Refusal::NotInD1(format!("this PRAGMA {name}")));
+    }
+    let refused = |why| {
+        let name = name.to_owned();
+        Err(Refusal::Pragma { name, why })
+    };
+    match (find(name), value) {
+        (Pragma::Question | Pragma::Header, _) | (Pragma::Fixed | Pragma::Guarded(_), None) => {
+            Ok(Verdict::Allow)
+        }
+        (Pragma::Setting(setting), None) if setting.is_switch => Ok(Verdict::Allow),
+        // Dumps turn it on for their virtual tables, which `owner/script.rs` makes in another way.
+        (Pragma::Guarded(_), Some(value))
+            if name.eq_ignore_ascii_case("writable_schema") && (is_file || !is_on(value)) =>
+        {
+            Ok(Verdict::Ignore)
+        }
+        (Pragma::Guarded(why) | Pragma::Refused(why), _) => refused(why),
+        (Pragma::Fixed | Pragma::Nothing, _) => Ok(Verdict::Ignore),
+        (Pragma::Setting(_) | Pragma::Constant(_) | Pragma::DataVersion, _) if is_statement => {
+            Ok(Verdict::Ignore)
+        }
+        (Pragma::DataVersion, _) => Ok(Verdict::Allow),
+        (Pragma::Constant(_), None) if among(&["database_list", "journal_mode"], name) => {
+            Ok(Verdict::Allow)
+        }
+        (Pragma::Setting(_) | Pragma::Constant(_), _) => refused(
+            "as a table it would show the node's value and not yours; send it as a statement of its own",
+        ),
+    }
+}
+
+fn is_in_d1(name: &str, value: Option<&str>) -> bool {
+    among(&ASKED_IN_D1, name)
+        || match value {
+            None => among(&READ_IN_D1, name) || among(&SET_IN_D1, name),
+            Some(value) => among(&SET_IN_D1, name) && among(&VALUES_IN_D1, value),
+        }
+}

@@ -1,0 +1,141 @@
+//! What a client is told when its statement is refused: what it was, why, and what to do.
+//!
+//! The advice is for the way by which the statement came: a request to D1's API, a connection, or a file. With D1's limits
+//! a request gets D1's own words, so that a program can be tried against them.
+
+use tidemark_protocol::Rules;
+
+use super::guards::TERMS_MAX;
+use super::{MODULES, Policy, among};
+
+/// D1's words, though there is no such API here.
+const D1_TRANSACTION: &str = "To execute a transaction, please use the state.storage.transaction() or \
+    state.storage.transactionSync() APIs instead of the SQL BEGIN TRANSACTION or SAVEPOINT statements. \
+    The JavaScript API is safer because it will automatically roll back on exceptions, and because it \
+    interacts correctly with Durable Objects' automatic atomic write coalescing.";
+
+/// Modules that are compiled in, and of which no table may be made.
+const MODULES_REFUSED: [&str; 5] = ["dbstat", "fts3", "fts3tokenize", "fts4", "fts4aux"];
+
+/// A statement is not allowed.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub(crate) enum Refusal {
+    /// It controls transactions.
+    Transaction,
+    /// It attaches a database, or detaches one.
+    Attach,
+    /// It makes or drops a temporary object.
+    Temporary,
+    /// It calls this function.
+    Function(String),
+    /// It makes a virtual table.
+    Module { table: String, module: String },
+    /// It is a PRAGMA.
+    Pragma { name: String, why: &'static str },
+    /// It contains this, which only a node with D1's limits refuses.
+    NotInD1(String),
+    /// It has more aggregate terms than SQLite can number.
+    Terms,
+    /// Its triggers and foreign keys lead further than SQLite can compile.
+    Depth,
+    /// It gives this function of FTS5 something else than the table's name.
+    Table(&'static str),
+}
+
+impl Refusal {
+    /// The whole message in place of SQLite's, if D1 has one of its own and the client is to get D1's.
+    pub(crate) fn in_words_of_d1(&self, policy: Policy) -> Option<&'static str> {
+        (*self == Self::Transaction && speaks_as_d1(policy)).then_some(D1_TRANSACTION)
+    }
+
+    /// Whether SQLite itself would call it an error, rather than a lack of authority.
+    pub(crate) fn is_error(&self) -> bool {
+        let is_unknown =
+            matches!(self, Self::Module { module, .. } if !among(&MODULES_REFUSED, module));
+        is_unknown || self.is_of_guard()
+    }
+
+    fn is_of_guard(&self) -> bool {
+        matches!(self, Self::Terms | Self::Depth | Self::Table(_))
+    }
+
+    /// The message, without place and code. `None`: SQLite's own is D1's, and the client is to get that.
+    pub(crate) fn message(&self, policy: Policy) -> Option<String> {
+        if speaks_as_d1(policy) && !self.is_of_guard() {
+            return None;
+        }
+        Some(match self {
+            Self::Transaction => format!("not authorized: {}", transaction(policy)),
+            Self::Attach => "not authorized: ATTACH and DETACH are refused, because a statement reaches one database \
+                 only; query each database by itself, or import the other's tables"
+                .to_owned(),
+            Self::Temporary => "not authorized: temporary tables, views, indexes and triggers are refused, because \
+                 clients share the node's connections; use a WITH clause, or an ordinary table that you drop afterwards"
+                .to_owned(),
+            Self::Function(name) => format!(
+                "not authorized to use function: {name}, because {}",
+                why_no_function(name)
+            ),
+            Self::Module { table, module } => {
+                let what = if self.is_error() {
+                    format!("no such module: {module}")
+                } else {
+                    format!("not authorized: the module {module} is refused, because it is not safe with untrusted data")
+                };
+                let modules = MODULES.join(", ");
+                format!("{what}; make the virtual table {table} with one of {modules}")
+            }
+            Self::Pragma { name, why } => {
+                format!("not authorized: PRAGMA {name} is refused here, because {why}")
+            }
+            Self::NotInD1(what) => format!(
+                "not authorized: D1 refuses {what}, and this node runs with --sql-limits d1; leave it out, or start \
+                 the nodes without that setting"
+            ),
+            Self::Terms => format!(
+                "too many columns and aggregate functions in one query with aggregates, {TERMS_MAX} of each at most; \
+                 split the query"
+            ),
+            Self::Depth => "triggers and foreign keys lead this statement to too many tables, one behind the other; \
+                 shorten the chain to 500"
+                .to_owned(),
+            // SQLite's words for a call without the table.
+            Self::Table(function) => {
+                format!("unable to use function {function} in the requested context")
+            }
+        })
+    }
+}
+
+fn speaks_as_d1(policy: Policy) -> bool {
+    policy.as_d1 && policy.rules == Rules::Request && !policy.is_connected
+}
+
+fn transaction(policy: Policy) -> &'static str {
+    match (policy.rules, policy.is_connected) {
+        (Rules::Script, _) => {
+            "the file has a ROLLBACK, but it runs as one transaction, so nothing of it was kept; sqlite3 ends the dump \
+             of a damaged database like this: replace ROLLBACK by COMMIT to take what is there"
+        }
+        (Rules::Request, true) => {
+            "BEGIN, COMMIT, ROLLBACK and SAVEPOINT must be statements of their own; send this one without anything \
+             before it"
+        }
+        (Rules::Request, false) => {
+            "BEGIN, COMMIT, ROLLBACK and SAVEPOINT are refused, because each request is one transaction already; send \
+             the statements as one batch, or open a transaction with libSQL's clients, the Rust client or the shell"
+        }
+    }
+}
+
+fn why_no_function(name: &str) -> &'static str {
+    match name {
+        "load_extension" => {
+            "a node loads no code for its clients; use the functions of PRAGMA function_list"
+        }
+        "fts3_tokenizer" | "matchinfo" | "offsets" | "optimize" => {
+            "it belongs to FTS3 and FTS4, which are refused; use FTS5"
+        }
+        _ => "it reaches into the node's process; leave the call out",
+    }
+}

@@ -1,0 +1,143 @@
+//! `last_insert_rowid()`, `changes()` and `total_changes()` of the client whose statements run.
+//!
+//! SQLite lets us set the first. For the other two there are functions of our own under their names, which answer the
+//! client's value until SQLite has counted a row for that client.
+
+use std::cell::Cell;
+use std::ffi::{c_int, c_void};
+
+use libsql_ffi as c;
+use tidemark_protocol::connection::Counters;
+
+use super::{Code, Connection, Context};
+
+/// How SQLite's counters relate to the client's.
+#[derive(Debug, Default)]
+pub(super) struct Offsets {
+    /// The client's `changes()` before the statement in hand.
+    changes: Cell<i64>,
+    /// SQLite's `changes()` and `total_changes()` at that time.
+    before: Cell<(i64, i64)>,
+    /// What has to be added to SQLite's `total_changes()`.
+    total: Cell<i64>,
+    /// A trigger of the statement asks. It usually means the statement before it, which may have changed no row.
+    is_in_trigger: Cell<bool>,
+}
+
+impl Connection {
+    /// Puts our functions in the place of SQLite's.
+    pub(super) fn add_counters(&self, context: *mut c_void) -> Result<(), Code> {
+        type Function =
+            unsafe extern "C" fn(*mut c::sqlite3_context, c_int, *mut *mut c::sqlite3_value);
+        let functions = [
+            (c"changes", x_changes as Function),
+            (c"total_changes", x_total_changes),
+        ];
+        for (name, function) in functions {
+            let flags = c::SQLITE_UTF8 | c::SQLITE_INNOCUOUS;
+            // SAFETY: the connection is open; the context lives as long as it and its statements.
+            Code::check(unsafe {
+                let (name, function) = (name.as_ptr(), Some(function));
+                c::sqlite3_create_function_v2(
+                    self.raw, name, 0, flags, context, function, None, None, None,
+                )
+            })?;
+        }
+        Ok(())
+    }
+
+    /// Continues from these counters.
+    pub(crate) fn set_counters(&self, counters: Counters) {
+        // SAFETY: the connection is open.
+        let (changes, total) = unsafe {
+            c::sqlite3_set_last_insert_rowid(self.raw, counters.last_insert_rowid);
+            counted(self.raw)
+        };
+        let offsets = &self.context.offsets;
+        offsets.changes.set(counters.changes);
+        offsets.before.set((changes, total));
+        offsets
+            .total
+            .set(counters.total_changes.wrapping_sub(total));
+    }
+
+    /// The counters behind the last statement.
+    pub(crate) fn counters(&self) -> Counters {
+        let offsets = &self.context.offsets;
+        Counters {
+            last_insert_rowid: self.last_insert_rowid(),
+            changes: offsets.changes.get(),
+            total_changes: self.total_changes().wrapping_add(offsets.total.get()),
+        }
+    }
+
+    /// Runs a statement. `changes_rows`: it is an INSERT, UPDATE or DELETE.
+    pub(crate) fn counting<R>(
+        &self,
+        changes_rows: bool,
+        trigger_asks: bool,
+        run: impl FnOnce() -> R,
+    ) -> R {
+        let offsets = &self.context.offsets;
+        offsets.is_in_trigger.set(trigger_asks);
+        let result = run();
+        // SAFETY: the connection is open.
+        let (changes, total) = unsafe { counted(self.raw) };
+        let (_, total_before) = offsets.before.replace((changes, total));
+        if total != total_before {
+            offsets.changes.set(changes);
+        } else if changes_rows {
+            offsets.changes.set(0);
+        }
+        result
+    }
+}
+
+/// SQLite's `changes()` and `total_changes()`.
+///
+/// # Safety
+/// The connection is open.
+unsafe fn counted(connection: *mut c::sqlite3) -> (i64, i64) {
+    // SAFETY: as above.
+    unsafe {
+        (
+            c::sqlite3_changes64(connection),
+            c::sqlite3_total_changes64(connection),
+        )
+    }
+}
+
+unsafe extern "C" fn x_changes(
+    call: *mut c::sqlite3_context,
+    _count: c_int,
+    _values: *mut *mut c::sqlite3_value,
+) {
+    // SAFETY: `add_counters` passed the connection's context, and the connection runs this call.
+    unsafe {
+        let offsets = &(*c::sqlite3_user_data(call).cast::<Context>()).offsets;
+        let now @ (changes, _) = counted(c::sqlite3_context_db_handle(call));
+        // A statement of a trigger that changed no row leaves no trace where the count was 0 before.
+        let is_new = now != offsets.before.get() || (changes == 0 && offsets.is_in_trigger.get());
+        c::sqlite3_result_int64(
+            call,
+            if is_new {
+                changes
+            } else {
+                offsets.changes.get()
+            },
+        );
+    }
+}
+
+unsafe extern "C" fn x_total_changes(
+    call: *mut c::sqlite3_context,
+    _count: c_int,
+    _values: *mut *mut c::sqlite3_value,
+) {
+    // SAFETY: as in `x_changes`.
+    unsafe {
+        let offsets = &(*c::sqlite3_user_data(call).cast::<Context>()).offsets;
+        let (_, total) = counted(c::sqlite3_context_db_handle(call));
+        c::sqlite3_result_int64(call, total.wrapping_add(offsets.total.get()));
+    }
+}

@@ -1,0 +1,148 @@
+//! The state of the client's connection, on a connection that all clients share.
+//!
+//! 1. [`Sql::adopt`] puts the client's counters and switches on the connection.
+//! 2. The authorizer has SQLite ignore a PRAGMA that sets something, and [`Sql::answer_pragma`] changes the state instead.
+//! 3. [`Sql::state`] is what the client brings with its next request.
+//! 4. [`Sql::switch_back`] leaves the connection as a new one, when the transaction has ended.
+//!
+//! The switches in `Sql::settings` are always those that SQLite has.
+
+use std::collections::BTreeMap;
+use std::ffi::{CStr, CString};
+
+use tidemark_protocol::Rules;
+use tidemark_protocol::connection::{ConnectionState, Counters, FOREIGN_KEYS};
+
+use super::running::Run;
+use super::{Sql, engine_error};
+use crate::authorizer::pragmas::{Pragma, SETTINGS, Setting};
+use crate::error::EngineError;
+use crate::ffi::Prepared;
+
+/// A statement that does nothing: SQLite ignores a PRAGMA that it does not know.
+pub(super) const NOTHING: &CStr = c"PRAGMA tidemark_nothing";
+
+impl Sql {
+    /// Continues the connection that a client brought.
+    pub(super) fn adopt(&mut self, state: &ConnectionState) -> Result<(), EngineError> {
+        self.connection.set_counters(state.counters);
+        self.set_all(&state.settings)
+    }
+
+    /// The state of the client's connection now.
+    pub(crate) fn state(&self) -> ConnectionState {
+        ConnectionState {
+            counters: self.connection.counters(),
+            settings: self.settings.clone(),
+        }
+    }
+
+    /// Makes the connection a new one. Not before the transaction has ended: `defer_foreign_keys` must hold until the commit.
+    pub(crate) fn switch_back(&mut self) -> Result<(), EngineError> {
+        // In D1 all clients share the counters of one connection.
+        if !self.connection.policy().as_d1 {
+            self.connection.set_counters(Counters::default());
+        }
+        self.set_all(&BTreeMap::new())
+    }
+
+    fn set_all(&mut self, wanted: &BTreeMap<String, i64>) -> Result<(), EngineError> {
+        if *wanted == self.settings {
+            return Ok(());
+        }
+        SETTINGS.iter().try_for_each(|setting| {
+            let value = wanted.get(setting.name).copied();
+            self.set(setting, value.unwrap_or(setting.default))
+        })
+    }
+
+    fn get(&self, setting: &Setting) -> i64 {
+        let value = self.settings.get(setting.name).copied();
+        value.unwrap_or(setting.default)
+    }
+
+    fn set(&mut self, setting: &Setting, value: i64) -> Result<(), EngineError> {
+        if self.get(setting) == value {
+            return Ok(());
+        }
+        let name = setting.name;
+        let turned = if name == FOREIGN_KEYS {
+            // The PRAGMA does nothing inside of the transaction that the engine has begun.
+            self.connection.enforce_foreign_keys(value != 0)
+        } else if setting.is_switch {
+            let literal = setting.literal(value);
+            self.connection
+                .run_internal(&text(format!("PRAGMA {name}={literal}")))
+        } else {
+            Ok(())
+        };
+        turned.map_err(|code| engine_error(&self.connection, code, "turn a switch"))?;
+        if value == setting.default {
+            self.settings.remove(name);
+        } else {
+            self.settings.insert(name.to_owned(), value);
+        }
+        Ok(())
+    }
+
+    /// Does what a PRAGMA says that SQLite has ignored. Returns the statement that gives its answer.
+    pub(super) fn answer_pragma(
+        &mut self,
+        (pragma, value): &(Pragma, Option<String>),
+        run: &mut Run<'_>,
+    ) -> Result<Prepared, EngineError> {
+        let answer = match pragma {
+            Pragma::Setting(setting) => {
+                let new = value.as_deref().and_then(setting.parse);
+                let is_ignored = setting.name == FOREIGN_KEYS && is_in_transaction(run);
+                if let Some(new) = new.filter(|_| !is_ignored && !run.describes) {
+                    self.set(setting, new)?;
+                    run.skipped_foreign_keys |= setting.name == FOREIGN_KEYS && new == 0;
+                }
+                if value.is_some() && !setting.echoes {
+                    NOTHING.to_owned()
+                } else if setting.is_switch {
+                    text(format!("PRAGMA {}", setting.name))
+                } else {
+                    let literal = setting.literal(self.get(setting));
+                    text(format!("SELECT {literal} AS {}", setting.column()))
+                }
+            }
+            Pragma::Constant(answer) => (*answer).to_owned(),
+            Pragma::DataVersion => {
+                self.read_schema();
+                // SQLite begins at 1.
+                let version = (run.terms.seq_known)().0 + 1;
+                text(format!("SELECT {version} AS data_version"))
+            }
+            Pragma::Question
+            | Pragma::Header
+            | Pragma::Fixed
+            | Pragma::Guarded(_)
+            | Pragma::Refused(_)
+            | Pragma::Nothing => NOTHING.to_owned(),
+        };
+        self.in_place(&answer)
+    }
+
+    /// Compiles a statement of our own that runs in the place of the client's.
+    pub(super) fn in_place(&self, sql: &CStr) -> Result<Prepared, EngineError> {
+        let prepared = self.connection.prepare_internal(sql);
+        let failed = |code| engine_error(&self.connection, code, "answer a PRAGMA");
+        let mut prepared = prepared.map_err(failed)?;
+        prepared.marks_mut().pragma = true;
+        Ok(prepared)
+    }
+}
+
+/// Whether the client would say that a transaction is open. SQLite ignores `foreign_keys` then.
+fn is_in_transaction(run: &Run<'_>) -> bool {
+    match run.terms.rules {
+        Rules::Script => run.has_begun,
+        Rules::Request => run.terms.stands || run.statement > 0,
+    }
+}
+
+fn text(sql: String) -> CString {
+    CString::new(sql).expect("our names and numbers have no zero byte")
+}

@@ -1,0 +1,140 @@
+//! Keeps a vector findable when an equal one is deleted (libSQL's issue 2197).
+//!
+//! libSQL gives no node of the graph two edges to equal vectors. So the second of two is reached only through the first,
+//! and is lost with it. Just before libSQL deletes a node that has such a twin, the edges that its neighbours have to it are
+//! pointed at the twin. Edges from elsewhere cannot be found without reading the whole graph. In their place the nearest
+//! neighbours get a new one, where no other node becomes unreachable by that.
+
+use std::ffi::CString;
+
+use super::{EDGE_BYTES, Layout, SHADOW};
+use crate::ffi::{Block, Code, Connection};
+
+/// Where in an edge its distance lies. The rowid follows.
+const DISTANCE_OFFSET: u64 = 4;
+/// Where a block says how many edges it has.
+const COUNT_OFFSET: u64 = 8;
+/// The distance between equal vectors is 0, but for rounding.
+const DISTANCE_MAX: f32 = 1e-4;
+
+/// Edges to the twin below which new ones are added.
+const LINKS_MIN: u32 = 4;
+
+/// An edge of the graph.
+struct Edge {
+    /// Its place among those of its node.
+    at: u64,
+    distance: f32,
+    to: i64,
+}
+
+/// To be called when libSQL is about to delete a row of this table.
+pub(crate) fn before_node_is_deleted(
+    connection: &Connection,
+    table: &str,
+    rowid: i64,
+) -> Result<(), Code> {
+    let (Some(index), Ok(table)) = (table.strip_suffix(SHADOW), CString::new(table)) else {
+        return Ok(());
+    };
+    let (Some(layout), Some(node)) = (
+        Layout::of(connection, index)?,
+        connection.block(&table, rowid)?,
+    ) else {
+        return Ok(());
+    };
+    let mut neighbours = edges(&node, layout)?;
+    neighbours.sort_by(|one, other| one.distance.total_cmp(&other.distance));
+    let vector = |block: &Block<'_>| block.read(layout.head_bytes, layout.vector_bytes);
+    for near in &neighbours {
+        if near.distance.abs() <= DISTANCE_MAX
+            && near.to != rowid
+            && let Some(block) = connection.block(&table, near.to)?
+            && vector(&block)? == vector(&node)?
+        {
+            let twin = Twin {
+                rowid: near.to,
+                vector: node.read(layout.neighbour_offset(near.at), layout.neighbour_bytes)?,
+                edges: edges(&block, layout)?,
+            };
+            let mut links = 0;
+            let others = neighbours
+                .iter()
+                .filter(|edge| ![rowid, twin.rowid].contains(&edge.to));
+            for neighbour in others {
+                if let Some(block) = connection.block(&table, neighbour.to)? {
+                    let may_add = links < LINKS_MIN;
+                    links += u32::from(twin.link(
+                        &block,
+                        layout,
+                        (rowid, neighbour.distance),
+                        may_add,
+                    )?);
+                }
+            }
+            break;
+        }
+    }
+    Ok(())
+}
+
+/// The node that takes the place of the deleted one.
+struct Twin {
+    rowid: i64,
+    /// As edges have it, which may be compressed.
+    vector: Vec<u8>,
+    edges: Vec<Edge>,
+}
+
+impl Twin {
+    /// Gives a neighbour of the deleted node an edge to this one. Returns whether the neighbour has one now.
+    fn link(
+        &self,
+        neighbour: &Block<'_>,
+        layout: Layout,
+        (deleted, distance): (i64, f32),
+        may_add: bool,
+    ) -> Result<bool, Code> {
+        let edges = edges(neighbour, layout)?;
+        let to = |rowid| edges.iter().find(|edge| edge.to == rowid);
+        if to(self.rowid).is_some() {
+            return Ok(true);
+        }
+        let count = edges.len() as u64;
+        let at = if let Some(back) = to(deleted) {
+            back.at
+        } else if !may_add {
+            return Ok(false);
+        } else if count < layout.neighbours_max {
+            neighbour.write(COUNT_OFFSET, &(count + 1).to_le_bytes()[..2])?;
+            count
+        } else if let Some(shared) = self.edges.iter().find_map(|edge| to(edge.to)) {
+            // Where this edge leads is then reached through the twin.
+            shared.at
+        } else {
+            return Ok(false);
+        };
+        if to(deleted).is_none() {
+            neighbour.write(layout.neighbour_offset(at), &self.vector)?;
+        }
+        let rest = [&distance.to_le_bytes()[..], &self.rowid.to_le_bytes()].concat();
+        neighbour.write(layout.edge_offset(at) + DISTANCE_OFFSET, &rest)?;
+        Ok(true)
+    }
+}
+
+fn edges(block: &Block<'_>, layout: Layout) -> Result<Vec<Edge>, Code> {
+    let count = block.read(COUNT_OFFSET, 2)?;
+    let count = u64::from(u16::from_le_bytes([count[0], count[1]])).min(layout.neighbours_max);
+    let bytes = block.read(layout.edge_offset(0), count * EDGE_BYTES)?;
+    let (edges, _) = bytes.as_chunks::<16>();
+    let edges = (0..).zip(edges).map(|(at, edge)| {
+        let [_, _, _, _, a, b, c, d, to @ ..] = *edge;
+        Edge {
+            at,
+            distance: f32::from_le_bytes([a, b, c, d]),
+            to: i64::from_le_bytes(to),
+        }
+    });
+    Ok(edges.collect())
+}

@@ -1,0 +1,65 @@
+//! The guard against views that read from each other in a chain: SQLite resolves each inside of the one before, and
+//! several thousand exhaust the stack.
+
+use std::collections::{HashMap, HashSet};
+
+use tidemark_protocol::ValueRef;
+
+use crate::blank::{tokens, unquoted};
+use crate::ffi::{Code, Connection, Step};
+
+/// Views in one chain. 2 MiB of stack are enough for twice as many.
+pub(super) const CHAIN_MAX: usize = 2000;
+
+/// Whether the views of the database may form a longer chain than that.
+pub(super) fn chain_is_too_long(connection: &Connection) -> Result<bool, Code> {
+    let mut count =
+        connection.prepare_internal(c"SELECT count(*) FROM sqlite_schema WHERE type = 'view'")?;
+    count.step()?;
+    if usize::try_from(count.integer(0)).is_ok_and(|count| count <= CHAIN_MAX) {
+        return Ok(false);
+    }
+    let mut rows =
+        connection.prepare_internal(c"SELECT name, sql FROM sqlite_schema WHERE type = 'view'")?;
+    let mut views = Vec::new();
+    while rows.step()? == Step::Row {
+        let mut text = |column| match rows.column(column) {
+            ValueRef::Text(text) => String::from_utf8_lossy(text).to_ascii_lowercase(),
+            ValueRef::Null | ValueRef::Integer(_) | ValueRef::Real(_) | ValueRef::Blob(_) => {
+                String::new()
+            }
+        };
+        views.push((text(0), text(1)));
+    }
+    Ok(longest_chain(&views) > CHAIN_MAX)
+}
+
+/// A bound on the longest chain among views, given by name and text. A view may read each one whose name it contains.
+fn longest_chain(views: &[(String, String)]) -> usize {
+    let names = views.iter().map(|(name, _)| name.as_str());
+    let numbers: HashMap<&str, usize> = names.zip(0..).collect();
+    let mut readers = vec![Vec::new(); views.len()];
+    let mut unresolved = Vec::new();
+    for (reader, (_, sql)) in views.iter().enumerate() {
+        let named = tokens(sql).filter_map(|(_, token)| numbers.get(&*unquoted(token)).copied());
+        let read: HashSet<usize> = named.filter(|view| *view != reader).collect();
+        unresolved.push(read.len());
+        read.into_iter().for_each(|view| readers[view].push(reader));
+    }
+    // Level by level, from those that read no view.
+    let mut level: Vec<usize> = (0..views.len()).filter(|at| unresolved[*at] == 0).collect();
+    let (mut levels, mut left) = (0, views.len());
+    while !level.is_empty() {
+        levels += 1;
+        left -= level.len();
+        let above = level.iter().flat_map(|view| &readers[*view]).copied();
+        level = above
+            .filter(|reader| {
+                unresolved[*reader] -= 1;
+                unresolved[*reader] == 0
+            })
+            .collect();
+    }
+    // Those that name each other in a ring may all be in one chain.
+    levels + left
+}

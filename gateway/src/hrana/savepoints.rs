@@ -1,0 +1,122 @@
+//! A transaction that a SAVEPOINT began, in place of a BEGIN. It commits when that savepoint is released.
+//!
+//! The node knows only transactions that were begun. So the stream keeps the names of such a transaction's savepoints, in
+//! order to tell which RELEASE is its COMMIT.
+
+use serde::{Deserialize, Serialize};
+use tidemark_protocol::hrana::Refusal;
+use tidemark_protocol::sql::tokens;
+
+use super::refusal::refusal;
+
+/// Bytes of all names: they travel with each request.
+const NAME_BYTES_MAX: usize = 64 << 10;
+
+/// A statement about a savepoint, with the name in lower case.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub(super) enum Step {
+    Set(String),
+    Release(String),
+    RollBackTo(String),
+}
+
+impl Step {
+    /// Reads one statement. `None`: SQLite will say what is wrong with it.
+    pub(super) fn read(sql: &str) -> Option<Self> {
+        let words = tokens(sql).filter(|token| !token.ends_statement);
+        let words: Vec<String> = words.take(7).map(|token| plain(token.text)).collect();
+        let words: Vec<&str> = words.iter().map(String::as_str).collect();
+        Some(match words[..] {
+            ["savepoint", name] => Self::Set(name.to_owned()),
+            ["release", name] | ["release", "savepoint", name] => Self::Release(name.to_owned()),
+            ["rollback", .., "to", name] | ["rollback", .., "to", "savepoint", name] => {
+                Self::RollBackTo(name.to_owned())
+            }
+            _ => return None,
+        })
+    }
+}
+
+/// A word as SQLite compares it: without quotes, and in lower case.
+fn plain(word: &str) -> String {
+    let inner = word.get(1..word.len().saturating_sub(1));
+    let name = match (word.chars().next(), inner) {
+        (Some('['), Some(inner)) => inner.to_owned(),
+        (Some(quote @ ('\'' | '"' | '`')), Some(inner)) => {
+            inner.replace(&format!("{quote}{quote}"), &quote.to_string())
+        }
+        _ => word.to_owned(),
+    };
+    name.to_ascii_lowercase()
+}
+
+/// The names of the savepoints, the outermost first. Empty unless a savepoint began the open transaction.
+#[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
+pub(super) struct Savepoints(Vec<String>);
+
+impl Savepoints {
+    pub(super) fn is_empty(&self) -> bool {
+        self.0.is_empty()
+    }
+
+    /// Whether the step ends the transaction.
+    pub(super) fn commits(&self, step: &Step) -> bool {
+        matches!(step, Step::Release(name) if self.find(name) == Some(0))
+    }
+
+    /// Refuses a savepoint for whose name there is no room.
+    pub(super) fn check_room(&self, step: &Step) -> Result<(), Refusal> {
+        let Step::Set(name) = step else {
+            return Ok(());
+        };
+        let names = self.0.iter().chain([name]);
+        if names.map(|name| name.len() + 1).sum::<usize>() <= NAME_BYTES_MAX {
+            return Ok(());
+        }
+        let text = format!(
+            "the savepoints of a transaction without BEGIN may have {NAME_BYTES_MAX} bytes of names; release some, or \
+             send BEGIN first"
+        );
+        Err(refusal("SQLITE_TOOBIG", text))
+    }
+
+    /// Notes a step that has succeeded.
+    pub(super) fn note(&mut self, step: Step) {
+        let kept = match step {
+            Step::Set(name) => return self.0.push(name),
+            Step::Release(name) => self.find(&name),
+            Step::RollBackTo(name) => self.find(&name).map(|at| at + 1),
+        };
+        self.0.truncate(kept.unwrap_or(self.0.len()));
+    }
+
+    /// A name stands for the newest savepoint that has it.
+    fn find(&self, name: &str) -> Option<usize> {
+        self.0.iter().rposition(|known| known == name)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_the_release_of_the_first_savepoint_commits() {
+        let mut savepoints = Savepoints::default();
+        for (sql, commits) in [
+            ("SAVEPOINT \"A\";", false),
+            ("savepoint b", false),
+            ("SAVEPOINT a", false),
+            ("RELEASE a", false),
+            ("SAVEPOINT [a]", false),
+            ("ROLLBACK TRANSACTION TO SAVEPOINT b", false),
+            ("RELEASE SAVEPOINT 'a'", true),
+        ] {
+            let step = Step::read(sql).expect(sql);
+            assert_eq!(savepoints.commits(&step), commits, "{sql}");
+            savepoints.note(step);
+        }
+        assert!(savepoints.is_empty());
+        assert_eq!(Step::read("RELEASE a b"), None);
+    }
+}
