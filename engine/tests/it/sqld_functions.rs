@@ -56,6 +56,7 @@ fn patterns_mean_what_they_mean_in_pcre() {
         (r"regexp_substr('fa b', '.\h.')", "'a b'"),
         (r"regexp_substr('a <b>', '\<b\>')", "'<b>'"),
         ("regexp_substr('a[&~]', '[][&&~~]+')", "'[&~]'"),
+        ("regexp_substr('a-./', '[--/]+')", "'-./'"),
         ("regexp_substr('a+,-', '[+--]+')", "'+,-'"),
         (r"regexp_substr('axb a.$', '\Qa.$\E')", "'a.$'"),
         ("regexp_substr('1été2', '[[:alpha:]]+')", "'été'"),

@@ -64,8 +64,11 @@ pub(super) fn rewrite(pattern: &str, ends_in_newline: bool) -> Rewritten {
                 if skip(&mut rest, "^") {
                     out.push('^');
                 }
+                // In the first place these are characters.
                 if skip(&mut rest, "]") {
                     out.push_str(r"\]");
+                } else if skip(&mut rest, "-") {
+                    out.push_str(r"\-");
                 }
             }
             ('[', true) => named_class(&mut rest, &mut out),
