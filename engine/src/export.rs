@@ -4,6 +4,7 @@
 //! goes on meanwhile, but the WAL cannot start over while one lasts.
 
 mod file;
+pub(crate) mod modules;
 
 use std::time::Instant;
 

@@ -136,9 +136,11 @@ impl Converted {
             let digits = rest.split(|c: char| !c.is_ascii_digit()).next()?;
             self.source_of(digits.parse().ok()?)
         });
-        match line {
-            Some(line) => format!("{file}, line {line}: {message}"),
-            None => format!("{file}: {message}"),
+        // A SQLite file has no lines. The statement names the table or index, which SQLite's message may not.
+        match (line, place.split_once(": CREATE ")) {
+            (Some(line), _) => format!("{file}, line {line}: {message}"),
+            (None, Some((_, made))) => format!("{file}: {message}, in CREATE {made}"),
+            (None, None) => format!("{file}: {message}"),
         }
     }
 }

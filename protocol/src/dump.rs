@@ -11,6 +11,7 @@
 //! INSERT INTO "t" ("a","b") VALUES(1,'x');
 //! INSERT INTO "sqlite_sequence" …               the counters of AUTOINCREMENT, if there are any: none is lowered
 //! CREATE INDEX …; CREATE VIEW …; CREATE TRIGGER …
+//! PRAGMA user_version=3;                        and `application_id`, each unless it is 0
 //! ```
 //!
 //! In D1's, rows follow the table that they are of; such a text cannot be read back when they refer to a table
@@ -36,6 +37,13 @@ pub use schema::SchemaReader;
 use crate::render::{AnswerLimit, ResultSink, StatementStatistics};
 use crate::value::{Statement, ValueRef};
 
+/// The first line of every export.
+pub const FIRST_LINE: &str = "PRAGMA defer_foreign_keys=TRUE;\n";
+/// What precedes an export that is sent as one transaction. sqlite3 recognises a dump by these lines.
+pub const TRANSACTION_BEGIN: &str = "PRAGMA foreign_keys=OFF;\nBEGIN TRANSACTION;\n";
+/// What follows such an export once it is whole.
+pub const TRANSACTION_END: &str = "COMMIT;\n";
+
 /// Text is handed over in pieces of about this.
 const PIECE_BYTES: usize = 64 << 10;
 /// With room for the row that makes it full.
@@ -53,6 +61,9 @@ pub struct DumpOptions {
     /// Only these tables, with what belongs to them; all of them if there are none.
     #[serde(default)]
     pub tables: Vec<String>,
+    /// Write the rowids that no column shows, also where no index refers to them. D1's API cannot ask for this.
+    #[serde(skip)]
+    pub keeps_rowids: bool,
 }
 
 /// Takes the text piece by piece, waiting if need be; `false` when nobody wants more.

@@ -209,6 +209,7 @@ pub(super) fn script(args: &Source, path: &Path, known: Option<&Table>) -> anyho
 
 fn from_sqlite(path: &Path) -> anyhow::Result<Written> {
     let mut file = SqliteFile::open(path)?;
+    file.check_modules()?;
     let bar = spinner("reading");
     let mut script = Script::without_lines()?;
     // Then all references are looked at in the end, and one that leads nowhere is named.

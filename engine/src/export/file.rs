@@ -14,7 +14,7 @@ use tidemark_protocol::dump::{DumpOptions, DumpOutput};
 use tidemark_protocol::render::{AnswerLimit, ResultSink, StatementStatistics};
 use tidemark_protocol::{Rights, Rules, Statement, ValueRef};
 
-use super::{dump, read};
+use super::{dump, modules, read};
 use crate::control::Control;
 use crate::error::{EngineError, ExportError, ReadError};
 use crate::ffi::{Code, Connection, InnerWal, Setup, VirtualWal};
@@ -164,6 +164,18 @@ impl SqliteFile {
             done.map_err(|code| engine_error(connection, code, "make a file"))?;
         }
         Ok(())
+    }
+
+    /// Fails if the file has a virtual table whose module a database here cannot have.
+    pub fn check_modules(&self) -> Result<(), FileError> {
+        let connection = self.sql.connection();
+        let found = modules::first_unsupported(connection);
+        let found = found
+            .map_err(|code| self.failed(&engine_error(connection, code, "read the schema")))?;
+        found.map_or(Ok(()), |reason| {
+            let path = self.path.clone();
+            Err(FileError::Sqlite { path, reason })
+        })
     }
 
     /// Writes all of it as SQL, as [`crate::Database::export`] does.

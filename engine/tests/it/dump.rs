@@ -1,5 +1,6 @@
 //! Exports: what a database holds as text, and the same again out of that text.
 
+mod portable;
 pub(crate) mod random;
 
 use std::io::Write;
@@ -335,6 +336,7 @@ fn parts_of_a_database_are_exported_as_asked() {
             no_schema,
             no_data,
             tables: tables.iter().map(|&table| table.to_owned()).collect(),
+            ..DumpOptions::default()
         };
         export_with(&node.database, &options).1
     };

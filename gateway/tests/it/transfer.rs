@@ -769,6 +769,7 @@ async fn export_is_polled_to_its_end_and_fetched_under_a_link() {
         no_schema: false,
         no_data: true,
         tables: vec!["t".to_owned()],
+        ..DumpOptions::default()
     };
     assert_eq!(options, asked);
 

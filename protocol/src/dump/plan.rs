@@ -3,18 +3,16 @@
 use std::collections::HashSet;
 use std::fmt::Write as _;
 
-use super::DumpOptions;
 use super::literal::{name as quoted, quote};
 use super::schema::{Object, Schema, Storage};
 use super::search::{Search, VectorIndexes};
+use super::{DumpOptions, FIRST_LINE};
 
 /// Where SQLite keeps the counters of AUTOINCREMENT.
 const COUNTERS: &str = "sqlite_sequence";
 /// Of each table the highest counter stays: a lower one would give out ids that were used.
 const KEEP_HIGHEST: &str = "DELETE FROM sqlite_sequence AS a WHERE EXISTS \
     (SELECT 1 FROM sqlite_sequence AS b WHERE b.name=a.name AND (b.seq,b.rowid)>(a.seq,a.rowid));\n";
-
-const FIRST_LINE: &str = "PRAGMA defer_foreign_keys=TRUE;\n";
 
 /// A schema that cannot be written as text.
 #[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
@@ -77,8 +75,8 @@ impl Plan {
         let part = Part {
             schema,
             options,
-            keeps_rowids: !options.no_schema
-                && (!vectors.is_empty() || schema.tables().any(is_shadow)),
+            keeps_rowids: options.keeps_rowids
+                || !options.no_schema && (!vectors.is_empty() || schema.tables().any(is_shadow)),
             vectors,
         };
         let mut exported = part.tables();
@@ -124,16 +122,18 @@ impl Plan {
             tables.push(counters);
         }
         if part.has_schema() {
-            let names: HashSet<&str> = exported.iter().map(|object| &*object.name).collect();
+            let names = exported.iter().map(|object| &*object.name);
             let views = schema.objects.iter().filter(|object| object.kind == "view");
             let views = views
                 .map(|object| &*object.name)
                 .filter(|name| part.wants(name));
-            let names: HashSet<&str> = names.into_iter().chain(views).collect();
+            // A trigger has the name of its table as it was typed, in any case.
+            let names: HashSet<String> = names.chain(views).map(str::to_ascii_lowercase).collect();
+            let is_exported = |object: &&Object| names.contains(&object.table.to_ascii_lowercase());
             // A view may have triggers.
             for kind in ["index", "view", "trigger"] {
                 let objects = schema.objects.iter().filter(|object| object.kind == kind);
-                for object in objects.filter(|object| names.contains(&*object.table)) {
+                for object in objects.filter(is_exported) {
                     let _ = writeln!(text, "{}{}", object.sql, ending(&object.sql));
                 }
             }
@@ -147,6 +147,11 @@ impl Plan {
         let whole = part.has_schema() && options.tables.is_empty();
         if whole && schema.objects.iter().any(analyzed) {
             text.push_str("ANALYZE;\n");
+        }
+        for (pragma, value) in schema.numbers {
+            if whole && value != 0 {
+                let _ = writeln!(text, "PRAGMA {pragma}={value};");
+            }
         }
         Ok(Self { tables, tail: text })
     }

@@ -12,10 +12,13 @@ const READ_COLUMNS: &str = "SELECT s.name, x.name, x.hidden \
                             FROM sqlite_schema s, pragma_table_xinfo(s.name) x \
                             WHERE s.type = 'table' ORDER BY s.rowid, x.cid";
 /// The last column: whether rows have a rowid that no column shows. A key that has an index of its own is not the rowid.
-const READ_KINDS: &str = "SELECT l.name, l.type, l.type = 'table' AND NOT l.wr AND \
-    (NOT EXISTS (SELECT 1 FROM pragma_table_xinfo(l.name) WHERE pk > 0) OR \
-     EXISTS (SELECT 1 FROM pragma_index_list(l.name) WHERE origin = 'pk')) \
+/// Only `CASE` keeps SQLite from asking for the columns of a view, which fails if the view names something that is gone.
+const READ_KINDS: &str = "SELECT l.name, l.type, CASE WHEN l.type = 'table' AND NOT l.wr THEN \
+    NOT EXISTS (SELECT 1 FROM pragma_table_xinfo(l.name) WHERE pk > 0) OR \
+    EXISTS (SELECT 1 FROM pragma_index_list(l.name) WHERE origin = 'pk') END \
     FROM pragma_table_list l WHERE l.schema = 'main'";
+const READ_USER_VERSION: &str = "PRAGMA user_version";
+const READ_APPLICATION_ID: &str = "PRAGMA application_id";
 
 /// Names of the rowid, unless a column has them.
 const ROWID_NAMES: [&str; 3] = ["rowid", "_rowid_", "oid"];
@@ -25,12 +28,14 @@ const ROWID_NAMES: [&str; 3] = ["rowid", "_rowid_", "oid"];
 pub struct SchemaReader {
     statement: usize,
     row: Vec<Value>,
-    rows: [Vec<Vec<Value>>; 3],
+    rows: [Vec<Vec<Value>>; 5],
 }
 
 /// The lines of `sqlite_schema` that have a text, in their order.
 pub(super) struct Schema {
     pub(super) objects: Vec<Object>,
+    /// The numbers that an application keeps in the header of the file, each with its PRAGMA.
+    pub(super) numbers: [(&'static str, i64); 2],
 }
 
 /// A table, an index, a view or a trigger.
@@ -60,8 +65,15 @@ pub(super) enum Storage {
 
 impl SchemaReader {
     /// What to run.
-    pub fn statements() -> [Statement; 3] {
-        [READ_OBJECTS, READ_COLUMNS, READ_KINDS].map(|sql| Statement {
+    pub fn statements() -> [Statement; 5] {
+        let texts = [
+            READ_OBJECTS,
+            READ_COLUMNS,
+            READ_KINDS,
+            READ_USER_VERSION,
+            READ_APPLICATION_ID,
+        ];
+        texts.map(|sql| Statement {
             sql: sql.to_owned(),
             params: Vec::new(),
         })
@@ -75,7 +87,11 @@ impl SchemaReader {
 
 impl From<SchemaReader> for Schema {
     fn from(reader: SchemaReader) -> Self {
-        let [objects, columns, kinds] = reader.rows;
+        let [objects, columns, kinds, user_version, application_id] = reader.rows;
+        let number = |rows: &[Vec<Value>]| match rows.first().map(Vec::as_slice) {
+            Some([Value::Integer(number)]) => *number,
+            _ => 0,
+        };
         let mut columns_of: HashMap<String, Vec<(String, bool)>> = HashMap::new();
         for row in columns {
             if let Ok([Value::Text(table), Value::Text(column), hidden]) =
@@ -133,6 +149,10 @@ impl From<SchemaReader> for Schema {
         };
         Self {
             objects: objects.into_iter().filter_map(object).collect(),
+            numbers: [
+                ("user_version", number(&user_version)),
+                ("application_id", number(&application_id)),
+            ],
         }
     }
 }

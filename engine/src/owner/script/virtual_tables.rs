@@ -12,6 +12,7 @@ use tidemark_protocol::{Value, ValueRef};
 use super::fts5::{self, Detail, Segment};
 use crate::blank::{Kind, tokens, unquoted};
 use crate::error::SqlError;
+use crate::export::modules;
 use crate::ffi::{Code, Connection, Prepared, Step, Stopped, make_apart, with_writable_schema};
 use crate::sql::{RunError, engine_error};
 
@@ -70,6 +71,9 @@ impl Maker<'_> {
     /// Sees that a table may be made, and that all that it needs is there and in order.
     fn check(&self, table: &VirtualTable) -> Result<(), Failure> {
         let sql = terminated(&table.sql)?;
+        if let Some(reason) = modules::unsupported(self.0, &table.sql) {
+            return Err(Failure::Told(reason));
+        }
         // As a client's statement: the authorizer has its say. It is not run.
         let compiled = self.0.prepare(&sql, false);
         let (_, used) = compiled.map_err(|code| self.failed(code))?;

@@ -115,6 +115,7 @@ impl Wish {
             no_schema: options.no_schema.unwrap_or_default(),
             no_data: options.no_data.unwrap_or_default(),
             tables: options.tables.unwrap_or_default(),
+            keeps_rowids: false,
         });
         let options = options.unwrap_or_default();
         let tables = &options.tables;
