@@ -41,9 +41,11 @@ export interface Table {
 }
 
 const OWN = "NOT LIKE 'sqlite\\_%' ESCAPE '\\'";
-const columnsOf = (type: string) => `SELECT s.name, c.name, c.type, c."notnull", c.dflt_value, c.pk, c.hidden
+/** How many views are asked for their columns one by one. */
+const VIEWS_ALONE_MAX = 50;
+const columnsOf = (type: string, only = "") => `SELECT s.name, c.name, c.type, c."notnull", c.dflt_value, c.pk, c.hidden
 FROM sqlite_schema AS s JOIN pragma_table_xinfo(s.name) AS c
-WHERE s.type = '${type}' AND s.name ${OWN} AND c.hidden <> 1 ORDER BY s.name, c.cid`;
+WHERE s.type = '${type}' AND s.name ${OWN} ${only} AND c.hidden <> 1 ORDER BY s.name, c.cid`;
 const TABLES = `SELECT name, type FROM sqlite_schema WHERE type IN ('table', 'view') AND name ${OWN} ORDER BY name;
 ${columnsOf("table")};
 SELECT s.name, i.name, i."unique", i.partial, i.origin, x.name
@@ -81,13 +83,17 @@ export async function schema(database: string, bookmark: string): Promise<Table[
     reference?.columns.push(String(column));
     if (otherColumn != null) reference?.others.push(String(otherColumn));
   }
-  if ([...tables.values()].some(({ isView }) => isView)) {
-    try {
-      const views = await run(database, columnsOf("view"), { bookmark });
-      addColumns(tables, views.results[0]?.results?.rows ?? []);
-    } catch {
-      // A view of a table that is gone spoils the columns of all views.
-    }
+  const views = [...tables.values()].filter(({ isView }) => isView);
+  const addViews = async (only = "") => {
+    const { results } = await run(database, columnsOf("view", only), { bookmark });
+    addColumns(tables, results[0]?.results?.rows ?? []);
+  };
+  try {
+    if (views.length > 0) await addViews();
+  } catch {
+    // One view that names something missing fails the query for all. Only that view should lack its columns.
+    const alone = ({ name }: Table) => addViews(`AND s.name = '${name.replaceAll("'", "''")}'`);
+    await Promise.allSettled(views.slice(0, VIEWS_ALONE_MAX).map(alone));
   }
   return [...tables.values()];
 }

@@ -28,11 +28,12 @@ async function walk(page) {
      INSERT INTO owners VALUES (1, 'Ada');
      WITH RECURSIVE n (i) AS (SELECT 1 UNION ALL SELECT i + 1 FROM n WHERE i < 250)
        INSERT INTO boats SELECT i, 'boat ' || i, i * 2, NULL, 1 FROM n;
-     CREATE VIEW heavy AS SELECT name FROM boats WHERE tons > 100`,
+     CREATE VIEW heavy AS SELECT name FROM boats WHERE tons > 100;
+     CREATE VIEW wrecks AS SELECT * FROM gone`,
   );
 
   // Tables with columns, keys and indexes.
-  await text(page, "#table-names", (names) => names === "boatsheavyviewowners");
+  await text(page, "#table-names", (names) => names === "boatsheavyviewownerswrecksview");
   await text(page, "#table-columns tbody", (columns) => columns.includes("nameTEXT'new'") && columns.includes("idINTEGERprimary"));
   const keys = await text(page, "#table-keys", (keys) => keys.includes("boats_by_name"));
   check(keys.includes("Index boats_by_name on name, tons"), keys);
@@ -131,6 +132,10 @@ async function walk(page) {
   await text(page, "#history li", (past) => past.startsWith("SELECT count(*) AS n FROM boatsquay, "));
   await press(page.locator("#history li button").first());
   await text(page, "#editor .cm-content", (sql) => sql === "SELECT count(*) AS n FROM boats");
+
+  // The view of a table that is gone does not hide the columns of other views.
+  await press(page.locator("#table-names button", { hasText: "heavy" }));
+  await text(page, "#table-columns tbody", (columns) => columns === "nameTEXT");
 
   // Nothing is dropped before its name was typed.
   await press(page.locator("#table-names button", { hasText: "owners" }));
