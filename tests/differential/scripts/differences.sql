@@ -14,3 +14,10 @@ SELECT length(zeroblob(900000000))
 SELECT 1.8446744073709551e19
 PRAGMA foreign_keys = OFF
 + PRAGMA foreign_keys
+SELECT * FROM t
++ PRAGMA synchronous = 2
+SELECT * FROM t
++ PRAGMA wal_checkpoint
+SELECT * FROM t
++ VACUUM
+PRAGMA journal_mode = DELETE

@@ -43,6 +43,7 @@ SELECT e.id, vector_extract(v) AS v, vector_distance_cos(v, '[1,0.2,0]') AS d FR
 SELECT id FROM vector_top_k('missing', '[1,0,0]', 1)
 REINDEX e_index
 VACUUM
+SELECT name FROM libsql_vector_meta_shadow
 SELECT id FROM vector_top_k('e_index', '[0,0,1]', 2)
 CREATE TABLE small (k TEXT PRIMARY KEY, v F8_BLOB(4))
 + CREATE INDEX small_index ON small (libsql_vector_idx(v, 'metric=l2', 'compress_neighbors=float8'))

@@ -74,4 +74,21 @@ PRAGMA user_version = 3
 COMMIT
 PRAGMA defer_foreign_keys
 BEGIN
+INSERT OR ROLLBACK INTO p VALUES (1, 'taken')
+ROLLBACK /* again */
+/* several */ INSERT INTO p VALUES (20, 'a;b'); UPDATE p SET name = last_insert_rowid() WHERE id = 20
+/* several */ INSERT INTO p VALUES (21, 'undone'); INSERT INTO nowhere VALUES (1)
+/* several */ BEGIN; INSERT INTO p VALUES (22, 'kept'); SAVEPOINT s; DELETE FROM c; ROLLBACK TO s; COMMIT
+/* several */ PRAGMA synchronous = NORMAL; PRAGMA temp_store = MEMORY
+PRAGMA synchronous
+PRAGMA temp_store
+PRAGMA auto_vacuum = FULL
+VACUUM
+PRAGMA main.auto_vacuum
+CREATE VIRTUAL TABLE f USING fts5(a)
+BEGIN
+INSERT INTO f VALUES ('flushed at the commit')
+COMMIT
+SELECT total_changes() /* after FTS5 */
+BEGIN
 INSERT INTO p VALUES (12, 'left open')

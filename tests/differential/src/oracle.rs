@@ -142,6 +142,10 @@ fn run(connection: &Connection, statements: &[Statement], atomic: bool) -> Expec
 }
 
 fn execute(connection: &Connection, statement: &Statement) -> Result<Answer, Error> {
+    if statement.is_several() {
+        connection.execute_batch(&statement.sql)?;
+        return Ok(Answer::default());
+    }
     let counters = || -> Result<(i64, i64), Error> {
         let mut query = connection.prepare_cached("SELECT changes(), total_changes()")?;
         query.query_row([], |row| Ok((row.get(0)?, row.get(1)?)))

@@ -56,6 +56,11 @@ impl Statement {
         words.contains(&self.sql.split(' ').next().unwrap_or_default())
     }
 
+    /// Whether it is marked as a text of several statements. Such a text reports no rows.
+    pub(crate) fn is_several(&self) -> bool {
+        self.sql.starts_with("/* several */")
+    }
+
     /// Whether SQLite counts the rows that it changes.
     pub(crate) fn changes_rows(&self) -> bool {
         self.begins_with(&["INSERT", "REPLACE", "UPDATE", "DELETE"])

@@ -43,6 +43,7 @@ pub(crate) enum Rule {
     Numbers,
     Changes,
     Codes,
+    Undo,
 }
 
 impl Rule {
@@ -51,6 +52,7 @@ impl Rule {
             Self::Numbers => "numbers",
             Self::Changes => "the count of changed rows",
             Self::Codes => "the code of a general error",
+            Self::Undo => "a failure outside of a transaction",
         }
     }
 }
@@ -131,8 +133,9 @@ fn row(line: &str) -> anyhow::Result<Vec<Entry>> {
             "all" => &Path::ALL[..],
             "D1" => &[Path::Query, Path::Raw, Path::Binding],
             "streams" => &[Path::Http, Path::Socket, Path::Transaction, Path::Shell],
+            "shell" => &[Path::Shell],
             "import" => &[Path::Import],
-            _ => bail!("{name} is no path, expected all, D1, streams or import"),
+            _ => bail!("{name} is no path, expected all, D1, streams, shell or import"),
         });
     }
     let entry = |subject: &str, kind| Entry {

@@ -10,11 +10,11 @@ use serde_json::json;
 
 use crate::Settings;
 use crate::compare::{Mismatch, as_bound, compare};
-use crate::oracle::{Expected, Oracle};
-use crate::paths::{Client, Database, Path, Route, Site};
-use crate::program::{Program, Statement, Step};
+use crate::oracle::{Answer, Expected, Oracle};
+use crate::paths::{Client, Database, Outcome, Path, Route, Site};
+use crate::program::{Program, Statement, Step, Value};
 use crate::programs::OTHER_TABLE;
-use crate::table::{Kind, Table};
+use crate::table::{Kind, Rule, Table};
 
 /// The longest wait for the answer to one step.
 const STEP_WAIT: Duration = Duration::from_secs(300);
@@ -24,11 +24,10 @@ const STEP_WAIT: Duration = Duration::from_secs(300);
 const CONTENT_QUERIES: &str = "SELECT format('SELECT %s* FROM \"%w\"', iif(wr, '', 'rowid, '), name) \
     FROM pragma_table_list WHERE schema = 'main' AND type IN ('table', 'virtual') \
     AND name NOT GLOB '*_shadow' AND name <> 'sqlite_schema' ORDER BY name";
-const OTHER_CONTENT: [&str; 4] = [
+const OTHER_CONTENT: [&str; 3] = [
     "SELECT type, name, tbl_name, sql FROM sqlite_schema ORDER BY name",
     "PRAGMA user_version",
     "PRAGMA application_id",
-    "PRAGMA integrity_check",
 ];
 
 /// What all trials of a run share.
@@ -155,6 +154,7 @@ impl Bench {
         let outcome = tokio::time::timeout(STEP_WAIT, client.run(statements, atomic)).await;
         let outcome = outcome.with_context(|| format!("no answer in {STEP_WAIT:?}"))??;
 
+        let atomic = atomic || self.is_undone_whole(path, oracle, &statements[0], &outcome);
         let bound = as_bound(&self.table, path, statements);
         let judge = |expected: Expected| {
             self.count(statements, &expected);
@@ -187,6 +187,24 @@ impl Bench {
         })))
     }
 
+    /// Whether the table says that the node undoes a part of this failed statement which libSQL may keep.
+    fn is_undone_whole(
+        &self,
+        path: Path,
+        oracle: &Oracle,
+        statement: &Statement,
+        outcome: &Outcome,
+    ) -> bool {
+        // `OR FAIL` and `raise(FAIL)` hold for all constraints but foreign keys.
+        let may_keep = |text: &String| {
+            statement.is_several()
+                || (text.contains("SQLITE_CONSTRAINT") && !text.contains("FOREIGN KEY"))
+        };
+        oracle.is_autocommit()
+            && outcome.as_ref().is_err_and(may_keep)
+            && self.table.applies(path, Rule::Undo)
+    }
+
     /// Compares the schema and all tables. A new stream reads them, because it carries every value exactly.
     async fn content(
         &self,
@@ -195,6 +213,15 @@ impl Bench {
         at: usize,
     ) -> anyhow::Result<Option<Difference>> {
         let mut reader = Client::new(Path::Http, database);
+        // This is not compared, because libSQL's VACUUM damages the list of vector indexes.
+        let check = reader
+            .run(&[Statement::new("PRAGMA integrity_check")], false)
+            .await?;
+        let is_sound = |answers: &Vec<Answer>| answers[0].rows == [[Value::Text("ok".to_owned())]];
+        ensure!(
+            check.as_ref().is_ok_and(is_sound),
+            "the database is damaged: {check:?}"
+        );
         let tables = oracle.texts(CONTENT_QUERIES)?;
         for sql in OTHER_CONTENT.map(str::to_owned).into_iter().chain(tables) {
             let query = [Statement::new(sql)];

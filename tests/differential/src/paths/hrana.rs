@@ -44,6 +44,7 @@ impl Stream {
         atomic: bool,
     ) -> anyhow::Result<Outcome> {
         let request = match statements {
+            [text] if text.is_several() => json!({ "type": "sequence", "sql": text.sql }),
             [one] => json!({ "type": "execute", "stmt": statement(one) }),
             _ => batch(statements, atomic),
         };
@@ -56,6 +57,9 @@ impl Stream {
         self.is_autocommit = Some(is_autocommit.with_context(|| format!("no state in {state}"))?);
         if let Some(error) = reply.get("error") {
             return Ok(Err(error_text(error)));
+        }
+        if reply["response"]["type"] == "sequence" {
+            return Ok(Ok(vec![Answer::default()]));
         }
         let result = &reply["response"]["result"];
         if statements.len() == 1 {

@@ -154,6 +154,9 @@ fn setting(name: &str) -> Option<&'static str> {
         // The oracle's other client needs these as they are.
         "journal_mode" => "'wal'",
         "locking_mode" => "'normal'",
+        // libSQL does not let these change in a transaction. A script sets them to other values.
+        "synchronous" => "2",
+        "temp_store" => "0",
         "encoding" => "'UTF-8'",
         "page_size" => "4096",
         "automatic_index" | "foreign_keys" | "short_column_names" | "trusted_schema" => "0",
