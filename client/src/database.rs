@@ -2,6 +2,7 @@
 
 use tidemark_protocol::Statement;
 
+use crate::connection::Connection;
 use crate::query::{Batch, Query};
 use crate::session::{Session, SessionStart};
 use crate::target::Target;
@@ -28,6 +29,11 @@ impl Database {
     /// Opens a session. Nothing is sent.
     pub fn session(&self, start: SessionStart) -> Session {
         Session::new(&self.target, start)
+    }
+
+    /// Opens a connection, which keeps its settings and its transaction between statements. Nothing is sent.
+    pub fn connect(&self) -> Connection {
+        Connection::new(self.target.clone())
     }
 
     /// A statement, to be given values and run.

@@ -94,9 +94,11 @@ mod answer;
 mod atlas;
 mod builder;
 mod client;
+mod connection;
 mod database;
 mod error;
 mod exact;
+mod hrana;
 mod liveness;
 mod nodes;
 mod query;
@@ -125,6 +127,7 @@ pub use crate::builder::{
     CONNECT_WAIT_DEFAULT, ClientBuilder, LOOK_EVERY_DEFAULT,
 };
 pub use crate::client::Client;
+pub use crate::connection::{Connection, Progress, TransactionState};
 pub use crate::database::Database;
 pub use crate::error::Error;
 pub use crate::exact::ExactJson;

@@ -4,6 +4,7 @@ use std::sync::{Arc, Mutex, PoisonError};
 
 use tidemark_protocol::{Bookmark, Statement};
 
+use crate::connection::Connection;
 use crate::error::Error;
 use crate::query::{Batch, Query};
 use crate::target::Target;
@@ -104,6 +105,15 @@ impl Session {
                 Err(error)
             }
         }
+    }
+
+    /// Opens a connection whose statements are a part of this session. Nothing is sent.
+    pub fn connect(&self) -> Connection {
+        Connection::new(self.target.clone())
+    }
+
+    pub(crate) fn state(&self) -> Arc<SessionState> {
+        Arc::clone(&self.state)
     }
 
     /// The newest state this session has seen, as text: to be handed to whoever shall read on from it.

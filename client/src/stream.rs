@@ -18,7 +18,7 @@ use tidemark_protocol::Value;
 use tokio::sync::mpsc::{Receiver, Sender, channel};
 use tokio::time::{sleep, timeout};
 
-use crate::answer::{Answers, Meta};
+use crate::answer::{Answers, Meta, RawResult};
 use crate::error::Error;
 use crate::exact::Exact;
 use crate::unread::UnreadResult;
@@ -62,6 +62,45 @@ pub struct AnswerStream {
     columns: Vec<String>,
     meta: Meta,
     so_far: Answers<UnreadResult>,
+    /// An answer that was whole from the start has no text to be read.
+    whole: Option<Whole>,
+}
+
+/// What is left of an answer that was whole from the start.
+#[derive(Debug)]
+struct Whole {
+    /// The rows of the result in hand.
+    rows: Vec<Vec<Value>>,
+    results: std::vec::IntoIter<RawResult>,
+}
+
+impl From<Answers> for AnswerStream {
+    /// Lets the same code read an answer that has arrived already, such as that of a [`Connection`](crate::Connection).
+    fn from(answers: Answers) -> Self {
+        let Answers {
+            results,
+            bookmark,
+            served_by,
+            repeated,
+            delivered,
+            request,
+            attempts,
+        } = answers;
+        let so_far = Answers {
+            results: Vec::new(),
+            bookmark,
+            served_by,
+            repeated,
+            delivered,
+            request,
+            attempts,
+        };
+        let (rows, results) = (Vec::new(), results.into_iter());
+        Self {
+            whole: Some(Whole { rows, results }),
+            ..Self::new(so_far, Bytes::new(), None)
+        }
+    }
 }
 
 /// Where in the answer the next byte is.
@@ -91,6 +130,7 @@ impl AnswerStream {
             columns: Vec::new(),
             meta: Meta::default(),
             so_far,
+            whole: None,
         }
     }
 
@@ -103,12 +143,26 @@ impl AnswerStream {
     /// Goes on to the next result and names its columns; a statement without a result has none. Skips what was not
     /// read of the result before. `None` at the end of the answer.
     pub async fn next_result(&mut self) -> Result<Option<Vec<String>>, Error> {
+        if let Some(whole) = &mut self.whole {
+            let Some(result) = whole.results.next() else {
+                whole.rows.clear();
+                return Ok(None);
+            };
+            whole.rows = result.rows;
+            let columns = result.columns;
+            let account = UnreadResult::without_rows(columns.clone(), result.meta, result.bookmark);
+            self.so_far.results.push(account);
+            return Ok(Some(columns));
+        }
         let next = self.find_result().await;
         self.end_if_failed(next)
     }
 
     /// The next rows of the result: those that have arrived, and at least one. None at its end.
     pub async fn next_rows(&mut self) -> Result<Vec<Vec<Value>>, Error> {
+        if let Some(whole) = &mut self.whole {
+            return Ok(std::mem::take(&mut whole.rows));
+        }
         let next = self.find_rows().await;
         self.end_if_failed(next)
     }

@@ -54,6 +54,17 @@ impl Target {
         }
     }
 
+    pub(crate) fn without_session(&self) -> Self {
+        Self {
+            session: None,
+            ..self.clone()
+        }
+    }
+
+    pub(crate) fn client(&self) -> &Client {
+        &self.client
+    }
+
     pub(crate) fn database(&self) -> &str {
         &self.database
     }
@@ -130,13 +141,17 @@ impl Target {
     }
 
     /// Sends requests of a stream, as libSQL's clients have them.
-    pub(crate) async fn pipeline(&self, body: Bytes) -> Result<Reply, Error> {
+    pub(crate) async fn pipeline(&self, request: RequestId, body: Bytes) -> Result<Reply, Error> {
+        let mut headers = self.headers(&Options::default())?;
+        // Outside a session the primary answers, as on the other routes.
+        let primary = HeaderValue::from_static("first-primary");
+        headers.entry(BOOKMARK).or_insert(primary);
         let call = Call {
             method: Method::POST,
             path: format!("/db/{}/v3/pipeline", path_segment(&self.database)?),
-            headers: self.headers(&Options::default())?,
+            headers,
             body: Some(body),
-            request: self.client.new_request_id(),
+            request,
             deadline: self.client.deadline(),
             effect: Effect::Possible,
             session: self.session.clone(),
@@ -174,7 +189,7 @@ impl Target {
 }
 
 /// What the head of the answer says, with the results.
-fn answers<R>(request: RequestId, reply: &Reply, results: Vec<R>) -> Answers<R> {
+pub(crate) fn answers<R>(request: RequestId, reply: &Reply, results: Vec<R>) -> Answers<R> {
     Answers {
         results,
         bookmark: reply.bookmark().map(str::to_owned),

@@ -4,28 +4,13 @@
 //! for one request, so a try that is repeated does nothing twice, and a COMMIT that is asked for again is answered by
 //! what became of it.
 
-use std::mem;
-use std::time::Duration;
-
-use base64::Engine as _;
-use base64::alphabet::STANDARD;
-use base64::engine::{DecodePaddingMode, GeneralPurpose, GeneralPurposeConfig};
-use bytes::Bytes;
-use serde::Deserialize;
-use serde_json::value::RawValue;
 use serde_json::{Value as Json, json};
-use tidemark_protocol::{FailureKind, Statement, Value};
-use tokio::runtime::Handle;
+use tidemark_protocol::{Statement, Value};
 
-use crate::answer::{Meta, RawResult};
+use crate::answer::RawResult;
 use crate::error::Error;
+use crate::hrana::{self, Answered, Outcome, Refusal, Stream, TypedResult};
 use crate::target::Target;
-
-/// Blobs come without padding.
-const BASE64: GeneralPurpose = GeneralPurpose::new(
-    &STANDARD,
-    GeneralPurposeConfig::new().with_decode_padding_mode(DecodePaddingMode::Indifferent),
-);
 
 /// A transaction that stays open between requests: what is read in it holds until its end.
 ///
@@ -56,6 +41,8 @@ pub struct Transaction {
     target: Target,
     /// For the next request. `None`: it is over.
     baton: Option<String>,
+    /// A statement has ended it, such as an `INSERT OR ROLLBACK` that failed.
+    has_ended: bool,
 }
 
 impl Transaction {
@@ -63,14 +50,20 @@ impl Transaction {
         let mut transaction = Self {
             target,
             baton: None,
+            has_ended: false,
         };
         transaction.ask(execute("BEGIN IMMEDIATE", &[])).await?;
         Ok(transaction)
     }
 
-    /// Runs a statement within it. One that SQLite refuses is undone alone, and the transaction goes on; any other failure
-    /// ends it.
+    /// Runs a statement within it. One that SQLite refuses is undone alone, and the transaction goes on, unless it says
+    /// `OR ROLLBACK`. Any other failure ends it. No statement runs after its end.
     pub async fn run(&mut self, statement: impl Into<Statement>) -> Result<RawResult, Error> {
+        if self.has_ended {
+            let refusal = Refusal::closed();
+            let id = self.target.client().new_request_id();
+            return Err(refusal.error(id, format!("{}: {}", refusal.message, refusal.code)));
+        }
         let Statement { sql, params } = statement.into();
         let (answer, bookmark) = self.ask(execute(&sql, &params)).await?;
         let result = answer
@@ -96,11 +89,20 @@ impl Transaction {
     }
 
     /// Sends one request of the stream. The answer, and the state that it names.
-    async fn ask(&mut self, request: Json) -> Result<(Answered, Option<String>), Error> {
-        let asked = json!({ "baton": self.baton, "requests": [request] });
-        let reply = self.target.pipeline(Bytes::from(asked.to_string())).await?;
+    async fn ask(
+        &mut self,
+        request: Json,
+    ) -> Result<(Answered<TypedResult>, Option<String>), Error> {
+        let body = hrana::body(
+            self.baton.as_deref(),
+            &[request, json!({ "type": "get_autocommit" })],
+        );
+        let id = self.target.client().new_request_id();
+        let reply = self.target.pipeline(id, body).await?;
         let Stream { baton, results } = reply.envelope()?;
         self.baton = baton;
+        let state = results.get(1).and_then(|second| second.response.as_ref());
+        self.has_ended = state.is_some_and(|state| state.is_autocommit == Some(true));
         let bookmark = reply.bookmark().map(str::to_owned);
         match results.into_iter().next() {
             Some(Outcome {
@@ -110,7 +112,7 @@ impl Transaction {
             Some(Outcome {
                 error: Some(refusal),
                 ..
-            }) => Err(refusal.into_error()),
+            }) => Err(refusal.error(id, format!("{}: {}", refusal.message, refusal.code))),
             _ => Err(Error::decode("the answer holds no result")),
         }
     }
@@ -118,184 +120,12 @@ impl Transaction {
 
 impl Drop for Transaction {
     fn drop(&mut self) {
-        let baton = mem::take(&mut self.baton);
-        // Without a runtime the server notices by itself, a little later.
-        if let (Some(baton), Ok(runtime)) = (baton, Handle::try_current()) {
-            let target = self.target.clone();
-            let close = json!({ "baton": baton, "requests": [{ "type": "close" }] });
-            runtime.spawn(async move {
-                if let Err(error) = target.pipeline(Bytes::from(close.to_string())).await {
-                    tracing::debug!(%error, "an open transaction was left to its node");
-                }
-            });
+        if let Some(baton) = &self.baton {
+            hrana::close_later(&self.target, baton);
         }
     }
 }
 
 fn execute(sql: &str, params: &[Value]) -> Json {
-    let args: Vec<Json> = params.iter().map(argument).collect();
-    json!({ "type": "execute", "stmt": { "sql": sql, "args": args } })
-}
-
-fn argument(value: &Value) -> Json {
-    match value {
-        Value::Null => json!({ "type": "null" }),
-        Value::Integer(integer) => json!({ "type": "integer", "value": integer.to_string() }),
-        // SQLite knows no NaN: it stores NULL.
-        Value::Real(real) if real.is_nan() => json!({ "type": "null" }),
-        Value::Real(real) => json!({ "type": "float", "value": real }),
-        Value::Text(text) => json!({ "type": "text", "value": text }),
-        Value::Blob(bytes) => json!({ "type": "blob", "base64": BASE64.encode(bytes) }),
-    }
-}
-
-#[derive(Deserialize)]
-struct Stream {
-    baton: Option<String>,
-    results: Vec<Outcome>,
-}
-
-#[derive(Deserialize)]
-struct Outcome {
-    response: Option<Answered>,
-    error: Option<Refusal>,
-}
-
-#[derive(Deserialize)]
-struct Answered {
-    result: Option<TypedResult>,
-}
-
-#[derive(Deserialize)]
-struct Refusal {
-    message: String,
-    code: String,
-}
-
-impl Refusal {
-    fn into_error(self) -> Error {
-        let Self { message, code } = self;
-        let kind = match code.as_str() {
-            // It is over, and may be begun anew.
-            "STREAM_EXPIRED" | "TRANSACTION_TIMEOUT" | "TRANSACTION_CLOSED" => {
-                FailureKind::Unavailable
-            }
-            "SQLITE_BUSY" => FailureKind::Overloaded,
-            "SQLITE_INTERRUPT" => FailureKind::Deadline,
-            "SQLITE_TOOBIG" | "RESPONSE_TOO_LARGE" => FailureKind::TooLarge,
-            _ => FailureKind::Sql,
-        };
-        Error::failed(kind, format!("{message}: {code}"))
-    }
-}
-
-/// A statement's result, where each value names its type.
-#[derive(Deserialize)]
-struct TypedResult {
-    cols: Vec<Column>,
-    rows: Vec<Vec<Typed>>,
-    affected_row_count: i64,
-    last_insert_rowid: Option<String>,
-    #[serde(default)]
-    rows_read: u64,
-    #[serde(default)]
-    rows_written: u64,
-    #[serde(default)]
-    query_duration_ms: f64,
-}
-
-#[derive(Deserialize)]
-struct Column {
-    name: Option<String>,
-}
-
-#[derive(Deserialize)]
-struct Typed {
-    r#type: String,
-    /// As it is written: an infinity is a number too large for most readers.
-    value: Option<Box<RawValue>>,
-    base64: Option<String>,
-}
-
-impl TypedResult {
-    fn into_raw(self, bookmark: Option<String>) -> Result<RawResult, Error> {
-        let rows = self.rows.into_iter();
-        let rows = rows.map(|row| row.into_iter().map(Typed::into_value).collect());
-        let rowid = self.last_insert_rowid.and_then(|rowid| rowid.parse().ok());
-        Ok(RawResult {
-            columns: self
-                .cols
-                .into_iter()
-                .map(|column| column.name.unwrap_or_default())
-                .collect(),
-            rows: rows.collect::<Result<_, _>>()?,
-            meta: Meta {
-                duration: Duration::try_from_secs_f64(self.query_duration_ms / 1000.0)
-                    .unwrap_or_default(),
-                changes: self.affected_row_count,
-                last_row_id: rowid.unwrap_or_default(),
-                changed_db: self.rows_written > 0,
-                rows_read: self.rows_read,
-                rows_written: self.rows_written,
-                ..Meta::default()
-            },
-            bookmark,
-        })
-    }
-}
-
-impl Typed {
-    fn into_value(self) -> Result<Value, Error> {
-        let raw = self.value.as_deref().map_or("", RawValue::get);
-        let unreadable = |reason: String| Error::decode(format!("{} {raw}: {reason}", self.r#type));
-        let text = || serde_json::from_str::<String>(raw).map_err(|e| unreadable(e.to_string()));
-        match self.r#type.as_str() {
-            "null" => Ok(Value::Null),
-            "integer" => {
-                let integer = text()?.parse();
-                integer
-                    .map(Value::Integer)
-                    .map_err(|e| unreadable(e.to_string()))
-            }
-            "float" => {
-                let real = raw.parse();
-                real.map(Value::Real).map_err(|e| unreadable(e.to_string()))
-            }
-            "text" => text().map(Value::Text),
-            "blob" => {
-                let bytes = BASE64.decode(self.base64.as_deref().unwrap_or_default());
-                bytes
-                    .map(Value::Blob)
-                    .map_err(|e| unreadable(e.to_string()))
-            }
-            _ => Err(unreadable("no such type is known".to_owned())),
-        }
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    #![allow(clippy::unwrap_used)]
-
-    use super::*;
-
-    #[test]
-    fn values_come_back_without_loss() {
-        let result = r#"{"cols":[{"name":"a"}],"rows":[[{"type":"integer","value":"9223372036854775807"}],
-            [{"type":"float","value":-1e999}],[{"type":"float","value":7.0}],[{"type":"text","value":"é\n"}],
-            [{"type":"blob","base64":"3q2+7w"}],[{"type":"null"}]],"affected_row_count":2,"last_insert_rowid":"-7"}"#;
-        let result: TypedResult = serde_json::from_str(result).unwrap();
-        let raw = result.into_raw(None).unwrap();
-        let values: Vec<Value> = raw.rows.into_iter().flatten().collect();
-        let want = [
-            Value::Integer(i64::MAX),
-            Value::Real(f64::NEG_INFINITY),
-            Value::Real(7.0),
-            Value::Text("é\n".to_owned()),
-            Value::Blob(vec![222, 173, 190, 239]),
-            Value::Null,
-        ];
-        assert_eq!(values, want);
-        assert_eq!((raw.meta.changes, raw.meta.last_row_id), (2, -7));
-    }
+    json!({ "type": "execute", "stmt": hrana::statement(sql, params) })
 }

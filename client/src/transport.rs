@@ -367,6 +367,8 @@ fn failure(call: &Call, status: StatusCode, headers: &HeaderMap, body: &[u8]) ->
     struct Envelope {
         #[serde(default)]
         errors: Vec<Entry>,
+        /// A stream's routes have this instead.
+        message: Option<String>,
     }
     #[derive(Deserialize)]
     struct Entry {
@@ -374,17 +376,19 @@ fn failure(call: &Call, status: StatusCode, headers: &HeaderMap, body: &[u8]) ->
         message: String,
     }
 
-    let entry = serde_json::from_slice::<Envelope>(body)
-        .ok()
-        .and_then(|envelope| envelope.errors.into_iter().next());
+    let (entry, of_stream) = match serde_json::from_slice(body) {
+        Ok(Envelope { errors, message }) => (errors.into_iter().next(), message),
+        Err(_) => (None, None),
+    };
     let kind = headers
         .get(FAILURE)
         .and_then(kind_of)
         .or_else(|| entry.as_ref().and_then(|entry| kind_of_code(entry.code)))
         .or_else(|| kind_of_status(status));
-    let (code, message) = match entry {
-        Some(Entry { code, message }) => (Some(code), message),
-        None => {
+    let (code, message) = match (entry, of_stream) {
+        (Some(Entry { code, message }), _) => (Some(code), message),
+        (None, Some(message)) if headers.contains_key(FAILURE) => (None, message),
+        (None, _) => {
             let text: String = String::from_utf8_lossy(body)
                 .chars()
                 .take(FOREIGN_TEXT_MAX)

@@ -1,0 +1,240 @@
+//! Connections: statements that share what SQLite keeps per connection.
+//!
+//! A connection is a Hrana stream. Its baton carries the settings and names the open transaction, so any node can
+//! continue it.
+//!
+//! Invariant: a statement that was meant for a transaction never runs outside of it. If the client cannot tell what a
+//! request did to the transaction, it refuses all statements until [`Connection::roll_back`].
+
+use std::time::Duration;
+
+use serde_json::{Value as Json, json};
+use tidemark_protocol::{FailureKind, RequestId, Statement};
+use tokio::time::{Instant, sleep};
+
+use crate::answer::{Answers, RawResult};
+use crate::error::Error;
+use crate::hrana::{self, Steps, Stream};
+use crate::session::Session;
+use crate::target::{Target, answers};
+use crate::transport::Reply;
+
+/// The pause before the client asks again for an outcome that the node did not know.
+const DOUBT_PAUSE: Duration = Duration::from_millis(200);
+
+/// A connection to a database, as SQLite has them.
+///
+/// Settings, `last_insert_rowid()` and `changes()` last from one statement to the next. `BEGIN` opens a transaction that
+/// stays open, with the time limits of a [`Transaction`](crate::Transaction). Dropping the connection rolls it back.
+///
+/// ```no_run
+/// # async fn example(client: tidemark_client::Client) -> Result<(), tidemark_client::Error> {
+/// let database = client.database("shop");
+/// let mut connection = database.connect();
+/// let statements = ["PRAGMA foreign_keys=OFF", "DROP TABLE users"].map(|sql| database.prepare(sql));
+/// let progress = connection.run(client.new_request_id(), statements).await?;
+/// if let Some(error) = progress.error {
+///     println!("statement {} failed: {error}", progress.answers.results.len() + 1);
+/// }
+/// # Ok(())
+/// # }
+/// ```
+#[derive(Debug)]
+pub struct Connection {
+    target: Target,
+    /// The baton for the next request. A new connection has none.
+    baton: Option<String>,
+    state: TransactionState,
+}
+
+/// Whether a [`Connection`] is in a transaction.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum TransactionState {
+    /// Each statement is committed by itself.
+    Autocommit,
+    /// A transaction is open.
+    Open,
+    /// The node took the transaction away, or an answer was lost. Statements fail until [`Connection::roll_back`].
+    Lost,
+}
+
+/// How far the statements of [`Connection::run`] came.
+#[derive(Clone, PartialEq, Debug)]
+#[non_exhaustive]
+pub struct Progress {
+    /// The results of the statements that succeeded, in order.
+    pub answers: Answers,
+    /// Why the next statement failed. Those after it did not run.
+    pub error: Option<Error>,
+}
+
+/// An answer, and the connection as it leaves it.
+struct Answer {
+    progress: Progress,
+    baton: Option<String>,
+    state: TransactionState,
+}
+
+impl Connection {
+    pub(crate) fn new(target: Target) -> Self {
+        Self {
+            target,
+            baton: None,
+            state: TransactionState::Autocommit,
+        }
+    }
+
+    /// Makes later statements a part of this session, or of none. Without a session the primary answers.
+    pub fn set_session(&mut self, session: Option<&Session>) {
+        self.target = match session {
+            Some(session) => self.target.in_session(session.state()),
+            None => self.target.without_session(),
+        };
+    }
+
+    /// Whether a transaction is open.
+    pub fn state(&self) -> TransactionState {
+        self.state
+    }
+
+    /// Runs statements in one request, up to the first that fails. Each text holds one statement.
+    ///
+    /// If a call has both `BEGIN` and `COMMIT` and no savepoint, a failure between them rolls back all of that
+    /// transaction, and [`Connection::roll_back`] must follow. Send the `COMMIT` of an earlier call's `BEGIN` alone: then
+    /// a retry learns whether it happened.
+    pub async fn run<S: Into<Statement>>(
+        &mut self,
+        request: RequestId,
+        statements: impl IntoIterator<Item = S>,
+    ) -> Result<Progress, Error> {
+        if self.state == TransactionState::Lost {
+            let text = "the transaction is lost, and the statement did not run";
+            return Err(Error::failed(FailureKind::Unavailable, text));
+        }
+        let steps = statements.into_iter().map(Into::into).enumerate();
+        self.send(request, steps.map(step).collect()).await
+    }
+
+    /// Rolls back the transaction, also one that is lost.
+    pub async fn roll_back(&mut self) -> Result<(), Error> {
+        let request = self.target.client().new_request_id();
+        let step = json!({ "stmt": hrana::statement("ROLLBACK", &[]) });
+        let progress = self.send(request, vec![step]).await?;
+        progress.error.map_or(Ok(()), Err)
+    }
+
+    async fn send(&mut self, request: RequestId, steps: Vec<Json>) -> Result<Progress, Error> {
+        let before = self.state;
+        if before == TransactionState::Open {
+            // This stands if the caller stops waiting.
+            self.state = TransactionState::Lost;
+        }
+        let answer = self.settle(request, steps).await.inspect_err(|error| {
+            if !error.may_have_happened() {
+                self.state = before;
+            }
+        })?;
+        (self.baton, self.state) = (answer.baton, answer.state);
+        Ok(answer.progress)
+    }
+
+    /// Sends the request again while the node does not know the outcome of a statement. Each statement counts once.
+    async fn settle(&self, request: RequestId, steps: Vec<Json>) -> Result<Answer, Error> {
+        let count = steps.len();
+        let requests = [
+            json!({ "type": "batch", "batch": { "steps": steps } }),
+            json!({ "type": "get_autocommit" }),
+        ];
+        let body = hrana::body(self.baton.as_deref(), &requests);
+        let until = Instant::now() + self.target.client().deadline();
+        let ask = || async {
+            let reply = self.target.pipeline(request, body.clone()).await?;
+            read(request, &reply, count)
+        };
+        let is_in_doubt = |answer: &Answer| {
+            let error = answer.progress.error.as_ref();
+            error.is_some_and(Error::may_have_happened)
+        };
+        let mut best = ask().await?;
+        while is_in_doubt(&best) && Instant::now() + DOUBT_PAUSE < until {
+            sleep(DOUBT_PAUSE).await;
+            let Ok(Ok(again)) = tokio::time::timeout_at(until, ask()).await else {
+                break;
+            };
+            // Only a success settles the doubt.
+            if again.progress.answers.results.len() > best.progress.answers.results.len() {
+                best = again;
+            } else if again.progress.error.as_ref().and_then(Error::kind) == Some(FailureKind::Sql)
+            {
+                break;
+            }
+        }
+        Ok(best)
+    }
+}
+
+impl Drop for Connection {
+    fn drop(&mut self) {
+        if let Some(baton) = &self.baton
+            && self.state != TransactionState::Autocommit
+        {
+            hrana::close_later(&self.target, baton);
+        }
+    }
+}
+
+/// A step that runs only if the one before it succeeded.
+fn step((index, Statement { sql, params }): (usize, Statement)) -> Json {
+    let before = index.checked_sub(1);
+    let condition = before.map(|step| json!({ "type": "ok", "step": step }));
+    json!({ "condition": condition, "stmt": hrana::statement(&sql, &params) })
+}
+
+/// Reads the answer to a batch of `count` steps.
+fn read(request: RequestId, reply: &Reply, count: usize) -> Result<Answer, Error> {
+    let Stream::<Steps> { baton, results } = reply.envelope()?;
+    let mut responses = results.into_iter().map(|outcome| outcome.response);
+    let steps = responses.next().flatten().and_then(|batch| batch.result);
+    let last = responses.next().flatten();
+    let (Some(steps), Some(is_autocommit)) = (steps, last.and_then(|last| last.is_autocommit))
+    else {
+        return Err(Error::decode("the answer holds no result"));
+    };
+    let mut answers = answers(request, reply, Vec::new());
+    for mut result in steps.step_results.into_iter().map_while(|result| result) {
+        let meta = result.meta.take();
+        let mut raw = result.into_raw(answers.bookmark.clone())?;
+        match (meta, &answers.served_by) {
+            (Some(meta), _) => raw.meta = meta,
+            (None, Some(node)) => {
+                raw.meta.served_by_region = Some(node.region.clone());
+                raw.meta.served_by_primary = node.role == "primary";
+            }
+            (None, None) => {}
+        }
+        answers.results.push(raw);
+    }
+    let mut refusal = steps.step_errors.into_iter().flatten().next();
+    // An earlier try of this COMMIT took effect.
+    let committed = refusal.take_if(|it| it.code == "TRANSACTION_COMMITTED" && is_autocommit);
+    if committed.is_some() {
+        answers.repeated = true;
+        answers.results.push(RawResult::default());
+    }
+    let done = answers.results.len();
+    if done > count || refusal.is_some() == (done == count) {
+        let reason = format!("the answer has {done} results for {count} statements");
+        return Err(Error::decode(reason));
+    }
+    let state = match &refusal {
+        _ if is_autocommit => TransactionState::Autocommit,
+        Some(refusal) if refusal.lost_transaction() => TransactionState::Lost,
+        Some(_) | None => TransactionState::Open,
+    };
+    let error = refusal.map(|refusal| refusal.error(request, refusal.in_d1_form()));
+    Ok(Answer {
+        progress: Progress { answers, error },
+        baton,
+        state,
+    })
+}
