@@ -3,28 +3,32 @@
 //! 1. [`run`] connects and opens a database.
 //! 2. Text comes from `--command`, from a terminal ([`editor`], whole statements), or from a pipe (lines,
 //!    until [`statement::is_complete`]).
-//! 3. [`Console::submit`] does what it says and writes the answer: rows as [`mode`] has them, the rest by [`render`].
+//! 3. [`Console::submit`] does what it says. SQL runs on one connection, in the requests that [`backlog`] makes of it.
+//!    A [`dump`] is loaded as a whole.
+//! 4. The answer is written: rows as [`mode`] has them, the rest by [`render`].
 //!
 //! At a terminal an error is shown and the next statement awaited; elsewhere the first one ends the
 //! program with exit code 1.
 
+mod backlog;
 mod completion;
 mod console;
 mod directive;
+mod dump;
 mod editor;
 mod interrupt;
+mod kind;
 mod layout;
 mod mode;
 mod pager;
 mod plan;
 mod render;
 mod statement;
-mod transaction;
 
 use std::io::{self, BufRead, BufReader, IsTerminal as _, Write};
 use std::time::Duration;
 
-use anyhow::Context as _;
+use anyhow::{Context as _, bail};
 use tokio::task::spawn_blocking;
 use tokio::time::timeout;
 
@@ -39,6 +43,9 @@ use crate::transfer::Target;
 
 /// How long the greeting waits for the node before the prompt comes without it.
 const GREETING_WAIT: Duration = Duration::from_secs(2);
+
+/// Bytes of a script that are read at once, if they are there.
+const PIPE_BYTES: usize = 256 << 10;
 
 /// What the shell is told.
 #[derive(clap::Args, Debug)]
@@ -94,6 +101,10 @@ pub(crate) async fn run(args: Args) -> anyhow::Result<()> {
         console.start(database).await?;
         obey(&mut console, &args.commands).await
     };
+    let outcome = match outcome {
+        Err(error) => Err(console.give_up(error).await),
+        Ok(()) => Ok(()),
+    };
     match outcome {
         // Whoever read the rows has seen enough.
         Err(error) if is_broken_pipe(&error) => Ok(()),
@@ -127,12 +138,12 @@ async fn talk(console: &mut Console, database: Option<&str>) -> anyhow::Result<(
         match typed.context("read the terminal")? {
             Typed::Text(text) => match console.submit(&text, &mut out).await {
                 Ok(Flow::Continue) => {}
-                Ok(Flow::Quit) => return console.end(),
+                Ok(Flow::Quit) => return console.end(&mut out).await,
                 Err(error) if is_broken_pipe(&error) => return Err(error),
                 Err(error) => complain(&error),
             },
             Typed::Dropped => console.forget_question(),
-            Typed::End => return console.end(),
+            Typed::End => return console.end(&mut out).await,
         }
     }
 }
@@ -147,53 +158,94 @@ fn complain(error: &anyhow::Error) {
 /// The given commands, or else what comes through the pipe, up to the first error.
 async fn obey(console: &mut Console, commands: &[String]) -> anyhow::Result<()> {
     let mut out = io::stdout();
+    console.expect_script();
     if commands.is_empty() {
-        return read_pipe(console, Box::new(BufReader::new(io::stdin())), &mut out).await;
+        let pipe = BufReader::with_capacity(PIPE_BYTES, io::stdin());
+        return read_pipe(console, Box::new(pipe), &mut out).await;
     }
     for command in commands {
         if console.submit(command, &mut out).await? == Flow::Quit {
             break;
         }
     }
-    console.end()
+    console.end(&mut out).await
 }
 
-/// Lines, gathered until they are a whole statement or an order.
+/// Runs what comes through a pipe. Statements that have arrived together may be sent together; none waits for more input.
 async fn read_pipe(
     console: &mut Console,
     mut pipe: Box<dyn BufRead + Send>,
     out: &mut (dyn Write + Send),
 ) -> anyhow::Result<()> {
-    let mut text = String::new();
+    let (mut arrived, mut text) = (Vec::new(), String::new());
     loop {
         let length;
-        (pipe, text, length) = spawn_blocking(move || {
-            let length = pipe.read_line(&mut text);
-            (pipe, text, length)
+        (pipe, arrived, length) = spawn_blocking(move || {
+            let more = pipe.fill_buf();
+            let length = more.inspect(|more| arrived.extend_from_slice(more));
+            let length = length.map(<[u8]>::len);
+            pipe.consume(*length.as_ref().unwrap_or(&0));
+            (pipe, arrived, length)
         })
         .await?;
-        let length = length.context("read standard input")?;
+        let length = match length {
+            Err(error) if error.kind() == io::ErrorKind::Interrupted => continue,
+            length => length.context("read standard input")?,
+        };
         let ended = length == 0;
-        let is_answer = console.wanted() == Wanted::Line && !ended;
-        // Orders stand on a line of their own, after remarks perhaps.
-        let order = statement::skip_blank(&text);
-        let has_order = is_order(order);
-        if has_order && !is_answer {
-            text = order.to_owned();
-        }
-        // The last statement needs no semicolon.
-        if ended || is_answer || has_order || statement::is_complete(&text) {
-            // Remarks before the end are no statement.
-            let is_blank = statement::skip_blank(&text).is_empty() && !is_answer;
-            if !is_blank && console.submit(&text, out).await? == Flow::Quit {
-                return console.end();
+        let last_break = arrived
+            .iter()
+            .rev()
+            .take(length)
+            .position(|byte| *byte == b'\n');
+        let whole = match last_break {
+            Some(after) => arrived.len() - after,
+            None if ended => arrived.len(),
+            None => continue,
+        };
+        for line in arrived[..whole].split_inclusive(|byte| *byte == b'\n') {
+            let Ok(line) = str::from_utf8(line) else {
+                console.flush(out).await?;
+                bail!("standard input is not UTF-8: .import reads other encodings");
+            };
+            if take_line(console, &mut text, line, out).await? == Flow::Quit {
+                return console.end(out).await;
             }
-            text.clear();
         }
+        arrived.drain(..whole);
         if ended {
-            return console.end();
+            // The last statement needs no semicolon. Remarks before the end are no statement.
+            if !statement::skip_blank(&text).is_empty() {
+                console.take(&text, out).await?;
+            }
+            return console.end(out).await;
         }
+        console.flush(out).await?;
     }
+}
+
+/// Adds a line to `text`, and hands that over once it is whole statements or an order.
+async fn take_line(
+    console: &mut Console,
+    text: &mut String,
+    line: &str,
+    out: &mut (dyn Write + Send),
+) -> anyhow::Result<Flow> {
+    text.push_str(line);
+    // Orders stand on a line of their own, after remarks perhaps.
+    let order = statement::skip_blank(text);
+    let mut flow = Flow::Continue;
+    if console.wanted() == Wanted::Line {
+        flow = console.submit(text, out).await?;
+    } else if is_order(order) {
+        flow = console.submit(order, out).await?;
+    } else if (line.contains(';') || line.contains("*/")) && statement::is_complete(text) {
+        console.take(text, out).await?;
+    } else {
+        return Ok(flow);
+    }
+    text.clear();
+    Ok(flow)
 }
 
 fn is_broken_pipe(error: &anyhow::Error) -> bool {

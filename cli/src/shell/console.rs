@@ -1,25 +1,28 @@
 //! The shell without its keyboard: takes orders and SQL, writes answers.
 
+mod answers;
 mod choice;
 mod files;
+mod loading;
 mod look;
+mod sql;
 
 use std::io::Write;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use anyhow::bail;
 use tidemark_client::{
-    AnswerStream, Answers, Batch, Client, Database, Error, Past, Query, Session, UnreadResult,
+    Batch, Client, Connection, Database, Past, Query, Session, TransactionState,
 };
 
+use super::backlog::Backlog;
 use super::completion::Known;
 use super::directive::{Directive, HELP, Scope, is_order};
+use super::dump::Dump;
 use super::editor::Wanted;
-use super::interrupt::Interrupt;
-use super::mode::{self, Mode, Reading};
+use super::mode::Mode;
 use super::pager::Pager;
-use super::transaction::{Step, Transaction};
-use super::{render, statement};
+use super::render;
 use crate::transfer::Target;
 
 /// Whether to go on.
@@ -54,7 +57,13 @@ pub(crate) struct Console {
     open: Option<Open>,
     /// The database that goes when its name is typed again.
     dropping: Option<String>,
-    transaction: Transaction,
+    backlog: Backlog,
+    /// The dump that is being read.
+    loading: Option<Dump>,
+    /// Whether the last statement was the first line of a dump of sqlite3.
+    follows_keys_off: bool,
+    /// Whether BEGIN was given while the past is read.
+    in_past_transaction: bool,
     /// Region that answered last.
     region: Option<String>,
     /// What Tab is told, where there is one.
@@ -68,6 +77,11 @@ struct Open {
     session: Option<Session>,
     /// The moment that is read. `None`: the present.
     past: Option<Past>,
+    connection: Connection,
+    /// Whether the connection has settings that queries must heed.
+    has_settings: bool,
+    /// Whether the schema has changed since Tab was told of it.
+    has_new_schema: bool,
 }
 
 impl Open {
@@ -121,7 +135,10 @@ impl Console {
             timing: false,
             open: None,
             dropping: None,
-            transaction: Transaction::default(),
+            backlog: Backlog::default(),
+            loading: None,
+            follows_keys_off: false,
+            in_past_transaction: false,
             region: None,
             known: None,
         })
@@ -130,6 +147,11 @@ impl Console {
     /// Shows rows like this from now on.
     pub(crate) fn set_mode(&mut self, mode: Mode) {
         self.mode = mode;
+    }
+
+    /// Lets statements be sent ahead: the input is a script, which its first error ends.
+    pub(crate) fn expect_script(&mut self) {
+        self.backlog.is_script = true;
     }
 
     /// Has long texts read in a pager: there is somebody at a terminal.
@@ -172,10 +194,10 @@ impl Console {
             .as_ref()
             .map_or("tidemark", |open| open.database.name());
         // As psql shows it.
-        let end = if self.transaction.is_open() {
-            "*> "
-        } else {
-            "> "
+        let end = match self.transaction() {
+            TransactionState::Autocommit => "> ",
+            TransactionState::Open => "*> ",
+            TransactionState::Lost => "!> ",
         };
         let region = self.region.iter().map(|region| format!("@{region}"));
         let past = self.past.iter().map(|past| format!(" at {past}"));
@@ -212,8 +234,11 @@ impl Console {
         }
         if !is_order(text) {
             self.take(text, out).await?;
+            self.flush(out).await?;
             return Ok(Flow::Continue);
         }
+        self.end_dump(out).await?;
+        self.flush(out).await?;
         let directive = text.parse()?;
         if let Directive::Read(_) = directive {
             // Each answer to its statements is read in a pager by itself.
@@ -241,7 +266,7 @@ impl Console {
             | Directive::Drop(_)
             | Directive::Import(_)
             | Directive::Session(_)
-                if self.transaction.is_open() =>
+                if self.in_transaction() =>
             {
                 bail!("a transaction has begun: end it with COMMIT or ROLLBACK first");
             }
@@ -282,13 +307,12 @@ impl Console {
             Directive::Read(path) => {
                 let sql = files::read(&path)?;
                 self.take(&sql, out).await?;
+                self.flush(out).await?;
             }
             Directive::Schema(table) => self.schema(table, out).await?,
             Directive::Session(scope) => {
                 self.scope = scope;
-                if let Some(open) = self.open.take() {
-                    self.use_database(open.database.name());
-                }
+                self.begin_session(self.session_start());
             }
             Directive::Status => self.status(out).await?,
             Directive::Tables => self.tables(out).await?,
@@ -298,164 +322,5 @@ impl Console {
             }
         }
         Ok(Flow::Continue)
-    }
-
-    /// The end of all input. Fails if something waits for more: of that nothing was done then.
-    pub(crate) fn end(&mut self) -> anyhow::Result<()> {
-        if let Some(name) = self.dropping.take() {
-            bail!("{name} is still there: the input ends before its name was typed again");
-        }
-        Ok(self.transaction.end()?)
-    }
-
-    /// Runs typed statements, or holds them until the transaction that they belong to is committed.
-    async fn take(&mut self, sql: &str, out: &mut (dyn Write + Send)) -> anyhow::Result<()> {
-        let (steps, misplaced) = self.transaction.take(sql);
-        for step in steps {
-            let said = match step {
-                Step::Run(sql) => {
-                    self.run(&sql, out).await?;
-                    continue;
-                }
-                Step::Begun => {
-                    "a transaction begins: its statements run together at COMMIT".to_owned()
-                }
-                Step::Held(count) => format!("{} held", render::counted(count as u64, "statement")),
-                Step::Dropped(0) => "the transaction was empty".to_owned(),
-                Step::Dropped(count) => {
-                    format!("{} dropped", render::counted(count as u64, "statement"))
-                }
-            };
-            if self.form == Form::Dialogue {
-                writeln!(out, "{said}")?;
-            }
-        }
-        misplaced.map_or(Ok(()), |misplaced| Err(misplaced.into()))
-    }
-
-    async fn run(&mut self, sql: &str, out: &mut (dyn Write + Send)) -> anyhow::Result<()> {
-        let request = self.client.new_request_id();
-        let answer = self.opened()?.exec(sql).request_id(request).stream();
-        let started = Instant::now();
-        let outcome = if self.form == Form::Dialogue {
-            tokio::select! {
-                outcome = answer => outcome,
-                _ = tokio::signal::ctrl_c() => {
-                    bail!("stopped waiting; request {request} may still take effect")
-                }
-            }
-        } else {
-            // Ctrl-C ends a script, as everywhere.
-            answer.await
-        };
-        let mut read = Read::default();
-        read.waited += started.elapsed();
-        let mut answer = outcome.inspect_err(|error| self.tell_program(error, out))?;
-        if let Some(served_by) = &answer.so_far().served_by {
-            self.region = Some(render::harmless(&served_by.region));
-        }
-
-        let mut screen = self.pager.screen(out);
-        let shown = self.show(&mut answer, &mut read, &mut screen).await;
-        screen.close()?;
-        let was_left = screen.was_left();
-        drop(screen);
-        match shown {
-            // Whoever left the pager has seen enough.
-            Err(_) if was_left => read.is_in_part = true,
-            Err(error) => {
-                if self.form == Form::Json {
-                    // Behind a part of a document.
-                    writeln!(out)?;
-                }
-                if let Some(error) = error.downcast_ref() {
-                    self.tell_program(error, out);
-                }
-                return Err(error);
-            }
-            Ok(()) => {}
-        }
-        self.summarise(sql, answer.so_far(), &read, out)?;
-        if statement::changes_schema(sql) {
-            self.learn();
-        }
-        Ok(())
-    }
-
-    /// Writes a failure for programs that read what the shell writes.
-    fn tell_program(&self, error: &Error, out: &mut (dyn Write + Send)) {
-        if self.form == Form::Json {
-            // The program fails anyway, for a better reason than a closed pipe.
-            let _ = writeln!(out, "{}", render::json_failure(error));
-        }
-    }
-
-    /// Writes the rows of all results as they come.
-    async fn show(
-        &self,
-        answer: &mut AnswerStream,
-        read: &mut Read,
-        out: &mut (dyn Write + Send),
-    ) -> anyhow::Result<()> {
-        let interrupt = match self.form {
-            Form::Dialogue => Interrupt::watch(),
-            Form::Tables | Form::Json => Interrupt::never(),
-        };
-        while let Some(mut rows) = Reading::begin(answer, &interrupt).await? {
-            match self.form {
-                Form::Json => mode::begin_document(&mut rows, out).await?,
-                Form::Dialogue | Form::Tables => mode::write(&mut rows, self.mode, out).await?,
-            }
-            read.rows += rows.count();
-            read.waited += rows.waited();
-            if self.form == Form::Json {
-                mode::end_document(answer, out)?;
-            }
-        }
-        Ok(())
-    }
-
-    fn summarise(
-        &self,
-        sql: &str,
-        answers: &Answers<UnreadResult>,
-        read: &Read,
-        out: &mut (dyn Write + Send),
-    ) -> std::io::Result<()> {
-        let row_id = match self.form {
-            Form::Json => return Ok(()),
-            Form::Dialogue => self.last_row_id(sql, &answers.results),
-            Form::Tables => None,
-        };
-        let mut lines = render::summary(answers, read, row_id);
-        if self.timing {
-            lines.push('\n');
-            lines.push_str(&render::costs(answers, read.waited));
-        }
-        if self.form == Form::Dialogue {
-            writeln!(out, "{lines}")
-        } else {
-            eprintln!("{lines}");
-            Ok(())
-        }
-    }
-
-    /// The id that the last INSERT gave to its last row.
-    fn last_row_id(&self, sql: &str, results: &[UnreadResult]) -> Option<i64> {
-        let statements = statement::split(sql);
-        let statements = statements
-            .iter()
-            .filter(|text| statement::skip_blank(text) != ";");
-        let statements: Vec<_> = statements.collect();
-        if statements.len() != results.len() {
-            return None;
-        }
-        let mut pairs = statements.iter().zip(results).rev();
-        let (text, result) = pairs.find(|(text, result)| {
-            result.meta.changed_db && result.meta.changes > 0 && statement::inserts(text)
-        })?;
-        let known = self.known.as_ref();
-        let is_of_another = known.is_some_and(|known| known.get().may_lack_rowid(text));
-        Some(result.meta.last_row_id).filter(|id| *id != 0 && !is_of_another)
     }
 }

@@ -37,8 +37,8 @@ pub(crate) const HELP: &str = "\
 .timer [on|off]       Show what each request cost; so does .timing
 
 help, exit and quit need no dot. SQL ends with a semicolon and may span lines.
-What is sent at once is one transaction. After BEGIN, statements wait for COMMIT and run
-together then; ROLLBACK drops them. Tab completes commands, tables and columns.";
+Statements on one line are one transaction. BEGIN opens one that lasts until COMMIT or ROLLBACK.
+Tab completes commands, tables and columns.";
 
 /// Orders that people type without a dot. No statement is one word.
 const WITHOUT_DOT: [&str; 3] = ["help", "exit", "quit"];

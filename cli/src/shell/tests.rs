@@ -100,10 +100,37 @@ fn database(name: &str) -> String {
 
 const ONE_ROW: &str = r#"{"result":[{"results":{"columns":["n"],"rows":[[1]]},"success":true,
     "meta":{}}],"success":true}"#;
-const TWO_RESULTS: &str = r#"{"result":[{"results":{"columns":["n"],"rows":[[1]]},"meta":{}},
-    {"results":{"columns":[],"rows":[]},"meta":{"changed_db":true,"changes":1}}],"success":true}"#;
 const REFUSED: &str = r#"{"result":null,"success":false,
     "errors":[{"code":7500,"message":"no such table: t: SQLITE_ERROR"}]}"#;
+
+/// Results of statements on a connection.
+const DONE: &str = r#"{"cols":[],"rows":[],"affected_row_count":0}"#;
+const ROW: &str =
+    r#"{"cols":[{"name":"n"}],"rows":[[{"type":"integer","value":"1"}]],"affected_row_count":0}"#;
+const CHANGED: &str =
+    r#"{"cols":[],"rows":[],"affected_row_count":1,"rows_written":1,"last_insert_rowid":"7"}"#;
+
+/// The answer of a connection whose statements had these results, and then this error.
+fn steps(results: &[&str], error: &str, is_autocommit: bool) -> String {
+    let results = results.join(",");
+    format!(
+        r#"{{"baton":"b","results":[{{"response":{{"result":{{"step_results":[{results}],"step_errors":[{error}]}}}}}},
+        {{"response":{{"is_autocommit":{is_autocommit}}}}}]}}"#
+    )
+}
+
+/// The answer to a SELECT and a DELETE that were given together.
+fn two_results() -> String {
+    steps(&[DONE, ROW, CHANGED, DONE], "", true)
+}
+
+/// The statements of a request of a connection.
+fn statements(body: &str) -> Vec<String> {
+    let body: serde_json::Value = serde_json::from_str(body).unwrap();
+    let steps = body["requests"][0]["batch"]["steps"].as_array().unwrap();
+    let sql = |step: &serde_json::Value| step["stmt"]["sql"].as_str().unwrap().to_owned();
+    steps.iter().map(sql).collect()
+}
 
 async fn said(console: &mut Console, text: &str) -> anyhow::Result<String> {
     let mut out = Vec::new();
@@ -165,7 +192,7 @@ async fn pipe_ends_at_the_first_error() {
 #[tokio::test]
 async fn json_has_one_document_per_result() {
     let shop = database("shop");
-    let server = Scripted::start(&[(200, &shop), (200, TWO_RESULTS)]).await;
+    let server = Scripted::start(&[(200, &shop), (200, &two_results())]).await;
     let mut console = server.console(Form::Json);
     said(&mut console, ".open shop").await.unwrap();
     let out = said(&mut console, "SELECT 1; DELETE FROM t").await.unwrap();
@@ -181,7 +208,7 @@ async fn json_has_one_document_per_result() {
 #[tokio::test]
 async fn dialogue_tells_rows_changes_region_role_and_state() {
     let shop = database("shop");
-    let server = Scripted::start(&[(200, &shop), (200, TWO_RESULTS)]).await;
+    let server = Scripted::start(&[(200, &shop), (200, &two_results())]).await;
     let mut console = server.console(Form::Dialogue);
     assert_eq!(console.prompt(), "tidemark> ");
     said(&mut console, ".open shop").await.unwrap();
@@ -278,7 +305,7 @@ async fn database_that_does_not_exist_is_not_opened() {
 #[tokio::test]
 async fn file_is_one_request() {
     let shop = database("shop");
-    let server = Scripted::start(&[(200, &shop), (200, TWO_RESULTS)]).await;
+    let server = Scripted::start(&[(200, &shop), (200, &two_results())]).await;
     let mut console = server.console(Form::Tables);
     said(&mut console, ".open shop").await.unwrap();
     let file = tempfile::NamedTempFile::new().unwrap();
@@ -287,8 +314,8 @@ async fn file_is_one_request() {
         .await
         .unwrap();
     assert_eq!(
-        server.bodies()[1],
-        r#"{"sql":"SELECT 1;\nDELETE FROM t;\n"}"#
+        statements(&server.bodies()[1]),
+        ["BEGIN IMMEDIATE", "SELECT 1;", "DELETE FROM t;", "COMMIT"]
     );
     let error = said(&mut console, ".read /nowhere/at/all.sql")
         .await
@@ -309,45 +336,88 @@ async fn without_a_database_sql_is_refused_with_the_way_out() {
 }
 
 #[tokio::test]
-async fn typed_transaction_reaches_the_server_at_commit_alone() {
+async fn typed_transaction_shows_rows_at_once_and_in_the_prompt() {
     let shop = database("shop");
-    let server = Scripted::start(&[(200, &shop), (200, TWO_RESULTS)]).await;
+    let (begun, row) = (steps(&[DONE], "", false), steps(&[ROW], "", false));
+    let ended = steps(&[DONE], "", true);
+    let server = Scripted::start(&[(200, &shop), (200, &begun), (200, &row), (200, &ended)]).await;
     let mut console = server.console(Form::Dialogue);
     console.start(Some("shop")).await.unwrap();
-    for text in [
-        "BEGIN;",
-        "DELETE FROM t;",
-        "ROLLBACK;",
-        "BEGIN;",
-        "SELECT 1;",
-    ] {
-        said(&mut console, text).await.unwrap();
-    }
-    assert!(console.prompt().ends_with("*> "), "{}", console.prompt());
+    said(&mut console, "BEGIN;").await.unwrap();
+    let shown = said(&mut console, "SELECT 1;").await.unwrap();
+    assert!(shown.contains("1 row · "), "{shown}");
+    assert_eq!(console.prompt(), "shop@WEUR*> ");
     let elsewhere = said(&mut console, ".open other").await.unwrap_err();
     assert!(elsewhere.to_string().contains("COMMIT or ROLLBACK"));
-    said(&mut console, "UPDATE t SET a = 1;").await.unwrap();
     said(&mut console, "COMMIT;").await.unwrap();
-    let [_, sent] = server.bodies().try_into().unwrap();
-    assert!(!sent.contains("DELETE"), "{sent}");
-    assert!(sent.contains("SELECT 1;\\nUPDATE t SET a = 1;"), "{sent}");
+    assert_eq!(console.prompt(), "shop@WEUR> ");
+}
+
+/// At stake: the rest of a transaction must not be committed without its beginning.
+#[tokio::test]
+async fn statements_of_a_lost_transaction_are_not_sent() {
+    let shop = database("shop");
+    let (begun, ended) = (steps(&[DONE], "", false), steps(&[DONE], "", true));
+    let timeout = r#"{"code":"TRANSACTION_TIMEOUT","message":"the transaction was undone"}"#;
+    // The node says that it is over, or its answer cannot be read.
+    for lost in [&steps(&["null"], timeout, false), "{"] {
+        let answers = [(200, &*shop), (200, &begun), (200, lost), (200, &ended)];
+        let server = Scripted::start(&answers).await;
+        let mut console = server.console(Form::Dialogue);
+        console.start(Some("shop")).await.unwrap();
+        said(&mut console, "BEGIN;").await.unwrap();
+        for sql in ["DELETE FROM a;", "DELETE FROM b;", "SELECT 1;"] {
+            let error = said(&mut console, sql).await.unwrap_err();
+            assert!(error.to_string().ends_with("type ROLLBACK"), "{error:#}");
+        }
+        assert_eq!(console.prompt(), "shop@WEUR!> ");
+        let error = said(&mut console, "COMMIT;").await.unwrap_err();
+        assert!(error.to_string().contains("nothing was committed"));
+        assert_eq!(statements(&server.bodies()[3]), ["ROLLBACK"]);
+        assert_eq!(console.prompt(), "shop@WEUR> ");
+    }
 }
 
 #[tokio::test]
-async fn piped_text_that_ends_inside_a_transaction_fails_and_does_nothing() {
+async fn commit_of_unknown_outcome_is_asked_for_again() {
     let shop = database("shop");
-    let server = Scripted::start(&[(200, &shop)]).await;
+    let begun = steps(&[DONE], "", false);
+    let refused = |code| {
+        steps(
+            &["null"],
+            &format!(r#"{{"code":"{code}","message":""}}"#),
+            true,
+        )
+    };
+    let (unknown, committed) = (refused("OUTCOME_UNKNOWN"), refused("TRANSACTION_COMMITTED"));
+    let answers = [
+        (200, &*shop),
+        (200, &begun),
+        (200, &unknown),
+        (200, &committed),
+    ];
+    let server = Scripted::start(&answers).await;
+    let mut console = server.console(Form::Dialogue);
+    console.start(Some("shop")).await.unwrap();
+    said(&mut console, "BEGIN;").await.unwrap();
+    let shown = said(&mut console, "COMMIT;").await.unwrap();
+    assert!(shown.contains("repeated from an earlier try"), "{shown}");
+    assert_eq!(server.bodies()[2], server.bodies()[3]);
+}
+
+#[tokio::test]
+async fn piped_text_that_ends_inside_a_transaction_fails_and_is_rolled_back() {
+    let shop = database("shop");
+    let (begun, ended) = (steps(&[DONE, CHANGED], "", false), steps(&[DONE], "", true));
+    let server = Scripted::start(&[(200, &shop), (200, &begun), (200, &ended)]).await;
     let mut console = server.console(Form::Tables);
+    console.expect_script();
     console.start(Some("shop")).await.unwrap();
     let pipe: &[u8] = b"BEGIN;\nDELETE FROM t;\n";
     let ended = read_pipe(&mut console, Box::new(pipe), &mut Vec::new()).await;
-    assert!(
-        ended
-            .unwrap_err()
-            .to_string()
-            .contains("end it with COMMIT")
-    );
-    assert_eq!(server.bodies().len(), 1);
+    let error = ended.unwrap_err().to_string();
+    assert!(error.contains("end it with COMMIT"), "{error}");
+    assert_eq!(statements(&server.bodies()[2]), ["ROLLBACK"]);
 }
 
 /// At stake: a long result is read as one table, although only a part of it is laid out at a time.
@@ -438,10 +508,9 @@ async fn drop_asks_for_the_name() {
 #[tokio::test]
 async fn insert_tells_the_id_of_its_row() {
     let shop = database("shop");
-    let inserted = r#"{"result":[
-        {"results":{"columns":[],"rows":[]},"meta":{"changed_db":true,"changes":1,"last_row_id":7}},
-        {"results":{"columns":[],"rows":[]},"meta":{"changed_db":true,"changes":2,"last_row_id":7}}]}"#;
-    let server = Scripted::start(&[(200, &shop), (200, inserted), (200, inserted)]).await;
+    let two_rows = r#"{"cols":[],"rows":[],"affected_row_count":2,"rows_written":2}"#;
+    let inserted = steps(&[DONE, CHANGED, two_rows, DONE], "", true);
+    let server = Scripted::start(&[(200, &shop), (200, &inserted), (200, &inserted)]).await;
     let mut console = server.console(Form::Dialogue);
     said(&mut console, ".open shop").await.unwrap();
     let sql = "INSERT INTO t VALUES (1);; UPDATE t SET a = 2;";

@@ -32,7 +32,8 @@ use indicatif::{ProgressBar, ProgressStyle};
 use tidemark_client::Client;
 
 pub(crate) use self::export::{Args as ExportArgs, Destination, dump, out_of, run as export};
-pub(crate) use self::import::{Args as ImportArgs, into, run as import};
+pub(crate) use self::import::{Args as ImportArgs, into, run as import, sql_into};
+pub(crate) use self::remote::Refused;
 use self::remote::Remote;
 pub(crate) use self::source::Source;
 pub(crate) use self::write::{Form, Rows};

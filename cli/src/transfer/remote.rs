@@ -71,7 +71,7 @@ enum Status {
 /// Why an import did not take effect.
 #[derive(Debug, thiserror::Error)]
 #[error("{0}")]
-pub(super) struct Refused(pub(super) String);
+pub(crate) struct Refused(pub(super) String);
 
 /// Contact was lost on the way.
 #[derive(Clone, Copy, Debug, thiserror::Error)]

@@ -1,5 +1,6 @@
 //! `tidemark shell` as a program: at a terminal with somebody who types, and in scripts.
 
+mod connection;
 mod terminal;
 
 use std::path::Path;

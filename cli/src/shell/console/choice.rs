@@ -15,6 +15,9 @@ use crate::shell::render;
 const COLUMNS: &str = "SELECT s.name, x.name, s.sql LIKE '%WITHOUT%ROWID%' FROM sqlite_schema s, pragma_table_xinfo(s.name) x \
     WHERE s.type IN ('table', 'view') AND substr(s.name, 1, 7) <> 'sqlite_' LIMIT 10000";
 
+const NONE_OPEN: &str = "no database is open: see .databases, then .open NAME, or .create NAME; \
+    --database NAME opens one at the start";
+
 impl Console {
     /// Opens `name`; without one, the only database there is.
     pub(crate) async fn start(&mut self, name: Option<&str>) -> anyhow::Result<()> {
@@ -39,10 +42,11 @@ impl Console {
     }
 
     pub(super) fn opened(&self) -> anyhow::Result<&Open> {
-        self.open.as_ref().context(
-            "no database is open: see .databases, then .open NAME, or .create NAME; \
-             --database NAME opens one at the start",
-        )
+        self.open.as_ref().context(NONE_OPEN)
+    }
+
+    pub(super) fn opened_mut(&mut self) -> anyhow::Result<&mut Open> {
+        self.open.as_mut().context(NONE_OPEN)
     }
 
     pub(super) async fn open(&mut self, name: &str) -> anyhow::Result<()> {
@@ -61,26 +65,35 @@ impl Console {
         Ok(())
     }
 
-    pub(super) fn use_database(&mut self, name: &str) {
-        let start = match &self.scope {
+    /// Opens a database, with a new connection and a new session.
+    fn use_database(&mut self, name: &str) {
+        let database = self.client.database(name);
+        self.open = Some(Open {
+            connection: database.connect(),
+            database,
+            session: None,
+            past: self.past,
+            has_settings: false,
+            has_new_schema: false,
+        });
+        self.begin_session(self.session_start());
+    }
+
+    pub(super) fn session_start(&self) -> Option<SessionStart> {
+        match &self.scope {
             Scope::Unconstrained => Some(SessionStart::Unconstrained),
             Scope::Primary => Some(SessionStart::Primary),
             Scope::From(bookmark) => Some(SessionStart::Bookmark(bookmark.to_string())),
             Scope::None => None,
-        };
-        self.use_from(name, start);
+        }
     }
 
-    /// Opens it, not before a state perhaps.
-    pub(super) fn use_from(&mut self, name: &str, start: Option<SessionStart>) {
-        let database = self.client.database(name);
-        let session = start.map(|start| database.session(start));
-        let past = self.past;
-        self.open = Some(Open {
-            database,
-            session,
-            past,
-        });
+    /// Replaces the session of the open database. The connection stays.
+    pub(super) fn begin_session(&mut self, start: Option<SessionStart>) {
+        if let Some(open) = &mut self.open {
+            open.session = start.map(|start| open.database.session(start));
+            open.connection.set_session(open.session.as_ref());
+        }
         self.learn();
     }
 

@@ -10,8 +10,10 @@ use tidemark_client::SessionStart;
 
 use super::{Console, Form};
 use crate::shell::render;
-use crate::shell::transaction::TEXT_BYTES_MAX;
 use crate::transfer::{self, Destination, Endpoint, Source};
+
+/// The longest file that `.read` takes. It is held in memory.
+const TEXT_BYTES_MAX: u64 = 32 << 20;
 
 impl Console {
     /// Imports what these words say, as `tidemark import` does.
@@ -31,16 +33,22 @@ impl Console {
         let bookmark = self
             .patiently(work, "stopped waiting; the import may still take effect")
             .await?;
-        // What is read from now on has what was imported.
-        let name = self.opened()?.database.name().to_owned();
-        let has_session = self.opened()?.session.is_some();
+        self.read_from(bookmark);
+        Ok(())
+    }
+
+    /// Makes later reads see the import that led to this state.
+    pub(super) fn read_from(&mut self, bookmark: Option<String>) {
+        let has_session = self
+            .open
+            .as_ref()
+            .is_some_and(|open| open.session.is_some());
         match bookmark {
             Some(bookmark) if has_session => {
-                self.use_from(&name, Some(SessionStart::Bookmark(bookmark)));
+                self.begin_session(Some(SessionStart::Bookmark(bookmark)));
             }
             _ => self.learn(),
         }
-        Ok(())
     }
 
     /// Exports what these words say, as `tidemark export` does.
@@ -77,13 +85,13 @@ impl Console {
         Ok(())
     }
 
-    fn endpoint(&self) -> anyhow::Result<Endpoint> {
+    pub(super) fn endpoint(&self) -> anyhow::Result<Endpoint> {
         let name = self.opened()?.database.name();
         self.target.endpoint(&self.client, name)
     }
 
     /// Waits: at a terminal until Ctrl-C, which elsewhere ends the program.
-    async fn patiently<T>(
+    pub(super) async fn patiently<T>(
         &self,
         work: impl Future<Output = anyhow::Result<T>>,
         given_up: &'static str,
@@ -113,14 +121,14 @@ fn understood<T>(parsed: Result<T, clap::Error>, out: &mut dyn Write) -> anyhow:
     }
 }
 
-/// The SQL of a file, if it fits into one request.
+/// The SQL of a file, if it is not too long.
 pub(super) fn read(path: &Path) -> anyhow::Result<String> {
     let shown = path.display();
     let size = std::fs::metadata(path)
         .with_context(|| format!("read '{shown}'"))?
         .len();
-    if size > TEXT_BYTES_MAX as u64 {
-        bail!("'{shown}' has {size} bytes, at most {TEXT_BYTES_MAX} can be one transaction");
+    if size > TEXT_BYTES_MAX {
+        bail!("'{shown}' has {size} bytes, .read takes {TEXT_BYTES_MAX}: use .import");
     }
     std::fs::read_to_string(path).with_context(|| format!("read '{shown}'"))
 }

@@ -27,24 +27,20 @@ impl Console {
         Ok(())
     }
 
-    pub(super) async fn tables(&self, out: &mut (dyn Write + Send)) -> anyhow::Result<()> {
-        let result = self.opened()?.prepare(TABLES).raw().await?;
+    pub(super) async fn tables(&mut self, out: &mut (dyn Write + Send)) -> anyhow::Result<()> {
+        let result = self.look(self.opened()?.prepare(TABLES)).await?;
         let table = render::table(Some(&result.columns), &result.rows);
         writeln!(out, "{table}")?;
         Ok(())
     }
 
     pub(super) async fn schema(
-        &self,
+        &mut self,
         name: Option<String>,
         out: &mut (dyn Write + Send),
     ) -> anyhow::Result<()> {
-        let schema = self
-            .opened()?
-            .prepare(SCHEMA)
-            .bind(name)
-            .all::<String>()
-            .await?;
+        let query = self.opened()?.prepare(SCHEMA).bind(name);
+        let schema = self.look(query).await?.typed::<String>()?;
         for sql in schema.rows {
             writeln!(out, "{};", render::harmless(&sql))?;
         }
@@ -52,12 +48,13 @@ impl Console {
     }
 
     pub(super) async fn explain(
-        &self,
+        &mut self,
         sql: &str,
         out: &mut (dyn Write + Send),
     ) -> anyhow::Result<()> {
         let sql = format!("EXPLAIN QUERY PLAN {sql}");
-        let steps = self.opened()?.prepare(&sql).all::<plan::Step>().await?;
+        let query = self.opened()?.prepare(&sql);
+        let steps = self.look(query).await?.typed::<plan::Step>()?;
         write!(out, "{}", render::harmless(&plan::tree(&steps.rows)))?;
         Ok(())
     }

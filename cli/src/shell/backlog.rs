@@ -1,0 +1,244 @@
+//! Statements that wait to be sent, and which of them share a request.
+//!
+//! The node stops a request at its first error, so a script may send statements ahead. Three rules keep the outcome that
+//! of sending them one by one:
+//!
+//! - A statement that may return rows ends its request. Its reader may end the script.
+//! - Outside of a transaction only plain INSERTs share a request. The node remembers a write only if it changed something,
+//!   so a retry could run a DELETE that found nothing again, after the statements that follow it.
+//! - The COMMIT of an earlier request's BEGIN goes alone, so that a retry learns whether it happened.
+
+use std::collections::VecDeque;
+use std::time::Duration;
+
+use tidemark_protocol::sql::tokens;
+
+use super::kind::{self, Kind};
+
+/// Statements of one request. A node takes 10,000.
+pub(crate) const STATEMENTS_MAX: usize = 2_000;
+/// Bytes of SQL after which a request takes no further statement.
+pub(crate) const BYTES_MAX: usize = 4 << 20;
+/// A request of separately committed INSERTs grows while it takes less than this.
+const QUICK: Duration = Duration::from_millis(200);
+
+/// One statement.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub(crate) struct Step {
+    pub(crate) sql: String,
+    pub(crate) kind: Kind,
+    /// Whether it belongs to a transaction that the shell puts around statements that were given together.
+    pub(crate) is_wrapped: bool,
+}
+
+/// What to send next.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub(crate) enum Request {
+    /// Queries that need nothing of the connection. Their rows can be written while they arrive.
+    Queries(String),
+    /// Statements for the connection.
+    Steps(Vec<Step>),
+}
+
+/// The statements that wait.
+#[derive(Debug, Default)]
+pub(crate) struct Backlog {
+    /// The statements of each group were given together. No group is empty.
+    groups: VecDeque<Vec<Step>>,
+    /// Whether the first error ends the program.
+    pub(crate) is_script: bool,
+    /// How many INSERTs may follow the first one of a request outside of a transaction.
+    inserts_ahead: usize,
+}
+
+impl Step {
+    fn new(sql: &str) -> Self {
+        Self {
+            sql: sql.to_owned(),
+            kind: Kind::of(sql),
+            is_wrapped: false,
+        }
+    }
+}
+
+impl Backlog {
+    /// Adds statements that were given together. They are one transaction, unless they control transactions themselves.
+    pub(crate) fn push(&mut self, statements: &[&str]) {
+        let steps: Vec<Step> = statements.iter().map(|sql| Step::new(sql)).collect();
+        let is_controlled = steps.iter().any(|step| step.kind.controls());
+        let mut group = Vec::new();
+        for step in steps {
+            if is_controlled || step.kind == Kind::Outside {
+                self.push_group(std::mem::take(&mut group));
+                self.push_group(vec![step]);
+            } else {
+                group.push(step);
+            }
+        }
+        self.push_group(group);
+    }
+
+    fn push_group(&mut self, group: Vec<Step>) {
+        if !group.is_empty() {
+            self.groups.push_back(group);
+        }
+    }
+
+    pub(crate) fn clear(&mut self) {
+        self.groups.clear();
+    }
+
+    /// Takes the next request. `has_settings`: the connection has settings that queries must heed.
+    pub(crate) fn next(&mut self, in_transaction: bool, has_settings: bool) -> Option<Request> {
+        let group = self.groups.pop_front()?;
+        let is_query = |step: &Step| step.kind == Kind::Read && !kind::asks_connection(&step.sql);
+        if !in_transaction && !has_settings && group.iter().all(is_query) {
+            let texts: Vec<String> = group.into_iter().map(|step| step.sql).collect();
+            return Some(Request::Queries(texts.join("\n")));
+        }
+        if in_transaction || group.len() == 1 {
+            self.put_back(group);
+        } else {
+            let steps = [Step::new("BEGIN")].into_iter().chain(group);
+            let steps = steps.chain([Step::new("COMMIT")]);
+            let is_wrapped = true;
+            self.put_back(steps.map(|step| Step { is_wrapped, ..step }).collect());
+        }
+        let mut steps = self.groups.pop_front()?;
+        self.lock_early(&mut steps[0]);
+        let mut bytes = steps[0].sql.len();
+        while steps.len() < STATEMENTS_MAX
+            && let Some([next]) = self.groups.front().map(Vec::as_slice)
+            && bytes + next.sql.len() <= BYTES_MAX
+            && self.may_follow(&steps, next, in_transaction)
+        {
+            bytes += next.sql.len();
+            steps.extend(self.groups.pop_front()?);
+        }
+        Some(Request::Steps(steps))
+    }
+
+    /// Puts statements before all others, each by itself.
+    pub(crate) fn put_back(&mut self, steps: Vec<Step>) {
+        for step in steps.into_iter().rev() {
+            self.groups.push_front(vec![step]);
+        }
+    }
+
+    /// Notes how long a request of `count` separately committed statements took, so that none nears its deadline.
+    pub(crate) fn pace(&mut self, count: usize, took: Duration) {
+        self.inserts_ahead = if took < QUICK { 2 * count } else { count / 2 };
+    }
+
+    /// Makes a plain BEGIN wait for the write lock if a write is known to follow. Otherwise that write would fail
+    /// whenever another client commits in between.
+    fn lock_early(&self, step: &mut Step) {
+        let is_plain = || tokens(&step.sql).all(|it| it.is_any(&["begin", "transaction", ";"]));
+        let kinds = self.groups.iter().flatten().map(|step| step.kind);
+        let mut within = kinds.take_while(|kind| !matches!(kind, Kind::Commit | Kind::Rollback));
+        if step.kind == Kind::Begin && is_plain() && within.any(Kind::writes) {
+            "BEGIN IMMEDIATE".clone_into(&mut step.sql);
+        }
+    }
+
+    fn may_follow(&self, steps: &[Step], next: &Step, in_transaction: bool) -> bool {
+        let (first, last) = (&steps[0], &steps[steps.len() - 1]);
+        let is_plain = |step: &Step| !step.kind.controls() && step.kind != Kind::Outside;
+        let goes_on = is_plain(last) && (last.is_wrapped || !last.kind.may_have_rows());
+        if in_transaction {
+            return goes_on && is_plain(next);
+        }
+        if first.kind == Kind::Begin && (first.is_wrapped || self.is_script) {
+            return (steps.len() == 1 || goes_on) && (is_plain(next) || next.kind == Kind::Commit);
+        }
+        first.kind == Kind::Insert && next.kind == Kind::Insert && steps.len() <= self.inserts_ahead
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::shell::statement::split;
+
+    /// The requests that a script of these texts becomes.
+    fn requests(texts: &[&str]) -> Vec<String> {
+        let mut backlog = Backlog {
+            is_script: true,
+            inserts_ahead: 10,
+            ..Backlog::default()
+        };
+        for text in texts {
+            backlog.push(&split(text));
+        }
+        let (mut all, mut is_open) = (Vec::new(), false);
+        while let Some(request) = backlog.next(is_open, false) {
+            all.push(match request {
+                Request::Queries(text) => format!("query {text}"),
+                Request::Steps(steps) => {
+                    if let Some(step) = steps.iter().rfind(|step| step.kind.controls()) {
+                        is_open = matches!(step.kind, Kind::Begin | Kind::Savepoint);
+                    }
+                    let texts = steps.iter().map(|step| step.sql.trim_end_matches(';'));
+                    texts.collect::<Vec<_>>().join(", ")
+                }
+            });
+        }
+        all
+    }
+
+    #[test]
+    fn statements_given_together_are_one_transaction() {
+        assert_eq!(
+            requests(&["SELECT 1; DELETE FROM t", "SELECT 1; SELECT 2"]),
+            [
+                "BEGIN IMMEDIATE, SELECT 1, DELETE FROM t, COMMIT",
+                "query SELECT 1;\nSELECT 2"
+            ]
+        );
+    }
+
+    /// At stake: SQLite ignores this setting in a transaction, and the DROP would delete child rows.
+    #[test]
+    fn foreign_keys_are_set_outside_of_the_shells_own_transaction() {
+        assert_eq!(
+            requests(&["DROP TABLE a; PRAGMA foreign_keys=0; DROP TABLE b; DROP TABLE c"]),
+            [
+                "DROP TABLE a",
+                "PRAGMA foreign_keys=0",
+                "BEGIN IMMEDIATE, DROP TABLE b, DROP TABLE c, COMMIT"
+            ]
+        );
+    }
+
+    #[test]
+    fn rows_end_a_request_and_a_later_commit_goes_alone() {
+        assert_eq!(
+            requests(&["BEGIN; SELECT 1; DROP TABLE a; DROP TABLE b; COMMIT; SELECT changes()"]),
+            [
+                "BEGIN IMMEDIATE, SELECT 1",
+                "DROP TABLE a, DROP TABLE b",
+                "COMMIT",
+                "SELECT changes()"
+            ]
+        );
+    }
+
+    #[test]
+    fn outside_of_a_transaction_only_inserts_go_ahead() {
+        let insert = "INSERT INTO t VALUES (1)";
+        assert_eq!(
+            requests(&["DELETE FROM t", insert, insert, "DELETE FROM t"]),
+            [
+                "DELETE FROM t",
+                &format!("{insert}, {insert}"),
+                "DELETE FROM t"
+            ]
+        );
+    }
+
+    #[test]
+    fn long_transaction_takes_few_requests() {
+        let text = format!("BEGIN; {} COMMIT", "DELETE FROM t;".repeat(10_000));
+        assert_eq!(requests(&[&text]).len(), 7);
+    }
+}

@@ -1,0 +1,124 @@
+//! Writes answers: their rows, and what they cost.
+
+use std::io::Write;
+use std::time::Duration;
+
+use tidemark_client::{AnswerStream, Answers, Error, UnreadResult};
+
+use super::{Console, Form, Read};
+use crate::shell::interrupt::Interrupt;
+use crate::shell::mode::{self, Reading};
+use crate::shell::{render, statement};
+
+impl Console {
+    /// Writes the answer to these statements, which took `waited` to begin.
+    pub(super) async fn present(
+        &mut self,
+        statements: &[&str],
+        mut answer: AnswerStream,
+        waited: Duration,
+        out: &mut (dyn Write + Send),
+    ) -> anyhow::Result<()> {
+        let mut read = Read {
+            waited,
+            ..Read::default()
+        };
+        if let Some(served_by) = &answer.so_far().served_by {
+            self.region = Some(render::harmless(&served_by.region));
+        }
+
+        let mut screen = self.pager.screen(out);
+        let shown = self.show(&mut answer, &mut read, &mut screen).await;
+        screen.close()?;
+        let was_left = screen.was_left();
+        drop(screen);
+        match shown {
+            // Whoever left the pager has seen enough.
+            Err(_) if was_left => read.is_in_part = true,
+            Err(error) => {
+                if self.form == Form::Json {
+                    // Behind a part of a document.
+                    writeln!(out)?;
+                }
+                if let Some(error) = error.downcast_ref() {
+                    self.tell_program(error, out);
+                }
+                return Err(error);
+            }
+            Ok(()) => {}
+        }
+        Ok(self.summarise(statements, answer.so_far(), &read, out)?)
+    }
+
+    /// Writes a failure for programs that read what the shell writes.
+    pub(super) fn tell_program(&self, error: &Error, out: &mut (dyn Write + Send)) {
+        if self.form == Form::Json {
+            // The program fails anyway, for a better reason than a closed pipe.
+            let _ = writeln!(out, "{}", render::json_failure(error));
+        }
+    }
+
+    /// Writes the rows of all results as they come.
+    async fn show(
+        &self,
+        answer: &mut AnswerStream,
+        read: &mut Read,
+        out: &mut (dyn Write + Send),
+    ) -> anyhow::Result<()> {
+        let interrupt = match self.form {
+            Form::Dialogue => Interrupt::watch(),
+            Form::Tables | Form::Json => Interrupt::never(),
+        };
+        while let Some(mut rows) = Reading::begin(answer, &interrupt).await? {
+            match self.form {
+                Form::Json => mode::begin_document(&mut rows, out).await?,
+                Form::Dialogue | Form::Tables => mode::write(&mut rows, self.mode, out).await?,
+            }
+            read.rows += rows.count();
+            read.waited += rows.waited();
+            if self.form == Form::Json {
+                mode::end_document(answer, out)?;
+            }
+        }
+        Ok(())
+    }
+
+    fn summarise(
+        &self,
+        statements: &[&str],
+        answers: &Answers<UnreadResult>,
+        read: &Read,
+        out: &mut (dyn Write + Send),
+    ) -> std::io::Result<()> {
+        let row_id = match self.form {
+            Form::Json => return Ok(()),
+            Form::Dialogue => self.last_row_id(statements, &answers.results),
+            Form::Tables => None,
+        };
+        let mut lines = render::summary(answers, read, row_id);
+        if self.timing {
+            lines.push('\n');
+            lines.push_str(&render::costs(answers, read.waited));
+        }
+        if self.form == Form::Dialogue {
+            writeln!(out, "{lines}")
+        } else {
+            eprintln!("{lines}");
+            Ok(())
+        }
+    }
+
+    /// The id that the last INSERT gave to its last row.
+    fn last_row_id(&self, statements: &[&str], results: &[UnreadResult]) -> Option<i64> {
+        if statements.len() != results.len() {
+            return None;
+        }
+        let mut pairs = statements.iter().zip(results).rev();
+        let (text, result) = pairs.find(|(text, result)| {
+            result.meta.changed_db && result.meta.changes > 0 && statement::inserts(text)
+        })?;
+        let known = self.known.as_ref();
+        let is_of_another = known.is_some_and(|known| known.get().may_lack_rowid(text));
+        Some(result.meta.last_row_id).filter(|id| *id != 0 && !is_of_another)
+    }
+}

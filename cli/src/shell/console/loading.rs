@@ -1,0 +1,120 @@
+//! Loads the dumps that come as input, each whole or not at all.
+
+use std::io::Write;
+
+use anyhow::Context as _;
+use tidemark_client::{Error, FailureKind, Meta};
+
+use super::{Console, Form};
+use crate::shell::backlog::{BYTES_MAX, STATEMENTS_MAX};
+use crate::shell::dump::{self, Dump, Origin};
+use crate::transfer::{self, Refused};
+
+const KEEPING: &str = "keep the dump in a temporary file";
+
+impl Console {
+    /// Takes a statement that may begin, continue or end a dump.
+    pub(super) async fn watch_for_dump(
+        &mut self,
+        statement: &str,
+        out: &mut (dyn Write + Send),
+    ) -> anyhow::Result<()> {
+        let follows = std::mem::replace(&mut self.follows_keys_off, dump::is_keys_off(statement));
+        if let Some(dump) = &mut self.loading {
+            let is_taken = dump.take(statement).context(KEEPING)?;
+            if !is_taken || dump.is_committed() {
+                self.end_dump(out).await?;
+            }
+            if is_taken {
+                return Ok(());
+            }
+        }
+        if let Some(origin) = Origin::of(statement, follows) {
+            self.flush(out).await?;
+            if !self.in_transaction() {
+                self.loading = Some(Dump::new(origin).context(KEEPING)?);
+                return Ok(());
+            }
+        }
+        self.backlog.push(&[statement]);
+        Ok(())
+    }
+
+    /// Loads the dump that was being read, if there is one.
+    pub(super) async fn end_dump(&mut self, out: &mut (dyn Write + Send)) -> anyhow::Result<()> {
+        let Some(mut dump) = self.loading.take() else {
+            return Ok(());
+        };
+        if !dump.is_for_import() {
+            return self.replay(&mut dump, out).await;
+        }
+        let endpoint = self.endpoint()?;
+        let work = transfer::sql_into(dump.path().context(KEEPING)?, "the dump", &endpoint);
+        let given_up = "stopped waiting; the dump may still be loaded";
+        let error = match self.patiently(work, given_up).await {
+            Ok(bookmark) => {
+                if self.form == Form::Json {
+                    let meta = serde_json::to_string(&Meta::default())?;
+                    let bookmark = serde_json::to_string(&bookmark)?;
+                    let rest = format!(r#""meta":{meta},"bookmark":{bookmark}"#);
+                    writeln!(out, r#"{{"success":true,"results":[],{rest}}}"#)?;
+                }
+                self.read_from(bookmark);
+                return Ok(());
+            }
+            Err(error) => error,
+        };
+        let Some(refused) = error.downcast_ref::<Refused>() else {
+            return Err(error);
+        };
+        let message = refused.to_string();
+        // An import checks foreign keys at its end. A connection that has turned them off does not.
+        let may_replay = dump.origin == Origin::Sqlite && !dump.writes_schema;
+        if may_replay && message.contains("FOREIGN KEY constraint failed") {
+            return self.replay(&mut dump, out).await;
+        }
+        let kind = FailureKind::Sql;
+        let failure = Error::Failed {
+            kind,
+            message,
+            code: kind.code(),
+            retry_after: None,
+        };
+        self.tell_program(&failure, out);
+        Err(error.context("nothing was loaded"))
+    }
+
+    /// Runs the statements of a dump on the connection.
+    async fn replay(
+        &mut self,
+        dump: &mut Dump,
+        out: &mut (dyn Write + Send),
+    ) -> anyhow::Result<()> {
+        let is_wrapped = dump.origin == Origin::Tidemark && dump.statements > 0;
+        if is_wrapped {
+            self.backlog.push(&["BEGIN"]);
+        }
+        // The first line of sqlite3's has run already.
+        let first = usize::from(dump.origin == Origin::Sqlite);
+        let replayed = async {
+            let (mut count, mut bytes) = (0, 0);
+            for statement in dump.read().context(KEEPING)?.skip(first) {
+                let statement = statement.context(KEEPING)?;
+                self.backlog.push(&[statement.trim_end()]);
+                (count, bytes) = (count + 1, bytes + statement.len());
+                if count >= STATEMENTS_MAX || bytes >= BYTES_MAX {
+                    self.flush(out).await?;
+                    (count, bytes) = (0, 0);
+                }
+            }
+            if is_wrapped {
+                self.backlog.push(&["COMMIT"]);
+            }
+            self.flush(out).await
+        };
+        match replayed.await {
+            Err(error) if dump.may_end() => Err(self.give_up(error).await),
+            replayed => replayed,
+        }
+    }
+}

@@ -1,0 +1,297 @@
+//! Runs SQL on the connection of the open database.
+//!
+//! 1. [`Console::take`] adds statements to the backlog, or to a dump that is being read.
+//! 2. [`Console::flush`] sends the backlog, in the requests that [`Backlog`](crate::shell::backlog::Backlog) makes of it.
+//!
+//! A query that needs nothing of the connection goes by D1's route instead. That answer is several times shorter, and
+//! its rows can be written while they arrive. Queries of the past go that way too.
+
+use std::io::Write;
+use std::time::Instant;
+
+use anyhow::{Context as _, anyhow, bail};
+use tidemark_client::{
+    Error, FailureKind, Progress, Query, RawResult, RequestId, Statement, TransactionState,
+};
+
+use super::{Console, Form};
+use crate::shell::backlog::{Request, Step};
+use crate::shell::kind::{self, Kind};
+use crate::shell::{dump, render, statement};
+
+/// Characters of a failed statement that an error shows.
+const SHOWN_MAX: usize = 60;
+
+const UNFINISHED: &str =
+    "the input ends inside a transaction: nothing of it was done; end it with COMMIT";
+const LOST: &str = "the transaction is over, and no statement runs until you type ROLLBACK";
+const FOR_IMPORT: &str = "give the whole dump to .import FILE";
+
+impl Console {
+    /// Takes statements that were given together. [`Console::flush`] runs those that have not run by then.
+    pub(crate) async fn take(
+        &mut self,
+        text: &str,
+        out: &mut (dyn Write + Send),
+    ) -> anyhow::Result<()> {
+        self.opened()?;
+        let mut statements = statement::split(text);
+        statements.retain(|one| statement::skip_blank(one) != ";");
+        if self.past.is_some() {
+            return self.read_past(text, &statements, out).await;
+        }
+        let is_dump = dump::is_whole(&statements);
+        let continues = self.loading.is_some() && statements.iter().all(|one| dump::belongs(one));
+        if is_dump || continues || (self.backlog.is_script && statements.len() == 1) {
+            for one in statements {
+                self.watch_for_dump(one, out).await?;
+            }
+            if is_dump {
+                self.end_dump(out).await?;
+            }
+        } else {
+            self.end_dump(out).await?;
+            self.follows_keys_off = false;
+            self.backlog.push(&statements);
+        }
+        Ok(())
+    }
+
+    /// Runs the statements that wait, up to the first error. That drops the others.
+    pub(crate) async fn flush(&mut self, out: &mut (dyn Write + Send)) -> anyhow::Result<()> {
+        loop {
+            let has_settings = self.open.as_ref().is_some_and(|open| open.has_settings);
+            let done = match self.backlog.next(self.in_transaction(), has_settings) {
+                None => return Ok(()),
+                Some(Request::Queries(sql)) => self.query(&sql, out).await,
+                Some(Request::Steps(steps)) => self.send(steps, out).await,
+            };
+            done.inspect_err(|_| self.backlog.clear())?;
+        }
+    }
+
+    /// Runs all that waits at the end of the input. Fails if a question or a transaction is still open.
+    pub(crate) async fn end(&mut self, out: &mut (dyn Write + Send)) -> anyhow::Result<()> {
+        if let Some(name) = self.dropping.take() {
+            bail!("{name} is still there: the input ends before its name was typed again");
+        }
+        if self.loading.take_if(|dump| !dump.may_end()).is_some() {
+            bail!(UNFINISHED);
+        }
+        self.end_dump(out).await?;
+        self.flush(out).await?;
+        if self.in_transaction() {
+            self.roll_back().await;
+            bail!(UNFINISHED);
+        }
+        Ok(())
+    }
+
+    /// Rolls back the transaction that an error has left open, and adds that to the error.
+    pub(crate) async fn give_up(&mut self, error: anyhow::Error) -> anyhow::Error {
+        self.backlog.clear();
+        if !self.in_transaction() {
+            return error;
+        }
+        self.roll_back().await;
+        let cause = error.downcast_ref::<Error>();
+        if cause.is_some_and(Error::may_have_happened) {
+            error
+        } else if cause.is_some() {
+            error.context("the transaction was rolled back")
+        } else {
+            // As text, so that a closed pipe is not taken for a good end.
+            anyhow!("the transaction was rolled back: {error:#}")
+        }
+    }
+
+    async fn roll_back(&mut self) {
+        self.in_past_transaction = false;
+        if let Some(open) = &mut self.open
+            && open.connection.state() != TransactionState::Autocommit
+        {
+            // A node that does not hear of it rolls back by itself.
+            let _ = open.connection.roll_back().await;
+        }
+    }
+
+    pub(super) fn in_transaction(&self) -> bool {
+        self.transaction() != TransactionState::Autocommit
+    }
+
+    pub(super) fn transaction(&self) -> TransactionState {
+        match &self.open {
+            _ if self.in_past_transaction => TransactionState::Open,
+            Some(open) => open.connection.state(),
+            None => TransactionState::Autocommit,
+        }
+    }
+
+    /// Runs a query of the shell's own. It sees what the open transaction has changed.
+    pub(super) async fn look(&mut self, query: Query) -> anyhow::Result<RawResult> {
+        let request = self.client.new_request_id();
+        let open = self.opened_mut()?;
+        if open.connection.state() == TransactionState::Autocommit {
+            return Ok(query.raw().await?);
+        }
+        let mut progress = open.connection.run(request, [query]).await?;
+        progress.error.map_or(Ok(()), Err)?;
+        let result = progress.answers.results.pop();
+        result.context("the answer holds no result")
+    }
+
+    /// Reads the past. It does not change, so a transaction needs nothing of the node.
+    async fn read_past(
+        &mut self,
+        text: &str,
+        statements: &[&str],
+        out: &mut (dyn Write + Send),
+    ) -> anyhow::Result<()> {
+        if !statements.iter().any(|one| Kind::of(one).controls()) {
+            return self.query(text, out).await;
+        }
+        for one in statements {
+            match (Kind::of(one), self.in_past_transaction) {
+                (Kind::Begin, true) => {
+                    bail!("a transaction has begun already: end it with COMMIT or ROLLBACK")
+                }
+                (Kind::Commit | Kind::Rollback, false) => {
+                    bail!("no transaction has begun: begin one with BEGIN")
+                }
+                (Kind::Savepoint, _) => {
+                    bail!("savepoints work only in the present: .at alone returns to it")
+                }
+                (kind, is_open) if kind.controls() => self.in_past_transaction = !is_open,
+                _ => self.query(one, out).await?,
+            }
+        }
+        Ok(())
+    }
+
+    async fn query(&mut self, sql: &str, out: &mut (dyn Write + Send)) -> anyhow::Result<()> {
+        let request = self.client.new_request_id();
+        let answer = self.opened()?.exec(sql).request_id(request).stream();
+        let started = Instant::now();
+        let answer = wait(self.form, request, answer).await?;
+        let answer = answer.inspect_err(|error| self.tell_program(error, out))?;
+        self.present(&[], answer, started.elapsed(), out).await
+    }
+
+    async fn send(&mut self, steps: Vec<Step>, out: &mut (dyn Write + Send)) -> anyhow::Result<()> {
+        let is_wrapped = steps[0].is_wrapped;
+        let sent = if self.transaction() == TransactionState::Lost {
+            self.end_lost(steps[0].kind, out).await
+        } else {
+            self.run_steps(steps, out).await
+        };
+        match sent {
+            Err(error) if is_wrapped => Err(self.give_up(error).await),
+            Err(error)
+                if self.transaction() == TransactionState::Lost && !self.backlog.is_script =>
+            {
+                Err(anyhow!("{error:#}\n{LOST}"))
+            }
+            sent => sent,
+        }
+    }
+
+    /// Answers a statement that was meant for a lost transaction. Only its end is accepted.
+    async fn end_lost(&mut self, kind: Kind, out: &mut (dyn Write + Send)) -> anyhow::Result<()> {
+        if !matches!(kind, Kind::Commit | Kind::Rollback) {
+            bail!("the statement did not run");
+        }
+        let ended = self.opened_mut()?.connection.roll_back().await;
+        ended.inspect_err(|error| self.tell_program(error, out))?;
+        if kind == Kind::Commit {
+            bail!("nothing was committed: the transaction was rolled back before");
+        }
+        Ok(())
+    }
+
+    async fn run_steps(
+        &mut self,
+        mut steps: Vec<Step>,
+        out: &mut (dyn Write + Send),
+    ) -> anyhow::Result<()> {
+        let (request, form) = (self.client.new_request_id(), self.form);
+        let commits_each = !self.in_transaction() && steps[0].kind == Kind::Insert;
+        let open = self.opened_mut()?;
+        open.has_settings |= steps.iter().any(|step| kind::affects_reads(&step.sql));
+        open.has_new_schema |= steps.iter().any(|it| statement::changes_schema(&it.sql));
+        let statements = steps.iter().map(|step| Statement {
+            sql: step.sql.clone(),
+            params: Vec::new(),
+        });
+        let statements: Vec<Statement> = statements.collect();
+        let started = Instant::now();
+        let progress = wait(form, request, open.connection.run(request, statements)).await?;
+        let waited = started.elapsed();
+        if open.connection.state() == TransactionState::Autocommit
+            && std::mem::take(&mut open.has_new_schema)
+        {
+            self.learn();
+        }
+        let Progress {
+            mut answers,
+            mut error,
+            ..
+        } = progress.inspect_err(|error| self.tell_program(error, out))?;
+        let done = answers.results.len();
+        if commits_each {
+            self.backlog.pace(done, waited);
+            // The statement did not run for want of time or of a leader. A request of its own is tried again.
+            let passing = [FailureKind::Overloaded, FailureKind::Deadline].map(Some);
+            if done > 0 && error.take_if(|it| passing.contains(&it.kind())).is_some() {
+                self.backlog.put_back(steps.split_off(done));
+            }
+        }
+        // A transaction that failed in its first request has nothing to show.
+        if error.is_none() || (done > 0 && steps[0].kind != Kind::Begin) {
+            let is_shown = |step: &&Step| !step.kind.controls();
+            let mut shown = steps.iter().map(|step| is_shown(&step));
+            answers.results.retain(|_| shown.next() == Some(true));
+            let shown = steps[..done].iter().filter(is_shown);
+            let shown: Vec<&str> = shown.map(|step| step.sql.as_str()).collect();
+            self.present(&shown, answers.into(), waited, out).await?;
+        }
+        let Some(error) = error else {
+            return Ok(());
+        };
+        self.tell_program(&error, out);
+        let (error, failed) = (anyhow::Error::from(error), &steps[done].sql);
+        Err(if dump::writes_schema(failed) {
+            error.context(FOR_IMPORT)
+        } else if steps.len() > 1 {
+            error.context(beginning(failed))
+        } else {
+            error
+        })
+    }
+}
+
+/// Waits for an answer. At a terminal Ctrl-C ends the wait, elsewhere the program.
+async fn wait<T>(
+    form: Form,
+    request: RequestId,
+    answer: impl Future<Output = T>,
+) -> anyhow::Result<T> {
+    if form != Form::Dialogue {
+        return Ok(answer.await);
+    }
+    tokio::select! {
+        answer = answer => Ok(answer),
+        _ = tokio::signal::ctrl_c() => bail!("stopped waiting; request {request} may still take effect"),
+    }
+}
+
+/// Names a statement by its first words.
+fn beginning(statement: &str) -> String {
+    let statement = statement::skip_blank(statement).trim_end_matches(';');
+    let shown: String = statement.chars().take(SHOWN_MAX).collect();
+    let more = if shown.len() < statement.len() {
+        "…"
+    } else {
+        ""
+    };
+    format!("in `{}{more}`", render::harmless(&shown).replace('\n', " "))
+}

@@ -1,0 +1,190 @@
+//! Dumps among the input of the shell. A dump is kept in a temporary file until it is whole, and then loaded at once.
+//!
+//! ```text
+//! sqlite3:   PRAGMA foreign_keys=OFF; BEGIN TRANSACTION; … COMMIT;
+//! Tidemark:  PRAGMA defer_foreign_keys=TRUE; …
+//! ```
+//!
+//! Tidemark's has no last line. It ends with the input, or before the first statement that no dump has. A script may
+//! begin like a dump and be none, so the statements can also be read back and run like any others.
+
+use std::fs::File;
+use std::io::{self, BufRead as _, BufReader, BufWriter, Write as _};
+use std::path::Path;
+
+use tempfile::NamedTempFile;
+
+use super::backlog::STATEMENTS_MAX;
+use super::kind::{self, Kind};
+use super::statement::{is_complete, skip_blank};
+
+const KEYS_OFF: &str = "PRAGMA foreign_keys=OFF;";
+const BEGIN: &str = "BEGIN TRANSACTION;";
+const KEYS_DEFERRED: &str = "PRAGMA defer_foreign_keys=TRUE;";
+/// The settings that a dump may have after its first lines.
+const SETTINGS: [&str; 4] = [
+    "defer_foreign_keys",
+    "writable_schema",
+    "user_version",
+    "application_id",
+];
+/// A node may refuse a longer statement, except in an import.
+const STATEMENT_BYTES_MAX: usize = 100_000;
+
+/// The program that wrote a dump.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(crate) enum Origin {
+    Sqlite,
+    Tidemark,
+}
+
+impl Origin {
+    /// The origin of the dump that a statement begins, if it begins one.
+    pub(crate) fn of(statement: &str, follows_keys_off: bool) -> Option<Self> {
+        match line(statement) {
+            BEGIN if follows_keys_off => Some(Self::Sqlite),
+            KEYS_DEFERRED => Some(Self::Tidemark),
+            _ => None,
+        }
+    }
+}
+
+/// Whether a statement is the first line of a dump of sqlite3.
+pub(crate) fn is_keys_off(statement: &str) -> bool {
+    line(statement) == KEYS_OFF
+}
+
+/// A statement without the byte-order mark and the remarks that may begin a file.
+fn line(statement: &str) -> &str {
+    skip_blank(statement.trim_start_matches('\u{feff}'))
+}
+
+/// Whether these statements are a dump, from its first line to its last.
+pub(crate) fn is_whole(statements: &[&str]) -> bool {
+    let begins = |first: &str, origin| Origin::of(first, true) == Some(origin);
+    match statements {
+        [off, begin, body @ .., end] if is_keys_off(off) && begins(begin, Origin::Sqlite) => {
+            Kind::of(end) == Kind::Commit && body.iter().all(|one| belongs(one))
+        }
+        [first, body @ ..] if begins(first, Origin::Tidemark) => {
+            !body.is_empty() && body.iter().all(|one| belongs(one))
+        }
+        _ => false,
+    }
+}
+
+/// Whether a statement may be in the body of a dump. So may a text that is no SQL: a broken dump must fail as a whole.
+pub(crate) fn belongs(statement: &str) -> bool {
+    match Kind::of(statement) {
+        Kind::Insert | Kind::Write => true,
+        Kind::Other => match kind::setting(statement) {
+            Some(name) => SETTINGS.contains(&&*name),
+            None => !is_complete(statement) || kind::names(statement).all(|it| it != "pragma"),
+        },
+        Kind::Begin
+        | Kind::Commit
+        | Kind::Rollback
+        | Kind::Savepoint
+        | Kind::Outside
+        | Kind::Read
+        | Kind::Returning => false,
+    }
+}
+
+/// Whether a statement writes a virtual table into the schema, as dumps do. Only an import can run that.
+pub(crate) fn writes_schema(statement: &str) -> bool {
+    kind::setting(statement).is_some_and(|name| name == "writable_schema")
+        || ["INSERT INTO sqlite_schema", "INSERT INTO sqlite_master"]
+            .iter()
+            .any(|row| skip_blank(statement).starts_with(row))
+}
+
+/// A dump that is being read.
+pub(crate) struct Dump {
+    pub(crate) origin: Origin,
+    file: BufWriter<NamedTempFile>,
+    /// Statements after the first lines.
+    pub(crate) statements: usize,
+    is_committed: bool,
+    /// Whether a statement is long, or touches a table of SQLite or of an index.
+    is_special: bool,
+    /// Whether only an import can load it.
+    pub(crate) writes_schema: bool,
+}
+
+impl Dump {
+    pub(crate) fn new(origin: Origin) -> io::Result<Self> {
+        let mut file = BufWriter::new(NamedTempFile::new()?);
+        match origin {
+            Origin::Sqlite => writeln!(file, "{KEYS_OFF}\n{BEGIN}")?,
+            Origin::Tidemark => writeln!(file, "{KEYS_DEFERRED}")?,
+        }
+        Ok(Self {
+            origin,
+            file,
+            statements: 0,
+            is_committed: false,
+            is_special: false,
+            writes_schema: false,
+        })
+    }
+
+    /// Adds a statement if it belongs to the dump. Returns whether it does.
+    pub(crate) fn take(&mut self, statement: &str) -> io::Result<bool> {
+        if !belongs(statement) {
+            self.is_committed =
+                self.origin == Origin::Sqlite && Kind::of(statement) == Kind::Commit;
+            if !self.is_committed {
+                return Ok(false);
+            }
+        }
+        let is_internal = |name: String| {
+            name.starts_with("sqlite_") || name.ends_with("_shadow") || name == "libsql_vector_idx"
+        };
+        self.is_special = self.is_special
+            || statement.len() > STATEMENT_BYTES_MAX
+            || kind::names(statement).any(is_internal);
+        self.writes_schema |= writes_schema(statement);
+        self.statements += 1;
+        writeln!(self.file, "{statement}")?;
+        Ok(true)
+    }
+
+    /// Whether its last line has come.
+    pub(crate) fn is_committed(&self) -> bool {
+        self.is_committed
+    }
+
+    /// Whether it is one whole transaction if it ends here.
+    pub(crate) fn may_end(&self) -> bool {
+        self.is_committed || self.origin == Origin::Tidemark
+    }
+
+    /// Whether it should be imported. A short one of plain statements runs on the connection.
+    pub(crate) fn is_for_import(&self) -> bool {
+        self.may_end()
+            && (self.is_special || self.writes_schema || self.statements > STATEMENTS_MAX)
+    }
+
+    /// The file with all that was taken.
+    pub(crate) fn path(&mut self) -> io::Result<&Path> {
+        self.file.flush()?;
+        Ok(self.file.get_ref().path())
+    }
+
+    /// Reads the statements back, the first lines included.
+    pub(crate) fn read(&mut self) -> io::Result<impl Iterator<Item = io::Result<String>> + use<>> {
+        let mut file = BufReader::new(File::open(self.path()?)?);
+        Ok(std::iter::from_fn(move || {
+            let mut text = String::new();
+            loop {
+                match file.read_line(&mut text) {
+                    Err(error) => return Some(Err(error)),
+                    Ok(0) => return (!text.is_empty()).then_some(Ok(text)),
+                    Ok(_) if text.ends_with(";\n") && is_complete(&text) => return Some(Ok(text)),
+                    Ok(_) => {}
+                }
+            }
+        }))
+    }
+}

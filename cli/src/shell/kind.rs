@@ -1,0 +1,154 @@
+//! What a statement does, as far as its words tell. This decides how the shell sends it.
+
+use tidemark_protocol::sql::{TokenKind, tokens};
+
+const CHANGES_ROWS: [&str; 4] = ["insert", "replace", "update", "delete"];
+const CHANGES_SCHEMA: [&str; 5] = ["create", "alter", "drop", "analyze", "reindex"];
+/// The functions that report what the connection did before.
+const OF_CONNECTION: [&str; 3] = ["last_insert_rowid", "changes", "total_changes"];
+
+/// What a statement does.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(crate) enum Kind {
+    Begin,
+    /// COMMIT or END.
+    Commit,
+    Rollback,
+    /// SAVEPOINT, RELEASE or ROLLBACK TO.
+    Savepoint,
+    /// VACUUM or `PRAGMA foreign_keys=…`, which work only outside of a transaction.
+    Outside,
+    Read,
+    /// An INSERT of given values that either adds its rows or fails.
+    Insert,
+    /// Any other write that returns no rows.
+    Write,
+    /// A write that returns rows.
+    Returning,
+    /// Any other PRAGMA, or a text that is no SQL.
+    Other,
+}
+
+impl Kind {
+    pub(crate) fn of(statement: &str) -> Self {
+        let has = |words: &[&str]| tokens(statement).any(|token| token.is_any(words));
+        let Some(first) = tokens(statement).next() else {
+            return Self::Other;
+        };
+        if first.is("begin") {
+            Self::Begin
+        } else if first.is_any(&["commit", "end"]) {
+            Self::Commit
+        } else if first.is("rollback") && !has(&["to"]) {
+            Self::Rollback
+        } else if first.is_any(&["savepoint", "release", "rollback"]) {
+            Self::Savepoint
+        } else if first.is("vacuum") || setting(statement).is_some_and(|it| it == "foreign_keys") {
+            Self::Outside
+        } else if first.is_any(&["select", "values", "explain"])
+            || (first.is("with") && !has(&["into", "update", "delete"]))
+        {
+            Self::Read
+        } else if first.is("insert") && !has(&["or", "on", "select", "returning"]) {
+            Self::Insert
+        } else if first.is_any(&CHANGES_SCHEMA) {
+            Self::Write
+        } else if !first.is_any(&CHANGES_ROWS) && !first.is("with") {
+            Self::Other
+        } else if has(&["returning"]) {
+            Self::Returning
+        } else {
+            Self::Write
+        }
+    }
+
+    /// Whether it begins or ends a transaction, or a part of one.
+    pub(crate) fn controls(self) -> bool {
+        matches!(
+            self,
+            Self::Begin | Self::Commit | Self::Rollback | Self::Savepoint
+        )
+    }
+
+    pub(crate) fn writes(self) -> bool {
+        matches!(self, Self::Insert | Self::Write | Self::Returning)
+    }
+
+    pub(crate) fn may_have_rows(self) -> bool {
+        matches!(self, Self::Read | Self::Returning | Self::Other)
+    }
+}
+
+/// The name, in lower case, of a PRAGMA that is given a value.
+pub(crate) fn setting(statement: &str) -> Option<String> {
+    let mut words = tokens(statement);
+    words.next().filter(|first| first.is("pragma"))?;
+    let rest: Vec<&str> = words.take(4).map(|token| token.text).collect();
+    match rest[..] {
+        [_, ".", name, "=" | "(", ..] | [name, "=" | "(", ..] => Some(bare(name)),
+        _ => None,
+    }
+}
+
+/// Whether a statement sets something that may change what later queries return.
+pub(crate) fn affects_reads(statement: &str) -> bool {
+    let harmless = ["foreign_keys", "info", "_list", "_check"];
+    setting(statement).is_some_and(|name| !harmless.iter().any(|end| name.ends_with(end)))
+}
+
+/// Whether a statement asks for something that SQLite keeps per connection.
+pub(crate) fn asks_connection(statement: &str) -> bool {
+    names(statement).any(|name| name.starts_with("pragma_") || OF_CONNECTION.contains(&&*name))
+}
+
+/// The keywords and names of a statement, in lower case.
+pub(crate) fn names(statement: &str) -> impl Iterator<Item = String> {
+    tokens(statement)
+        .filter(|token| matches!(token.kind, TokenKind::Word | TokenKind::Quoted))
+        .map(|token| bare(token.text))
+}
+
+fn bare(name: &str) -> String {
+    name.trim_matches(['"', '\'', '`', '[', ']'])
+        .to_ascii_lowercase()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn kinds_are_known_in_any_spelling() {
+        for (statement, kind) in [
+            ("/* now */ Begin immediate;", Kind::Begin),
+            ("END TRANSACTION;", Kind::Commit),
+            ("rollback -- to the start\n;", Kind::Rollback),
+            ("ROLLBACK TRANSACTION TO a", Kind::Savepoint),
+            ("pragma main.\"Foreign_Keys\"(0)", Kind::Outside),
+            ("PRAGMA foreign_keys;", Kind::Other),
+            (
+                "WITH a AS (SELECT replace('x', 'y', 'z')) SELECT * FROM a",
+                Kind::Read,
+            ),
+            (
+                "WITH a AS (SELECT 1) REPLACE INTO t SELECT * FROM a",
+                Kind::Write,
+            ),
+            ("INSERT INTO t VALUES ('or', 'returning')", Kind::Insert),
+            ("INSERT OR IGNORE INTO t VALUES (1)", Kind::Write),
+            ("DELETE FROM t RETURNING *", Kind::Returning),
+            ("INSE", Kind::Other),
+        ] {
+            assert_eq!(Kind::of(statement), kind, "{statement}");
+        }
+    }
+
+    #[test]
+    fn state_of_the_connection_is_recognised() {
+        assert!(asks_connection("SELECT 1 + Changes ()"));
+        assert!(asks_connection("SELECT * FROM pragma_foreign_keys"));
+        assert!(!asks_connection("SELECT 'changes()'"));
+        assert!(affects_reads("PRAGMA case_sensitive_like = 1"));
+        assert!(!affects_reads("PRAGMA table_info(t)"));
+    }
+}
