@@ -47,7 +47,12 @@ pub(super) async fn to_sql(
         return Err(Failure::new(FailureKind::TooLarge, text));
     }
     let table = table_for(Path::new(&source.name), source.table.as_deref());
-    let conversion = Conversion::ToSql(source, columns(gateway, database, table).await?);
+    let columns = match columns(gateway, database, table).await {
+        // A view that cannot run has the file's name. That matters only for rows, whose import then fails on the name.
+        Err(failure) if failure.kind == FailureKind::Sql => Vec::new(),
+        columns => columns?,
+    };
+    let conversion = Conversion::ToSql(source, columns);
     let (converter, spool) = (&gateway.transfers.converter, gateway.transfers.spool()?);
     converter.convert(spool, file, conversion, within).await
 }
