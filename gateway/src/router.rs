@@ -17,7 +17,7 @@ use crate::d1::{accounts, analytics, binding, databases, time_travel};
 use crate::dispatch::Dispatch;
 use crate::envelope;
 use crate::gateway::Gateway;
-use crate::hrana::embedded;
+use crate::hrana::{dump, embedded};
 use crate::metrics::Route;
 use crate::names::{HEALTH, READY};
 use crate::{audit, cluster, console, hrana, openapi, operations, query, revocation};
@@ -92,6 +92,8 @@ fn entries() -> Vec<Entry> {
         post("/db/{database}/v2/pipeline", hrana::pipeline_of),
         post("/db/{database}/v3/pipeline", hrana::pipeline_of),
         post("/db/{database}/v3/cursor", hrana::cursor_of),
+        get("/dump", dump::dump),
+        get("/db/{database}/dump", dump::dump),
         get("/info", embedded::info),
         get("/export/{generation}", embedded::export),
         get("/sync/{generation}/{from}/{to}", embedded::sync),

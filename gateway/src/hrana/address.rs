@@ -39,7 +39,8 @@ pub(super) fn addressed(head: &Parts, name: &str) -> Parts {
     let path = head.uri.path();
     if !path.starts_with("/db/") {
         // What names a database fits into a path.
-        if let Ok(uri) = format!("/db/{name}{path}").parse() {
+        let target = head.uri.path_and_query().map_or(path, |all| all.as_str());
+        if let Ok(uri) = format!("/db/{name}{target}").parse() {
             head.uri = uri;
         }
     }

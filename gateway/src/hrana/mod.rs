@@ -25,6 +25,7 @@ mod answers;
 mod arguments;
 mod batch;
 mod baton;
+pub(crate) mod dump;
 pub(crate) mod embedded;
 mod first;
 mod job;
@@ -190,7 +191,8 @@ pub(crate) fn tidied<B>(mut request: Request<B>) -> Request<B> {
     if path.starts_with("/db/") && path.contains("//") {
         let parts: Vec<&str> = path.split('/').filter(|part| !part.is_empty()).collect();
         // Parts of a path make a path.
-        if let Ok(tidy) = format!("/{}", parts.join("/")).parse() {
+        let query = request.uri().query().map(|query| format!("?{query}"));
+        if let Ok(tidy) = format!("/{}{}", parts.join("/"), query.unwrap_or_default()).parse() {
             *request.uri_mut() = tidy;
         }
     }

@@ -253,6 +253,10 @@ impl SpoolWriter {
         self.spooled.bytes
     }
 
+    pub(crate) fn path(&self) -> &Path {
+        &self.spooled.path
+    }
+
     /// The file, whole.
     pub(crate) fn finish(self) -> Arc<Spooled> {
         Arc::new(self.spooled)

@@ -6,6 +6,7 @@ mod binding;
 mod console;
 mod databases;
 mod double;
+mod dump;
 mod envelopes;
 mod forwarding;
 mod hrana;

@@ -44,7 +44,7 @@ const FILE: &str = r#"{"action":"init","etag":"0123456789abcdef0123456789abcdef"
 const DATABASES: &str = "/client/v4/accounts/{account}/d1/database";
 
 /// Every operation of the description, below [`DATABASES`] where it begins with a dot, with a body that it understands.
-const TABLE: [(&str, &str, &str, Needs); 64] = [
+const TABLE: [(&str, &str, &str, Needs); 66] = [
     ("GET", ".", "", Token),
     ("POST", ".", r#"{"name":"shop-2"}"#, ADMINISTER),
     ("GET", "./{database}", "", READ),
@@ -110,6 +110,8 @@ const TABLE: [(&str, &str, &str, Needs); 64] = [
     ("POST", "/db/{database}/v2/pipeline", PIPELINE, READ),
     ("POST", "/db/{database}/v3/pipeline", PIPELINE, READ),
     ("POST", "/db/{database}/v3/cursor", CURSOR, READ),
+    ("GET", "/dump", "", READ),
+    ("GET", "/db/{database}/dump", "", READ),
     ("GET", "/info", "", READ),
     ("GET", "/export/{generation}", "", READ),
     ("GET", "/sync/{generation}/{from}/{to}", "", READ),

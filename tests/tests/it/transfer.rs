@@ -1,6 +1,7 @@
 //! A file of SQL goes in and a dump comes out while 16 readers and a writer work: no read fails or waits long, and
 //! the dump is the database, in Tidemark and in SQLite itself.
 
+mod applications;
 mod commands;
 mod everyday;
 

@@ -2,9 +2,11 @@
 
 use std::fs::File;
 use std::io::{self, BufReader, Read, Seek};
+use std::os::unix::fs::FileExt;
 use std::sync::Arc;
 
 use tidemark_protocol::convert::SQLITE_MAGIC;
+use tidemark_protocol::dump::{FIRST_LINE, TRANSACTION_BEGIN, TRANSACTION_END};
 use tidemark_protocol::{Failure, FailureKind};
 
 use crate::transit::spool::{Spool, Spooled};
@@ -37,6 +39,10 @@ pub(super) fn in_utf_8(
         .map_err(|error| unreadable(&error))?;
     if let Some((_, what)) = OTHERS.iter().find(|(mark, _)| begin.starts_with(mark)) {
         return Err(refused(format!("the file is {what}")));
+    }
+    if is_cut_off(&opened, file.bytes()).map_err(|error| unreadable(&error))? {
+        let text = "the file is a dump that broke off before its COMMIT: make the dump again";
+        return Err(refused(text.to_owned()));
     }
     let unit = if begin.starts_with(UTF_16_LE_MARK) {
         u16::from_le_bytes
@@ -78,6 +84,31 @@ pub(super) fn in_utf_8(
     let written = to.finish();
     let opened = File::open(written.path()).map_err(|error| unreadable(&error))?;
     Ok((written, opened))
+}
+
+/// Whether the file begins as an answer to `GET dump` does, and lacks the line that ends a whole one.
+fn is_cut_off(file: &File, bytes: u64) -> io::Result<bool> {
+    let head = [TRANSACTION_BEGIN, FIRST_LINE].concat();
+    let read = |from: u64, length: usize| {
+        let length = usize::try_from(bytes - from).map_or(length, |left| left.min(length));
+        let mut piece = vec![0; length];
+        file.read_exact_at(&mut piece, from).map(|()| piece)
+    };
+    if read(0, head.len())? != head.as_bytes() {
+        return Ok(false);
+    }
+    // From the end, where it is unless somebody has added statements. Pieces overlap by its length.
+    let end = format!("\n{}", TRANSACTION_END.trim_end());
+    for number in (0..bytes.div_ceil(BUFFER_BYTES as u64)).rev() {
+        let piece = read(number * BUFFER_BYTES as u64, BUFFER_BYTES + end.len())?;
+        if piece
+            .windows(end.len())
+            .any(|found| found == end.as_bytes())
+        {
+            return Ok(false);
+        }
+    }
+    Ok(true)
 }
 
 /// The units of a file, up to its end or the first that cannot be read.

@@ -199,6 +199,8 @@ async fn replicas(walk: &mut Walk, node: &Node) {
         (reply.status, reply.json)
     };
     for root in ["", "/db/shop"] {
+        let (dumped, _) = ask(Method::GET, &format!("{root}/dump")).await;
+        assert_eq!(dumped, 200);
         let (_, info) = ask(Method::GET, &format!("{root}/info")).await;
         let newest = &info["current_generation"];
         let (file, _) = ask(Method::GET, &format!("{root}/export/{newest}")).await;

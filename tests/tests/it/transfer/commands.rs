@@ -25,13 +25,13 @@ pub(super) async fn works(node: &Node, directory: &Path, words: &[&str]) -> Stri
     String::from_utf8(output.stdout).expect("text")
 }
 
-async fn fails(node: &Node, directory: &Path, words: &[&str]) -> String {
+pub(super) async fn fails(node: &Node, directory: &Path, words: &[&str]) -> String {
     let output = run(node, directory, words).await;
     assert!(!output.status.success(), "{words:?}");
     String::from_utf8_lossy(&output.stderr).into_owned()
 }
 
-async fn rows(api: &Api, database: &str, sql: &str) -> Value {
+pub(super) async fn rows(api: &Api, database: &str, sql: &str) -> Value {
     let query = api.query(database, sql).header("tidemark-values", "exact");
     Value::Array(query.ok().await.rows().clone())
 }

@@ -1,0 +1,327 @@
+//! `GET dump`: the database as SQL in one transaction, which Turso's shell asks for at `.dump`.
+//!
+//! 1. A read under the client's contract shows that this node is fresh enough. Otherwise the leader gets the request.
+//! 2. A SQL thread writes the export to the spool. The disk sets its pace, so a slow client holds no thread and no snapshot.
+//! 3. The answer follows that file while it grows.
+//!
+//! Only a whole dump ends with `COMMIT`. A failure within the first [`HELD_BYTES_MAX`] has a status of its own. After a later
+//! one the text ends with `ROLLBACK` and the connection breaks, for clients that look at neither the status nor the text.
+
+use std::collections::HashMap;
+use std::io;
+use std::path::Path as FilePath;
+use std::sync::{Arc, Mutex, PoisonError};
+use std::time::Duration;
+
+use axum::body::Body;
+use axum::extract::rejection::PathRejection;
+use axum::extract::{Path, Request, State};
+use axum::http::header::{CACHE_CONTROL, CONTENT_TYPE};
+use axum::http::request::Parts;
+use axum::http::{HeaderName, HeaderValue};
+use axum::response::Response;
+use bytes::Bytes;
+use futures_util::{StreamExt, stream};
+use tidemark_protocol::contract::DEADLINE_MAX;
+use tidemark_protocol::dump::{DumpOptions, DumpOutput, TRANSACTION_BEGIN, TRANSACTION_END};
+use tidemark_protocol::render::RowShape;
+use tidemark_protocol::{DatabaseId, Failure, FailureKind, Freshness, ReadContract, headers};
+use tokio::fs::File;
+use tokio::io::AsyncReadExt;
+use tokio::sync::watch;
+use tokio::task::{spawn_blocking, yield_now};
+use tracing::warn;
+
+use super::address::{addressed, database, refuse_key};
+use super::refusal;
+use crate::access::guarded::carry;
+use crate::ask::Ask;
+use crate::forward::Effect;
+use crate::gateway::Gateway;
+use crate::handover::settled;
+use crate::metrics::Route;
+use crate::names::{bad_path, check_database, resolved};
+use crate::primary::looked;
+use crate::query::{Job, Ran, any_read};
+use crate::transit::spool::{SpoolWriter, Spooled};
+
+/// The answer begins when the export has ended or has written this much.
+const HELD_BYTES_MAX: u64 = 1 << 20;
+/// Bytes that are sent at a time.
+const PIECE_BYTES: u64 = 256 << 10;
+/// The time that the export may take. The client may take longer to fetch it.
+const EXPORT_MAX: Duration = Duration::from_secs(600);
+
+const BOOKMARK: HeaderName = HeaderName::from_static(headers::BOOKMARK);
+const SQL: HeaderValue = HeaderValue::from_static("application/sql");
+const NEVER: HeaderValue = HeaderValue::from_static("private, no-store");
+
+/// How far an export has come.
+#[derive(Default)]
+struct Progress {
+    /// The bytes in its file. They are whole statements.
+    bytes: u64,
+    /// How it ended.
+    end: Option<Result<(), Failure>>,
+    /// Keeps the file within the spool's bounds from the end of the export to the end of the answer.
+    _file: Option<Arc<Spooled>>,
+}
+
+pub(crate) async fn dump(
+    State(gateway): State<Arc<Gateway>>,
+    path: Result<Path<HashMap<String, String>>, PathRejection>,
+    request: Request,
+) -> Response {
+    let (head, _) = request.into_parts();
+    let work = async {
+        let Path(mut parts) = path.map_err(|rejection| bad_path(&rejection))?;
+        let name = parts.remove("database");
+        let name = name.map_or_else(|| database(&head), Ok)?;
+        check_database(&name)?;
+        refuse_key(&head)?;
+        let options = options(&head)?;
+        let ask = Ask::read_within(DEADLINE_MAX, &head.headers)?;
+        if let Some(elsewhere) = catch_up(&gateway, &head, &name, ask).await? {
+            return Ok(elsewhere);
+        }
+        let database = resolved(&gateway.node, &name)?;
+        let mut reader = begin(&gateway, database, options).await?;
+        looked(&ask, reader.wait_for_beginning()).await?;
+        let mut response = Response::new(reader.into_body());
+        let headers = response.headers_mut();
+        headers.insert(CONTENT_TYPE, SQL);
+        headers.insert(CACHE_CONTROL, NEVER);
+        Ok(response)
+    };
+    let refuse = refusal::of_request;
+    gateway.answer_as(refuse, Route::Hrana, &head, work).await
+}
+
+/// Reads sqld's one parameter.
+fn options(head: &Parts) -> Result<DumpOptions, Failure> {
+    let mut pairs = head.uri.query().unwrap_or_default().split('&');
+    let keeps_rowids = match pairs.find_map(|pair| pair.strip_prefix("preserve_row_ids=")) {
+        None | Some("false") => false,
+        Some("true") => true,
+        Some(other) => {
+            let text = format!(
+                "Invalid property: preserve_row_ids => '{other}' is neither 'true' nor 'false'"
+            );
+            return Err(Failure::new(FailureKind::BadRequest, text));
+        }
+    };
+    Ok(DumpOptions {
+        keeps_rowids,
+        ..DumpOptions::default()
+    })
+}
+
+/// Waits until this node has what a read of this client would see. Returns the leader's answer if that read is the leader's.
+async fn catch_up(
+    gateway: &Gateway,
+    head: &Parts,
+    name: &str,
+    mut ask: Ask,
+) -> Result<Option<Response>, Failure> {
+    if let Freshness::At(_) = ask.freshness {
+        let text = "a dump shows the present state: for a past one, make a branch of it and dump the branch";
+        return Err(Failure::new(FailureKind::BadRequest, text));
+    }
+    let is_told =
+        head.headers.contains_key(&BOOKMARK) || matches!(ask.read, ReadContract::Bookmark(_));
+    if !is_told {
+        let database = gateway.node.resolve(name).filter(|_| !ask.forwarded);
+        let seen = &gateway.seen;
+        let noted = database.and_then(|database| seen.get(seen.pair(&head.headers, database)));
+        ask.read = match (noted, ask.freshness) {
+            (Some(noted), _) => ReadContract::Bookmark(noted),
+            (None, Freshness::MaxStaleness(_)) => ReadContract::FirstUnconstrained,
+            (None, _) => ReadContract::FirstPrimary,
+        };
+    }
+    let head = addressed(head, name);
+    loop {
+        let job = Job {
+            head: &head,
+            body: &Bytes::new(),
+            ask: &ask,
+            database: name,
+            effect: Effect::Looks,
+            shape: RowShape::Arrays.into(),
+            parse: any_read,
+        };
+        let failure = match job.run(gateway).await {
+            Ok(Ran::Here(_)) => return Ok(None),
+            Ok(Ran::Elsewhere(response)) => return Ok(Some(response)),
+            Ok(Ran::Misshaped(failure, _)) | Err(failure) => failure,
+        };
+        // The database was set back or made anew since this client saw it. The leader has all that there is.
+        let is_lost = matches!(
+            failure.kind,
+            FailureKind::BadBookmark | FailureKind::LostBookmark
+        );
+        if is_told || !is_lost || ask.read == ReadContract::FirstPrimary {
+            return Err(failure);
+        }
+        ask.read = ReadContract::FirstPrimary;
+    }
+}
+
+/// Starts the export, which stops when the reader is dropped.
+async fn begin(
+    gateway: &Arc<Gateway>,
+    database: DatabaseId,
+    options: DumpOptions,
+) -> Result<Reader, Failure> {
+    let spool = Arc::clone(gateway.transfers.spool()?);
+    let place = gateway.transfers.enter()?;
+    let made = spawn_blocking(move || spool.create()).await;
+    let file = made.expect("making a file does not panic")?;
+    let (progress, watched) = watch::channel(Progress::default());
+    let reader = Reader::open(file.path(), watched).await?;
+    let writer = Arc::new(Mutex::new(Writer {
+        file: Some(file),
+        progress,
+    }));
+    let output: DumpOutput = {
+        let writer = Arc::clone(&writer);
+        Box::new(move |piece| {
+            // The place is taken for as long as a SQL thread works.
+            let _ = &place;
+            let mut writer = writer.lock().unwrap_or_else(PoisonError::into_inner);
+            writer.write(&piece)
+        })
+    };
+    let gateway = Arc::clone(gateway);
+    let run = async move {
+        let export = gateway.node.export(database, options, EXPORT_MAX, output);
+        let exported = settled(EXPORT_MAX, export).await;
+        let mut writer = writer.lock().unwrap_or_else(PoisonError::into_inner);
+        writer.end(exported.map(drop));
+    };
+    // The reader notices if the task vanishes.
+    drop(tokio::spawn(carry(run)));
+    Ok(reader)
+}
+
+/// The export's side of the file.
+struct Writer {
+    /// `None` once the export has ended.
+    file: Option<SpoolWriter>,
+    progress: watch::Sender<Progress>,
+}
+
+impl Writer {
+    /// Returns whether the export should continue.
+    fn write(&mut self, piece: &[u8]) -> bool {
+        let Some(file) = self.file.as_mut().filter(|_| !self.progress.is_closed()) else {
+            return false;
+        };
+        if let Err(error) = file.write(piece) {
+            self.end(Err(error.into()));
+            return false;
+        }
+        let bytes = file.bytes();
+        self.progress.send_modify(|progress| progress.bytes = bytes);
+        true
+    }
+
+    /// Only the first call counts, so a full spool is reported and not the stop that it causes.
+    fn end(&mut self, end: Result<(), Failure>) {
+        if let Some(file) = self.file.take() {
+            self.progress.send_modify(|progress| {
+                (progress.end, progress._file) = (Some(end), Some(file.finish()));
+            });
+        }
+    }
+}
+
+/// The client's side of the file.
+struct Reader {
+    file: File,
+    sent_bytes: u64,
+    /// Whether what was sent ends between two statements.
+    is_between_statements: bool,
+    progress: watch::Receiver<Progress>,
+}
+
+impl Reader {
+    async fn open(path: &FilePath, progress: watch::Receiver<Progress>) -> Result<Self, Failure> {
+        Ok(Self {
+            file: File::open(path).await.map_err(|error| unreadable(&error))?,
+            sent_bytes: 0,
+            is_between_statements: true,
+            progress,
+        })
+    }
+
+    /// Fails if the export does before the answer begins.
+    async fn wait_for_beginning(&mut self) -> Result<(), Failure> {
+        match self.wait_for_more_than(HELD_BYTES_MAX).await? {
+            (..=HELD_BYTES_MAX, Some(end)) => end,
+            _ => Ok(()),
+        }
+    }
+
+    /// Waits until the file is longer or the export has ended. Returns the file's length and that end.
+    async fn wait_for_more_than(
+        &mut self,
+        bytes: u64,
+    ) -> Result<(u64, Option<Result<(), Failure>>), Failure> {
+        let is_there = |progress: &Progress| progress.bytes > bytes || progress.end.is_some();
+        match self.progress.wait_for(is_there).await {
+            Ok(progress) => Ok((progress.bytes, progress.end.clone())),
+            Err(_) => Err(Failure::new(FailureKind::Internal, "the export vanished")),
+        }
+    }
+
+    fn into_body(self) -> Body {
+        let rest = stream::unfold(Some(self), async |reader| {
+            let mut reader = reader?;
+            Some(match reader.next_piece().await {
+                Ok(Some(piece)) => (vec![Ok(piece)], Some(reader)),
+                Ok(None) => (vec![Ok(Bytes::from(TRANSACTION_END))], None),
+                Err(failure) => (reader.broken_off(failure), None),
+            })
+        });
+        let first = stream::iter([Ok(Bytes::from(TRANSACTION_BEGIN))]);
+        let pieces = first.chain(rest.flat_map(stream::iter));
+        Body::from_stream(pieces.then(async |piece| {
+            if piece.is_err() {
+                // Lets the server send what it has before it drops the connection.
+                yield_now().await;
+            }
+            piece
+        }))
+    }
+
+    /// `None`: all of the export was sent.
+    async fn next_piece(&mut self) -> Result<Option<Bytes>, Failure> {
+        let (bytes, end) = self.wait_for_more_than(self.sent_bytes).await?;
+        if let Some(end) = end.filter(|_| bytes == self.sent_bytes) {
+            return end.map(|()| None);
+        }
+        let length = PIECE_BYTES.min(bytes - self.sent_bytes);
+        let mut piece = vec![0; usize::try_from(length).expect("a piece is small")];
+        let read = self.file.read_exact(&mut piece).await;
+        read.map_err(|error| unreadable(&error))?;
+        self.sent_bytes += length;
+        self.is_between_statements = self.sent_bytes == bytes;
+        Ok(Some(piece.into()))
+    }
+
+    /// The last pieces of a dump that failed.
+    fn broken_off(&self, failure: Failure) -> Vec<Result<Bytes, Failure>> {
+        warn!(kind = failure.kind.name(), %failure, "a dump broke off");
+        let reason = failure.message.replace(['\n', '\r'], " ");
+        let last = format!("ROLLBACK; -- this dump is incomplete: {reason}\n");
+        // Inside of a literal the reason could turn into SQL.
+        let last = self.is_between_statements.then(|| Ok(last.into()));
+        last.into_iter().chain([Err(failure)]).collect()
+    }
+}
+
+fn unreadable(error: &io::Error) -> Failure {
+    let text = format!("this node cannot read the dump that it writes: {error}");
+    Failure::new(FailureKind::Internal, text)
+}

@@ -1,0 +1,108 @@
+//! `GET dump`: who answers it, and that a dump which broke off never looks whole.
+
+use bytes::Bytes;
+use tidemark_gateway::{GatewayConfig, Spool, SpoolConfig};
+use tidemark_protocol::{Failure, FailureKind, ReadContract};
+
+use crate::double::{Double, Turn, bookmark};
+use crate::server::{PATIENCE, Server};
+
+const TABLE: Bytes = Bytes::from_static(b"CREATE TABLE t(a);\n");
+const WHOLE: &str = "PRAGMA foreign_keys=OFF;\nBEGIN TRANSACTION;\nCREATE TABLE t(a);\nCOMMIT;\n";
+
+/// A server whose spool holds `bytes_max`.
+async fn start(node: Double, bytes_max: u64) -> (Server, tempfile::TempDir) {
+    let directory = tempfile::tempdir().unwrap();
+    let config = SpoolConfig {
+        bytes_max,
+        ..SpoolConfig::new(directory.path().join("spool"))
+    };
+    let spool = Spool::open(config).unwrap();
+    let change = |config: &mut GatewayConfig| config.spool = Some(spool);
+    (Server::start_with(node, change).await, directory)
+}
+
+#[tokio::test]
+async fn a_dump_is_one_transaction_and_as_fresh_as_a_read_of_its_client() {
+    let (server, _spool) = start(Double::leading(), 1 << 20).await;
+    server.node.script_exports(vec![Turn::Answer(TABLE); 3]);
+    let got = server.get("/db/shop/dump").send().await;
+    assert_eq!((got.status.as_u16(), got.text()), (200, WHOLE));
+    let named = server.get("/dump?preserve_row_ids=true");
+    let named = named.header("x-namespace", "shop");
+    let named = named.header("x-d1-bookmark", &bookmark().to_string());
+    assert_eq!(named.send().await.text(), WHOLE);
+    let recent = server.get("/db/shop//dump");
+    let recent = recent.header("tidemark-read", "max-staleness=1s");
+    assert_eq!(recent.send().await.text(), WHOLE);
+
+    let reads: Vec<_> = server.node.executed().iter().map(|ran| ran.read).collect();
+    let expected = [
+        ReadContract::FirstPrimary,
+        ReadContract::Bookmark(bookmark()),
+        ReadContract::FirstUnconstrained,
+    ];
+    assert_eq!(reads, expected);
+    let exported = server.node.exported();
+    let rowids: Vec<_> = exported.iter().map(|it| it.keeps_rowids).collect();
+    assert_eq!(rowids, [false, true, false]);
+}
+
+#[tokio::test]
+async fn a_node_that_is_behind_sends_the_leaders_dump() {
+    let (leader, _spool) = start(Double::leading(), 1 << 20).await;
+    leader.node.script_exports([Turn::Answer(TABLE)]);
+    let behind = Double::following(&leader.base);
+    behind.hand_on();
+    // A node without tokens takes no other names of hosts than its own.
+    let tokens = |config: &mut GatewayConfig| config.keyring.set_tokens(vec!["secret".to_owned()]);
+    let behind = Server::start_with(behind, tokens).await;
+    let ask = behind.get("/dump?preserve_row_ids=true");
+    let ask = ask.header("authorization", "Bearer secret");
+    let got = ask.header("host", "shop.db.example.org").send().await;
+    assert_eq!(got.text(), WHOLE);
+    assert!(leader.node.exported()[0].keeps_rowids);
+}
+
+#[tokio::test]
+async fn an_early_failure_has_a_status() {
+    let (server, _spool) = start(Double::leading(), 1 << 20).await;
+    let busy = Failure::new(FailureKind::Overloaded, "4 exports are running");
+    server.node.script_exports([Turn::Fail(busy)]);
+    let got = server.get("/db/shop/dump").send().await;
+    assert_eq!(got.status.as_u16(), 429);
+    assert_eq!(got.json()["error"], "4 exports are running");
+    let unknown = server.get("/db/other/dump").send().await;
+    assert_eq!(unknown.status.as_u16(), 404);
+    let past = format!("at={}", bookmark());
+    let past = server.get("/db/shop/dump").header("tidemark-read", &past);
+    assert_eq!(past.send().await.status.as_u16(), 400);
+}
+
+#[tokio::test]
+async fn a_late_failure_breaks_the_connection_and_commits_nothing() {
+    let (leader, _spool) = start(Double::leading(), 1100 << 10).await;
+    let behind = Double::following(&leader.base);
+    behind.hand_on();
+    let behind = Server::start(behind).await;
+    // The double writes seven bytes at a time.
+    let text = Bytes::from("BEGIN;\n".repeat(200_000));
+    leader.node.script_exports(vec![Turn::Answer(text); 2]);
+    let client = reqwest::Client::builder().no_proxy().timeout(PATIENCE * 6);
+    let client = client.build().unwrap();
+    for server in [&leader, &behind] {
+        let ask = client.get(format!("{}/db/shop/dump", server.base));
+        let mut answer = ask.send().await.unwrap();
+        assert_eq!(answer.status().as_u16(), 200);
+        let mut text = Vec::new();
+        let error = loop {
+            match answer.chunk().await {
+                Ok(Some(piece)) => text.extend_from_slice(&piece),
+                Ok(None) => panic!("the answer ended in order"),
+                Err(error) => break error,
+            }
+        };
+        assert!(!error.is_timeout(), "{error}");
+        assert!(!String::from_utf8(text).unwrap().contains("COMMIT"));
+    }
+}
