@@ -100,7 +100,7 @@ pub(crate) fn judge(
             Err(Refusal::NotInD1("ALTER COLUMN".to_owned()))
         }
         c::SQLITE_FUNCTION if policy.as_d1 && functions::is_of_sqld(second) => {
-            Err(Refusal::NotInD1(format!("the function {second}")))
+            Err(Refusal::FunctionNotInD1(second.to_owned()))
         }
         c::SQLITE_PRAGMA => pragmas::judge(first, action.second, policy, is_pragma),
         c::SQLITE_CREATE_VTABLE if !among(&MODULES, second) => Err(Refusal::Module {

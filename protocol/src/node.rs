@@ -86,8 +86,8 @@ pub struct Import {
 
 /// How the statements of a request are taken.
 ///
-/// `PRAGMA foreign_keys = off` takes effect as the first statement of a request, and in a file outside of its own `BEGIN`
-/// and `COMMIT`. Unless the client has a connection, the statements then commit only if no foreign key is violated.
+/// `PRAGMA foreign_keys = off` takes effect among the PRAGMAs that a request begins with, and in a file outside of its own
+/// `BEGIN` and `COMMIT`. Unless the client has a connection, the statements then commit only if no foreign key is violated.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub enum Rules {
     /// As statements of one transaction that is not theirs to begin or end.

@@ -34,6 +34,8 @@ pub(crate) enum Refusal {
     Pragma { name: String, why: &'static str },
     /// It contains this, which only a node with D1's limits refuses.
     NotInD1(String),
+    /// It calls this function, which D1 does not have.
+    FunctionNotInD1(String),
     /// It has more aggregate terms than SQLite can number.
     Terms,
     /// Its triggers and foreign keys lead further than SQLite can compile.
@@ -48,23 +50,27 @@ impl Refusal {
         (*self == Self::Transaction && speaks_as_d1(policy)).then_some(D1_TRANSACTION)
     }
 
-    /// Whether SQLite itself would call it an error, rather than a lack of authority.
-    pub(crate) fn is_error(&self) -> bool {
+    /// Whether the client is told of an error, rather than of a lack of authority.
+    pub(crate) fn is_error(&self, policy: Policy) -> bool {
         let is_unknown =
             matches!(self, Self::Module { module, .. } if !among(&MODULES_REFUSED, module));
-        is_unknown || self.is_of_guard()
+        self.is_of_guard() || (is_unknown && !speaks_as_d1(policy))
     }
 
     fn is_of_guard(&self) -> bool {
         matches!(self, Self::Terms | Self::Depth | Self::Table(_))
     }
 
-    /// The message, without place and code. `None`: SQLite's own is D1's, and the client is to get that.
-    pub(crate) fn message(&self, policy: Policy) -> Option<String> {
-        if speaks_as_d1(policy) && !self.is_of_guard() {
-            return None;
-        }
-        Some(match self {
+    /// The message, without place and code. `sqlites` is SQLite's own, which is D1's too.
+    pub(crate) fn message(&self, policy: Policy, sqlites: &str) -> String {
+        match self {
+            Self::FunctionNotInD1(_) if speaks_as_d1(policy) => {
+                sqlites.replacen("not authorized to use", "no such", 1)
+            }
+            _ if speaks_as_d1(policy) && !self.is_of_guard() => sqlites.to_owned(),
+            Self::FunctionNotInD1(name) => {
+                Self::NotInD1(format!("the function {name}")).message(policy, sqlites)
+            }
             Self::Transaction => format!("not authorized: {}", transaction(policy)),
             Self::Attach => "not authorized: ATTACH and DETACH are refused, because a statement reaches one database \
                  only; query each database by itself, or import the other's tables"
@@ -77,7 +83,7 @@ impl Refusal {
                 why_no_function(name)
             ),
             Self::Module { table, module } => {
-                let what = if self.is_error() {
+                let what = if self.is_error(policy) {
                     format!("no such module: {module}")
                 } else {
                     format!("not authorized: the module {module} is refused, because it is not safe with untrusted data")
@@ -103,7 +109,7 @@ impl Refusal {
             Self::Table(function) => {
                 format!("unable to use function {function} in the requested context")
             }
-        })
+        }
     }
 }
 

@@ -74,11 +74,9 @@ pub(super) fn failure(
                 ..own_words(words, statement)
             });
         }
-        if let Some(words) = refusal.message(policy) {
-            if refusal.is_error() {
-                return coded(words, Code(Code::ERROR), statement);
-            }
-            message = words;
+        message = refusal.message(policy, &message);
+        if refusal.is_error(policy) {
+            return coded(message, Code(Code::ERROR), statement);
         }
     }
     if let (Some(start), Some(offset)) = (start, connection.error_offset()) {

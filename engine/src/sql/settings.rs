@@ -14,7 +14,7 @@ use tidemark_protocol::Rules;
 use tidemark_protocol::connection::{ConnectionState, Counters, FOREIGN_KEYS};
 
 use super::running::Run;
-use super::{Sql, engine_error};
+use super::{Access, Sql, engine_error};
 use crate::authorizer::pragmas::{Pragma, SETTINGS, Setting};
 use crate::error::EngineError;
 use crate::ffi::Prepared;
@@ -94,7 +94,7 @@ impl Sql {
         let answer = match pragma {
             Pragma::Setting(setting) => {
                 let new = value.as_deref().and_then(setting.parse);
-                let is_ignored = setting.name == FOREIGN_KEYS && is_in_transaction(run);
+                let is_ignored = setting.name == FOREIGN_KEYS && self.is_in_transaction(run);
                 if let Some(new) = new.filter(|_| !is_ignored && !run.describes) {
                     self.set(setting, new)?;
                     run.skipped_foreign_keys |= setting.name == FOREIGN_KEYS && new == 0;
@@ -133,13 +133,17 @@ impl Sql {
         prepared.marks_mut().pragma = true;
         Ok(prepared)
     }
-}
 
-/// Whether the client would say that a transaction is open. SQLite ignores `foreign_keys` then.
-fn is_in_transaction(run: &Run<'_>) -> bool {
-    match run.terms.rules {
-        Rules::Script => run.has_begun,
-        Rules::Request => run.terms.stands || run.statement > 0,
+    /// Whether the client would say that a transaction is open. SQLite ignores `foreign_keys` then.
+    fn is_in_transaction(&self, run: &Run<'_>) -> bool {
+        match run.terms.rules {
+            Rules::Script => run.has_begun,
+            // D1 ignores it always. With its limits it works where migrations need it.
+            Rules::Request if self.connection.policy().as_d1 => {
+                run.terms.stands || run.statement > 0 || run.terms.access == Access::Read
+            }
+            Rules::Request => run.terms.stands || !run.has_only_pragmas,
+        }
     }
 }
 

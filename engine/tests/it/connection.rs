@@ -166,6 +166,15 @@ fn a_file_turns_foreign_keys_off_outside_of_its_own_transactions() {
 }
 
 #[test]
+fn a_request_turns_foreign_keys_off_among_its_first_pragmas() {
+    let mut node = Node::new();
+    for (before, enforced) in [("PRAGMA busy_timeout = 1", 0), ("SELECT 1", 1)] {
+        let sql = format!("{before}; PRAGMA foreign_keys = off; PRAGMA foreign_keys");
+        assert_eq!(node.execute(&sql).1.integer(), enforced, "{before}");
+    }
+}
+
+#[test]
 fn the_list_of_databases_has_no_path() {
     let node = Node::new();
     let text = |text: &str| Value::Text(text.to_owned());

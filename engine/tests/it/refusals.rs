@@ -139,11 +139,8 @@ fn with_d1s_limits_refusals_are_d1s_in_its_words() {
         let message = "cannot VACUUM from within a transaction: SQLITE_ERROR";
         assert_eq!(node.refused(sql), message);
     }
-    for sql in ["ALTER TABLE t ALTER COLUMN a TO a TEXT", "SELECT uuid4()"] {
-        let message = node.refused(sql);
-        assert!(
-            message.starts_with("not authorized to use function"),
-            "{message}"
-        );
-    }
+    let message = node.refused("ALTER TABLE t ALTER COLUMN a TO a TEXT");
+    assert!(message.starts_with("not authorized to use"), "{message}");
+    let message = node.refused("SELECT uuid4()");
+    assert_eq!(message, "no such function: uuid4 at offset 7: SQLITE_ERROR");
 }

@@ -156,7 +156,7 @@ fn a_virtual_table_that_is_not_what_its_module_makes_fails_the_file_whole() {
     };
     let tables = "CREATE TABLE IF NOT EXISTS 'pages_";
     for (from, to, wanted) in [
-        ("fts5(a)", "fts3(a)", "not authorized"),
+        ("fts5(a)", "fts3(a)", "its module fts3 is not supported"),
         (
             "fts5(a)",
             "fts5(a, tokenize = none)",
