@@ -13,7 +13,7 @@
 use bytes::Bytes;
 use md5::{Digest, Md5};
 use tidemark_protocol::hrana::Refusal;
-use tidemark_protocol::render::{RowShape, ValueForm};
+use tidemark_protocol::render::RowShape;
 use tidemark_protocol::standing::{Act, Mode, Over, Run, Turn, Turned};
 use tidemark_protocol::{Failure, FailureKind, RequestId, Rights, Statement};
 
@@ -63,7 +63,7 @@ impl Stream<'_> {
         let act = Act::Run(Run {
             statements,
             shape: shape.into(),
-            form: ValueForm::default(),
+            form: self.ask.form,
             connection: self.kept.connection(),
         });
         let (failure, is_open) = match self.turn(act).await? {

@@ -11,9 +11,9 @@ use crate::shell::completion::{Column, Names};
 use crate::shell::directive::Scope;
 use crate::shell::render;
 
-/// Tables and their columns, as much as anybody completes.
+/// Tables and their columns, as much as anybody completes. The parameter adds views.
 const COLUMNS: &str = "SELECT s.name, x.name, s.sql LIKE '%WITHOUT%ROWID%' FROM sqlite_schema s, pragma_table_xinfo(s.name) x \
-    WHERE s.type IN ('table', 'view') AND substr(s.name, 1, 7) <> 'sqlite_' LIMIT 10000";
+    WHERE s.type IN ('table', ?) AND substr(s.name, 1, 7) <> 'sqlite_' LIMIT 10000";
 
 const NONE_OPEN: &str = "no database is open: see .databases, then .open NAME, or .create NAME; \
     --database NAME opens one at the start";
@@ -215,11 +215,18 @@ impl Console {
             return;
         };
         let client = self.client.clone();
-        let columns = self.open.as_ref().map(|open| open.prepare(COLUMNS));
+        let columns = self
+            .open
+            .as_ref()
+            .map(|open| ["view", "table"].map(|kind| open.prepare(COLUMNS).bind(kind)));
         tokio::spawn(async move {
             let databases = client.list_databases().await.unwrap_or_default();
             let columns = match columns {
-                Some(columns) => columns.all::<Column>().await,
+                // One view that cannot run fails the query.
+                Some([with_views, without]) => match with_views.all::<Column>().await {
+                    Err(_) => without.all::<Column>().await,
+                    found => found,
+                },
                 None => return known.set(Names::new(databases, Vec::new())),
             };
             let columns = columns.map(|found| found.rows).unwrap_or_default();
