@@ -1,4 +1,9 @@
 -- What SQLite keeps per connection belongs to one client.
+-- Another client runs: PRAGMA case_sensitive_like = ON
+CREATE TABLE liked (a, g AS (a LIKE 'X%'))
++ CREATE INDEX liked_part ON liked (a) WHERE a LIKE 'y%'
++ INSERT INTO liked VALUES ('x') RETURNING g
++ DROP TABLE liked
 CREATE TABLE baskets (id INTEGER PRIMARY KEY, owner)
 CREATE TABLE items (basket, name CHECK (name <> ''))
 CREATE TABLE keyed (k PRIMARY KEY) WITHOUT ROWID

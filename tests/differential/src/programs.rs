@@ -96,7 +96,8 @@ fn other_client(rng: &mut Rng) -> Step {
     let before = [
         "DELETE FROM others WHERE id % 3 = 0",
         "UPDATE others SET note = 'changed' WHERE id % 2 = 0",
-        "PRAGMA case_sensitive_like = ON",
+        // Not `case_sensitive_like`: after it libSQL cannot read a schema with LIKE in a generated column.
+        "PRAGMA reverse_unordered_selects = ON",
         "PRAGMA recursive_triggers = ON",
         "PRAGMA ignore_check_constraints = ON",
         "CREATE INDEX IF NOT EXISTS others_by_note ON others (note)",

@@ -9,6 +9,8 @@ use crate::program::{Statement, Step};
 
 /// This line has the other client write here.
 const OTHER_CLIENT: &str = "-- Another client writes.";
+/// A line that begins like this has the other client run the rest of it, and a write.
+const OTHER_RUNS: &str = "-- Another client runs: ";
 /// This line keeps a script to the paths on which a client controls transactions itself.
 const NEEDS_STREAM: &str = "-- Only on streams.";
 
@@ -44,6 +46,9 @@ impl Script {
                 step.statements_mut().push(Statement::new(sql));
             } else if line == OTHER_CLIENT {
                 steps.push(other_client(rng));
+            } else if let Some(sql) = line.strip_prefix(OTHER_RUNS) {
+                let write = Statement::new("INSERT INTO others (note) VALUES ('other')");
+                steps.push(Step::Other(vec![Statement::new(sql), write]));
             } else if !line.is_empty() && !line.starts_with("--") {
                 steps.push(Step::one(line));
             }
