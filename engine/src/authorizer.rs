@@ -102,6 +102,13 @@ pub(crate) fn judge(
         c::SQLITE_FUNCTION if policy.as_d1 && functions::is_of_sqld(second) => {
             Err(Refusal::FunctionNotInD1(second.to_owned()))
         }
+        c::SQLITE_PRAGMA
+            if action.database == Some("temp")
+                && action.second.is_some()
+                && matches!(pragmas::find(first), pragmas::Pragma::Header) =>
+        {
+            Err(Refusal::Temporary)
+        }
         c::SQLITE_PRAGMA => pragmas::judge(first, action.second, policy, is_pragma),
         c::SQLITE_CREATE_VTABLE if !among(&MODULES, second) => Err(Refusal::Module {
             table: first.to_owned(),

@@ -178,7 +178,8 @@ impl Database {
         let (ran, ended) = read_on(&mut reader, shared, turn, statements, control, sink);
         // Statements that touched no page are true at any position.
         let position = reader.position().unwrap_or(position);
-        if ended.is_err() || matches!(ran, Err(RunError::Storage(_))) {
+        if ended.is_err() || reader.sql.has_other_like() || matches!(ran, Err(RunError::Storage(_)))
+        {
             reader.close();
         }
         match ran.and(ended.map_err(RunError::Storage)) {

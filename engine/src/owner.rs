@@ -416,7 +416,14 @@ impl Owner {
         if let Some(state) = sink.connection() {
             state.counters = self.sql.connection().counters();
             if let Err(RunError::Sql(error)) = &mut committed {
-                error.connection = Some(Box::new(state.clone()));
+                let mut state = state.clone();
+                if statement == 0 {
+                    // Outside of a transaction SQLite fails the statement itself, which then counts no rows.
+                    let counters = &mut state.counters;
+                    let changes = std::mem::take(&mut counters.changes);
+                    counters.total_changes = counters.total_changes.wrapping_sub(changes);
+                }
+                error.connection = Some(Box::new(state));
             }
         }
         committed

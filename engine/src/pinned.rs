@@ -127,7 +127,7 @@ impl Drop for Pinned {
         };
         let sql = &mut reader.sql;
         // One that cannot be brought to rest is closed.
-        if sql.roll_back().and_then(|()| sql.switch_back()).is_ok() {
+        if sql.roll_back().and_then(|()| sql.switch_back()).is_ok() && !sql.has_other_like() {
             let readers_max = self.database.shared().options.readers_max;
             self.database.readers().attach(reader, readers_max);
         }

@@ -13,6 +13,7 @@
 //! also among others: its values would be lost, and results would no longer stand where their texts do.
 
 mod cache;
+mod compiling;
 mod failures;
 mod head;
 mod own;
@@ -112,6 +113,8 @@ pub(crate) struct Sql {
     schema_version: Option<Prepared>,
     /// The settings of the client's connection that differ from their defaults.
     settings: BTreeMap<String, i64>,
+    /// `PRAGMA case_sensitive_like` was on at some time.
+    has_other_like: bool,
     /// A savepoint was compiled in this transaction.
     has_savepoints: bool,
     /// One was compiled since [`Sql::take_savepoint`].
@@ -166,6 +169,7 @@ impl Sql {
             page_count: None,
             schema_version: None,
             settings: BTreeMap::new(),
+            has_other_like: false,
             has_savepoints: false,
             has_new_savepoint: false,
             trusts_references: false,

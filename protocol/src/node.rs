@@ -122,7 +122,7 @@ pub struct Answer {
     /// How fresh it is, and what that took.
     pub delivered: Delivered,
     /// The state of the client's connection now, if it brought one. `None` also if the answer was repeated.
-    pub connection: Option<ConnectionState>,
+    pub connection: Option<Box<ConnectionState>>,
 }
 
 /// An export that was written to its end.

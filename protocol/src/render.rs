@@ -202,7 +202,7 @@ pub struct Rendered {
     /// What its statements came to.
     pub tally: Tally,
     /// The state of the client's connection behind them, if it has one.
-    pub connection: Option<ConnectionState>,
+    pub connection: Option<Box<ConnectionState>>,
 }
 
 /// What the statements of a request came to, for statistics.
@@ -353,7 +353,7 @@ pub struct Renderer {
     first_cell: bool,
     /// A cell was left out because it would have burst the bound on bytes.
     overflowed: bool,
-    connection: Option<ConnectionState>,
+    connection: Option<Box<ConnectionState>>,
 }
 
 impl Renderer {
@@ -390,7 +390,7 @@ impl Renderer {
     /// The same for a client that may have a connection.
     #[must_use]
     pub fn on(mut self, connection: Option<ConnectionState>) -> Self {
-        self.connection = connection;
+        self.connection = connection.map(Box::new);
         self
     }
 
@@ -436,7 +436,7 @@ impl Renderer {
 
 impl ResultSink for Renderer {
     fn connection(&mut self) -> Option<&mut ConnectionState> {
-        self.connection.as_mut()
+        self.connection.as_deref_mut()
     }
 
     fn interest(&self) -> Interest {

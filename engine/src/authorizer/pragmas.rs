@@ -14,6 +14,9 @@ use super::{Policy, Refusal, Verdict, among};
 /// The table that lists the attached databases.
 pub(super) const DATABASES: &str = "pragma_database_list";
 
+/// The name of the one switch that SQLite cannot turn back.
+pub(crate) const CASE_SENSITIVE_LIKE: &str = "case_sensitive_like";
+
 /// How a PRAGMA is taken.
 #[derive(Clone, Copy, Debug)]
 pub(crate) enum Pragma {
@@ -96,12 +99,12 @@ impl Setting {
 }
 
 /// With the defaults of a new connection of libSQL.
-pub(crate) static SETTINGS: [Setting; 34] = [
+pub(crate) static SETTINGS: [Setting; 33] = [
     Setting::tuning("analysis_limit", 0, not_negative)
         .switch()
         .echoing(),
     Setting::flag("automatic_index", 1).switch(),
-    Setting::flag("case_sensitive_like", 0).switch(),
+    Setting::flag(CASE_SENSITIVE_LIKE, 0).switch(),
     Setting::flag("cell_size_check", 0).switch(),
     Setting::flag("count_changes", 0).switch(),
     Setting::flag(DEFER_FOREIGN_KEYS, 0).switch(),
@@ -110,11 +113,6 @@ pub(crate) static SETTINGS: [Setting; 34] = [
     Setting::flag("full_column_names", 0).switch(),
     Setting::flag("ignore_check_constraints", 0).switch(),
     Setting::flag("legacy_alter_table", 0).switch(),
-    Setting::tuning("max_page_count", 0xffff_fffe, |value| {
-        Some(integer(value).min(0xffff_fffe)).filter(|pages| *pages > 0)
-    })
-    .switch()
-    .echoing(),
     Setting::flag("read_uncommitted", 0).switch(),
     Setting::flag("recursive_triggers", 0).switch(),
     Setting::flag("reverse_unordered_selects", 0).switch(),
@@ -225,7 +223,7 @@ const READ_IN_D1: [&str; 14] = [
 
 /// What D1 lets a request set, to one of these words.
 const SET_IN_D1: [&str; 7] = [
-    "case_sensitive_like",
+    CASE_SENSITIVE_LIKE,
     DEFER_FOREIGN_KEYS,
     FOREIGN_KEYS,
     "ignore_check_constraints",
@@ -244,6 +242,9 @@ pub(crate) fn find(name: &str) -> Pragma {
         | "module_list" | "page_count" | "pragma_list" => Pragma::Question,
         "application_id" | "user_version" => Pragma::Header,
         "auto_vacuum" | "encoding" | "page_size" => Pragma::Fixed,
+        "max_page_count" => Pragma::Guarded(
+            "the bound would hold for every client of the database; watch its size with PRAGMA page_count",
+        ),
         "schema_version" => Pragma::Guarded(
             "SQLite counts the changes of the schema in it; keep your own number in user_version",
         ),

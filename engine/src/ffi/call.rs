@@ -25,6 +25,8 @@ pub(super) struct Function {
 /// What a function returns.
 pub(super) enum Outcome {
     Value(Value),
+    /// A text that need not be UTF-8.
+    Text(Vec<u8>),
     /// The argument with this index.
     Argument(usize),
 }
@@ -129,12 +131,22 @@ impl Call<'_> {
             .map(|bytes| CStr::from_bytes_until_nul(bytes).map_or(bytes, CStr::to_bytes)))
     }
 
+    /// How many arguments it has.
+    pub(super) fn count(&self) -> usize {
+        self.values.len()
+    }
+
     /// The length that a value may have on this connection.
     pub(super) fn value_bytes_max(&self) -> usize {
+        self.limit(c::SQLITE_LIMIT_LENGTH)
+    }
+
+    /// One of the connection's limits, by SQLite's number.
+    pub(super) fn limit(&self, limit: c_int) -> usize {
         // SAFETY: the context lives during the call. A negative value changes no limit.
         let max = unsafe {
             let connection = c::sqlite3_context_db_handle(self.context);
-            c::sqlite3_limit(connection, c::SQLITE_LIMIT_LENGTH, -1)
+            c::sqlite3_limit(connection, limit, -1)
         };
         usize::try_from(max).unwrap_or(0)
     }
@@ -164,6 +176,10 @@ impl Call<'_> {
         let (context, copied) = (self.context, c::SQLITE_TRANSIENT());
         // SAFETY: context and values live during the call, and SQLite copies what it is given.
         unsafe {
+            let give_text = |text: &[u8]| {
+                let length = text.len() as u64;
+                c::sqlite3_result_text64(context, text.as_ptr().cast(), length, copied, UTF8);
+            };
             match result {
                 Ok(Outcome::Argument(index)) => {
                     c::sqlite3_result_value(context, self.values[index]);
@@ -173,10 +189,8 @@ impl Call<'_> {
                     c::sqlite3_result_int64(context, value);
                 }
                 Ok(Outcome::Value(Value::Real(value))) => c::sqlite3_result_double(context, value),
-                Ok(Outcome::Value(Value::Text(text))) => {
-                    let length = text.len() as u64;
-                    c::sqlite3_result_text64(context, text.as_ptr().cast(), length, copied, UTF8);
-                }
+                Ok(Outcome::Value(Value::Text(text))) => give_text(text.as_bytes()),
+                Ok(Outcome::Text(text)) => give_text(&text),
                 Ok(Outcome::Value(Value::Blob(bytes))) => {
                     let length = bytes.len() as u64;
                     c::sqlite3_result_blob64(context, bytes.as_ptr().cast(), length, copied);

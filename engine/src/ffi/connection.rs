@@ -19,9 +19,9 @@ use std::time::{Duration, Instant};
 use libsql_ffi as c;
 
 use super::code::Code;
-use super::math;
 use super::statement::Prepared;
 use super::virtual_wal::{VirtualWal, manager};
+use super::{call, like, math};
 use crate::authorizer::{Action, Guards, Marks, Policy, Refusal, Verdict, judge};
 use crate::options::Limits;
 use crate::sql::{Vacuum, deletes_node};
@@ -327,6 +327,12 @@ impl Connection {
         Code::check(unsafe {
             c::sqlite3_db_config(self.raw, option, enforced, ptr::null_mut::<c_int>())
         })
+    }
+
+    /// Undoes `PRAGMA case_sensitive_like`, as far as that is possible: see [`like`].
+    pub(crate) fn restore_like(&self) -> Result<(), Code> {
+        // SAFETY: the connection is open, and one thread uses it at a time.
+        unsafe { call::add_to(self.raw, &like::FUNCTIONS) }
     }
 
     /// Sets the bytes of the longest statement that SQLite compiles.

@@ -91,7 +91,7 @@ pub(super) unsafe fn add_to(connection: *mut c::sqlite3) -> Result<(), Code> {
     }
     // SAFETY: as above.
     unsafe {
-        texts::add_to(connection)?;
+        call::add_to(connection, &texts::FUNCTIONS)?;
         call::add_to(connection, &regexp::FUNCTIONS)?;
         call::add_to(connection, &uuids::FUNCTIONS)?;
         schema::add_to(connection)

@@ -20,6 +20,7 @@ mod connection;
 mod diverted;
 mod gathered;
 mod inner_wal;
+mod like;
 mod mapped;
 mod math;
 mod paced;

@@ -79,10 +79,33 @@ pub(super) fn failure(
             return coded(message, Code(Code::ERROR), statement);
         }
     }
+    if is_of_search_table(&message) && !connection.policy().as_d1 {
+        message.push_str(
+            ", because its name is that of a table behind a search index; write to the virtual table, or give one of the \
+             two another name",
+        );
+    }
     if let (Some(start), Some(offset)) = (start, connection.error_offset()) {
         message.push_str(&format!(" at offset {}", start + offset));
     }
     coded(message, code, statement)
+}
+
+/// Whether SQLite refuses a table that it takes for one of FTS5's or R*Tree's own.
+fn is_of_search_table(message: &str) -> bool {
+    const ENDS: [&str; 8] = [
+        "config", "content", "data", "docsize", "idx", "node", "parent", "rowid",
+    ];
+    let table = message
+        .strip_suffix(" may not be modified")
+        .or(message.strip_prefix("object name reserved for internal use: "));
+    table.is_some_and(|table| {
+        let is_own = table.contains("sqlite_");
+        !is_own
+            && table
+                .rsplit_once('_')
+                .is_some_and(|(_, end)| ENDS.contains(&end))
+    })
 }
 
 impl From<Stopped> for RunError {

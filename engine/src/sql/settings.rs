@@ -5,7 +5,8 @@
 //! 3. [`Sql::state`] is what the client brings with its next request.
 //! 4. [`Sql::switch_back`] leaves the connection as a new one, when the transaction has ended.
 //!
-//! The switches in `Sql::settings` are always those that SQLite has.
+//! The switches in `Sql::settings` are always those that SQLite has. Turning one back must not read the database: the owner
+//! does it between SQLite's commit and the record of the transaction.
 
 use std::collections::BTreeMap;
 use std::ffi::{CStr, CString};
@@ -15,7 +16,7 @@ use tidemark_protocol::connection::{ConnectionState, Counters, FOREIGN_KEYS};
 
 use super::running::Run;
 use super::{Access, Sql, engine_error};
-use crate::authorizer::pragmas::{Pragma, SETTINGS, Setting};
+use crate::authorizer::pragmas::{CASE_SENSITIVE_LIKE, Pragma, SETTINGS, Setting};
 use crate::error::EngineError;
 use crate::ffi::Prepared;
 
@@ -46,6 +47,11 @@ impl Sql {
         self.set_all(&BTreeMap::new())
     }
 
+    /// Whether LIKE has lost the use of indexes on this connection, so that a new one would be better.
+    pub(crate) fn has_other_like(&self) -> bool {
+        self.has_other_like
+    }
+
     fn set_all(&mut self, wanted: &BTreeMap<String, i64>) -> Result<(), EngineError> {
         if *wanted == self.settings {
             return Ok(());
@@ -69,7 +75,14 @@ impl Sql {
         let turned = if name == FOREIGN_KEYS {
             // The PRAGMA does nothing inside of the transaction that the engine has begun.
             self.connection.enforce_foreign_keys(value != 0)
+        } else if name == CASE_SENSITIVE_LIKE && value == 0 {
+            self.connection.restore_like()
         } else if setting.is_switch {
+            if name == CASE_SENSITIVE_LIKE {
+                self.has_other_like = true;
+                // From now on SQLite cannot read a schema that has LIKE in an index.
+                self.read_schema();
+            }
             let literal = setting.literal(value);
             self.connection
                 .run_internal(&text(format!("PRAGMA {name}={literal}")))

@@ -142,6 +142,51 @@ fn switches_hold_on_readers_and_at_the_owner() {
     assert_eq!(node.read("SELECT count(*) FROM c").1.integer(), 1);
 }
 
+/// The owner turns switches back when SQLite has committed and the database cannot be read yet.
+#[test]
+fn every_setting_is_turned_back_behind_a_change_of_the_schema() {
+    let node = &mut Node::new();
+    let listed = node.read("PRAGMA pragma_list").1.statements.remove(0).rows;
+    for (number, row) in listed.into_iter().enumerate() {
+        let Value::Text(name) = &row[0] else {
+            panic!("{row:?}")
+        };
+        for value in [0, 1, 1_000_000] {
+            let mut ada = Client::default();
+            if name != "query_only"
+                && ada
+                    .try_run(node, &format!("PRAGMA {name} = {value}"))
+                    .is_ok()
+            {
+                ada.run(node, &format!("CREATE TABLE t{number}_{value}(a)"));
+            }
+        }
+    }
+    assert_eq!(node.owner.failure(), None);
+}
+
+/// SQLite's own way to turn it back leaves a `like()` that no schema may contain.
+#[test]
+fn case_sensitive_like_leaves_nothing_for_other_clients() {
+    let mut node = Node::new();
+    let all = r"SELECT json_array('a' LIKE 'A', 'ä' LIKE '_', 'a%' LIKE 'a!%' ESCAPE '!', 'ab' LIKE 'a%%' ESCAPE '%',
+                'a\_' LIKE '%\__' ESCAPE '_', NULL LIKE 'a', 'a' LIKE 'a' ESCAPE NULL, 12 LIKE '1%', x'61' LIKE 'a')";
+    let before = node.execute(all).1.text();
+    node.commit(
+        "PRAGMA case_sensitive_like = on; CREATE TABLE t(a TEXT COLLATE NOCASE PRIMARY KEY)",
+    );
+    node.read("PRAGMA case_sensitive_like = on");
+    node.commit("CREATE TABLE liked(a, g AS (a LIKE 'X%')); INSERT INTO liked VALUES('x')");
+    assert_eq!(node.read("SELECT g FROM liked").1.integer(), 1);
+    assert_eq!(node.execute(all).1.text(), before);
+    let plan = node
+        .read("EXPLAIN QUERY PLAN SELECT * FROM t WHERE a LIKE 'x%'")
+        .1;
+    assert!(format!("{plan:?}").contains("SEARCH t"), "{plan:?}");
+    let sensitive = "PRAGMA case_sensitive_like = on; SELECT count(*) FROM liked WHERE a LIKE 'X'";
+    assert_eq!(node.read(sensitive).1.integer(), 0);
+}
+
 /// Migrations have the PRAGMA in their middle. Ignored, it lets DROP TABLE delete the rows that refer to the table.
 #[test]
 fn a_file_turns_foreign_keys_off_outside_of_its_own_transactions() {

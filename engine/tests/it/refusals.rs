@@ -5,7 +5,9 @@ use tidemark_engine::{Limits, Options, ReadError};
 use crate::support::{Node, statement};
 
 /// Statements that could escape the transaction or the file, each with a word that its refusal must have.
-const ALWAYS: [(&str, &str); 14] = [
+const ALWAYS: [(&str, &str); 16] = [
+    ("PRAGMA max_page_count=9", "max_page_count"),
+    ("PRAGMA temp.user_version=5", "temporary"),
     ("ATTACH '/tmp/other.db' AS other", "ATTACH"),
     ("DETACH main", "DETACH"),
     ("CREATE TEMP TABLE x(a)", "temporary"),

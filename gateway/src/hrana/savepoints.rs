@@ -3,14 +3,54 @@
 //! The node knows only transactions that were begun. So the stream keeps the names of such a transaction's savepoints, in
 //! order to tell which RELEASE is its COMMIT.
 
+use bytes::Bytes;
 use serde::{Deserialize, Serialize};
+use tidemark_protocol::Statement;
 use tidemark_protocol::hrana::Refusal;
 use tidemark_protocol::sql::tokens;
+use tidemark_protocol::standing::Mode;
 
 use super::refusal::refusal;
+use super::stream::{Stop, Stream};
+use super::text::Kind;
 
 /// Bytes of all names: they travel with each request.
 const NAME_BYTES_MAX: usize = 64 << 10;
+
+impl Stream<'_> {
+    /// Takes a step outside of a transaction, or in one that a savepoint began.
+    pub(super) async fn savepoint(
+        &mut self,
+        step: Step,
+        statement: Statement,
+    ) -> Result<Result<Bytes, Refusal>, Stop> {
+        if self.kept.savepoints.commits(&step) {
+            return self.dispatch(Kind::Commit, statement).await;
+        }
+        if let Err(refused) = self.kept.savepoints.check_room(&step) {
+            return Ok(Err(refused));
+        }
+        let begins = self.is_autocommit() && !self.is_interrupted();
+        if begins {
+            if let Step::Release(name) | Step::RollBackTo(name) = &step {
+                let text = format!("SQLite error: no such savepoint: {name}");
+                return Ok(Err(refusal("SQLITE_UNKNOWN", text)));
+            }
+            if let Err(refused) = self.begin(Mode::Deferred).await? {
+                return Ok(Err(refused));
+            }
+        }
+        let done = self.dispatch(Kind::Savepoint, statement).await?;
+        if done.is_ok() {
+            self.kept.savepoints.note(step);
+        } else if begins {
+            // What had ended is ended.
+            let _ = self.roll_back().await?;
+            self.kept.undone = false;
+        }
+        Ok(done)
+    }
+}
 
 /// A statement about a savepoint, with the name in lower case.
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -60,12 +100,12 @@ impl Savepoints {
     }
 
     /// Whether the step ends the transaction.
-    pub(super) fn commits(&self, step: &Step) -> bool {
+    fn commits(&self, step: &Step) -> bool {
         matches!(step, Step::Release(name) if self.find(name) == Some(0))
     }
 
     /// Refuses a savepoint for whose name there is no room.
-    pub(super) fn check_room(&self, step: &Step) -> Result<(), Refusal> {
+    fn check_room(&self, step: &Step) -> Result<(), Refusal> {
         let Step::Set(name) = step else {
             return Ok(());
         };
@@ -81,7 +121,7 @@ impl Savepoints {
     }
 
     /// Notes a step that has succeeded.
-    pub(super) fn note(&mut self, step: Step) {
+    fn note(&mut self, step: Step) {
         let kept = match step {
             Step::Set(name) => return self.0.push(name),
             Step::Release(name) => self.find(&name),

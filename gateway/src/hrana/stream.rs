@@ -181,40 +181,8 @@ impl<'r> Stream<'r> {
         Ok(done)
     }
 
-    /// Takes a step outside of a transaction, or in one that a savepoint began.
-    async fn savepoint(
-        &mut self,
-        step: Step,
-        statement: Statement,
-    ) -> Result<Result<Bytes, Refusal>, Stop> {
-        if self.kept.savepoints.commits(&step) {
-            return self.dispatch(Kind::Commit, statement).await;
-        }
-        if let Err(refused) = self.kept.savepoints.check_room(&step) {
-            return Ok(Err(refused));
-        }
-        let begins = self.is_autocommit() && !self.is_interrupted();
-        if begins {
-            if let Step::Release(name) | Step::RollBackTo(name) = &step {
-                let text = format!("SQLite error: no such savepoint: {name}");
-                return Ok(Err(refusal("SQLITE_UNKNOWN", text)));
-            }
-            if let Err(refused) = self.begin(Mode::Deferred).await? {
-                return Ok(Err(refused));
-            }
-        }
-        let done = self.dispatch(Kind::Savepoint, statement).await?;
-        if done.is_ok() {
-            self.kept.savepoints.note(step);
-        } else if begins {
-            // What had ended is ended.
-            let _ = self.roll_back().await?;
-            self.kept.undone = false;
-        }
-        Ok(done)
-    }
-
-    async fn dispatch(
+    /// Does what a statement of this kind asks for.
+    pub(super) async fn dispatch(
         &mut self,
         kind: Kind,
         statement: Statement,

@@ -12,7 +12,10 @@ use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio::sync::oneshot;
 
 /// The borrower's side. It is `None` only while it is dropped.
-pub(super) struct Lent(Option<(Box<dyn Io>, oneshot::Sender<Box<dyn Io>>)>);
+pub(super) struct Lent(Option<(Box<dyn Io>, Back)>);
+
+/// Returns the stream to its lender.
+type Back = oneshot::Sender<Box<dyn Io>>;
 
 impl Lent {
     /// Returns the stream for the borrower, and the receiver that gets it back.

@@ -16,7 +16,7 @@ pub struct ScriptRenderer {
     tally: Tally,
     /// A complete array between statements.
     out: Vec<u8>,
-    connection: Option<ConnectionState>,
+    connection: Option<Box<ConnectionState>>,
 }
 
 impl ScriptRenderer {
@@ -34,7 +34,7 @@ impl ScriptRenderer {
     /// The same for a client that may have a connection.
     #[must_use]
     pub fn on(mut self, connection: Option<ConnectionState>) -> Self {
-        self.connection = connection;
+        self.connection = connection.map(Box::new);
         self
     }
 
@@ -50,7 +50,7 @@ impl ScriptRenderer {
 
 impl ResultSink for ScriptRenderer {
     fn connection(&mut self) -> Option<&mut ConnectionState> {
-        self.connection.as_mut()
+        self.connection.as_deref_mut()
     }
 
     fn begin_statement(&mut self) {}

@@ -1,0 +1,72 @@
+//! `like()` for a connection on which a client has made LIKE tell upper case from lower.
+//!
+//! That PRAGMA replaces SQLite's function for the life of the connection, and the new one is not deterministic, even when
+//! it is turned off again. Other clients could then neither make nor read a schema with LIKE in an index or a generated
+//! column. So the connection gets this one instead. It has SQLite's results, but SQLite uses no index for it.
+
+use std::ffi::CString;
+
+use libsql_ffi as c;
+use tidemark_protocol::Value;
+
+use super::call::{Call, Failure, Function, Outcome};
+
+pub(super) static FUNCTIONS: [Function; 2] = [
+    Function {
+        name: c"like",
+        argument_count: 2,
+        is_deterministic: true,
+        run: |call| like(call, None),
+    },
+    Function {
+        name: c"like",
+        argument_count: 3,
+        is_deterministic: true,
+        run: with_escape,
+    },
+];
+
+fn with_escape(call: &Call<'_>) -> Result<Outcome, Failure> {
+    let Some(escape) = call.text(2)? else {
+        return Ok(Outcome::Value(Value::Null));
+    };
+    let escape = String::from_utf8_lossy(escape)
+        .parse()
+        .map_err(|_| Failure::Message("ESCAPE expression must be a single character".to_owned()))?;
+    like(call, Some(escape))
+}
+
+fn like(call: &Call<'_>, escape: Option<char>) -> Result<Outcome, Failure> {
+    let (Some(pattern), Some(text)) = (call.text(0)?, call.text(1)?) else {
+        return Ok(Outcome::Value(Value::Null));
+    };
+    if pattern.len() > call.limit(c::SQLITE_LIMIT_LIKE_PATTERN_LENGTH) {
+        let message = "LIKE or GLOB pattern too complex";
+        return Err(Failure::Message(message.to_owned()));
+    }
+    let (pattern, escape) = match escape.map(u8::try_from) {
+        Some(Ok(wildcard @ (b'%' | b'_'))) => (with_backslash(pattern, wildcard), '\\'),
+        _ => (pattern.to_vec(), escape.unwrap_or('\0')),
+    };
+    let [pattern, text] = [pattern, text.to_vec()]
+        .map(|bytes| CString::new(bytes).expect("a text ends before its first zero"));
+    // SAFETY: both are terminated, and only read.
+    let differs = unsafe { c::sqlite3_strlike(pattern.as_ptr(), text.as_ptr(), escape.into()) };
+    Ok(Outcome::Value(Value::Integer((differs == 0).into())))
+}
+
+/// The pattern with a backslash as its escape. `sqlite3_strlike` would take a wildcard for a wildcard.
+fn with_backslash(pattern: &[u8], escape: u8) -> Vec<u8> {
+    let (mut bytes, mut new) = (pattern.iter().copied(), Vec::new());
+    while let Some(byte) = bytes.next() {
+        if byte == escape {
+            new.push(b'\\');
+            new.extend(bytes.next());
+        } else if byte == b'\\' {
+            new.extend(b"\\\\");
+        } else {
+            new.push(byte);
+        }
+    }
+    new
+}
