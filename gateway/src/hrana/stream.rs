@@ -97,7 +97,7 @@ pub(super) struct Stream<'r> {
     /// Something was written.
     pub(super) wrote: bool,
     pub(super) delivered: Option<Delivered>,
-    /// Which request of the client's is being worked on, and which step of its batch.
+    /// Which request of the client's is being worked on, and which step of its batch or its text.
     pub(super) place: (usize, usize),
     bytes: usize,
 }
@@ -302,7 +302,9 @@ impl<'r> Stream<'r> {
 
     /// Runs the statements of a text, up to the first that fails.
     async fn one_by_one(&mut self, sql: &str) -> Result<Result<(), Refusal>, Stop> {
-        for one in statements(sql) {
+        for (step, one) in statements(sql).enumerate() {
+            // Each write needs a name of its own, or the node takes it for a retry of the one before.
+            self.place.1 = step;
             let statement = Statement {
                 sql: sql[one.start..one.end].to_owned(),
                 params: Vec::new(),

@@ -132,8 +132,22 @@ async fn transactions_begin_and_end_where_sqlite_has_them_begin_and_end() {
                 .contains("no transaction is active")
         );
     }
-    let text = "DELETE FROM t WHERE a = 0; VACUUM; SELECT 1";
-    let answer = ada.send(json!({ "type": "sequence", "sql": text })).await;
-    assert_eq!(answer["results"][0]["type"], "ok", "{answer}");
     assert_eq!(ada.ask("SELECT group_concat(a) FROM t").await, "1");
+}
+
+/// A node that forwards a request gives it a name. Each write in it must count once, and none as a retry of another.
+#[tokio::test(flavor = "multi_thread")]
+async fn a_text_of_several_transactions_runs_whole_at_every_node() {
+    let (cell, _) = with_shop().await;
+    let mut ada = Wanderer::new(&cell);
+    let text = "DELETE FROM t; INSERT INTO t VALUES (1, 1); VACUUM; INSERT INTO t VALUES (2, 2);
+                BEGIN; INSERT INTO t VALUES (3, 3); COMMIT; BEGIN; INSERT INTO t VALUES (4, 4); ROLLBACK;
+                SAVEPOINT a; INSERT INTO t VALUES (5, 5); RELEASE a; INSERT INTO t VALUES (6, 6)";
+    for _ in cell.nodes() {
+        let answer = ada.send(json!({ "type": "sequence", "sql": text })).await;
+        assert_eq!(answer["results"][0]["type"], "ok", "{answer}");
+        assert_eq!(ada.ask("SELECT group_concat(a) FROM t").await, "1,2,3,5,6");
+        // The next text goes to the node behind the one that got this.
+        ada.nodes.rotate_right(1);
+    }
 }
