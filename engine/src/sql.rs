@@ -17,6 +17,7 @@ mod compiling;
 mod failures;
 mod head;
 mod own;
+mod references;
 mod running;
 mod settings;
 mod texts;
@@ -28,17 +29,17 @@ use std::ffi::CString;
 
 use tidemark_protocol::connection::DEFER_FOREIGN_KEYS;
 use tidemark_protocol::render::{AnswerLimit, Interest, ResultSink, StatementStatistics};
-use tidemark_protocol::{PAGE_SIZE, Right, Rights, Rules, Seq, Statement, ValueRef};
+use tidemark_protocol::{PAGE_SIZE, Right, Rights, Rules, Seq, Statement};
 
 use crate::authorizer::Policy;
 use crate::caches::Untold;
 use crate::control::Control;
 use crate::error::{EngineError, SqlError};
-use crate::ffi::{Code, Connection, Prepared, Step};
+use crate::ffi::{Connection, Prepared};
 
 use self::cache::StatementCache;
 pub(crate) use self::failures::engine_error;
-use self::failures::{failure, own_words, with_codes};
+use self::failures::own_words;
 use self::running::Run;
 pub(crate) use self::texts::Texts;
 pub(crate) use self::vectors::{Touched, Vacuum, before_node_is_deleted, deletes_node};
@@ -230,36 +231,6 @@ impl Sql {
     /// Whether it is as [`Sql::roll_back`] and [`Sql::switch_back`] leave it.
     pub(crate) fn is_at_rest(&self) -> bool {
         self.connection.is_autocommit() && self.settings.is_empty()
-    }
-
-    /// Looks for a row that refers to none.
-    fn check_foreign_keys(&self, statement: usize) -> Result<(), RunError> {
-        let connection = &self.connection;
-        let failed = |code| failure(connection, code, None, statement, "check foreign keys");
-        // Compiled each time: it is made for the tables that there are.
-        let compiled =
-            connection.internally(|| connection.prepare(c"PRAGMA foreign_key_check", false));
-        let (Some(mut check), _) = compiled.map_err(failed)? else {
-            return Ok(());
-        };
-        if check.step().map_err(failed)? == Step::Done {
-            return Ok(());
-        }
-        let mut text = |column| match check.column(column) {
-            ValueRef::Text(text) => String::from_utf8_lossy(text).into_owned(),
-            ValueRef::Integer(rowid) => format!("row {rowid}"),
-            // Of a table without them.
-            ValueRef::Null | ValueRef::Real(_) | ValueRef::Blob(_) => "a row".to_owned(),
-        };
-        let (table, row, parent) = (text(0), text(1), text(2));
-        let code = Code(Code::CONSTRAINT_FOREIGNKEY);
-        let message = with_codes("FOREIGN KEY constraint failed".to_owned(), code);
-        let message =
-            format!("{message}: {row} of table \"{table}\" refers to no row of \"{parent}\"");
-        Err(RunError::Sql(SqlError {
-            code: code.name(),
-            ..own_words(&message, statement)
-        }))
     }
 
     /// Runs the statements of one request. Call [`Sql::switch_back`] once the transaction around it has ended.

@@ -19,6 +19,20 @@ const FIRST_BYTES: usize = 1 << 20;
 /// Bytes copied beyond the longest statement, so that not every statement needs another copy.
 const STRIDE_BYTES: usize = 1 << 20;
 
+/// Our own words, if SQLite's message is about a statement that was refused before SQLite saw it.
+pub(crate) fn refusal_in(message: &str) -> Option<&str> {
+    let quoted = message
+        .strip_prefix("near \"")?
+        .strip_suffix("\": syntax error")?;
+    let ours = [
+        nesting::REFUSAL,
+        foreign::DATABASE.to_bytes(),
+        foreign::UTF_16.to_bytes(),
+    ];
+    ours.contains(&quoted.as_bytes())
+        .then(|| quoted.trim_matches('"'))
+}
+
 /// Parts of a text, with a zero behind each.
 #[derive(Debug)]
 pub(crate) struct Window<'t> {

@@ -3,6 +3,7 @@
 use super::RunError;
 use crate::error::{EngineError, SqlError};
 use crate::ffi::{Code, Connection, Stopped, refusal};
+use crate::window::refusal_in;
 
 /// A failure that is not SQLite's.
 pub(super) fn own_words(message: &str, statement: usize) -> SqlError {
@@ -61,6 +62,9 @@ pub(super) fn failure(
         return RunError::Storage(engine_error(connection, code, doing));
     }
     let mut message = connection.message();
+    if let Some(words) = refusal_in(&message) {
+        return coded(words.to_owned(), code, statement);
+    }
     // SQLite says ERROR where a function is refused, and also where a text goes wrong behind a BEGIN.
     let is_syntax = message.ends_with("syntax error");
     let refusal = connection

@@ -4,9 +4,9 @@
 
 use std::ffi::CStr;
 
-const DATABASE: &CStr =
+pub(super) const DATABASE: &CStr =
     c"\"this is a SQLite database and not SQL: send what `sqlite3 FILE .dump` writes of it\"";
-const UTF_16: &CStr =
+pub(super) const UTF_16: &CStr =
     c"\"this is UTF-16 read as something else: read the file as UTF-16, or save it as UTF-8\"";
 
 /// What a text with a zero is, if it is known.

@@ -12,7 +12,8 @@ const NESTED_MAX: usize = 2500;
 /// No statement below this has as many.
 const BYTES_MIN: usize = NESTED_MAX * "COLLATE x".len();
 /// What a statement with more of them begins with instead: SQLite says that it is no syntax.
-const REFUSAL: &[u8] = b"\"more than 2500 COLLATE and WITH ... AS in one statement\"";
+pub(super) const REFUSAL: &[u8] =
+    b"\"more than 2500 COLLATE and WITH ... AS lie inside of each other, which SQLite cannot compile; split the statement\"";
 
 /// Makes statements that nest too deeply begin with [`REFUSAL`]. `text` begins outside of literals.
 pub(super) fn refuse(text: &mut [u8]) {
@@ -29,7 +30,9 @@ pub(super) fn refuse(text: &mut [u8]) {
             // `AS (`, `AS MATERIALIZED (`, `AS NOT MATERIALIZED (`
             is_after_as = is(b"AS") || (is_after_as && (is(b"NOT") || is(b"MATERIALIZED")));
             let first = *start.get_or_insert(at);
-            nesting.take(token);
+            if !is_refused {
+                nesting.take(token);
+            }
             if token == b";" {
                 (start, nesting, is_refused) = (None, Nesting::default(), false);
             } else if nesting.depth() > NESTED_MAX && !is_refused {
@@ -41,7 +44,7 @@ pub(super) fn refuse(text: &mut [u8]) {
     }
 }
 
-/// How deeply a statement nests, as far as it was read. What commas separate lies side by side.
+/// How deeply a statement nests, as far as it was read. What commas separate lies side by side, and so do the parts of a CASE.
 #[derive(Default)]
 struct Nesting {
     /// Common table expressions. Any of them may read any other.
@@ -62,27 +65,37 @@ struct List {
     inner: usize,
     /// In the deepest item so far.
     deepest: usize,
+    /// It is a CASE, whose items WHEN, THEN and ELSE separate.
+    is_case: bool,
 }
 
 impl Nesting {
     fn take(&mut self, token: &[u8]) {
-        match token {
-            // As deep as any other nesting, and a bound on our own memory.
-            b"(" if self.outer.len() > NESTED_MAX => self.collations = self.outer.len(),
-            b"(" => self.outer.push(std::mem::take(&mut self.list)),
-            b")" => {
-                let inner = std::mem::replace(&mut self.list, self.outer.pop().unwrap_or_default());
-                self.list.inner = self.list.inner.max(inner.deepest);
-            }
-            b"," => (self.list.own, self.list.inner) = (0, 0),
-            _ => self.list.own += usize::from(token.eq_ignore_ascii_case(b"COLLATE")),
+        let is = |word: &[u8]| token.eq_ignore_ascii_case(word);
+        let in_case = self.list.is_case;
+        if is(b"(") || is(b"CASE") {
+            let is_case = is(b"CASE");
+            let inner = List {
+                is_case,
+                ..List::default()
+            };
+            self.outer.push(std::mem::replace(&mut self.list, inner));
+        } else if is(b")") || (in_case && is(b"END")) {
+            // A column named `end` closes a list too early, which only adds to the count.
+            let inner = std::mem::replace(&mut self.list, self.outer.pop().unwrap_or_default());
+            self.list.inner = self.list.inner.max(inner.deepest);
+        } else if is(b",") || (in_case && (is(b"WHEN") || is(b"THEN") || is(b"ELSE"))) {
+            (self.list.own, self.list.inner) = (0, 0);
+        } else if is(b"COLLATE") {
+            self.list.own += 1;
         }
         self.list.deepest = self.list.deepest.max(self.list.own + self.list.inner);
         self.collations = self.collations.max(self.list.deepest);
     }
 
     fn depth(&self) -> usize {
-        self.expressions + self.collations
+        // Parentheses are as deep as any other nesting, and take our own memory.
+        (self.expressions + self.collations).max(self.outer.len())
     }
 }
 
@@ -122,6 +135,16 @@ mod tests {
         check(
             &format!("VALUES (1){}", ", ('a' COLLATE x)".repeat(many)),
             &[],
+        );
+        let branches = " WHEN 1 THEN 'a' COLLATE x".repeat(many);
+        check(&format!("SELECT CASE 1{branches} END"), &[]);
+        check(
+            &format!("SELECT CASE WHEN end THEN a{half} ELSE 1 END{half}"),
+            &[0],
+        );
+        check(
+            &format!("SELECT CASE WHEN 1 THEN a{half} ELSE 1 END{half}"),
+            &[0],
         );
         check(&with(many, ""), &[0]);
         check(&with(many, "NOT MATERIALIZED "), &[0]);

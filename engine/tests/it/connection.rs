@@ -220,6 +220,17 @@ fn a_request_turns_foreign_keys_off_among_its_first_pragmas() {
 }
 
 #[test]
+fn a_key_that_cannot_be_checked_neither_fails_the_check_nor_hides_another_table() {
+    let mut node = Node::new();
+    let off = "PRAGMA foreign_keys = off";
+    node.commit(&format!(
+        "{off}; CREATE TABLE p(id INTEGER PRIMARY KEY); CREATE TABLE odd(x REFERENCES p(nope)); CREATE TABLE c(p REFERENCES p)"
+    ));
+    let message = node.refused(&format!("{off}; INSERT INTO c VALUES(1)"));
+    assert!(message.contains("row 1 of table \"c\""), "{message}");
+}
+
+#[test]
 fn the_list_of_databases_has_no_path() {
     let node = Node::new();
     let text = |text: &str| Value::Text(text.to_owned());

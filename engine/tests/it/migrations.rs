@@ -97,7 +97,7 @@ fn a_batch_may_begin_so() {
 fn elsewhere_than_at_the_head_it_does_nothing() {
     for text in [
         format!("SELECT 1; PRAGMA foreign_keys=off; {REBUILD}"),
-        format!("PRAGMA foreign_keys; PRAGMA foreign_keys=off; {REBUILD}"),
+        format!("PRAGMA foreign_keys; SELECT 1; PRAGMA foreign_keys=off; {REBUILD}"),
         format!("PRAGMA foreign_keys=on; PRAGMA foreign_keys=off; {REBUILD}"),
         format!("PRAGMA defer_foreign_keys=on; PRAGMA foreign_keys=off; {REBUILD}"),
         // Not a word that turns anything off.

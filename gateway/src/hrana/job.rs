@@ -171,7 +171,9 @@ impl Job<'_> {
         };
         let max = self.gateway.gate.limits().query.statements_max;
         if statements > max {
-            let text = format!("the request has {statements} statements, the limit is {max}");
+            let text = format!(
+                "the request has {statements} statements, the limit is {max}: split it into several, inside of a transaction if they belong together"
+            );
             return Err(Failure::new(FailureKind::TooLarge, text));
         }
         Ok(())
