@@ -10,6 +10,9 @@ SELECT length(uuid4())
 SELECT sqrt(4)
 CREATE VIRTUAL TABLE f USING fts5(a)
 DELETE FROM f_data
+CREATE TABLE page_content (a)
+CREATE VIRTUAL TABLE page USING fts5(a, content = page_content)
+INSERT INTO page_content VALUES (1)
 SELECT length(zeroblob(900000000))
 SELECT 1.8446744073709551e19
 PRAGMA foreign_keys = OFF
