@@ -8,6 +8,9 @@ use super::schema::{Object, Schema, Storage};
 use super::search::{Search, VectorIndexes};
 use super::{DumpOptions, FIRST_LINE};
 
+/// What D1 keeps for itself in its files, and refuses in an import.
+const TABLES_OF_D1: [&str; 3] = ["_cf_ALARM", "_cf_KV", "_cf_METADATA"];
+
 /// Where SQLite keeps the counters of AUTOINCREMENT.
 const COUNTERS: &str = "sqlite_sequence";
 /// Of each table the highest counter stays: a lower one would give out ids that were used.
@@ -193,7 +196,7 @@ impl Part<'_> {
     /// Whether a table is written, by its own name.
     fn has(&self, table: &Object) -> bool {
         let name = &*table.name;
-        if name.starts_with("sqlite_") || name.starts_with("_cf_") {
+        if name.starts_with("sqlite_") || TABLES_OF_D1.contains(&name) {
             return false;
         }
         if table.storage == Storage::Shadow {
@@ -219,7 +222,9 @@ impl Part<'_> {
     fn rows(&self, table: &Object, rebuilds: &mut String) -> Option<Table> {
         let columns: Vec<&str> = table.columns.iter().map(String::as_str).collect();
         if table.storage != Storage::Virtual {
-            let rowid = table.rowid.filter(|_| self.keeps_rowids);
+            let rowid = table
+                .rowid
+                .filter(|_| self.keeps_rowids || has_random_rowids(&table.sql));
             let mut rows = Table::new(&table.name, rowid, &columns, Insert::New);
             // In the order of the rows themselves, not of an index that happens to have all columns.
             rows.select.push_str(" NOT INDEXED");
@@ -313,4 +318,10 @@ pub(super) fn ending(sql: &str) -> &'static str {
         }
     }
     ";"
+}
+
+/// Whether a table is libSQL's `RANDOM ROWID`. Its rowids are its keys, and would not come again by themselves.
+fn has_random_rowids(sql: &str) -> bool {
+    let options = sql.rsplit_once(')').map_or("", |(_, options)| options);
+    crate::sql::tokens(options).any(|token| token.is("random"))
 }

@@ -143,3 +143,14 @@ fn rowids_are_kept_on_request() {
     import(&mut copy, &export_with(&node.database, &options).1);
     assert_eq!(copy.read("SELECT rowid FROM t").1.integer(), 7);
 }
+
+#[test]
+fn random_rowids_and_tables_with_names_like_d1s_come_back() {
+    let (mut node, mut copy) = (Node::new(), Node::new());
+    node.commit("CREATE TABLE _cf_mine(a) RANDOM ROWID; INSERT INTO _cf_mine VALUES(1), (2); CREATE TABLE _cf_KV(a)");
+    let text = export(&node);
+    assert!(!text.contains("_cf_KV"), "{text}");
+    import(&mut copy, &text);
+    let rows = "SELECT group_concat(rowid || ':' || a) FROM _cf_mine";
+    assert_eq!(copy.read(rows).1.text(), node.read(rows).1.text());
+}
