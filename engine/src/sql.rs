@@ -47,6 +47,9 @@ pub(crate) use self::vectors::{Touched, Vacuum, before_node_is_deleted, deletes_
 /// D1's words for a text of blank space and comments.
 const NO_STATEMENT: &str = "No SQL statements detected.";
 
+const NO_COMMIT: &str = "the file has a BEGIN without a COMMIT, so it may be cut off, and nothing of it was kept; get the \
+    whole file, or add COMMIT: SQLITE_ERROR";
+
 /// Whether statements may write.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) enum Access {
@@ -267,6 +270,7 @@ impl Sql {
             })
             .and_then(|()| match run.statement {
                 0 => Err(RunError::Sql(own_words(NO_STATEMENT, 0))),
+                count if run.has_begun => Err(RunError::Sql(own_words(NO_COMMIT, count - 1))),
                 count => Ok(count),
             })
             .and_then(|count| {

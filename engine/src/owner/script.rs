@@ -45,8 +45,8 @@ const MAKE_NUMBERS: [&CStr; 2] = [
     c"DROP TABLE \"tidemark: numbers\"",
 ];
 
-/// A statement that does nothing in a file.
-const NOTHING: &str = "BEGIN";
+/// A statement that does nothing: SQLite ignores a PRAGMA that it does not know.
+const NOTHING: &str = "PRAGMA none";
 
 /// Characters of a failed statement that are shown.
 const SHOWN_MAX: usize = 80;
@@ -104,7 +104,7 @@ impl<'s> Script<'s> {
         Ok(script)
     }
 
-    /// Takes the rows of the schema out of a text: a `BEGIN`, which does nothing, is left of each, so that every other
+    /// Takes the rows of the schema out of a text: a statement that does nothing is left of each, so that every other
     /// statement keeps its place and number.
     fn take_rows(&mut self, index: usize, sql: &str) -> io::Result<()> {
         let mut rows: Vec<Range<usize>> = Vec::new();
@@ -299,7 +299,7 @@ mod tests {
         let words: Vec<&str> = left[sql.find(";\n").expect("an end") + 1..]
             .split_whitespace()
             .collect();
-        assert_eq!(words.join(" "), "BEGIN ;SELECT 2;");
+        assert_eq!(words.join(" "), "PRAGMA none ;SELECT 2;");
 
         for other in [
             row.replace("'table'", "'view'"),

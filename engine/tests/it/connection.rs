@@ -198,7 +198,7 @@ fn a_file_turns_foreign_keys_off_outside_of_its_own_transactions() {
         );
         let file = [statement(&format!(
             "{before} PRAGMA foreign_keys=OFF; CREATE TABLE new(id INTEGER PRIMARY KEY); INSERT INTO new SELECT * FROM p;
-             DROP TABLE p; ALTER TABLE new RENAME TO p; PRAGMA foreign_keys=ON; VACUUM; SELECT count(*) FROM c"
+             DROP TABLE p; ALTER TABLE new RENAME TO p; PRAGMA foreign_keys=ON; VACUUM; COMMIT; SELECT count(*) FROM c"
         ))];
         let mut rows = Rows::default();
         let (rules, rights) = (Rules::Script, Rights::ALL);

@@ -63,6 +63,9 @@ fn a_table_made_anew_with_foreign_keys_off_keeps_what_refers_to_it() {
         "PRAGMA main.foreign_keys = 'off';",
         "PRAGMA \"foreign_keys\" = \"off\";",
         "PRAGMA[foreign_keys]=off;",
+        "PRAGMA foreign_keys; PRAGMA foreign_keys=off;",
+        "PRAGMA foreign_keys=on; PRAGMA foreign_keys=off;",
+        "PRAGMA defer_foreign_keys=on; PRAGMA foreign_keys=off;",
         "\u{feff} -- a migration; made by hand\n ;; /* PRAGMA */ PRAGMA/**/foreign_keys\n=\toff ;",
     ] {
         let mut node = with_family();
@@ -98,8 +101,7 @@ fn elsewhere_than_at_the_head_it_does_nothing() {
     for text in [
         format!("SELECT 1; PRAGMA foreign_keys=off; {REBUILD}"),
         format!("PRAGMA foreign_keys; SELECT 1; PRAGMA foreign_keys=off; {REBUILD}"),
-        format!("PRAGMA foreign_keys=on; PRAGMA foreign_keys=off; {REBUILD}"),
-        format!("PRAGMA defer_foreign_keys=on; PRAGMA foreign_keys=off; {REBUILD}"),
+        format!("PRAGMA foreign_keys=off; PRAGMA foreign_keys=on; {REBUILD}"),
         // Not a word that turns anything off.
         format!("PRAGMA foreign_keys=yes; {REBUILD}"),
     ] {

@@ -292,10 +292,20 @@ fn a_file_that_fills_an_index_in_no_order_is_no_larger_than_its_pages() {
 }
 
 #[test]
+fn a_file_that_ends_before_its_commit_leaves_nothing() {
+    let mut node = Node::new();
+    let cut = "BEGIN; CREATE TABLE t(a); COMMIT; BEGIN; INSERT INTO t VALUES(1);";
+    let message = try_import(&mut node, cut).unwrap_err().to_string();
+    assert!(message.contains("BEGIN without a COMMIT"), "{message}");
+    import(&mut node, &format!("{cut} COMMIT"));
+}
+
+#[test]
 fn frame_of_a_script_is_refused_in_a_request_also_after_the_script() {
     let mut node = Node::new();
     for frame in ["COMMIT;", "BEGIN TRANSACTION;"] {
-        drop(try_import(&mut node, frame).expect("a frame of nothing"));
+        let imported = try_import(&mut node, frame);
+        assert_eq!(imported.is_ok(), frame == "COMMIT;", "{imported:?}");
         let text = [statement(frame)];
         let made = node.owner.execute(&text, &stamp(), &soon(), &mut sink());
         assert!(matches!(made, Err(ExecuteError::Sql(_))), "{made:?}");
