@@ -72,9 +72,7 @@ impl<'p> Open<'p> {
 }
 
 pub(crate) fn begin(mode: Mode) -> Act {
-    Act::Begin {
-        mode,
-    }
+    Act::Begin { mode }
 }
 
 fn statement(sql: &str) -> Act {
