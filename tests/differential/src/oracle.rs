@@ -150,6 +150,10 @@ fn execute(connection: &Connection, statement: &Statement) -> Result<Answer, Err
         let mut query = connection.prepare_cached("SELECT changes(), total_changes()")?;
         query.query_row([], |row| Ok((row.get(0)?, row.get(1)?)))
     };
+    if statement.begins_with(&["CREATE", "DROP"]) {
+        // libSQL uses freed memory if it finds out only while it drops a vector index that the schema has changed.
+        connection.execute_batch("SELECT 1 FROM sqlite_schema LIMIT 0")?;
+    }
     let before = statement.changes_rows().then(counters).transpose()?;
     let mut prepared = connection.prepare(&statement.sql)?;
     let mut answer = Answer::default();
