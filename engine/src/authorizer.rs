@@ -110,12 +110,17 @@ pub(crate) fn judge(
             Err(Refusal::Temporary)
         }
         c::SQLITE_PRAGMA => pragmas::judge(first, action.second, policy, is_pragma),
-        c::SQLITE_CREATE_VTABLE if !among(&MODULES, second) => Err(Refusal::Module {
+        c::SQLITE_CREATE_VTABLE if !is_permitted_module(second) => Err(Refusal::Module {
             table: first.to_owned(),
             module: second.to_owned(),
         }),
         _ => Ok(Verdict::Allow),
     }
+}
+
+/// Whether `CREATE VIRTUAL TABLE` may name this module.
+pub(crate) fn is_permitted_module(name: &str) -> bool {
+    among(&MODULES, name)
 }
 
 fn among(list: &[&str], name: &str) -> bool {

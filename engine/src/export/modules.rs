@@ -1,10 +1,6 @@
 //! Virtual tables of modules that a database here cannot have, such as `fts4`.
 
-use std::ffi::CString;
-
-use tidemark_protocol::ValueRef;
-use tidemark_protocol::dump::quoted;
-
+use crate::authorizer::is_permitted_module;
 use crate::blank::{tokens, unquoted};
 use crate::ffi::{Code, Connection, Step};
 
@@ -14,13 +10,8 @@ pub(super) fn first_unsupported(connection: &Connection) -> Result<Option<String
         c"SELECT name, sql FROM sqlite_schema WHERE type = 'table' AND rootpage = 0 ORDER BY rowid",
     )?;
     while tables.step()? == Step::Row {
-        let [name, sql] = [0, 1].map(|column| match tables.column(column) {
-            ValueRef::Text(text) => String::from_utf8_lossy(text).into_owned(),
-            ValueRef::Null | ValueRef::Integer(_) | ValueRef::Real(_) | ValueRef::Blob(_) => {
-                String::new()
-            }
-        });
-        if let Some(reason) = unsupported(connection, &sql) {
+        let [name, sql] = [0, 1].map(|column| tables.text(column).unwrap_or_default());
+        if let Some(reason) = unsupported(&sql) {
             return Ok(Some(format!("virtual table {name}: {reason}")));
         }
     }
@@ -28,23 +19,15 @@ pub(super) fn first_unsupported(connection: &Connection) -> Result<Option<String
 }
 
 /// Explains why the module that a `CREATE VIRTUAL TABLE` names is not supported. `None`: it is.
-pub(crate) fn unsupported(connection: &Connection, creation: &str) -> Option<String> {
+pub(crate) fn unsupported(creation: &str) -> Option<String> {
     let words = tokens(creation).map(|(_, token)| token);
     let mut from_using = words.skip_while(|word| !word.eq_ignore_ascii_case("USING"));
     let module = unquoted(from_using.nth(1)?);
-    // The authorizer has the list. This statement is compiled, and never run.
-    let probe = format!(
-        "CREATE VIRTUAL TABLE \"tidemark: probe\" USING {}",
-        quoted(&module)
-    );
-    let refused = connection
-        .prepare(&CString::new(probe).ok()?, false)
-        .err()?;
     let is_full_text = ["fts3", "fts4"].contains(&&*module.to_ascii_lowercase());
     let advice = match is_full_text {
         true => "make the table anew with fts5, or drop it",
         false => "copy its rows into an ordinary table, and drop it",
     };
-    (refused.primary() == Code::AUTH)
+    (!is_permitted_module(&module))
         .then(|| format!("its module {module} is not supported; {advice} before the import"))
 }

@@ -242,6 +242,14 @@ impl Prepared {
         }
     }
 
+    /// A column of the current row, if it is a text. Bytes that are not UTF-8 are replaced.
+    pub(crate) fn text(&mut self, column: usize) -> Option<String> {
+        match self.column(column) {
+            ValueRef::Text(text) => Some(String::from_utf8_lossy(text).into_owned()),
+            ValueRef::Null | ValueRef::Integer(_) | ValueRef::Real(_) | ValueRef::Blob(_) => None,
+        }
+    }
+
     /// A column of the current row as an integer.
     pub(crate) fn integer(&mut self, column: usize) -> i64 {
         let Ok(column) = c_int::try_from(column) else {

@@ -155,10 +155,8 @@ fn indexes(connection: &Connection) -> Result<Vec<String>, Code> {
     )?;
     let mut names = Vec::new();
     while all.step()? == Step::Row {
-        if matches!(all.column(1), ValueRef::Text(sql) if calls_marker(&String::from_utf8_lossy(sql)))
-            && let ValueRef::Text(name) = all.column(0)
-        {
-            names.push(String::from_utf8_lossy(name).into_owned());
+        if all.text(1).is_some_and(|sql| calls_marker(&sql)) {
+            names.extend(all.text(0));
         }
     }
     Ok(names)

@@ -3,8 +3,6 @@
 
 use std::collections::{HashMap, HashSet};
 
-use tidemark_protocol::ValueRef;
-
 use crate::blank::{tokens, unquoted};
 use crate::ffi::{Code, Connection, Step};
 
@@ -23,12 +21,7 @@ pub(super) fn chain_is_too_long(connection: &Connection) -> Result<bool, Code> {
         connection.prepare_internal(c"SELECT name, sql FROM sqlite_schema WHERE type = 'view'")?;
     let mut views = Vec::new();
     while rows.step()? == Step::Row {
-        let mut text = |column| match rows.column(column) {
-            ValueRef::Text(text) => String::from_utf8_lossy(text).to_ascii_lowercase(),
-            ValueRef::Null | ValueRef::Integer(_) | ValueRef::Real(_) | ValueRef::Blob(_) => {
-                String::new()
-            }
-        };
+        let mut text = |column| rows.text(column).unwrap_or_default().to_ascii_lowercase();
         views.push((text(0), text(1)));
     }
     Ok(longest_chain(&views) > CHAIN_MAX)

@@ -13,7 +13,7 @@ use super::fts5::{self, Detail, Segment};
 use crate::blank::{Kind, tokens, unquoted};
 use crate::error::SqlError;
 use crate::export::modules;
-use crate::ffi::{Code, Connection, Prepared, Step, Stopped, make_apart, with_writable_schema};
+use crate::ffi::{Code, Connection, Prepared, Step, make_apart, with_writable_schema};
 use crate::sql::{RunError, engine_error};
 
 /// The row of the structure record among FTS5's blocks.
@@ -71,7 +71,7 @@ impl Maker<'_> {
     /// Sees that a table may be made, and that all that it needs is there and in order.
     fn check(&self, table: &VirtualTable) -> Result<(), Failure> {
         let sql = terminated(&table.sql)?;
-        if let Some(reason) = modules::unsupported(self.0, &table.sql) {
+        if let Some(reason) = modules::unsupported(&table.sql) {
             return Err(Failure::Told(reason));
         }
         // As a client's statement: the authorizer has its say. It is not run.
@@ -191,10 +191,7 @@ impl Maker<'_> {
         let mut prepared = self.prepare(sql)?;
         let mut bound = prepared.bind(&name).map_err(|code| self.failed(code))?;
         bound.step().map_err(|code| self.failed(code))?;
-        Ok(match bound.column(0) {
-            ValueRef::Text(text) => Some(String::from_utf8_lossy(text).into_owned()),
-            ValueRef::Null | ValueRef::Integer(_) | ValueRef::Real(_) | ValueRef::Blob(_) => None,
-        })
+        Ok(bound.text(0))
     }
 
     fn prepare(&self, sql: &str) -> Result<Prepared, Failure> {
@@ -206,8 +203,7 @@ impl Maker<'_> {
     /// SQLite's last failure. What is damaged is what the file brought.
     fn failed(&self, code: Code) -> Failure {
         match self.0.stopped() {
-            Some(Stopped::Deadline) => Failure::Stopped(RunError::Deadline),
-            Some(Stopped::Budget) => Failure::Stopped(RunError::Budget),
+            Some(stopped) => Failure::Stopped(stopped.into()),
             None if code.is_machine() && code.primary() != Code::CORRUPT => {
                 let error = engine_error(self.0, code, "make a virtual table");
                 Failure::Stopped(RunError::Storage(error))
