@@ -163,6 +163,12 @@ impl Client {
         }
     }
 
+    /// Opens a stream that sees every write so far, by whichever path it came.
+    pub(crate) async fn reader(database: &Database) -> anyhow::Result<Self> {
+        let stream = Stream::at_newest_state(database.clone()).await?;
+        Ok(Self::Stream(Box::new(stream)))
+    }
+
     /// Runs statements up to the first error. With `atomic` they are a transaction of their own.
     ///
     /// The outer error means that the path itself has failed.

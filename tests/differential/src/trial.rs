@@ -212,7 +212,7 @@ impl Bench {
         database: &Database,
         at: usize,
     ) -> anyhow::Result<Option<Difference>> {
-        let mut reader = Client::new(Path::Http, database);
+        let mut reader = Client::reader(database).await?;
         // This is not compared, because libSQL's VACUUM damages the list of vector indexes.
         let check = reader
             .run(&[Statement::new("PRAGMA integrity_check")], false)

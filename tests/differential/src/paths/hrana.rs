@@ -38,6 +38,26 @@ impl Stream {
         }
     }
 
+    /// Opens a stream over HTTP at the leader's state. Its baton has the bookmark, for which a replica then waits.
+    pub(super) async fn at_newest_state(database: Database) -> anyhow::Result<Self> {
+        let url = format!("{}/db/{}/v3/pipeline", database.node, database.name);
+        let read =
+            json!({ "type": "execute", "stmt": { "sql": "SELECT count(*) FROM sqlite_schema" } });
+        let request = database
+            .http
+            .post(url)
+            .header("x-d1-bookmark", "first-primary");
+        let response = request
+            .body(json!({ "requests": [read] }).to_string())
+            .send()
+            .await?;
+        let baton = parse(&response.error_for_status()?.text().await?)?["baton"].take();
+        Ok(Self {
+            baton,
+            ..Self::new(Path::Http, database)
+        })
+    }
+
     pub(super) async fn run(
         &mut self,
         statements: &[Statement],
