@@ -127,7 +127,7 @@ fn connect(directory: &TempDir) -> anyhow::Result<Connection> {
 fn run(connection: &Connection, statements: &[Statement], atomic: bool) -> Expected {
     let all = || -> Result<Vec<Answer>, Error> {
         let each = statements.iter();
-        each.map(|statement| execute(connection, statement))
+        each.map(|statement| execute_on_true_schema(connection, statement))
             .collect()
     };
     if !atomic {
@@ -141,6 +141,19 @@ fn run(connection: &Connection, statements: &[Statement], atomic: bool) -> Expec
     Ok(result?)
 }
 
+/// Runs a statement, and avoids two faults by which libSQL's copy of the schema differs from the file.
+fn execute_on_true_schema(connection: &Connection, statement: &Statement) -> Result<Answer, Error> {
+    if !statement.begins_with(&["CREATE", "DROP"]) {
+        return execute(connection, statement);
+    }
+    let read_schema = || connection.execute_batch("SELECT 1 FROM sqlite_schema LIMIT 0");
+    // libSQL uses freed memory if it finds out only while it drops a vector index that the schema has changed.
+    read_schema()?;
+    // A CREATE VIRTUAL TABLE that fails in a transaction stays in the copy, under the next version number. Once another
+    // connection has given the file that number, libSQL takes the table for real.
+    execute(connection, statement).or_else(|error| read_schema().and(Err(error)))
+}
+
 fn execute(connection: &Connection, statement: &Statement) -> Result<Answer, Error> {
     if statement.is_several() {
         connection.execute_batch(&statement.sql)?;
@@ -150,10 +163,6 @@ fn execute(connection: &Connection, statement: &Statement) -> Result<Answer, Err
         let mut query = connection.prepare_cached("SELECT changes(), total_changes()")?;
         query.query_row([], |row| Ok((row.get(0)?, row.get(1)?)))
     };
-    if statement.begins_with(&["CREATE", "DROP"]) {
-        // libSQL uses freed memory if it finds out only while it drops a vector index that the schema has changed.
-        connection.execute_batch("SELECT 1 FROM sqlite_schema LIMIT 0")?;
-    }
     let before = statement.changes_rows().then(counters).transpose()?;
     let mut prepared = connection.prepare(&statement.sql)?;
     let mut answer = Answer::default();

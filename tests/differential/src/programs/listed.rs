@@ -187,5 +187,13 @@ pub(super) fn modules() -> anyhow::Result<Vec<Step>> {
         steps.push(Step::one(format!("SELECT count(*) > 0 FROM {name}")));
         steps.push(Step::Own(sql.into_iter().map(Statement::new).collect()));
     }
+    // A table that could not be made must not appear when the other client changes the schema.
+    let other = |sql| Step::Other(vec![Statement::new(sql)]);
+    steps.extend([
+        other("CREATE INDEX IF NOT EXISTS others_by_both ON others (note, id)"),
+        Step::one("CREATE VIRTUAL TABLE failed USING fts5(body, unknown = 1)"),
+        other("DROP INDEX IF EXISTS others_by_both"),
+        Step::one("CREATE TABLE failed (body)"),
+    ]);
     Ok(steps)
 }
