@@ -87,7 +87,7 @@ pub(crate) struct Steps {
     pub(crate) step_errors: Vec<Option<Refusal>>,
 }
 
-/// Why a statement failed.
+/// The error that a node returns for one statement, with sqld's codes.
 #[derive(Deserialize)]
 pub(crate) struct Refusal {
     pub(crate) message: String,

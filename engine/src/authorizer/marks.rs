@@ -11,7 +11,7 @@ use crate::sql::Touched;
 pub(crate) struct Marks {
     /// It may change the schema, or a number in the file's header.
     pub(crate) schema: bool,
-    /// It makes a view.
+    /// The statement makes a view, so the chain of views must be checked.
     pub(crate) view: bool,
     /// It inserts, updates or deletes rows.
     pub(crate) rows: bool,
@@ -19,7 +19,7 @@ pub(crate) struct Marks {
     pub(crate) trigger_asks_changes: bool,
     /// It is a VACUUM outside of a transaction.
     pub(crate) vacuum: bool,
-    /// It is a PRAGMA.
+    /// The statement is a client's PRAGMA, which the engine may answer in SQLite's place.
     pub(crate) pragma: bool,
     /// SQLite ignored this PRAGMA, with this value, so that the engine can answer it.
     pub(crate) unanswered: Option<(Pragma, Option<String>)>,

@@ -20,17 +20,17 @@ const MODULES_REFUSED: [&str; 5] = ["dbstat", "fts3", "fts3tokenize", "fts4", "f
 /// A statement is not allowed.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub(crate) enum Refusal {
-    /// It controls transactions.
+    /// The statement begins or ends a transaction or a savepoint where the client may not.
     Transaction,
     /// It attaches a database, or detaches one.
     Attach,
     /// It makes or drops a temporary object.
     Temporary,
-    /// It calls this function.
+    /// The statement calls this function, which is not on the list of permitted ones.
     Function(String),
-    /// It makes a virtual table.
+    /// The statement makes a virtual table of a module that is refused or unknown.
     Module { table: String, module: String },
-    /// It is a PRAGMA.
+    /// The statement reads or sets a PRAGMA that is refused for this reason.
     Pragma { name: String, why: &'static str },
     /// It contains this, which only a node with D1's limits refuses.
     NotInD1(String),

@@ -19,7 +19,7 @@ pub(crate) const OTHER_TABLE: &str = "CREATE TABLE others (id INTEGER PRIMARY KE
 /// Steps of a random program.
 const RANDOM_STEPS: usize = 120;
 
-/// Where a program comes from.
+/// A kind of program: generated, read from a script, or built from a list that libSQL gives.
 #[derive(Clone)]
 pub(crate) enum Kind {
     /// Random tables, writes and queries.
