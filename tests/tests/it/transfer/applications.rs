@@ -103,6 +103,13 @@ async fn the_dump_of_a_replica_loads_again_unless_it_was_cut_off() {
         .await;
     write("INSERT INTO points(rowid, v) VALUES(5, vector('[1,0]')), (9, vector('[0,1]'))").await;
     let text = dump().await;
+    // Whether that dump was forwarded depends on the replica's lag. This one always is.
+    let newest = [("x-d1-bookmark", "first-primary")];
+    let forwarded = api.send(reqwest::Method::GET, "/db/shop/dump", &newest, "");
+    let forwarded = forwarded.await.expect("the node answers");
+    let delivered = forwarded.header("tidemark-delivered").unwrap_or_default();
+    assert!(delivered.ends_with("forwarded=contract"), "{delivered}");
+    assert!(forwarded.text == text, "the leader's dump differs");
     let save = |text: &str| std::fs::write(folder.join("dump.sql"), text).expect("write");
     let import = ["import", "dump.sql", "-d", "copy", "--create"];
     save(text.strip_suffix("COMMIT;\n").expect("a whole dump"));
