@@ -32,6 +32,8 @@ use self::trial::Bench;
 
 /// Programs that run at the same time, each on its own database.
 const WORKERS: usize = 3;
+/// Rounds of a run without a duration. Together they take about a minute.
+const GATE_ROUNDS: u64 = 2;
 /// Programs of a run that are shortened. The differences of the others are only listed.
 const SHRUNK_MAX: usize = 4;
 
@@ -46,7 +48,7 @@ pub struct Settings {
     pub replica: String,
     /// The seed of the first round. Each further round takes the next number.
     pub seed: u64,
-    /// How long to start new programs. Without it, one round runs.
+    /// How long to start new programs. Without it, two rounds run, or one if `only` is given.
     pub duration: Option<Duration>,
     /// Runs only the programs whose label contains this text, such as `pragmas/shell/replica`.
     pub only: Option<String>,
@@ -80,7 +82,11 @@ pub fn run(settings: &Settings, runtime: &Handle) -> anyhow::Result<Vec<String>>
         }
         let elapsed = started.elapsed();
         eprintln!("seed {seed}: {} after {elapsed:.0?}", bench.counts());
-        if !failures.is_empty() || settings.duration.is_none_or(|end| elapsed >= end) {
+        let is_over = match settings.duration {
+            Some(end) => elapsed >= end,
+            None => extent != Extent::Gate || round + 1 == GATE_ROUNDS,
+        };
+        if !failures.is_empty() || is_over {
             break;
         }
     }
