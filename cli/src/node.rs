@@ -82,7 +82,7 @@ pub(crate) async fn run_at(
     listener: TcpListener,
     stop: CancellationToken,
 ) -> anyhow::Result<()> {
-    let tls = Tls::open(&config)?;
+    let tls = Tls::open(&config).await?;
     let secrets = Secrets::open(&config)?;
     let environment = Environment::of_this_machine(&tls);
     tidemark_engine::bound_statement_memory(memory::for_statements());

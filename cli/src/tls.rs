@@ -18,10 +18,10 @@ pub(crate) struct Tls {
 
 impl Tls {
     /// Reads the files of a validated configuration.
-    pub(crate) fn open(config: &Config) -> anyhow::Result<Self> {
+    pub(crate) async fn open(config: &Config) -> anyhow::Result<Self> {
         let certificate = match (&config.tls_cert, &config.tls_key) {
             (Some(certificate), Some(key)) => {
-                let opened = Certificate::open(certificate.clone(), key.clone());
+                let opened = Certificate::open_when_valid(certificate.clone(), key.clone()).await;
                 Some(opened.context("tls-cert, tls-key")?)
             }
             _ => None,

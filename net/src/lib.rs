@@ -29,5 +29,5 @@ pub use secret::{Admitted, ClusterSecret, ClusterSecretError};
 pub use supervisor::{Supervisor, TaskFailure, panic_text};
 pub use tls::{
     Accepted, Certificate, CertificateError, PlainHttp, TlsConnector, TlsListener, Transport,
-    Trust, TrustError, Uncertified, Way, choose_cryptography,
+    Trust, TrustError, Uncertified, Way, choose_cryptography, refused_certificate,
 };

@@ -24,6 +24,7 @@ use std::sync::Arc;
 use rustls::crypto::{CryptoProvider, ring};
 
 pub use accepted::{Accepted, Transport, Uncertified, Way};
+pub use cause::refused_certificate;
 pub use certificate::{Certificate, CertificateError};
 pub use connector::TlsConnector;
 pub use listener::{PlainHttp, TlsListener};

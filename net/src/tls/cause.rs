@@ -1,5 +1,6 @@
 //! Why a certificate is refused, in words for whoever has to mend it.
 
+use std::error::Error;
 use std::io;
 use std::time::{Duration, SystemTime};
 
@@ -18,6 +19,23 @@ pub(super) fn of_handshake(error: &io::Error, roots: &str) -> String {
         Some(error) => error.to_string(),
         None => inner.map_or_else(|| "the connection broke".to_owned(), ToString::to_string),
     }
+}
+
+/// What is wrong with the certificate of a server, if that is why a request failed. The text is the rest of a sentence that
+/// begins with the certificate. `roots` names the authorities that were trusted.
+pub fn refused_certificate(error: &(dyn Error + 'static), roots: &str) -> Option<String> {
+    let mut causes = std::iter::successors(Some(error), |&cause| {
+        // The `source` of an I/O error skips the error that it wraps.
+        match cause.downcast_ref::<io::Error>() {
+            Some(outer) => outer.get_ref().map(|inner| inner as &(dyn Error + 'static)),
+            None => cause.source(),
+        }
+    });
+    let error = causes.find_map(|cause| cause.downcast_ref::<rustls::Error>())?;
+    let rustls::Error::InvalidCertificate(error) = error else {
+        return None;
+    };
+    Some(of_certificate(error, roots))
 }
 
 /// What is wrong with a certificate, as the rest of a sentence that begins with it.
@@ -60,6 +78,15 @@ pub(super) fn of_end(error: &CertificateError) -> Option<String> {
     } else {
         None
     }
+}
+
+/// How long it is until a certificate is valid that is refused for being too new.
+pub(super) fn until_valid(error: &CertificateError) -> Option<Duration> {
+    let CertificateError::NotValidYetContext { time, not_before } = error else {
+        return None;
+    };
+    let seconds = not_before.as_secs().saturating_sub(time.as_secs());
+    Some(Duration::from_secs(seconds))
 }
 
 fn date(time: UnixTime) -> humantime::Rfc3339Timestamp {

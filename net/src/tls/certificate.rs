@@ -17,7 +17,8 @@ use rustls::pki_types::{CertificateDer, PrivateKeyDer, ServerName, UnixTime};
 use rustls::server::{ClientHello, ParsedCertificate, ResolvesServerCert};
 use rustls::sign::CertifiedKey;
 use rustls::{InconsistentKeys, RootCertStore, SignatureScheme};
-use tokio::time::sleep;
+use tokio::sync::watch;
+use tokio::time::{Instant, sleep, timeout};
 use tracing::{info, warn};
 
 use super::{cause, provider};
@@ -26,6 +27,11 @@ use crate::files::{self, Content};
 /// How long before its end a certificate is warned of, and how often.
 const WARN_BEFORE: Duration = Duration::from_secs(14 * 86_400);
 const WARN_EVERY: Duration = Duration::from_secs(86_400);
+
+/// Longest that a start waits for its certificate to become valid. The issuer's clock may be ahead of this machine's.
+const START_WAIT: Duration = Duration::from_secs(60);
+/// Time between two looks at a certificate that is not valid yet. The clock may be set meanwhile.
+const EARLY_LOOK_EVERY: Duration = Duration::from_secs(1);
 
 /// A certificate and its key, as two files have them now.
 pub struct Certificate {
@@ -87,10 +93,41 @@ pub enum CertificateError {
         path: PathBuf,
         /// When it was valid, or will be, and what time it is.
         when: String,
+        /// How long it is until it is valid. `None`: it has expired.
+        valid_in: Option<Duration>,
     },
 }
 
+impl CertificateError {
+    fn valid_in(&self) -> Option<Duration> {
+        let Self::Time { valid_in, .. } = self else {
+            return None;
+        };
+        *valid_in
+    }
+}
+
 impl Certificate {
+    /// Like [`Certificate::open`], but waits for a certificate that becomes valid within a minute.
+    pub async fn open_when_valid(
+        certificate: PathBuf,
+        key: PathBuf,
+    ) -> Result<Self, CertificateError> {
+        let deadline = Instant::now() + START_WAIT;
+        loop {
+            let error = match Self::open(certificate.clone(), key.clone()) {
+                Ok(opened) => return Ok(opened),
+                Err(error) => error,
+            };
+            let left = deadline.saturating_duration_since(Instant::now());
+            let Some(wait) = error.valid_in().filter(|wait| *wait <= left) else {
+                return Err(error);
+            };
+            warn!(%error, "the node waits until its certificate is valid");
+            sleep(wait).await;
+        }
+    }
+
     /// Reads it: the certificate first and then those between it and the authority, as PEM, and its key.
     pub fn open(certificate: PathBuf, key: PathBuf) -> Result<Self, CertificateError> {
         let files = Files { certificate, key };
@@ -114,25 +151,49 @@ impl Certificate {
         })
     }
 
-    /// Shows what the files have whenever they change; what cannot be used is told, and the former goes on.
+    /// Shows what the files have whenever they change. A certificate that is not valid yet is shown once it is. Until then, and
+    /// if the files cannot be used, the former one stays.
     pub async fn follow(&self) -> Infallible {
         let files = &self.files;
         let paths = [files.certificate.as_path(), files.key.as_path()];
-        let path = files.certificate.display();
+        let (newest, changed) = watch::channel(Content::new());
         let changes = files::follow(&paths, self.first.clone(), |content| {
-            match files.understand(content, &self.shown.provider) {
+            newest.send_replace(content.clone());
+        });
+        tokio::select! {
+            never = changes => never,
+            never = self.take_changes(changed) => never,
+            never = self.warn_of_end() => never,
+        }
+    }
+
+    async fn take_changes(&self, mut newest: watch::Receiver<Content>) -> Infallible {
+        let path = self.files.certificate.display();
+        let mut is_early = false;
+        loop {
+            let is_new = timeout(EARLY_LOOK_EVERY, newest.changed()).await.is_ok();
+            if !is_new && !is_early {
+                continue;
+            }
+            let understood = self
+                .files
+                .understand(&newest.borrow(), &self.shown.provider);
+            is_early = understood
+                .as_ref()
+                .is_err_and(|error| error.valid_in().is_some());
+            match understood {
                 Ok(key) => {
                     self.shown.current.store(Arc::new(key));
                     info!(%path, "new connections are shown the new certificate");
                 }
-                Err(error) => {
+                Err(error) if !is_early => {
                     warn!(%error, "the certificate was changed and cannot be used; the former one goes on");
                 }
+                Err(error) if is_new => {
+                    warn!(%error, "the new certificate is taken once it is valid; the former one stays until then");
+                }
+                Err(_) => {}
             }
-        });
-        tokio::select! {
-            never = changes => never,
-            never = self.warn_of_end() => never,
         }
     }
 
@@ -230,7 +291,14 @@ impl Files {
         let refused = refused_for(chain, UnixTime::now(), provider);
         let when = refused.as_ref().and_then(cause::of_time);
         let path = self.certificate.clone();
-        when.map_or(Ok(()), |when| Err(CertificateError::Time { path, when }))
+        let valid_in = refused.as_ref().and_then(cause::until_valid);
+        when.map_or(Ok(()), |when| {
+            Err(CertificateError::Time {
+                path,
+                when,
+                valid_in,
+            })
+        })
     }
 }
 

@@ -55,6 +55,18 @@ impl World {
         params.not_before = date_time_ymd(2020, 1, 1);
         params.not_after = date_time_ymd(year, 1, 1);
         params.extended_key_usages = uses;
+        self.sign(&params);
+    }
+
+    /// Writes a certificate for this host that becomes valid after some time.
+    fn write_early(&self, host: &str, wait: Duration) {
+        let mut params = CertificateParams::new([host.to_owned()]).unwrap();
+        let now = Duration::from_secs(rustls::pki_types::UnixTime::now().as_secs());
+        params.not_before = date_time_ymd(1970, 1, 1) + now + wait;
+        self.sign(&params);
+    }
+
+    fn sign(&self, params: &CertificateParams) {
         let key = KeyPair::generate().unwrap();
         let certificate = params.signed_by(&key, &self.issuer).unwrap();
         std::fs::write(self.path("cert"), certificate.pem()).unwrap();
@@ -253,6 +265,27 @@ async fn changed_files_count_for_new_connections_and_kept_ones_go_on() {
     std::fs::write(world.path("ca"), World::new().issuer.pem()).unwrap();
     until(&trust, &address, Some("signed by none")).await;
     following.abort();
+}
+
+/// At stake: the issuer's clock is ahead, and the node shows its old certificate until that expires.
+#[tokio::test]
+async fn certificate_is_taken_once_it_is_valid() {
+    let world = World::new();
+    let open = || Certificate::open_when_valid(world.path("cert"), world.path("key"));
+    world.write_early("db.example", Duration::from_secs(86_400));
+    let error = open().await.expect_err("too long to wait").to_string();
+    assert!(error.contains("is not valid before"), "{error}");
+
+    world.write_early("db.example", Duration::from_secs(2));
+    let certificate = open().await.unwrap();
+    let address = serve(&certificate, PlainHttp::Nobody).await;
+    // The node sees a change of the files after two seconds.
+    world.write_early("127.0.0.1", Duration::from_secs(4));
+    let trust = world.trust();
+    tokio::select! {
+        never = certificate.follow() => match never {},
+        () = until(&trust, &address, None) => {}
+    }
 }
 
 /// How the listener sees the one who connects with this certificate.
