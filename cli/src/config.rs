@@ -224,6 +224,8 @@ pub(crate) struct Config {
     pub(crate) archive_jurisdictions: Vec<JurisdictionPlace>,
     /// File of the keys that encrypt the copy. `None`: it is not encrypted.
     pub(crate) archive_key: Option<PathBuf>,
+    /// Bytes a day that a voter downloads to test the copy. Zero: the copy is not tested.
+    pub(crate) archive_test_bytes: u64,
     /// Of replicas.
     pub(crate) stream_compression: StreamCompression,
     /// Bounds of SQL statements: parameters, columns, lengths and so on.
@@ -296,6 +298,7 @@ impl Default for Config {
             archive: None,
             archive_jurisdictions: Vec::new(),
             archive_key: None,
+            archive_test_bytes: tidemark_primary::OFFSITE_TEST_BYTES,
             stream_compression: StreamCompression::default(),
             sql_limits: SqlLimits::default(),
             answer_rows: answer.rows_max,

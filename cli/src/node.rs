@@ -179,7 +179,11 @@ async fn run_primary(
             let jurisdictions = &config.archive_jurisdictions;
             let jurisdictions = jurisdictions.iter().map(JurisdictionPlace::parts);
             let key = config.archive_key.as_deref();
-            (None, Some(Offsite::open(place, jurisdictions, key)?))
+            let tls_ca = config.tls_ca.as_deref();
+            (
+                None,
+                Some(Offsite::open(place, jurisdictions, key, tls_ca)?),
+            )
         }
         folder => (folder.clone(), None),
     };
@@ -200,6 +204,7 @@ async fn run_primary(
         history: config.history,
         archive,
         offsite,
+        offsite_test_bytes: config.archive_test_bytes,
         ..PrimaryConfig::new(
             home.directory().to_owned(),
             node,

@@ -49,6 +49,9 @@ pub(crate) struct Args {
     /// File of the keys that encrypt that copy, as the node was told with --archive-key
     #[arg(long, env = "TIDEMARK_ARCHIVE_KEY", value_name = "FILE")]
     archive_key: Option<PathBuf>,
+    /// File with authorities in PEM that the store's certificate may be from, beside those of the system and of AWS_CA_BUNDLE
+    #[arg(long, env = "TIDEMARK_TLS_CA", value_name = "FILE")]
+    tls_ca: Option<PathBuf>,
     /// Without --database: data directory of a new node, which begins a cluster with all databases. With it: folder for the
     /// SQLite files. Made if it is not there
     #[arg(long, value_name = "DIR")]

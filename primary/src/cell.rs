@@ -152,12 +152,12 @@ impl Primary {
         let archive = if config.history.is_zero() {
             None
         } else {
-            if let Some(offsite) = &config.offsite {
-                let admitted = offsite.admit(environment.random.bytes16()).await;
-                admitted.map_err(PrimaryError::Offsite)?;
-            }
             let opened = Archive::open(&config, chain.1.index, environment.clone(), registry);
-            Some(opened.map_err(PrimaryError::History)?)
+            let archive = opened.map_err(PrimaryError::History)?;
+            if let Some(offsite) = &config.offsite {
+                offsite::admit(&archive, offsite).await?;
+            }
+            Some(archive)
         };
         let machine = CellMachine::new(
             chain,

@@ -29,6 +29,8 @@ pub const IDLE_WAIT: Duration = Duration::from_secs(30);
 pub const OPEN_MAX: usize = 1024;
 /// How long past states of databases are kept.
 pub const HISTORY: Duration = Duration::from_secs(30 * 24 * 3600);
+/// Bytes a day that a voter downloads to test the copy of its history, on average.
+pub const OFFSITE_TEST_BYTES: u64 = 512 << 20;
 /// VM steps a read may take on the thread that received it, before it is moved to a SQL thread.
 pub const INLINE_STEPS_MAX: u64 = 2_000;
 
@@ -111,6 +113,8 @@ pub struct PrimaryConfig {
     pub archive: Option<PathBuf>,
     /// Where else they are copied to. `None`: nowhere.
     pub offsite: Option<Offsite>,
+    /// See [`OFFSITE_TEST_BYTES`]. Zero: the copy is not tested.
+    pub offsite_test_bytes: u64,
 }
 
 impl PrimaryConfig {
@@ -150,6 +154,7 @@ impl PrimaryConfig {
             history: HISTORY,
             archive: None,
             offsite: None,
+            offsite_test_bytes: OFFSITE_TEST_BYTES,
         }
     }
 }

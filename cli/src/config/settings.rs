@@ -278,6 +278,10 @@ pub(crate) struct Settings {
     #[arg(long, env = "TIDEMARK_ARCHIVE_KEY", value_name = "FILE")]
     pub(crate) archive_key: Option<PathBuf>,
 
+    /// Bytes a day that a voter downloads to test that copy, on average; 0: it is not tested [default: 512MiB]
+    #[arg(long, env = "TIDEMARK_ARCHIVE_TEST_SIZE", value_name = "SIZE")]
+    pub(crate) archive_test_size: Option<Size>,
+
     /// How often a replica reads every page of each copy again and compares [default: 1h]
     #[arg(long, env = "TIDEMARK_AUDIT_EVERY", value_name = "TIME")]
     pub(crate) audit_every: Option<Period>,
@@ -367,6 +371,7 @@ impl Settings {
             archive,
             archive_jurisdiction,
             archive_key,
+            archive_test_size,
             audit_every,
             audit_rate,
             stream_compression,
@@ -427,6 +432,7 @@ impl Settings {
         overwrite(&mut config.archive, archive);
         overwrite(&mut config.archive_jurisdictions, archive_jurisdiction);
         overwrite(&mut config.archive_key, archive_key);
+        overwrite(&mut config.archive_test_bytes, archive_test_size);
         overwrite(&mut config.sql_limits, sql_limits);
         overwrite(&mut config.answer_rows, answer_rows);
         overwrite(&mut config.answer_bytes, answer_size);

@@ -44,7 +44,12 @@ impl Source {
         }
         let jurisdictions = args.archive_jurisdiction.iter();
         let jurisdictions = jurisdictions.map(JurisdictionPlace::parts);
-        let place = Offsite::open(from, jurisdictions, args.archive_key.as_deref())?;
+        let place = Offsite::open(
+            from,
+            jurisdictions,
+            args.archive_key.as_deref(),
+            args.tls_ca.as_deref(),
+        )?;
         let folder = Scratch(args.data.join(".history"));
         std::fs::create_dir_all(&folder.0)?;
         let fetch = Handle::current().block_on(Fetch::begin(&place, &folder.0))?;

@@ -20,6 +20,9 @@ use crate::files;
 /// File that names the copy of this folder.
 const COPY: &str = "copy";
 
+/// File that lists the places of the copy at the last start, one a line.
+const PLACES: &str = "copy-places";
+
 /// File that says which databases could not be restored out of the copy, a line for each: its UUID, a space, and why.
 const UNPROVED: &str = "copy-unproved";
 
@@ -33,6 +36,25 @@ pub(super) struct Copying {
     /// Times that all changes were copied, so that the copy had everything.
     rounds: watch::Sender<u64>,
     proofs: CopyProofs,
+    status: CopyStatus,
+}
+
+/// What the copier reports.
+#[derive(Debug, Default)]
+pub(crate) struct CopyStatus {
+    /// 1 while nothing is copied, because the last try failed.
+    pub(crate) stopped: Gauge,
+    /// Old objects that the store did not remove in the last pass.
+    pub(crate) unremoved: Gauge,
+    pub(crate) batches: watch::Sender<NeededBatches>,
+}
+
+/// The batches that were written since the last complete pass began. That pass copied again what the earlier ones hold.
+#[derive(Clone, Debug, Default)]
+pub(crate) struct NeededBatches {
+    /// The name of the first of them. The others sort after it.
+    pub(crate) first: String,
+    pub(crate) bytes: u64,
 }
 
 /// What proofs of the copy come to.
@@ -50,6 +72,16 @@ impl Copying {
             "copied_timestamp_seconds",
             "Up to when the history was copied elsewhere, in seconds since 1970; 0: it is not to be",
             self.until.clone(),
+        );
+        registry.register(
+            "copy_stopped",
+            "1 while the history is not copied elsewhere, because the store refuses, fails or is away",
+            self.status.stopped.clone(),
+        );
+        registry.register(
+            "copy_unremoved_objects",
+            "Old objects of the copy elsewhere that the store did not remove when it was last asked to",
+            self.status.unremoved.clone(),
         );
         let CopyProofs {
             done,
@@ -144,12 +176,35 @@ impl Archive {
         Ok(name.await??)
     }
 
-    /// Notes up to when all is copied. Before the first pass has ended that is only the moment at which it began.
+    /// Whether this node has started with these places for its copy before. To be called at the start.
+    pub(crate) fn has_copied_to(&self, places: &str) -> io::Result<bool> {
+        match std::fs::read(self.root.join(PLACES)) {
+            Ok(noted) => Ok(noted == places.as_bytes()),
+            // Version 0.1.0 did not note them.
+            Err(error) if error.kind() == io::ErrorKind::NotFound => {
+                self.root.join(COPY).try_exists()
+            }
+            Err(error) => Err(error),
+        }
+    }
+
+    /// Notes that this node starts with these places for its copy. To be called at the start.
+    pub(crate) fn note_places(&self, places: &str) -> io::Result<()> {
+        files::replace(&self.root.join(PLACES), places.as_bytes())
+    }
+
+    /// Notes up to when all is copied. Before the first pass has ended that is only the moment at which the first try began.
     pub(crate) fn copied_until(&self, now_ms: u64, is_complete: bool) {
-        self.copying.until.set(seconds(now_ms));
+        if is_complete || self.copying.until.get() == 0 {
+            self.copying.until.set(seconds(now_ms));
+        }
         if is_complete {
             self.copying.rounds.send_modify(|rounds| *rounds += 1);
         }
+    }
+
+    pub(crate) fn copy_status(&self) -> &CopyStatus {
+        &self.copying.status
     }
 
     /// Resolves when all that is in the history now is in the copy.

@@ -6,25 +6,28 @@
 //!    away here must not be there.
 //!
 //! When the store does not answer, the copier stands where it is: what it has to copy lies on this disk, and waits. Nobody
-//! waits for the copier.
+//! waits for the copier. A store that does not remove old objects stops nothing: the next pass asks it again.
 
 use std::collections::{BTreeMap, HashMap, HashSet};
 use std::io::ErrorKind;
 use std::ops::Range;
 use std::os::unix::fs::FileExt;
+use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
+use prometheus_client::metrics::gauge::Gauge;
 use tidemark_protocol::{DatabaseId, with_causes};
-use tokio::time::{Instant, sleep};
+use tokio::time::{Instant, sleep, timeout};
 use tokio_util::sync::CancellationToken;
 
 use super::batch::{Batch, Piece};
 use super::names::{
     BATCHES, COMPLETE, ELSEWHERE, OBJECT_BYTES_MAX, REACH, database_of, front, in_order, is_batch,
-    is_image, missing, part_name, part_of, says_complete,
+    is_image, missing, part_name, part_of, says_complete, split_jurisdiction,
 };
+use super::place::Left;
 use super::{Offsite, OffsiteError, io};
 use crate::archive::{Archive, HistoryError, Written};
 use crate::cell::Primary;
@@ -42,6 +45,9 @@ const WAIT_MIN: Duration = Duration::from_millis(50);
 const WAIT_MAX: Duration = Duration::from_secs(30);
 /// How long an object stays that is of no use any more, in milliseconds: a restore may be reading it.
 const MARGIN_MS: u64 = 24 * 3600 * 1000;
+
+/// Objects that are removed together. One request to S3 takes that many.
+const REMOVED_AT_ONCE: usize = 1000;
 
 /// Why a copy ends.
 #[derive(Debug, thiserror::Error)]
@@ -64,13 +70,12 @@ pub(crate) async fn copy(
             let copier = Copier::new(Arc::clone(&primary), Arc::clone(&archive), &offsite).await;
             let Err(error) = async { copier?.copy().await }.await;
             let why = with_causes(&error);
+            if matches!(error, CopyError::History(HistoryError::Stopped)) {
+                return;
+            }
+            archive.copy_status().stopped.set(1);
             match error {
-                CopyError::History(HistoryError::Stopped) => return,
-                CopyError::Offsite(
-                    OffsiteError::Replaces { .. }
-                    | OffsiteError::Taken { .. }
-                    | OffsiteError::Key { .. },
-                ) => {
+                CopyError::Offsite(error) if error.is_lasting() => {
                     tracing::error!(error = why, "the history is not copied any more");
                     return;
                 }
@@ -105,6 +110,8 @@ pub(super) struct Copier {
     /// What the names of batches begin with: they sort by age, and are nobody else's.
     batch: String,
     batches: u64,
+    /// Bytes of all batches so far.
+    batch_bytes: u64,
     looked: Instant,
 }
 
@@ -149,6 +156,7 @@ impl Copier {
             reach: Bytes::new(),
             batch: format!("{BATCHES}{began_ms:016x}-{unique:08x}"),
             batches: 0,
+            batch_bytes: 0,
             looked: Instant::now(),
             archive,
         })
@@ -156,7 +164,7 @@ impl Copier {
 
     async fn copy(&mut self) -> Result<std::convert::Infallible, CopyError> {
         // It may have been away when the node started.
-        let mut patience = Patience::default();
+        let mut patience = Patience::new(&self.archive);
         while let Err(error) = self.offsite.check(self.archive.unique()).await {
             patience.wait(error).await?;
         }
@@ -178,6 +186,7 @@ impl Copier {
 
     /// Compares everything.
     pub(super) async fn pass(&mut self) -> Result<(), CopyError> {
+        let (first_batch, bytes_before) = (self.next_batch(), self.batch_bytes);
         let stored = self.stored().await?;
         let databases = self.archive.histories().await?;
         if self.ahead.is_none() {
@@ -222,6 +231,10 @@ impl Copier {
             }
         }
         self.ahead = Some(HashSet::new());
+        self.archive.copy_status().batches.send_modify(|needed| {
+            needed.first = first_batch;
+            needed.bytes = self.batch_bytes - bytes_before;
+        });
         // What the old batches say of it goes with them.
         self.reach = Bytes::new();
         self.copy_changes().await?;
@@ -242,16 +255,28 @@ impl Copier {
         }
         let moment = (self.archive.now_ms(), self.archive.kept_ms());
         let old = useless(stored, here, &mut self.gone, moment);
-        let mut patience = Patience::default();
-        while let Err(error) = self.offsite.remove(&old).await {
-            patience.wait(error).await?;
+        let offsite = self.offsite.clone();
+        let mut removal = pin!(remove(&offsite, old));
+        let Left { count, error } = loop {
+            match timeout(COPY_EVERY, &mut removal).await {
+                Ok(left) => break left,
+                Err(_) => self.copy_changes().await?,
+            }
+        };
+        let unremoved = &self.archive.copy_status().unremoved;
+        unremoved.set(i64::try_from(count).unwrap_or(i64::MAX));
+        if let Some(error) = error {
+            tracing::warn!(
+                objects = count,
+                error = with_causes(&error),
+                "the store did not remove old objects of the copy; copying continues, and the copy grows"
+            );
         }
-        patience.end();
         Ok(())
     }
 
     async fn stored(&self) -> Result<Stored, OffsiteError> {
-        let mut patience = Patience::default();
+        let mut patience = Patience::new(&self.archive);
         let listed = loop {
             match self.offsite.list().await {
                 Ok(listed) => break listed,
@@ -338,6 +363,7 @@ impl Copier {
         self.send("", own).await?;
         if is_complete {
             self.archive.copied_until(now_ms, true);
+            self.archive.copy_status().stopped.set(0);
         }
         Ok(())
     }
@@ -374,9 +400,17 @@ impl Copier {
         if batch.is_empty() {
             return Ok(());
         }
-        let name = format!("{front}{}-{:08x}", self.batch, self.batches);
+        let name = format!("{front}{}", self.next_batch());
+        let bytes = batch.bytes() as u64;
         self.batches += 1;
+        self.batch_bytes += bytes;
+        let needed = &self.archive.copy_status().batches;
+        needed.send_modify(|needed| needed.bytes += bytes);
         self.create(&name, batch.finish()).await
+    }
+
+    fn next_batch(&self) -> String {
+        format!("{}-{:08x}", self.batch, self.batches)
     }
 
     async fn copy_part(&self, front: &str, file: &str, range: Range<u64>) -> Result<(), CopyError> {
@@ -389,7 +423,7 @@ impl Copier {
 
     /// Creates an object, however long that takes.
     async fn create(&self, name: &str, content: Bytes) -> Result<(), OffsiteError> {
-        let mut patience = Patience::default();
+        let mut patience = Patience::new(&self.archive);
         while let Err(error) = self.offsite.create(name, content.clone()).await {
             patience.wait(error).await?;
         }
@@ -448,35 +482,79 @@ fn useless(
         } in parts
         {
             if written_ms < horizon_ms && before.contains(&name) {
-                old.push(name);
-            } else {
-                gone.insert(name);
+                old.push(name.clone());
             }
+            // The store may refuse to remove it.
+            gone.insert(name);
         }
     }
     old
 }
 
-/// Waits between tries, and says once that it does.
-#[derive(Debug, Default)]
+/// Asks the store to remove objects, and returns what it left.
+///
+/// A lock may hold the batches of the last weeks and no older object, and each place has its own rules. So the batches and
+/// the other objects of each place are tried apart, each kind until a request removes nothing.
+async fn remove(offsite: &Offsite, names: Vec<String>) -> Left {
+    let mut kinds: BTreeMap<_, Vec<String>> = BTreeMap::new();
+    for name in names {
+        let jurisdiction = split_jurisdiction(&name).0.map(str::to_owned);
+        let kind = kinds.entry((!is_batch(&name), jurisdiction));
+        kind.or_default().push(name);
+    }
+    let mut left = Left::default();
+    for names in kinds.into_values() {
+        left.count += names.len();
+        for some in names.chunks(REMOVED_AT_ONCE) {
+            let Left { count, error } = offsite.remove(some).await;
+            left.count -= some.len() - count;
+            left.error = left.error.or(error);
+            if count == some.len() {
+                break;
+            }
+        }
+    }
+    left
+}
+
+/// Waits between tries, and reports that the copy has stopped meanwhile.
+#[derive(Debug)]
 struct Patience {
     tries: u32,
+    /// Whether the store refused the last try, rather than failed.
+    was_refused: bool,
+    stopped: Gauge,
 }
 
 impl Patience {
-    /// Fails if it is in vain to try again.
+    fn new(archive: &Archive) -> Self {
+        Self {
+            tries: 0,
+            was_refused: false,
+            stopped: archive.copy_status().stopped.clone(),
+        }
+    }
+
+    /// Fails if it is in vain to try again. A refusal can end: the operator grants the right, or makes the bucket.
     async fn wait(&mut self, error: OffsiteError) -> Result<(), OffsiteError> {
-        let is_over = matches!(
+        let is_refused = matches!(error, OffsiteError::Refused { .. });
+        let has_failed = matches!(
             error,
             OffsiteError::Store { .. } | OffsiteError::Silent { .. }
         );
-        if !is_over {
+        if !is_refused && !has_failed {
             return Err(error);
         }
-        if self.tries == 0 {
+        self.stopped.set(1);
+        if self.tries == 0 || is_refused != self.was_refused {
             let error = with_causes(&error);
-            tracing::warn!(error, "the copy of the history waits for its store");
+            if is_refused {
+                tracing::error!(error, "the history is not copied: the store refuses");
+            } else {
+                tracing::warn!(error, "the copy of the history waits for its store");
+            }
         }
+        self.was_refused = is_refused;
         let wait = WAIT_MIN.saturating_mul(2_u32.saturating_pow(self.tries));
         self.tries += 1;
         sleep(wait.min(WAIT_MAX)).await;
@@ -485,6 +563,7 @@ impl Patience {
 
     fn end(&self) {
         if self.tries > 0 {
+            self.stopped.set(0);
             tracing::info!(tries = self.tries, "the store of the copy answers again");
         }
     }

@@ -10,19 +10,22 @@
 //! | `complete` | says that the first upload of every database has ended |
 //! | `elsewhere/<jurisdiction>` | says that databases of this jurisdiction are in a place of its own |
 //!
-//! - [`copier`] writes them. Objects are created and never replaced: a store that does not refuse to is none for us
-//!   ([`Offsite::check`]).
+//! - [`copier`] writes them. Objects are created and never replaced, and [`Offsite::check`] tests that.
+//! - [`bucket`] and [`https`] make the client of an S3 store. [`refusal`] tells its refusals from passing failures.
 //! - [`fetch`] makes the files again, for `tidemark restore`.
 //! - [`proof`] restores databases out of the copy, again and again, and compares.
 //! - [`seal`] encrypts them, if there is a key. `<object>.<key>` is the name of an encrypted one, and `keys/<key>` in the place
 //!   says that some were encrypted with it ([`Offsite::check`]).
 
 mod batch;
+mod bucket;
 mod copier;
 mod fetch;
+mod https;
 mod names;
 mod place;
 mod proof;
+mod refusal;
 mod seal;
 #[cfg(test)]
 mod tests;
@@ -36,8 +39,10 @@ use tokio_util::sync::CancellationToken;
 
 pub use self::fetch::Fetch;
 pub use self::place::Offsite;
+use self::refusal::{Reason, Refusal};
 use crate::archive::Archive;
 use crate::cell::Primary;
+use crate::error::PrimaryError;
 
 /// Longest that one object takes. At 8 MiB that is 140 KB a second.
 const OBJECT_WAIT: Duration = Duration::from_secs(60);
@@ -54,7 +59,19 @@ pub enum OffsiteError {
         /// What is wrong with it.
         reason: String,
     },
-    /// The store refused, or did not answer.
+    /// The store refuses, and will do so until the operator acts.
+    #[error("cannot {doing} '{name}' in {place}: {because}")]
+    Refused {
+        /// What was being done.
+        doing: &'static str,
+        /// To what.
+        name: String,
+        /// The URL of the place, with its endpoint.
+        place: String,
+        /// The answer, and what to do.
+        because: Box<Refusal>,
+    },
+    /// The store failed, or was not reached.
     #[error("cannot {doing} '{name}' in the store: {because}")]
     Store {
         /// What was being done.
@@ -74,7 +91,8 @@ pub enum OffsiteError {
     },
     /// It replaces what is there though it is told not to.
     #[error(
-        "the store replaced '{name}' when told to create it (If-None-Match: *): old copies would not be safe in it"
+        "the store replaced '{name}' when told to create it (If-None-Match: *): old copies would not be safe in it. \
+         With AWS_CONDITIONAL_PUT=disabled the node looks for each object before it creates it"
     )]
     Replaces {
         /// What was there.
@@ -144,12 +162,59 @@ impl OffsiteError {
         )
     }
 
+    /// No copy can be made until the operator acts.
+    fn is_lasting(&self) -> bool {
+        matches!(
+            self,
+            Self::Refused { .. } | Self::Replaces { .. } | Self::Taken { .. } | Self::Key { .. }
+        )
+    }
+
+    /// Why the store refused, if it did.
+    fn reason(&self) -> Option<Reason> {
+        if let Self::Refused { because, .. } = self {
+            return Some(because.reason);
+        }
+        // This is the client's own answer under AWS_CONDITIONAL_PUT=disabled.
+        let is_disabled = matches!(
+            self,
+            Self::Store {
+                because: object_store::Error::NotImplemented { .. },
+                ..
+            }
+        );
+        is_disabled.then_some(Reason::NotImplemented)
+    }
+
     /// An object of this name exists.
     fn is_there(&self) -> bool {
         let Self::Store { because, .. } = self else {
             return false;
         };
         matches!(because, object_store::Error::AlreadyExists { .. })
+    }
+}
+
+/// Decides whether a node may start with this place for its copy.
+///
+/// A place that refuses stops the first start with it: the operator has just named it, and is there to correct it. It does not
+/// stop a later start, or an expired key would take down each voter that restarts, and in the end the cell. The copier reports
+/// the refusal then. Only a missing encryption key always stops a start, as that is a mistake in the node's own files.
+pub(crate) async fn admit(archive: &Archive, offsite: &Offsite) -> Result<(), PrimaryError> {
+    let places = offsite.addresses();
+    let has_run = archive.has_copied_to(&places);
+    let has_run = has_run.map_err(PrimaryError::History)?;
+    match offsite.admit(archive.unique()).await {
+        Err(error) if !has_run || matches!(error, OffsiteError::Key { .. }) => {
+            Err(PrimaryError::Offsite(error))
+        }
+        Ok(()) | Err(_) => {
+            // A full disk must not stop a start either. The next start then judges by the former note.
+            if let Err(error) = archive.note_places(&places) {
+                tracing::warn!(%error, "cannot note where the history is copied to");
+            }
+            Ok(())
+        }
     }
 }
 
@@ -160,9 +225,10 @@ pub(crate) async fn run(
     offsite: Offsite,
     stop: CancellationToken,
 ) {
+    let daily_bytes = primary.config.offsite_test_bytes;
     tokio::join!(
         copier::copy(primary, Arc::clone(&archive), offsite.clone(), stop.clone()),
-        proof::prove(archive, offsite, stop),
+        proof::prove(archive, offsite, daily_bytes, stop),
     );
 }
 

@@ -5,28 +5,29 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use bytes::Bytes;
+use futures_util::future::join_all;
 use futures_util::{FutureExt, StreamExt, TryStreamExt};
-use object_store::aws::AmazonS3Builder;
 use object_store::local::LocalFileSystem;
 use object_store::path::Path;
-use object_store::{
-    ClientOptions, ObjectMeta, ObjectStore, ObjectStoreExt, PutMode, PutOptions, RetryConfig,
-};
+use object_store::{ObjectMeta, ObjectStore, ObjectStoreExt, PutMode};
 use tokio::time::timeout;
 
-use super::names::{JURISDICTIONS, key_of, split_jurisdiction};
+use super::bucket::{self, Bucket, Variables};
+use super::names::{JURISDICTIONS, is_batch, key_of, split_jurisdiction};
+use super::refusal::{Reason, Refusal, WRITABLE, is_not_writable};
 use super::seal::ArchiveKeys;
 use super::{OBJECT_WAIT, OffsiteError, apart};
 
-/// Longest that the store is tried again by itself: whoever asks does that too, and says so.
-const RETRY_WAIT: Duration = Duration::from_secs(5);
 /// Longest that a start waits for the store.
 const ADMIT_WAIT: Duration = Duration::from_secs(5);
-/// What the store's keys come by.
-const STORE_KEYS: [&str; 2] = ["AWS_ACCESS_KEY_ID", "AWS_SECRET_ACCESS_KEY"];
+/// Longest that a check waits for the removal of its probe.
+const PROBE_REMOVAL_WAIT: Duration = Duration::from_secs(1);
+/// What an upload is called in errors.
+const CREATE: &str = "create";
 /// In front of the names of keys that objects of a place were encrypted with.
 const KEYS: &str = "keys";
 
@@ -43,6 +44,30 @@ pub struct Offsite {
     pub(super) keys: Option<ArchiveKeys>,
     /// Places of jurisdictions.
     pub(super) jurisdictions: BTreeMap<String, Offsite>,
+    /// The URL of the place with its endpoint, for messages.
+    pub(super) address: String,
+    pub(super) uploads: Arc<Uploads>,
+    /// Listings leave out the batches whose names sort before this one.
+    pub(super) first_batch: String,
+}
+
+/// How a store takes uploads, as learned from its answers.
+#[derive(Debug, Default)]
+pub(super) struct Uploads {
+    /// The store does not implement `If-None-Match`.
+    lacks_conditions: AtomicBool,
+    /// The store demands a checksum with each upload.
+    needs_checksum: AtomicBool,
+    /// The client that sends one. Folders have none.
+    checksummed: Option<Arc<dyn ObjectStore>>,
+}
+
+/// The objects that a removal left in the store.
+#[derive(Debug, Default)]
+pub(super) struct Left {
+    pub(super) count: usize,
+    /// Why the first of them stayed.
+    pub(super) error: Option<OffsiteError>,
 }
 
 impl std::fmt::Display for Offsite {
@@ -61,29 +86,37 @@ impl Offsite {
     /// created there is to be encrypted. Nothing is asked of them yet.
     ///
     /// Endpoint, region and keys of a bucket come by the usual variables `AWS_…`. For the place of a jurisdiction those count
-    /// first that end with its name, such as `AWS_REGION_EU`.
+    /// first that end with its name, such as `AWS_REGION_EU`. `tls_ca` is a file of authorities that stores may have their
+    /// certificates from, beside those of the system and of `AWS_CA_BUNDLE`.
     pub fn open<'a>(
         url: &std::path::Path,
         jurisdictions: impl IntoIterator<Item = (&'a str, &'a std::path::Path)>,
         keys: Option<&std::path::Path>,
+        tls_ca: Option<&std::path::Path>,
     ) -> Result<Self, OffsiteError> {
+        let variables = bucket::variables();
         let keys = keys.map(ArchiveKeys::read).transpose()?;
         let with_keys = |place| Self {
             keys: keys.clone(),
             ..place
         };
         let jurisdictions = jurisdictions.into_iter().map(|(jurisdiction, url)| {
-            let place = Self::locate(url, Some(jurisdiction))?;
+            let place = Self::locate(url, &variables, Some(jurisdiction), tls_ca)?;
             Ok((jurisdiction.to_owned(), with_keys(place)))
         });
         let jurisdictions = jurisdictions.collect::<Result<_, OffsiteError>>()?;
         Ok(Self {
             jurisdictions,
-            ..with_keys(Self::locate(url, None)?)
+            ..with_keys(Self::locate(url, &variables, None, tls_ca)?)
         })
     }
 
-    fn locate(url: &std::path::Path, jurisdiction: Option<&str>) -> Result<Self, OffsiteError> {
+    pub(super) fn locate(
+        url: &std::path::Path,
+        variables: &Variables,
+        jurisdiction: Option<&str>,
+        tls_ca: Option<&std::path::Path>,
+    ) -> Result<Self, OffsiteError> {
         let url = &*url.to_string_lossy();
         let refuse = |reason: &str| OffsiteError::Url {
             url: url.to_owned(),
@@ -93,15 +126,18 @@ impl Offsite {
             if !folder.starts_with('/') {
                 return Err(refuse("a folder is named like file:///srv/tidemark"));
             }
-            let store = std::fs::create_dir_all(folder)
-                .map_err(|error| refuse(&error.to_string()))
-                .and_then(|()| {
-                    LocalFileSystem::new_with_prefix(folder)
-                        .map_err(|error| refuse(&error.to_string()))
-                })?;
+            match std::fs::create_dir_all(folder) {
+                Err(error) if is_not_writable(&error) => {
+                    return Err(refuse(&format!("{error}. {WRITABLE}")));
+                }
+                made => made.map_err(|error| refuse(&error.to_string()))?,
+            }
+            let store = LocalFileSystem::new_with_prefix(folder);
+            let store = store.map_err(|error| refuse(&error.to_string()))?;
             let mut place = Self::of(Arc::new(store.with_fsync(true)), Path::default());
             let name = std::path::Path::new(folder).file_name();
             place.name = name.unwrap_or_default().to_string_lossy().into_owned();
+            place.address = format!("'{url}'");
             return Ok(place);
         }
         let Some(place) = url.strip_prefix("s3://") else {
@@ -113,40 +149,25 @@ impl Offsite {
         }
         let prefix = Path::parse(prefix.trim_end_matches('/'));
         let prefix = prefix.map_err(|error| refuse(&error.to_string()))?;
-        let variables = variables(jurisdiction);
-        // Without them the crate would ask an address of the cloud's, which may be anybody's elsewhere.
-        if let Some(missing) = STORE_KEYS.iter().find(|key| !variables.contains_key(**key)) {
-            return Err(refuse(&format!("the variable {missing} is not set")));
-        }
-        tidemark_net::choose_cryptography();
-        let retry = RetryConfig {
-            max_retries: 3,
-            retry_timeout: RETRY_WAIT,
-            ..RetryConfig::default()
-        };
-        let options = ClientOptions::new()
-            .with_timeout(OBJECT_WAIT)
-            // Whoever names an endpoint says by its scheme whether it has TLS.
-            .with_allow_http(true);
-        let mut builder = AmazonS3Builder::new();
-        for (name, value) in variables {
-            // Others are for other programs.
-            if let Ok(key) = name.to_ascii_lowercase().parse() {
-                builder = builder.with_config(key, value);
-            }
-        }
-        let store = builder
-            .with_bucket_name(bucket)
-            .with_client_options(options)
-            .with_retry(retry)
-            .build()
-            .map_err(|error| refuse(&error.to_string()))?;
-        Ok(Self::of(Arc::new(store), prefix))
+        let bucket = Bucket::open(bucket, variables, jurisdiction, tls_ca);
+        let bucket = bucket.map_err(|reason| refuse(&reason))?;
+        let endpoint = bucket.endpoint.as_deref().unwrap_or("AWS");
+        Ok(Self {
+            address: format!("'{url}' at {endpoint}"),
+            uploads: Arc::new(Uploads {
+                checksummed: Some(bucket.checksummed),
+                ..Uploads::default()
+            }),
+            ..Self::of(bucket.store, prefix)
+        })
     }
 
     /// The place in any store.
     pub fn of(store: Arc<dyn ObjectStore>, prefix: Path) -> Self {
         Self {
+            address: format!("'{store}/{prefix}'"),
+            uploads: Arc::default(),
+            first_batch: String::new(),
             store,
             root: prefix.clone(),
             name: prefix.filename().unwrap_or_default().to_owned(),
@@ -168,7 +189,16 @@ impl Offsite {
             name: name.to_owned(),
             keys: self.keys.clone(),
             jurisdictions: jurisdictions.map(within).collect(),
+            address: self.address.clone(),
+            uploads: Arc::clone(&self.uploads),
+            first_batch: self.first_batch.clone(),
         }
+    }
+
+    /// The addresses of this place and of those of jurisdictions, one a line.
+    pub(super) fn addresses(&self) -> String {
+        let lines = self.all().map(|place| format!("{}\n", place.address));
+        lines.collect()
     }
 
     /// This place, and those of jurisdictions.
@@ -213,14 +243,17 @@ impl Offsite {
         let probe = self.path(&name);
         self.put(&probe, Bytes::from_static(b"first")).await?;
         let again = self.put(&probe, Bytes::from_static(b"second")).await;
-        // What is left of it is a few bytes.
-        let _ = timeout(OBJECT_WAIT, self.store.delete(&probe)).await;
+        // A store that refuses this keeps a few bytes.
+        let _ = timeout(PROBE_REMOVAL_WAIT, self.store.delete(&probe)).await;
         match again {
             Ok(()) => return Err(OffsiteError::Replaces { name }),
             Err(error) if error.is_there() => {}
+            // A locked bucket may refuse to overwrite before it looks at the condition.
+            Err(OffsiteError::Refused { doing: CREATE, .. }) => {}
             Err(error) => return Err(error),
         }
-        let Some(own) = self.keys.as_ref().map(ArchiveKeys::name) else {
+        let own = self.keys.as_ref().map(ArchiveKeys::name);
+        let Some(own) = own.filter(|own| !used.contains(own)) else {
             return Ok(());
         };
         match self.put(&keys.join(own), Bytes::from_static(b"used")).await {
@@ -229,16 +262,18 @@ impl Offsite {
         }
     }
 
-    /// Refuses a place that [`Offsite::check`] says is none. A store that does not answer is asked again later: a node starts
-    /// without it.
+    /// Fails if [`Offsite::check`] finds, within the time that a start has, that no copy can be made. A store that does not
+    /// answer, or fails for the moment, passes: the copier asks it again.
     pub(crate) async fn admit(&self, unique: [u8; 16]) -> Result<(), OffsiteError> {
-        match timeout(ADMIT_WAIT, self.check(unique)).await {
-            Ok(Err(error @ (OffsiteError::Replaces { .. } | OffsiteError::Key { .. }))) => {
-                Err(error)
-            }
-            // The copier says what is wrong.
-            Ok(_) | Err(_) => Ok(()),
-        }
+        // Two places may be the same one, so each has a probe of its own.
+        let checks = self.all().zip(0..).map(|(place, number)| {
+            let unique = u128::from_be_bytes(unique).wrapping_add(number);
+            timeout(ADMIT_WAIT, place.check_here(unique.to_be_bytes()))
+        });
+        let checks: Vec<_> = checks.collect();
+        let answered = join_all(checks).await.into_iter().flatten();
+        let mut errors = answered.filter_map(Result::err);
+        errors.find(OffsiteError::is_lasting).map_or(Ok(()), Err)
     }
 
     fn has_key(&self, name: &str) -> bool {
@@ -277,12 +312,57 @@ impl Offsite {
         }
     }
 
+    /// Creates an object unless it exists.
+    ///
+    /// A store without conditions is asked for the object first. That leaves a gap between the two requests, but only for two
+    /// writers of one name. Each history folder draws the name of its copy, so it is the only writer there, and a repeated
+    /// upload has the same content.
     async fn put(&self, path: &Path, content: Bytes) -> Result<(), OffsiteError> {
-        let options = PutOptions::from(PutMode::Create);
-        let put = self.store.put_opts(path, content.into(), options);
-        self.within_time("create", path.as_ref(), put)
-            .await
-            .map(drop)
+        let lacks_conditions = &self.uploads.lacks_conditions;
+        if !lacks_conditions.load(Ordering::Relaxed) {
+            match self.upload(path, content.clone(), PutMode::Create).await {
+                Err(error) if error.reason() == Some(Reason::NotImplemented) => {}
+                put => return put,
+            }
+            lacks_conditions.store(true, Ordering::Relaxed);
+            tracing::info!(
+                place = self.address,
+                "the store has no conditional writes: the node looks for each object before it creates it"
+            );
+        }
+        let look = async {
+            match self.store.get(path).await {
+                Err(object_store::Error::NotFound { .. }) => Ok(()),
+                Err(error) => Err(error),
+                Ok(_) => Err(object_store::Error::AlreadyExists {
+                    path: path.to_string(),
+                    source: "it was found before the upload".into(),
+                }),
+            }
+        };
+        self.within_time("look for", path.as_ref(), look).await?;
+        self.upload(path, content, PutMode::Overwrite).await
+    }
+
+    /// Uploads an object, with a checksum if the store demands one.
+    async fn upload(&self, path: &Path, content: Bytes, mode: PutMode) -> Result<(), OffsiteError> {
+        let Uploads {
+            needs_checksum,
+            checksummed,
+            ..
+        } = &*self.uploads;
+        loop {
+            let has_checksum = needs_checksum.load(Ordering::Relaxed);
+            let store = checksummed.as_ref().filter(|_| has_checksum);
+            let store = store.unwrap_or(&self.store);
+            let put = store.put_opts(path, content.clone().into(), mode.clone().into());
+            match self.within_time(CREATE, path.as_ref(), put).await {
+                Err(error) if !has_checksum && error.reason() == Some(Reason::NoChecksum) => {
+                    needs_checksum.store(true, Ordering::Relaxed);
+                }
+                put => return put.map(drop),
+            }
+        }
     }
 
     /// Creates an object, encrypted if there is a key. One that is there already must have the same content: the answer to an
@@ -309,6 +389,11 @@ impl Offsite {
                 }
                 Err(OffsiteError::Taken { name })
             }
+            // A locked bucket may answer so to a repeated upload.
+            Err(error @ OffsiteError::Refused { .. }) => match self.get_here(&name).await {
+                Ok(there) if there == content => Ok(()),
+                _ => Err(error),
+            },
             put => put,
         }
     }
@@ -352,6 +437,9 @@ impl Offsite {
                 (name, object)
             }));
         }
+        found.retain(|(name, _)| {
+            !is_batch(name) || split_jurisdiction(name).1 >= self.first_batch.as_str()
+        });
         Ok(found)
     }
 
@@ -370,34 +458,35 @@ impl Offsite {
         Ok(found)
     }
 
-    /// Removes objects. One that is gone already is no failure.
-    pub(crate) async fn remove(&self, names: &[String]) -> Result<(), OffsiteError> {
-        for place in self.all() {
-            let names = names.iter().map(|name| self.place_of(name));
-            let here = names.filter(|(of, _)| std::ptr::eq(*of, place));
-            let paths = here.map(|(_, name)| place.path(name));
-            place.remove_here(paths.collect()).await?;
-        }
-        Ok(())
-    }
-
-    async fn remove_here(&self, paths: Vec<Path>) -> Result<(), OffsiteError> {
-        let paths = paths.into_iter().map(Ok);
-        let mut removed = self
-            .store
-            .delete_stream(futures_util::stream::iter(paths).boxed());
-        loop {
-            let next = self.within_time("remove", "old objects", removed.try_next());
-            match next.await {
-                Ok(Some(_)) => {}
-                Ok(None) => return Ok(()),
-                Err(OffsiteError::Store {
-                    because: object_store::Error::NotFound { .. },
-                    ..
-                }) => {}
-                Err(error) => return Err(error),
+    /// Removes objects that are all in one place, as far as the store does so within [`OBJECT_WAIT`]. One that is gone already
+    /// counts as removed.
+    pub(super) async fn remove(&self, names: &[String]) -> Left {
+        let mut left = Left {
+            count: names.len(),
+            error: None,
+        };
+        let Some(first) = names.first() else {
+            return left;
+        };
+        let (place, _) = self.place_of(first);
+        let paths = names.iter().map(|name| self.place_of(name).1);
+        let paths: Vec<_> = paths.map(|name| Ok(place.path(name))).collect();
+        let paths = futures_util::stream::iter(paths).boxed();
+        let mut answers = place.store.delete_stream(paths);
+        let all = async {
+            let mut first_error = Ok(());
+            while let Some(answer) = answers.next().await {
+                match answer {
+                    Ok(_) | Err(object_store::Error::NotFound { .. }) => {
+                        left.count = left.count.saturating_sub(1);
+                    }
+                    Err(error) => first_error = first_error.and(Err(error)),
+                }
             }
-        }
+            first_error
+        };
+        let error = place.within_time("remove", "old objects", all).await.err();
+        Left { error, ..left }
     }
 
     async fn within_time<T>(
@@ -408,10 +497,18 @@ impl Offsite {
     ) -> Result<T, OffsiteError> {
         let name = || name.to_owned();
         match timeout(OBJECT_WAIT, asked).await {
-            Ok(answer) => answer.map_err(|because| OffsiteError::Store {
-                doing,
-                name: name(),
-                because,
+            Ok(answer) => answer.map_err(|because| match Refusal::within(&because) {
+                Some(refusal) => OffsiteError::Refused {
+                    doing,
+                    name: name(),
+                    place: self.address.clone(),
+                    because: Box::new(refusal),
+                },
+                None => OffsiteError::Store {
+                    doing,
+                    name: name(),
+                    because,
+                },
             }),
             Err(_) => Err(OffsiteError::Silent {
                 doing,
@@ -419,20 +516,4 @@ impl Offsite {
             }),
         }
     }
-}
-
-/// What the environment says of stores, by the name of each variable. Those that end with the name of the jurisdiction count
-/// before those without it.
-fn variables(jurisdiction: Option<&str>) -> BTreeMap<String, String> {
-    let end = jurisdiction.map(|name| format!("_{}", name.to_ascii_uppercase().replace('-', "_")));
-    let all = std::env::vars_os();
-    let all =
-        all.filter_map(|(name, value)| Some((name.into_string().ok()?, value.into_string().ok()?)));
-    let all: BTreeMap<_, _> = all.filter(|(name, _)| name.starts_with("AWS_")).collect();
-    let own = all.iter().filter_map(|(name, value)| {
-        let name = name.strip_suffix(end.as_deref()?)?;
-        Some((name.to_owned(), value.clone()))
-    });
-    let own: Vec<_> = own.collect();
-    all.into_iter().chain(own).collect()
 }

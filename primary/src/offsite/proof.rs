@@ -5,8 +5,11 @@
 //! 2. The files are fetched, database by database, into a folder beside the history, which is removed after the round.
 //! 3. Each file must be there, whole as far as it was here. Every state that an image leads to is made again, the newest one first.
 //!
-//! The catalogue is proved in every round, then those whose proof failed, then those that waited longest. A round reads all
-//! batches of the copy, so there are few of them, and what they cost does not depend on how many databases there are.
+//! The catalogue is proved in every round, then those whose proof failed, then those that waited longest.
+//!
+//! Stores charge for downloads, so rounds spend an [`Allowance`] that grows with time. A database that costs more than is saved
+//! keeps its turn until there is enough. A round also reads the batches since the last pass of the copier. If these would take
+//! over half of the allowance, the round waits: there are few of them after the next pass.
 //!
 //! While a proof fails, nothing is removed from the copy: file `copy-unproved` in the folder of the history
 //! ([`Archive::is_copy_unproved`]).
@@ -18,7 +21,7 @@ use std::time::Duration;
 
 use tidemark_archive::{ArchiveError, History};
 use tidemark_protocol::{DatabaseId, with_causes};
-use tokio::time::{sleep, timeout};
+use tokio::time::{Instant, sleep, timeout};
 use tokio_util::sync::CancellationToken;
 
 use super::copier::CopyError;
@@ -29,14 +32,48 @@ use crate::archive::{Archive, Folder, HistoryError, room};
 const FIRST_WAIT: Duration = Duration::from_secs(3600);
 /// Time between two rounds.
 const ROUND_EVERY: Duration = Duration::from_secs(6 * 3600);
-/// The same after a round that was broken off.
+/// The same after a round that was broken off, or put off.
 const AGAIN: Duration = Duration::from_secs(3600);
 /// Longest that a round takes.
 const ROUND_MAX: Duration = Duration::from_secs(2 * 3600);
 /// Databases of a round, at most.
 const DATABASES_MAX: usize = 64;
-/// Bytes that a round fetches, at most. A database with more of them is not proved here.
-const BYTES_MAX: u64 = 4 << 30;
+/// Bytes that can be saved for one round, unless the allowance of one day is more. A larger history is not proved here.
+const SAVED_BYTES_MAX: u64 = 4 << 30;
+const DAY: Duration = Duration::from_secs(24 * 3600);
+
+/// The bytes that rounds may still download.
+#[derive(Debug)]
+pub(super) struct Allowance {
+    daily_bytes: u64,
+    saved_bytes: u64,
+    counted: Instant,
+}
+
+impl Allowance {
+    pub(super) fn new(daily_bytes: u64, saved_bytes: u64) -> Self {
+        Self {
+            daily_bytes,
+            saved_bytes,
+            counted: Instant::now(),
+        }
+    }
+
+    fn bytes_max(&self) -> u64 {
+        SAVED_BYTES_MAX.max(self.daily_bytes)
+    }
+
+    /// Adds what was earned since the last call, and returns the sum.
+    fn available(&mut self) -> u64 {
+        let before = std::mem::replace(&mut self.counted, Instant::now());
+        let passed = self.counted - before;
+        let earned = u128::from(self.daily_bytes) * passed.as_millis() / DAY.as_millis();
+        let earned = u64::try_from(earned).unwrap_or(u64::MAX);
+        let saved = self.saved_bytes.saturating_add(earned);
+        self.saved_bytes = saved.min(self.bytes_max());
+        self.saved_bytes
+    }
+}
 
 /// Why there is no proof.
 #[derive(Debug)]
@@ -79,16 +116,32 @@ impl From<HistoryError> for Unproved {
 /// The files of a history here, and how many bytes of each are whole.
 type Files = Vec<(String, u64)>;
 
-/// Proves the copy until `stop`.
-pub(super) async fn prove(archive: Arc<Archive>, offsite: Offsite, stop: CancellationToken) {
+/// Proves the copy until `stop`, and downloads about `daily_bytes` a day for that. With zero it proves nothing.
+pub(super) async fn prove(
+    archive: Arc<Archive>,
+    offsite: Offsite,
+    daily_bytes: u64,
+    stop: CancellationToken,
+) {
+    if daily_bytes == 0 {
+        return;
+    }
     let work = async {
         archive.copy_proofs().begin(archive.now_ms());
+        // Nothing is saved at a start, so restarts add no downloads.
+        let mut prover = Prover::new(archive, offsite, Allowance::new(daily_bytes, 0));
         sleep(FIRST_WAIT).await;
-        let mut prover = Prover::new(archive, offsite);
         loop {
             let why = match timeout(ROUND_MAX, prover.round()).await {
-                Ok(Ok(())) => {
+                Ok(Ok(true)) => {
                     sleep(ROUND_EVERY).await;
+                    continue;
+                }
+                Ok(Ok(false)) => {
+                    tracing::info!(
+                        "the test of the copy is put off: it would download more than --archive-test-size allows so far"
+                    );
+                    sleep(AGAIN).await;
                     continue;
                 }
                 Ok(Err(CopyError::History(HistoryError::Stopped))) => return,
@@ -107,6 +160,7 @@ pub(super) async fn prove(archive: Arc<Archive>, offsite: Offsite, stop: Cancell
 pub(super) struct Prover {
     archive: Arc<Archive>,
     offsite: Offsite,
+    allowance: Allowance,
     /// When the copy of each database was proved last, in milliseconds since 1970.
     proved: HashMap<DatabaseId, u64>,
     /// Databases whose copy failed its last proof, and why.
@@ -114,33 +168,41 @@ pub(super) struct Prover {
 }
 
 impl Prover {
-    pub(super) fn new(archive: Arc<Archive>, offsite: Offsite) -> Self {
+    pub(super) fn new(archive: Arc<Archive>, offsite: Offsite, allowance: Allowance) -> Self {
         Self {
             archive,
             offsite,
+            allowance,
             proved: HashMap::new(),
             unproved: BTreeMap::new(),
         }
     }
 
-    /// Proves some databases.
-    pub(super) async fn round(&mut self) -> Result<(), CopyError> {
+    /// Proves some databases. Returns false if the allowance suffices for none.
+    pub(super) async fn round(&mut self) -> Result<bool, CopyError> {
         self.unproved = self.archive.unproved_copies().await?;
         let removals = self.archive.removals();
-        let chosen = self.choose().await?;
+        let (chosen, cost) = self.choose().await?;
+        if chosen.is_empty() {
+            return Ok(false);
+        }
         self.archive.is_copied().await;
+        // A round that is broken off has downloaded too.
+        self.allowance.saved_bytes -= cost;
         let files = chosen.iter().flat_map(|(database, files)| {
             let full = move |(name, _): &(String, u64)| format!("{database}/{name}");
             files.iter().map(full)
         });
         let files: HashSet<_> = files.collect();
-        let copy = self.offsite.within(&self.archive.copy_name().await?);
+        let mut copy = self.offsite.within(&self.archive.copy_name().await?);
+        copy.first_batch = self.archive.copy_status().batches.borrow().first.clone();
         let folder = Folder::new(self.archive.scratch(DatabaseId::CATALOGUE));
         let fetch = match Fetch::some(&copy, folder.path(), Some(&files)).await {
             Err(error @ OffsiteError::Empty { .. }) => {
                 // The catalogue stands for all of it.
                 let found = Unproved::Found(with_causes(&error));
-                return self.note(DatabaseId::CATALOGUE, Err(found)).await;
+                self.note(DatabaseId::CATALOGUE, Err(found)).await?;
+                return Ok(true);
             }
             fetched => fetched?,
         };
@@ -154,11 +216,16 @@ impl Prover {
             self.note(database, looked).await?;
         }
         self.archive.on_thread(move || drop(folder)).await?;
-        Ok(())
+        Ok(true)
     }
 
-    /// The databases of this round, with their files.
-    async fn choose(&mut self) -> Result<Vec<(DatabaseId, Files)>, CopyError> {
+    /// The databases of this round, with their files, and the bytes that the round downloads.
+    async fn choose(&mut self) -> Result<(Vec<(DatabaseId, Files)>, u64), CopyError> {
+        let available = self.allowance.available();
+        let batch_bytes = self.archive.copy_status().batches.borrow().bytes;
+        if batch_bytes > available / 2 {
+            return Ok((Vec::new(), 0));
+        }
         let mut all = self.archive.histories().await?;
         let known: HashSet<_> = all.iter().copied().collect();
         self.proved.retain(|database, _| known.contains(database));
@@ -176,7 +243,7 @@ impl Prover {
                 random,
             )
         });
-        let mut left = BYTES_MAX;
+        let mut cost = batch_bytes;
         let mut chosen = Vec::new();
         for database in all.into_iter().take(DATABASES_MAX) {
             let files = match self.archive.read(database, History::files).await {
@@ -189,21 +256,24 @@ impl Prover {
                 }
             };
             let bytes: u64 = files.iter().map(|(_, bytes)| bytes).sum();
-            if bytes > BYTES_MAX {
+            if bytes > self.allowance.bytes_max() {
                 tracing::info!(%database, bytes, "the copy of a database is too large to be proved");
                 self.proved.insert(database, self.archive.now_ms());
                 self.unproved.remove(&database.to_string());
-            } else if bytes <= left {
-                left -= bytes;
+            } else if cost + bytes <= available {
+                cost += bytes;
                 chosen.push((database, files));
+            } else if available < self.allowance.bytes_max() {
+                // Smaller ones would spend what is being saved for this one.
+                break;
             }
         }
         let root = self.archive.folder().to_owned();
         let room = self
             .archive
-            .on_thread(move || room::check(&root, BYTES_MAX - left));
+            .on_thread(move || room::check(&root, cost - batch_bytes));
         room.await?.map_err(HistoryError::from)?;
-        Ok(chosen)
+        Ok((chosen, cost))
     }
 
     async fn look_at(

@@ -24,7 +24,7 @@ use tokio_util::sync::CancellationToken;
 
 use super::copier::Copier;
 use super::fetch::Objects;
-use super::proof::Prover;
+use super::proof::{Allowance, Prover};
 use super::seal::ArchiveKeys;
 use super::{Fetch, OBJECT_WAIT, Offsite, OffsiteError};
 use crate::cell::Primary;
@@ -487,7 +487,7 @@ async fn prove(prover: &mut Prover, copier: &mut Copier) {
         }
     };
     tokio::select! {
-        proved = prover.round() => proved.unwrap(),
+        proved = prover.round() => assert!(proved.unwrap()),
         () = copied => unreachable!("it goes on for ever"),
     }
 }
@@ -509,7 +509,7 @@ async fn damaged_copy_is_found_and_keeps_everything_until_it_is_mended() {
     let archive = primary.archive.as_ref().unwrap();
     let there = tempfile::tempdir().unwrap();
     let url = format!("file://{}", there.path().display());
-    let place = Offsite::open(Folder::new(&url), [], None).unwrap();
+    let place = Offsite::open(Folder::new(&url), [], None, None).unwrap();
     let copy = there.path().join(archive.copy_name().await.unwrap());
     std::fs::create_dir_all(copy.join("log")).unwrap();
     let old = copy.join("log/old");
@@ -519,7 +519,7 @@ async fn damaged_copy_is_found_and_keeps_everything_until_it_is_mended() {
     let mut copier = Copier::new(Arc::clone(&primary), Arc::clone(archive), &place)
         .await
         .unwrap();
-    let mut prover = Prover::new(Arc::clone(archive), place);
+    let mut prover = Prover::new(Arc::clone(archive), place, Allowance::new(0, 1 << 30));
     // The first pass would remove it.
     let database = line.id().to_string();
     let doubt = [(database.clone(), "as if".to_owned())];
@@ -668,7 +668,7 @@ fn place_that_is_none_is_refused_by_its_name() {
         ("file://x/y", "file:///srv/tidemark"),
         ("s3:///y", "no bucket"),
     ] {
-        let refused = Offsite::open(Folder::new(url), [], None)
+        let refused = Offsite::open(Folder::new(url), [], None, None)
             .unwrap_err()
             .to_string();
         assert!(refused.contains(url) && refused.contains(why), "{refused}");

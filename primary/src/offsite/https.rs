@@ -1,0 +1,127 @@
+//! The HTTP client of a bucket. It is `object_store`'s own, with all its options, and adds two things:
+//!
+//! - It trusts the authorities in some files beside the system's, and follows changes of these files.
+//! - It turns an answer that refuses into a [`Refusal`]. The errors of `object_store` do not show the status.
+
+use std::path::PathBuf;
+use std::sync::{Mutex, PoisonError};
+
+use async_trait::async_trait;
+use http_body_util::{BodyExt, Limited};
+use object_store::client::{
+    HttpClient, HttpConnector, HttpError, HttpErrorKind, HttpRequest, HttpResponse, HttpService,
+    ReqwestConnector,
+};
+use object_store::{Certificate, ClientOptions};
+use reqwest::Method;
+use tidemark_net::Content;
+
+use super::refusal::Refusal;
+
+/// Longest error document that is read.
+const ERROR_BYTES_MAX: usize = 64 << 10;
+
+/// Files of authorities in PEM, with what they contained at the start.
+#[derive(Clone, Debug, Default)]
+pub(super) struct Authorities {
+    paths: Vec<PathBuf>,
+    first: Content,
+}
+
+impl Authorities {
+    /// Adds the file that this setting names. The error says what is wrong with it.
+    pub(super) fn add(&mut self, setting: &str, path: PathBuf) -> Result<(), String> {
+        let unusable = |why: String| format!("{setting}: cannot use '{}': {why}", path.display());
+        let pem = std::fs::read(&path).map_err(|error| unusable(error.to_string()))?;
+        certificates(&pem).map_err(|error| unusable(error.to_string()))?;
+        self.paths.push(path);
+        self.first.push(pem);
+        Ok(())
+    }
+}
+
+impl HttpConnector for Authorities {
+    fn connect(&self, options: &ClientOptions) -> object_store::Result<HttpClient> {
+        let client = client(options, &self.first)?;
+        Ok(HttpClient::new(Https {
+            options: options.clone(),
+            paths: self.paths.clone(),
+            current: Mutex::new((self.first.clone(), client)),
+        }))
+    }
+}
+
+#[derive(Debug)]
+struct Https {
+    options: ClientOptions,
+    paths: Vec<PathBuf>,
+    /// What the files contained when they were last read, and the client of their last usable content.
+    current: Mutex<(Content, HttpClient)>,
+}
+
+#[async_trait]
+impl HttpService for Https {
+    async fn call(&self, request: HttpRequest) -> Result<HttpResponse, HttpError> {
+        let reads_object = request.method() == Method::GET && request.uri().query().is_none();
+        let may_miss = reads_object || request.method() == Method::DELETE;
+        let answer = self.client().await.execute(request).await?;
+        if !Refusal::is_possible(answer.status()) {
+            return Ok(answer);
+        }
+        let (head, body) = answer.into_parts();
+        let body = Limited::new(body, ERROR_BYTES_MAX).collect().await;
+        let body = body.map_err(|error| HttpError::new_boxed(HttpErrorKind::Interrupted, error));
+        let body = body?.to_bytes();
+        match Refusal::of_answer(head.status, &String::from_utf8_lossy(&body), may_miss) {
+            // `object_store` does not retry an error of this kind.
+            Some(refusal) => Err(HttpError::new(HttpErrorKind::Unknown, refusal)),
+            None => Ok(HttpResponse::from_parts(head, body.into())),
+        }
+    }
+}
+
+impl Https {
+    /// The client that trusts what the files contain now. While they are unusable, it is the former one.
+    async fn client(&self) -> HttpClient {
+        let files = self.paths.iter().map(tokio::fs::read);
+        let content = futures_util::future::try_join_all(files).await;
+        let mut current = self.current.lock().unwrap_or_else(PoisonError::into_inner);
+        if let Ok(content) = content
+            && content != current.0
+        {
+            match client(&self.options, &content) {
+                Ok(client) => current.1 = client,
+                Err(error) => {
+                    tracing::warn!(%error, "the store's new authorities cannot be used; the former ones stay");
+                }
+            }
+            current.0 = content;
+        }
+        current.1.clone()
+    }
+}
+
+fn client(options: &ClientOptions, files: &Content) -> object_store::Result<HttpClient> {
+    let mut options = options.clone();
+    for pem in files {
+        for certificate in certificates(pem)? {
+            options = options.with_root_certificate(certificate);
+        }
+    }
+    let connector = ReqwestConnector::default();
+    // The first try fails on a system without authorities. An http:// store needs none.
+    connector
+        .connect(&options)
+        .or_else(|_| connector.connect(&options.with_no_system_certificates(true)))
+}
+
+fn certificates(pem: &[u8]) -> object_store::Result<Vec<Certificate>> {
+    let certificates = Certificate::from_pem_bundle(pem)?;
+    if certificates.is_empty() {
+        return Err(object_store::Error::Generic {
+            store: "TLS",
+            source: "it has no certificate in PEM (-----BEGIN CERTIFICATE-----)".into(),
+        });
+    }
+    Ok(certificates)
+}

@@ -1,0 +1,118 @@
+//! Tells a store that refuses a request from one that fails for the moment, and says what the operator can do.
+
+use std::error::Error;
+use std::io::{self, ErrorKind};
+
+use object_store::client::HttpError;
+use reqwest::StatusCode;
+
+/// Most characters of a store's own message that are repeated.
+const MESSAGE_CHARS_MAX: usize = 200;
+
+const RIGHTS: &str = "Check AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY, and the rights of that key: a voter needs \
+    s3:ListBucket, s3:PutObject and s3:GetObject, and s3:DeleteObject to remove old objects";
+
+/// An answer that stays the same until the operator changes a setting or a right.
+#[derive(Clone, Debug, thiserror::Error)]
+#[error("{answer}. {advice}")]
+pub struct Refusal {
+    answer: String,
+    advice: &'static str,
+    pub(super) reason: Reason,
+}
+
+/// Why a store refuses, as far as the copy can adapt to it.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(super) enum Reason {
+    /// The store does not implement a part of the request, such as its condition.
+    NotImplemented,
+    /// The store wants a checksum with each upload, as AWS does under object lock.
+    NoChecksum,
+    /// Only the operator can help.
+    Other,
+}
+
+impl Refusal {
+    /// Whether an answer with this status can be a refusal. Its body decides.
+    pub(super) fn is_possible(status: StatusCode) -> bool {
+        matches!(status.as_u16(), 301 | 400 | 401 | 403..=405 | 501)
+    }
+
+    /// The refusal in an answer of an S3 store, if it is one. `reads_object`: the request was for an object that may be missing.
+    pub(super) fn of_answer(status: StatusCode, body: &str, reads_object: bool) -> Option<Self> {
+        let (code, message) = (element(body, "Code"), element(body, "Message"));
+        let (reason, advice) = match (status.as_u16(), code) {
+            (400, "RequestTimeout" | "IncompleteBody" | "BadDigest") => return None,
+            (404, code) if reads_object && code != "NoSuchBucket" => return None,
+            (404, _) => (
+                Reason::Other,
+                "Create the bucket, or correct its name or AWS_ENDPOINT_URL",
+            ),
+            (501, _) | (_, "NotImplemented") => (
+                Reason::NotImplemented,
+                "The store lacks a part of S3: check the AWS_… variables, or use another store",
+            ),
+            (400, _) if message.contains("Content-MD5") => {
+                (Reason::NoChecksum, "Set AWS_CHECKSUM_ALGORITHM=sha256")
+            }
+            (_, "RequestTimeTooSkewed") => (Reason::Other, "Set the clock of this machine"),
+            (_, "ExpiredToken" | "InvalidToken") => (Reason::Other, "Renew AWS_SESSION_TOKEN"),
+            (401 | 403, _) => (Reason::Other, RIGHTS),
+            _ => (
+                Reason::Other,
+                "Check the name of the bucket, AWS_REGION and AWS_ENDPOINT_URL",
+            ),
+        };
+        let mut answer = format!("the store answers {status}");
+        if !code.is_empty() {
+            let said = format!("{code}: {message}");
+            let said: String = said.chars().take(MESSAGE_CHARS_MAX).collect();
+            answer = format!("{answer} ({said})");
+        }
+        Some(Self {
+            answer,
+            advice,
+            reason,
+        })
+    }
+
+    /// The refusal among the causes of an error, if there is one.
+    pub(super) fn within(error: &object_store::Error) -> Option<Self> {
+        let first: &(dyn Error + 'static) = error;
+        let causes = || std::iter::successors(Some(first), |&cause| cause.source());
+        if let Some(refusal) = causes().find_map(|cause| cause.downcast_ref::<Self>()) {
+            return Some(refusal.clone());
+        }
+        let other = |answer, advice| Self {
+            answer,
+            advice,
+            reason: Reason::Other,
+        };
+        if causes().any(|cause| cause.is::<HttpError>()) {
+            let roots = "the authorities of the system, --tls-ca and AWS_CA_BUNDLE";
+            let cause = tidemark_net::refused_certificate(first, roots)?;
+            let advice = "Check AWS_ENDPOINT_URL, and name a private authority with --tls-ca or AWS_CA_BUNDLE";
+            return Some(other(format!("the store's certificate {cause}"), advice));
+        }
+        let of_folder = causes().find_map(|cause| cause.downcast_ref::<io::Error>())?;
+        is_not_writable(of_folder).then(|| other(of_folder.to_string(), WRITABLE))
+    }
+}
+
+/// What to do about a folder that [`is_not_writable`].
+pub(super) const WRITABLE: &str =
+    "Let the node's user write to the folder; under systemd, also list it in ReadWritePaths";
+
+pub(super) fn is_not_writable(error: &io::Error) -> bool {
+    matches!(
+        error.kind(),
+        ErrorKind::PermissionDenied | ErrorKind::ReadOnlyFilesystem
+    )
+}
+
+/// The text of the first element of this name in an error document, or nothing.
+fn element<'b>(body: &'b str, name: &str) -> &'b str {
+    let inside = body.split_once(&format!("<{name}>"));
+    let inside = inside.and_then(|(_, rest)| rest.split_once('<'));
+    inside.map_or("", |(text, _)| text.trim())
+}
