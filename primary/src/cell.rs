@@ -185,6 +185,7 @@ impl Primary {
             databases: Arc::clone(&databases),
             regions: config.regions.clone(),
             listed: Listed::default(),
+            archive: archive.clone(),
             recent,
             followers: Arc::clone(&followers),
             serving: serving.subscribe(),

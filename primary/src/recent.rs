@@ -8,7 +8,7 @@
 use std::collections::{HashMap, VecDeque};
 use std::sync::{Mutex, MutexGuard, PoisonError};
 
-use tidemark_protocol::stream::TRANSACTION_SENT_BYTES_MAX;
+use tidemark_protocol::stream::{Lineage, TRANSACTION_SENT_BYTES_MAX};
 use tidemark_protocol::{DatabaseId, Position, Transaction};
 
 /// What follows a position.
@@ -132,6 +132,26 @@ impl Recent {
             before == 0 || bytes <= bytes_max
         });
         After::Transactions(transactions.cloned().collect())
+    }
+
+    /// Whether a database went through a state, as far as the transactions in memory tell.
+    pub(crate) fn lineage(&self, database: DatabaseId, state: Position) -> Lineage {
+        let inner = self.lock();
+        let Some(run) = inner.databases.get(&database) else {
+            return Lineage::Unknown;
+        };
+        let base = |transaction: &Transaction| transaction.header().base;
+        let oldest = run.transactions.front().map_or(run.newest, base);
+        let found = run
+            .transactions
+            .binary_search_by(|one| base(one).age(&state));
+        if state == run.newest || found.is_ok_and(|at| base(&run.transactions[at]) == state) {
+            Lineage::Contains
+        } else if state.reached(&oldest) {
+            Lineage::Lacks
+        } else {
+            Lineage::Unknown
+        }
     }
 
     /// Where a database stands, if it is known.

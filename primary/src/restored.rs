@@ -11,6 +11,10 @@
 //! - its voters are other incarnations, which refuse the messages of voters that mean the old ones;
 //! - the first leader puts on record that all earlier members have left, so that none is taken in again.
 //!
+//! The file `restored-ends` has the positions that the databases had before. It is durable before `restored` is complete. The
+//! first leader copies it into the catalogue before it serves, and then removes both files. By that record every node knows the
+//! bookmarks of lost writes.
+//!
 //! `chain` is written last of what the first start makes. Without it nothing was ever served from here, and the start
 //! begins again.
 
@@ -19,9 +23,15 @@ use std::io;
 use std::path::Path;
 
 use bytes::Bytes;
-use tidemark_protocol::{DatabaseId, Epoch, Position, RequestId, Term};
+use tidemark_engine::{Database, Opened, Options, Owner, Rebuild, genesis_position};
+use tidemark_protocol::catalogue::{CatalogueReading, EpochEnd, READ_WHOLE_AGAIN};
+use tidemark_protocol::{
+    Catalogue, CatalogueReader, DatabaseId, Epoch, PageNo, Position, RequestId, Seq, Statement,
+    Term, Value,
+};
 
 use crate::Primary;
+use crate::cell::read_with;
 use crate::chain::{Chain, ChainFile};
 use crate::config::PrimaryConfig;
 use crate::consensus::{ConsensusConfig, Disk, FOUNDED, found};
@@ -31,6 +41,12 @@ use crate::members::MembersError;
 use crate::pipeline::{AGE_MAX_MS, Remembered};
 
 const FILE: &str = "restored";
+const ENDS_FILE: &str = "restored-ends";
+
+const RECORD_ENDS: &str =
+    "INSERT OR REPLACE INTO settings(key, value) SELECT key, value FROM json_each(?)";
+/// Ends in one statement: about 90 KB.
+const ENDS_PER_STATEMENT: usize = 1000;
 
 /// Notes that a restore into this directory has begun. No node starts on it before [`end_restore`].
 pub fn begin_restore(directory: &Path) -> io::Result<()> {
@@ -56,13 +72,70 @@ impl RestoredRequests {
     }
 }
 
-/// Notes where the databases stand that were restored: all that have any content. All must be of one new epoch.
-pub fn end_restore(directory: &Path, positions: HashMap<DatabaseId, Position>) -> io::Result<()> {
-    let chain = Chain {
-        index: Some(FOUNDED),
-        positions,
+/// Completes a restore. `old` has the position that each restored database had before, the catalogue among them. Their files
+/// are in place, with the same sequence numbers and checksums in the new `epoch`.
+///
+/// A database that the catalogue lists and `old` lacks begins empty, and its old epoch ends at zero.
+pub fn end_restore(
+    directory: &Path,
+    mut old: HashMap<DatabaseId, Position>,
+    epoch: Epoch,
+) -> io::Result<()> {
+    if let Some((database, at)) = old.iter().find(|(_, at)| at.epoch >= epoch) {
+        let text =
+            format!("database {database} is at {at}, which is not before the new epoch {epoch}");
+        return Err(io::Error::new(io::ErrorKind::InvalidInput, text));
+    }
+    old.retain(|_, at| at.seq != Seq::ZERO);
+    let begins = |(database, at): (&DatabaseId, &Position)| (*database, Position { epoch, ..*at });
+    let mut positions: HashMap<_, _> = old.iter().map(begins).collect();
+    let files_of = |database: DatabaseId| directory.join("databases").join(database.to_string());
+    let catalogue = read_catalogue(&files_of(DatabaseId::CATALOGUE))?;
+    for database in catalogue.finished().map(|entry| entry.uuid) {
+        // A branch that still lacks its first state must not be read as empty.
+        if !old.contains_key(&database) && catalogue.origin(database).is_none() {
+            positions.insert(database, begin_empty(&files_of(database), database, epoch)?);
+            old.insert(database, genesis_position());
+        }
+    }
+    let index = Some(FOUNDED);
+    let ends = Chain {
+        index,
+        positions: old,
     };
-    files::replace(&directory.join(FILE), &chain.encode())
+    files::replace(&directory.join(ENDS_FILE), &ends.encode())?;
+    files::replace(&directory.join(FILE), &Chain { index, positions }.encode())
+}
+
+fn read_catalogue(directory: &Path) -> io::Result<Catalogue> {
+    let opened = Database::open(directory, DatabaseId::CATALOGUE, &Options::default());
+    let Opened { database, owner } = opened.map_err(io::Error::other)?;
+    let read = read_with(&database, CatalogueReader::default());
+    drop(database);
+    owner.close();
+    match read.map_err(io::Error::other)? {
+        (_, CatalogueReading::Whole(catalogue)) => Ok(catalogue),
+        (_, CatalogueReading::Changes(_) | CatalogueReading::Lost) => {
+            unreachable!("the whole catalogue was asked for")
+        }
+    }
+}
+
+/// Makes the files of a database without content. It has to enter the new epoch too, or its next writes would get the
+/// positions of lost ones. Its sequence number is 1, because zero stands for the one position that needs no files.
+fn begin_empty(directory: &Path, database: DatabaseId, epoch: Epoch) -> io::Result<Position> {
+    let position = Position {
+        epoch,
+        seq: Seq(1),
+        ..genesis_position()
+    };
+    std::fs::create_dir_all(directory)?;
+    let built = Rebuild::begin(directory, database, position, 1).and_then(|mut file| {
+        file.write(PageNo(1), Owner::EMPTY_PAGE)?;
+        file.install()
+    });
+    built.map_err(io::Error::other)?;
+    Ok(position)
 }
 
 /// Makes a cell of what was restored into a node's directory, unless that is done or nothing was.
@@ -103,17 +176,68 @@ pub(crate) async fn found_cell(
 }
 
 impl Primary {
-    /// The first leader of a new line puts on record that the members of earlier ones have left.
+    /// The first leader of a new line puts on record where the old epochs ended, and that the members of earlier lines have
+    /// left.
     pub(crate) async fn record_new_line(&self, term: Term) -> Result<(), PrimaryError> {
         let path = self.config.directory.join(FILE);
         if !path.try_exists().map_err(PrimaryError::Restored)? {
             return Ok(());
         }
-        let this = self.catalogue();
-        let this = this.and_then(|known| Some(known.member(self.config.node)?.incarnation));
-        if this != Some(self.config.incarnation) {
+        self.record_ends(term).await?;
+        if !self
+            .catalogue()
+            .is_some_and(|known| self.is_member_in(&known))
+        {
             self.record_alone(term).await?;
         }
+        std::fs::remove_file(&path).map_err(PrimaryError::Restored)
+    }
+
+    /// Whether a catalogue lists this node. One that does has the ends of the restore that began this cell.
+    pub(crate) fn is_member_in(&self, catalogue: &Catalogue) -> bool {
+        let member = catalogue.member(self.config.node);
+        member.is_some_and(|member| member.incarnation == self.config.incarnation)
+    }
+
+    async fn record_ends(&self, term: Term) -> Result<(), PrimaryError> {
+        let path = self.config.directory.join(ENDS_FILE);
+        let bytes = match std::fs::read(&path) {
+            // They are on record, or an earlier version made the restore.
+            Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(()),
+            read => read.map_err(PrimaryError::Restored)?,
+        };
+        let old = Chain::decode(&bytes).map_err(|error| {
+            let text = format!("{}: {error}", path.display());
+            PrimaryError::Restored(io::Error::new(io::ErrorKind::InvalidData, text))
+        })?;
+        let unknown = || PrimaryError::Catalogue("its position is not known".to_owned());
+        let next = self.ship.recent.newest(DatabaseId::CATALOGUE);
+        let next = next.ok_or_else(unknown)?.epoch;
+        let setting = |(database, position)| {
+            let end = EpochEnd {
+                database,
+                position,
+                next,
+            };
+            end.setting()
+        };
+        let mut settings: Vec<_> = old.positions.into_iter().map(setting).collect();
+        settings.sort_unstable();
+        let insert = |settings: &[(String, String)]| {
+            let object: serde_json::Value = settings.iter().cloned().collect();
+            Statement {
+                sql: RECORD_ENDS.to_owned(),
+                params: vec![Value::Text(object.to_string())],
+            }
+        };
+        let mut statements: Vec<_> = settings.chunks(ENDS_PER_STATEMENT).map(insert).collect();
+        statements.push(Statement {
+            sql: READ_WHOLE_AGAIN.to_owned(),
+            params: vec![],
+        });
+        let written = self.write_catalogue(statements, None, term).await;
+        written.map_err(|failure| PrimaryError::Catalogue(failure.to_string()))?;
+        self.refresh_catalogue().await?;
         std::fs::remove_file(&path).map_err(PrimaryError::Restored)
     }
 }

@@ -12,11 +12,12 @@ use axum::http::{HeaderMap, StatusCode};
 use axum::response::{IntoResponse, Response};
 use axum::routing::{get, post};
 use tidemark_net::eager::eager;
-use tidemark_protocol::headers::{ADVERTISED, LEADER, LEADER_NODE, STREAM};
+use tidemark_protocol::headers::{ADVERTISED, HOLDS, LEADER, LEADER_NODE, SOURCE, STREAM};
 use tidemark_protocol::stream::{
-    ASKS, ENVELOPE_BYTES, PACKED, PAYLOAD_BYTES_MAX, TOLD_VOTERS, says,
+    ASKS, ENVELOPE_BYTES, Holds, Introduction, Lineage, PACKED, PAYLOAD_BYTES_MAX, TOLD_VOTERS,
+    says,
 };
-use tidemark_protocol::with_causes;
+use tidemark_protocol::{DatabaseId, with_causes};
 use tokio::time::timeout;
 
 use crate::append_socket::{self, APPEND_PATH};
@@ -36,6 +37,8 @@ pub const STREAM_PATH: &str = "/tidemark/v1/stream";
 const FOLLOWER_MESSAGE_BYTES_MAX: usize = 2 << 20;
 /// Time for a voter's message to come in whole.
 const MESSAGE_WAIT: Duration = Duration::from_secs(20);
+/// Time for looking up a replica's catalogue in the history: a part of what the replica waits for the handshake.
+const LINEAGE_WAIT: Duration = Duration::from_secs(2);
 const _: () = assert!(FOLLOWER_MESSAGE_BYTES_MAX < ENVELOPE_BYTES + PAYLOAD_BYTES_MAX);
 
 impl Primary {
@@ -67,9 +70,11 @@ async fn stream(
     let Some(admitted) = primary.config.cluster_secret.admit(&headers) else {
         return stranger();
     };
-    if primary.serving.borrow().is_none() {
+    let holds = headers.get(HOLDS);
+    let holds = holds.and_then(|holds| Holds::parse(holds.as_bytes()));
+    let Some(introduction) = introduce(&primary, holds).await else {
         return not_leading(&primary);
-    }
+    };
     match upgrade {
         Ok(upgrade) => {
             let ship = Arc::clone(&primary.ship);
@@ -89,10 +94,32 @@ async fn stream(
             let understood = HeaderValue::from_static(ASKS);
             let name = HeaderName::from_static(STREAM);
             response.headers_mut().insert(name, understood);
+            let introduction = HeaderValue::try_from(introduction.text()).expect("plain ASCII");
+            let name = HeaderName::from_static(SOURCE);
+            response.headers_mut().insert(name, introduction);
             response
         }
         Err(rejection) => rejection.into_response(),
     }
+}
+
+/// Tells a replica who this node is. `None`: it does not lead.
+async fn introduce(primary: &Primary, holds: Option<Holds>) -> Option<Introduction> {
+    let term = (*primary.serving.borrow())?;
+    let ship = &primary.ship;
+    let catalogue = match holds {
+        Some(holds) => {
+            let lineage = ship.lineage(DatabaseId::CATALOGUE, holds.catalogue);
+            timeout(LINEAGE_WAIT, lineage).await.ok()
+        }
+        None => None,
+    };
+    Some(Introduction {
+        cluster: primary.catalogue()?.cluster(),
+        term,
+        epoch: ship.recent.newest(DatabaseId::CATALOGUE)?.epoch,
+        catalogue: catalogue.unwrap_or(Lineage::Unknown),
+    })
 }
 
 /// Tells where the leader is, if that is known.

@@ -4,6 +4,7 @@
 //! This module has its schema and, in `reader`, the sink that turns its rows into [`Catalogue`], so that every
 //! role reads it the same way.
 
+mod ends;
 mod origin;
 mod reader;
 
@@ -12,12 +13,16 @@ use std::sync::Arc;
 
 use foldhash::fast::FixedState;
 
+use self::ends::Ends;
+pub use self::ends::{EpochEnd, Fate};
 pub use self::origin::Origin;
 pub use self::reader::{CatalogueReader, CatalogueReading};
 use crate::bookmark::BookmarkKey;
 use crate::embedded::Generations;
+use crate::error::{Failure, FailureKind};
 use crate::id::{ClusterId, DatabaseId, Incarnation, NodeId, Region};
 use crate::node::RevokedToken;
+use crate::position::Position;
 
 /// Makes the catalogue's tables. Run once, on the empty database of a new cell.
 pub const SCHEMA: &str = "\
@@ -56,6 +61,10 @@ END;
 CREATE TRIGGER note_deleted AFTER DELETE ON databases BEGIN
   INSERT INTO changes(number, uuid) SELECT value + 1, old.uuid FROM settings WHERE key = 'changes';
 END;";
+
+/// Skips a number of `changes`, so that every node reads the catalogue whole. Run in the transaction that writes an
+/// [`EpochEnd`]: there is one for each database, so a read of the changes leaves them out.
+pub const READ_WHOLE_AGAIN: &str = "UPDATE settings SET value = value + 1 WHERE key = 'changes'";
 
 /// Setting: sixteen bytes, the key of the check in bookmarks.
 pub const BOOKMARK_KEY: &str = "bookmark_key";
@@ -135,6 +144,7 @@ pub struct MemberEntry {
 pub struct Catalogue {
     by_id: HashMap<DatabaseId, Arc<CatalogueEntry>, FixedState>,
     by_name: BTreeMap<Arc<str>, Arc<CatalogueEntry>>,
+    ends: Arc<Ends>,
     rest: Rest,
 }
 
@@ -214,10 +224,11 @@ pub enum CatalogueError {
 }
 
 impl Catalogue {
-    fn new(entries: Vec<CatalogueEntry>, rest: Rest) -> Self {
+    fn new(entries: Vec<CatalogueEntry>, ends: Ends, rest: Rest) -> Self {
         let mut catalogue = Self {
             by_id: HashMap::default(),
             by_name: BTreeMap::new(),
+            ends: Arc::new(ends),
             rest,
         };
         for entry in entries {
@@ -352,6 +363,23 @@ impl Catalogue {
         let origins = self.rest.origins.iter();
         let listed = origins.filter(|(branch, _)| self.by_id.contains_key(branch));
         listed.map(|(branch, origin)| (*branch, *origin))
+    }
+
+    /// Returns what the restores of the cluster did to a state of a database.
+    pub fn fate(&self, database: DatabaseId, state: Position) -> Fate {
+        self.ends.fate(database, state)
+    }
+
+    /// Fails if a bookmark names a state that a restore of the cluster did not bring back.
+    pub fn check_kept(&self, database: DatabaseId, wanted: Position) -> Result<(), Failure> {
+        let Fate::Lost { end } = self.fate(database, wanted) else {
+            return Ok(());
+        };
+        let text = format!(
+            "bookmark names position {wanted}, which was lost: the cluster was restored with this database at \
+             {end}; begin a new session"
+        );
+        Err(Failure::new(FailureKind::LostBookmark, text))
     }
 
     /// What is on record of a node of the cell.

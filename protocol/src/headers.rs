@@ -28,10 +28,15 @@ pub const FAILURE: &str = "tidemark-failure";
 pub const REPEATED: &str = "tidemark-repeated";
 /// Who answered: `<region>/<primary|replica>/<node id>`.
 pub const SERVED_BY: &str = "tidemark-served-by";
-/// On the answer of a node that is ready: which cluster it is of, as [`crate::ClusterId`] has it.
+/// On the answer of a node that is ready: which cluster it is of, as [`crate::ClusterId`] has it. Also on a request
+/// that another node passed on: a node of another cluster refuses it.
 pub const CLUSTER: &str = "tidemark-cluster";
 /// On the handshake of a replica's stream: the base URL under which it says that it is reached.
 pub const ADVERTISED: &str = "tidemark-advertised";
+/// On the handshake of a replica's stream: what the replica holds, as [`crate::stream::Holds`] has it.
+pub const HOLDS: &str = "tidemark-holds";
+/// On the answer to that handshake: who the source is, as [`crate::stream::Introduction`] has it.
+pub const SOURCE: &str = "tidemark-source";
 /// `false` keeps the retrying clients of D1's API from trying again.
 pub const SHOULD_RETRY: &str = "x-should-retry";
 /// On a refusal by a voter that does not lead: base URL of the one that does.

@@ -341,6 +341,15 @@ pub struct NodeStatus {
     pub cell: Option<CellStatus>,
 }
 
+/// A node that leads, and that a replica refuses to follow or to forward to.
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub struct RefusedSource {
+    /// Its base URL.
+    pub url: String,
+    /// Why the replica refuses it, and what the operator can do.
+    pub reason: String,
+}
+
 /// A replica as its primary sees it.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct ReplicaStatus {
@@ -616,6 +625,11 @@ pub trait Node: Send + Sync + 'static {
 
     /// Where to forward to: base URL of the node that leads, unless it is this one.
     fn upstream(&self) -> Option<String>;
+
+    /// The nodes that a replica refuses. Empty while it follows a source.
+    fn refused(&self) -> Vec<RefusedSource> {
+        Vec::new()
+    }
 
     /// How much longer it is worth waiting for somebody to lead: nothing where nobody is about to.
     fn patience(&self) -> Duration {

@@ -22,6 +22,7 @@
 //! ```
 
 mod error;
+mod handshake;
 mod pages;
 
 use std::ops::Range;
@@ -37,6 +38,7 @@ use crate::transaction::{
 use self::pages::ENTRY_BYTES;
 
 pub use self::error::StreamError;
+pub use self::handshake::{CLOSE_LACKS, Holds, Introduction, Lineage};
 pub use self::pages::{Pages, PagesBuilder};
 
 const MAGIC: [u8; 4] = *b"TMST";

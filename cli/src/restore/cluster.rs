@@ -47,10 +47,10 @@ pub(super) fn restore(args: &Args) -> anyhow::Result<()> {
         let directory = data.join("databases").join(database.to_string());
         let bytes = build(&source, found, epoch, &directory);
         let bytes = bytes.with_context(|| format!("restore {name}"))?;
-        positions.insert(*database, Position { epoch, ..position });
+        positions.insert(*database, position);
         writeln!(out, "{name}: {bytes} bytes, position {position}")?;
     }
-    tidemark_primary::end_restore(data, positions).with_context(in_data)?;
+    tidemark_primary::end_restore(data, positions, epoch).with_context(in_data)?;
     let data = data.display();
     writeln!(
         out,

@@ -273,6 +273,7 @@ async fn check_bookmark(
     let wanted = bookmark
         .verify(catalogue.bookmark_key(), line.id())
         .map_err(|error| Failure::new(FailureKind::BadBookmark, error.to_string()))?;
+    catalogue.check_kept(line.id(), wanted)?;
     let behind = |current: Option<Position>| current.is_some_and(|at| !at.reached(&wanted));
     if behind(line.database().read_position()) {
         // A replica may have a committed transaction before the readers here do, and hand out its

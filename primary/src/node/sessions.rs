@@ -65,8 +65,16 @@ impl Primary {
             | ReadContract::Primary
             | ReadContract::FirstPrimary => None,
         };
-        // A branch has its name before its content is in these files: nobody may take it for empty.
         let position = line.database().position();
+        if let Some(wanted) = wanted {
+            catalogue.check_kept(request.database, wanted)?;
+            let is_of_old_epoch = position.is_some_and(|position| position.epoch > wanted.epoch);
+            if is_of_old_epoch && !self.is_member_in(&catalogue) {
+                // This catalogue may not say yet where that epoch ended.
+                return Ok(None);
+            }
+        }
+        // A branch has its name before its content is in these files: nobody may take it for empty.
         let is_empty = position.is_some_and(|position| position.seq == Seq::ZERO);
         let origin = catalogue.origin(request.database).filter(|_| is_empty);
         if request.on_miss == OnMiss::Forward && is_empty && (wanted.is_none() || origin.is_some())

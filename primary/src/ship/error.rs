@@ -2,8 +2,8 @@
 
 use std::time::Duration;
 
-use tidemark_protocol::Term;
 use tidemark_protocol::stream::StreamError;
+use tidemark_protocol::{DatabaseId, Position, Term};
 
 use super::image::HashesError;
 
@@ -25,6 +25,14 @@ pub(crate) enum SessionError {
     NoHello { got: String },
     #[error("the replica has seen term {theirs}, this node ships under {ours}")]
     OldTerm { theirs: Term, ours: Term },
+    #[error(
+        "the replica holds database {database} at {position}, a state that this cell lacks: was the cell started from an old \
+         copy of its disks? See docs/recovery.md"
+    )]
+    Lacks {
+        database: DatabaseId,
+        position: Position,
+    },
     #[error("this node leads no more")]
     SteppedDown,
     #[error("the cluster secret that the replica has shown counts no more")]

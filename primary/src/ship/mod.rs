@@ -10,6 +10,7 @@
 mod error;
 pub(crate) mod followers;
 pub(crate) mod image;
+mod lineage;
 pub(crate) mod listed;
 mod metrics;
 mod sender;

@@ -12,7 +12,7 @@ use std::pin::{Pin, pin};
 use std::sync::Arc;
 use std::time::Duration;
 
-use axum::extract::ws::Message;
+use axum::extract::ws::{CloseFrame, Message};
 use bytes::Bytes;
 use futures_util::{Sink, SinkExt};
 use tidemark_engine::{Threads, on_thread};
@@ -214,9 +214,15 @@ impl Sender {
         flushed
     }
 
-    /// Says that nothing more comes, if the other side still listens.
-    pub(crate) async fn close(&mut self) {
-        drop(timeout(Duration::from_secs(1), self.sink.close()).await);
+    /// Says that nothing more comes, and perhaps why, if the other side still listens.
+    pub(crate) async fn close(&mut self, why: Option<CloseFrame>) {
+        let closing = async {
+            if why.is_some() {
+                self.sink.send(Message::Close(why)).await?;
+            }
+            self.sink.close().await
+        };
+        drop(timeout(Duration::from_secs(1), closing).await);
     }
 }
 

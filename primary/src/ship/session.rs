@@ -16,17 +16,18 @@
 use std::collections::{HashMap, HashSet, VecDeque};
 use std::convert::Infallible;
 use std::future::Future;
-use std::pin::Pin;
+use std::pin::{Pin, pin};
 use std::sync::Arc;
 use std::time::Duration;
 
-use axum::extract::ws::{Message, WebSocket};
+use axum::extract::ws::{CloseFrame, Message, WebSocket};
 use futures_util::StreamExt;
 use futures_util::stream::{SplitSink, SplitStream};
 use tidemark_engine::wait_on;
 use tidemark_net::Admitted;
 use tidemark_protocol::stream::{
-    FollowerMessage, SourceMessage, VOTER_URL_BYTES_MAX, VOTERS_PER_MESSAGE_MAX, begins_message,
+    CLOSE_LACKS, FollowerMessage, Lineage, SourceMessage, VOTER_URL_BYTES_MAX,
+    VOTERS_PER_MESSAGE_MAX, begins_message,
 };
 use tidemark_protocol::{DatabaseId, NodeId, Position, Region, Regions, Term};
 use tokio::sync::{mpsc, watch};
@@ -38,6 +39,7 @@ use super::followers::{Follower, Followers};
 use super::image::{self, HashesInProgress};
 use super::listed::Listed;
 use super::sender::{Heartbeats, Sender};
+use crate::archive::Archive;
 use crate::consensus::Consensus;
 use crate::databases::Databases;
 use crate::environment::Environment;
@@ -52,6 +54,8 @@ const IMAGE_MESSAGES_AHEAD: usize = 4;
 const MESSAGES_AHEAD: usize = 64;
 /// Time for consensus to confirm the lease.
 const CONFIRM_WAIT: Duration = Duration::from_secs(1);
+/// Time for a replica to close its side of a stream.
+const CLOSE_WAIT: Duration = Duration::from_secs(2);
 /// Heartbeats without a word from the replica after which it is taken for gone. Not only echoes count: one whose disk is busy
 /// reads nothing, and goes on asking.
 const UNANSWERED_MAX: u32 = 20;
@@ -66,6 +70,7 @@ pub(crate) struct ShipContext {
     /// The databases of the catalogue, with the jurisdictions that they must not leave.
     pub(crate) listed: Listed,
     pub(crate) recent: Arc<Recent>,
+    pub(crate) archive: Option<Arc<Archive>>,
     pub(crate) followers: Arc<Followers>,
     /// The term in which this node serves as leader.
     pub(crate) serving: watch::Receiver<Option<Term>>,
@@ -250,7 +255,20 @@ impl<'a> Session<'a> {
             Err(error) = self.work() => error,
         };
         context.metrics.followers.dec();
-        self.sender.close().await;
+        let mut why = None;
+        if let SessionError::Lacks { database, .. } = &error {
+            why = Some(CloseFrame {
+                code: CLOSE_LACKS,
+                reason: database.to_string().into(),
+            });
+        }
+        self.sender.close(why).await;
+        if matches!(error, SessionError::Lacks { .. }) {
+            tracing::error!(%error, "a replica has more than this cell");
+            // A socket that is closed with unread bytes is reset, and the replica would not learn why.
+            let drained = async { while self.inbox.recv().await.is_some() {} };
+            let _ = timeout(CLOSE_WAIT, drained).await;
+        }
         error
     }
 
@@ -400,6 +418,7 @@ impl<'a> Session<'a> {
         }
         match position {
             Some(position) => {
+                self.check_lineage(database, position).await?;
                 self.sent.insert(database, Sent::UpTo(position));
             }
             None => {
@@ -412,6 +431,26 @@ impl<'a> Session<'a> {
         // From here on commits mark it; what came before is found by the position.
         self.follower.follow(database, position);
         Ok(())
+    }
+
+    /// Ends the session if the replica holds a state that this cell lacks. An image would overwrite the only copy of it.
+    async fn check_lineage(
+        &mut self,
+        database: DatabaseId,
+        position: Position,
+    ) -> Result<(), SessionError> {
+        let context = self.context;
+        let mut lineage = pin!(context.lineage(database, position));
+        loop {
+            tokio::select! {
+                biased;
+                lineage = &mut lineage => return match lineage {
+                    Lineage::Lacks => Err(SessionError::Lacks { database, position }),
+                    Lineage::Contains | Lineage::Unknown => Ok(()),
+                },
+                () = self.sender.heartbeats.due() => self.sender.send_heartbeat().await?,
+            }
+        }
     }
 
     /// Sends what the databases with news have to send, a turn each, until there is none.

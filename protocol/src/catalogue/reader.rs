@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use super::{
     BOOKMARK_KEY, CHANGES, Catalogue, CatalogueChanges, CatalogueEntry, CatalogueError, EMBEDDED,
-    FORMER, Former, MemberEntry, ORIGIN, Origin, PRIMARY_REGION, REVOKED, Rest,
+    Ends, EpochEnd, FORMER, Former, MemberEntry, ORIGIN, Origin, PRIMARY_REGION, REVOKED, Rest,
 };
 use crate::bookmark::BookmarkKey;
 use crate::embedded::Generations;
@@ -14,6 +14,9 @@ use crate::render::{AnswerLimit, ResultSink, StatementStatistics};
 use crate::value::{Statement, Value, ValueRef};
 
 const READ_SETTINGS: &str = "SELECT key, value FROM settings";
+/// All settings but those of [`EpochEnd`]: `0` is the character after `/`.
+const READ_FEW_SETTINGS: &str = "SELECT key, value FROM settings WHERE key < 'ended/' \
+                                 UNION ALL SELECT key, value FROM settings WHERE key >= 'ended0'";
 const READ_MEMBERS: &str = "SELECT node, incarnation, url, joined_at, left_at FROM members";
 const READ_DATABASES: &str = "SELECT uuid, name, created_at, primary_location_hint, jurisdiction, \
                               replicated FROM databases";
@@ -57,15 +60,15 @@ impl CatalogueReader {
 
     /// What to run.
     pub fn statements(&self) -> [Statement; 3] {
-        let (databases, params) = match self.since {
-            None => (READ_DATABASES, vec![]),
+        let (settings, databases, params) = match self.since {
+            None => (READ_SETTINGS, READ_DATABASES, vec![]),
             Some(since) => {
                 let since = i64::try_from(since).unwrap_or(i64::MAX);
-                (READ_CHANGED, vec![Value::Integer(since)])
+                (READ_FEW_SETTINGS, READ_CHANGED, vec![Value::Integer(since)])
             }
         };
         [
-            (READ_SETTINGS, vec![]),
+            (settings, vec![]),
             (READ_MEMBERS, vec![]),
             (databases, params),
         ]
@@ -81,7 +84,8 @@ impl CatalogueReader {
         let Some(since) = self.since else {
             let entries = self.databases.iter().map(|row| listed(row));
             let entries = entries.collect::<Result<_, _>>()?;
-            return Ok(CatalogueReading::Whole(Catalogue::new(entries, rest)));
+            let ends = Ends::of(self.settings.iter().filter_map(|row| epoch_end(row)));
+            return Ok(CatalogueReading::Whole(Catalogue::new(entries, ends, rest)));
         };
         let read = self.databases.len() as u64;
         if rest.changes != since.checked_add(read) {
@@ -199,6 +203,14 @@ fn origin(setting: &[Value]) -> Option<(DatabaseId, Origin)> {
     };
     let branch = key.strip_prefix(ORIGIN)?.parse().ok()?;
     Some((branch, Origin::parse(value)?))
+}
+
+/// Where an epoch of a database ended, if the setting has that.
+fn epoch_end(setting: &[Value]) -> Option<EpochEnd> {
+    let [Value::Text(key), Value::Text(value)] = setting else {
+        return None;
+    };
+    EpochEnd::parse(key, value)
 }
 
 fn member(row: &[Value]) -> Option<MemberEntry> {

@@ -1,0 +1,169 @@
+//! Where the old epoch of each database ended when its cluster was restored.
+//!
+//! Any position of a later epoch counts as having reached those of earlier ones. That is wrong for the writes that a restore
+//! did not bring back, and only this record can tell them from the others.
+
+use std::collections::{BTreeMap, HashMap};
+
+use foldhash::fast::FixedState;
+
+use crate::id::DatabaseId;
+use crate::position::{Epoch, Position, Seq, StateChecksum};
+
+/// The prefix of the settings that hold an [`EpochEnd`]. The rest of the key is `UUID/NEW_EPOCH`.
+const ENDED: &str = "ended/";
+
+/// The state with which a restore began a new epoch of one database.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub struct EpochEnd {
+    /// The database.
+    pub database: DatabaseId,
+    /// The position that the state had in its old epoch.
+    pub position: Position,
+    /// The epoch that began with it.
+    pub next: Epoch,
+}
+
+impl EpochEnd {
+    /// Returns the key and the value of its setting.
+    pub fn setting(&self) -> (String, String) {
+        let Position {
+            epoch,
+            seq,
+            checksum,
+        } = self.position;
+        let key = format!("{ENDED}{}/{}", self.database, self.next);
+        (key, format!("{epoch} {seq} {checksum}"))
+    }
+
+    /// Reads a setting. Returns `None` for one of another kind.
+    pub(super) fn parse(key: &str, value: &str) -> Option<Self> {
+        let (database, next) = key.strip_prefix(ENDED)?.split_once('/')?;
+        let mut parts = value.split(' ');
+        let position = Position {
+            epoch: Epoch(parts.next()?.parse().ok()?),
+            seq: Seq(parts.next()?.parse().ok()?),
+            checksum: StateChecksum(u64::from_str_radix(parts.next()?, 16).ok()?),
+        };
+        Some(Self {
+            database: database.parse().ok()?,
+            position,
+            next: Epoch(next.parse().ok()?),
+        })
+    }
+}
+
+/// What the restores of a cluster did to one state of a database.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum Fate {
+    /// The present state builds on it.
+    Kept,
+    /// A restore did not bring it back.
+    Lost {
+        /// The state that the restore brought back instead.
+        end: Position,
+    },
+    /// No restore after it is on record: there was none, or an earlier version made it.
+    Unrecorded,
+}
+
+/// All ends, by database and by the epoch that followed.
+#[derive(Debug, Default)]
+pub(super) struct Ends(HashMap<DatabaseId, BTreeMap<Epoch, Position>, FixedState>);
+
+impl Ends {
+    pub(super) fn of(all: impl Iterator<Item = EpochEnd>) -> Self {
+        let mut ends = Self::default();
+        for end in all {
+            let of_database = ends.0.entry(end.database).or_default();
+            of_database.insert(end.next, end.position);
+        }
+        ends
+    }
+
+    /// Walks back from the newest restore. One that began with an older epoch passes over the restores in between.
+    pub(super) fn fate(&self, database: DatabaseId, state: Position) -> Fate {
+        let mut newest = Epoch(u32::MAX);
+        for (next, end) in self.0.get(&database).into_iter().flatten().rev() {
+            if *next <= state.epoch {
+                break;
+            }
+            if *next > newest {
+                continue;
+            }
+            if end.epoch > state.epoch {
+                newest = end.epoch;
+            } else if state == *end || state.age(end).is_lt() {
+                return Fate::Kept;
+            } else {
+                return Fate::Lost { end: *end };
+            }
+        }
+        Fate::Unrecorded
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const DB: DatabaseId = DatabaseId::from_bytes([1; 16]);
+
+    fn at(epoch: u32, seq: u64) -> Position {
+        Position {
+            epoch: Epoch(epoch),
+            seq: Seq(seq),
+            checksum: StateChecksum(seq),
+        }
+    }
+
+    /// The restores as `(end, next epoch)`, read back from their settings.
+    fn ends(restores: &[(Position, u32)]) -> Ends {
+        Ends::of(restores.iter().map(|(position, next)| {
+            let end = EpochEnd {
+                database: DB,
+                position: *position,
+                next: Epoch(*next),
+            };
+            let (key, value) = end.setting();
+            EpochEnd::parse(&key, &value).expect("a setting")
+        }))
+    }
+
+    #[test]
+    fn states_beyond_or_beside_the_end_are_lost() {
+        let ends = ends(&[(at(1, 5), 10), (at(10, 8), 20)]);
+        let beside = Position {
+            checksum: StateChecksum(0),
+            ..at(1, 5)
+        };
+        for (state, fate) in [
+            (at(1, 4), Fate::Kept),
+            (at(1, 5), Fate::Kept),
+            (beside, Fate::Lost { end: at(1, 5) }),
+            (at(1, 6), Fate::Lost { end: at(1, 5) }),
+            (at(10, 8), Fate::Kept),
+            (at(10, 9), Fate::Lost { end: at(10, 8) }),
+            (at(20, 99), Fate::Unrecorded),
+        ] {
+            assert_eq!(ends.fate(DB, state), fate, "{state}");
+        }
+        assert_eq!(ends.fate(DatabaseId::CATALOGUE, at(1, 6)), Fate::Unrecorded);
+    }
+
+    /// The second restore brought back what the first had lost, and lost what was written in between.
+    #[test]
+    fn restore_of_an_older_epoch_passes_over_the_one_in_between() {
+        let ends = ends(&[(at(1, 5), 10), (at(1, 9), 20)]);
+        assert_eq!(ends.fate(DB, at(1, 7)), Fate::Kept);
+        assert_eq!(ends.fate(DB, at(10, 6)), Fate::Lost { end: at(1, 9) });
+    }
+
+    #[test]
+    fn nothing_is_said_of_a_restore_that_left_no_record() {
+        assert_eq!(
+            ends(&[(at(10, 8), 20)]).fate(DB, at(1, 99)),
+            Fate::Unrecorded
+        );
+    }
+}
