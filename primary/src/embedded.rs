@@ -14,6 +14,10 @@
 //! The list is in memory. A leader that has none, or too long a one, begins two new generations; a client pays for that with the
 //! second row.
 //!
+//! The number of its generation is all that a client says about its copy. So the generations of each name lie in a range of their
+//! own, which begins at a random number ([`first_generation`]), and a restored cell begins new ranges. A copy with a number outside
+//! the range is refused. It cannot be led there instead: a client goes through the generations one by one.
+//!
 //! Traps:
 //! - A client counts frames. In the newest generation it must come to the end of the list, so it is given as many as there are
 //!   from its place on. Those that are too many are the first page again; SQLite's WAL takes a page that comes again in
@@ -21,6 +25,7 @@
 //! - A page that is written and then has its old content again counts as written: a client may have come in between.
 
 use std::collections::{BTreeSet, HashMap};
+use std::ops::Range;
 use std::sync::{Arc, Mutex, PoisonError};
 
 use tidemark_engine::LOCK_PAGE;
@@ -31,8 +36,12 @@ use tokio::sync::Semaphore;
 /// A generation ends when it has more frames than this, and than the database has pages. That is about when SQLite itself would
 /// checkpoint; clients do it between generations alone. And a client that begins is sent the list behind its file.
 const FRAMES_MAX: usize = 1024;
-/// Generations that are left out after a restore of the whole cell: as many may have been begun since the backup was made.
-const LEFT_OUT: u32 = 64;
+/// Where the generations of a name begin: above those of versions that counted from 1, and far below the end of 32 bits.
+const FIRST: Range<u32> = 1 << 24..1 << 30;
+/// How many numbers a restored cell leaves out. The lost cell may have used some of them after the backup was made.
+const LEFT_OUT: Range<u32> = 1 << 22..1 << 26;
+/// Numbers that a new range has before it, at least.
+const ROOM_MIN: u32 = 1 << 28;
 /// Copies written at a time that may be as large as the database. Others wait.
 const COPIES_MAX: usize = 4;
 
@@ -68,6 +77,17 @@ impl Embedded {
     }
 }
 
+/// The number with which a new range of generations begins. `known`: the newest number of an earlier range of the same name.
+pub(crate) fn first_generation(known: Option<u32>, random: [u8; 16]) -> u32 {
+    let within = |range: Range<u32>| {
+        let offset = u128::from_le_bytes(random) % u128::from(range.end - range.start);
+        range.start + u32::try_from(offset).expect("less than the length of the range")
+    };
+    let later = known.and_then(|known| known.max(FIRST.start).checked_add(within(LEFT_OUT)));
+    let later = later.filter(|later| *later <= u32::MAX - ROOM_MIN);
+    later.unwrap_or_else(|| within(FIRST))
+}
+
 /// What a client is due.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub(crate) enum Due {
@@ -82,10 +102,12 @@ pub(crate) enum Due {
 /// No client of this cell can have come to this place.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, thiserror::Error)]
 #[error(
-    "there is no frame {frame} of generation {generation}: the newest generation is {newest}. This replica is of another \
-     database, or of a later state than the cell was restored to: delete its files, and it begins anew"
+    "this replica is a copy of another database, or of this one from before its cluster was restored: delete the replica's \
+     files, and it begins anew. It asks for frame {frame} of generation {generation}; the database has generations {first} \
+     to {newest}"
 )]
 pub(crate) struct Nowhere {
+    first: u32,
     generation: u32,
     frame: u32,
     newest: u32,
@@ -96,6 +118,8 @@ pub(crate) struct Nowhere {
 pub(crate) struct Track {
     /// Under which the generations were put on record: another leader begins its own.
     pub(crate) term: Term,
+    /// The number with which the range of the name begins.
+    pub(crate) first: u32,
     pub(crate) generations: Generations,
     /// The state to which the lists lead.
     pub(crate) at: Position,
@@ -106,24 +130,18 @@ pub(crate) struct Track {
 }
 
 impl Track {
-    /// Begins two generations at the state `at`, which has so many `pages`. `since`: what was written since the state on record,
-    /// if that is known. `None`: no numbers are left.
+    /// Begins two generations at the state `at`, which has so many `pages`. `known`: the last ones of the range that begins at
+    /// `first`. `since`: what was written since the state on record, if that is known. `None`: no numbers are left.
     pub(crate) fn begin(
-        known: Option<Generations>,
+        (first, known): (u32, Option<Generations>),
         database: DatabaseId,
         term: Term,
         (at, pages): (Position, u32),
         since: Option<BTreeSet<PageNo>>,
     ) -> Option<Self> {
         let of_this = known.filter(|known| known.database == database);
-        let (before, is_restored) = match (known, of_this) {
-            (Some(_), Some(known)) => (known.newest, known.since.epoch != at.epoch),
-            (Some(other), None) => (other.newest, false),
-            (None, _) => (0, false),
-        };
-        let left_out = if is_restored { LEFT_OUT } else { 0 };
-        let newest = before.checked_add(left_out)?.checked_add(2)?;
-        let of_this = of_this.filter(|_| !is_restored);
+        let before = known.map_or(first - 1, |known| known.newest);
+        let newest = before.checked_add(2)?;
         // Beyond half of the pages the list of them is worth little, and only grows.
         let worth = |since: &BTreeSet<PageNo>| since.len() * 2 <= pages as usize;
         let (full, from, since) = match (of_this, since.filter(worth)) {
@@ -132,6 +150,7 @@ impl Track {
         };
         Some(Self {
             term,
+            first,
             generations: Generations {
                 database,
                 full,
@@ -166,8 +185,12 @@ impl Track {
         };
         let had = usize::try_from(frame).unwrap_or(usize::MAX).max(1) - 1;
         let missing = self.written.get(had..);
-        if generation > newest || (generation == newest && missing.is_none()) {
+        // No copy rests in generation 1, so nothing depends on what the client has.
+        let has_nothing = (generation, had) == (1, 0);
+        let is_ours = has_nothing || (self.first..=newest).contains(&generation);
+        if !is_ours || (generation == newest && missing.is_none()) {
             return Err(Nowhere {
+                first: self.first,
                 generation,
                 frame,
                 newest,
@@ -181,7 +204,9 @@ impl Track {
             Some(missing) if generation == newest && !missing.is_empty() => {
                 (missing.iter().copied().collect(), missing.len())
             }
-            _ if had == 0 && generation == full => ((1..=pages).map(PageNo).collect(), 0),
+            _ if has_nothing || (had == 0 && generation == full) => {
+                ((1..=pages).map(PageNo).collect(), 0)
+            }
             _ if had == 0 && generation == newest - 1 => (self.since.clone(), 0),
             _ => return Ok(Due::Newest(newest)),
         };

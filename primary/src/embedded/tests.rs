@@ -91,7 +91,14 @@ impl Model {
         } else if self.random.bool() {
             since = known.map(|known| self.written(known.since));
         }
-        let begun = Track::begin(known, DATABASE, Term(1), (at, self.count()), since).unwrap();
+        let begun = Track::begin(
+            (FIRST.start, known),
+            DATABASE,
+            Term(1),
+            (at, self.count()),
+            since,
+        )
+        .unwrap();
         self.record = Some(begun.generations);
         self.track.insert(begun)
     }
@@ -169,7 +176,7 @@ fn every_client_comes_to_the_newest_state_by_itself() {
 #[test]
 fn a_place_that_there_never_was_is_refused() {
     let at = Model::new(0).at();
-    let mut track = Track::begin(None, DATABASE, Term(1), (at, 3), None).unwrap();
+    let mut track = Track::begin((1, None), DATABASE, Term(1), (at, 3), None).unwrap();
     track.advance(&BTreeSet::from([PageNo(2), PageNo(3)]), at);
     let frames = |generation, from| Wanted::Frames { generation, from };
     assert_eq!(track.due(frames(2, 3), 3), Ok(Due::Newest(2)));
@@ -184,13 +191,40 @@ fn a_place_that_there_never_was_is_refused() {
     assert_eq!(track.due(frames(2, 1), 2), Ok(due));
 }
 
-/// A cell that was restored from a backup does not know which numbers were given out since, nor may another database of the same
-/// name use them again.
+#[test]
+fn generation_below_the_range_is_refused() {
+    let at = Model::new(0).at();
+    let track = Track::begin((500, None), DATABASE, Term(1), (at, 3), None).unwrap();
+    let due = |generation, from| track.due(Wanted::Frames { generation, from }, 3);
+    assert_eq!(due(501, 1), Ok(Due::Newest(501)));
+    for (generation, from) in [(1, 4), (2, 1), (499, 1), (499, 7)] {
+        assert!(due(generation, from).is_err(), "{generation}, {from}");
+    }
+}
+
+/// A restored cell does not know which numbers were given out after its backup was made.
+#[test]
+fn new_range_lies_far_from_the_old_one_and_has_room() {
+    let mut random = fastrand::Rng::with_seed(1);
+    let mut known = None;
+    for _ in 0..1000 {
+        let first = first_generation(known, random.u128(..).to_le_bytes());
+        assert!((FIRST.start..=u32::MAX - ROOM_MIN).contains(&first));
+        if let Some(known) = known {
+            let is_at_the_end = known > u32::MAX - ROOM_MIN - LEFT_OUT.end;
+            assert!(first >= known + LEFT_OUT.start || is_at_the_end);
+        }
+        known = Some(first + 1);
+    }
+}
+
+/// Another database of the same name must not use a number again.
 #[test]
 fn numbers_only_rise() {
     let at = Model::new(0).at();
     let begin = |known, database, at| {
-        let begun = Track::begin(known, database, Term(1), (at, 3), Some(BTreeSet::new()));
+        let since = Some(BTreeSet::new());
+        let begun = Track::begin((1, known), database, Term(1), (at, 3), since);
         begun.map(|track| track.generations)
     };
     let first = begin(None, DATABASE, at).unwrap();
@@ -199,12 +233,6 @@ fn numbers_only_rise() {
     assert_eq!((again.full, again.newest), (1, 4));
     let other = begin(Some(again), DatabaseId::from_bytes([2; 16]), at).unwrap();
     assert_eq!((other.full, other.newest), (5, 6));
-    let restored = Position {
-        epoch: Epoch(9),
-        ..at
-    };
-    let restored = begin(Some(again), DATABASE, restored).unwrap();
-    assert!(restored.full > again.newest + 10, "{restored:?}");
     let last = Generations {
         newest: u32::MAX - 1,
         ..first

@@ -18,14 +18,14 @@ use tidemark_protocol::catalogue::EMBEDDED;
 use tidemark_protocol::dump::DumpOutput;
 use tidemark_protocol::embedded::{Generations, Pull, Pulled, Wanted};
 use tidemark_protocol::{
-    DatabaseId, Failure, FailureKind, PAGE_SIZE, PageNo, Position, Statement, Term, Transaction,
-    Value,
+    Catalogue, DatabaseId, Epoch, Failure, FailureKind, PAGE_SIZE, PageNo, Position, Statement,
+    Term, Transaction, Value,
 };
 use tokio::time::{Instant, timeout_at};
 
 use super::exporting::while_open;
 use crate::cell::Primary;
-use crate::embedded::{Due, Track};
+use crate::embedded::{Due, Track, first_generation};
 use crate::failures::not_leading;
 use crate::pipeline::Line;
 use crate::recent::After;
@@ -37,6 +37,10 @@ const FRAME_HEADER_BYTES: usize = 24;
 const PIECE_BYTES: usize = 256 << 10;
 /// Bytes of history that are read at most to find out what was written. A database of that size is sent as fast.
 const HISTORY_BYTES_MAX: u64 = 64 << 20;
+/// What follows the name of a database in the key of the setting that says where its range of generations begins. The value has
+/// the form of [`Generations`]: both numbers are the first one, and the position is that of the catalogue. Its epoch tells
+/// whether the cell was restored since.
+const BEGINNING: &str = "/first";
 
 /// A database under the name by which clients know it.
 struct Named {
@@ -142,7 +146,8 @@ impl Primary {
         (at, pages): (Position, u32),
     ) -> Result<(), Failure> {
         let database = named.line.id();
-        let (known, since) = match held.as_mut().filter(|track| track.term == named.term) {
+        let mut beginning = None;
+        let (range, since) = match held.as_mut().filter(|track| track.term == named.term) {
             Some(track) => {
                 let written = self.written(database, track.at, at).await;
                 if let Some(written) = &written {
@@ -152,27 +157,44 @@ impl Primary {
                     }
                 }
                 let since = written.is_some().then(|| track.since.clone());
-                (Some(track.generations), since)
+                ((track.first, Some(track.generations)), since)
             }
             None => {
+                let now = self.databases.position(DatabaseId::CATALOGUE);
+                let now = now.ok_or_else(not_leading)?;
                 let catalogue = self.catalogue().ok_or_else(not_leading)?;
                 let known = catalogue.generations(&named.name);
+                let first = first_of(&catalogue, &named.name, now.epoch);
                 drop(catalogue);
+                let (first, known) = match first {
+                    Some(first) => (first, known),
+                    None => {
+                        let random = self.environment.random.bytes16();
+                        let newest = known.map(|known| known.newest);
+                        (first_generation(newest, random), None)
+                    }
+                };
+                beginning = Some(Generations {
+                    database,
+                    full: first,
+                    newest: first,
+                    since: now,
+                });
                 let since = match known {
                     Some(known) if known.database == database => {
                         self.written(database, known.since, at).await
                     }
                     Some(_) | None => None,
                 };
-                (known, since)
+                ((first, known), since)
             }
         };
-        let begun = Track::begin(known, database, named.term, (at, pages), since);
+        let begun = Track::begin(range, database, named.term, (at, pages), since);
         let begun = begun.ok_or_else(|| {
             let text = format!("no generation is left for the replicas of database {database}");
             Failure::new(FailureKind::Internal, text)
         })?;
-        self.record(named, &begun.generations).await?;
+        self.record(named, begun.generations, beginning).await?;
         *held = Some(begun);
         Ok(())
     }
@@ -203,21 +225,41 @@ impl Primary {
     }
 
     /// Puts generations on record, before any client hears of them.
-    async fn record(&self, named: &Named, generations: &Generations) -> Result<(), Failure> {
-        let setting = Statement {
+    async fn record(
+        &self,
+        named: &Named,
+        generations: Generations,
+        beginning: Option<Generations>,
+    ) -> Result<(), Failure> {
+        let setting = |suffix: &str, value: Generations| Statement {
             sql: "INSERT OR REPLACE INTO settings(key, value) VALUES (?, ?)".to_owned(),
             params: vec![
-                Value::Text(format!("{EMBEDDED}{}", named.name)),
-                Value::Text(generations.to_string()),
+                Value::Text(format!("{EMBEDDED}{}{suffix}", named.name)),
+                Value::Text(value.to_string()),
             ],
         };
-        self.write_catalogue(vec![setting], None, named.term)
-            .await?;
+        let mut settings = vec![setting("", generations)];
+        settings.extend(beginning.map(|beginning| setting(BEGINNING, beginning)));
+        self.write_catalogue(settings, None, named.term).await?;
         let refreshed = self.refresh_catalogue().await;
         refreshed.map_err(|error| Failure::new(FailureKind::Unavailable, error.to_string()))?;
         tracing::info!(name = named.name, %generations, "new generations for embedded replicas");
         Ok(())
     }
+}
+
+/// The number with which the generations of a name begin in the cell of this `epoch`. `None`: it has given out none yet.
+fn first_of(catalogue: &Catalogue, name: &str, epoch: Epoch) -> Option<u32> {
+    let known = catalogue.generations(name)?;
+    if let Some(beginning) = catalogue.generations(&format!("{name}{BEGINNING}")) {
+        return (beginning.since.epoch == epoch).then_some(beginning.full);
+    }
+    // An earlier version wrote the record, and counted from 1. A database that is younger than the restore is in the first epoch;
+    // the epoch of the cell is the time of that restore.
+    let created = catalogue.get(known.database);
+    let created = created.and_then(|entry| entry.created_at.parse::<jiff::Timestamp>().ok());
+    let is_younger = created.is_some_and(|created| created.as_second() >= i64::from(epoch.0));
+    (known.since.epoch == epoch || is_younger).then_some(1)
 }
 
 /// Writes what is due, of this state. `false`: nobody wants it any more.
