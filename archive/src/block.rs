@@ -111,51 +111,111 @@ pub fn write(
     to: &mut (impl Write + Seek),
 ) -> io::Result<u64> {
     let first = transactions.first().expect("a block is of something");
-    let mut points = Vec::with_capacity(transactions.len() * POINT_BYTES);
+    let mut points = Vec::with_capacity(transactions.len());
     let mut order = Vec::new();
     for (index, transaction) in (0_u32..).zip(transactions) {
         let header = transaction.header();
         clock_ms = clock_after(clock_ms, header);
-        put_position(&mut points, &header.next);
-        points.put_u64_le(clock_ms);
-        points.put_u32_le(header.pages_after);
-        points.put_slice(&header.request.map_or([0; 16], RequestId::to_bytes));
+        points.push(Point {
+            position: header.next,
+            clock_ms,
+            pages: header.pages_after,
+            request: header.request,
+        });
         let pages = (0..).zip(transaction.pages());
         order.extend(pages.map(|(place, (page, _))| (page, index, place)));
     }
     order.sort_unstable();
+    let pages = order.iter().map(|(page, index, _)| (*page, *index));
+    pack(first.header().base, &points, pages, to, |packer| {
+        let mut before: Option<(PageNo, &[u8; PAGE_SIZE])> = None;
+        let mut changed = Vec::new();
+        for &(page, index, place) in &order {
+            let (_, image) = transactions[index as usize].page(place);
+            match before.filter(|(of, _)| *of == page) {
+                Some((_, older)) => packer.write_all(difference(image, older, &mut changed))?,
+                None => packer.write_all(image)?,
+            }
+            before = Some((page, image));
+        }
+        Ok(())
+    })
+}
+
+/// Writes a block with those transactions of another block that lead from its state `base` to its later state `last`.
+pub(crate) fn write_part(
+    mut block: Block<impl Read + Seek>,
+    (base, last): (Position, Position),
+    to: &mut (impl Write + Seek),
+) -> io::Result<u64> {
+    let up_to = |at: Position| {
+        let points = block.points();
+        points.partition_point(|point| at.reached(&point.position))
+    };
+    let kept = up_to(base)..up_to(last);
+    let points = block.points()[kept.clone()].to_vec();
+    let renumbered =
+        |index| u32::try_from(index - kept.start).expect("bounded by TRANSACTIONS_MAX");
+    let pages = block.pages().filter(|(_, index)| kept.contains(index));
+    let pages: Vec<_> = pages
+        .map(|(page, index)| (page, renumbered(index)))
+        .collect();
+    pack(base, &points, pages.into_iter(), to, |packer| {
+        let (mut before, mut older) = (None, [0; PAGE_SIZE]);
+        let mut changed = Vec::new();
+        while let Some((page, index, image)) = block.next_page().map_err(io::Error::other)? {
+            if !kept.contains(&index) {
+                continue;
+            }
+            if before.replace(page) == Some(page) {
+                packer.write_all(difference(image, &older, &mut changed))?;
+            } else {
+                packer.write_all(image)?;
+            }
+            older = *image;
+        }
+        Ok(())
+    })
+}
+
+/// Writes a block. `content` writes the content of `pages`, in their order.
+fn pack(
+    base: Position,
+    points: &[Point],
+    pages: impl ExactSizeIterator<Item = (PageNo, u32)>,
+    to: &mut (impl Write + Seek),
+    content: impl FnOnce(&mut dyn Write) -> io::Result<()>,
+) -> io::Result<u64> {
+    let last = points.last().expect("a block is of something");
+    let mut front = Vec::with_capacity(points.len() * POINT_BYTES);
+    for point in points {
+        put_position(&mut front, &point.position);
+        front.put_u64_le(point.clock_ms);
+        front.put_u32_le(point.pages);
+        front.put_slice(&point.request.map_or([0; 16], RequestId::to_bytes));
+    }
     let begin = to.stream_position()?;
     to.write_all(&[0; HEADER_BYTES])?;
     let packed = Counted::new(BufWriter::with_capacity(BUFFER_BYTES, &mut *to));
     let mut packer = zstd::stream::write::Encoder::new(packed, LEVEL)?;
-    packer.write_all(&points)?;
-    let count = u32::try_from(order.len()).expect("bounded by PAGES_MAX");
+    packer.write_all(&front)?;
+    let count = u32::try_from(pages.len()).expect("bounded by PAGES_MAX");
     packer.write_all(&count.to_le_bytes())?;
-    for (page, index, _) in &order {
-        packer.write_all([page.0, *index].map(u32::to_le_bytes).as_flattened())?;
+    for (page, index) in pages {
+        packer.write_all([page.0, index].map(u32::to_le_bytes).as_flattened())?;
     }
-    let mut before: Option<(PageNo, &[u8; PAGE_SIZE])> = None;
-    let mut changed = Vec::new();
-    for (page, index, place) in order {
-        let (_, image) = transactions[index as usize].page(place);
-        match before.filter(|(of, _)| *of == page) {
-            Some((_, older)) => packer.write_all(difference(image, older, &mut changed))?,
-            None => packer.write_all(image)?,
-        }
-        before = Some((page, image));
-    }
+    content(&mut packer)?;
     let Counted { mut of, crc, bytes } = packer.finish()?;
     of.flush()?;
     drop(of);
-    let last = transactions[transactions.len() - 1].header();
     let header = BlockHeader {
         packed: u32::try_from(bytes).map_err(io::Error::other)?,
         packed_crc: crc.finalize(),
-        base: first.header().base,
-        last: last.next,
-        clock_ms,
-        pages: last.pages_after,
-        count: u32::try_from(transactions.len()).expect("bounded by TRANSACTIONS_MAX"),
+        base,
+        last: last.position,
+        clock_ms: last.clock_ms,
+        pages: last.pages,
+        count: u32::try_from(points.len()).expect("bounded by TRANSACTIONS_MAX"),
         has_all_parts: false,
     };
     to.seek(SeekFrom::Start(begin))?;

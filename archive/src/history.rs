@@ -155,6 +155,9 @@ impl History {
         let stretch = self.stretch(run);
         if stretch.last_ms <= clock_ms {
             return Ok(match runs.get(index) {
+                Some(next) if is_restored_as(&stretch.last, &next[0].start.base) => {
+                    Found::At(stretch.last)
+                }
                 Some(next) if stretch.last_ms < clock_ms => Found::Gap {
                     before: stretch.last,
                     after: next[0].start.base,
@@ -196,7 +199,12 @@ impl History {
         within_ms: u64,
         mut tell: impl FnMut(&Point),
     ) -> Result<(), ArchiveError> {
-        let blocks = self.segments.iter();
+        // What lies before a restore that went back, or lost writes, may not have led here.
+        let broken = self.segments.windows(2).rposition(|pair| {
+            let (last, next) = (pair[0].last(), pair[1].start.base);
+            last.epoch != next.epoch && next.epoch <= at.epoch && !is_restored_as(&last, &next)
+        });
+        let blocks = self.segments[broken.map_or(0, |before| before + 1)..].iter();
         let blocks = blocks.flat_map(|segment| segment.blocks.iter().map(move |it| (segment, it)));
         let blocks = blocks.filter(|(_, block)| !block.header.base.reached(&at));
         let blocks: Vec<_> = blocks.collect();
@@ -328,4 +336,9 @@ impl History {
 /// Whether it is the position of the empty database.
 pub(crate) fn is_empty(position: &Position) -> bool {
     position.seq == Seq::ZERO
+}
+
+/// Whether `next` is the state `last` in a later epoch: a restored cell began with it, and nothing lies between them.
+fn is_restored_as(last: &Position, next: &Position) -> bool {
+    last.epoch < next.epoch && (last.seq, last.checksum) == (next.seq, next.checksum)
 }

@@ -177,6 +177,20 @@ impl Image {
         Ok(())
     }
 
+    /// Reads all of it. Fails unless its pages give the checksum of its position.
+    pub(crate) fn check(self, pages: Pages) -> Result<(), ArchiveError> {
+        let (path, position) = (self.path.clone(), self.header.position);
+        let mut sum = 0;
+        self.read(|page, content| {
+            sum ^= (pages.hash)(page, content);
+            Ok(())
+        })?;
+        if sum != position.checksum.0 {
+            return Err(damaged(&path, "what was written is not what is there"));
+        }
+        Ok(())
+    }
+
     /// Hands over the next few pages, by number. `false`: there are no more.
     pub(crate) fn read_on(
         &mut self,

@@ -10,16 +10,20 @@
 //!
 //! Whether that is so can be tried at any time, without writing anything ([`Proof`]).
 //!
+//! A history can take what it lacks from other histories of the same database ([`Addition`]).
+//!
 //! A file never changes what it says: segments are appended to, images are put in place whole. Files of a history go
 //! only in [`History::forget_before`], once an image that holds what they led to was written, synced and read again.
 //!
 //! The crate knows `protocol` alone: what a page's hash is, its callers say ([`Pages`]).
 
+mod addition;
 pub mod block;
 mod error;
 mod files;
 mod header;
 mod history;
+mod holes;
 pub mod image;
 mod inventory;
 mod making;
@@ -29,10 +33,12 @@ mod retention;
 pub mod segment;
 mod state;
 
+pub use addition::Addition;
 pub use block::Point;
 pub use error::ArchiveError;
 pub use files::sync_directory;
 pub use history::{Found, History, Stretch};
+pub use holes::{Hole, Later, Part};
 pub use picking::Picked;
 pub use proof::{Goal, Proof};
 pub use segment::{Appender, Start};

@@ -31,6 +31,13 @@ impl Goal {
     pub fn clock_ms(&self) -> u64 {
         self.clock_ms
     }
+
+    /// Whether the way to it reads a file of `history` that `is_meant`.
+    pub(crate) fn reads(&self, history: &History, is_meant: impl Fn(&Path) -> bool) -> bool {
+        let blocks = self.plan.blocks.iter();
+        let segments = blocks.map(|(segment, _)| &history.segments[*segment].path);
+        segments.chain(&self.plan.image).any(|path| is_meant(path))
+    }
 }
 
 impl History {

@@ -88,18 +88,7 @@ impl History {
             Some((path, _)) => path.clone(),
             None => self.write_image(begin, scratch, pages)?,
         };
-        let mut sum = 0;
-        Image::open(&path)?.read(|page, content| {
-            sum ^= (pages.hash)(page, content);
-            Ok(())
-        })?;
-        if sum != begin.checksum.0 {
-            return Err(crate::error::damaged(
-                &path,
-                "what was written is not what is there",
-            ));
-        }
-        Ok(())
+        Image::open(&path)?.check(pages)
     }
 
     fn write_image(

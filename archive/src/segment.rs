@@ -132,6 +132,14 @@ impl Segment {
         self.read_by(placed, Block::skim)
     }
 
+    /// Writes one of its blocks to another file, as it is.
+    pub(crate) fn copy(&self, placed: &Placed, to: &mut File) -> std::io::Result<()> {
+        let mut file = File::open(&self.path)?;
+        file.seek(SeekFrom::Start(placed.offset))?;
+        let bytes = block::HEADER_BYTES as u64 + u64::from(placed.header.packed);
+        std::io::copy(&mut file.take(bytes), to).map(drop)
+    }
+
     fn read_by(
         &self,
         placed: &Placed,

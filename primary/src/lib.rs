@@ -47,7 +47,7 @@ mod sabotage;
 mod ship;
 mod transport;
 
-pub use archive::history_is_whole;
+pub use archive::{carry_history, history_is_whole};
 pub use cell::Primary;
 pub use config::{
     COMMITTED_BYTES_MAX, HEARTBEAT, HISTORY, IDLE_WAIT, INLINE_STEPS_MAX, Join, OFFSITE_TEST_BYTES,

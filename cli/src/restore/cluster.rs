@@ -50,6 +50,13 @@ pub(super) fn restore(args: &Args) -> anyhow::Result<()> {
         positions.insert(*database, position);
         writeln!(out, "{name}: {bytes} bytes, position {position}")?;
     }
+    let stood = found.iter().map(|it| (it.wanted.database, it.position));
+    let sources = [source.whole_folder()?.to_owned()];
+    let left_out =
+        tidemark_primary::carry_history(data, &sources, &stood.collect(), SystemClock.unix_ms());
+    for reason in left_out.context("carry the history over")? {
+        writeln!(std::io::stderr(), "left out of the history: {reason}")?;
+    }
     tidemark_primary::end_restore(data, positions, epoch).with_context(in_data)?;
     let data = data.display();
     writeln!(

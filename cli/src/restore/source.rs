@@ -86,6 +86,18 @@ impl Source {
         &self.folder
     }
 
+    /// The folder, with the histories of deleted databases too. Names those that cannot be fetched.
+    pub(super) fn whole_folder(&self) -> anyhow::Result<&Path> {
+        for database in self.copy.iter().flat_map(|copy| copy.fetch.databases()) {
+            if let Err(error) = self.history(database) {
+                writeln!(std::io::stderr(), "left out of the history: {error:#}")?;
+                // A part would pass for the whole history of a database that ended earlier.
+                drop(Scratch(self.folder.join(database.to_string())));
+            }
+        }
+        Ok(&self.folder)
+    }
+
     pub(super) fn history(&self, database: DatabaseId) -> anyhow::Result<History> {
         if let Some(Copy { fetch, fetched, .. }) = &self.copy
             && fetched.borrow_mut().insert(database)

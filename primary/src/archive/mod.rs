@@ -15,6 +15,7 @@
 //! which nothing was missed ([`reach`]) moves, and a database's next transaction begins anew with an image.
 
 mod begin;
+mod carried;
 mod copies;
 mod copying;
 mod idle;
@@ -47,6 +48,7 @@ use tokio::time::{MissedTickBehavior, interval};
 use tokio_util::sync::CancellationToken;
 
 use self::begin::IMAGES_MAX;
+pub use self::carried::carry_history;
 use self::copies::Known;
 pub(crate) use self::copies::{Copy, Folder};
 use self::copying::Copying;
@@ -246,6 +248,7 @@ impl Archive {
                 }
             }
         }
+        carried::move_carried(&config.directory, &root)?;
         let now_ms = environment.clock.unix_ms();
         let common = Arc::new(Common {
             joined: Mutex::default(),

@@ -13,7 +13,7 @@ use bytes::{Buf, BufMut};
 use crate::consensus::LogIndex;
 use crate::files;
 
-const FILE: &str = "reach";
+pub(super) const FILE: &str = "reach";
 const MAGIC: &[u8; 8] = b"TMRCH\0\0\x01";
 
 /// What was seen without a gap.

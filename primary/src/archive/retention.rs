@@ -148,10 +148,9 @@ fn sweep_folder(
         path: directory.to_owned(),
         source,
     };
-    let marker = directory.join(DELETED);
     if is_listed {
-        remove(&marker).map_err(io)?;
-    } else if deleted_ms(&marker, now_ms).map_err(io)? <= horizon_ms && spared.is_none() {
+        remove(&directory.join(DELETED)).map_err(io)?;
+    } else if deleted_ms(directory, now_ms).map_err(io)? <= horizon_ms && spared.is_none() {
         // In one step: a part of the files would pass for the whole history of a database that ended earlier.
         std::fs::rename(directory, scratch).map_err(io)?;
         directory.parent().map(sync_directory).transpose()?;
@@ -168,16 +167,25 @@ fn sweep_folder(
 }
 
 /// Since when it is known that the database is deleted, which may be now.
-fn deleted_ms(marker: &Path, now_ms: u64) -> io::Result<u64> {
-    let noted = match std::fs::read_to_string(marker) {
-        Err(error) if error.kind() == io::ErrorKind::NotFound => None,
-        // A kill may have left it empty. Then the history stays longer, and not for ever.
-        text => text?.trim().parse().ok(),
-    };
+fn deleted_ms(directory: &Path, now_ms: u64) -> io::Result<u64> {
+    let noted = noted_deleted(directory)?;
     if noted.is_none() {
-        files::replace(marker, now_ms.to_string().as_bytes())?;
+        note_deleted(directory, now_ms)?;
     }
     Ok(noted.unwrap_or(now_ms))
+}
+
+/// When the database of this history was found to be deleted, if it was.
+pub(super) fn noted_deleted(directory: &Path) -> io::Result<Option<u64>> {
+    match std::fs::read_to_string(directory.join(DELETED)) {
+        Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(None),
+        // A kill may have left it empty. Then the history stays longer, and not for ever.
+        text => Ok(text?.trim().parse().ok()),
+    }
+}
+
+pub(super) fn note_deleted(directory: &Path, deleted_ms: u64) -> io::Result<()> {
+    files::replace(&directory.join(DELETED), deleted_ms.to_string().as_bytes())
 }
 
 fn remove(path: &Path) -> io::Result<()> {

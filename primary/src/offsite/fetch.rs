@@ -193,6 +193,12 @@ impl Fetch {
         &self.name
     }
 
+    /// The databases that have a history in the copy.
+    pub fn databases(&self) -> BTreeSet<DatabaseId> {
+        let files = self.files.keys();
+        files.filter_map(|file| database_of(file)).collect()
+    }
+
     /// When it was written last, in milliseconds since 1970.
     pub fn written_ms(&self) -> i64 {
         self.written_ms

@@ -1,0 +1,258 @@
+//! Adds to a history what it lacks, out of other histories of the same database.
+//!
+//! Voters keep the same transactions, but cut them into blocks and segments at different places. So an addition copies
+//! exactly the transactions that lie in a [`Hole`], and packs a block again if the hole ends inside it. Where a source
+//! overlaps the history, it must have the state at the edge of the hole, checksum included. Otherwise it is of another line.
+//!
+//! The new files are written to a staging folder and synced. Then they are renamed into the history: images first, then
+//! segments from the newest to the oldest. A crash leaves a sound history with smaller holes. A source is only read.
+
+use std::collections::HashSet;
+use std::fs::File;
+use std::io::{Seek as _, SeekFrom, Write as _};
+use std::path::{Path, PathBuf};
+
+use tidemark_protocol::Position;
+
+use crate::Pages;
+use crate::block;
+use crate::error::{ArchiveError, at, damaged};
+use crate::files::{self, IMAGE, SEGMENT};
+use crate::history::History;
+use crate::holes::Hole;
+use crate::image::Image;
+use crate::proof::Goal;
+use crate::segment::{self, Placed, Segment, Start};
+
+/// Files that are ready to become part of a history.
+#[derive(Debug)]
+pub struct Addition {
+    /// The history as it will be. The new files are still in `staging`.
+    history: History,
+    staging: PathBuf,
+    pages: Pages,
+    /// What the sources could not give, each with a state that needs it.
+    skipped: Vec<(Position, ArchiveError)>,
+}
+
+impl Addition {
+    /// Begins to add to `history`. The caller removes the folder `staging` afterwards; it must be on the same file system.
+    pub fn begin(history: History, staging: &Path, pages: Pages) -> Result<Self, ArchiveError> {
+        std::fs::create_dir_all(staging).map_err(at("create", staging))?;
+        Ok(Self {
+            history,
+            staging: staging.to_owned(),
+            pages,
+            skipped: Vec::new(),
+        })
+    }
+
+    /// The history as it will be.
+    pub fn history(&self) -> &History {
+        &self.history
+    }
+
+    /// Copies the transactions of `source` that lie in a hole. Skips blocks that are damaged.
+    pub fn add_segments(&mut self, source: &History, hole: Hole) -> Result<(), ArchiveError> {
+        for range in source.ranges() {
+            let run = &source.segments[range];
+            let (first, last) = (run[0].start.base, run[run.len() - 1].last());
+            if !hole.overlaps(first, last) {
+                continue;
+            }
+            if let Err(error) = check_edges(run, hole) {
+                self.skipped.push((last, error));
+            } else if first == last {
+                // Nobody wrote to the database: this says since when.
+                let (path, _) = self.create(&run[0].start)?;
+                self.take_segment(&path)?;
+            } else {
+                for segment in run {
+                    self.add_blocks(segment, hole)?;
+                }
+            }
+        }
+        Ok(())
+    }
+
+    fn add_blocks(&mut self, segment: &Segment, hole: Hole) -> Result<(), ArchiveError> {
+        let mut open: Option<(PathBuf, File)> = None;
+        let mut clock_ms = segment.start.clock_ms;
+        for placed in &segment.blocks {
+            let header = &placed.header;
+            let before = (
+                header.base,
+                std::mem::replace(&mut clock_ms, header.clock_ms),
+            );
+            if !hole.overlaps(header.base, header.last) {
+                continue;
+            }
+            let read = match segment.read(placed) {
+                Ok(read) => read,
+                Err(error) => {
+                    self.skipped.push((header.last, error));
+                    if let Some((path, _)) = open.take() {
+                        self.take_segment(&path)?;
+                    }
+                    continue;
+                }
+            };
+            let after = hole.after.filter(|(after, _)| after.reached(&header.base));
+            let (base, clock_ms) = after.unwrap_or(before);
+            let (path, file) = match &mut open {
+                Some(open) => open,
+                None => open.insert(self.create(&Start {
+                    base,
+                    clock_ms,
+                    ..segment.start
+                })?),
+            };
+            let until = hole.until.filter(|until| header.last.reached(until));
+            let last = until.unwrap_or(header.last);
+            if (base, last) == (header.base, header.last) {
+                segment.copy(placed, file).map_err(at("copy to", path))?;
+            } else {
+                let written = block::write_part(read, (base, last), file);
+                let end = written.and_then(|_| file.seek(SeekFrom::End(0)));
+                end.map_err(at("write", path))?;
+            }
+        }
+        open.map_or(Ok(()), |(path, _)| self.take_segment(&path))
+    }
+
+    fn create(&self, start: &Start) -> Result<(PathBuf, File), ArchiveError> {
+        let path = files::path(&self.staging, &start.base, SEGMENT);
+        let mut file = File::create(&path).map_err(at("create", &path))?;
+        file.write_all(&start.encode())
+            .map_err(at("write", &path))?;
+        Ok((path, file))
+    }
+
+    /// Takes a staged segment into the history. It replaces one that begins at the same state, which has no transactions.
+    fn take_segment(&mut self, path: &Path) -> Result<(), ArchiveError> {
+        let new = Segment::open(path)?;
+        let segments = &mut self.history.segments;
+        match segments.binary_search_by(|old| old.start.base.age(&new.start.base)) {
+            Ok(index) => segments[index] = new,
+            Err(index) => segments.insert(index, new),
+        }
+        Ok(())
+    }
+
+    /// Whether the history has transactions from this state on, but no image that they could build on.
+    pub fn needs_image(&self, at: Position) -> bool {
+        self.history.stretches().iter().any(|stretch| {
+            let is_inside = at.reached(&stretch.first) && stretch.last.reached(&at);
+            is_inside && stretch.restorable.is_none_or(|first| !at.reached(&first))
+        })
+    }
+
+    /// Copies the images of `source` that the history needs. Skips those that are damaged, or of another line.
+    pub fn add_images(&mut self, source: &History) -> Result<(), ArchiveError> {
+        for (from, header) in &source.images {
+            let position = header.position;
+            if !self.needs_image(position) {
+                continue;
+            }
+            let checked = check_state(&self.history.segments, position, from)
+                .and_then(|()| Image::open(from)?.check(self.pages));
+            if let Err(error) = checked {
+                self.skipped.push((position, error));
+                continue;
+            }
+            let path = files::path(&self.staging, &position, IMAGE);
+            // Not `fs::copy`: the files of a backup may be read-only.
+            let mut file = File::create(&path).map_err(at("create", &path))?;
+            let copied = File::open(from).and_then(|mut from| std::io::copy(&mut from, &mut file));
+            copied.map_err(at("copy to", &path))?;
+            let images = &mut self.history.images;
+            let index = images.partition_point(|(_, image)| position.reached(&image.position));
+            images.insert(index, (path, *header));
+        }
+        Ok(())
+    }
+
+    /// The states that prove the new files. The way to them reads every byte that a restore would read.
+    pub fn goals(&self) -> Vec<Goal> {
+        let mut goals = self.history.goals(0);
+        goals.retain(|goal| goal.reads(&self.history, |path| self.is_staged(path)));
+        goals
+    }
+
+    fn is_staged(&self, path: &Path) -> bool {
+        path.parent() == Some(&self.staging)
+    }
+
+    /// Puts the new files in place, durably. Returns their paths.
+    pub fn install(&self) -> Result<Vec<PathBuf>, ArchiveError> {
+        let directory = self.history.directory();
+        let images = self.history.images.iter().map(|(path, _)| path);
+        let segments = self.history.segments.iter().rev();
+        let all = images.chain(segments.map(|segment| &segment.path));
+        let mut installed = Vec::new();
+        for from in all.filter(|path| self.is_staged(path)) {
+            let to = directory.join(from.file_name().unwrap_or_default());
+            // A segment without transactions is the beginning of the new one. Any other file may still help an operator.
+            if std::fs::metadata(&to).is_ok_and(|old| old.len() > segment::HEADER_BYTES as u64) {
+                return Err(damaged(&to, "it cannot be read, and is not replaced"));
+            }
+            std::fs::create_dir_all(directory).map_err(at("create", directory))?;
+            std::fs::rename(from, &to).map_err(at("put in place", &to))?;
+            files::sync_directory(directory)?;
+            installed.push(to);
+        }
+        if let Some(root) = directory.parent().filter(|_| !installed.is_empty()) {
+            files::sync_directory(root)?;
+        }
+        Ok(installed)
+    }
+
+    /// Makes the staged files durable. Call it before [`Addition::install`]: it takes long, and needs no lock.
+    pub fn sync(&self) -> Result<(), ArchiveError> {
+        for kind in [IMAGE, SEGMENT] {
+            for path in files::list(&self.staging, kind)? {
+                let synced = File::open(&path).and_then(|file| file.sync_all());
+                synced.map_err(at("sync", &path))?;
+            }
+        }
+        Ok(())
+    }
+
+    /// Takes the reasons for which states are still missing, once for each: no source had them sound.
+    pub fn take_losses(&mut self) -> Vec<ArchiveError> {
+        let mut skipped = std::mem::take(&mut self.skipped);
+        let mut seen = HashSet::new();
+        skipped.retain(|(at, _)| self.history.page_count(*at).is_err() && seen.insert(*at));
+        skipped.into_iter().map(|(_, error)| error).collect()
+    }
+}
+
+/// Fails if a run passes an edge of a hole in another state than the history has there.
+fn check_edges(run: &[Segment], hole: Hole) -> Result<(), ArchiveError> {
+    let (first, last) = (run[0].start.base, run[run.len() - 1].last());
+    let edges = hole.after.map(|(after, _)| after).into_iter();
+    edges
+        .chain(hole.until)
+        .filter(|edge| edge.reached(&first) && last.reached(edge))
+        .try_for_each(|edge| check_state(run, edge, &run[0].path))
+}
+
+/// Fails, in the name of the file `of`, unless these segments have exactly this state.
+fn check_state(segments: &[Segment], at: Position, of: &Path) -> Result<(), ArchiveError> {
+    for segment in segments {
+        let mut ends = segment.blocks.iter().map(|placed| placed.header.last);
+        if segment.start.base == at || ends.any(|end| end == at) {
+            return Ok(());
+        }
+        let is_around =
+            |placed: &&Placed| at.reached(&placed.header.base) && placed.header.last.reached(&at);
+        if let Some(placed) = segment.blocks.iter().find(is_around) {
+            let read = segment.read(placed)?;
+            if read.points().iter().any(|point| point.position == at) {
+                return Ok(());
+            }
+        }
+    }
+    let reason = format!("it is of another line of the database, which differs at position {at}");
+    Err(damaged(of, reason))
+}

@@ -1,0 +1,193 @@
+//! The history that a restored cell begins with: that of the cell that was lost.
+//!
+//! [`carry_history`] fills the folder `archive` of the new data directory. Each history gets all that the sources have of
+//! earlier epochs, and then an image of the restored state. That includes states after the restored one, which a restore to
+//! an earlier time abandons: they can be read and brought back like any other.
+//!
+//! Everything is synced before `carry_history` returns, and so before the restore is marked as complete. The folder has no
+//! `owner` yet. A node that keeps its history elsewhere moves it there at its first start ([`move_carried`]).
+
+use std::collections::{BTreeSet, HashMap};
+use std::io;
+use std::path::{Path, PathBuf};
+
+use tidemark_archive::image::{self, ImageHeader};
+use tidemark_archive::{Addition, Appender, ArchiveError, History, Later, Start, sync_directory};
+use tidemark_engine::{Database, Options};
+use tidemark_protocol::catalogue::CatalogueReading;
+use tidemark_protocol::{CatalogueReader, DatabaseId, Position, with_causes};
+
+use super::reach::{self, Reach};
+use super::retention::{note_deleted, noted_deleted};
+use super::root::{failed, folders};
+use super::{FOLDER, Folder, HistoryError, OWNER, PAGES, SCRATCH};
+use crate::cell::read_with;
+use crate::consensus::FOUNDED;
+
+/// Gives the data directory of a restored cell the histories in the folders `sources`, which are only read.
+///
+/// Call it after the databases are in `data`, and before [`crate::end_restore`]. `stood` has the position that each of them
+/// had in the lost cell, the catalogue included. Returns a sentence for each part of the past that is left out because no
+/// source has it sound. The restored states do not depend on these parts.
+pub fn carry_history(
+    data: &Path,
+    sources: &[PathBuf],
+    stood: &HashMap<DatabaseId, Position>,
+    now_ms: u64,
+) -> io::Result<Vec<String>> {
+    let root = data.join(FOLDER);
+    std::fs::create_dir_all(&root)?;
+    let open = |database: DatabaseId| {
+        let directory = data.join("databases").join(database.to_string());
+        Database::open(&directory, database, &Options::default()).map_err(io::Error::other)
+    };
+    let opened = open(DatabaseId::CATALOGUE)?;
+    let read = read_with(&opened.database, CatalogueReader::default());
+    drop(opened);
+    let (begins, CatalogueReading::Whole(catalogue)) = read.map_err(io::Error::other)? else {
+        return Err(io::Error::other("the catalogue was read in part"));
+    };
+    let mut left_out = Vec::new();
+    let mut all: BTreeSet<_> = stood.keys().copied().collect();
+    for source in sources {
+        match folders(source) {
+            Ok(found) => all.extend(found),
+            Err(error) => left_out.push(format!("cannot list {}: {error}", source.display())),
+        }
+    }
+    for database in all {
+        let stood = stood.get(&database).copied();
+        if stood.is_none() && catalogue.get(database).is_some() {
+            // It is empty, and so begins again in the first epoch. Abandoned states would have the positions of new ones.
+            continue;
+        }
+        let name = database.to_string();
+        let from: Vec<_> = sources.iter().map(|source| source.join(&name)).collect();
+        let directory = root.join(name);
+        let lost = merge(&from, &directory, stood, Later::Before(begins.epoch));
+        let lost = lost.map_err(io::Error::other)?.into_iter();
+        left_out.extend(lost.map(|error| format!("database {database}: {}", with_causes(&error))));
+        match stood {
+            Some(stood) => {
+                let opened = open(database)?;
+                let begun = begin_epoch(&directory, (database, &opened.database), stood, now_ms);
+                begun.map_err(io::Error::other)?;
+            }
+            None => keep_deletion(&from, &directory)?,
+        }
+    }
+    let reach = Reach {
+        since_ms: now_ms,
+        index: Some(FOUNDED),
+        is_whole: true,
+    };
+    // This syncs the folder too, with the names of all histories.
+    reach.save(&root)?;
+    sync_directory(data).map_err(io::Error::other)?;
+    Ok(left_out)
+}
+
+/// Adds to the history in `directory` what those in `from` have. Sources that have the state `stood` go first, so another
+/// line cannot take its place. Returns why some states are missing.
+fn merge(
+    from: &[PathBuf],
+    directory: &Path,
+    stood: Option<Position>,
+    later: Later,
+) -> Result<Vec<ArchiveError>, ArchiveError> {
+    let (mut sources, mut lost) = (Vec::new(), Vec::new());
+    for folder in from {
+        match History::open(folder) {
+            Ok(source) => sources.push(source),
+            Err(error) => lost.push(error),
+        }
+    }
+    sources.sort_by_cached_key(|source| stood.is_some_and(|at| source.page_count(at).is_err()));
+    let staging = Folder::new(directory.with_extension(SCRATCH));
+    let mut addition = Addition::begin(History::open(directory)?, staging.path(), PAGES)?;
+    for source in &sources {
+        for hole in addition.history().holes(0, later) {
+            addition.add_segments(source, hole)?;
+        }
+    }
+    for source in &sources {
+        addition.add_images(source)?;
+    }
+    lost.extend(addition.take_losses());
+    addition.sync()?;
+    addition.install()?;
+    Ok(lost)
+}
+
+/// Begins the new epoch of a history with an image of the restored database.
+fn begin_epoch(
+    directory: &Path,
+    (database, restored): (DatabaseId, &Database),
+    stood: Position,
+    now_ms: u64,
+) -> Result<(), HistoryError> {
+    let mut state = restored.snapshot()?;
+    let newest = History::open(directory)?.stretches().pop();
+    let clock_ms = newest.map_or(now_ms, |newest| newest.last_ms.max(now_ms));
+    // A log or a replica may have had a later state than any history. Its bookmark stays valid too.
+    let is_later = newest.is_none_or(|newest| !newest.last.reached(&stood));
+    let earlier = (is_later && stood.checksum == state.position().checksum).then_some(stood);
+    for position in earlier.into_iter().chain([state.position()]) {
+        let header = ImageHeader {
+            database,
+            position,
+            pages: state.page_count(),
+        };
+        image::write(directory, &header, PAGES, |page, into| {
+            state.page(page, into).map_err(HistoryError::from)
+        })?;
+        let start = Start {
+            database,
+            base: position,
+            clock_ms,
+        };
+        let end = Appender::begin(directory, start)?;
+        let synced = std::fs::File::open(end.path()).and_then(|file| file.sync_all());
+        synced.map_err(|error| failed("sync", end.path(), error))?;
+    }
+    Ok(sync_directory(directory)?)
+}
+
+/// Keeps the time at which a database was deleted, so that its history goes when it would have gone.
+fn keep_deletion(from: &[PathBuf], directory: &Path) -> io::Result<()> {
+    // Without a readable note the history stays longer.
+    let noted = from.iter().filter_map(|from| noted_deleted(from).ok()?);
+    match noted.min() {
+        Some(deleted_ms) if directory.is_dir() => note_deleted(directory, deleted_ms),
+        Some(_) | None => Ok(()),
+    }
+}
+
+/// Moves a history that a restore left in the data directory to `root`, which this node has claimed. Each history is durable
+/// in `root` before it is removed, so the next start continues after a crash.
+pub(super) fn move_carried(data: &Path, root: &Path) -> io::Result<()> {
+    let carried = data.join(FOLDER);
+    // If `root` is that folder, it has an owner by now.
+    if !carried.join(reach::FILE).try_exists()? || carried.join(OWNER).try_exists()? {
+        return Ok(());
+    }
+    tracing::info!(to = %root.display(), "moving the restored history to its folder");
+    for database in folders(&carried)? {
+        let name = database.to_string();
+        let (from, directory) = ([carried.join(&name)], root.join(name));
+        let lost = merge(&from, &directory, None, Later::All).map_err(io::Error::other)?;
+        if let Some(error) = lost.into_iter().next() {
+            return Err(io::Error::other(error));
+        }
+        keep_deletion(&from, &directory)?;
+        std::fs::remove_dir_all(&from[0])?;
+    }
+    let reach = std::fs::read(carried.join(reach::FILE))?;
+    crate::files::replace(&root.join(reach::FILE), &reach)?;
+    // Durably: a later start must not put this `reach` over a newer one.
+    std::fs::remove_file(carried.join(reach::FILE))?;
+    sync_directory(&carried).map_err(io::Error::other)?;
+    // `root` may lie inside it.
+    let _ = std::fs::remove_dir(&carried);
+    Ok(())
+}
