@@ -33,7 +33,7 @@ pub trait PageSource: Debug + Send {
 
 impl PageSource for Snapshot {
     fn read(&mut self, page: PageNo, into: &mut [u8; PAGE_SIZE]) -> Result<(), PageError> {
-        Ok(self.page(page, into)?)
+        Ok(self.page_as_it_is(page, into)?)
     }
 }
 

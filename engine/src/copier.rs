@@ -9,7 +9,8 @@
 //!
 //! 1. The WAL is synced, up to the last frame that it had when the copier began: from here on a torn copy of these pages
 //!    can be repeated from it.
-//! 2. These pages are written to the database file, but for what a reader's snapshot still needs there.
+//! 2. These pages are written to the database file, but for what a reader's snapshot still needs there. Each is compared
+//!    with its known hash first.
 //! 3. The database file is synced.
 //!
 //! The frames stay in the WAL, and after a crash it counts. Nothing is said to be durable because of a copier:
@@ -37,6 +38,7 @@ use fail::fail_point;
 use crate::error::EngineError;
 use crate::ffi::{CheckpointCall, Code, Connection, InnerWal, Setup, VirtualWal};
 use crate::files;
+use crate::known::KnownHashes;
 use crate::shared::Shared;
 
 /// Copies what the WAL holds to the database file while the owner goes on.
@@ -76,7 +78,10 @@ impl Copier {
 
     /// `None`: it could not begin, and changed nothing.
     fn copy(&self) -> Result<Option<Counts>, EngineError> {
-        let wal = Arc::new(Mutex::new(CopierWal::default()));
+        let wal = Arc::new(Mutex::new(CopierWal {
+            inner: None,
+            known: Arc::clone(&self.shared.known),
+        }));
         let connection = match self.connect(&wal) {
             Ok(connection) => connection,
             Err(code) => {
@@ -93,7 +98,14 @@ impl Copier {
         fail_point!("engine-before-copy");
         let (_, counts) = connection
             .checkpoint(libsql_ffi::SQLITE_CHECKPOINT_PASSIVE)
-            .map_err(|code| failed("copy the WAL", code))?;
+            .map_err(|code| {
+                let damage = self
+                    .shared
+                    .known
+                    .error()
+                    .filter(|_| code.0 == Code::DAMAGED);
+                damage.unwrap_or_else(|| failed("copy the WAL", code))
+            })?;
         fail_point!("engine-after-copy");
         // SQLite leaves that to the checkpoint which copies the last frame.
         let synced = match wal.lock() {
@@ -124,9 +136,10 @@ impl Copier {
 }
 
 /// libSQL's own WAL, for checkpoints alone.
-#[derive(Debug, Default)]
+#[derive(Debug)]
 struct CopierWal {
     inner: Option<InnerWal>,
+    known: Arc<KnownHashes>,
 }
 
 impl VirtualWal for CopierWal {
@@ -135,6 +148,7 @@ impl VirtualWal for CopierWal {
     }
 
     fn checkpoint(&mut self, call: CheckpointCall) -> Result<(), Code> {
-        call.run(self.inner()?)
+        let known = Arc::clone(&self.known);
+        call.run(self.inner()?, |page, image| known.check_copied(page, image))
     }
 }

@@ -113,6 +113,11 @@ impl Database {
         self.shared.position()
     }
 
+    /// Says which page was found with another hash than its known one. From then on no statement is answered from these files.
+    pub fn damage(&self) -> Option<&str> {
+        self.shared.known.damage()
+    }
+
     /// Has readers see these pages, at this position, for as long as the files are empty. The caller has compared their checksum.
     pub fn show(&self, position: Position, pages: Arc<dyn StatePages>) {
         let pages = Some(pages);
@@ -167,13 +172,15 @@ impl Database {
         sink: &mut S,
     ) -> Result<Position, ReadError> {
         let shared = &self.shared;
-        let position = shared.read_position().ok_or(ReadError::Damaged {
+        let position = shared.read_position().filter(|_| !shared.is_damaged());
+        let position = position.ok_or(ReadError::Damaged {
             database: shared.id,
         })?;
         let readers_max = shared.options.readers_max;
         let mut reader = self
             .readers
-            .acquire(shared, control)?
+            .acquire(shared, control)
+            .map_err(|error| read_error(RunError::Storage(error), shared, control))?
             .ok_or(ReadError::Busy { readers_max })?;
         let (ran, ended) = read_on(&mut reader, shared, turn, statements, control, sink);
         // Statements that touched no page are true at any position.
@@ -321,11 +328,20 @@ pub(crate) fn run_on<S: ResultSink>(
     if turn.is_some() {
         sql.connection().end_once(None);
     }
+    // Some of SQLite's modules go on after a page could not be read.
+    if shared.is_damaged()
+        && let Some(damage) = shared.known.error()
+    {
+        return Err(RunError::Storage(damage));
+    }
     ran
 }
 
 pub(crate) fn read_error(error: RunError, shared: &Shared, control: &Control) -> ReadError {
     match error {
+        _ if shared.is_damaged() => ReadError::Damaged {
+            database: shared.id,
+        },
         RunError::NotReadOnly { statement } => ReadError::NotReadOnly { statement },
         RunError::Forbidden { .. } => unreachable!("statements of readers change no schema"),
         RunError::Sql(error) => error.into(),

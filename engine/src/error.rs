@@ -42,6 +42,14 @@ pub enum EngineError {
         /// The earlier failure.
         reason: String,
     },
+    /// The files no longer hold what was written to them. A whole copy has to replace them.
+    #[error("the copy of database {database} on this node is damaged: {cause}")]
+    Damaged {
+        /// Which database.
+        database: DatabaseId,
+        /// Which page of which file differs.
+        cause: String,
+    },
     /// The content of the files is not a known state; it must be replayed or rebuilt first.
     #[error("the content of database {database} is not at a known position")]
     Unidentified {
@@ -144,7 +152,7 @@ pub enum ReadError {
         /// How many there are.
         readers_max: usize,
     },
-    /// The content of the files is not a known state.
+    /// The content of the files is not a known state, or a page does not have its known hash.
     #[error("the copy of database {database} on this node is damaged or incomplete")]
     Damaged {
         /// Which database.
@@ -217,7 +225,7 @@ pub enum ExecuteError {
         /// Which database.
         database: DatabaseId,
     },
-    /// The content of the files is not a known state.
+    /// The content of the files is not a known state, or a page does not have its known hash.
     #[error("the copy of database {database} on this node is damaged or incomplete")]
     Damaged {
         /// Which database.

@@ -34,10 +34,13 @@ impl Database {
         };
         self.position().ok_or_else(damaged)?;
         let shared = self.shared();
-        let mut reader = Reader::open(shared).map_err(ReadError::from)?;
         let control = Control::until(deadline);
         let failed = |error| read_error(error, shared, &control);
+        let mut reader = Reader::open(shared).map_err(|error| failed(RunError::Storage(error)))?;
         dump(&mut reader.sql, options, &control, output, failed)?;
+        if shared.is_damaged() {
+            return Err(damaged().into());
+        }
         // One transaction, so one snapshot.
         Ok(reader.position().ok_or_else(damaged)?)
     }

@@ -53,22 +53,26 @@ impl PageHashes {
         StateChecksum(self.0.iter().fold(0, |sum, hash| sum ^ hash))
     }
 
-    fn get(&self, page: PageNo) -> u64 {
+    /// Returns the hash of a page, or zero if there is none.
+    pub(crate) fn get(&self, page: PageNo) -> u64 {
         self.0.get(index(page)).copied().unwrap_or(0)
     }
 
-    fn resize(&mut self, page_count: u32) {
+    /// Cuts pages off, or adds pages without a hash.
+    pub(crate) fn resize(&mut self, page_count: u32) {
         self.0.resize(page_count as usize, 0);
     }
 
-    fn set(&mut self, page: PageNo, hash: u64) {
+    /// Sets the hash of a page that exists.
+    pub(crate) fn set(&mut self, page: PageNo, hash: u64) {
         if let Some(slot) = self.0.get_mut(index(page)) {
             *slot = hash;
         }
     }
 
     /// Follows one transaction.
-    pub(crate) fn advance(&mut self, change: &Change) {
+    #[cfg(test)]
+    fn advance(&mut self, change: &Change) {
         self.resize(change.pages_after);
         for (page, hash) in &change.pages {
             self.set(*page, *hash);
@@ -79,8 +83,8 @@ impl PageHashes {
 /// What one transaction does to the hashes.
 #[derive(Clone, Debug)]
 pub(crate) struct Change {
-    pages: Vec<(PageNo, u64)>,
-    pages_after: u32,
+    pub(crate) pages: Vec<(PageNo, u64)>,
+    pub(crate) pages_after: u32,
 }
 
 impl Change {

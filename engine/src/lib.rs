@@ -34,6 +34,7 @@ mod hash;
 mod idle;
 mod inspect;
 mod journal;
+mod known;
 mod options;
 mod overlay;
 mod owner;

@@ -21,16 +21,19 @@
 
 use std::collections::{HashMap, HashSet, VecDeque};
 use std::path::{Path, PathBuf};
+use std::sync::Arc;
 use std::{io, mem};
 
 use tidemark_protocol::transaction::{ANSWER_BYTES_MAX, RECORD_BYTES_MAX, TRANSACTION_BYTES_MAX};
 use tidemark_protocol::{PAGE_SIZE, PageNo, Seq, Transaction, TransactionBuilder};
 
 use crate::ffi::{CheckpointCall, Code, InnerWal, PageList, VirtualWal, WalKey};
+use crate::known::{KnownHashes, Version};
 use crate::sabotage;
 use crate::spill::Spill;
 
-/// Frame numbers with this bit are ours.
+/// Frame numbers with this bit are pages in memory. Any other is the number of a page in the files: SQLite never reads the
+/// database file itself, so that each page is compared with its known hash.
 const OVERLAY: u32 = 1 << 31;
 /// With this one too: an image of the transaction in hand, else a page number.
 const CURRENT: u32 = 1 << 30;
@@ -62,6 +65,8 @@ pub(crate) struct Overlay {
     /// Bytes of pages that a record may have.
     pages_bytes_max: usize,
     inner: Option<InnerWal>,
+    /// `None` until the files were hashed.
+    known: Option<Arc<KnownHashes>>,
     /// Transactions that await acknowledgement, oldest first.
     pending: VecDeque<Transaction>,
     /// Serial number of the first of them.
@@ -96,6 +101,7 @@ impl Overlay {
             directory: std::env::temp_dir(),
             pages_bytes_max: pages_bytes_max(record_bytes_max),
             inner: None,
+            known: None,
             pending: VecDeque::new(),
             first_serial: 0,
             latest: HashMap::new(),
@@ -113,6 +119,22 @@ impl Overlay {
     /// Keeps large transactions on the disk of this directory.
     pub(crate) fn keep_in(&mut self, directory: &Path) {
         self.directory = directory.to_owned();
+    }
+
+    /// Compares each page that it reads from now on with these hashes.
+    pub(crate) fn compare_with(&mut self, known: Arc<KnownHashes>) {
+        self.known = Some(known);
+        // What the cache has was not compared.
+        self.stale = true;
+    }
+
+    /// Reads a page from the files, within a read transaction.
+    pub(crate) fn read_page(&mut self, page: PageNo, into: &mut [u8]) -> Result<(), Code> {
+        let inner = self.inner.as_mut().ok_or(Code(Code::MISUSE))?;
+        match &self.known {
+            Some(known) => known.read_page(inner, Version::NEWEST, page, into),
+            None => inner.read_page(page, into.try_into().map_err(|_| Code(Code::NOTADB))?),
+        }
     }
 
     /// From now on the records have so many bytes at most.
@@ -355,12 +377,12 @@ impl VirtualWal for Overlay {
         if self.latest.contains_key(&page) {
             return Ok(OVERLAY | page.0);
         }
-        self.inner()?.find_frame(page)
+        Ok(page.0)
     }
 
     fn read_frame(&mut self, frame: u32, into: &mut [u8]) -> Result<(), Code> {
         if frame & OVERLAY == 0 {
-            return self.inner()?.read_frame(frame, into);
+            return self.read_page(PageNo(frame), into);
         }
         let image = if frame & CURRENT != 0 {
             let index = (frame & !(OVERLAY | CURRENT)) as usize;
@@ -387,9 +409,10 @@ impl VirtualWal for Overlay {
     }
 
     fn pages(&mut self) -> u32 {
-        match self.pending.back() {
-            Some(tip) => tip.header().pages_after,
-            None => self.inner().map_or(0, InnerWal::pages),
+        match (self.pending.back(), &self.known) {
+            (Some(tip), _) => tip.header().pages_after,
+            (None, Some(known)) => known.read().newest.page_count(),
+            (None, None) => self.inner().map_or(0, InnerWal::pages),
         }
     }
 
@@ -446,7 +469,8 @@ impl VirtualWal for Overlay {
     }
 
     fn checkpoint(&mut self, call: CheckpointCall) -> Result<(), Code> {
-        call.run(self.inner()?)
+        let known = self.known.clone().ok_or(Code(Code::MISUSE))?;
+        call.run(self.inner()?, |page, image| known.check_copied(page, image))
     }
 }
 

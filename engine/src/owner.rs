@@ -27,6 +27,9 @@
 //! Before a large one a [`Copier`](crate::Copier) does most of that on another thread. The owner writes on meanwhile, and makes
 //! no checkpoint until that has ended.
 //!
+//! A transaction that reads a damaged page fails as a whole ([`crate::known`]). A checkpoint stops before such a page, and leaves
+//! the files as a crash would.
+//!
 //! A failed write or sync is final: the owner refuses everything from then on until the database is
 //! opened again, because nobody can tell what the files hold.
 
@@ -61,7 +64,7 @@ use self::script::{Given, Script};
 use self::standing::Standing;
 use crate::control::{Control, Stamp};
 use crate::error::{EngineError, ExecuteError, OpenError};
-use crate::ffi::{Code, Connection, Setup, VirtualWal, WalKey};
+use crate::ffi::{Code, Connection, InnerWal, Setup, VirtualWal, WalKey};
 use crate::files;
 use crate::hash::{Ahead, Change, LOCK_PAGE, PageHashes};
 use crate::journal::Journal;
@@ -80,9 +83,7 @@ pub struct Owner {
     wal: Arc<Mutex<Overlay>>,
     shared: Arc<Shared>,
     journal: Journal,
-    /// Of the acknowledged state, whether identified or not.
-    hashes: PageHashes,
-    /// From there to the tip.
+    /// The hashes from the acknowledged state to the tip.
     tip: Ahead,
     /// When the tip has this many differences, those that are none any more are sought.
     tip_pages_next_sweep: usize,
@@ -156,15 +157,19 @@ impl Owner {
         let (journal, identified) = identify(&shared, &hashes)?;
         let is_marked = files::is_marked(&shared.path);
         let acknowledged = identified.filter(|_| !is_marked);
-        shared.record(key, acknowledged, hashes.page_count());
+        let (tip, pages) = (Ahead::of(&hashes), hashes.page_count());
+        shared.known.begin(hashes);
+        wal.lock()
+            .expect("nobody else has this lock yet")
+            .compare_with(Arc::clone(&shared.known));
+        shared.record(key, acknowledged, pages);
         let sql = Sql::new(connection, options.statements_cached);
         let mut owner = Self {
             sql,
             wal,
             journal,
-            tip: Ahead::of(&hashes),
+            tip,
             tip_pages_next_sweep: TIP_PAGES_SWEPT,
-            hashes,
             changes: VecDeque::new(),
             acknowledged,
             wal_key: key,
@@ -268,10 +273,7 @@ impl Owner {
         self.end_abandoned()?;
         let base = self.ready_to_write()?;
         let ran = self.run_transaction(given, (base.seq, rights), control, sink);
-        if ran.is_err() {
-            sink.reset();
-        }
-        let sealed = self.settle(ran, control)?;
+        let sealed = self.settle(ran, control).inspect_err(|_| sink.reset())?;
         let Some((pages, pages_after)) = sealed else {
             return Ok(None);
         };
@@ -283,6 +285,7 @@ impl Owner {
     /// Checks that a transaction may begin and returns the state it begins on. It is bounded like that of a request.
     fn ready_to_write(&self) -> Result<Position, ExecuteError> {
         self.check_poison()?;
+        self.check_sound()?;
         let base = self.tip().ok_or(ExecuteError::Damaged {
             database: self.shared.id,
         })?;
@@ -318,6 +321,12 @@ impl Owner {
         ran: Result<(), RunError>,
         control: &Control,
     ) -> Result<Option<(TransactionBuilder, u32)>, ExecuteError> {
+        // Some of SQLite's modules go on after a page could not be read.
+        let ran = self
+            .shared
+            .known
+            .error()
+            .map_or(ran, |damage| Err(RunError::Storage(damage)));
         let rolled_back = if ran.is_err() {
             self.sql.roll_back()
         } else {
@@ -444,7 +453,7 @@ impl Owner {
         }
         let images = (0..pages.image_count()).map(|index| pages.image(index));
         let change = Change::new(images, pages_after);
-        self.tip.advance(&self.hashes, &change);
+        self.tip.advance(&self.shared.known.read().newest, &change);
         let next = Position {
             epoch: base.epoch,
             seq: Seq(base.seq.max(stamp.after).0 + 1),
@@ -463,7 +472,7 @@ impl Owner {
             Ok(transaction) => transaction,
             Err(error) => {
                 self.lock()?.invalidate();
-                self.tip = Ahead::after(&self.hashes, &self.changes);
+                self.tip = Ahead::after(&self.shared.known.read().newest, &self.changes);
                 if let TransactionError::Room { reason } = error {
                     return Err(self.no_room(io::Error::other(reason)));
                 }
@@ -529,35 +538,35 @@ impl Owner {
 
     /// The hash of every page of the acknowledged state, page 1 first, as read at open and kept up to
     /// date since; of an unidentified state too. For finding the pages in which two copies differ.
-    pub fn page_hashes(&self) -> &[u64] {
-        self.hashes.as_slice()
+    pub fn page_hashes(&self) -> Vec<u64> {
+        self.shared.known.read().newest.as_slice().to_vec()
     }
 
     /// Reads a page as the files hold it, without what awaits acknowledgement; of an unidentified state
     /// too.
     pub fn page(&mut self, page: PageNo, into: &mut [u8; PAGE_SIZE]) -> Result<(), EngineError> {
+        self.check_poison()?;
         let within = self.is_standing();
         let mut wal = self.lock()?;
-        let inner = wal.inner().map_err(|_| self.no_wal())?;
-        if within {
+        let read = if within {
             // The snapshot of the open transaction, which is the newest: nothing was flushed since.
-            return inner
-                .read_page(page, into)
-                .map_err(|code| EngineError::Sqlite {
+            wal.read_page(page, into)
+        } else {
+            wal.inner().and_then(InnerWal::begin_read).and_then(|_| {
+                let read = wal.read_page(page, into);
+                wal.inner()?.end_read();
+                read
+            })
+        };
+        read.map_err(|code| {
+            self.shared
+                .known
+                .error()
+                .unwrap_or_else(|| EngineError::Sqlite {
                     doing: "read a page",
                     message: code.name().to_owned(),
                     code: code.0,
-                });
-        }
-        let read = inner.begin_read().and_then(|_| {
-            let read = inner.read_page(page, into);
-            inner.end_read();
-            read
-        });
-        read.map_err(|code| EngineError::Sqlite {
-            doing: "read a page",
-            message: code.name().to_owned(),
-            code: code.0,
+                })
         })
     }
 
@@ -585,6 +594,9 @@ impl Owner {
             .lock()
             .ok()
             .and_then(|mut wal| wal.take_too_large());
+        if let Err(damaged) = self.check_sound() {
+            return damaged;
+        }
         if let Some((bytes, max)) = too_large {
             return ExecuteError::TooLarge { bytes, max };
         }
@@ -622,6 +634,14 @@ impl Owner {
                 reason: reason.clone(),
             }),
         }
+    }
+
+    fn check_sound(&self) -> Result<(), ExecuteError> {
+        if self.shared.is_damaged() {
+            let database = self.shared.id;
+            return Err(ExecuteError::Damaged { database });
+        }
+        Ok(())
     }
 
     fn poison(&mut self, error: EngineError) -> EngineError {

@@ -1,6 +1,9 @@
 //! The readers' WAL: libSQL's own, wrapped to learn the position of each snapshot and to refuse writes.
 //!
-//! In place of the empty state it shows a database's stand-in ([`crate::stand_in`]), as a WAL that has every page.
+//! It tells SQLite that it has every page, as the frame of the same number. So SQLite never reads the database file itself, and
+//! each page is compared with its known hash ([`crate::known`]).
+//!
+//! In place of the empty state it shows a database's stand-in ([`crate::stand_in`]).
 
 use std::sync::Arc;
 
@@ -21,6 +24,8 @@ pub(crate) struct Probe {
     shared: Arc<Shared>,
     /// The snapshot the connection has, or had last.
     located: Option<Located>,
+    /// The snapshot of the open read transaction.
+    reading: Option<Located>,
     /// Whether it looks for a stand-in.
     takes_stand_in: bool,
     /// Where the pages of the open read transaction are, if not in the files.
@@ -35,6 +40,7 @@ impl Probe {
             inner: None,
             shared,
             located: None,
+            reading: None,
             takes_stand_in: true,
             shown: None,
             was_shown: false,
@@ -55,9 +61,21 @@ impl Probe {
     pub(crate) fn forget(&mut self) {
         self.located = None;
     }
+
+    /// Reads a page of the open read transaction from the files, and compares it with its known hash.
+    pub(crate) fn read_page(&mut self, page: PageNo, into: &mut [u8]) -> Result<(), Code> {
+        let (Some(inner), Some(reading)) = (&mut self.inner, self.reading) else {
+            return Err(Code(Code::MISUSE));
+        };
+        self.shared
+            .known
+            .read_page(inner, reading.version, page, into)
+    }
 }
 
 impl VirtualWal for Probe {
+    const ALWAYS_EXISTS: bool = true;
+
     fn inner_slot(&mut self) -> &mut Option<InnerWal> {
         &mut self.inner
     }
@@ -73,6 +91,7 @@ impl VirtualWal for Probe {
                 match is_empty.then(|| shared.stand_in()).flatten() {
                     None => {
                         self.located = Some(located);
+                        self.reading = self.located;
                         return Ok(changed | std::mem::take(&mut self.was_shown));
                     }
                     Some(StandIn {
@@ -80,7 +99,12 @@ impl VirtualWal for Probe {
                         pages: Some(shown),
                     }) => {
                         let pages = shown.page_count();
-                        self.located = Some(Located { position, pages });
+                        self.located = Some(Located {
+                            position,
+                            pages,
+                            ..located
+                        });
+                        self.reading = self.located;
                         self.shown = Some(shown);
                         return Ok(changed | !std::mem::replace(&mut self.was_shown, true));
                     }
@@ -102,30 +126,25 @@ impl VirtualWal for Probe {
 
     fn end_read(&mut self) {
         self.shown = None;
+        self.reading = None;
         if let Some(inner) = &mut self.inner {
             inner.end_read();
         }
     }
 
     fn find_frame(&mut self, page: PageNo) -> Result<u32, Code> {
-        match self.shown {
-            Some(_) => Ok(page.0),
-            None => self.inner()?.find_frame(page),
-        }
+        Ok(page.0)
     }
 
     fn read_frame(&mut self, frame: u32, into: &mut [u8]) -> Result<(), Code> {
         match &self.shown {
             Some(shown) => read_shown(&**shown, PageNo(frame), into),
-            None => self.inner()?.read_frame(frame, into),
+            None => self.read_page(PageNo(frame), into),
         }
     }
 
     fn pages(&mut self) -> u32 {
-        match &self.shown {
-            Some(shown) => shown.page_count(),
-            None => self.inner().map_or(0, InnerWal::pages),
-        }
+        self.reading.map_or(0, |reading| reading.pages)
     }
 }
 

@@ -8,13 +8,13 @@ use tidemark_protocol::Position;
 
 use crate::control::Control;
 use crate::error::EngineError;
-use crate::ffi::{Connection, Setup};
+use crate::ffi::{Connection, Setup, VirtualWal};
 use crate::files;
 use crate::idle::open_files;
 use crate::options::Options;
 use crate::probe::Probe;
 use crate::shared::{Located, Shared};
-use crate::sql::Sql;
+use crate::sql::{Sql, engine_error};
 
 /// A connection that only reads, and the WAL that knows where it stands.
 #[derive(Debug)]
@@ -26,6 +26,11 @@ pub(crate) struct Reader {
 impl Reader {
     /// Opens one.
     pub(crate) fn open(shared: &Arc<Shared>) -> Result<Self, EngineError> {
+        // It reads the schema, which may be damaged.
+        Self::connect(shared).map_err(|error| shared.known.error().unwrap_or(error))
+    }
+
+    fn connect(shared: &Arc<Shared>) -> Result<Self, EngineError> {
         let options = &shared.options;
         let probe = Arc::new(Mutex::new(Probe::new(shared.clone())));
         let setup = Setup {
@@ -46,6 +51,11 @@ impl Reader {
         let mut sql = Sql::new(connection, options.statements_cached);
         sql.set_cache(options.cache_kib)?;
         sql.set_read_only()?;
+        if probe.lock().is_ok_and(|mut probe| probe.inner().is_err()) {
+            // SQLite takes a file without bytes for a new database, which has no WAL.
+            let code = shared.known.found("main.db is empty");
+            return Err(engine_error(sql.connection(), code, "open a reader"));
+        }
         Ok(Self { sql, probe })
     }
 

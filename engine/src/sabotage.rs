@@ -13,7 +13,7 @@ pub(crate) fn loses_transaction() -> bool {
     false
 }
 
-/// The pages that are written are not those that were verified.
+/// The pages that are written are not those that were verified, and no comparison with their hashes notices.
 pub(crate) fn keeps_old_pages() -> bool {
     fail_point!("sabotage::frames", |_| true);
     false

@@ -19,12 +19,13 @@
 
 use std::collections::VecDeque;
 use std::path::PathBuf;
-use std::sync::{Condvar, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Condvar, Mutex, MutexGuard, PoisonError};
 
 use tidemark_protocol::{DatabaseId, Position, Seq};
 
 use crate::ffi::WalKey;
 use crate::idle::Counted;
+use crate::known::{KnownHashes, Version};
 use crate::options::Options;
 use crate::registry::OpenDirectory;
 use crate::stand_in::StandIn;
@@ -38,6 +39,7 @@ pub(crate) struct Shared {
     pub(crate) id: DatabaseId,
     pub(crate) path: PathBuf,
     pub(crate) options: Options,
+    pub(crate) known: Arc<KnownHashes>,
     visible: Mutex<Visible>,
     /// A snapshot was recorded, or none will be for now.
     recorded: Condvar,
@@ -51,6 +53,8 @@ pub(crate) struct Shared {
 pub(crate) struct Located {
     pub(crate) position: Position,
     pub(crate) pages: u32,
+    /// Selects the known hashes of its pages.
+    pub(crate) version: Version,
 }
 
 /// What readers can see.
@@ -85,6 +89,7 @@ impl Shared {
     ) -> Self {
         Self {
             id,
+            known: Arc::new(KnownHashes::new(id, path.clone())),
             path,
             options,
             visible: Mutex::new(Visible {
@@ -116,6 +121,11 @@ impl Shared {
         }
     }
 
+    /// Whether a page was found that does not have its known hash.
+    pub(crate) fn is_damaged(&self) -> bool {
+        self.known.damage().is_some()
+    }
+
     /// What readers see in place of the empty state.
     pub(crate) fn stand_in(&self) -> Option<StandIn> {
         self.visible().stand_in.clone()
@@ -140,8 +150,9 @@ impl Shared {
 
     /// Records which position the snapshot `key` is. `None`: an unidentified state.
     pub(crate) fn record(&self, key: WalKey, position: Option<Position>, pages: u32) {
+        let version = self.known.version();
         let mut visible = self.visible();
-        visible.record(key, position, pages);
+        visible.record(key, position, pages, version);
         self.wake(&visible);
     }
 
@@ -176,7 +187,7 @@ impl Shared {
 }
 
 impl Visible {
-    fn record(&mut self, key: WalKey, position: Option<Position>, pages: u32) {
+    fn record(&mut self, key: WalKey, position: Option<Position>, pages: u32, version: Version) {
         self.records += 1;
         self.position = position;
         self.pages = pages;
@@ -184,7 +195,11 @@ impl Visible {
             self.snapshots.clear();
             return;
         };
-        let located = Located { position, pages };
+        let located = Located {
+            position,
+            pages,
+            version,
+        };
         if self.snapshots.back() == Some(&(key, located)) {
             return;
         }

@@ -1,13 +1,12 @@
 //! The raw pages of one committed state.
 
-use std::sync::{Arc, MutexGuard};
+use std::sync::Arc;
 
 use tidemark_protocol::{PAGE_SIZE, PageNo, Position, StateChecksum};
 
 use crate::error::EngineError;
-use crate::ffi::{Code, VirtualWal};
+use crate::ffi::Code;
 use crate::hash::page_hash;
-use crate::probe::Probe;
 use crate::readers::Reader;
 use crate::shared::{Located, Shared};
 use crate::sql::engine_error;
@@ -18,7 +17,7 @@ use crate::sql::engine_error;
 pub struct Snapshot {
     reader: Reader,
     located: Located,
-    _shared: Arc<Shared>,
+    shared: Arc<Shared>,
 }
 
 impl Snapshot {
@@ -37,12 +36,15 @@ impl Snapshot {
             .sql
             .connection()
             .run_internal(c"PRAGMA user_version")
-            .map_err(|code| engine_error(reader.sql.connection(), code, "take a snapshot"))?;
+            .map_err(|code| {
+                let error = engine_error(reader.sql.connection(), code, "take a snapshot");
+                shared.known.error().unwrap_or(error)
+            })?;
         let located = reader.located().ok_or_else(unidentified)?;
         Ok(Self {
             reader,
             located,
-            _shared: shared.clone(),
+            shared: shared.clone(),
         })
     }
 
@@ -56,25 +58,31 @@ impl Snapshot {
         self.located.pages
     }
 
-    /// Reads a page. The one with SQLite's lock bytes reads as whatever the file has there.
+    /// Reads a page, and fails unless it has its known hash. The one with SQLite's lock bytes reads as whatever the file has there.
     pub fn page(&mut self, page: PageNo, into: &mut [u8; PAGE_SIZE]) -> Result<(), EngineError> {
-        if page.0 == 0 || page.0 > self.located.pages {
-            return Err(failed(Code(Code::MISUSE)));
-        }
-        let mut probe = self.probe()?;
-        probe
-            .inner()
-            .and_then(|inner| inner.read_page(page, into))
-            .map_err(failed)
+        let read = self.read(page, into);
+        read.map_err(|code| self.shared.known.error().unwrap_or_else(|| failed(code)))
     }
 
-    /// The hash of every page, page 1 first.
+    /// Reads a page as the files have it, even a damaged one. Only for callers that compare it with a hash themselves.
+    pub(crate) fn page_as_it_is(
+        &mut self,
+        page: PageNo,
+        into: &mut [u8; PAGE_SIZE],
+    ) -> Result<(), EngineError> {
+        match self.read(page, into) {
+            Ok(()) | Err(Code(Code::DAMAGED)) => Ok(()),
+            Err(code) => Err(failed(code)),
+        }
+    }
+
+    /// The hash of every page as the files have it, page 1 first.
     pub fn hashes(&mut self) -> Result<Vec<u64>, EngineError> {
         let mut image = [0; PAGE_SIZE];
         (1..=self.located.pages)
             .map(PageNo)
             .map(|page| {
-                self.page(page, &mut image)
+                self.page_as_it_is(page, &mut image)
                     .map(|()| page_hash(page, &image))
             })
             .collect()
@@ -88,11 +96,14 @@ impl Snapshot {
         ))
     }
 
-    fn probe(&self) -> Result<MutexGuard<'_, Probe>, EngineError> {
-        self.reader
-            .probe
-            .lock()
-            .map_err(|_| failed(Code(Code::INTERNAL)))
+    fn read(&self, page: PageNo, into: &mut [u8; PAGE_SIZE]) -> Result<(), Code> {
+        if page.0 == 0 || page.0 > self.located.pages {
+            return Err(Code(Code::MISUSE));
+        }
+        let probe = self.reader.probe.lock();
+        probe
+            .map_err(|_| Code(Code::INTERNAL))?
+            .read_page(page, into)
     }
 }
 

@@ -109,14 +109,14 @@ impl Database {
                 pause(due.saturating_sub(begun.elapsed()));
             }
             let page = PageNo(read + 1);
-            snapshot.page(page, &mut image)?;
+            snapshot.page_as_it_is(page, &mut image)?;
             computed.0 ^= page_hash(page, &image);
         }
         Ok(Verification {
             position,
             computed,
             pages: u64::from(pages),
-            intact: computed == position.checksum,
+            intact: computed == position.checksum && self.damage().is_none(),
         })
     }
 }

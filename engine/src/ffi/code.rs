@@ -12,6 +12,8 @@ impl Code {
     pub(crate) const CANTOPEN: i32 = c::SQLITE_CANTOPEN;
     pub(crate) const CONSTRAINT_FOREIGNKEY: i32 = c::SQLITE_CONSTRAINT_FOREIGNKEY;
     pub(crate) const CORRUPT: i32 = c::SQLITE_CORRUPT;
+    /// A page does not have its known hash. SQLite itself never returns this code.
+    pub(crate) const DAMAGED: i32 = c::SQLITE_IOERR_DATA;
     pub(crate) const ERROR: i32 = c::SQLITE_ERROR;
     pub(crate) const FULL: i32 = c::SQLITE_FULL;
     pub(crate) const INTERNAL: i32 = c::SQLITE_INTERNAL;
@@ -21,6 +23,7 @@ impl Code {
     pub(crate) const NOTADB: i32 = c::SQLITE_NOTADB;
     pub(crate) const PROTOCOL: i32 = c::SQLITE_PROTOCOL;
     pub(crate) const READONLY: i32 = c::SQLITE_READONLY;
+    pub(crate) const SHORT_READ: i32 = c::SQLITE_IOERR_SHORT_READ;
     pub(crate) const TOOBIG: i32 = c::SQLITE_TOOBIG;
 
     /// Success is `Ok`.

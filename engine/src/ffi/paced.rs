@@ -13,6 +13,7 @@ use std::ops::Range;
 
 use libsql_ffi as c;
 
+use super::code::Code;
 use super::diverted::{OwnFile, with_writes_diverted};
 
 /// Bytes written between two syncs of a large file.
@@ -79,13 +80,19 @@ pub(super) fn begin_write_back(file: &File, bytes: Range<usize>) {
 #[cfg(not(target_os = "linux"))]
 pub(super) fn begin_write_back(_file: &File, _bytes: Range<usize>) {}
 
-/// Runs `work`, during which the file is synced each time that a step was written to it.
+/// Runs `work`, during which the file is synced each time that a step was written to it. `check` sees each write first,
+/// and may refuse it.
 ///
 /// # Safety
 /// `file` is open, and nobody uses it meanwhile but `work`, which does not close it.
-pub(super) unsafe fn synced_in_steps<R>(file: *mut c::sqlite3_file, work: impl FnOnce() -> R) -> R {
+pub(super) unsafe fn synced_in_steps<R>(
+    file: *mut c::sqlite3_file,
+    check: impl Fn(&[u8], i64) -> Result<(), Code>,
+    work: impl FnOnce() -> R,
+) -> R {
     let mut unsynced = 0;
     let mut write = |file: &OwnFile, bytes: &[u8], offset| {
+        check(bytes, offset)?;
         file.write(bytes, offset)?;
         unsynced += bytes.len();
         if unsynced < STEP_BYTES {

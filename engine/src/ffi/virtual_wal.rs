@@ -25,6 +25,9 @@ use super::paced::{synced_in_steps, write_back};
 /// What stands in place of libSQL's WAL. Defaults hand reads through and refuse whatever writes, so one that takes writes
 /// has all methods from [`VirtualWal::begin_write`] on, but for `end_write`.
 pub(crate) trait VirtualWal: Send + 'static {
+    /// Whether SQLite is told that the WAL exists, even if it is empty. Otherwise it first reads page 1 past the WAL.
+    const ALWAYS_EXISTS: bool = false;
+
     /// Where the inner WAL is kept: filled when the connection opens it, emptied when it closes.
     fn inner_slot(&mut self) -> &mut Option<InnerWal>;
 
@@ -143,8 +146,21 @@ pub(crate) struct CheckpointCall {
 }
 
 impl CheckpointCall {
-    /// Runs it on libSQL's own WAL. Both files reach the disk a little at a time.
-    pub(crate) fn run(self, inner: &mut InnerWal) -> Result<(), Code> {
+    /// Runs it on libSQL's own WAL. Both files reach the disk a little at a time. It ends before the first page that `check`
+    /// refuses.
+    pub(crate) fn run(
+        self,
+        inner: &mut InnerWal,
+        check: impl Fn(PageNo, &[u8; PAGE_SIZE]) -> Result<(), Code>,
+    ) -> Result<(), Code> {
+        let check_write = |bytes: &[u8], offset: i64| {
+            let page = u32::try_from(offset / PAGE_SIZE as i64 + 1);
+            match (page, bytes.try_into()) {
+                (Ok(page), Ok(image)) => check(PageNo(page), image),
+                // A checkpoint writes whole pages.
+                _ => Err(Code(Code::INTERNAL)),
+            }
+        };
         // Without it the first sync of the checkpoint does it all.
         let _ = File::open(inner.path()).and_then(|wal| write_back(&wal));
         let file = inner.file();
@@ -172,7 +188,7 @@ impl CheckpointCall {
             )
         };
         // SAFETY: the file belongs to the object, which a checkpoint leaves open.
-        Code::check(unsafe { synced_in_steps(file, checkpoint) })
+        Code::check(unsafe { synced_in_steps(file, check_write, checkpoint) })
     }
 }
 
@@ -189,7 +205,7 @@ pub(super) fn manager<W: VirtualWal>(wal: Arc<Mutex<W>>) -> c::libsql_wal_manage
         xOpen: Some(x_open::<W>),
         xClose: Some(x_close::<W>),
         xLogDestroy: Some(x_log_destroy),
-        xLogExists: Some(x_log_exists),
+        xLogExists: Some(x_log_exists::<W>),
         xDestroy: Some(x_destroy::<W>),
         pData: Box::into_raw(Box::new(Slot { wal })).cast(),
     }
@@ -337,7 +353,7 @@ unsafe extern "C" fn x_log_destroy(
     }
 }
 
-unsafe extern "C" fn x_log_exists(
+unsafe extern "C" fn x_log_exists<W: VirtualWal>(
     _manager: *mut c::wal_manager_impl,
     vfs: *mut c::sqlite3_vfs,
     name: *const c_char,
@@ -345,6 +361,10 @@ unsafe extern "C" fn x_log_exists(
 ) -> c_int {
     // SAFETY: the arguments are those SQLite would give its own manager.
     unsafe {
+        if W::ALWAYS_EXISTS {
+            *exists = 1;
+            return c::SQLITE_OK;
+        }
         let built_in = c::sqlite3_wal_manager;
         built_in
             .xLogExists

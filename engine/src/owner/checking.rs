@@ -30,7 +30,10 @@ impl Owner {
         if cfg!(debug_assertions)
             && let Some(acknowledged) = self.acknowledged
         {
-            assert_eq!(self.hashes.checksum(), acknowledged.checksum);
+            assert_eq!(
+                self.shared.known.read().newest.checksum(),
+                acknowledged.checksum
+            );
             let wal = self.lock()?;
             let later = wal.pending().iter().skip(1);
             for (one, next) in wal.pending().iter().zip(later) {

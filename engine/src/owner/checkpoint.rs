@@ -5,7 +5,7 @@ use tidemark_protocol::Position;
 
 use super::Owner;
 use crate::error::EngineError;
-use crate::ffi::VirtualWal;
+use crate::ffi::{Code, VirtualWal};
 use crate::sql::engine_error;
 
 /// How hard a checkpoint tries. All of them run in the owner, readers go on meanwhile.
@@ -60,17 +60,27 @@ impl Owner {
             Ok(inner) => inner.key(),
             Err(_) => return Err(self.no_wal()),
         };
-        self.shared
-            .record(key, self.acknowledged, self.hashes.page_count());
+        let pages = self.shared.known.read().newest.page_count();
+        self.shared.record(key, self.acknowledged, pages);
         drop(injecting);
         let (busy, counts) = match done {
             Ok(done) => done,
             Err(code) => {
+                if code.0 == Code::DAMAGED
+                    && let Some(damage) = self.shared.known.error()
+                {
+                    // No write failed: it stopped before the page, and the WAL still counts.
+                    return Err(damage);
+                }
                 let error = engine_error(self.sql.connection(), code, "checkpoint");
                 return Err(self.poison(error));
             }
         };
         fail_point!("engine-after-checkpoint");
+        if !self.wal_key.is_within(key) {
+            // The WAL was cut.
+            self.shared.known.forget_before(self.shared.known.version());
+        }
         self.wal_key = key;
         let frames = u32::try_from(counts.frames).ok();
         let backfilled = u32::try_from(counts.backfilled).ok();

@@ -49,7 +49,12 @@ impl Owner {
     /// begin.
     pub fn copied(&mut self, copied: Copied) -> Result<bool, EngineError> {
         let began = self.copying.began.take();
-        let counts = copied.0.map_err(|error| self.poison(error))?;
+        let counts = match copied.0 {
+            Ok(counts) => counts,
+            // No write failed: the copier stopped before the page.
+            Err(error @ EngineError::Damaged { .. }) => return Err(error),
+            Err(error) => return Err(self.poison(error)),
+        };
         if began.is_some_and(|began| !began.is_within(self.wal_key)) {
             // With all of it copied the WAL has started over, and what is copied was counted anew.
             return Ok(true);

@@ -50,7 +50,7 @@ impl Owner {
         let base = self.ready_to_write()?;
         let numbered = (1..).map(PageNo).zip(hashes);
         let mut differing: Vec<_> = numbered
-            .filter(|(page, hash)| self.tip.get(&self.hashes, *page) != **hash)
+            .filter(|(page, hash)| self.tip.get(&self.shared.known.read().newest, *page) != **hash)
             .collect();
         let pages_after = u32::try_from(hashes.len()).expect("page numbers are 32 bits wide");
         if differing.is_empty() && pages_after == self.tip.page_count() {

@@ -89,6 +89,11 @@ impl Owner {
         if let (Ok(pages), Some(standing)) = (&pages, &mut self.standing) {
             standing.pages = *pages;
         }
+        let ran = self
+            .shared
+            .known
+            .error()
+            .map_or(ran, |damage| Err(RunError::Storage(damage)));
         let ended = ran.and_then(|ran| {
             let pages = pages.map_err(RunError::Storage)?;
             match ran.unended {

@@ -27,10 +27,8 @@ impl Owner {
         let (next, pages_after) = (last.header().next, last.header().pages_after);
         drop(wal);
         self.journal_before(&next)?;
-        self.inject_at(Some(next), pages_after, |wal| wal.flush(count))?;
-        for change in self.changes.drain(..count) {
-            self.hashes.advance(&change);
-        }
+        let changes: Vec<Change> = self.changes.drain(..count).collect();
+        self.inject_at(Some(next), pages_after, &changes, |wal| wal.flush(count))?;
         self.settle_tip();
         self.check_whole()
     }
@@ -43,7 +41,7 @@ impl Owner {
         if self.changes.is_empty() {
             self.tip.settle_all();
         } else if self.tip.changed_count() > self.tip_pages_next_sweep {
-            self.tip = Ahead::after(&self.hashes, &self.changes);
+            self.tip = Ahead::after(&self.shared.known.read().newest, &self.changes);
             self.tip_pages_next_sweep = TIP_PAGES_SWEPT.max(2 * self.tip.changed_count());
         }
     }
@@ -54,7 +52,7 @@ impl Owner {
         self.end_abandoned()?;
         self.lock()?.discard();
         self.changes.clear();
-        self.tip = Ahead::of(&self.hashes);
+        self.tip = Ahead::of(&self.shared.known.read().newest);
         self.check_whole()
     }
 
@@ -80,18 +78,15 @@ impl Owner {
         let changes = match self.verify(transactions, current) {
             Ok(changes) => changes,
             Err(error) => {
-                self.tip = Ahead::of(&self.hashes);
+                self.tip = Ahead::of(&self.shared.known.read().newest);
                 return Err(error);
             }
         };
         let next = last.header().next;
         self.journal_before(&next)?;
-        self.inject_at(Some(next), last.header().pages_after, |wal| {
+        self.inject_at(Some(next), last.header().pages_after, &changes, |wal| {
             wal.inject(transactions)
         })?;
-        for change in &changes {
-            self.hashes.advance(change);
-        }
         self.tip.settle_all();
         self.check_whole()?;
         Ok(next)
@@ -121,7 +116,7 @@ impl Owner {
                 });
             }
             let change = Change::of(transaction);
-            self.tip.advance(&self.hashes, &change);
+            self.tip.advance(&self.shared.known.read().newest, &change);
             let computed = self.tip.checksum();
             if computed != header.next.checksum {
                 return Err(ApplyError::Checksum {
@@ -153,13 +148,14 @@ impl Owner {
             next, pages_after, ..
         } = *transaction.header();
         let change = Change::of(transaction);
-        self.tip.advance(&self.hashes, &change);
+        self.tip.advance(&self.shared.known.read().newest, &change);
         let fits = self.tip.checksum() == next.checksum && !self.is_marked;
         let position = fits.then_some(next);
         self.journal_before(&next)?;
         let transactions = std::slice::from_ref(transaction);
-        self.inject_at(position, pages_after, |wal| wal.inject(transactions))?;
-        self.hashes.advance(&change);
+        self.inject_at(position, pages_after, &[change], |wal| {
+            wal.inject(transactions)
+        })?;
         self.tip.settle_all();
         self.set_up()?;
         Ok(self.acknowledged)
@@ -179,8 +175,11 @@ impl Owner {
         &mut self,
         position: Option<Position>,
         pages_after: u32,
+        changes: &[Change],
         write: impl FnOnce(&mut Overlay) -> Result<WalKey, Code>,
     ) -> Result<(), EngineError> {
+        let before = self.shared.known.version();
+        self.shared.known.advance(changes);
         let injecting = self.shared.inject();
         let written = write(&mut *self.lock()?);
         let key = match written {
@@ -201,6 +200,7 @@ impl Owner {
         self.acknowledged = position;
         if !self.wal_key.is_within(key) {
             self.copying.copied = 0; // the WAL started over
+            self.shared.known.forget_before(before);
         }
         self.wal_key = key;
         fail_point!("engine-after-inject");

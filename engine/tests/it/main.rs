@@ -11,6 +11,7 @@ mod catalogue;
 mod connection;
 mod copying;
 mod crash;
+mod damage;
 mod differences;
 mod dump;
 mod functions;

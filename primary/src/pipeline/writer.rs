@@ -602,7 +602,7 @@ impl Writer {
 
     /// See [`Line::page_hashes`].
     pub(crate) fn page_hashes(&self) -> Vec<u64> {
-        self.owner.page_hashes().to_vec()
+        self.owner.page_hashes()
     }
 
     /// See [`Line::page`].
@@ -710,10 +710,12 @@ fn execute_failure(error: ExecuteError, limit: Duration) -> Failure {
         error @ ExecuteError::Backlog { .. } => {
             Failure::new(FailureKind::Overloaded, error.to_string()).retry_after(SOON)
         }
-        ExecuteError::Damaged { .. } => Failure::new(
-            FailureKind::Damaged,
-            "this node's copy of the database is damaged and waits for repair",
-        ),
+        ExecuteError::Damaged { .. } | ExecuteError::Storage(EngineError::Damaged { .. }) => {
+            Failure::new(
+                FailureKind::Damaged,
+                "this node's copy of the database is damaged and waits for repair; nothing happened, try again",
+            )
+        }
         error @ (ExecuteError::Budget { .. } | ExecuteError::Storage(_) | _) => {
             Failure::new(FailureKind::Internal, error.to_string())
         }
