@@ -19,7 +19,9 @@ use futures_util::future::{BoxFuture, join_all};
 use prometheus_client::registry::Registry;
 use tidemark_net::Supervisor;
 use tidemark_protocol::render::ServedBy;
-use tidemark_protocol::{Catalogue, DatabaseId, Failure, FailureKind, Node, Position, Seq, Term};
+use tidemark_protocol::{
+    Catalogue, DatabaseId, Failure, FailureKind, Node, Position, Seq, Term, with_causes,
+};
 use tokio::sync::{Notify, Semaphore, watch};
 use tokio::task::JoinHandle;
 use tokio_util::sync::CancellationToken;
@@ -340,13 +342,21 @@ impl Primary {
                 return Failure::new(FailureKind::Unavailable, error.to_string())
                     .retry_after(Duration::from_millis(200));
             }
-            tracing::error!(%error, "cannot open a database");
-            Failure::new(FailureKind::Internal, error.to_string())
+            let kind = if error.is_damage() {
+                FailureKind::Damaged
+            } else {
+                FailureKind::Internal
+            };
+            let error = with_causes(&error);
+            tracing::error!(error, "cannot open a database");
+            Failure::new(kind, error)
         })?;
-        if line.is_damaged() {
+        if line.is_damaged()
+            && let Some(cause) = line.damage()
+        {
             return Err(Failure::new(
                 FailureKind::Damaged,
-                format!("the copy of database {database} on this node is damaged"),
+                format!("the copy of database {database} on this node is damaged: {cause}"),
             ));
         }
         Ok(line)

@@ -16,9 +16,9 @@ use std::time::Duration;
 
 use tidemark_engine::{
     Database, EngineError, OpenError, Options, Prepared, RebuildError, SMALL_BYTES_MAX, Threads,
-    genesis_position,
+    genesis_position, is_marked, mark_damaged,
 };
-use tidemark_protocol::{DatabaseId, Position, Seq};
+use tidemark_protocol::{DatabaseId, Position, Seq, with_causes};
 use tokio::sync::{Mutex, oneshot};
 
 pub(crate) use self::slot::Asleep;
@@ -99,6 +99,26 @@ pub enum DatabasesError {
     /// The thread that did it is gone.
     #[error("the node is shutting down")]
     Stopped,
+}
+
+impl DatabasesError {
+    /// Whether the files of the database could be read, and are not what was written.
+    pub(crate) fn is_damage(&self) -> bool {
+        self.is_damaged_content()
+            || matches!(self, Self::Io { source, .. } if source.kind() == std::io::ErrorKind::InvalidData)
+    }
+
+    /// Whether the damage is in the database itself, and not in its table of requests.
+    fn is_damaged_content(&self) -> bool {
+        matches!(
+            self,
+            Self::Open {
+                source: OpenError::NotADatabase { .. }
+                    | OpenError::Storage(EngineError::Damaged { .. }),
+                ..
+            }
+        )
+    }
 }
 
 /// Looked up by every request. Ids are ours: nobody can choose them to collide. And the order is the same in every run of a
@@ -190,6 +210,12 @@ impl Databases {
         for database in self.on_disk()? {
             let at = durable.get(&database).copied();
             self.note(database, at.unwrap_or_else(genesis_position));
+            // The catalogue is open already.
+            if let (Some(line), Some(at)) = (self.peek(database), at)
+                && line.database().position().is_none()
+            {
+                line.lacks(at);
+            }
             let main = self.directory(database).join("main.db");
             let large = std::fs::metadata(main).is_ok_and(|file| file.len() > SMALL_BYTES_MAX);
             if large {
@@ -212,6 +238,7 @@ impl Databases {
             self.context.recent.begin(database, durable);
             Slot::Asleep(Asleep {
                 durable,
+                was_open: false,
                 proposed: HighestProposed::default(),
             })
         });
@@ -318,19 +345,30 @@ impl Databases {
             return Err(DatabasesError::Replacing { database });
         }
         let asleep = self.asleep(database);
-        let (durable, proposed) = asleep.map_or_else(Default::default, |asleep| {
-            (Some(asleep.durable), asleep.proposed)
-        });
-        let line = self.open_files(database, proposed).await?;
-        let found = line.database().position();
-        if let (Some(found), Some(durable)) = (found, durable)
-            && !found.reached(&durable)
-        {
-            // A state of before, put in the place of what was here: what follows it is in no log any more.
-            tracing::error!(%database, %found, %durable, "the files of a closed database changed");
-            line.mark_damaged();
+        let proposed = asleep.as_ref().map(|asleep| asleep.proposed.clone());
+        let line = self
+            .open_files(database, proposed.unwrap_or_default())
+            .await?;
+        if let Some(asleep) = asleep {
+            self.check_reached(&line, asleep.durable, asleep.was_open);
         }
         self.put_to_work(line)
+    }
+
+    /// Marks a line that was just opened as damaged if its files lack what is `committed`. Content at no known position is
+    /// left to the log, unless this process had the files open before.
+    fn check_reached(&self, line: &Line, committed: Position, was_open: bool) {
+        let found = line.database().position();
+        if found.is_some_and(|found| found.reached(&committed)) {
+            return;
+        }
+        line.lacks(committed);
+        if found.is_some() || was_open {
+            let database = line.id();
+            tracing::error!(%database, ?found, %committed, "the files of a closed database changed");
+            self.context.metrics.damaged();
+            line.mark_damaged();
+        }
     }
 
     /// Lets everybody have it, unless it was deleted meanwhile: whoever did so found no line.
@@ -376,7 +414,19 @@ impl Databases {
         let (done, opened) = oneshot::channel();
         // Opening reads and hashes every page: not on a thread that answers requests.
         self.context.environment.threads.run(Box::new(move || {
-            let result = open(&directory, database, proposed, &options, context);
+            let open = || {
+                open(
+                    &directory,
+                    database,
+                    proposed.clone(),
+                    &options,
+                    Arc::clone(&context),
+                )
+            };
+            let result = open().or_else(|error| {
+                set_aside(&directory, error, &context)?;
+                open()
+            });
             // Whoever is gone wants no database.
             let _ = done.send(result);
         }));
@@ -474,15 +524,14 @@ impl Databases {
         copy: Prepared,
     ) -> Result<(Arc<Line>, Content), DatabasesError> {
         let directory = self.directory(database);
-        let (newest, proposed) = match old {
+        let (handed, durable, proposed) = match old {
             Some(Slot::Open(old)) => {
                 old.retire().await;
-                (old.newest(), old.proposed().clone())
+                (Some(old.watch_newest()), None, old.proposed().clone())
             }
-            Some(Slot::Asleep(old)) => (Some(old.durable), old.proposed),
-            None => (None, HighestProposed::default()),
+            Some(Slot::Asleep(old)) => (None, Some(old.durable), old.proposed),
+            None => (None, None, HighestProposed::default()),
         };
-        let went_on = newest.is_some_and(|newest| !copy.position().reached(&newest));
         if !self
             .are_closed(std::slice::from_ref(&directory), READERS_WAIT)
             .await
@@ -494,9 +543,12 @@ impl Databases {
             ));
             return Err(DatabasesError::StillRead { database, waited });
         }
-        if went_on {
+        // Only now: until the files closed, the log could hand a transaction to the old line.
+        let newest = handed.and_then(|handed| handed.get()).or(durable);
+        if let Some(newest) = newest.filter(|newest| !copy.position().reached(newest)) {
             // Nothing may be lost of that: the old copy again.
             let line = self.open_files(database, proposed).await?;
+            self.check_reached(&line, newest, true);
             return Ok((line, Content::Old));
         }
         let (done, installed) = oneshot::channel();
@@ -634,6 +686,26 @@ fn open(
         ),
     }
     Line::new(opened, directory.to_owned(), proposed, context).map_err(io("read", directory))
+}
+
+/// Sets aside files that are too damaged to open, so that the database opens at no position and is repaired. Otherwise
+/// returns the `error`. A node that is starting refuses them instead, and leaves the decision to its operator.
+fn set_aside(
+    directory: &Path,
+    error: DatabasesError,
+    context: &PipelineContext,
+) -> Result<(), DatabasesError> {
+    let can_repair = context.consensus.get().is_some_and(|consensus| {
+        // The history has no table of requests.
+        error.is_damaged_content() || (error.is_damage() && consensus.has_other_voters())
+    });
+    // A second mark would overwrite what the first one set aside.
+    if !can_repair || is_marked(directory) {
+        return Err(error);
+    }
+    let error = with_causes(&error);
+    tracing::error!(error, "the damaged files of a database are set aside");
+    Ok(mark_damaged(directory, &error)?)
 }
 
 /// The order matters, see [`crate::install`].

@@ -168,7 +168,7 @@ impl Metrics {
         );
         registry.register(
             "damaged_databases",
-            "Databases whose files failed while committed transactions were flushed",
+            "Times that the copy of a database was found damaged, or its files failed",
             metrics.damaged.clone(),
         );
         registry.register(

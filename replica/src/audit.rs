@@ -1,8 +1,8 @@
 //! The auditor: every copy is read again, page by page, and compared with what its position says.
 //!
 //! A position holds the checksum of the whole content, and what is applied is verified against it; but by the
-//! hashes of what was applied, kept in memory. A page that changes on disk afterwards is noticed by nobody until
-//! the files are opened anew. So one task goes round all copies, the one that was looked at longest ago first, and
+//! hashes of what was applied, kept in memory. A page that changes on disk afterwards is noticed only when
+//! something reads it. So one task goes round all copies, the one that was looked at longest ago first, and
 //! recomputes the checksum from the pages as the files hold them now.
 //!
 //! The alternative was to send a sampled read here and to the primary at the same position, and to compare the
@@ -114,6 +114,11 @@ impl Rounds {
                 tracing::error!(%db, %position, %computed, "pages of a copy are not what its position says");
             }
             Ok(Look::None) => {}
+            // The engine has logged the page.
+            Err(AuditError::Engine(EngineError::Damaged { .. })) => {
+                core.metrics().audit_violations.inc();
+                copy.feed(Item::Suspect);
+            }
             Err(error) => {
                 tracing::warn!(db = %copy.id(), %error, "a copy cannot be audited");
                 copy.feed(Item::Suspect);

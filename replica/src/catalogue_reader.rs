@@ -99,11 +99,13 @@ async fn read(
     mut reader: CatalogueReader,
 ) -> Result<(Position, CatalogueReading), Unread> {
     let open = core.catalogue_copy.open().ok_or(Unread::Closed)?;
+    let copy = Arc::clone(&core.catalogue_copy);
     let read = core.on_thread(move || {
         let control = Control::until(Instant::now() + READ_WAIT);
         let statements = reader.statements();
-        let position = open.database.read(&statements, &control, &mut reader)?;
-        Ok((position, reader.finish()?))
+        let position = open.database.read(&statements, &control, &mut reader);
+        copy.report_damage(&open.database);
+        Ok((position?, reader.finish()?))
     });
     read.await.unwrap_or(Err(Unread::Panicked))
 }

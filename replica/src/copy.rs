@@ -317,6 +317,13 @@ impl Copy {
         }
     }
 
+    /// Has the copy repaired if a read of these files has found a damaged page.
+    pub(crate) fn report_damage(self: &Arc<Self>, database: &Database) {
+        if database.damage().is_some() {
+            self.feed(Item::Suspect);
+        }
+    }
+
     /// Says where the copy stands and wakes who waits for that.
     pub(crate) fn publish(&self, position: Option<Position>, condition: Condition) {
         if let (Some(meter), Some(position)) = (&self.meter, position) {

@@ -50,8 +50,10 @@ pub(crate) async fn export(
     };
     let exporting = core.on_thread(move || {
         let _held = permit;
-        let output = while_open(copy, Arc::clone(&open), output);
-        open.database.export(&options, until.into_std(), output)
+        let output = while_open(Arc::clone(&copy), Arc::clone(&open), output);
+        let exported = open.database.export(&options, until.into_std(), output);
+        copy.report_damage(&open.database);
+        exported
     });
     // The thread notices by itself: what it writes then goes nowhere.
     let exported = timeout_at(until, exporting).await.map_err(|_| late())?;

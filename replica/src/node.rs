@@ -4,7 +4,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use async_trait::async_trait;
-use tidemark_engine::VerifyError;
+use tidemark_engine::{EngineError, VerifyError};
 use tidemark_protocol::catalogue::CatalogueEntry;
 use tidemark_protocol::dump::{DumpOptions, DumpOutput};
 use tidemark_protocol::node::{
@@ -127,7 +127,11 @@ impl Node for Replica {
             let message = format!("the copy of database {database} cannot be read now");
             return Err(Failure::new(FailureKind::Damaged, message));
         };
-        let verified = self.core().on_thread(move || open.database.verify());
+        let verified = self.core().on_thread(move || {
+            let verified = open.database.verify();
+            copy.report_damage(&open.database);
+            verified
+        });
         let verified = verified.await;
         let verified = verified.ok_or_else(|| internal("verifying panicked"))?;
         verified.map_err(|error| {
@@ -136,6 +140,9 @@ impl Node for Replica {
                 VerifyError::Slow { .. } => Failure::new(FailureKind::Deadline, message),
                 VerifyError::Busy { .. } => Failure::new(FailureKind::Overloaded, message),
                 VerifyError::Large { .. } => Failure::new(FailureKind::TooLarge, message),
+                VerifyError::Engine(EngineError::Damaged { .. }) => {
+                    Failure::new(FailureKind::Damaged, message)
+                }
                 VerifyError::Engine(_) | _ => internal(&message),
             }
         })

@@ -403,7 +403,10 @@ impl Read<'_> {
             ReadError::Deadline | ReadError::Budget { .. } => return Err(self.too_late()),
             ReadError::Busy { .. } => FailureKind::Overloaded,
             ReadError::Damaged { .. } => {
-                return self.damaged("its content is at no known position");
+                self.copy.feed(Item::Suspect);
+                let open = self.copy.peek();
+                let cause = open.as_ref().and_then(|open| open.database.damage());
+                return self.damaged(cause.unwrap_or("its content is not what its position says"));
             }
             ReadError::Storage(cause) => {
                 self.copy.feed(Item::Suspect);

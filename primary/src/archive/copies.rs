@@ -133,7 +133,11 @@ impl Archive {
 
     fn known_copy(&self, database: DatabaseId, position: Position) -> Option<Arc<Copy>> {
         let mut copies = self.copies();
-        let wanted = |known: &&mut Known| (known.database, known.position) == (database, position);
+        let wanted = |known: &&mut Known| {
+            // A damaged one is made again.
+            (known.database, known.position) == (database, position)
+                && known.copy.database.damage().is_none()
+        };
         let known = copies.iter_mut().find(wanted)?;
         known.used = Instant::now();
         Some(Arc::clone(&known.copy))

@@ -134,6 +134,7 @@ impl Databases {
         (same && unused && settled).then(|| {
             *here = Slot::Asleep(Asleep {
                 durable,
+                was_open: true,
                 proposed: line.proposed().clone(),
             });
             line

@@ -22,6 +22,8 @@ pub(crate) struct Asleep {
     /// Durable in its own files. What was committed beyond that is in the log behind the file `chain`, whose
     /// repetition opens it.
     pub(crate) durable: Position,
+    /// Whether this process closed the files. Then the log has nothing that could mend them.
+    pub(crate) was_open: bool,
     /// See [`HighestProposed`].
     pub(crate) proposed: HighestProposed,
 }

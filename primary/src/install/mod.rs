@@ -47,6 +47,7 @@
 mod body;
 mod error;
 mod fetch;
+mod from_history;
 #[cfg(feature = "fuzzing")]
 pub(crate) mod fuzzing;
 mod old_pages;

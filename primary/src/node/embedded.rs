@@ -320,7 +320,13 @@ impl Pieces {
 }
 
 fn unreadable(error: &EngineError) -> Failure {
-    Failure::new(FailureKind::Internal, error.to_string())
+    let is_damage = matches!(error, EngineError::Damaged { .. });
+    let kind = if is_damage {
+        FailureKind::Damaged
+    } else {
+        FailureKind::Internal
+    };
+    Failure::new(kind, error.to_string())
 }
 
 fn late(limit: Duration) -> Failure {

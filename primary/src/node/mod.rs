@@ -249,9 +249,7 @@ impl Node for Primary {
                 uuid: line.id(),
                 name: name(line.id()).unwrap_or_default(),
                 position: position.unwrap_or_else(|| line.durable()),
-                damaged: position
-                    .is_none()
-                    .then(|| "its content is at no known position".to_owned()),
+                damaged: line.damage(),
             }
         });
         let asleep = asleep.into_iter().map(|(uuid, position)| DatabaseStatus {

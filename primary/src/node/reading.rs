@@ -7,7 +7,7 @@
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use tidemark_engine::{Control, Database, ReadError, Turn, VerifyError};
+use tidemark_engine::{Control, Database, EngineError, ReadError, Turn, VerifyError};
 use tidemark_protocol::node::Verification;
 use tidemark_protocol::render::{Rendered, ServedBy};
 use tidemark_protocol::{Execute, Failure, FailureKind, Position};
@@ -106,6 +106,7 @@ pub(super) fn verify(database: &Database) -> Result<Verification, Failure> {
             VerifyError::Slow { .. } => FailureKind::Deadline,
             VerifyError::Busy { .. } => FailureKind::Overloaded,
             VerifyError::Large { .. } => FailureKind::TooLarge,
+            VerifyError::Engine(EngineError::Damaged { .. }) => FailureKind::Damaged,
             VerifyError::Engine(_) | _ => FailureKind::Internal,
         };
         Failure::new(kind, error.to_string())
@@ -132,7 +133,9 @@ pub(super) fn read_failure(error: ReadError, limit: Duration) -> Failure {
         error @ ReadError::Busy { .. } => {
             Failure::new(FailureKind::Overloaded, error.to_string()).retry_after(OVERLOADED_WAIT)
         }
-        error @ ReadError::Damaged { .. } => Failure::new(FailureKind::Damaged, error.to_string()),
+        error @ (ReadError::Damaged { .. } | ReadError::Storage(EngineError::Damaged { .. })) => {
+            Failure::new(FailureKind::Damaged, error.to_string())
+        }
         error @ (ReadError::NotReadOnly { .. }
         | ReadError::Budget { .. }
         | ReadError::Storage(_)

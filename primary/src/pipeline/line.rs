@@ -108,6 +108,20 @@ impl Drop for Asked {
     }
 }
 
+/// Where the last transaction leads that was handed to a line. It can still be read when the line is gone.
+#[derive(Clone, Debug, Default)]
+pub(crate) struct Newest(Arc<Mutex<Option<Position>>>);
+
+impl Newest {
+    pub(crate) fn get(&self) -> Option<Position> {
+        *self.0.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    fn set(&self, position: Position) {
+        *self.0.lock().unwrap_or_else(PoisonError::into_inner) = Some(position);
+    }
+}
+
 /// One database on a primary.
 #[derive(Debug)]
 pub(crate) struct Line {
@@ -118,9 +132,10 @@ pub(crate) struct Line {
     strand: Strand<Writer>,
     /// Committed transactions on their way to the writer: it takes all there are at once.
     inbox: Mutex<Vec<Arrived>>,
-    /// The last transaction handed to the writer leads here.
-    newest: Mutex<Option<Position>>,
+    newest: Newest,
     damaged: AtomicBool,
+    /// Why the damage is not repaired, and what the operator can do.
+    advice: Mutex<Option<String>>,
     /// Told when readers see more than before.
     advanced: Notify,
     deleted: AtomicBool,
@@ -176,7 +191,8 @@ impl Line {
                     Writer::propose_held,
                 ),
                 inbox: Mutex::default(),
-                newest: Mutex::default(),
+                newest: Newest::default(),
+                advice: Mutex::default(),
                 damaged: AtomicBool::new(false),
                 advanced: Notify::new(),
                 deleted: AtomicBool::new(false),
@@ -347,7 +363,7 @@ impl Line {
             None => self.has_room(&transaction).await,
         };
         let next = transaction.header().next;
-        *self.newest.lock().unwrap_or_else(PoisonError::into_inner) = Some(next);
+        self.newest.set(next);
         let mut inbox = self.inbox.lock().unwrap_or_else(PoisonError::into_inner);
         inbox.push(Arrived { transaction, share });
         let first = inbox.len() == 1;
@@ -397,7 +413,17 @@ impl Line {
 
     /// Where the last transaction leads that was handed to the writer.
     pub(crate) fn newest(&self) -> Option<Position> {
-        *self.newest.lock().unwrap_or_else(PoisonError::into_inner)
+        self.newest.get()
+    }
+
+    /// Returns a handle that follows [`Line::newest`] without keeping the files open.
+    pub(crate) fn watch_newest(&self) -> Newest {
+        self.newest.clone()
+    }
+
+    /// Notes a committed position that the files lack, before the line is put to work. No older copy may replace them.
+    pub(crate) fn lacks(&self, committed: Position) {
+        self.newest.set(committed);
     }
 
     /// The committed transactions that wait.
@@ -555,7 +581,28 @@ impl Line {
 
     /// Whether its files failed, or do not hold what they should: nothing may be answered from them.
     pub(crate) fn is_damaged(&self) -> bool {
-        self.damaged.load(Ordering::Acquire)
+        self.damaged.load(Ordering::Acquire) || self.database.damage().is_some()
+    }
+
+    /// Says why nothing is answered from its files, if that is so.
+    pub(crate) fn damage(&self) -> Option<String> {
+        let cause = match (self.database.damage(), self.database.position()) {
+            (Some(cause), _) => cause,
+            (None, None) => "its content is at no known position",
+            (None, Some(_)) if self.is_damaged() => "its files lack committed transactions",
+            (None, Some(_)) => return None,
+        };
+        let advice = self.advice.lock().unwrap_or_else(PoisonError::into_inner);
+        Some(match &*advice {
+            Some(advice) => format!("{cause}; {advice}"),
+            None => cause.to_owned(),
+        })
+    }
+
+    /// Marks it as damaged, and adds to [`Line::damage`] what the operator can do.
+    pub(crate) fn advise(&self, advice: String) {
+        *self.advice.lock().unwrap_or_else(PoisonError::into_inner) = Some(advice);
+        self.mark_damaged();
     }
 
     /// See [`Line::is_damaged`]. For good: a new start looks again.

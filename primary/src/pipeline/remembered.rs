@@ -133,7 +133,8 @@ impl Remembered {
             io::Error::new(
                 io::ErrorKind::InvalidData,
                 format!(
-                    "{} is not a table of requests",
+                    "{} is not a table of requests. Put a sound copy back, or remove it: then the retry of an earlier write may \
+                     run twice",
                     directory.join(FILE).display()
                 ),
             )

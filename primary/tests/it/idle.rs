@@ -9,6 +9,7 @@ use tidemark_primary::{Primary, PrimaryConfig};
 use tidemark_protocol::{DatabaseId, FailureKind, Incarnation, Node, NodeId, ReadContract, Value};
 
 use crate::harness::{create, named, request, rows, run, start, start_with};
+use crate::voters::eventually;
 
 /// Longest that anything here may take.
 const DEADLINE: Duration = Duration::from_secs(20);
@@ -16,7 +17,11 @@ const COUNT: &str = "SELECT count(*), max(n) FROM t";
 
 /// A primary whose databases sleep after a second or two.
 async fn sleepy(directory: &Path) -> Arc<Primary> {
-    let config = PrimaryConfig {
+    sleepy_with(directory, |_| {}).await
+}
+
+async fn sleepy_with(directory: &Path, tune: impl FnOnce(&mut PrimaryConfig)) -> Arc<Primary> {
+    let mut config = PrimaryConfig {
         idle_wait: Duration::from_secs(1),
         ..PrimaryConfig::new(
             directory.to_owned(),
@@ -26,6 +31,7 @@ async fn sleepy(directory: &Path) -> Arc<Primary> {
             "http://127.0.0.1:1".to_owned(),
         )
     };
+    tune(&mut config);
     let primary = start_with(config, 0).await.unwrap();
     let serving = tokio::time::timeout(DEADLINE, primary.wait_until_serving());
     serving.await.unwrap();
@@ -137,7 +143,8 @@ async fn database_opens_when_it_is_needed_and_not_when_the_node_starts() {
 #[tokio::test(flavor = "multi_thread")]
 async fn older_files_put_in_place_of_a_closed_database_are_refused() {
     let directory = tempfile::tempdir().unwrap();
-    let primary = sleepy(directory.path()).await;
+    // With a history the voter would repair them.
+    let primary = sleepy_with(directory.path(), |config| config.history = Duration::ZERO).await;
     let db = create(&primary, "orders").await;
     let files = files(directory.path(), db);
     run(&primary, request(db, "CREATE TABLE t(n)", &[]))
@@ -148,11 +155,17 @@ async fn older_files_put_in_place_of_a_closed_database_are_refused() {
     let insert = request(db, "INSERT INTO t VALUES (1)", &[]);
     run(&primary, insert.clone()).await.unwrap();
     closed(&files).await;
-    std::fs::write(files.join("main.db"), older).unwrap();
+    std::fs::write(files.join("main.db"), &older).unwrap();
 
     for refused in [request(db, COUNT, &[]), insert] {
         let failure = run(&primary, refused).await.unwrap_err();
         assert_eq!(failure.kind, FailureKind::Damaged, "{failure}");
     }
+    eventually("the refusal says what to do", async || {
+        let failure = run(&primary, request(db, COUNT, &[])).await.unwrap_err();
+        failure.message.contains("keeps no history").then_some(())
+    })
+    .await;
+    assert!(std::fs::read(files.join("main.db")).unwrap() == older);
     primary.stop().await;
 }

@@ -6,7 +6,9 @@ use std::io;
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
-use tidemark_engine::{CheckpointMode, Database, Installed, OpenError, Opened, claimed_position};
+use tidemark_engine::{
+    CheckpointMode, Database, EngineError, Installed, OpenError, Opened, claimed_position,
+};
 use tidemark_protocol::stream::FollowerMessage;
 use tidemark_protocol::{DatabaseId, PAGE_SIZE, Position, with_causes};
 use tokio::sync::oneshot;
@@ -223,6 +225,7 @@ impl Applier {
         }
         match owner.checkpoint(mode) {
             Ok(_) => self.frames_checkpointed = frames,
+            Err(EngineError::Damaged { .. }) => self.on_suspect(copy),
             Err(error) => self.storage_failed(copy, error),
         }
     }
@@ -232,6 +235,10 @@ impl Applier {
         let Some((_, database)) = &self.files else {
             return;
         };
+        if database.damage().is_some() {
+            let database = Arc::downgrade(database);
+            return self.on_unsound(copy, &database);
+        }
         if !matches!(self.feed, Feed::Idle | Feed::Following) || self.damaged.is_some() {
             return;
         }
@@ -240,12 +247,12 @@ impl Applier {
             .and_then(|mut snapshot| Ok(snapshot.checksum()? == snapshot.position().checksum));
         match intact {
             Ok(true) => {}
-            Ok(false) => self.pages_changed(copy),
+            Ok(false) | Err(EngineError::Damaged { .. }) => self.pages_changed(copy),
             Err(error) => self.storage_failed(copy, error),
         }
     }
 
-    /// Every page of these files was looked at, and they are not what their position says.
+    /// The pages of these files are not what their position says.
     pub(super) fn on_unsound(&mut self, copy: &Arc<Copy>, database: &Weak<Database>) {
         let open = self.files.as_ref().map(|(_, open)| Arc::downgrade(open));
         if open.is_none_or(|open| !open.ptr_eq(database)) || self.damaged.is_some() {

@@ -4,7 +4,7 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
-use tidemark_engine::{CheckpointMode, SMALL_BYTES_MAX};
+use tidemark_engine::{CheckpointMode, EngineError, SMALL_BYTES_MAX};
 
 use super::files::Unopened;
 use super::{AfterRelease, Applier, Feed};
@@ -17,6 +17,9 @@ impl Applier {
         let Some((owner, database)) = &mut self.files else {
             return;
         };
+        if database.damage().is_some() {
+            return self.on_suspect(copy);
+        }
         let quiet = matches!(self.feed, Feed::Idle | Feed::Following);
         if !quiet
             || self.damaged.is_some()
@@ -35,6 +38,7 @@ impl Applier {
                 Ok(report) if report.durable.is_some() => {}
                 // Somebody reads from it, and keeps it from being emptied: another time.
                 Ok(_) => return,
+                Err(EngineError::Damaged { .. }) => return self.on_suspect(copy),
                 Err(error) => return self.storage_failed(copy, error),
             }
         }

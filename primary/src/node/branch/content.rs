@@ -205,6 +205,11 @@ impl StatePages for Whole {
     }
 
     fn page(&self, page: PageNo, into: &mut [u8; PAGE_SIZE]) -> io::Result<()> {
-        self.state.page(page, into).map_err(io::Error::other)
+        self.state.page(page, into).map_err(io::Error::other)?;
+        if self.state.hashes().get(page.0 as usize - 1) != Some(&page_hash(page, into)) {
+            let text = format!("page {page} of the past state changed on disk");
+            return Err(io::Error::new(io::ErrorKind::InvalidData, text));
+        }
+        Ok(())
     }
 }

@@ -1,0 +1,91 @@
+//! Rebuilds a damaged copy from this voter's own history, when no peer can send one.
+//!
+//! The history gets each committed transaction before the database's files do, and the log repeats what a crash took from it. So
+//! it has the newest committed state, unless it has a gap or is damaged too. That state is built beside the old files, must give
+//! the checksum of its position, and is synced. Then it takes their place as a peer's copy would (see [`super`] for what a crash
+//! leaves). Other databases go on meanwhile.
+//!
+//! An older state never replaces the files. If more is committed meanwhile, [`crate::databases::Databases::replace`] keeps them.
+
+use std::io;
+
+use tidemark_archive::{History, State};
+use tidemark_engine::Prepared;
+use tidemark_protocol::{DatabaseId, Position};
+
+use crate::archive::{HistoryError, PAGES, room};
+use crate::cell::Primary;
+use crate::databases::DatabasesError;
+use crate::pipeline::keep_fetched;
+
+/// The history did not replace a damaged copy.
+#[derive(Debug, thiserror::Error)]
+pub(super) enum FromHistoryError {
+    #[error("it keeps no history")]
+    NoHistory,
+    #[error("it does not know the newest committed state")]
+    Unknown,
+    #[error("its history does not prove the state {position}")]
+    History {
+        position: Position,
+        #[source]
+        source: HistoryError,
+    },
+    #[error("cannot write the table of requests")]
+    Requests(#[from] io::Error),
+    #[error(transparent)]
+    Databases(#[from] DatabasesError),
+}
+
+impl Primary {
+    /// Replaces the copy of a database by its newest committed state, and returns that. Only for a leader: it has applied all
+    /// of its log.
+    pub(super) async fn rebuild_from_history(
+        &self,
+        database: DatabaseId,
+    ) -> Result<Position, FromHistoryError> {
+        let archive = self.archive.as_ref().ok_or(FromHistoryError::NoHistory)?;
+        let line = self.databases.open(database).await?;
+        let arrival = self.databases.expect(database)?;
+        let known = [line.newest(), line.database().position()];
+        let newest = known.into_iter().flatten().max_by(Position::age);
+        let position = newest.filter(|newest| newest.reached(&line.durable()));
+        let position = position.ok_or(FromHistoryError::Unknown)?;
+        // Asked later than the position, so it has every request up to there.
+        let requests = line.requests().await.ok_or(DatabasesError::Stopped)?;
+        // The replacement waits for everybody who holds the files.
+        drop(line);
+
+        let directory = self.databases.directory(database);
+        let folder = directory.clone();
+        let turn = archive.turn().await;
+        let built = archive.read(database, move |history: &History| {
+            let _turn = turn;
+            let stretches = history.stretches();
+            if stretches.iter().any(|kept| !position.reached(&kept.last)) {
+                return Ok(None);
+            }
+            room::check(&folder, history.state_bytes_max())?;
+            State::build(history, position, &Prepared::path_in(&folder), PAGES)?.sync()?;
+            Ok(Some(arrival))
+        });
+        let failed = move |source: HistoryError| FromHistoryError::History { position, source };
+        let arrival = built.await.map_err(failed)?;
+        let arrival = arrival.ok_or(FromHistoryError::Unknown)?;
+
+        let prepared = archive.on_thread(move || {
+            let copy = Prepared::verified(&directory, database, position);
+            let copy = copy.map_err(|error| failed(error.into()))?;
+            if !keep_fetched(&directory, &requests)? {
+                return Err(io::Error::from(io::ErrorKind::InvalidData).into());
+            }
+            Ok::<_, FromHistoryError>(copy)
+        });
+        let copy = prepared.await.map_err(failed)??;
+        self.databases.replace(arrival, copy).await?;
+        if database == DatabaseId::CATALOGUE {
+            self.context.catalogue_changed.notify_one();
+        }
+        Ok(position)
+    }
+}
