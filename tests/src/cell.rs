@@ -69,17 +69,22 @@ impl Cell {
 
     /// Starts what `layout` says, and waits until all are ready.
     pub async fn of(program: &str, layout: Layout) -> Self {
-        Self::begin(program, layout, false, None).await
+        Self::told(program, layout, &[]).await
+    }
+
+    /// Starts what `layout` says, with these words on every node's command line.
+    pub async fn told(program: &str, layout: Layout, words: &[&str]) -> Self {
+        Self::begin(program, layout, false, None, words).await
     }
 
     /// The same, with TLS everywhere and no plain HTTP anywhere.
     pub async fn encrypted(program: &str, layout: Layout, authority: &Authority) -> Self {
-        Self::begin(program, layout, false, Some(authority)).await
+        Self::begin(program, layout, false, Some(authority), &[]).await
     }
 
     /// The same, with a relay before each voter.
     pub async fn behind_doors(program: &str, layout: Layout) -> Self {
-        Self::begin(program, layout, true, None).await
+        Self::begin(program, layout, true, None, &[]).await
     }
 
     async fn begin(
@@ -87,6 +92,7 @@ impl Cell {
         layout: Layout,
         behind_doors: bool,
         authority: Option<&Authority>,
+        words: &[&str],
     ) -> Self {
         let directory = tempfile::Builder::new()
             .prefix("tidemark-test-")
@@ -131,6 +137,7 @@ impl Cell {
         let mut common = ["--cluster-secret", CLUSTER_SECRET]
             .map(str::to_owned)
             .to_vec();
+        common.extend(words.iter().map(|word| (*word).to_owned()));
         common.extend(authority.into_iter().flat_map(Authority::words));
         for (at, voter) in voters.iter_mut().enumerate() {
             let id = Self::voter_id(at);

@@ -16,6 +16,7 @@ mod clocks;
 mod cut;
 mod damage;
 mod five;
+mod flips;
 mod kill;
 mod large;
 mod majority;
