@@ -14,8 +14,12 @@
 //! repeated entry is known to the follower. But it also takes the answer for a sign that the follower was there when
 //! the last message that ends at the same entry was sent, and rests leases and strong reads on that; a message that
 //! only says what is committed ends where the one before it ends. So an answer that a later message could be taken
-//! to share waits for that message's own. A session that ended in order leaves its connection to the next; any
-//! other closes it, with the answers that nobody waits for any more.
+//! to share waits for that message's own.
+//!
+//! openraft gives a heartbeat one interval, and then drops its session. Between regions a new connection alone takes
+//! longer: two round trips, three with TLS. So a [`Connection`] outlives its sessions. It is opened by a task of its own, and
+//! it stays open when a heartbeat's answer is late. The next session skips that answer: it says nothing about a later
+//! heartbeat, and must not extend the lease. A session that fails, or is dropped with entries in flight, closes the connection.
 
 use std::collections::VecDeque;
 use std::pin::Pin;
@@ -29,12 +33,13 @@ use openraft::raft::{
     AppendEntriesRequest, AppendEntriesResponse, StreamAppendError, StreamAppendResult,
 };
 use tokio::sync::mpsc;
-use tokio::time::{Instant, timeout, timeout_at};
+use tokio::task::JoinHandle;
+use tokio::time::{Instant, timeout_at};
 
 use super::cell::{Cell, LogId};
 use super::network::{APPEND_WAIT, Peer, sending};
 use super::wire::{Answer, Request};
-use super::{AnswerError, Consensus};
+use super::{AnswerError, Consensus, TransportError};
 
 /// Bytes sent and not yet answered, above which nothing more is sent.
 const IN_FLIGHT_BYTES_MAX: u64 = 8 << 20;
@@ -51,6 +56,33 @@ pub(crate) struct Channel {
     pub(crate) answers: mpsc::Receiver<Bytes>,
 }
 
+/// What one session of appends leaves to the next.
+#[derive(Debug, Default)]
+pub(super) struct Connection {
+    channel: Option<Channel>,
+    /// The task that opens the channel. It ends within [`APPEND_WAIT`].
+    opening: Option<JoinHandle<Result<Channel, TransportError>>>,
+    /// Deadlines of the answers that earlier sessions no longer waited for. These answers come first.
+    late: VecDeque<Instant>,
+}
+
+impl Connection {
+    fn close(&mut self) {
+        self.channel = None;
+        self.late.clear();
+    }
+}
+
+#[cfg(test)]
+impl From<Channel> for Connection {
+    fn from(channel: Channel) -> Self {
+        Self {
+            channel: Some(channel),
+            ..Self::default()
+        }
+    }
+}
+
 /// An append without an answer.
 struct InFlight {
     before: Option<LogId>,
@@ -65,9 +97,21 @@ pub(super) struct Session<'a, S> {
     input: S,
     /// openraft has no more requests.
     ended: bool,
-    channel: Option<Channel>,
     in_flight: VecDeque<InFlight>,
     in_flight_bytes: u64,
+}
+
+impl<S> Drop for Session<'_, S> {
+    fn drop(&mut self) {
+        let connection = &mut self.peer.connection;
+        let has_entries = self.in_flight.iter().any(|sent| sent.last != sent.before);
+        if has_entries || connection.channel.is_none() {
+            connection.close();
+        } else {
+            let unanswered = self.in_flight.iter().map(|sent| sent.due);
+            connection.late.extend(unanswered);
+        }
+    }
 }
 
 type Appended = Result<StreamAppendResult<Cell>, RPCError<Cell>>;
@@ -77,12 +121,10 @@ where
     S: Stream<Item = AppendEntriesRequest<Cell>> + Unpin + Send + 'a,
 {
     pub(super) fn new(peer: &'a mut Peer, input: S) -> Self {
-        let kept = peer.channel.take();
         Self {
             peer,
             input,
             ended: false,
-            channel: kept.filter(|channel| !channel.requests.is_closed()),
             in_flight: VecDeque::new(),
             in_flight_bytes: 0,
         }
@@ -94,6 +136,9 @@ where
             let mut session = session?;
             let answer = session.next().await?;
             let goes_on = matches!(&answer, Ok(Ok(_)));
+            if !goes_on {
+                session.peer.connection.close();
+            }
             Some((answer, goes_on.then_some(session)))
         })
     }
@@ -101,16 +146,24 @@ where
     async fn next(&mut self) -> Option<Appended> {
         loop {
             if self.ended && self.in_flight.is_empty() {
-                self.peer.channel = self.channel.take();
                 return None;
             }
+            let connection = &mut self.peer.connection;
             let has_room = !self.ended
-                && self.in_flight.len() < IN_FLIGHT_COUNT_MAX
+                && connection.late.len() + self.in_flight.len() < IN_FLIGHT_COUNT_MAX
                 && self.in_flight_bytes < IN_FLIGHT_BYTES_MAX;
-            let due = self.in_flight.front().map(|oldest| oldest.due);
+            let oldest = self.in_flight.front().map(|oldest| oldest.due);
+            let due = connection.late.front().copied().or(oldest);
             tokio::select! {
-                answer = answered(self.channel.as_mut(), due) => {
+                answer = answered(connection.channel.as_mut(), due) => {
+                    let is_late = self.peer.connection.late.pop_front().is_some();
                     let answer = match answer {
+                        Ok(_) if is_late => continue,
+                        // This session has lost nothing yet.
+                        Err(_) if self.in_flight.is_empty() => {
+                            self.peer.connection.close();
+                            continue;
+                        }
                         Ok(answer) => self.acknowledge(&answer),
                         Err(reason) => Err(self.peer.unreachable(&reason).into()),
                     };
@@ -140,14 +193,16 @@ where
         let last = request.entries.last().map_or(before, |e| Some(e.log_id));
         let message = Request::Append(request).encode();
         let message = message.map_err(|error| self.peer.unreachable(&error))?;
-        let closed_idle = |kept: &mut Channel| kept.requests.is_closed();
-        if self.in_flight.is_empty() {
-            self.channel.take_if(closed_idle);
+        let connection = &mut self.peer.connection;
+        let is_closed = |kept: &Channel| kept.requests.is_closed();
+        if self.in_flight.is_empty() && connection.channel.as_ref().is_some_and(is_closed) {
+            connection.close();
         }
-        let channel = match &mut self.channel {
+        let channel = match connection.channel.take() {
             Some(open) => open,
-            none => none.insert(open(self.peer).await?),
+            None => open(self.peer).await?,
         };
+        let channel = self.peer.connection.channel.insert(channel);
         let bytes = message.len() as u64;
         // What is before it has to arrive first.
         let ahead = usize::try_from(self.in_flight_bytes).unwrap_or(usize::MAX);
@@ -203,10 +258,14 @@ where
     }
 }
 
-async fn open(peer: &Peer) -> Result<Channel, Unreachable<Cell>> {
-    let opening = peer.transport.open(peer.node, &peer.member, APPEND_WAIT);
-    let opened = timeout(APPEND_WAIT, opening).await;
-    let opened = opened.map_err(|late| peer.unreachable(&late))?;
+/// Opens a channel. If the caller is dropped meanwhile, the next one gets that channel.
+async fn open(peer: &mut Peer) -> Result<Channel, Unreachable<Cell>> {
+    let opening = peer.connection.opening.get_or_insert_with(|| {
+        tokio::spawn(peer.transport.open(peer.node, &peer.member, APPEND_WAIT))
+    });
+    let opened = opening.await;
+    peer.connection.opening = None;
+    let opened = opened.map_err(|panicked| peer.unreachable(&panicked))?;
     opened.map_err(|error| peer.unreachable(&error))
 }
 

@@ -27,7 +27,7 @@ use tidemark_protocol::NodeId;
 use tokio::time::{sleep, timeout};
 
 use super::Member;
-use super::appending::{Channel, Session};
+use super::appending::{Channel, Connection, Session};
 use super::cell::{Cell, CellSnapshot, CellVote, LogId};
 use super::snapshot::{Content, Receipt};
 use super::wire::{Answer, Request};
@@ -53,7 +53,7 @@ pub(crate) trait Transport: Send + Sync + 'static {
         within: Duration,
     ) -> BoxFuture<'static, Result<Bytes, TransportError>>;
 
-    /// Opens a connection for appends to the voter `node`, to this incarnation of it and no other.
+    /// Opens a connection for appends to the voter `node`, to this incarnation of it and no other. Ends `within` that time.
     fn open(
         &self,
         node: NodeId,
@@ -135,8 +135,8 @@ pub(super) struct Peer {
     pub(super) node: NodeId,
     pub(super) member: Member,
     pub(super) purging: Purging,
-    /// Left by the last session of appends that ended in order.
-    pub(super) channel: Option<Channel>,
+    /// The connection for appends.
+    pub(super) connection: Connection,
 }
 
 impl Network {
@@ -213,7 +213,7 @@ impl fmt::Debug for Peer {
             member,
             transport: _,
             purging: _,
-            channel: _,
+            connection: _,
         } = self;
         write!(f, "Peer({node} at {})", member.address)
     }
@@ -229,7 +229,7 @@ impl RaftNetworkFactory<Cell> for Network {
             node: NodeId(target),
             member: member.clone(),
             purging: self.purging.clone(),
-            channel: None,
+            connection: Connection::default(),
         }
     }
 }

@@ -12,9 +12,11 @@ use openraft::network::RPCOption;
 use openraft::raft::{AppendEntriesRequest, AppendEntriesResponse};
 use tidemark_protocol::NodeId;
 use tokio::sync::mpsc;
+use tokio::time::{sleep, timeout};
 
 use super::harness::*;
 use super::wires::*;
+use crate::consensus::appending::Connection;
 use crate::consensus::cell::{Cell, CellEntry, CellPayload, CellVote, CommittedLeaderId, LogId};
 use crate::consensus::network::{Peer, Purging};
 use crate::consensus::wire::Answer;
@@ -83,7 +85,12 @@ async fn a_broken_connection_loses_and_repeats_nothing() {
     stop(&wires).await;
 }
 
-/// A transport with one connection, whose other end the test has.
+/// Time that openraft gives a heartbeat.
+const INTERVAL: Duration = Duration::from_millis(100);
+/// Time to open a connection with TLS at 80 ms.
+const OPENING: Duration = Duration::from_millis(240);
+
+/// A transport with one connection, whose other end the test has. It takes [`OPENING`] to open.
 struct OneChannel(Mutex<Option<Channel>>);
 
 impl Transport for OneChannel {
@@ -104,7 +111,73 @@ impl Transport for OneChannel {
         _within: Duration,
     ) -> BoxFuture<'static, Result<Channel, TransportError>> {
         let channel = self.0.lock().unwrap().take();
-        Box::pin(std::future::ready(Ok(channel.unwrap())))
+        Box::pin(sleep(OPENING).map(|()| Ok(channel.expect("only one connection is opened"))))
+    }
+}
+
+fn peer(to_open: Option<Channel>, connection: Connection) -> Peer {
+    Peer {
+        transport: Arc::new(OneChannel(Mutex::new(to_open))),
+        node: NodeId(2),
+        member: member(NodeId(2)),
+        purging: Purging::default(),
+        connection,
+    }
+}
+
+/// Sends one heartbeat as openraft does. Returns whether it was answered in time.
+async fn heartbeat(peer: &mut Peer) -> bool {
+    let heartbeat = AppendEntriesRequest::<Cell> {
+        vote: CellVote::new_committed(1, 1),
+        prev_log_id: None,
+        entries: Vec::new(),
+        leader_commit: None,
+    };
+    let answers = async {
+        let answers = peer.stream_append(stream::iter([heartbeat]), RPCOption::new(INTERVAL));
+        answers.await.unwrap().collect::<Vec<_>>().await
+    };
+    let Ok(answers) = timeout(INTERVAL, answers).await else {
+        return false;
+    };
+    assert!(matches!(answers[..], [Ok(Ok(None))]), "{answers:?}");
+    true
+}
+
+/// A follower that answers its n-th heartbeat after the n-th of these times, in milliseconds.
+fn follower(round_trips_ms: &'static [u64]) -> Channel {
+    let (requests, mut sent) = mpsc::channel::<Bytes>(8);
+    let (answer, answers) = mpsc::channel(8);
+    tokio::spawn(async move {
+        for ms in round_trips_ms {
+            sent.recv().await.unwrap();
+            let answer = answer.clone();
+            tokio::spawn(async move {
+                sleep(Duration::from_millis(*ms)).await;
+                let success = Answer::Append(AppendEntriesResponse::Success);
+                answer.send(success.encode().unwrap()).await
+            });
+        }
+        std::future::pending::<()>().await;
+    });
+    Channel { requests, answers }
+}
+
+#[tokio::test(start_paused = true)]
+async fn heartbeats_get_a_connection_that_takes_longer_to_open_than_they_wait() {
+    let mut peer = peer(Some(follower(&[80; 3])), Connection::default());
+    // The third leaves after 240 ms, and is answered after 320.
+    for answered in [false, false, false, true, true] {
+        assert_eq!(heartbeat(&mut peer).await, answered);
+    }
+}
+
+/// The lease runs from when the answered heartbeat was sent: an older answer would make it too long.
+#[tokio::test(start_paused = true)]
+async fn a_late_answer_keeps_the_connection_and_does_not_count_for_the_next_heartbeat() {
+    let mut peer = peer(None, follower(&[130, 130, 80, 80]).into());
+    for answered in [false, false, true, true] {
+        assert_eq!(heartbeat(&mut peer).await, answered);
     }
 }
 
@@ -136,16 +209,7 @@ async fn an_answer_is_not_taken_for_one_to_a_later_message_without_entries() {
         requests,
         answers: received,
     };
-    let mut peer = Peer {
-        transport: Arc::new(OneChannel(Mutex::new(Some(channel)))),
-        node: NodeId(2),
-        member: Member {
-            address: "http://two".to_owned(),
-            incarnation: incarnation(NodeId(2)),
-        },
-        purging: Purging::default(),
-        channel: None,
-    };
+    let mut peer = peer(None, channel.into());
     let messages = [append(3, &[4]), append(4, &[5]), append(5, &[])];
     let input = stream::iter(messages).chain(stream::pending());
     let option = RPCOption::new(Duration::from_secs(1));
