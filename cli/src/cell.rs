@@ -5,6 +5,7 @@
 //! twice does no harm.
 
 mod leader;
+mod regions;
 mod table;
 
 use std::io::Write as _;
@@ -38,7 +39,7 @@ pub(crate) struct Args {
 
 #[derive(clap::Subcommand, Debug)]
 enum Command {
-    /// Show the members, who leads, and how far each is
+    /// Show the members, who leads, how far each is, and which losses of a region the cell survives
     Status(StatusArgs),
     /// Have a member leave the cell; its id is never used again
     Remove(RemoveArgs),

@@ -149,6 +149,8 @@ pub(crate) struct Config {
     pub(crate) join: Option<String>,
     /// The voter whose place it takes. `None`: it is one more.
     pub(crate) replace: Option<NodeId>,
+    /// The region in which the cell's leader should be.
+    pub(crate) lead_in: Option<Region>,
     /// Other ways to voters than the addresses that the cell knows. None: as the cell knows them.
     pub(crate) via: Vec<Voter>,
     /// Voters that a replica looks at for the one that leads. None on a primary.
@@ -262,6 +264,7 @@ impl Default for Config {
             voters: Vec::new(),
             join: None,
             replace: None,
+            lead_in: None,
             via: Vec::new(),
             upstreams: Vec::new(),
             region: REGION_DEFAULT.parse().expect("a region name"),
@@ -662,6 +665,7 @@ impl Config {
             let given = [
                 ("join", self.join.is_some()),
                 ("replace", self.replace.is_some()),
+                ("lead-in", self.lead_in.is_some()),
             ];
             let given = given.into_iter().filter(|(_, given)| *given);
             problems.extend(given.map(|(setting, _)| Problem::CellOfReplica { setting }));

@@ -190,6 +190,7 @@ async fn run_primary(
     let primary_config = PrimaryConfig {
         voters: voters.collect(),
         join,
+        lead_in: config.lead_in.clone(),
         via: config.ways(),
         regions: config.regions.clone(),
         cluster_secret: door.secrets.cluster.clone(),

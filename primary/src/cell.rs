@@ -171,8 +171,8 @@ impl Primary {
         );
         let connector = Arc::clone(&environment.connector);
         let transport = HttpTransport::new(&config.cluster_secret, config.via.clone(), connector);
+        let members = Members::new(&config, &environment.connector, transport.client());
         let consensus = Consensus::start(group, disk, Arc::new(transport), machine).await?;
-        let members = Members::new(&config, &environment.connector);
         registry.register_collector(Box::new(ConsensusCollector(consensus.clone())));
         registry.register_collector(Box::new(ReplicaCollector(Arc::clone(&followers))));
         context

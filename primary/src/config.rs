@@ -31,6 +31,8 @@ pub const OPEN_MAX: usize = 1024;
 pub const HISTORY: Duration = Duration::from_secs(30 * 24 * 3600);
 /// Bytes a day that a voter downloads to test the copy of its history, on average.
 pub const OFFSITE_TEST_BYTES: u64 = 512 << 20;
+/// How long a voter in the region `lead_in` must have lacked nothing before the leader hands over to it.
+const LEAD_IN_WAIT: Duration = Duration::from_secs(30);
 /// VM steps a read may take on the thread that received it, before it is moved to a SQL thread.
 pub const INLINE_STEPS_MAX: u64 = 2_000;
 
@@ -61,8 +63,12 @@ pub struct PrimaryConfig {
     pub node: NodeId,
     /// Which life of its disk this is: drawn when `directory` was made, and kept there.
     pub incarnation: Incarnation,
-    /// Region of the cell.
+    /// Region of this node.
     pub region: Region,
+    /// The region in which the leader should be. `None`: any.
+    pub lead_in: Option<Region>,
+    /// How long a voter there must have lacked nothing before the leader hands over to it. Default 30 s.
+    pub lead_in_wait: Duration,
     /// Base URL under which other nodes reach this one.
     pub advertise: String,
     /// First voters of the cell, this node among them, the same list on each of them. Empty: this node
@@ -131,6 +137,8 @@ impl PrimaryConfig {
             node,
             incarnation,
             region,
+            lead_in: None,
+            lead_in_wait: LEAD_IN_WAIT,
             advertise,
             voters: Vec::new(),
             join: None,

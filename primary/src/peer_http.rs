@@ -10,7 +10,7 @@ use http_body_util::Full;
 use tidemark_net::{Answer, ClusterSecret, Connector, HttpClient, HttpError, HttpOptions};
 use tidemark_protocol::with_causes;
 
-/// Time for a connection to come about, in one region.
+/// Time for a connection to come about: two round trips with TLS, and much to spare.
 const CONNECT_WAIT: Duration = Duration::from_secs(1);
 /// Shorter than a server waits for the next request on a kept connection.
 const IDLE_MAX: Duration = Duration::from_secs(30);

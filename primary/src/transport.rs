@@ -4,6 +4,10 @@
 //! and which incarnation of it, and carries the cluster secret. Connections are kept and made anew by the HTTP
 //! client; a voter that cannot be reached is logged when that begins and when it ends, not at every try.
 //!
+//! A vote has 300 ms, and between regions a new connection takes most of that. So the members' regular questions to each
+//! other keep these connections open ([`HttpTransport::client`]). And a request that is late still runs to its end, which
+//! leaves its connection to the next one.
+//!
 //! Appends have a connection of their own, `GET /tidemark/v1/raft/append`: see [`crate::append_socket`].
 
 use std::collections::{HashMap, HashSet};
@@ -31,6 +35,8 @@ pub(crate) const INCARNATION: &str = "tidemark-incarnation";
 pub(crate) const MESSAGE_BYTES_MAX: usize = (64 << 20) + (8 << 20);
 /// Kept connections per voter. Appends, heartbeats and votes may be on their way at once.
 const IDLE_CONNECTIONS_MAX: usize = 4;
+/// Time for a request to end after its sender has stopped waiting.
+const LATE_WAIT: Duration = Duration::from_secs(1);
 
 /// Voters' messages over HTTP.
 #[derive(Debug)]
@@ -63,9 +69,12 @@ impl HttpTransport {
             lost: Arc::default(),
         }
     }
-}
 
-impl HttpTransport {
+    /// The client whose kept connections carry the votes.
+    pub(crate) fn client(&self) -> PeerClient {
+        self.client.clone()
+    }
+
     /// Base URL by which the voter is reached from here.
     fn way(&self, node: NodeId, member: &Member) -> String {
         let address = self.via.get(&node).unwrap_or(&member.address);
@@ -124,7 +133,12 @@ impl Transport for HttpTransport {
         let lost = Arc::clone(&self.lost);
         let address = member.address.clone();
         Box::pin(async move {
-            let answer = exchange(&client, head, request, within).await;
+            let at_most = within.saturating_add(LATE_WAIT);
+            let sent = tokio::spawn(async move { exchange(&client, head, request, at_most).await });
+            let answer = match timeout(within, sent).await {
+                Ok(ended) => ended.unwrap_or_else(|panicked| Err(panicked.to_string())),
+                Err(_late) => Err(format!("no answer within {within:?}")),
+            };
             let answer = answer.map_err(|reason| TransportError {
                 node,
                 address,

@@ -68,7 +68,7 @@ pub const READ_WHOLE_AGAIN: &str = "UPDATE settings SET value = value + 1 WHERE 
 
 /// Setting: sixteen bytes, the key of the check in bookmarks.
 pub const BOOKMARK_KEY: &str = "bookmark_key";
-/// Setting: the region of the cell.
+/// Setting: the region of the cell's first leader.
 pub const PRIMARY_REGION: &str = "primary_region";
 /// What the key of a setting begins with that calls back a signed token; the rest is the token's identifier. Its value is when
 /// the token expires, in seconds since 1970, or 0 for never. Versions that know nothing of it leave it alone.
@@ -82,6 +82,8 @@ pub const FORMER: &str = "former/";
 /// What the key of a setting begins with that has the [`Origin`] of a branch; the rest is its UUID. Only a branch has one that
 /// got its name before its content.
 pub const ORIGIN: &str = "origin/";
+/// What the key of a setting begins with that has the region of a member; the rest is the member's incarnation.
+pub const REGION: &str = "region/";
 /// Setting: number of the newest row of `changes`. Catalogues that are older than that table have none.
 pub const CHANGES: &str = "changes";
 
@@ -145,6 +147,8 @@ pub struct Catalogue {
     by_id: HashMap<DatabaseId, Arc<CatalogueEntry>, FixedState>,
     by_name: BTreeMap<Arc<str>, Arc<CatalogueEntry>>,
     ends: Arc<Ends>,
+    /// The number of databases of each jurisdiction that has any.
+    jurisdictions: BTreeMap<String, usize>,
     rest: Rest,
 }
 
@@ -154,6 +158,7 @@ struct Rest {
     bookmark_key: BookmarkKey,
     primary_region: Region,
     members: BTreeMap<NodeId, MemberEntry>,
+    regions: BTreeMap<Incarnation, Region>,
     changes: Option<u64>,
     /// By identifier: when they expire.
     revoked: BTreeMap<String, Option<u64>>,
@@ -229,6 +234,7 @@ impl Catalogue {
             by_id: HashMap::default(),
             by_name: BTreeMap::new(),
             ends: Arc::new(ends),
+            jurisdictions: BTreeMap::new(),
             rest,
         };
         for entry in entries {
@@ -238,6 +244,9 @@ impl Catalogue {
     }
 
     fn insert(&mut self, entry: Arc<CatalogueEntry>) {
+        if let Some(name) = &entry.jurisdiction {
+            *self.jurisdictions.entry(name.clone()).or_default() += 1;
+        }
         self.by_name
             .insert(entry.name.as_str().into(), Arc::clone(&entry));
         self.by_id.insert(entry.uuid, entry);
@@ -247,6 +256,10 @@ impl Catalogue {
     pub fn apply(&mut self, changes: &CatalogueChanges) {
         for (database, entry) in &changes.databases {
             let old = self.by_id.remove(database);
+            let jurisdiction = old.as_ref().and_then(|old| old.jurisdiction.as_ref());
+            if let Some(count) = jurisdiction.and_then(|name| self.jurisdictions.get_mut(name)) {
+                *count -= 1;
+            }
             // Its name may be another's by now.
             let named = old.filter(|old| self.get_named(&old.name) == Some(*database));
             if let Some(old) = named {
@@ -256,6 +269,7 @@ impl Catalogue {
                 self.insert(Arc::clone(entry));
             }
         }
+        self.jurisdictions.retain(|_, count| *count > 0);
         self.rest = changes.rest.clone();
     }
 
@@ -317,7 +331,17 @@ impl Catalogue {
         self.rest.bookmark_key.cluster()
     }
 
-    /// The region of the cell.
+    /// The jurisdictions that listed databases have.
+    pub fn jurisdictions(&self) -> impl Iterator<Item = &String> {
+        self.jurisdictions.keys()
+    }
+
+    /// The regions that are on record for present and former members.
+    pub fn regions(&self) -> &BTreeMap<Incarnation, Region> {
+        &self.rest.regions
+    }
+
+    /// The region of the cell's first leader.
     pub fn primary_region(&self) -> &Region {
         &self.rest.primary_region
     }

@@ -3,9 +3,11 @@
 //! All of it is JSON under `/tidemark/v1/cell`, for whoever knows the cluster secret. A voter that does
 //! not lead refuses what only the leader can do with 503 and the header `tidemark-leader`.
 
+use std::collections::{BTreeMap, BTreeSet};
+
 use serde::{Deserialize, Serialize};
 
-use crate::id::{Incarnation, NodeId, Term};
+use crate::id::{Incarnation, NodeId, Region, Term};
 
 /// Where a node of the cell tells of itself.
 pub const CELL_PATH: &str = "/tidemark/v1/cell";
@@ -15,6 +17,9 @@ pub const JOIN_PATH: &str = "/tidemark/v1/cell/join";
 pub const REMOVE_PATH: &str = "/tidemark/v1/cell/remove";
 /// Where an operator has the leader hand over.
 pub const TRANSFER_PATH: &str = "/tidemark/v1/cell/transfer";
+
+/// Longest round trip between two voters for which the times of heartbeats and elections are made, in milliseconds.
+pub const ROUND_TRIP_MS_MAX: u64 = 80;
 
 /// The cell as one of its nodes sees it. Log positions are indices; they count entries.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
@@ -33,6 +38,20 @@ pub struct CellStatus {
     pub applied: Option<u64>,
     /// Size of the log on disk.
     pub log_bytes: u64,
+    /// Round trips between the members, as far as they were measured lately.
+    #[serde(default)]
+    pub round_trips: Vec<RoundTrip>,
+}
+
+/// How long one member waits for an answer of another one.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub struct RoundTrip {
+    /// The member that measured.
+    pub from: NodeId,
+    /// The member that answered.
+    pub to: NodeId,
+    /// The shortest of the last few round trips, in milliseconds.
+    pub ms: u64,
 }
 
 /// A member of the cell.
@@ -52,6 +71,15 @@ pub struct CellMember {
     pub behind: Option<u64>,
     /// Milliseconds since it last answered. Only the leader knows.
     pub silent_ms: Option<u64>,
+    /// Its region, if that is known.
+    #[serde(default)]
+    pub region: Option<Region>,
+    /// The region in which it wants the leader, if it names one.
+    #[serde(default)]
+    pub lead_in: Option<Region>,
+    /// Jurisdictions that databases of the cell have, and in which its region does not lie.
+    #[serde(default)]
+    pub outside: Vec<String>,
 }
 
 /// A first voter, as the configuration lists it.
@@ -82,6 +110,24 @@ pub struct CellIntroduction {
     pub leader_url: Option<String>,
     /// The members it knows of.
     pub members: Vec<CellMember>,
+    /// Where it is. Versions 0.1.0 do not say.
+    #[serde(default)]
+    pub location: Option<CellLocation>,
+}
+
+/// What a member tells the others about regions.
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub struct CellLocation {
+    /// Its region.
+    pub region: Region,
+    /// The region in which it wants the leader, if it names one.
+    pub lead_in: Option<Region>,
+    /// The round trips that it has measured.
+    pub round_trips: Vec<RoundTrip>,
+    /// The members' regions as its catalogue records them.
+    pub recorded: BTreeMap<Incarnation, Region>,
+    /// The jurisdictions of the databases in its catalogue.
+    pub jurisdictions: BTreeSet<String>,
 }
 
 /// A node asks to become a voter. It asks again until it is one.
@@ -95,6 +141,9 @@ pub struct JoinRequest {
     pub url: String,
     /// The voter whose place it takes, if any.
     pub replace: Option<NodeId>,
+    /// Its region. Versions 0.1.0 do not say.
+    #[serde(default)]
+    pub region: Option<Region>,
 }
 
 /// How far a joining node is.

@@ -109,7 +109,7 @@ fn voters(status: &NodeStatus) -> Vec<ClusterNode> {
         ClusterNode {
             node: member.node,
             role: Role::Primary,
-            region: status.region.clone(),
+            region: member.region.as_ref().unwrap_or(&status.region).clone(),
             url: Some(member.url.clone()),
             leading,
             voter: member.voter,
@@ -184,6 +184,9 @@ mod tests {
             matched: None,
             behind: Some(node),
             silent_ms: Some(10 * node),
+            region: (node == 2).then(|| region("WNAM")),
+            lead_in: None,
+            outside: Vec::new(),
         }
     }
 
@@ -218,6 +221,7 @@ mod tests {
                 committed: None,
                 applied: None,
                 log_bytes: 0,
+                round_trips: Vec::new(),
             }),
         }
     }
@@ -243,6 +247,11 @@ mod tests {
         ];
         assert_eq!(seen, expected);
         assert!(map.complete);
+        let regions = map.nodes.iter().map(|known| known.region.as_str());
+        assert_eq!(
+            regions.collect::<Vec<_>>(),
+            ["ENAM", "WNAM", "APAC", "WEUR"]
+        );
     }
 
     #[test]

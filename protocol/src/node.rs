@@ -248,6 +248,8 @@ pub struct DatabaseInfo {
     pub num_tables: u64,
     /// Region of the primary.
     pub primary_region: Region,
+    /// Region of the cell's first leader.
+    pub first_region: Region,
 }
 
 /// Make a database.
@@ -255,7 +257,7 @@ pub struct DatabaseInfo {
 pub struct CreateDatabase {
     /// Its name.
     pub name: String,
-    /// Where the client would like the primary. Recorded; a cell has one region.
+    /// Where the client would like the primary. It is only recorded.
     pub primary_location_hint: Option<String>,
     /// Where data may lie. Recorded.
     pub jurisdiction: Option<String>,

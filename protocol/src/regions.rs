@@ -1,7 +1,7 @@
 //! Which regions there are, and which jurisdictions they lie in.
 //!
-//! A database with a jurisdiction lies in regions of that alone: it is made only by a cell in one, shipped only
-//! to replicas in one, and a replica elsewhere that is sent one all the same keeps nothing of it. A region that
+//! A database with a jurisdiction lies in regions of that alone: it is made only by a cell whose members are all in one,
+//! shipped only to replicas in one, and a replica elsewhere that is sent one all the same keeps nothing of it. A region that
 //! is not listed lies in no jurisdiction. All nodes of a cluster must be told the same.
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -64,6 +64,16 @@ impl Regions {
         settings.is_some_and(|settings| settings.jurisdictions.contains(jurisdiction))
     }
 
+    /// Those of `jurisdictions` in which `region` does not lie.
+    pub fn outside<'a>(
+        &self,
+        region: &Region,
+        jurisdictions: impl IntoIterator<Item = &'a String>,
+    ) -> Vec<String> {
+        let outside = |name: &&String| !self.allow(Some(name), region);
+        jurisdictions.into_iter().filter(outside).cloned().collect()
+    }
+
     /// The jurisdictions that exist.
     pub fn jurisdictions(&self) -> BTreeSet<&str> {
         let configured = self.0.values().flat_map(|region| &region.jurisdictions);
@@ -71,7 +81,7 @@ impl Regions {
         JURISDICTIONS.into_iter().chain(configured).collect()
     }
 
-    /// Whether a cell in `region` may make this database.
+    /// Whether a leader in `region` may make this database. The leader checks the other members itself.
     pub fn check(&self, create: &CreateDatabase, region: &Region) -> Result<(), Failure> {
         if let Some(hint) = &create.primary_location_hint {
             let own = self.0.keys().chain([region]);

@@ -221,7 +221,8 @@ impl Node for Replica {
 
 /// What the catalogue and the copies say of databases. Those that were never open here count as empty.
 async fn infos(core: &Core, entries: Vec<CatalogueEntry>) -> Result<Vec<DatabaseInfo>, Failure> {
-    let primary_region = primary_region(core);
+    let first_region = first_region(core);
+    let primary_region = core.source_region().unwrap_or_else(|| first_region.clone());
     let copies: Vec<_> = entries.iter().map(|entry| core.copy(entry.uuid)).collect();
     let sizes = core.on_thread(move || {
         let measure = |copy: &Option<Arc<Copy>>| copy.as_ref().and_then(|copy| copy.measure());
@@ -252,12 +253,13 @@ async fn infos(core: &Core, entries: Vec<CatalogueEntry>) -> Result<Vec<Database
             file_size,
             num_tables,
             primary_region: primary_region.clone(),
+            first_region: first_region.clone(),
         }
     };
     Ok(entries.into_iter().zip(sizes).map(info).collect())
 }
 
-fn primary_region(core: &Core) -> Region {
+fn first_region(core: &Core) -> Region {
     core.catalogue()
         .map(|catalogue| catalogue.primary_region().clone())
         .or_else(|| core.source_region())

@@ -9,6 +9,7 @@
 use std::collections::BTreeMap;
 use std::net::{Ipv4Addr, SocketAddr};
 use std::num::NonZeroU64;
+use std::time::Duration;
 
 use tidemark_deploy::Direction;
 use tidemark_deploy::{Link, Relay};
@@ -95,6 +96,13 @@ impl Ways {
             .iter()
             .filter(|((from, to), _)| *from == place || *to == place);
         own.for_each(|(_, relay)| relay.set_link(link));
+    }
+
+    /// Puts the ones at these places a round trip of so many milliseconds apart.
+    pub fn set_round_trip(&self, one: usize, other: usize, ms: u64) {
+        let link = Link::with_delay(Duration::from_millis(ms) / 2);
+        self.relays[&(one, other)].set_link(link);
+        self.relays[&(other, one)].set_link(link);
     }
 
     /// What the ways between replicas and voters are like from now on.

@@ -5,7 +5,7 @@ use std::time::Duration;
 use tidemark_protocol::NodeId;
 use tidemark_protocol::cell::{CellMember, CellStatus};
 
-use super::short;
+use super::{regions, short};
 use crate::shell::blank_table;
 
 /// Silence of a member that is worth a word: several heartbeats.
@@ -14,11 +14,15 @@ const SILENCE_SHOWN: Duration = Duration::from_secs(1);
 /// The members, one a line, and what concerns all of them.
 pub(super) fn show(cell: &CellStatus, seen_by: NodeId, leading: bool) -> String {
     let mut table = blank_table();
-    table.set_header(["node", "part", "url", "behind", "last heard of"]);
+    table.set_header(["node", "part", "region", "url", "behind", "last heard of"]);
     for member in &cell.members {
         table.add_row([
             short(member.node),
             part(cell, member).to_owned(),
+            member
+                .region
+                .as_ref()
+                .map_or("?".to_owned(), ToString::to_string),
             member.url.clone(),
             behind(cell, member),
             heard(cell, member),
@@ -47,6 +51,10 @@ pub(super) fn show(cell: &CellStatus, seen_by: NodeId, leading: bool) -> String 
             "\n{voters} voters survive the loss of no more than {}: have 1, 3 or 5",
             voters / 2 - 1
         );
+    }
+    for line in regions::remarks(cell) {
+        text += "\n";
+        text += &line;
     }
     text + "\n"
 }
@@ -97,6 +105,9 @@ mod tests {
             matched: Some(7),
             behind: Some(behind),
             silent_ms: Some(5_000 * (node - 1)),
+            region: None,
+            lead_in: None,
+            outside: Vec::new(),
         };
         let cell = CellStatus {
             term: Term(3),
@@ -110,6 +121,7 @@ mod tests {
             committed: Some(19),
             applied: Some(19),
             log_bytes: 4096,
+            round_trips: Vec::new(),
         };
         let text = show(&cell, NodeId(1), true);
         for expected in [

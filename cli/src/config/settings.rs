@@ -92,6 +92,11 @@ pub(crate) struct Settings {
     #[arg(long, env = "TIDEMARK_REPLACE", value_name = "ID")]
     pub(crate) replace: Option<GivenId>,
 
+    /// Region in which the cell's leader should be: a leader elsewhere hands over to a voter there that has kept up for 30 s.
+    /// Give all voters the same
+    #[arg(long, env = "TIDEMARK_LEAD_IN", value_name = "REGION")]
+    pub(crate) lead_in: Option<Region>,
+
     /// Another way to a voter of the cell than the address that the cell knows: a tunnel, say (repeat it, or separate
     /// by commas)
     #[arg(
@@ -337,6 +342,7 @@ impl Settings {
             voter,
             join,
             replace,
+            lead_in,
             via,
             upstream,
             region,
@@ -395,6 +401,7 @@ impl Settings {
         overwrite(&mut config.voters, voter);
         overwrite(&mut config.join, join);
         overwrite(&mut config.replace, replace);
+        overwrite(&mut config.lead_in, lead_in);
         overwrite(&mut config.via, via);
         overwrite(&mut config.upstreams, upstream);
         overwrite(&mut config.region, region);

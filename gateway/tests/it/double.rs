@@ -228,6 +228,7 @@ fn info(uuid: &str, name: &str) -> DatabaseInfo {
         file_size: 8192,
         num_tables: 2,
         primary_region: region(),
+        first_region: region(),
     }
 }
 

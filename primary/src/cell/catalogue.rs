@@ -185,6 +185,8 @@ impl Primary {
         ];
         let members = self.consensus.members().members;
         statements.extend(first_members(&members, &self.timestamp()));
+        self.survey().await;
+        statements.extend(self.regions_to_record());
         let written = self.write_catalogue(statements, None, term).await;
         written
             .map_err(|failure| PrimaryError::Catalogue(failure.to_string()))

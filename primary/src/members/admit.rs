@@ -40,22 +40,33 @@ impl Primary {
     /// Brings a node closer to its vote; asked again and again.
     pub(super) async fn admit(
         self: &Arc<Self>,
-        request: JoinRequest,
+        mut request: JoinRequest,
     ) -> Result<JoinAnswer, CellRefusal> {
         let term = self.leading_term()?;
         if request.replace == Some(request.node) {
             let text = format!("node {} cannot replace itself", request.node);
             return Err(CellRefusal::new(CellRefusalCode::BadRequest, text));
         }
+        if request.region.is_none() {
+            let peers = &self.members.peers;
+            let way = peers.way(request.node, &request.url);
+            request.region = peers.signed_region(request.node, way).await;
+        }
         match self.cell_member(request.node) {
             Some(member) => {
                 same_incarnation(&member, &request)?;
+                if !member.voter {
+                    self.check_joiner(&request)?;
+                }
                 let answer = answer(&member);
                 if member.voter || !self.may_vote(&member) {
                     return Ok(answer);
                 }
             }
-            None => self.room_for(&request)?,
+            None => {
+                self.room_for(&request)?;
+                self.check_joiner(&request)?;
+            }
         }
         let primary = Arc::clone(self);
         to_the_end(async move { primary.bring_closer(&request, term).await }).await
@@ -69,7 +80,11 @@ impl Primary {
         let _turn = self.turn().await?;
         let Some(member) = self.cell_member(request.node) else {
             fail::fail_point!("primary::before_join");
+            let _placing = self.members.placing.write().await;
             self.record_join(request, term).await?;
+            // A database may have been listed since the first check.
+            self.refresh_for_check().await?;
+            self.check_joiner(request)?;
             let member = Member {
                 address: request.url.trim_end_matches('/').to_owned(),
                 incarnation: request.incarnation,
@@ -176,7 +191,7 @@ impl Primary {
         .await
     }
 
-    async fn transfer_to(&self, to: Option<NodeId>) -> Result<NodeId, CellRefusal> {
+    pub(super) async fn transfer_to(&self, to: Option<NodeId>) -> Result<NodeId, CellRefusal> {
         let transferred = self.consensus.transfer(to, TRANSFER_WAIT).await;
         let leader = transferred.map_err(|error| refusal(&error))?;
         Ok(leader.node)
@@ -198,7 +213,7 @@ impl Primary {
         changed.map_err(|error| refusal(&error))
     }
 
-    async fn turn(&self) -> Result<MutexGuard<'_, ()>, CellRefusal> {
+    pub(super) async fn turn(&self) -> Result<MutexGuard<'_, ()>, CellRefusal> {
         let turn = timeout(TURN_WAIT, self.members.change.lock()).await;
         turn.map_err(|_| {
             let text = format!("another change of the members took longer than {TURN_WAIT:?}");

@@ -217,6 +217,7 @@ mod tests {
             leading: false,
             leader_url: None,
             members: Vec::new(),
+            location: None,
         }
     }
 
@@ -230,6 +231,9 @@ mod tests {
             matched: None,
             behind: None,
             silent_ms: None,
+            region: None,
+            lead_in: None,
+            outside: Vec::new(),
         };
         CellIntroduction {
             initialized: true,

@@ -3,7 +3,7 @@
 use std::path::PathBuf;
 
 use tidemark_protocol::cell::{CellRefusal, CellVoter};
-use tidemark_protocol::{Incarnation, NodeId};
+use tidemark_protocol::{Incarnation, NodeId, Region};
 
 /// Why a node cannot be part of its cell. Each is final: somebody has to change something.
 #[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
@@ -76,6 +76,22 @@ pub enum MembersError {
     RestoredAmongOthers {
         /// The node's directory.
         directory: PathBuf,
+    },
+    /// It was started in another region, where some databases of the cell must not be.
+    #[error(
+        "node {node} is on record in region {recorded} and was started in {region}, but the cell has databases of \
+         jurisdiction '{jurisdiction}', which does not include {region}: start it in {recorded} again, or replace it by a \
+         node within that jurisdiction"
+    )]
+    Moved {
+        /// This node.
+        node: NodeId,
+        /// Its region in the catalogue.
+        recorded: Region,
+        /// Its region now.
+        region: Region,
+        /// A jurisdiction in which that region does not lie.
+        jurisdiction: String,
     },
     /// This node's own consensus.
     #[error("the cell cannot begin: {reason}")]

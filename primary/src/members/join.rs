@@ -31,6 +31,7 @@ impl Primary {
             incarnation: self.config.incarnation,
             url: self.config.advertise.clone(),
             replace: join.replace,
+            region: Some(self.config.region.clone()),
         };
         let mut ways = Ways::new(&join.url);
         let mut turns = interval(ASK_EVERY);

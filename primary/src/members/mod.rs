@@ -11,6 +11,9 @@
 //! - `admit` is the leader's side: joining, removing, handing over, one change at a time;
 //! - `retire` is a graceful stop: leadership goes to another voter before the process does;
 //! - `watch` finds out that this node was removed;
+//! - `survey` asks the other members for their regions, and measures the round trips;
+//! - `placement` keeps every member within the jurisdictions of the cell's databases;
+//! - `lead_in` moves the leadership to the region that the operator wants;
 //! - `routes` is all of it over HTTP, `peers` the client of that, `status` what operators see.
 //!
 //! Invariants:
@@ -26,11 +29,14 @@ mod admit;
 mod bootstrap;
 mod error;
 mod join;
+mod lead_in;
 mod peers;
+mod placement;
 mod record;
 mod retire;
 mod routes;
 mod status;
+mod survey;
 mod watch;
 
 use std::sync::Arc;
@@ -39,18 +45,20 @@ use std::sync::atomic::AtomicBool;
 use tidemark_net::Connector;
 use tidemark_protocol::NodeId;
 use tidemark_protocol::cell::CellVoter;
-use tokio::sync::{Mutex, watch as channel};
+use tokio::sync::{Mutex, RwLock, watch as channel};
 
 use crate::cell::Primary;
 use crate::config::PrimaryConfig;
 use crate::consensus::Member;
 use crate::files;
+use crate::peer_http::PeerClient;
 
 pub use self::error::MembersError;
 pub(crate) use self::record::first_members;
 pub(crate) use self::routes::{routes_of_nodes, routes_of_operators};
 
 use self::peers::Peers;
+use self::survey::Survey;
 use crate::error::PrimaryError;
 
 /// In the directory of a node that joins a cell, from before it asks.
@@ -63,6 +71,10 @@ pub(crate) struct Members {
     peers: Peers,
     /// Held while the membership is changed.
     change: Mutex<()>,
+    /// What the other members said of themselves.
+    survey: Survey,
+    /// Shared while a database with a jurisdiction is listed; exclusive while a member's region is checked and recorded.
+    placing: RwLock<()>,
     /// Why this node cannot be part of its cell.
     broken: channel::Sender<Option<Arc<MembersError>>>,
     /// This node is stopping and must not lead any more.
@@ -70,9 +82,16 @@ pub(crate) struct Members {
 }
 
 impl Members {
-    pub(crate) fn new(config: &PrimaryConfig, connector: &Arc<dyn Connector>) -> Self {
+    /// `kept` is the client that carries the votes.
+    pub(crate) fn new(
+        config: &PrimaryConfig,
+        connector: &Arc<dyn Connector>,
+        kept: PeerClient,
+    ) -> Self {
         Self {
-            peers: Peers::new(&config.cluster_secret, config.via.clone(), connector),
+            peers: Peers::new(&config.cluster_secret, config.via.clone(), connector, kept),
+            survey: Survey::default(),
+            placing: RwLock::default(),
             change: Mutex::default(),
             broken: channel::Sender::new(None),
             retiring: AtomicBool::new(false),
@@ -109,6 +128,16 @@ impl Primary {
                 self.consensus.initialize(vec![this]).await?;
             }
         }
+        let moved = self.check_move_at_start().await;
+        moved.map_err(|error| PrimaryError::Members(Arc::new(error)))?;
+        self.spawn(
+            "watch the members' regions",
+            Arc::clone(self).watch_regions(),
+        );
+        self.spawn(
+            "lead in the wanted region",
+            Arc::clone(self).follow_lead_in(),
+        );
         let primary = Arc::clone(self);
         self.spawn("enter the cell and watch for removal", async move {
             let entered = match &primary.config.join {

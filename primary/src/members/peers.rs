@@ -10,12 +10,12 @@ use axum::http::{Method, Response, request};
 use bytes::Bytes;
 use serde::de::DeserializeOwned;
 use tidemark_net::{ClusterSecret, Connector};
-use tidemark_protocol::NodeId;
 use tidemark_protocol::cell::{
     CELL_PATH, CellIntroduction, CellRefusal, CellRefusalCode, JOIN_PATH, JoinAnswer, JoinRequest,
 };
 use tidemark_protocol::guard::{BodyCrc, Damaged, Guard, body_crc};
-use tidemark_protocol::headers::{GUARD, LEADER};
+use tidemark_protocol::headers::{GUARD, LEADER, SERVED_BY};
+use tidemark_protocol::{NodeId, Region};
 
 use crate::peer_http::PeerClient;
 
@@ -23,6 +23,8 @@ use crate::peer_http::PeerClient;
 const INTRODUCTION_WAIT: Duration = Duration::from_secs(2);
 /// Time for a leader to do something about a join. Longer than it takes on itself.
 const JOIN_WAIT: Duration = Duration::from_secs(20);
+/// Where any node signs its answer, ready or not.
+const READY_PATH: &str = "/ready";
 /// Largest answer: a few members.
 const ANSWER_BYTES_MAX: usize = 256 << 10;
 
@@ -30,6 +32,8 @@ const ANSWER_BYTES_MAX: usize = 256 << 10;
 #[derive(Clone, Debug)]
 pub(super) struct Peers {
     client: PeerClient,
+    /// Keeps its connections, and shares them with the votes.
+    kept: PeerClient,
     via: HashMap<NodeId, String>,
 }
 
@@ -54,10 +58,11 @@ impl Peers {
         secret: &ClusterSecret,
         via: HashMap<NodeId, String>,
         connector: &Arc<dyn Connector>,
+        kept: PeerClient,
     ) -> Self {
         // Asked rarely: a kept connection would mostly be one that the other end has closed.
         let client = PeerClient::new(secret, connector, 0);
-        Self { client, via }
+        Self { client, kept, via }
     }
 
     /// Where `node` is reached from here.
@@ -68,8 +73,28 @@ impl Peers {
     /// Has a node tell of itself.
     pub(super) async fn introduction(&self, url: &str) -> Result<CellIntroduction, PeerError> {
         let request = self.client.request(Method::GET, &at(url, CELL_PATH));
-        self.exchange(url, request, Bytes::new(), INTRODUCTION_WAIT)
-            .await
+        Self::exchange(&self.client, url, request, Bytes::new(), INTRODUCTION_WAIT).await
+    }
+
+    /// Like [`Peers::introduction`], on a connection that stays open.
+    pub(super) async fn introduction_again(
+        &self,
+        url: &str,
+    ) -> Result<CellIntroduction, PeerError> {
+        let request = self.kept.request(Method::GET, &at(url, CELL_PATH));
+        Self::exchange(&self.kept, url, request, Bytes::new(), INTRODUCTION_WAIT).await
+    }
+
+    /// The region of a node of a version 0.1.0. It names its region only in the header with which it signs answers.
+    pub(super) async fn signed_region(&self, node: NodeId, url: &str) -> Option<Region> {
+        let request = self.kept.request(Method::GET, &at(url, READY_PATH));
+        let answer = self
+            .kept
+            .exchange(request, Bytes::new(), INTRODUCTION_WAIT, ANSWER_BYTES_MAX);
+        let answer = answer.await.ok()?;
+        let signature = answer.headers().get(SERVED_BY)?.to_str().ok()?;
+        let region = signature.strip_suffix(&format!("/primary/{node}"))?;
+        region.parse().ok()
     }
 
     /// Asks for a vote.
@@ -82,11 +107,11 @@ impl Peers {
         let request = self.client.request(Method::POST, &at(url, JOIN_PATH));
         let request = request.header(CONTENT_TYPE, json);
         let body = serde_json::to_vec(join).expect("plain fields");
-        self.exchange(url, request, body.into(), JOIN_WAIT).await
+        Self::exchange(&self.client, url, request, body.into(), JOIN_WAIT).await
     }
 
     async fn exchange<A: DeserializeOwned>(
-        &self,
+        client: &PeerClient,
         url: &str,
         request: request::Builder,
         body: Bytes,
@@ -97,9 +122,7 @@ impl Peers {
             reason,
         };
         let request = guarded(request, &body);
-        let answer = self
-            .client
-            .exchange(request, body, within, ANSWER_BYTES_MAX);
+        let answer = client.exchange(request, body, within, ANSWER_BYTES_MAX);
         let response = answer.await.map_err(|error| silent(error.to_string()))?;
         check(&response).map_err(|damaged| silent(damaged.to_string()))?;
         let status = response.status();

@@ -2,10 +2,11 @@
 //!
 //! The membership forgets who left; this table does not, so that no id is used twice. The first leader
 //! writes the first members with the catalogue itself; later a row comes before the membership has the
-//! node, and `left_at` before it lacks the node.
+//! node, and `left_at` before it lacks the node. A member's region is a setting, see [`super::placement`].
 
+use tidemark_protocol::catalogue::REGION;
 use tidemark_protocol::cell::{CellRefusal, CellRefusalCode, JoinRequest};
-use tidemark_protocol::{Failure, NodeId, Statement, Term, Value};
+use tidemark_protocol::{Failure, Incarnation, NodeId, Region, Statement, Term, Value};
 
 use crate::cell::Primary;
 use crate::consensus::MemberStatus;
@@ -41,8 +42,19 @@ fn insert(node: NodeId, incarnation: String, url: String, now: &str) -> Statemen
     }
 }
 
+/// What puts a member's region on record.
+pub(super) fn set_region(member: Incarnation, region: &Region) -> Statement {
+    Statement {
+        sql: "INSERT OR REPLACE INTO settings(key, value) VALUES (?, ?)".to_owned(),
+        params: vec![
+            Value::Text(format!("{REGION}{member}")),
+            Value::Text(region.to_string()),
+        ],
+    }
+}
+
 impl Primary {
-    /// Puts a node that asks to join on record, or refuses it: its id was another's.
+    /// Puts a node that asks to join on record, with its region, or refuses it: its id was another's.
     pub(super) async fn record_join(
         &self,
         request: &JoinRequest,
@@ -50,6 +62,9 @@ impl Primary {
     ) -> Result<(), CellRefusal> {
         let refused = |why: String| Err(CellRefusal::new(CellRefusalCode::IdUsed, why));
         let node = request.node;
+        let region = request.region.iter();
+        let region = region.map(|region| set_region(request.incarnation, region));
+        let mut statements: Vec<_> = region.collect();
         let catalogue = self.catalogue();
         match catalogue.as_ref().and_then(|known| known.member(node)) {
             Some(entry) if entry.incarnation != request.incarnation => refused(format!(
@@ -61,13 +76,14 @@ impl Primary {
                     "node {node} was removed at {when}: ids are not used again, take a new one and an \
                      empty directory"
                 )),
-                None => Ok(()),
+                None if statements.is_empty() => Ok(()),
+                None => self.write_record(statements, term).await,
             },
             None => {
                 let now = self.timestamp();
                 let incarnation = request.incarnation.to_string();
-                let row = insert(node, incarnation, request.url.clone(), &now);
-                self.write_record(vec![row], term).await
+                statements.push(insert(node, incarnation, request.url.clone(), &now));
+                self.write_record(statements, term).await
             }
         }
     }
@@ -84,7 +100,10 @@ impl Primary {
             sql: REPLACE.to_owned(),
             ..insert(node, member.incarnation.to_string(), member.address, &now)
         };
-        let written = self.write_catalogue(vec![leave, join], None, term).await;
+        let region = set_region(member.incarnation, &self.config.region);
+        let written = self
+            .write_catalogue(vec![leave, join, region], None, term)
+            .await;
         written.map_err(|failure| PrimaryError::Catalogue(failure.to_string()))?;
         self.refresh_catalogue().await
     }
@@ -98,7 +117,7 @@ impl Primary {
         self.write_record(vec![leave], term).await
     }
 
-    async fn write_record(
+    pub(super) async fn write_record(
         &self,
         statements: Vec<Statement>,
         term: Term,

@@ -20,6 +20,7 @@ impl Primary {
             committed: index(metrics.committed),
             applied: index(metrics.applied),
             log_bytes: metrics.log_bytes,
+            round_trips: self.round_trips(),
         }
     }
 
@@ -36,6 +37,7 @@ impl Primary {
             leading: leadership.leading,
             leader_url: leadership.leader.map(|leader| leader.address),
             members: self.cell_members(),
+            location: Some(self.location()),
         }
     }
 
@@ -43,13 +45,21 @@ impl Primary {
     pub(super) fn cell_members(&self) -> Vec<CellMember> {
         let appended = self.consensus.metrics().appended;
         let leads = self.consensus.leadership().borrow().leading;
+        let jurisdictions = self.jurisdictions();
         let members = self.consensus.members().members.into_iter();
         let mut members: Vec<_> = members
             .map(|member| {
                 let matched = member.matched.map(|LogIndex(index)| index);
                 let newest = appended.map(|LogIndex(index)| index);
                 let silent = member.silent;
+                let region = self.region_of(&member);
+                let outside = |region| self.config.regions.outside(region, &jurisdictions);
+                let outside = region.as_ref().map(outside).unwrap_or_default();
+                let lead_in = self.lead_in_of(&member);
                 CellMember {
+                    region,
+                    lead_in,
+                    outside,
                     node: member.node,
                     incarnation: member.incarnation,
                     url: member.address,

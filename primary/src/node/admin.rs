@@ -57,6 +57,10 @@ impl Primary {
         term: Term,
     ) -> Result<(), Failure> {
         self.config.regions.check(&create, &self.config.region)?;
+        let placed = match &create.jurisdiction {
+            Some(jurisdiction) => Some(self.place_in(jurisdiction, term).await?),
+            None => None,
+        };
         let text = |text: Option<String>| text.map_or(Value::Null, Value::Text);
         let insert = Statement {
             sql: "INSERT INTO databases(uuid, name, created_at, primary_location_hint, \
@@ -75,6 +79,7 @@ impl Primary {
         statements.extend(origin.map(|origin| add_setting(ORIGIN, uuid, &origin)));
         let written = self.write_catalogue(statements, create.request, term);
         let written = written.await.map(drop);
+        drop(placed);
         written.map_err(|failure| name_taken(failure, &create.name))
     }
 
@@ -193,7 +198,10 @@ impl Primary {
             replicated: entry.replicated,
             file_size: PAGE_SIZE as u64,
             num_tables: 0,
-            primary_region: catalogue.primary_region().clone(),
+            primary_region: self
+                .region_of_leader()
+                .unwrap_or_else(|| catalogue.primary_region().clone()),
+            first_region: catalogue.primary_region().clone(),
         }
     }
 

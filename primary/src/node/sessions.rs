@@ -1,4 +1,4 @@
-//! Reads of a session on a voter that does not lead: from its own copy, as a replica in the same region.
+//! Reads of a session on a voter that does not lead: from its own copy, as a replica does.
 //!
 //! 1. The bookmark is verified, and the copy watched until it has reached it, within a part of the request's
 //!    deadline ([`OnMiss::patience`]).

@@ -10,6 +10,7 @@ mod history;
 mod idle;
 mod install;
 mod large;
+mod regions;
 mod repair;
 mod requests;
 mod standing;

@@ -289,7 +289,7 @@ impl Patience {
 
 /// An address that nobody listens on, below the range of outgoing connections, which could take it while
 /// its voter is down.
-fn free_address() -> SocketAddr {
+pub(crate) fn free_address() -> SocketAddr {
     static NEXT: AtomicU16 = AtomicU16::new(0);
     loop {
         let number = NEXT.fetch_add(1, Ordering::Relaxed);

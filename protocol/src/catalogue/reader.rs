@@ -5,11 +5,12 @@ use std::sync::Arc;
 
 use super::{
     BOOKMARK_KEY, CHANGES, Catalogue, CatalogueChanges, CatalogueEntry, CatalogueError, EMBEDDED,
-    Ends, EpochEnd, FORMER, Former, MemberEntry, ORIGIN, Origin, PRIMARY_REGION, REVOKED, Rest,
+    Ends, EpochEnd, FORMER, Former, MemberEntry, ORIGIN, Origin, PRIMARY_REGION, REGION, REVOKED,
+    Rest,
 };
 use crate::bookmark::BookmarkKey;
 use crate::embedded::Generations;
-use crate::id::{DatabaseId, NodeId};
+use crate::id::{DatabaseId, Incarnation, NodeId, Region};
 use crate::render::{AnswerLimit, ResultSink, StatementStatistics};
 use crate::value::{Statement, Value, ValueRef};
 
@@ -143,6 +144,7 @@ fn rest(settings: &[Vec<Value>], members: &[Vec<Value>]) -> Result<Rest, Catalog
         bookmark_key,
         primary_region,
         members: by_node,
+        regions: settings.iter().filter_map(|row| region(row)).collect(),
         changes,
         revoked,
         embedded,
@@ -211,6 +213,14 @@ fn epoch_end(setting: &[Value]) -> Option<EpochEnd> {
         return None;
     };
     EpochEnd::parse(key, value)
+}
+
+/// A member's incarnation and its region, if the setting has that.
+fn region(setting: &[Value]) -> Option<(Incarnation, Region)> {
+    let [Value::Text(key), Value::Text(value)] = setting else {
+        return None;
+    };
+    Some((key.strip_prefix(REGION)?.parse().ok()?, value.parse().ok()?))
 }
 
 fn member(row: &[Value]) -> Option<MemberEntry> {

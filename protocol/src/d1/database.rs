@@ -53,7 +53,7 @@ pub struct Database {
     pub read_replication: ReadReplication,
     /// Region of the primary.
     pub running_in_region: String,
-    /// Region of the primary when it was created.
+    /// Region of the cell's first leader.
     pub created_in_region: String,
     /// The hint given at creation.
     pub primary_location_hint: Option<String>,
@@ -88,6 +88,7 @@ impl From<DatabaseInfo> for Database {
             file_size,
             num_tables,
             primary_region,
+            first_region,
         } = info;
         let mode = if replicated {
             ReplicationMode::Auto
@@ -104,8 +105,7 @@ impl From<DatabaseInfo> for Database {
             jurisdiction,
             read_replication: ReadReplication { mode },
             running_in_region: primary_region.to_string(),
-            // A cell does not move.
-            created_in_region: primary_region.into(),
+            created_in_region: first_region.into(),
             primary_location_hint,
         }
     }

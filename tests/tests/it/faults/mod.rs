@@ -24,6 +24,7 @@ mod members;
 mod pause;
 mod points;
 mod power;
+mod region;
 mod restarts;
 mod saboteurs;
 mod segments;
