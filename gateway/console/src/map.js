@@ -77,7 +77,9 @@ function summary(nodes) {
   if (lag != null) text = time(lag);
   else if (leading && answering < voters) text = `leads, ${answering} of ${voters} voters`;
   else if (leading) text = voters > 1 ? `leads, ${counted(voters, "voter")}` : "leads";
-  else if (voters > 0) text = "no leader";
+  else if (voters > 0 && !cluster.map?.complete) text = "no leader";
+  else if (answering < voters) text = `${answering} of ${counted(voters, "voter")}`;
+  else if (voters > 0) text = counted(voters, "voter");
   else if (nodes.some((node) => !node.gone)) text = "";
   return { leading, lag, text, gone: nodes.every((node) => node.gone), here: nodes.some((node) => node.here) };
 }
