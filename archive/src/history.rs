@@ -340,5 +340,6 @@ pub(crate) fn is_empty(position: &Position) -> bool {
 
 /// Whether `next` is the state `last` in a later epoch: a restored cell began with it, and nothing lies between them.
 fn is_restored_as(last: &Position, next: &Position) -> bool {
-    last.epoch < next.epoch && (last.seq, last.checksum) == (next.seq, next.checksum)
+    // The empty database enters an epoch with the sequence number 1.
+    last.epoch < next.epoch && (last.seq.max(Seq(1)), last.checksum) == (next.seq, next.checksum)
 }

@@ -3,6 +3,7 @@
 use tidemark_protocol::{Epoch, Position, Seq, StateChecksum};
 
 use crate::error::ArchiveError;
+use crate::files::{self, IMAGE, SEGMENT};
 use crate::history::{History, is_empty};
 
 /// The states between two stretches of a history, before the first, or after the last.
@@ -39,11 +40,15 @@ pub struct Part {
 impl Part {
     /// The name of the file.
     pub fn name(&self) -> String {
-        let kind = self
-            .last
-            .map_or(crate::files::IMAGE, |_| crate::files::SEGMENT);
-        let path = crate::files::path("".as_ref(), &self.first, kind);
+        let kind = self.last.map_or(IMAGE, |_| SEGMENT);
+        let path = files::path("".as_ref(), &self.first, kind);
         path.to_string_lossy().into_owned()
+    }
+
+    /// Whether a file of a history can have this name.
+    pub fn is_name(name: &str) -> bool {
+        let is_of = |kind| files::age(name.as_ref(), kind).is_some();
+        !name.contains('/') && (is_of(IMAGE) || is_of(SEGMENT))
     }
 }
 

@@ -253,6 +253,11 @@ impl Primary {
             "keep the history",
             Arc::clone(archive).run(databases(), stop()),
         );
+        let (primary, history) = (this(), Arc::clone(archive));
+        self.spawn("fetch missed history", async move {
+            let fetch = history.fetch_regularly(&primary);
+            primary.stop.run_until_cancelled(fetch).await;
+        });
         if let Some(offsite) = &self.config.offsite {
             let copy = offsite::run(this(), Arc::clone(archive), offsite.clone(), stop());
             self.spawn("copy the history", copy);

@@ -90,7 +90,7 @@ pub fn end_restore(
     let begins = |(database, at): (&DatabaseId, &Position)| (*database, Position { epoch, ..*at });
     let mut positions: HashMap<_, _> = old.iter().map(begins).collect();
     let files_of = |database: DatabaseId| directory.join("databases").join(database.to_string());
-    let catalogue = read_catalogue(&files_of(DatabaseId::CATALOGUE))?;
+    let (_, catalogue) = read_catalogue(&files_of(DatabaseId::CATALOGUE))?;
     for database in catalogue.finished().map(|entry| entry.uuid) {
         // A branch that still lacks its first state must not be read as empty.
         if !old.contains_key(&database) && catalogue.origin(database).is_none() {
@@ -107,28 +107,34 @@ pub fn end_restore(
     files::replace(&directory.join(FILE), &Chain { index, positions }.encode())
 }
 
-fn read_catalogue(directory: &Path) -> io::Result<Catalogue> {
+/// Reads the catalogue of a directory in which no node runs. Returns its position too.
+pub(crate) fn read_catalogue(directory: &Path) -> io::Result<(Position, Catalogue)> {
     let opened = Database::open(directory, DatabaseId::CATALOGUE, &Options::default());
     let Opened { database, owner } = opened.map_err(io::Error::other)?;
     let read = read_with(&database, CatalogueReader::default());
     drop(database);
     owner.close();
     match read.map_err(io::Error::other)? {
-        (_, CatalogueReading::Whole(catalogue)) => Ok(catalogue),
+        (position, CatalogueReading::Whole(catalogue)) => Ok((position, catalogue)),
         (_, CatalogueReading::Changes(_) | CatalogueReading::Lost) => {
             unreachable!("the whole catalogue was asked for")
         }
     }
 }
 
-/// Makes the files of a database without content. It has to enter the new epoch too, or its next writes would get the
-/// positions of lost ones. Its sequence number is 1, because zero stands for the one position that needs no files.
-fn begin_empty(directory: &Path, database: DatabaseId, epoch: Epoch) -> io::Result<Position> {
-    let position = Position {
+/// Where a database without content stands when a restored cell begins.
+pub(crate) fn empty_position(epoch: Epoch) -> Position {
+    Position {
         epoch,
         seq: Seq(1),
         ..genesis_position()
-    };
+    }
+}
+
+/// Makes the files of a database without content. It has to enter the new epoch too, or its next writes would get the
+/// positions of lost ones. Its sequence number is 1, because zero stands for the one position that needs no files.
+fn begin_empty(directory: &Path, database: DatabaseId, epoch: Epoch) -> io::Result<Position> {
+    let position = empty_position(epoch);
     std::fs::create_dir_all(directory)?;
     let built = Rebuild::begin(directory, database, position, 1).and_then(|mut file| {
         file.write(PageNo(1), Owner::EMPTY_PAGE)?;

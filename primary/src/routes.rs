@@ -21,6 +21,7 @@ use tidemark_protocol::{DatabaseId, with_causes};
 use tokio::time::timeout;
 
 use crate::append_socket::{self, APPEND_PATH};
+use crate::archive;
 use crate::cell::Primary;
 use crate::certified;
 use crate::consensus::AnswerError;
@@ -49,6 +50,7 @@ impl Primary {
             .route(RAFT_PATH, post(raft))
             .route(APPEND_PATH, get(appends))
             .merge(members::routes_of_nodes())
+            .merge(archive::routes())
             .merge(install::routes())
             .merge(node::routes());
         let of_nodes = if self.config.node_certificates {

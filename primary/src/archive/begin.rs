@@ -41,12 +41,13 @@ pub(super) enum Found {
 
 impl Archive {
     /// Begins the history of a database, or goes on with it, for a transaction from `base` to `next`. Where these are the
-    /// same, it is for none.
+    /// same, it is for none. `base` was the newest state at `newest_ms` or before: a new voter repeats the log much later.
     pub(super) async fn begin(
         &self,
         line: &Arc<Line>,
         base: Position,
         next: Position,
+        newest_ms: u64,
     ) -> Result<(), HistoryError> {
         let _alone = self.beginning.lock().await;
         let database = line.id();
@@ -54,7 +55,7 @@ impl Archive {
             return Ok(());
         }
         let directory = self.directory(database);
-        let since_ms = self.common.reach().since_ms;
+        let since_ms = self.common.reach().since_ms.min(newest_ms);
         let start = move |clock_ms: u64| Start {
             database,
             base,
@@ -218,7 +219,7 @@ fn unmark(marker: &Path) -> Result<(), ArchiveError> {
     }
 }
 
-fn markers(directory: &Path) -> Result<Vec<PathBuf>, ArchiveError> {
+pub(super) fn markers(directory: &Path) -> Result<Vec<PathBuf>, ArchiveError> {
     let mut found = Vec::new();
     let entries = std::fs::read_dir(directory).map_err(|error| io("list", directory, error))?;
     for entry in entries {
@@ -269,7 +270,7 @@ mod tests {
         assert_eq!(*archive.common.imaging(), [(id, newest)]);
 
         archive.common.joined().clear();
-        let twice = archive.begin(&line, newest, newest).await;
+        let twice = archive.begin(&line, newest, newest, u64::MAX).await;
         assert!(matches!(twice, Err(HistoryError::Busy)), "{twice:?}");
         later();
         assert!(archive.common.imaging().is_empty());

@@ -13,16 +13,15 @@ use std::path::{Path, PathBuf};
 
 use tidemark_archive::image::{self, ImageHeader};
 use tidemark_archive::{Addition, Appender, ArchiveError, History, Later, Start, sync_directory};
-use tidemark_engine::{Database, Options};
-use tidemark_protocol::catalogue::CatalogueReading;
-use tidemark_protocol::{CatalogueReader, DatabaseId, Position, with_causes};
+use tidemark_engine::{Database, Options, genesis_position};
+use tidemark_protocol::{DatabaseId, PAGE_SIZE, PageNo, Position, Seq, with_causes};
 
 use super::reach::{self, Reach};
 use super::retention::{note_deleted, noted_deleted};
 use super::root::{failed, folders};
 use super::{FOLDER, Folder, HistoryError, OWNER, PAGES, SCRATCH};
-use crate::cell::read_with;
 use crate::consensus::FOUNDED;
+use crate::restored::{empty_position, read_catalogue};
 
 /// Gives the data directory of a restored cell the histories in the folders `sources`, which are only read.
 ///
@@ -37,16 +36,15 @@ pub fn carry_history(
 ) -> io::Result<Vec<String>> {
     let root = data.join(FOLDER);
     std::fs::create_dir_all(&root)?;
-    let open = |database: DatabaseId| {
-        let directory = data.join("databases").join(database.to_string());
-        Database::open(&directory, database, &Options::default()).map_err(io::Error::other)
-    };
-    let opened = open(DatabaseId::CATALOGUE)?;
-    let read = read_with(&opened.database, CatalogueReader::default());
-    drop(opened);
-    let (begins, CatalogueReading::Whole(catalogue)) = read.map_err(io::Error::other)? else {
-        return Err(io::Error::other("the catalogue was read in part"));
-    };
+    let files_of = |database: DatabaseId| data.join("databases").join(database.to_string());
+    let (begins, catalogue) = read_catalogue(&files_of(DatabaseId::CATALOGUE))?;
+    let mut stood = stood.clone();
+    stood.retain(|_, at| at.seq != Seq::ZERO);
+    for database in catalogue.finished().map(|entry| entry.uuid) {
+        if catalogue.origin(database).is_none() {
+            stood.entry(database).or_insert_with(genesis_position);
+        }
+    }
     let mut left_out = Vec::new();
     let mut all: BTreeSet<_> = stood.keys().copied().collect();
     for source in sources {
@@ -58,7 +56,7 @@ pub fn carry_history(
     for database in all {
         let stood = stood.get(&database).copied();
         if stood.is_none() && catalogue.get(database).is_some() {
-            // It is empty, and so begins again in the first epoch. Abandoned states would have the positions of new ones.
+            // It still waits for its first state, in the first epoch. Abandoned states would have the positions of new ones.
             continue;
         }
         let name = database.to_string();
@@ -67,14 +65,24 @@ pub fn carry_history(
         let lost = merge(&from, &directory, stood, Later::Before(begins.epoch));
         let lost = lost.map_err(io::Error::other)?.into_iter();
         left_out.extend(lost.map(|error| format!("database {database}: {}", with_causes(&error))));
-        match stood {
-            Some(stood) => {
-                let opened = open(database)?;
-                let begun = begin_epoch(&directory, (database, &opened.database), stood, now_ms);
-                begun.map_err(io::Error::other)?;
-            }
-            None => keep_deletion(&from, &directory)?,
-        }
+        let Some(stood) = stood else {
+            keep_deletion(&from, &directory)?;
+            continue;
+        };
+        let begun = if stood.seq == Seq::ZERO {
+            let header = ImageHeader {
+                database,
+                position: empty_position(begins.epoch),
+                pages: 1,
+            };
+            begin_epoch(&directory, header, stood, now_ms, |_, into| {
+                *into = *PAGES.empty;
+                Ok(())
+            })
+        } else {
+            begin_restored(&directory, (database, &files_of(database)), stood, now_ms)
+        };
+        begun.map_err(io::Error::other)?;
     }
     let reach = Reach {
         since_ms: now_ms,
@@ -119,28 +127,45 @@ fn merge(
     Ok(lost)
 }
 
-/// Begins the new epoch of a history with an image of the restored database.
-fn begin_epoch(
+/// Begins the new epoch of a history with the database whose files are in `files`.
+fn begin_restored(
     directory: &Path,
-    (database, restored): (DatabaseId, &Database),
+    (database, files): (DatabaseId, &Path),
     stood: Position,
     now_ms: u64,
 ) -> Result<(), HistoryError> {
-    let mut state = restored.snapshot()?;
+    let opened = Database::open(files, database, &Options::default())?;
+    let mut state = opened.database.snapshot()?;
+    let header = ImageHeader {
+        database,
+        position: state.position(),
+        pages: state.page_count(),
+    };
+    begin_epoch(directory, header, stood, now_ms, |page, into| {
+        Ok(state.page(page, into)?)
+    })?;
+    drop((state, opened.database));
+    opened.owner.close();
+    Ok(())
+}
+
+/// Begins the new epoch of a history with an image. The database had that content at `stood` in the lost cell.
+fn begin_epoch(
+    directory: &Path,
+    header: ImageHeader,
+    stood: Position,
+    now_ms: u64,
+    mut page: impl FnMut(PageNo, &mut [u8; PAGE_SIZE]) -> Result<(), HistoryError>,
+) -> Result<(), HistoryError> {
+    let database = header.database;
     let newest = History::open(directory)?.stretches().pop();
     let clock_ms = newest.map_or(now_ms, |newest| newest.last_ms.max(now_ms));
     // A log or a replica may have had a later state than any history. Its bookmark stays valid too.
     let is_later = newest.is_none_or(|newest| !newest.last.reached(&stood));
-    let earlier = (is_later && stood.checksum == state.position().checksum).then_some(stood);
-    for position in earlier.into_iter().chain([state.position()]) {
-        let header = ImageHeader {
-            database,
-            position,
-            pages: state.page_count(),
-        };
-        image::write(directory, &header, PAGES, |page, into| {
-            state.page(page, into).map_err(HistoryError::from)
-        })?;
+    let earlier = (is_later && stood.checksum == header.position.checksum).then_some(stood);
+    for position in earlier.into_iter().chain([header.position]) {
+        let header = ImageHeader { position, ..header };
+        image::write(directory, &header, PAGES, &mut page)?;
         let start = Start {
             database,
             base: position,

@@ -51,7 +51,7 @@ impl Archive {
             return Ok(());
         };
         match line.database().position() {
-            Some(at) => self.begin(&line, at, at).await,
+            Some(at) => self.begin(&line, at, at, u64::MAX).await,
             // Damaged: another voter has it.
             None => Ok(()),
         }

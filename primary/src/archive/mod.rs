@@ -9,6 +9,8 @@
 //! 3. Before the log is cut, they are synced ([`Archive::sync`]): what a crash takes away the log repeats.
 //! 4. [`retention`] removes what is older than is asked for, and more where the disk gets full.
 //! 5. [`proof`] restores what there is, again and again, and compares.
+//! 6. [`fetch`] gets from other members what this voter missed. A restored cell begins with the history of the lost one
+//!    ([`carried`]).
 //!
 //! Transactions wait for none of it, but the first of a database for its pin, and for the image of a small one. When the
 //! disk has no room to spare, or the files fail, transactions go by without being kept. That is a gap: the moment since
@@ -18,13 +20,16 @@ mod begin;
 mod carried;
 mod copies;
 mod copying;
+mod fetch;
 mod idle;
 mod keeper;
+mod peer;
 mod proof;
 mod reach;
 mod retention;
 pub(crate) mod room;
 mod root;
+mod serve;
 mod spared;
 #[cfg(test)]
 mod tests;
@@ -53,11 +58,13 @@ use self::copies::Known;
 pub(crate) use self::copies::{Copy, Folder};
 use self::copying::Copying;
 pub(crate) use self::copying::Written;
+use self::fetch::Fetching;
 use self::keeper::Keeper;
 use self::proof::Proofs;
 pub use self::reach::history_is_whole;
 
 use self::reach::Reach;
+pub(crate) use self::serve::routes;
 use self::spared::Spared;
 use crate::config::PrimaryConfig;
 use crate::consensus::LogIndex;
@@ -124,6 +131,8 @@ struct Common {
     reach: Mutex<Reach>,
     /// Transactions that were missed, or so many at once, since the start.
     gaps: AtomicUsize,
+    /// Told after each gap.
+    gapped: Notify,
     /// Times that files were removed.
     removals: AtomicUsize,
     /// Bytes on their way to the keeper, or waiting there.
@@ -177,8 +186,9 @@ impl Common {
 
     /// Not everything before this moment is kept.
     fn begins_again(&self, now_ms: u64) {
-        self.gaps.fetch_add(1, Ordering::AcqRel);
         let mut reach = self.reach();
+        self.gaps.fetch_add(1, Ordering::AcqRel);
+        self.gapped.notify_one();
         reach.since_ms = reach.since_ms.max(now_ms);
         reach.is_whole = false;
     }
@@ -208,6 +218,7 @@ pub(crate) struct Archive {
     /// Held while a past state is made again.
     building: Arc<tokio::sync::Mutex<()>>,
     proofs: Proofs,
+    fetching: Fetching,
     /// What is known of the copy elsewhere.
     copying: Copying,
     /// States that branches need.
@@ -257,6 +268,7 @@ impl Archive {
             imaged: Notify::new(),
             reach: Mutex::new(Reach::open(&root, index, now_ms)?),
             gaps: AtomicUsize::new(0),
+            gapped: Notify::new(),
             removals: AtomicUsize::new(0),
             queued: AtomicUsize::new(0),
             paused: AtomicBool::new(false),
@@ -279,6 +291,8 @@ impl Archive {
         copying.register(registry);
         let proofs = Proofs::default();
         proofs.register(registry);
+        let reach = *common.reach();
+        let fetching = Fetching::open(&root, reach, index.is_none() && reach.is_whole, registry);
         let clock = Arc::clone(&environment.clock);
         let keeper = Keeper::new(root.clone(), clock, Arc::clone(&common));
         Ok(Arc::new(Self {
@@ -294,6 +308,7 @@ impl Archive {
             copies: Mutex::default(),
             building: Arc::default(),
             proofs,
+            fetching,
             copying,
             spared: Spared::default(),
         }))
@@ -320,7 +335,10 @@ impl Archive {
         if self.common.refused().contains(&database) {
             return self.common.missed(database, self.now_ms());
         }
-        match self.begin(line, header.base, header.next).await {
+        match self
+            .begin(line, header.base, header.next, header.proposed_at_ms)
+            .await
+        {
             Ok(()) => self.hand_over(transaction.clone()),
             Err(error) => {
                 tracing::warn!(%database, %error, "a transaction is not kept in the history");

@@ -364,7 +364,7 @@ impl Archive {
     }
 
     /// Reads files that stay meanwhile.
-    async fn piece<T: Send + 'static>(
+    pub(super) async fn piece<T: Send + 'static>(
         &self,
         read: impl FnOnce() -> T + Send + 'static,
     ) -> Result<T, HistoryError> {

@@ -34,6 +34,11 @@ pub(crate) fn check(folder: &Path, bytes: u64) -> Result<(), ArchiveError> {
     Err(failed(DOING, folder, full))
 }
 
+/// The same, if old history would have to make room for these bytes afterwards.
+pub(super) fn check_spare(folder: &Path, bytes: u64) -> Result<(), ArchiveError> {
+    check(folder, bytes.saturating_add(look(folder)?.reserved))
+}
+
 /// Whether so little is free that old history has to make room, before none can be kept.
 pub(crate) fn is_scarce(folder: &Path) -> Result<bool, ArchiveError> {
     let Room { free, reserved } = look(folder)?;

@@ -40,14 +40,11 @@ struct Kept {
 struct Names<'c> {
     key: &'c BookmarkKey,
     database: DatabaseId,
+    /// This voter may still get from the others what it lacks.
+    is_fetching: bool,
 }
 
-impl<'c> Names<'c> {
-    fn of(catalogue: &'c Catalogue, database: DatabaseId) -> Self {
-        let key = catalogue.bookmark_key();
-        Self { key, database }
-    }
-
+impl Names<'_> {
     /// Why the state at a position cannot be had.
     fn of_position(&self, position: Position, error: HistoryError) -> Failure {
         let what = format!("the state of bookmark {}", self.bookmark(position));
@@ -60,6 +57,9 @@ impl<'c> Names<'c> {
 
     /// Says that `what` was not kept, and what was.
     fn not_kept(&self, what: &str, kept: &Kept) -> Failure {
+        if self.is_fetching {
+            return still_fetching(&format!("{what} of database {}", self.database));
+        }
         let Kept { before, after } = kept;
         let before = before.map(|before| format!("up to bookmark {}", self.bookmark(before)));
         let after = after.map(|after| format!("from bookmark {} on", self.bookmark(after)));
@@ -102,7 +102,28 @@ impl<'c> Names<'c> {
     }
 }
 
+/// Says that this voter lacks `what` for the moment.
+pub(super) fn still_fetching(what: &str) -> Failure {
+    let text = format!(
+        "{what} is not in the leader's history yet: the leader is fetching it from the other voters. Try again"
+    );
+    Failure::new(FailureKind::Unavailable, text).retry_after(BUSY_WAIT)
+}
+
 impl Primary {
+    fn names<'c>(&self, catalogue: &'c Catalogue, database: DatabaseId) -> Names<'c> {
+        Names {
+            key: catalogue.bookmark_key(),
+            database,
+            is_fetching: self.is_fetching_history(),
+        }
+    }
+
+    /// Whether this voter has missed history, and has not yet asked each of the others for it.
+    pub(super) fn is_fetching_history(&self) -> bool {
+        self.has_peers() && self.archive.as_ref().is_some_and(|it| it.is_fetching())
+    }
+
     pub(super) async fn find_bookmark(
         &self,
         database: DatabaseId,
@@ -237,7 +258,7 @@ impl Primary {
                     .retry_after(BUSY_WAIT))
             }
             kept => {
-                let names = Names::of(catalogue, database);
+                let names = self.names(catalogue, database);
                 kept.map_err(|error| names.of_position(present, error))
             }
         }
@@ -250,9 +271,10 @@ impl Primary {
         database: DatabaseId,
         position: Position,
     ) -> Result<u32, Failure> {
+        let names = self.names(catalogue, database);
         let count = move |history: &History| history.page_count(position);
         let count = self.history()?.read(database, count).await;
-        count.map_err(|error| Names::of(catalogue, database).of_position(position, error))
+        count.map_err(|error| names.of_position(position, error))
     }
 
     /// The past state, proved by its checksum. Its file has no name any more.
@@ -273,8 +295,9 @@ impl Primary {
             state.unlink()?;
             Ok(state)
         };
+        let names = self.names(catalogue, database);
         let built = archive.read(database, build).await;
-        built.map_err(|error| Names::of(catalogue, database).of_position(position, error))
+        built.map_err(|error| names.of_position(position, error))
     }
 
     /// The past state, to be read.
@@ -285,8 +308,9 @@ impl Primary {
         position: Position,
     ) -> Result<Arc<Copy>, Failure> {
         let options = self.config.engine.clone();
+        let names = self.names(catalogue, database);
         let copy = self.history()?.copy(database, position, options).await;
-        copy.map_err(|error| Names::of(catalogue, database).of_position(position, error))
+        copy.map_err(|error| names.of_position(position, error))
     }
 
     /// The newest state at this time.
@@ -305,7 +329,7 @@ impl Primary {
             );
             Failure::new(FailureKind::BadRequest, text)
         })?;
-        let names = Names::of(catalogue, database);
+        let names = self.names(catalogue, database);
         let since_ms = archive.since_ms();
         line.caught_up().await;
         let present = (database == line.id()).then_some(present(line)?);
@@ -385,9 +409,13 @@ fn stood(
             after: Some(after),
         }),
         Found::Before if history.database().is_none() && time_ms >= since_ms => Stood::At(present),
-        Found::Before => Stood::Unknown(Kept {
-            before: None,
-            after: first().or(Some(present)),
-        }),
+        Found::Before => match first().unwrap_or(present) {
+            // It was empty from the time it was made, whenever this voter came to know of it.
+            first if first.seq == Seq::ZERO => Stood::At(first),
+            first => Stood::Unknown(Kept {
+                before: None,
+                after: Some(first),
+            }),
+        },
     })
 }

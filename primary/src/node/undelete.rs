@@ -17,6 +17,7 @@ use tidemark_protocol::{
 use tokio::time::{Instant, sleep, timeout};
 
 use super::admin::{add_setting, remove_setting};
+use super::history::still_fetching;
 use super::making::{New, Plan, check_size};
 use crate::cell::{Primary, read_with};
 use crate::failures::{deadline, no_database, not_leading};
@@ -57,6 +58,7 @@ impl Primary {
         } = undelete;
         let term = self.leading_soon().await?;
         let catalogue = self.catalogue_without(database)?;
+        self.check_fetched(database)?;
         let Lost {
             position,
             entry,
@@ -103,9 +105,19 @@ impl Primary {
         let name = async {
             self.leading_soon().await?;
             self.catalogue_without(database)?;
+            self.check_fetched(database)?;
             Ok(self.lost(database).await?.entry.final_name().to_owned())
         };
         timeout(limit, name).await.map_err(|_| deadline(limit))?
+    }
+
+    /// Fails while this voter fetches history: what it has of a deleted database may end before the last state.
+    fn check_fetched(&self, database: DatabaseId) -> Result<(), Failure> {
+        if self.is_fetching_history() {
+            let what = format!("the last state of database {database}");
+            return Err(still_fetching(&what));
+        }
+        Ok(())
     }
 
     /// Returns the catalogue. Fails if it still lists the database.

@@ -206,9 +206,11 @@ impl Copier {
                 );
                 continue;
             };
-            let files = self.archive.files_of(database).await?;
+            let mut files = self.archive.files_of(database).await?;
             let newest = files.iter().rfind(|(name, _)| !is_image(name));
             let newest = newest.map(|(name, _)| name.clone());
+            // The newest epoch first: until the copy is complete, its last state must not be one of a lost cell.
+            files.sort_by(|(a, _), (b, _)| b.split('-').next().cmp(&a.split('-').next()));
             let mut copied = HashMap::new();
             for (name, length) in files {
                 let file = format!("{database}/{name}");

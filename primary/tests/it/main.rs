@@ -5,6 +5,7 @@ mod availability;
 mod catalogue;
 mod cell;
 mod deletion;
+mod fetched_history;
 mod harness;
 mod history;
 mod idle;

@@ -4,6 +4,7 @@ pub(crate) mod branch;
 mod cluster;
 mod copy;
 mod files;
+mod kept;
 pub(crate) mod loss;
 mod undeleted;
 

@@ -10,7 +10,7 @@ use super::text;
 use crate::PROGRAM;
 
 /// The result of a request that must succeed.
-async fn ask(api: &Api, method: Method, path: &str, body: String) -> Value {
+pub(super) async fn ask(api: &Api, method: Method, path: &str, body: String) -> Value {
     let headers = [("content-type", "application/json")];
     let reply = api.send(method, &Api::path(path), &headers, body).await;
     let reply = reply.expect("the node answers");
@@ -23,7 +23,7 @@ async fn ask(api: &Api, method: Method, path: &str, body: String) -> Value {
     clippy::disallowed_methods,
     reason = "the nodes run on the clock of this machine"
 )]
-async fn now() -> String {
+pub(super) async fn now() -> String {
     tokio::time::sleep(Duration::from_millis(2)).await;
     let now = humantime::format_rfc3339_millis(SystemTime::now()).to_string();
     tokio::time::sleep(Duration::from_millis(2)).await;

@@ -1,0 +1,138 @@
+//! A history takes what it lacks from others that were cut into blocks at other places.
+
+use std::ops::Range;
+use std::path::Path;
+use std::sync::Arc;
+
+use tidemark_archive::{Addition, Appender, ArchiveError, Found, History, Later, Proof, Start};
+use tidemark_protocol::{Epoch, Position, StateChecksum};
+
+use crate::model::{Model, PAGES};
+
+fn model(seed: u64) -> Model {
+    let mut model = Model::new(seed);
+    for _ in 0..20 {
+        model.step();
+    }
+    model
+}
+
+/// Writes these transactions of the model to a folder, three to a block.
+fn keep(model: &Model, directory: &Path, transactions: Range<usize>) {
+    let start = Start {
+        database: model.log()[0].header().database,
+        base: model.past[transactions.start].position,
+        clock_ms: model.past[transactions.start].clock_ms,
+    };
+    let mut end = Appender::begin(directory, start).unwrap();
+    for block in model.log()[transactions].chunks(3) {
+        end.append(block).unwrap();
+    }
+}
+
+/// Adds all that the sources have, and proves it. Returns what was lost.
+fn add(directory: &Path, sources: &[&Path]) -> Vec<ArchiveError> {
+    let staging = tempfile::tempdir().unwrap();
+    let own = History::open(directory).unwrap();
+    let mut addition = Addition::begin(own, staging.path(), PAGES).unwrap();
+    for source in sources {
+        let source = History::open(source).unwrap();
+        for hole in addition.history().holes(0, Later::All) {
+            addition.add_segments(&source, hole).unwrap();
+        }
+        addition.add_images(&source).unwrap();
+    }
+    let history = Arc::new(addition.history().clone());
+    for goal in addition.goals() {
+        let mut proof = Proof::begin(Arc::clone(&history), goal, PAGES).unwrap();
+        while proof.go_on().unwrap() {}
+    }
+    addition.sync().unwrap();
+    addition.install().unwrap();
+    addition.take_losses()
+}
+
+/// The history has every state of the model, with its time.
+fn check_whole(model: &Model, directory: &Path) {
+    let history = History::open(directory).unwrap();
+    assert_eq!(history.stretches().len(), 1);
+    let original = History::open(model.directory()).unwrap();
+    assert_eq!(history.points().unwrap(), original.points().unwrap());
+    for past in &model.past {
+        model.check(&history, past).unwrap();
+    }
+}
+
+#[test]
+fn holes_are_filled_wherever_they_end() {
+    for seed in 0..6 {
+        let model = model(seed);
+        let home = tempfile::tempdir().unwrap();
+        let shift = usize::try_from(seed).unwrap();
+        keep(&model, home.path(), 2 + shift..9);
+        // A database that nobody wrote to for a while.
+        keep(&model, home.path(), 11..11);
+        keep(&model, home.path(), 13 + shift..19);
+        assert!(add(home.path(), &[model.directory()]).is_empty());
+        check_whole(&model, home.path());
+    }
+}
+
+#[test]
+fn damaged_block_is_taken_from_another_source_or_named() {
+    let model = model(1);
+    let home = tempfile::tempdir().unwrap();
+    let [damaged, alone, both] = ["damaged", "alone", "both"].map(|name| home.path().join(name));
+    keep(&model, &damaged, 0..model.log().len());
+    let file = std::fs::read_dir(&damaged).unwrap().next().unwrap();
+    let file = file.unwrap().path();
+    let mut bytes = std::fs::read(&file).unwrap();
+    // Among the packed bytes of the first block.
+    bytes[150] ^= 1;
+    std::fs::write(&file, bytes).unwrap();
+
+    let lost = add(&alone, &[&damaged]);
+    assert!(matches!(&lost[..], [ArchiveError::Damaged { path, .. }] if *path == file));
+    assert!(add(&both, &[&damaged, model.directory()]).is_empty());
+    check_whole(&model, &both);
+}
+
+#[test]
+fn another_line_is_not_joined() {
+    let (model, other) = (model(1), model(2));
+    let home = tempfile::tempdir().unwrap();
+    keep(&model, home.path(), 0..5);
+    let lost = add(home.path(), &[other.directory()]);
+    assert!(lost[0].to_string().contains("another line"), "{lost:?}");
+    let stretches = History::open(home.path()).unwrap().stretches();
+    let ends: Vec<_> = stretches.iter().map(|stretch| stretch.last).collect();
+    assert_eq!(ends, [model.past[5].position]);
+}
+
+/// At stake: a second restore would take an abandoned request for done.
+#[test]
+fn new_epoch_continues_the_old_one_only_at_the_same_state() {
+    let model = model(3);
+    let last = &model.past[9];
+    for (checksum, continues) in [(last.position.checksum, true), (StateChecksum(1), false)] {
+        let home = tempfile::tempdir().unwrap();
+        keep(&model, home.path(), 0..9);
+        let base = Position {
+            epoch: Epoch(7),
+            checksum,
+            ..last.position
+        };
+        let start = Start {
+            database: model.log()[0].header().database,
+            base,
+            clock_ms: last.clock_ms + 100,
+        };
+        Appender::begin(home.path(), start).unwrap();
+        let history = History::open(home.path()).unwrap();
+        let between = history.at_time(last.clock_ms + 50).unwrap();
+        assert_eq!(between == Found::At(last.position), continues);
+        let mut led = 0;
+        history.points_before(base, u64::MAX, |_| led += 1).unwrap();
+        assert_eq!(led, if continues { 9 } else { 0 });
+    }
+}
