@@ -479,6 +479,50 @@ impl<R: Read + Seek> Block<R> {
     }
 }
 
+/// Rebuilds the header of the block whose packed bytes lie at `body`, and which begins at `base`. `None`: they are no whole block.
+pub(crate) fn rebuild(
+    base: Position,
+    mut file: impl Read + Seek,
+    body: std::ops::Range<u64>,
+) -> Option<BlockHeader> {
+    // Only the header says how many points there are. The bytes after the last one do not pass for the next.
+    const BLOCK_MS_MAX: u64 = 365 * 24 * 3600 * 1000;
+    let length = body.end.checked_sub(body.start)?;
+    file.seek(SeekFrom::Start(body.start)).ok()?;
+    let mut from = zstd::stream::read::Decoder::new((&mut file).take(length)).ok()?;
+    let mut points = std::iter::from_fn(|| {
+        let mut bytes = [0; POINT_BYTES];
+        from.read_exact(&mut bytes).ok().map(|()| get_point(&bytes))
+    });
+    let (mut last, mut count) = (points.next()?, 1);
+    for next in points.take(TRANSACTIONS_MAX - 1) {
+        let later_ms = next.clock_ms.checked_sub(last.clock_ms);
+        let follows = next.position.epoch == base.epoch && next.position.seq > last.position.seq;
+        if !follows || later_ms.is_none_or(|later_ms| later_ms > BLOCK_MS_MAX) {
+            break;
+        }
+        (last, count) = (next, count + 1);
+    }
+    drop(from);
+    file.seek(SeekFrom::Start(body.start)).ok()?;
+    let mut read = Counted::new(io::sink());
+    io::copy(&mut (&mut file).take(length), &mut read).ok()?;
+    let header = BlockHeader {
+        packed: length.try_into().ok()?,
+        packed_crc: read.crc.finalize(),
+        base,
+        last: last.position,
+        clock_ms: last.clock_ms,
+        pages: last.pages,
+        count,
+        has_all_parts: false,
+    };
+    file.seek(SeekFrom::Start(body.start)).ok()?;
+    let mut block = Block::skim(&header, file).ok()?;
+    while block.next_page().ok()?.is_some() {}
+    Some(header)
+}
+
 fn get_point(mut from: &[u8]) -> Point {
     let position = get_position(&mut from);
     let clock_ms = from.get_u64_le();

@@ -191,40 +191,6 @@ impl History {
         Ok(all)
     }
 
-    /// Tells of the transactions that led to the state `at`, oldest first: those that were committed at most so much earlier, and
-    /// perhaps some before them.
-    pub fn points_before(
-        &self,
-        at: Position,
-        within_ms: u64,
-        mut tell: impl FnMut(&Point),
-    ) -> Result<(), ArchiveError> {
-        // What lies before a restore that went back, or lost writes, may not have led here.
-        let broken = self.segments.windows(2).rposition(|pair| {
-            let (last, next) = (pair[0].last(), pair[1].start.base);
-            last.epoch != next.epoch && next.epoch <= at.epoch && !is_restored_as(&last, &next)
-        });
-        let blocks = self.segments[broken.map_or(0, |before| before + 1)..].iter();
-        let blocks = blocks.flat_map(|segment| segment.blocks.iter().map(move |it| (segment, it)));
-        let blocks = blocks.filter(|(_, block)| !block.header.base.reached(&at));
-        let blocks: Vec<_> = blocks.collect();
-        let Some((segment, last)) = blocks.last() else {
-            return Ok(());
-        };
-        let read = segment.read(last)?;
-        let mut led = read.points().iter();
-        let led = led.rfind(|point| at.reached(&point.position));
-        let since_ms = led.map_or(0, |point| point.clock_ms.saturating_sub(within_ms));
-        let first = blocks.partition_point(|(_, block)| block.header.clock_ms < since_ms);
-        for (segment, block) in &blocks[first..] {
-            let read = segment.read(block)?;
-            let led = read.points().iter();
-            led.filter(|point| at.reached(&point.position))
-                .for_each(&mut tell);
-        }
-        Ok(())
-    }
-
     /// The pages that were written on the way from one state to a later one. `None`: not all of that way was kept, or
     /// more than `packed_max` bytes would have to be read.
     pub fn written(

@@ -117,6 +117,12 @@ impl History {
     }
 }
 
+/// The files that were there at the last proof, each with the number of its bytes that were whole.
+pub(crate) fn proved_files(directory: &Path) -> Result<Vec<(String, u64)>, ArchiveError> {
+    let items = read(directory)?.into_iter();
+    Ok(items.map(|(name, item)| (name, item.bytes)).collect())
+}
+
 /// Takes files off the list that are about to be removed.
 pub(crate) fn let_go<'p>(
     directory: &Path,

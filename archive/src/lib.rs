@@ -8,7 +8,8 @@
 //! Any state between an image and the end of the transactions that join it can be made again ([`State`]). Its
 //! pages must give the checksum of its position: a state comes out as it was, or not at all.
 //!
-//! Whether that is so can be tried at any time, without writing anything ([`Proof`]).
+//! Whether that is so can be tried at any time, without writing anything ([`Proof`]). What is left of a damaged history
+//! is found by [`Salvage`].
 //!
 //! A history can take what it lacks from other histories of the same database ([`Addition`]).
 //!
@@ -30,6 +31,7 @@ mod making;
 mod picking;
 mod proof;
 mod retention;
+mod salvage;
 pub mod segment;
 mod state;
 
@@ -41,6 +43,7 @@ pub use history::{Found, History, Stretch};
 pub use holes::{Hole, Later, Part};
 pub use picking::Picked;
 pub use proof::{Goal, Proof};
+pub use salvage::{Salvage, Salvaged};
 pub use segment::{Appender, Start};
 pub use state::State;
 

@@ -23,6 +23,7 @@ mod memory;
 mod node;
 mod private;
 mod process;
+mod recover;
 mod restore;
 mod secrets;
 mod shell;
@@ -85,6 +86,8 @@ enum Command {
     Verify(verify::Args),
     /// Write past states of databases as SQLite files, out of the history that a voter keeps
     Restore(restore::Args),
+    /// Find the newest state of every database in what is left of a cluster, and make a cell of these
+    Recover(recover::Args),
     /// Make keys, and tokens that say who may do what, without a server
     Token(signing::Args),
     /// Show who did what, and was refused what
@@ -144,6 +147,7 @@ fn run(command: Option<Command>) -> anyhow::Result<()> {
             Some(Command::Convert) => transfer::convert::run(),
             Some(Command::Verify(args)) => verify::run(args).await,
             Some(Command::Restore(args)) => restore::run(args).await,
+            Some(Command::Recover(args)) => recover::run(args).await,
             Some(Command::Token(args)) => signing::run(args).await,
             Some(Command::Audit(args)) => audit::run(args).await,
             Some(Command::Health(args)) => health::run(args).await,

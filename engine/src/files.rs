@@ -133,7 +133,7 @@ pub(crate) fn unmark(directory: &Path) -> Result<(), EngineError> {
     sync_directory(directory)
 }
 
-fn set_aside(directory: &Path, name: &str) -> PathBuf {
+pub(crate) fn set_aside(directory: &Path, name: &str) -> PathBuf {
     directory.join(format!("{name}.{DAMAGED}"))
 }
 

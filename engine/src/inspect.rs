@@ -26,8 +26,10 @@ use crate::genesis;
 use crate::hash::{LOCK_PAGE, page_hash};
 use crate::journal::{self, Survey};
 
+mod stored;
 mod wal;
 
+pub use stored::Stored;
 use wal::Frames;
 
 /// How well SQLite's own structures are looked at.

@@ -75,7 +75,7 @@ pub use finding::{Finding, Severity};
 pub use genesis::position as genesis_position;
 pub use hash::{LOCK_PAGE, page_hash};
 pub use idle::{IdleRule, open_files};
-pub use inspect::{Depth, Inspection, inspect};
+pub use inspect::{Depth, Inspection, Stored, inspect};
 pub use options::{Limits, Options, SMALL_BYTES_MAX};
 pub use owner::{CheckpointMode, CheckpointReport, Owner};
 pub use pinned::Pinned;

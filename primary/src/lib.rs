@@ -53,13 +53,14 @@ pub use config::{
     COMMITTED_BYTES_MAX, HEARTBEAT, HISTORY, IDLE_WAIT, INLINE_STEPS_MAX, Join, OFFSITE_TEST_BYTES,
     OPEN_MAX, PERSIST_EVERY_BYTES, PrimaryConfig, RECENT_BYTES_MAX, Voter, WRITES_IN_FLIGHT_MAX,
 };
-pub use consensus::{Flush, SlowDisk};
+pub use consensus::{Flush, Logged, Replay, SalvagedLog, SlowDisk};
 pub use databases::DatabasesError;
 pub use environment::Environment;
 pub use error::PrimaryError;
 pub use inspect::{VoterFiles, inspect, inspect_requests};
 pub use members::MembersError;
-pub use offsite::{Fetch, Offsite, OffsiteError};
-pub use restored::{RestoredRequests, begin_restore, end_restore};
+pub use offsite::{Fetch, FoundCopy, Gap, Offsite, OffsiteError};
+pub use pipeline::RestoredRequests;
+pub use restored::{begin_restore, end_restore};
 pub use routes::STREAM_PATH;
 pub use transport::RAFT_PATH;

@@ -26,8 +26,7 @@ use bytes::Bytes;
 use tidemark_engine::{Database, Opened, Options, Owner, Rebuild, genesis_position};
 use tidemark_protocol::catalogue::{CatalogueReading, EpochEnd, READ_WHOLE_AGAIN};
 use tidemark_protocol::{
-    Catalogue, CatalogueReader, DatabaseId, Epoch, PageNo, Position, RequestId, Seq, Statement,
-    Term, Value,
+    Catalogue, CatalogueReader, DatabaseId, Epoch, PageNo, Position, Seq, Statement, Term, Value,
 };
 
 use crate::Primary;
@@ -38,7 +37,6 @@ use crate::consensus::{ConsensusConfig, Disk, FOUNDED, found};
 use crate::error::PrimaryError;
 use crate::files;
 use crate::members::MembersError;
-use crate::pipeline::{AGE_MAX_MS, Remembered};
 
 const FILE: &str = "restored";
 const ENDS_FILE: &str = "restored-ends";
@@ -51,25 +49,6 @@ const ENDS_PER_STATEMENT: usize = 1000;
 /// Notes that a restore into this directory has begun. No node starts on it before [`end_restore`].
 pub fn begin_restore(directory: &Path) -> io::Result<()> {
     files::replace(&directory.join(FILE), b"")
-}
-
-/// The last requests that led to the state of a restored database. Their clients may not know that yet, and send them again.
-#[derive(Debug, Default)]
-pub struct RestoredRequests(Remembered);
-
-impl RestoredRequests {
-    /// How far back they are wanted, in milliseconds.
-    pub const AGE_MS: u64 = AGE_MAX_MS;
-
-    /// Adds one, the oldest first: its name, the state that it led to, and when that was, in milliseconds since 1970.
-    pub fn add(&mut self, request: RequestId, position: Position, at_ms: u64) {
-        self.0.note_unanswered(request, position, at_ms);
-    }
-
-    /// Has the database in this directory know them.
-    pub fn save(mut self, directory: &Path) -> io::Result<()> {
-        self.0.save(directory)
-    }
 }
 
 /// Completes a restore. `old` has the position that each restored database had before, the catalogue among them. Their files

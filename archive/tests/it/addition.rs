@@ -131,8 +131,5 @@ fn new_epoch_continues_the_old_one_only_at_the_same_state() {
         let history = History::open(home.path()).unwrap();
         let between = history.at_time(last.clock_ms + 50).unwrap();
         assert_eq!(between == Found::At(last.position), continues);
-        let mut led = 0;
-        history.points_before(base, u64::MAX, |_| led += 1).unwrap();
-        assert_eq!(led, if continues { 9 } else { 0 });
     }
 }

@@ -7,6 +7,7 @@ mod golden;
 mod model;
 mod picking;
 mod retention;
+mod salvage;
 
 use tidemark_archive::{ArchiveError, Found, History, State};
 use tidemark_protocol::{Position, StateChecksum};

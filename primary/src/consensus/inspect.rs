@@ -341,13 +341,13 @@ impl Walk<'_> {
 }
 
 /// Whether a record that does not fit was being written, as far as it and what follows tell.
-fn looks_unfinished(rest: &[u8], salt: Option<Salt>, error: &io::Error) -> bool {
+pub(super) fn looks_unfinished(rest: &[u8], salt: Option<Salt>, error: &io::Error) -> bool {
     let is_short = error.kind() == io::ErrorKind::UnexpectedEof && !fits_to_the_end(rest);
     (is_short || segment::is_unused(rest, salt)) && next_record(rest, salt).is_none()
 }
 
 /// Where the next whole record begins, behind the first byte.
-fn next_record(bytes: &[u8], mut salt: Option<Salt>) -> Option<usize> {
+pub(super) fn next_record(bytes: &[u8], mut salt: Option<Salt>) -> Option<usize> {
     let near = &bytes[..bytes.len().min(LOOK_AHEAD)];
     let starts = near.windows(4).enumerate().skip(1);
     // Types are few: most places are out of the question.

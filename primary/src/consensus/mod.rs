@@ -63,7 +63,9 @@ mod proposal;
 mod proposing;
 mod records;
 mod repair;
+mod replay;
 mod runtime;
+mod salvage;
 mod snapshot;
 mod spreading;
 mod state_machine;
@@ -90,5 +92,7 @@ pub(crate) use members::{MemberStatus, MembersError};
 #[cfg(test)]
 pub(crate) use network::NoTransport;
 pub(crate) use network::{Transport, TransportError};
+pub use replay::{Logged, Replay};
+pub use salvage::SalvagedLog;
 #[cfg(test)]
 pub(crate) use tests::{close_fence, depose, transaction, wait_until};

@@ -74,11 +74,24 @@ pub(crate) fn read(mut from: Bytes) -> Result<Vec<Piece>, String> {
              version {VERSION} without any"
         ));
     }
+    pieces(from).ok_or_else(|| "it ends within a piece".to_owned())
+}
+
+/// Reads the pieces of a batch whose CRC does not fit. Any byte of them may be wrong.
+pub(crate) fn read_damaged(from: &Bytes) -> Option<Vec<Piece>> {
+    let end = from
+        .len()
+        .checked_sub(4)
+        .filter(|end| *end > HEADER_BYTES)?;
+    pieces(from.slice(HEADER_BYTES..end))
+}
+
+fn pieces(mut from: Bytes) -> Option<Vec<Piece>> {
     let mut pieces = Vec::new();
     while !from.is_empty() {
-        pieces.push(next(&mut from).ok_or("it ends within a piece")?);
+        pieces.push(next(&mut from)?);
     }
-    Ok(pieces)
+    Some(pieces)
 }
 
 fn next(from: &mut Bytes) -> Option<Piece> {

@@ -1,4 +1,6 @@
-//! Makes the files of a history again out of a copy: the folder that `tidemark restore` reads.
+//! Makes the files of a history again out of a copy: the folder that `tidemark restore` and `tidemark recover` read.
+//!
+//! The times of objects decide nothing: they change when a copy is moved. The caller compares copies by the positions in them.
 
 use std::collections::{BTreeMap, BTreeSet, HashSet};
 use std::fs::{File, OpenOptions};
@@ -10,12 +12,13 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use futures_util::{StreamExt, TryStreamExt, stream};
-use tidemark_protocol::DatabaseId;
+use tidemark_protocol::{DatabaseId, Epoch};
 use tokio::sync::RwLock;
 use tokio::time::sleep;
 
+use super::gaps::{Batches, Gap};
 use super::names::{
-    ELSEWHERE, REACH, database_of, front, is_batch, is_image, missing, part_of, says_complete,
+    ELSEWHERE, OBJECT_BYTES_MAX, REACH, database_of, front, is_batch, is_image, missing, part_of,
     split_jurisdiction,
 };
 use super::{Offsite, OffsiteError, apart, batch, io};
@@ -25,20 +28,30 @@ const AT_ONCE: usize = 8;
 /// Pauses, in seconds, before an object that did not come is asked for again. A download of hours meets hiccups.
 const PAUSES: [u64; 6] = [0, 1, 2, 4, 8, 16];
 
+/// Fills the bytes that a copy lacks. Zeros would pass for an end that a crash has torn.
+const FILLER: [u8; 4096] = [0xff; 4096];
+
 /// A copy, and the folder that it comes to.
 #[derive(Debug)]
 pub struct Fetch {
     copy: Arc<Objects>,
-    name: String,
-    written_ms: i64,
     folder: PathBuf,
     /// Of each file, what is in objects, and what was in batches and is in the folder by now.
     files: BTreeMap<String, Ranges>,
     /// Jurisdictions whose databases are in places that are not given.
     elsewhere: Vec<String>,
-    /// Batches that cannot be read. What was in them may be in other objects by now.
-    damaged: Vec<String>,
-    unfinished: Vec<String>,
+    batches: Batches,
+}
+
+/// One of the copies in a place.
+#[derive(Debug)]
+pub struct FoundCopy {
+    /// Its name. Empty if the place is that of this copy alone.
+    pub name: String,
+    /// The newest epoch in the names of the catalogue's files.
+    pub epoch: Epoch,
+    /// The copy, or which key it needs.
+    pub fetch: Result<Fetch, OffsiteError>,
 }
 
 /// The objects of a copy.
@@ -85,13 +98,11 @@ struct Ranges {
     here: Vec<Range<u64>>,
 }
 
-/// One of the copies in a place.
+/// What the listing says of one copy.
 #[derive(Debug, Default)]
 struct Listed {
     /// The newest epoch of the catalogue: a cluster that was restored has a later one than that before it.
     epoch: u32,
-    is_complete: bool,
-    written_ms: i64,
     files: BTreeMap<String, Ranges>,
     batches: Vec<String>,
     /// Jurisdictions that have a place of their own, and those whose places have something of this copy.
@@ -102,7 +113,7 @@ struct Listed {
 /// The copies in a place that have any file, each with its name.
 async fn copies_in(place: &Offsite) -> Result<Vec<(String, Listed)>, OffsiteError> {
     let mut copies: BTreeMap<String, Listed> = BTreeMap::new();
-    for (name, object) in place.list().await? {
+    for (name, _) in place.list().await? {
         let (jurisdiction, name) = split_jurisdiction(&name);
         let is_inside = part_of(name).is_some() || is_batch(name) || name.starts_with(ELSEWHERE);
         let (copy, name) = match name.split_once('/') {
@@ -126,44 +137,60 @@ async fn copies_in(place: &Offsite) -> Result<Vec<(String, Listed)>, OffsiteErro
             listed.elsewhere.insert(name.to_owned());
             continue;
         } else {
-            listed.is_complete |= says_complete(name);
             continue;
         }
         listed.found.extend(jurisdiction.map(str::to_owned));
-        let written_ms = object.last_modified.timestamp_millis();
-        listed.written_ms = listed.written_ms.max(written_ms);
     }
-    copies.retain(|_, listed| !listed.files.is_empty());
+    copies.retain(|_, listed| !listed.files.is_empty() || !listed.batches.is_empty());
     Ok(copies.into_iter().collect())
 }
 
 impl Fetch {
-    /// Looks for the copy of the newest cluster that was written last. A complete copy goes before one whose first upload has not
-    /// ended. `folder` gets what was added to it of late; the rest comes by database. Without all of its keys nothing is read, and
-    /// nothing written.
-    pub async fn begin(place: &Offsite, folder: &Path) -> Result<Self, OffsiteError> {
+    /// Opens every copy in a place. Each gets a folder below `folder`, with what was added to it of late; the rest comes by
+    /// database. Nothing is read of a copy without all of its keys.
+    pub async fn all(place: &Offsite, folder: &Path) -> Result<Vec<FoundCopy>, OffsiteError> {
+        let mut found = Vec::new();
+        for (name, listed) in copies_in(place).await? {
+            let (epoch, folder) = (Epoch(listed.epoch), folder.join(found.len().to_string()));
+            let fetch = match Self::open(place, &name, listed, &folder, None).await {
+                Err(error) if !matches!(error, OffsiteError::Key { .. }) => return Err(error),
+                fetch => fetch,
+            };
+            found.push(FoundCopy { name, epoch, fetch });
+        }
+        Ok(found)
+    }
+
+    /// Opens the copy in a place that has only one.
+    #[cfg(test)]
+    pub(crate) async fn begin(place: &Offsite, folder: &Path) -> Result<Self, OffsiteError> {
         Self::some(place, folder, None).await
     }
 
-    /// The same for these files alone, if they are given.
+    /// Opens the copy in a place that has only one, for the `wanted` files if they are given.
     pub(crate) async fn some(
         place: &Offsite,
         folder: &Path,
         wanted: Option<&HashSet<String>>,
     ) -> Result<Self, OffsiteError> {
-        let mut copies = copies_in(place).await?;
-        copies.sort_by_key(|(_, listed)| (listed.epoch, listed.is_complete, listed.written_ms));
-        let Some((name, listed)) = copies.pop() else {
+        let Some((name, listed)) = copies_in(place).await?.pop() else {
             let place = place.to_string();
             return Err(OffsiteError::Empty { place });
         };
-        copies.retain(|(_, other)| {
-            other.epoch == listed.epoch && other.written_ms > listed.written_ms
-        });
+        Self::open(place, &name, listed, folder, wanted).await
+    }
+
+    async fn open(
+        place: &Offsite,
+        name: &str,
+        listed: Listed,
+        folder: &Path,
+        wanted: Option<&HashSet<String>>,
+    ) -> Result<Self, OffsiteError> {
         let copy = if name.is_empty() {
             place.clone()
         } else {
-            place.within(&name)
+            place.within(name)
         };
         let parts = listed.files.values().flat_map(|ranges| &ranges.there);
         let parts = parts.map(|(_, name)| name);
@@ -172,8 +199,6 @@ impl Fetch {
         let files = listed.files.into_iter();
         let mut fetch = Self {
             copy: Arc::new(Objects::new(copy)),
-            name,
-            written_ms: listed.written_ms,
             folder: folder.to_owned(),
             files: files.filter(|(file, _)| is_wanted(file)).collect(),
             elsewhere: listed
@@ -181,27 +206,21 @@ impl Fetch {
                 .difference(&listed.found)
                 .cloned()
                 .collect(),
-            damaged: Vec::new(),
-            unfinished: copies.into_iter().map(|(name, _)| name).collect(),
+            batches: Batches::default(),
         };
         fetch.add_batches(listed.batches, &is_wanted).await?;
         Ok(fetch)
     }
 
-    /// The name of the copy in its place.
-    pub fn name(&self) -> &str {
-        &self.name
+    /// The folder that the files come to.
+    pub fn folder(&self) -> &Path {
+        &self.folder
     }
 
-    /// The databases that have a history in the copy.
+    /// The databases of which the copy has any file.
     pub fn databases(&self) -> BTreeSet<DatabaseId> {
         let files = self.files.keys();
         files.filter_map(|file| database_of(file)).collect()
-    }
-
-    /// When it was written last, in milliseconds since 1970.
-    pub fn written_ms(&self) -> i64 {
-        self.written_ms
     }
 
     /// Jurisdictions whose databases are missing: they are in places of their own, which were not given, or are others.
@@ -209,14 +228,15 @@ impl Fetch {
         &self.elsewhere
     }
 
-    /// What is wrong with the copy as a whole: batches that were passed over.
-    pub fn damaged(&self) -> &[String] {
-        &self.damaged
+    /// The batches that are damaged or missing.
+    pub fn gaps(&self) -> Vec<Gap> {
+        // The batches of all places are numbered together.
+        self.batches.gaps(self.elsewhere.is_empty())
     }
 
-    /// Names of copies that were written later than this one, but whose first upload has not ended.
-    pub fn unfinished(&self) -> &[String] {
-        &self.unfinished
+    /// When the newest transaction in a sound batch was committed, in milliseconds since 1970.
+    pub fn newest_ms(&self) -> u64 {
+        self.batches.newest_ms()
     }
 
     async fn add_batches(
@@ -229,27 +249,15 @@ impl Fetch {
         let read = |name: String| {
             let copy = &copy;
             async move {
-                let content = copy.get(&name).await;
-                let pieces = content.and_then(|content| {
-                    let name = name.clone();
-                    let damaged = |reason| OffsiteError::Damaged { name, reason };
-                    batch::read(content).map_err(damaged)
-                });
-                match pieces {
-                    Err(error @ OffsiteError::Damaged { .. }) => Ok(Err(error.to_string())),
-                    pieces => pieces.map(|pieces| Ok((name, pieces))),
+                match copy.get(&name).await {
+                    Err(OffsiteError::Damaged { reason, .. }) => Ok((name, Err(reason))),
+                    content => content.map(|content| (name, Ok(content))),
                 }
             }
         };
         let mut read = stream::iter(names).map(read).buffered(AT_ONCE);
-        while let Some(read) = read.try_next().await? {
-            let (name, mut pieces) = match read {
-                Ok(read) => read,
-                Err(damaged) => {
-                    self.damaged.push(damaged);
-                    continue;
-                }
-            };
+        while let Some((name, content)) = read.try_next().await? {
+            let mut pieces = self.batches.read(&name, content);
             pieces.retain(|piece| {
                 let is_ours = piece.file == REACH || database_of(&piece.file).is_some();
                 is_ours && is_wanted(&piece.file)
@@ -273,45 +281,88 @@ impl Fetch {
     /// damaged.
     pub async fn database(&self, database: DatabaseId) -> Result<Vec<String>, OffsiteError> {
         let mut lacking = Vec::new();
-        let files = self.files.iter();
-        let files = files.filter(|(file, _)| database_of(file) == Some(database));
-        for (file, ranges) in files.collect::<Vec<_>>() {
-            let path = self.folder.join(file);
-            let there = ranges.there.iter().map(|(range, _)| range);
-            let all = there.chain(&ranges.here);
-            let length = all.clone().map(|range| range.end).max().unwrap_or(0);
-            let first = missing(all, length).first().cloned();
-            if is_image(file) && first.as_ref().is_some_and(|first| first.start == 0) {
-                // It was on its way.
-                remove(&path)?;
-                continue;
-            }
-            let read = |(range, name): (Range<u64>, String)| async move {
-                let content = self.copy.get(&name).await?;
-                if content.len() as u64 != range.end - range.start {
-                    let reason = format!("it has {} bytes", content.len());
-                    return Err(OffsiteError::Damaged { name, reason });
-                }
-                Ok((range.start, content))
-            };
-            let mut read = stream::iter(ranges.there.clone())
-                .map(read)
-                .buffer_unordered(AT_ONCE);
-            while let Some((from, content)) = read.try_next().await? {
-                let path = path.clone();
-                let written = apart("write", file, move || write(&path, from, &content));
-                written.await??;
-            }
-            if let Some(Range { start, end }) = first {
-                // What follows a hole leads nowhere.
-                let cut = OpenOptions::new().write(true).open(&path);
-                cut.and_then(|file| file.set_len(start))
-                    .map_err(io("cut", &path))?;
-                lacking.push(format!("bytes {start} to {end} of {file}"));
-            }
+        for (file, ranges) in self.files_of(database) {
+            lacking.extend(self.file(file, ranges).await?);
         }
         Ok(lacking)
     }
+
+    /// Gets only the last segment of a database, which tells how far the copy goes. Returns its path, if there is one.
+    pub async fn last_segment(
+        &self,
+        database: DatabaseId,
+    ) -> Result<Option<PathBuf>, OffsiteError> {
+        let mut files = self.files_of(database).into_iter();
+        let Some((file, ranges)) = files.rfind(|(file, _)| !is_image(file)) else {
+            return Ok(None);
+        };
+        self.file(file, ranges).await?;
+        Ok(Some(self.folder.join(file)))
+    }
+
+    fn files_of(&self, database: DatabaseId) -> Vec<(&String, &Ranges)> {
+        // `0` is the character after `/`.
+        let names = format!("{database}/")..format!("{database}0");
+        let files = self.files.range(names);
+        files
+            .filter(|(file, _)| database_of(file).is_some())
+            .collect()
+    }
+
+    /// Gets one file. Returns what is missing of it.
+    async fn file(&self, file: &str, ranges: &Ranges) -> Result<Vec<String>, OffsiteError> {
+        let path = self.folder.join(file);
+        let there = ranges.there.iter().map(|(range, _)| range);
+        let all = there.chain(&ranges.here);
+        let length = all.clone().map(|range| range.end).max().unwrap_or(0);
+        if is_image(file) && all.clone().all(|range| range.start > 0) {
+            // It was on its way.
+            remove(&path)?;
+            return Ok(Vec::new());
+        }
+        let read = |(range, name): (Range<u64>, String)| async move {
+            match self.copy.get(&name).await {
+                Ok(content) if content.len() as u64 == range.end - range.start => {
+                    Ok(Ok((range, content)))
+                }
+                Ok(content) => Ok(Err(format!("'{name}', which has {} bytes", content.len()))),
+                Err(OffsiteError::Damaged { reason, .. }) => {
+                    Ok(Err(format!("'{name}', which is damaged: {reason}")))
+                }
+                Err(error) => Err(error),
+            }
+        };
+        let mut read = stream::iter(ranges.there.clone())
+            .map(read)
+            .buffer_unordered(AT_ONCE);
+        let (mut have, mut lacking) = (ranges.here.clone(), Vec::new());
+        while let Some(part) = read.try_next().await? {
+            match part {
+                Ok((range, content)) => {
+                    let (path, from) = (path.clone(), range.start);
+                    apart("write", file, move || write(&path, from, &content)).await??;
+                    have.push(range);
+                }
+                Err(damaged) => lacking.push(damaged),
+            }
+        }
+        for hole in missing(&have, length) {
+            lacking.push(format!("bytes {} to {} of {file}", hole.start, hole.end));
+            let path = path.clone();
+            apart("write", file, move || fill(&path, hole)).await??;
+        }
+        Ok(lacking)
+    }
+}
+
+/// Marks bytes that the copy lacks. What follows them may still help another source.
+fn fill(path: &Path, hole: Range<u64>) -> Result<(), OffsiteError> {
+    let end = hole.end.min(hole.start.saturating_add(OBJECT_BYTES_MAX));
+    for from in (hole.start..end).step_by(FILLER.len()) {
+        let length = usize::try_from(end - from).unwrap_or(usize::MAX);
+        write(path, from, &FILLER[..length.min(FILLER.len())])?;
+    }
+    Ok(())
 }
 
 /// The epoch in the name of a file.
@@ -325,7 +376,7 @@ fn epoch_of(file: &str) -> u32 {
         .unwrap_or(0)
 }
 
-fn write(path: &Path, from: u64, bytes: &Bytes) -> Result<(), OffsiteError> {
+fn write(path: &Path, from: u64, bytes: &[u8]) -> Result<(), OffsiteError> {
     if let Some(folder) = path.parent() {
         std::fs::create_dir_all(folder).map_err(io("make", folder))?;
     }

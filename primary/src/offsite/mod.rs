@@ -12,7 +12,7 @@
 //!
 //! - [`copier`] writes them. Objects are created and never replaced, and [`Offsite::check`] tests that.
 //! - [`bucket`] and [`https`] make the client of an S3 store. [`refusal`] tells its refusals from passing failures.
-//! - [`fetch`] makes the files again, for `tidemark restore`.
+//! - [`fetch`] makes the files again, for `tidemark restore`. [`gaps`] finds the batches that are damaged or missing.
 //! - [`proof`] restores databases out of the copy, again and again, and compares.
 //! - [`seal`] encrypts them, if there is a key. `<object>.<key>` is the name of an encrypted one, and `keys/<key>` in the place
 //!   says that some were encrypted with it ([`Offsite::check`]).
@@ -21,6 +21,7 @@ mod batch;
 mod bucket;
 mod copier;
 mod fetch;
+mod gaps;
 mod https;
 mod names;
 mod place;
@@ -37,7 +38,8 @@ use std::time::Duration;
 use tokio::task::spawn_blocking;
 use tokio_util::sync::CancellationToken;
 
-pub use self::fetch::Fetch;
+pub use self::fetch::{Fetch, FoundCopy};
+pub use self::gaps::Gap;
 pub use self::place::Offsite;
 use self::refusal::{Reason, Refusal};
 use crate::archive::Archive;

@@ -439,9 +439,10 @@ async fn store_that_stalls_is_given_up_on_and_asked_again() {
     stalls.create("x", "one".into()).await.unwrap();
 }
 
-/// What is at stake: all nodes are lost while a new voter uploads its first copy, and the restore picks that one.
+/// What is at stake: all nodes are lost while a new voter uploads its first copy, and the restore takes the databases that it
+/// lacks for empty.
 #[tokio::test(flavor = "multi_thread")]
-async fn complete_copy_goes_before_a_newer_one_that_is_unfinished() {
+async fn copy_whose_first_upload_is_unfinished_does_not_pass_for_whole() {
     let home = tempfile::tempdir().unwrap();
     let primary = start(home.path()).await;
     let line = database(&primary).await;
@@ -451,16 +452,15 @@ async fn complete_copy_goes_before_a_newer_one_that_is_unfinished() {
     let here = home.path().join("archive");
     let store = Arc::new(InMemory::new());
     let pass = async |place| {
-        // Copies are compared by the millisecond.
-        tokio::time::sleep(Duration::from_millis(2)).await;
         let copier = Copier::new(Arc::clone(&primary), Arc::clone(archive), &place);
         copier.await.unwrap().pass().await.unwrap();
     };
     let sound = sound(&store, Some("a"));
-    let chosen = async || {
+    let is_whole = async |name: &str| {
         let there = tempfile::tempdir().unwrap();
-        let fetch = Fetch::begin(&sound, there.path()).await.unwrap();
-        (fetch.name().to_owned(), fetch.unfinished().to_vec())
+        let copies = Fetch::all(&sound, there.path()).await.unwrap();
+        let copy = copies.into_iter().find(|copy| copy.name == name).unwrap();
+        crate::history_is_whole(copy.fetch.unwrap().folder()).unwrap()
     };
     pass(sound.clone()).await;
     let old = archive.copy_name().await.unwrap();
@@ -470,11 +470,11 @@ async fn complete_copy_goes_before_a_newer_one_that_is_unfinished() {
     let dying = place(&store, Fault::Kills(1.into(), kill.clone()));
     assert_eq!(kill.run_until_cancelled(pass(dying)).await, None);
     let new = archive.copy_name().await.unwrap();
-    assert_eq!(chosen().await, (old, vec![new.clone()]));
+    assert_eq!((is_whole(&old).await, is_whole(&new).await), (true, false));
 
     pass(sound.clone()).await;
-    assert_eq!(chosen().await, (new, vec![]));
-    is_the_same(&sound, &primary, &here).await;
+    assert!(is_whole(&new).await);
+    is_the_same(&sound.within(&new), &primary, &here).await;
     drop(line);
     primary.stop().await;
 }

@@ -47,10 +47,9 @@ pub(crate) use line::{Finished, Line, Until, Written};
 pub(crate) use open::OpenTransactions;
 pub(crate) use proposed::HighestProposed;
 pub(crate) use reading::{AtWork, Begun, Placed, Taken, lock};
+pub use remembered::RestoredRequests;
 #[cfg(feature = "fuzzing")]
 pub(crate) use remembered::again as requests_again;
-pub(crate) use remembered::{
-    AGE_MAX_MS, Remembered, TABLE_BYTES_MAX, adopt as adopt_fetched, keep_fetched,
-};
+pub(crate) use remembered::{Remembered, TABLE_BYTES_MAX, adopt as adopt_fetched, keep_fetched};
 pub(crate) use room::Room;
 pub(crate) use writer::{Outcome, Start, check_unchanged};

@@ -23,6 +23,7 @@
 //! `AGE_MAX_MS / STEP_MAX_MS` have come after them. The table alone gives all ages: every voter forgets the same at the
 //! same place of the log, whatever its own clock says.
 
+mod restored;
 mod shared_queue;
 
 use std::collections::BTreeMap;
@@ -33,6 +34,7 @@ use std::path::Path;
 use bytes::{Buf, BufMut, Bytes};
 use tidemark_protocol::{Epoch, Position, RequestId, Seq, StateChecksum, Transaction};
 
+pub use self::restored::RestoredRequests;
 use self::shared_queue::SharedQueue;
 
 /// Requests remembered per database. About 130 bytes each.
@@ -82,6 +84,18 @@ pub(crate) struct Outcome {
     pub(crate) answer: Option<Bytes>,
     /// The stamp of its record, by the clock of the primary that made it.
     at_ms: u64,
+}
+
+impl Outcome {
+    fn of(transaction: &Transaction) -> Self {
+        let (header, answer) = (transaction.header(), transaction.answer());
+        Self {
+            position: header.next,
+            // A copy: the answer alone would keep the whole record, pages and all, in memory.
+            answer: (!answer.is_empty()).then(|| Bytes::copy_from_slice(&answer)),
+            at_ms: header.proposed_at_ms,
+        }
+    }
 }
 
 /// The remembered requests of one database.
@@ -172,28 +186,9 @@ impl Remembered {
 
     /// Takes note of a committed transaction.
     pub(crate) fn note(&mut self, transaction: &Transaction) {
-        let header = transaction.header();
-        let Some(request) = header.request else {
-            return;
-        };
-        let answer = transaction.answer();
-        let outcome = Outcome {
-            position: header.next,
-            // A copy: the answer alone would keep the whole record, pages and all, in memory.
-            answer: (!answer.is_empty()).then(|| Bytes::copy_from_slice(&answer)),
-            at_ms: header.proposed_at_ms,
-        };
-        self.add(request, outcome);
-    }
-
-    /// Takes note of a request whose answer is lost.
-    pub(crate) fn note_unanswered(&mut self, request: RequestId, position: Position, at_ms: u64) {
-        let outcome = Outcome {
-            position,
-            answer: None,
-            at_ms,
-        };
-        self.add(request, outcome);
+        if let Some(request) = transaction.header().request {
+            self.add(request, Outcome::of(transaction));
+        }
     }
 
     fn add(&mut self, request: RequestId, outcome: Outcome) {

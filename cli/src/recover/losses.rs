@@ -1,0 +1,201 @@
+//! Says what a proved state lacks, or may lack.
+//!
+//! A loss is certain if a source mentions a later position. It is possible if damage hides how far a source went. Such damage
+//! is excused only by a source that must have whatever the damaged one had:
+//!
+//! | damage | excused by |
+//! |---|---|
+//! | a voter's history or journal | its own log |
+//! | the end of another history, or a replica's journal | the logs of a majority of the voters, if they are no older |
+//! | a batch of a copy | a later batch with that database; or a log or sound copy with a transaction as new as the batch |
+//! | a log | the other logs, entry by entry |
+//!
+//! No source can show that a later write never existed. A source that is merely old gives an old state without a loss.
+
+use tidemark_primary::Gap;
+use tidemark_protocol::catalogue::Fate;
+use tidemark_protocol::{Catalogue, Epoch, Position, Seq, StateChecksum};
+
+use super::pieces::{Age, Goal, InLogs, Pieces, age};
+use super::{Found, Source, Survey};
+
+const ANY_AGE: Age = (Epoch(u32::MAX), Seq(u64::MAX));
+
+fn text((epoch, seq): Age) -> String {
+    format!("{epoch}.{seq}")
+}
+
+impl Survey<'_> {
+    /// A sentence for each reason to think that the state is older than the wanted one.
+    pub(crate) fn losses(&self, found: &Found<'_>, catalogue: Option<&Catalogue>) -> Vec<String> {
+        let mut losses = Vec::from_iter(self.certain_loss(found, catalogue));
+        if !found.is_certain {
+            let damage = self.unexcused_damage(&found.pieces).into_iter();
+            losses.extend(damage.map(|damage| format!("later writes may be lost: {damage}")));
+        }
+        losses
+    }
+
+    /// A sentence on the writes that are known to be missing, or on why no source can tell.
+    pub(crate) fn certain_loss(
+        &self,
+        found: &Found<'_>,
+        catalogue: Option<&Catalogue>,
+    ) -> Option<String> {
+        let (pieces, proved) = (&found.pieces, age(found.proved.position));
+        let newest = pieces.newest();
+        if proved < found.wanted {
+            let witness = newest.filter(|newest| newest.age >= found.wanted);
+            let witness = witness.map_or("the catalogue", |newest| newest.name);
+            let (proved, wanted) = (text(proved), text(found.wanted));
+            return Some(format!(
+                "the writes after position {proved} up to {wanted} are lost: {witness} shows that they existed, and no source \
+                 has them sound"
+            ));
+        }
+        if found.is_certain {
+            return None;
+        }
+        if let Some(newest) = newest.filter(|newest| newest.age > proved) {
+            let starts = pieces.histories.iter().flat_map(|(_, it)| &it.starts);
+            let starts = starts.filter(|start| age(start.base) > proved);
+            let begins = starts.map(|start| start.clock_ms).min();
+            let begins =
+                begins.and_then(|ms| jiff::Timestamp::from_millisecond(ms.try_into().ok()?).ok());
+            return Some(match begins {
+                Some(begins) if proved.1 == Seq::ZERO => format!("its history begins at {begins}"),
+                _ => format!(
+                    "its history has a gap there: it ends at position {}, and {} has {}",
+                    text(proved),
+                    newest.name,
+                    text(newest.age)
+                ),
+            });
+        }
+        let mentions = pieces.mentions();
+        let is_mentioned = mentions.iter().any(|it| !self.is_earlier(it.source));
+        if is_mentioned || self.is_known_empty(found, catalogue) {
+            return None;
+        }
+        Some(match newest {
+            Some(_) => "only sources from before the last restore have it".to_owned(),
+            None => "no source has it".to_owned(),
+        })
+    }
+
+    /// Whether a source that would have every write to the database knows the database, and has none.
+    fn is_known_empty(&self, found: &Found<'_>, catalogue: Option<&Catalogue>) -> bool {
+        let database = found.pieces.database;
+        let first = Position {
+            epoch: Epoch::FIRST,
+            seq: Seq(1),
+            checksum: StateChecksum::default(),
+        };
+        let had_content = catalogue.is_some_and(|it| it.fate(database, first) == Fate::Kept);
+        let mut sources = self.sources.iter().filter(|it| !self.is_earlier(it));
+        !had_content
+            && sources.any(|source| {
+                let own = source.catalogue.as_ref();
+                own.is_some_and(|own| own.get(database).is_some())
+                    && (source.log.is_some() || source.has_whole_history())
+            })
+    }
+
+    fn unexcused_damage(&self, pieces: &Pieces<'_>) -> Vec<String> {
+        let is_current = |source: &Source| !self.is_earlier(source);
+        let logs = pieces.logs.iter();
+        let logs: Vec<_> = logs.filter(|it| is_current(it.logs.voters[0])).collect();
+        let mut damage = Vec::new();
+        for InLogs { logs, .. } in &logs {
+            let gaps = logs.replay.gaps.iter();
+            damage.extend(gaps.map(|gap| format!("{}: {gap}", logs.name)));
+        }
+        let is_excused = |source: &Source, newest: Option<Age>| {
+            let newest = newest.filter(|(_, seq)| *seq != Seq::ZERO);
+            let has_all = |it: &&InLogs<'_>| it.logs.replay.has_majority && it.newest() >= newest;
+            !is_current(source) || source.log.is_some() || logs.iter().any(has_all)
+        };
+        for (source, history) in &pieces.histories {
+            let end = history.damaged_end.as_ref();
+            let end = end.filter(|_| !is_excused(source, history.newest));
+            damage.extend(end.map(|end| format!("{}: {end}", source.name)));
+        }
+        for (source, files) in &pieces.files {
+            let newest = files.positions.last().copied().map(age);
+            let is_known = |checksum| pieces.identify(checksum, ANY_AGE).is_some();
+            if files.is_journal_damaged
+                && !is_excused(source, newest)
+                && !files.checksum().is_ok_and(is_known)
+            {
+                let name = &source.name;
+                damage.push(format!(
+                    "{name}: the file `positions` of the database is damaged"
+                ));
+            }
+        }
+        for source in self.sources.iter().filter(|source| is_current(source)) {
+            let gaps = source.gaps.iter();
+            let gaps = gaps.filter(|gap| !self.is_gap_excused(source, gap, pieces));
+            damage.extend(gaps.map(|gap| format!("{}: {}", source.name, gap.text)));
+        }
+        damage
+    }
+
+    fn is_gap_excused(&self, copy: &Source, gap: &Gap, pieces: &Pieces<'_>) -> bool {
+        let is_open = |gap: &Gap| !gap.continued.contains(&pieces.database);
+        if !is_open(gap) {
+            return true;
+        }
+        let mut logs = self.logs.iter().filter(|it| !self.is_earlier(it.voters[0]));
+        let by_log = logs.any(|logs| {
+            let logged = logs.replay.transactions.values().filter_map(|it| it.last());
+            let logged = logged.map(|logged| logged.header.proposed_at_ms);
+            let kept = logs.voters.iter().map(|voter| voter.newest_ms());
+            let newest_ms = logged.chain(kept).max().unwrap_or(0);
+            match gap.until_ms {
+                Some(until_ms) => newest_ms >= until_ms,
+                None => logs.replay.has_majority && newest_ms >= copy.newest_ms(),
+            }
+        });
+        // A history of a voter that was killed is no witness: it writes each database at its own pace.
+        let mut copies = pieces.histories.iter().filter(|(it, _)| it.is_copy());
+        by_log
+            || copies.any(|(other, history)| {
+                !self.is_earlier(other)
+                    && other.has_whole_history()
+                    && history.damaged_end.is_none()
+                    && !other.gaps.iter().any(is_open)
+                    && gap.until_ms.is_some_and(|ms| other.newest_ms() >= ms)
+            })
+    }
+
+    /// A sentence on the writes that a source has and that an earlier restore left behind.
+    pub(super) fn abandoned(&self, found: &Found<'_>, catalogue: &Catalogue) -> Option<String> {
+        let (pieces, epoch) = (&found.pieces, found.proved.position.epoch);
+        let database = pieces.database;
+        if found.goal != Goal::Newest {
+            return None;
+        }
+        let epochs = pieces.epochs();
+        let is_abandoned = |at: Age| {
+            let position = pieces.positions().find(|position| age(*position) == at);
+            match position.map(|position| catalogue.fate(database, position)) {
+                Some(Fate::Kept) => false,
+                Some(Fate::Lost { .. }) => true,
+                Some(Fate::Unrecorded) | None => {
+                    let mut later = epochs.iter().filter(|first| first.epoch > at.0);
+                    later.any(|first| first.seq < at.1)
+                }
+            }
+        };
+        let mentions = pieces.mentions().into_iter();
+        let mentions = mentions.filter(|it| it.age.0 < epoch && is_abandoned(it.age));
+        let newest = mentions.max_by_key(|mention| mention.age)?;
+        Some(format!(
+            "{} has writes up to position {} that an earlier restore left behind. `tidemark restore --database {database}` \
+             gets them as a file from that source",
+            newest.name,
+            text(newest.age)
+        ))
+    }
+}

@@ -1,0 +1,246 @@
+//! What the sources have of one database: whole states, the transactions between states, and positions that are only mentioned.
+
+use std::collections::{BTreeMap, HashSet};
+
+use tidemark_archive::Salvage;
+use tidemark_engine::{Stored, genesis_position};
+use tidemark_primary::{Logged, Replay};
+use tidemark_protocol::{DatabaseId, Epoch, Position, Seq, StateChecksum};
+
+use super::Source;
+
+/// Blocks of each history that are searched for the checksum of files whose journal does not have it.
+const BLOCKS_SEARCHED_MAX: usize = 256;
+
+/// A position without its checksum. The name of a file tells no more.
+pub(super) type Age = (Epoch, Seq);
+
+pub(super) fn age(position: Position) -> Age {
+    (position.epoch, position.seq)
+}
+
+/// Which state is wanted.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(crate) enum Goal {
+    Newest,
+    /// The newest one at this time, in milliseconds since 1970.
+    Time(u64),
+    Exactly(Position),
+}
+
+/// The merged logs of the voters of one cell.
+#[derive(Debug)]
+pub(super) struct Logs<'s> {
+    pub(super) name: String,
+    pub(super) voters: Vec<&'s Source>,
+    pub(super) replay: Replay,
+}
+
+/// The part of such logs that is of one database.
+#[derive(Debug)]
+pub(super) struct InLogs<'s> {
+    pub(super) logs: &'s Logs<'s>,
+    pub(super) transactions: &'s [Logged],
+    positions: &'s [Position],
+}
+
+/// All that is known of one database.
+#[derive(Debug)]
+pub(super) struct Pieces<'s> {
+    pub(super) database: DatabaseId,
+    pub(super) files: Vec<(&'s Source, Stored)>,
+    pub(super) histories: Vec<(&'s Source, Salvage)>,
+    pub(super) logs: Vec<InLogs<'s>>,
+}
+
+/// The newest position that one part of a source mentions.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Mention<'s> {
+    pub(super) age: Age,
+    pub(super) source: &'s Source,
+    /// What the operator knows that part by.
+    pub(super) name: &'s str,
+}
+
+impl<'s> Pieces<'s> {
+    pub(super) fn gather(
+        database: DatabaseId,
+        sources: &[&'s Source],
+        logs: &'s [Logs<'s>],
+    ) -> anyhow::Result<Self> {
+        let (mut files, mut histories) = (Vec::new(), Vec::new());
+        for &source in sources {
+            files.extend(source.files_of(database).map(|files| (source, files)));
+            histories.extend(source.history_of(database)?.map(|found| (source, found)));
+        }
+        let of_database = |logs: &'s Logs<'s>| {
+            let Replay {
+                transactions,
+                positions,
+                ..
+            } = &logs.replay;
+            InLogs {
+                logs,
+                transactions: transactions.get(&database).map_or(&[], Vec::as_slice),
+                positions: positions.get(&database).map_or(&[], Vec::as_slice),
+            }
+        };
+        Ok(Self {
+            database,
+            files,
+            histories,
+            logs: logs.iter().map(of_database).collect(),
+        })
+    }
+
+    /// Keeps the pieces of these sources alone.
+    pub(super) fn retain(&mut self, keep: impl Fn(&Source) -> bool) {
+        self.files.retain(|(source, _)| keep(source));
+        self.histories.retain(|(source, _)| keep(source));
+        self.logs.retain(|part| keep(part.logs.voters[0]));
+    }
+
+    /// Drops the end of a log where files or histories show that other transactions were committed in its place. The voter was
+    /// deposed, and the logs of its successors are lost.
+    pub(super) fn drop_replaced_tails(&mut self) {
+        for index in 0..self.logs.len() {
+            let all = self.logs[index].transactions;
+            let Some(first) = all.iter().position(|logged| !logged.is_committed) else {
+                continue;
+            };
+            let base = age(all[first].header.base);
+            let committed = self.committed().filter(|position| age(*position) > base);
+            let committed: Vec<_> = committed.collect();
+            let is_replaced = |Logged { header, .. }: &Logged| {
+                let mut within = committed.iter().filter(|at| !header.base.reached(at));
+                within.any(|at| header.next.reached(at) && header.next != *at)
+            };
+            if let Some(replaced) = all[first..].iter().position(is_replaced) {
+                self.logs[index].transactions = &all[..first + replaced];
+            }
+        }
+    }
+
+    /// The positions in journals and histories. Only committed ones get there.
+    fn committed(&self) -> impl Iterator<Item = Position> {
+        let files = self.files.iter().flat_map(|(_, files)| &files.positions);
+        let histories = self.histories.iter().flat_map(|(_, it)| it.positions());
+        files.copied().chain(histories)
+    }
+
+    /// Every position that is known without reading pages.
+    pub(super) fn positions(&self) -> impl Iterator<Item = Position> {
+        let chains = self.logs.iter().flat_map(|part| part.positions).copied();
+        let logged = self.logged().map(|logged| logged.header);
+        let logged = logged.flat_map(|header| [header.base, header.next]);
+        self.committed().chain(chains).chain(logged)
+    }
+
+    pub(super) fn logged(&self) -> impl Iterator<Item = &'s Logged> {
+        self.logs.iter().flat_map(|part| part.transactions)
+    }
+
+    /// The first known position of each epoch. A restore begins an epoch with the content of an earlier position.
+    pub(super) fn epochs(&self) -> Vec<Position> {
+        let mut first = BTreeMap::new();
+        for position in self.positions() {
+            let known = first.entry(position.epoch).or_insert(position);
+            if position.seq < known.seq {
+                *known = position;
+            }
+        }
+        first.into_values().collect()
+    }
+
+    pub(super) fn mentions(&self) -> Vec<Mention<'s>> {
+        let own = |source: &'s Source, age| Mention {
+            age,
+            source,
+            name: &source.name,
+        };
+        let mut all = Vec::new();
+        for (source, files) in &self.files {
+            let newest = files.positions.iter().copied().map(age).max();
+            all.extend(newest.map(|age| own(source, age)));
+        }
+        for (source, history) in &self.histories {
+            all.extend(history.newest.map(|age| own(source, age)));
+        }
+        for part in &self.logs {
+            let (source, name) = (part.logs.voters[0], part.logs.name.as_str());
+            all.extend(part.newest().map(|age| Mention { age, source, name }));
+        }
+        all
+    }
+
+    pub(super) fn newest(&self) -> Option<Mention<'s>> {
+        let mentions = self.mentions().into_iter();
+        mentions.max_by_key(|mention| mention.age)
+    }
+
+    /// The newest position up to `limit` whose state has this checksum.
+    pub(super) fn identify(&self, checksum: StateChecksum, limit: Age) -> Option<Position> {
+        let fits = |position: &Position| position.checksum == checksum && age(*position) <= limit;
+        let known = self.positions().chain([genesis_position()]).filter(fits);
+        known.max_by_key(|position| age(*position)).or_else(|| {
+            let blocks = self.histories.iter().map(|(_, it)| it.blocks.iter().rev());
+            let blocks = blocks.flat_map(|blocks| blocks.take(BLOCKS_SEARCHED_MAX));
+            let mut blocks = blocks.filter_map(|block| block.open().ok());
+            blocks.find_map(|block| block.points().iter().map(|at| at.position).rfind(fits))
+        })
+    }
+
+    /// The newest state that is known to be no later than this time, and whether the state after it is known to be later.
+    pub(super) fn at_time(&self, time_ms: u64) -> (Position, bool) {
+        let mut until = vec![genesis_position()];
+        let mut followed_later = HashSet::new();
+        let mut step = |base, next, clock_ms: u64| {
+            if clock_ms <= time_ms {
+                until.push(next);
+            } else {
+                followed_later.insert(base);
+            }
+        };
+        for Logged { header, .. } in self.logged() {
+            step(header.base, header.next, header.proposed_at_ms);
+        }
+        for (_, history) in &self.histories {
+            for start in history.starts.iter().filter(|it| it.clock_ms <= time_ms) {
+                step(start.base, start.base, start.clock_ms);
+            }
+            let blocks = &history.blocks;
+            let is_later = |at: usize| blocks[at].header.clock_ms > time_ms;
+            for (at, block) in blocks.iter().enumerate() {
+                let header = &block.header;
+                if !is_later(at) {
+                    step(header.base, header.last, header.clock_ms);
+                } else if (at == 0 || !is_later(at - 1))
+                    && let Ok(read) = block.open()
+                {
+                    let mut base = header.base;
+                    for point in read.points() {
+                        step(base, point.position, point.clock_ms);
+                        base = point.position;
+                    }
+                }
+            }
+        }
+        let newest = until.into_iter().max_by_key(|position| age(*position));
+        let newest = newest.unwrap_or_else(genesis_position);
+        let is_restored = self.epochs().iter().any(|first| begins_with(first, newest));
+        (newest, is_restored || followed_later.contains(&newest))
+    }
+}
+
+/// Whether a restore began the epoch of `first` with the state at `position`.
+pub(super) fn begins_with(first: &Position, position: Position) -> bool {
+    let is_same = first.seq == position.seq || position.seq == Seq::ZERO;
+    first.epoch > position.epoch && first.checksum == position.checksum && is_same
+}
+
+impl InLogs<'_> {
+    pub(super) fn newest(&self) -> Option<Age> {
+        let logged = self.transactions.iter().map(|logged| logged.header.next);
+        logged.chain(self.positions.iter().copied()).map(age).max()
+    }
+}

@@ -1,0 +1,353 @@
+//! Something that is left of a cluster: the directory of a node, the folder of a history, or one copy elsewhere.
+//!
+//! Files of a source are only ever opened for reading. A copy elsewhere is fetched into the workspace: at first only the last
+//! segment of a database, which tells how far the copy goes.
+
+use std::cell::{OnceCell, RefCell};
+use std::collections::{BTreeSet, HashMap};
+use std::fs::{File, TryLockError};
+use std::path::{Path, PathBuf};
+
+use anyhow::{Context as _, bail, ensure};
+use tidemark_archive::Salvage;
+use tidemark_engine::Stored;
+use tidemark_primary::{Fetch, FoundCopy, Gap, Offsite, SalvagedLog, history_is_whole};
+use tidemark_protocol::{Catalogue, DatabaseId, Epoch};
+use tokio::runtime::Handle;
+
+use super::{Options, Workspace};
+use crate::config::JurisdictionPlace;
+
+const DATABASES: &str = "databases";
+const HISTORY: &str = "archive";
+const SET_ASIDE: &str = "set-aside";
+
+/// One source. It has any of these parts.
+#[derive(Debug, Default)]
+pub(crate) struct Source {
+    /// What the operator knows it by.
+    pub(super) name: String,
+    /// The folder of a node's databases.
+    pub(super) databases: Option<PathBuf>,
+    /// The folder of a history, or the one that a copy is fetched to.
+    pub(super) history: Option<PathBuf>,
+    pub(super) log: Option<SalvagedLog>,
+    /// The batches that a copy has lost.
+    pub(super) gaps: Vec<Gap>,
+    /// The newest epoch of its catalogue. Each restore begins a later one.
+    pub(super) epoch: Option<Epoch>,
+    /// The newest catalogue that it proves by itself.
+    pub(super) catalogue: Option<Catalogue>,
+    copy: Option<Copy>,
+    newest_ms: OnceCell<u64>,
+}
+
+#[derive(Debug)]
+struct Copy {
+    fetch: Fetch,
+    fetched: RefCell<HashMap<DatabaseId, Fetched>>,
+}
+
+/// How much of a database's history was fetched.
+#[derive(Debug)]
+enum Fetched {
+    LastSegment(PathBuf),
+    All,
+}
+
+/// The folder of this machine that a source names, if it names one.
+pub(super) fn local_folder(given: &Path) -> Option<&Path> {
+    if !Offsite::is_url(given) {
+        return Some(given);
+    }
+    given.to_str()?.strip_prefix("file://").map(Path::new)
+}
+
+impl Source {
+    /// Opens all that the operator has named. Blocks.
+    pub(crate) fn open_all(
+        given: &[PathBuf],
+        options: &Options,
+        workspace: &Workspace,
+    ) -> anyhow::Result<Vec<Self>> {
+        let mut sources = Vec::new();
+        let mut seen = BTreeSet::new();
+        for given in given {
+            let opened = Self::open(given, options, workspace);
+            let opened = opened.with_context(|| format!("read '{}'", given.display()))?;
+            if opened.is_empty() {
+                let given = given.display();
+                workspace.note(format!("'{given}' has no database, history or copy"));
+            }
+            // A voter that is named twice must not count as two.
+            let is_new = |source: &Self| {
+                let folder = source.databases.as_ref();
+                let folder = folder.and_then(|folder| folder.canonicalize().ok());
+                folder.is_none_or(|folder| seen.insert(folder))
+            };
+            sources.extend(opened.into_iter().filter(is_new));
+        }
+        ensure!(
+            !sources.is_empty(),
+            "nothing was found: name the data directory of a node, the folder of a history, or the place of a copy"
+        );
+        Ok(sources)
+    }
+
+    fn open(given: &Path, options: &Options, workspace: &Workspace) -> anyhow::Result<Vec<Self>> {
+        if let Some(folder) = local_folder(given) {
+            // Opening a place would make its folder.
+            std::fs::read_dir(folder)?;
+        }
+        if Offsite::is_url(given) {
+            return Self::copies(given, options, workspace);
+        }
+        if is_node(given) {
+            let mut sources = vec![Self::node(given)];
+            let aside = folders(&given.join(SET_ASIDE))?;
+            sources.extend(aside.iter().map(|folder| Self::node(folder)));
+            return Ok(sources);
+        }
+        if !databases_in(given)?.is_empty() {
+            return Ok(vec![Self::history_folder(given)?]);
+        }
+        let url = format!("file://{}", given.canonicalize()?.display());
+        Self::copies(url.as_ref(), options, workspace)
+    }
+
+    fn node(directory: &Path) -> Self {
+        let folder = |name| Some(directory.join(name)).filter(|path| path.is_dir());
+        Self {
+            name: directory.display().to_string(),
+            databases: folder(DATABASES),
+            history: folder(HISTORY),
+            log: SalvagedLog::read(directory),
+            ..Self::default()
+        }
+    }
+
+    /// A history in a data directory comes with the voter's log, which has the writes of the last seconds.
+    fn history_folder(folder: &Path) -> anyhow::Result<Self> {
+        let paths = [std::path::absolute(folder)?, folder.canonicalize()?];
+        let above = paths.iter().filter(|path| path.ends_with(HISTORY));
+        let mut above = above.filter_map(|path| path.parent());
+        let Some(directory) = above.find(|path| path.join(DATABASES).is_dir()) else {
+            return Ok(Self {
+                name: folder.display().to_string(),
+                history: Some(folder.to_owned()),
+                ..Self::default()
+            });
+        };
+        let mut voter = Self::node(directory);
+        if is_running(directory) {
+            // They would mention positions that came after the log was read.
+            voter.databases = None;
+        }
+        Ok(voter)
+    }
+
+    fn copies(url: &Path, options: &Options, workspace: &Workspace) -> anyhow::Result<Vec<Self>> {
+        let jurisdictions = options.archive_jurisdiction.iter();
+        let place = Offsite::open(
+            url,
+            jurisdictions.map(JurisdictionPlace::parts),
+            options.archive_key.as_deref(),
+            options.tls_ca.as_deref(),
+        )?;
+        let found = Handle::current().block_on(Fetch::all(&place, &workspace.new_path()))?;
+        let is_readable = found.iter().any(|copy| copy.fetch.is_ok());
+        let mut sources = Vec::new();
+        for FoundCopy { name, epoch, fetch } in found {
+            let name = url.join(name).display().to_string();
+            let mut source = Self {
+                name: name.trim_end_matches('/').to_owned(),
+                ..Self::default()
+            };
+            match fetch {
+                Ok(fetch) => source.take_copy(fetch, workspace),
+                Err(error) if !is_readable => bail!(error),
+                Err(error) => {
+                    source.epoch = Some(epoch);
+                    source.gaps.push(Gap {
+                        text: error.to_string(),
+                        until_ms: None,
+                        continued: BTreeSet::new(),
+                    });
+                }
+            }
+            for gap in &source.gaps {
+                workspace.note(format!("{}: {}", source.name, gap.text));
+            }
+            sources.push(source);
+        }
+        Ok(sources)
+    }
+
+    fn take_copy(&mut self, fetch: Fetch, workspace: &Workspace) {
+        for jurisdiction in fetch.elsewhere() {
+            workspace.note(format!(
+                "{}: databases of jurisdiction {jurisdiction} are copied to a place of its own, where there is none of this \
+                 copy: name it with --archive-jurisdiction",
+                self.name
+            ));
+        }
+        self.history = Some(fetch.folder().to_owned());
+        self.gaps = fetch.gaps();
+        let fetched = RefCell::default();
+        self.copy = Some(Copy { fetch, fetched });
+    }
+
+    /// What it is, in a few words.
+    pub(super) fn kind(&self) -> &'static str {
+        match (&self.log, &self.databases, &self.history, &self.copy) {
+            (Some(_), ..) => "a voter",
+            (None, Some(_), ..) => "the databases of a node",
+            (None, None, Some(_), None) => "a history",
+            (None, None, ..) => "a copy",
+        }
+    }
+
+    pub(super) fn is_copy(&self) -> bool {
+        self.copy.is_some()
+    }
+
+    /// Whether its history has every database that was written to.
+    pub(super) fn has_whole_history(&self) -> bool {
+        let copy = self.copy.as_ref();
+        let history = self.history.as_deref();
+        copy.is_none_or(|copy| copy.fetch.elsewhere().is_empty())
+            && history.is_some_and(|folder| history_is_whole(folder).unwrap_or(false))
+    }
+
+    /// The databases of which it has files or a history.
+    pub(super) fn all_databases(&self) -> anyhow::Result<BTreeSet<DatabaseId>> {
+        let copy = self.copy.as_ref();
+        let mut all = copy.map(|copy| copy.fetch.databases()).unwrap_or_default();
+        for folder in self.databases.iter().chain(&self.history) {
+            all.extend(databases_in(folder)?);
+        }
+        Ok(all)
+    }
+
+    /// When the newest transaction in its history was committed, or an earlier time, in milliseconds since 1970.
+    pub(super) fn newest_ms(&self) -> u64 {
+        *self.newest_ms.get_or_init(|| {
+            if let Some(copy) = &self.copy {
+                return copy.fetch.newest_ms();
+            }
+            let all = self.history.iter();
+            let all = all.flat_map(|folder| folders(folder).unwrap_or_default());
+            let all = all.filter_map(|folder| Salvage::open(&folder).ok());
+            let all = all.filter_map(|history| Some(history.blocks.last()?.header.clock_ms));
+            all.max().unwrap_or(0)
+        })
+    }
+
+    /// The directory of a database on a node.
+    pub(super) fn directory_of(&self, database: DatabaseId) -> Option<PathBuf> {
+        Some(self.databases.as_ref()?.join(database.to_string()))
+    }
+
+    pub(super) fn files_of(&self, database: DatabaseId) -> Option<Stored> {
+        Stored::open(&self.directory_of(database)?, database)
+    }
+
+    /// The history of a database. Of a copy it is only the end, until [`Source::fetch_all_of`].
+    pub(super) fn history_of(&self, database: DatabaseId) -> anyhow::Result<Option<Salvage>> {
+        let Some(folder) = &self.history else {
+            return Ok(None);
+        };
+        if let Some(Copy { fetch, fetched }) = &self.copy {
+            if !fetched.borrow().contains_key(&database) {
+                let last = Handle::current().block_on(fetch.last_segment(database));
+                match last.with_context(|| self.fetching(database))? {
+                    Some(path) => {
+                        let mut fetched = fetched.borrow_mut();
+                        fetched.insert(database, Fetched::LastSegment(path));
+                    }
+                    None => self.fetch_all_of(database)?,
+                }
+            }
+            if let Some(Fetched::LastSegment(path)) = fetched.borrow().get(&database) {
+                return Ok(Some(Salvage::of_segment(path)));
+            }
+        }
+        let folder = folder.join(database.to_string());
+        Ok(Some(Salvage::open(&folder).unwrap_or_else(|error| {
+            let text = tidemark_protocol::with_causes(&error);
+            Salvage {
+                damage: vec![text.clone()],
+                damaged_end: Some(text),
+                ..Salvage::default()
+            }
+        })))
+    }
+
+    /// Whether it is a copy that has not been fetched for all of this database's history.
+    pub(super) fn has_more_of(&self, database: DatabaseId) -> bool {
+        let copy = self.copy.as_ref();
+        copy.is_some_and(|copy| !matches!(copy.fetched.borrow().get(&database), Some(Fetched::All)))
+    }
+
+    pub(super) fn fetch_all_of(&self, database: DatabaseId) -> anyhow::Result<()> {
+        if let Some(Copy { fetch, fetched }) = &self.copy {
+            // What the copy lacks shows as damage in the files.
+            let all = Handle::current().block_on(fetch.database(database));
+            all.with_context(|| self.fetching(database))?;
+            fetched.borrow_mut().insert(database, Fetched::All);
+        }
+        Ok(())
+    }
+
+    /// Removes from the workspace what was fetched of a database's history, unless that is all of it.
+    pub(super) fn drop_part_of(&self, database: DatabaseId) -> anyhow::Result<()> {
+        let Some(Copy { fetch, fetched }) = &self.copy else {
+            return Ok(());
+        };
+        let folder = fetch.folder().join(database.to_string());
+        if self.has_more_of(database) && folder.exists() {
+            fetched.borrow_mut().remove(&database);
+            std::fs::remove_dir_all(&folder)
+                .with_context(|| format!("remove '{}'", folder.display()))?;
+        }
+        Ok(())
+    }
+
+    fn fetching(&self, database: DatabaseId) -> String {
+        format!("fetch database {database} from {}", self.name)
+    }
+}
+
+fn is_node(directory: &Path) -> bool {
+    let names = [DATABASES, HISTORY, SET_ASIDE, "node.toml", "applied"];
+    names.iter().any(|name| directory.join(name).exists())
+}
+
+fn is_running(directory: &Path) -> bool {
+    let lock = File::open(directory.join("node.lock"));
+    lock.is_ok_and(|lock| matches!(lock.try_lock_shared(), Err(TryLockError::WouldBlock)))
+}
+
+/// The folders in a directory, by name. None if it does not exist.
+fn folders(directory: &Path) -> anyhow::Result<Vec<PathBuf>> {
+    let listed = match std::fs::read_dir(directory) {
+        Err(error) if error.kind() == std::io::ErrorKind::NotFound => return Ok(Vec::new()),
+        listed => listed,
+    };
+    let paths = listed.and_then(|entries| entries.map(|entry| Ok(entry?.path())).collect());
+    let mut paths: Vec<_> = paths.with_context(|| format!("list '{}'", directory.display()))?;
+    paths.retain(|path| path.is_dir());
+    paths.sort_unstable();
+    Ok(paths)
+}
+
+fn databases_in(directory: &Path) -> anyhow::Result<Vec<DatabaseId>> {
+    let named = |path: &PathBuf| {
+        let name = path.file_name()?.to_str()?;
+        // The name of a copy has 32 hex digits too.
+        name.parse()
+            .ok()
+            .filter(|id: &DatabaseId| id.to_string() == name)
+    };
+    Ok(folders(directory)?.iter().filter_map(named).collect())
+}

@@ -1,0 +1,372 @@
+//! Makes the newest state of a database that its pieces prove.
+//!
+//! A walk begins at a whole state: the files of a node, an image, or the empty database. It applies the next transactions from
+//! whichever history or log has them, and compares the checksum after each step. If a piece fails, another takes its place.
+//!
+//! Files whose checksum fits no position are walked from the first entry of their journal, as a voter does after a loss of
+//! power. They count only once a later state has its checksum.
+
+use std::cmp::Reverse;
+use std::collections::{HashMap, HashSet};
+use std::fs::File;
+use std::io;
+use std::os::unix::fs::FileExt;
+use std::path::Path;
+
+use anyhow::Context as _;
+use tidemark_archive::image::Image;
+use tidemark_archive::{ArchiveError, Salvaged};
+use tidemark_engine::{Owner, Stored, genesis_position, page_hash};
+use tidemark_primary::Logged;
+use tidemark_protocol::{PAGE_SIZE, PageNo, Position, StateChecksum, with_causes};
+
+use super::pieces::{Age, Pieces, age, begins_with};
+use super::{Source, Workspace};
+
+/// A state whose pages gave the checksum of its position.
+#[derive(Clone, Debug)]
+pub(crate) struct Proved {
+    pub(crate) position: Position,
+    pub(super) bytes: u64,
+    /// The sources of its pages, in the order in which they were used.
+    pub(super) from: Vec<String>,
+}
+
+impl std::fmt::Display for Proved {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        if self.from.is_empty() {
+            return write!(f, "empty");
+        }
+        let (bytes, position, from) = (self.bytes, self.position, self.from.join(", then "));
+        write!(f, "{bytes} bytes, position {position}, from {from}")
+    }
+}
+
+#[derive(Clone, Copy)]
+enum Start<'p> {
+    Files(&'p Source, &'p Stored),
+    Image(&'p Source, &'p Path, Position),
+    Empty,
+}
+
+/// Proves the newest state up to `limit`, and writes it to `file` if one is given. The file is not synced.
+pub(super) fn prove(
+    pieces: &Pieces<'_>,
+    limit: Age,
+    file: Option<&Path>,
+    workspace: &Workspace,
+) -> anyhow::Result<Proved> {
+    // Each with the newest position that it may be at.
+    let mut starts = Vec::new();
+    for (source, files) in &pieces.files {
+        let newest = files.positions.last().filter(|_| !files.is_journal_damaged);
+        let newest = newest.map_or(limit, |newest| age(*newest));
+        // Files that are past the limit come last: they hardly have an earlier state.
+        let newest = Some(newest).filter(|newest| *newest <= limit);
+        starts.push((newest, Start::Files(source, files)));
+    }
+    for (source, history) in &pieces.histories {
+        for (path, position) in history.images.iter().filter(|(_, at)| age(*at) <= limit) {
+            starts.push((Some(age(*position)), Start::Image(source, path, *position)));
+        }
+    }
+    starts.push((Some(age(genesis_position())), Start::Empty));
+    starts.sort_by_key(|(newest, _)| Reverse(*newest));
+    let mut walk = Walk::new(pieces, limit, workspace);
+    let draft = file.map(|_| workspace.new_path());
+    let mut best: Option<Proved> = None;
+    for (newest, start) in starts {
+        // An older start of the same epoch would stop where the best one has stopped.
+        let is_useless = |at: Age| at == limit || at.0 == limit.0 && newest.unwrap_or(limit) <= at;
+        if best
+            .as_ref()
+            .is_some_and(|best| is_useless(age(best.position)))
+        {
+            continue;
+        }
+        let walked = walk.run(start, draft.as_deref());
+        let Some(proved) = walked.context("write the pages of a database")? else {
+            continue;
+        };
+        if best
+            .as_ref()
+            .is_none_or(|best| !best.position.reached(&proved.position))
+        {
+            if let Some((draft, file)) = draft.as_ref().zip(file) {
+                std::fs::rename(draft, file)
+                    .with_context(|| format!("write '{}'", file.display()))?;
+            }
+            best = Some(proved);
+        }
+    }
+    if let Some(draft) = draft {
+        // It is there only if the last walk was not the best, and goes with the workspace at the latest.
+        let _ = std::fs::remove_file(draft);
+    }
+    best.context("no state lies before the wanted position")
+}
+
+struct Walk<'p> {
+    pieces: &'p Pieces<'p>,
+    limit: Age,
+    workspace: &'p Workspace,
+    epochs: Vec<Position>,
+    /// The transactions of the logs by the position at which they begin, each with the name of its logs.
+    logged: HashMap<Position, (&'p str, &'p Logged)>,
+    /// The blocks that have failed.
+    failed: HashSet<*const Salvaged>,
+}
+
+/// What takes a walk to a later state.
+#[derive(Clone, Copy)]
+enum Step<'p> {
+    Block(&'p Salvaged),
+    Logged(&'p Logged),
+}
+
+impl<'p> Walk<'p> {
+    fn new(pieces: &'p Pieces<'p>, limit: Age, workspace: &'p Workspace) -> Self {
+        let mut logged = HashMap::new();
+        for part in &pieces.logs {
+            let all = part.transactions.iter();
+            let all = all.filter(|logged| age(logged.header.next) <= limit);
+            logged.extend(all.map(|it| (it.header.base, (part.logs.name.as_str(), it))));
+        }
+        let mut epochs = pieces.epochs();
+        epochs.retain(|first| age(*first) <= limit);
+        Self {
+            pieces,
+            limit,
+            workspace,
+            epochs,
+            logged,
+            failed: HashSet::new(),
+        }
+    }
+
+    /// Walks as far as the pieces lead. `None`: no state on the way had its checksum. Fails only if `file` cannot be written.
+    fn run(&mut self, start: Start<'p>, file: Option<&Path>) -> io::Result<Option<Proved>> {
+        // A step that spoils the pages is excluded, and the walk begins again.
+        'again: loop {
+            let mut draft = Draft::new(file)?;
+            let Some((mut at, name)) = self.begin(start, &mut draft) else {
+                return draft.finish().map(|_| None);
+            };
+            let mut from = Vec::from_iter(name);
+            loop {
+                let was_proved = draft.checksum == at.checksum;
+                if let Some(first) = self.next_epoch(at) {
+                    at = first;
+                    continue;
+                }
+                let Some((name, step, next)) = self.step(at, &mut draft) else {
+                    break;
+                };
+                match next {
+                    Ok(next) if !was_proved || draft.checksum == next.checksum => at = next,
+                    failed => {
+                        let checksum = draft.checksum;
+                        let wrong = |next| {
+                            format!("the pages for position {next} give the checksum {checksum}")
+                        };
+                        let reason = failed.map_or_else(|reason| reason, wrong);
+                        self.exclude(name, step, &reason);
+                        continue 'again;
+                    }
+                }
+                if !from.contains(&name) {
+                    from.push(name);
+                }
+            }
+            let is_proved = draft.checksum == at.checksum;
+            let bytes = draft.finish()?;
+            return Ok(is_proved.then(|| Proved {
+                position: at,
+                bytes,
+                from: from.into_iter().map(str::to_owned).collect(),
+            }));
+        }
+    }
+
+    /// Reads the pages of a start. Returns the position that they are taken for, and the name of their source.
+    fn begin(&self, start: Start<'p>, draft: &mut Draft) -> Option<(Position, Option<&'p str>)> {
+        let database = self.pieces.database;
+        let note = |source: &Source, text: &str| {
+            let text = format!("{}: database {database}: {text}", source.name);
+            self.workspace.note(text);
+        };
+        let (source, position) = match start {
+            Start::Empty => {
+                draft.put(PageNo(1), Owner::EMPTY_PAGE);
+                return Some((genesis_position(), None));
+            }
+            Start::Image(source, path, position) => {
+                let put = |page, content: &[u8; PAGE_SIZE]| {
+                    draft.put(page, content);
+                    Ok(())
+                };
+                if let Err(error) = Image::open(path).and_then(|image| image.read(put)) {
+                    note(source, &with_causes(&error));
+                    return None;
+                }
+                (source, position)
+            }
+            Start::Files(source, files) => {
+                let read = files.each_page(|page, content| {
+                    draft.put(page, content);
+                    Ok(())
+                });
+                let position = self.pieces.identify(draft.checksum, self.limit);
+                let mut journal = files.positions.iter();
+                if let Err(error) = read {
+                    note(source, &format!("its files cannot be read: {error}"));
+                } else if position.is_none() && !journal.any(|at| at.checksum == draft.checksum) {
+                    note(source, "its files have the checksum of no known position");
+                }
+                (source, position.or(files.positions.first().copied())?)
+            }
+        };
+        (age(position) <= self.limit).then_some((position, Some(source.name.as_str())))
+    }
+
+    /// The position at which a later epoch begins with this state.
+    fn next_epoch(&self, at: Position) -> Option<Position> {
+        let mut epochs = self.epochs.iter();
+        epochs.rfind(|first| begins_with(first, at)).copied()
+    }
+
+    /// Applies the next piece. Returns its source, and the position that it leads to or why it broke off.
+    fn step(
+        &mut self,
+        at: Position,
+        draft: &mut Draft,
+    ) -> Option<(&'p str, Step<'p>, Result<Position, String>)> {
+        if age(at) >= self.limit {
+            return None;
+        }
+        let pieces = self.pieces;
+        for (source, history) in &pieces.histories {
+            for block in history.blocks_from(at) {
+                if self.failed.contains(&std::ptr::from_ref(block)) {
+                    continue;
+                }
+                let step = Step::Block(block);
+                let applied = match block.open() {
+                    Ok(read) => self.apply(block, read, at, draft).transpose(),
+                    Err(error) => {
+                        self.exclude(&source.name, step, &with_causes(&error));
+                        None
+                    }
+                };
+                if let Some(applied) = applied {
+                    let applied = applied.map_err(|error| with_causes(&error));
+                    return Some((source.name.as_str(), step, applied));
+                }
+            }
+        }
+        let (name, logged) = *self.logged.get(&at)?;
+        let applied = logged.read().map(|transaction| {
+            draft.resize(logged.header.pages_after);
+            for (page, content) in transaction.pages() {
+                draft.put(page, content);
+            }
+            logged.header.next
+        });
+        let applied = applied.map_err(|error| error.to_string());
+        Some((name, Step::Logged(logged), applied))
+    }
+
+    /// Applies the transactions of a block that follow `at`, up to the limit or to the end of the epoch. `None`: it has none.
+    fn apply(
+        &self,
+        block: &Salvaged,
+        mut read: tidemark_archive::block::Block<File>,
+        at: Position,
+        draft: &mut Draft,
+    ) -> Result<Option<Position>, ArchiveError> {
+        let points = read.points();
+        let first = match points.iter().position(|point| point.position == at) {
+            Some(index) => index + 1,
+            None if block.header.base == at => 0,
+            None => return Ok(None),
+        };
+        let mut end = points.partition_point(|point| age(point.position) <= self.limit);
+        let ends_epoch = |index: &usize| self.next_epoch(points[*index].position).is_some();
+        end = (first..end).find(ends_epoch).map_or(end, |last| last + 1);
+        let Some(last) = points.get(first..end).and_then(<[_]>::last).copied() else {
+            return Ok(None);
+        };
+        draft.resize(last.pages);
+        // The versions of a page come oldest first, and only the newest is written.
+        let is_wanted =
+            |(page, by): &(PageNo, usize)| (first..end).contains(by) && page.0 <= last.pages;
+        let newest: HashMap<_, _> = read.pages().filter(is_wanted).collect();
+        while let Some((page, by, content)) = read.next_page().map_err(|it| block.damaged(it))? {
+            if newest.get(&page) == Some(&by) {
+                draft.put(page, content);
+            }
+        }
+        Ok(Some(last.position))
+    }
+
+    fn exclude(&mut self, name: &str, step: Step<'p>, reason: &str) {
+        let database = self.pieces.database;
+        self.workspace
+            .note(format!("{name}: database {database}: {reason}"));
+        match step {
+            Step::Block(block) => {
+                self.failed.insert(std::ptr::from_ref(block));
+            }
+            Step::Logged(logged) => {
+                self.logged.remove(&logged.header.base);
+            }
+        }
+    }
+}
+
+/// The pages of a state that is being made. It takes eight bytes of memory for each.
+struct Draft {
+    file: Option<File>,
+    hashes: Vec<u64>,
+    checksum: StateChecksum,
+    /// The first write that failed. It must not pass for damage in a source.
+    written: io::Result<()>,
+}
+
+impl Draft {
+    fn new(path: Option<&Path>) -> io::Result<Self> {
+        Ok(Self {
+            file: path.map(File::create).transpose()?,
+            hashes: Vec::new(),
+            checksum: StateChecksum::default(),
+            written: Ok(()),
+        })
+    }
+
+    fn put(&mut self, page: PageNo, content: &[u8; PAGE_SIZE]) {
+        let index = page.0 as usize - 1;
+        if index >= self.hashes.len() {
+            self.resize(page.0);
+        }
+        let hash = page_hash(page, content);
+        self.checksum.0 ^= std::mem::replace(&mut self.hashes[index], hash) ^ hash;
+        if let Some(file) = self.file.as_ref().filter(|_| self.written.is_ok()) {
+            self.written = file.write_all_at(content, (index * PAGE_SIZE) as u64);
+        }
+    }
+
+    fn resize(&mut self, pages: u32) {
+        for hash in self.hashes.iter().skip(pages as usize) {
+            self.checksum.0 ^= hash;
+        }
+        self.hashes.resize(pages as usize, 0);
+    }
+
+    /// Returns the size of the state.
+    fn finish(self) -> io::Result<u64> {
+        self.written?;
+        let bytes = (self.hashes.len() * PAGE_SIZE) as u64;
+        self.file.map_or(Ok(()), |file| file.set_len(bytes))?;
+        Ok(bytes)
+    }
+}

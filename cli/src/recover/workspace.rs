@@ -1,0 +1,46 @@
+//! The scratch folder of a recovery, and its remarks on the sources.
+
+use std::cell::{Cell, RefCell};
+use std::collections::HashSet;
+use std::path::{Path, PathBuf};
+
+use anyhow::Context as _;
+use tempfile::TempDir;
+
+/// A folder that is removed when this is dropped.
+#[derive(Debug)]
+pub(crate) struct Workspace {
+    folder: TempDir,
+    names: Cell<u64>,
+    noted: RefCell<HashSet<String>>,
+}
+
+impl Workspace {
+    /// Makes the folder in `directory`.
+    pub(crate) fn within(directory: &Path) -> anyhow::Result<Self> {
+        let folder = TempDir::with_prefix_in(".recovery-", directory);
+        let folder = folder.with_context(|| format!("write to '{}'", directory.display()))?;
+        Ok(Self {
+            folder,
+            names: Cell::default(),
+            noted: RefCell::default(),
+        })
+    }
+
+    pub(super) fn folder(&self) -> &Path {
+        self.folder.path()
+    }
+
+    /// A path in the folder that was not used before.
+    pub(crate) fn new_path(&self) -> PathBuf {
+        let number = self.names.replace(self.names.get() + 1);
+        self.folder().join(number.to_string())
+    }
+
+    /// Tells the operator something, once.
+    pub(super) fn note(&self, text: impl std::fmt::Display) {
+        if self.noted.borrow_mut().insert(text.to_string()) {
+            eprintln!("note: {text}");
+        }
+    }
+}
