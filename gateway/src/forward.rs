@@ -3,7 +3,8 @@
 //! 1. A request that was passed on already stops here: a ring of nodes that each believe in another
 //!    must not spin.
 //! 2. It goes out as it came, under a [`guard`], with its name (`tidemark-request-id`, made up once if need be), this
-//!    node's (`tidemark-forwarded-by`) and the time that is left.
+//!    node's (`tidemark-forwarded-by`), its cluster's and the time that is left. It does not go to a source that this node
+//!    refuses, and a node of another cluster does not take it.
 //! 3. The answer is streamed back unchanged.
 //! 4. If it certainly was not done there, because nobody was reached or a node said that it does not lead,
 //!    whoever asked looks again who leads, this node perhaps, for as long as an election goes on ([`Search`]).
@@ -35,7 +36,7 @@ use bytes::Bytes;
 use tidemark_net::{Answer, HttpClient, HttpError, HttpOptions};
 use tidemark_protocol::contract::DEADLINE_MAX;
 use tidemark_protocol::guard::Damaged;
-use tidemark_protocol::{Failure, FailureKind, NodeId, RequestId, headers};
+use tidemark_protocol::{ClusterId, Failure, FailureKind, NodeId, RequestId, headers};
 use tokio::time::{sleep, timeout};
 use tower_http::timeout::TimeoutBody;
 use tracing::field::display;
@@ -56,6 +57,7 @@ use crate::names::HEALTH;
 use crate::trace;
 
 const FORWARDED_BY: HeaderName = HeaderName::from_static(headers::FORWARDED_BY);
+const CLUSTER: HeaderName = HeaderName::from_static(headers::CLUSTER);
 const REQUEST_ID: HeaderName = HeaderName::from_static(headers::REQUEST_ID);
 const DEADLINE: HeaderName = HeaderName::from_static(headers::DEADLINE);
 const SEC_FETCH_SITE: HeaderName = HeaderName::from_static("sec-fetch-site");
@@ -197,6 +199,9 @@ impl Forwarder {
         ask: &Ask,
     ) -> Result<Passed, Miss> {
         let remaining = ask.remaining()?;
+        if let Err(refusal) = check_accepted(node, upstream) {
+            return Ok(Passed::Undone(Err(refusal)));
+        }
         let Outgoing {
             head,
             body,
@@ -205,7 +210,7 @@ impl Forwarder {
         } = outgoing;
         let (effect, name) = (*effect, *name);
         let span = trace::forward(upstream, name);
-        let mut headers = self.outgoing_headers(&span, &head.headers, name, remaining);
+        let mut headers = self.outgoing_headers(node, &span, &head.headers, name, remaining);
         guard::guard_request(head, &mut headers, Some(body));
         let (body, watch) = watched(body.clone());
         let request = addressed(upstream, head, headers, Body::new(body))?;
@@ -310,6 +315,7 @@ impl Forwarder {
 
     fn outgoing_headers(
         &self,
+        node: &Guarded,
         span: &Span,
         came: &HeaderMap,
         request: Option<RequestId>,
@@ -326,6 +332,11 @@ impl Forwarder {
             out.insert(REQUEST_ID, plain(request.to_string()));
         }
         out.insert(FORWARDED_BY, plain(self.node.to_string()));
+        out.remove(CLUSTER);
+        out.extend(
+            node.cluster()
+                .map(|cluster| (CLUSTER, plain(cluster.to_string()))),
+        );
         // Rounded up: zero would be no time at all.
         let remaining_ms = remaining.as_micros().div_ceil(1000);
         out.insert(DEADLINE, plain(format!("{remaining_ms}ms")));
@@ -343,6 +354,33 @@ impl Forwarder {
     pub(crate) fn made_up(&self) -> RequestId {
         let random = self.handles.random.bytes16();
         RequestId::new(uuid::Builder::from_random_bytes(random).into_uuid())
+    }
+}
+
+/// Fails if `node` refuses to follow `upstream`: a write there would not belong to the data here.
+fn check_accepted(node: &Guarded, upstream: &str) -> Result<(), Failure> {
+    match node.refused().iter().find(|source| source.url == upstream) {
+        Some(source) => Err(unavailable(format!(
+            "this replica refuses {upstream}: {}",
+            source.reason
+        ))),
+        None => Ok(()),
+    }
+}
+
+/// Fails if a node of another cluster passed this request on. It looks for its leader again, as if this node did not lead.
+pub(crate) fn check_cluster(node: &Guarded, head: &HeaderMap) -> Result<(), Failure> {
+    if !head.contains_key(FORWARDED_BY) {
+        return Ok(());
+    }
+    let theirs = head.get(CLUSTER).and_then(|text| text.to_str().ok());
+    let theirs = theirs.and_then(|text| text.parse::<ClusterId>().ok());
+    match theirs.zip(node.cluster()) {
+        Some((theirs, ours)) if theirs != ours => Err(unavailable(format!(
+            "a node of cluster {theirs} forwarded this request to a node of cluster {ours}: the address is wrong, or the cell \
+             started on an empty disk. `tidemark recover` makes a cell of what is left (docs/recovery.md)"
+        ))),
+        Some(_) | None => Ok(()),
     }
 }
 

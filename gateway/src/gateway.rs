@@ -18,7 +18,7 @@ use crate::access::{Guarded, Leave, Share, needed};
 use crate::auth::Tokens;
 use crate::config::{GatewayConfig, Handles};
 use crate::envelope::{self, FAULTS};
-use crate::forward::Forwarder;
+use crate::forward::{Forwarder, check_cluster};
 use crate::limits::Gate;
 use crate::metrics::Route;
 use crate::seen::Seen;
@@ -138,6 +138,7 @@ impl Gateway {
         let counted = self.handles.metrics.begin(route);
         let span = trace::request(route, head, leave.is_ok());
         let admitted = async {
+            check_cluster(&self.node, &head.headers)?;
             let leave = leave.inspect_err(|failure| self.node.audit.refuse(&who, None, failure))?;
             let _share = Share::take(&who, self.gate.limits().token_requests_max)?;
             let _place = self.gate.enter()?;

@@ -8,7 +8,8 @@ use axum::http::header::CONTENT_TYPE;
 use axum::http::{HeaderMap, HeaderName, HeaderValue, StatusCode};
 use axum::response::{IntoResponse, Response};
 use prometheus_client::encoding::text;
-use serde::Deserialize;
+use serde::{Deserialize, Serialize};
+use tidemark_protocol::node::{NodeStatus, RefusedSource};
 use tidemark_protocol::{DatabaseId, headers};
 
 use crate::ask::Ask;
@@ -23,13 +24,23 @@ const CATALOGUE: &str = "catalogue";
 const CLUSTER: HeaderName = HeaderName::from_static(headers::CLUSTER);
 const OPENMETRICS: &str = "application/openmetrics-text; version=1.0.0; charset=utf-8";
 
+/// The answer of [`status`].
+#[derive(Serialize)]
+struct Status {
+    #[serde(flatten)]
+    status: NodeStatus,
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    refused: Vec<RefusedSource>,
+}
+
 /// This node's account of itself; never the primary's.
 pub(crate) async fn status(State(gateway): State<Arc<Gateway>>, request: Request) -> Response {
     let (head, _) = request.into_parts();
     let work = async {
         let ask = Ask::read(&head.headers)?;
         let status = looked(&ask, async { Ok(gateway.node.status().await) }).await?;
-        Ok(envelope::success(&status, None))
+        let refused = gateway.node.refused();
+        Ok(envelope::success(&Status { status, refused }, None))
     };
     gateway.answer(Route::Status, &head, work).await
 }

@@ -70,6 +70,8 @@ pub(crate) struct Applier {
     asleep: Option<Position>,
     /// Whether the files failed and were not opened again yet.
     failed: bool,
+    /// Whether the source of this connection has sent something that the copy now holds.
+    continued: bool,
     /// Whether this is the end: deleted, or closed for good.
     ended: bool,
 }
@@ -132,6 +134,7 @@ impl Applier {
             damaged: None,
             asleep: None,
             failed: false,
+            continued: false,
             ended: false,
         }
     }
@@ -168,10 +171,7 @@ impl Applier {
                 self.on_need_hashes(copy, number, place);
             }
             Work::Item(Item::ImageBegin(position, page_count)) => {
-                let directory = copy.directory();
-                self.on_resync(copy, "begin", |resync| {
-                    resync.image(&directory, position, page_count)
-                });
+                self.on_image_begin(copy, position, page_count);
             }
             Work::Item(Item::Pages(pages, share)) => {
                 self.on_resync(copy, "pages", |resync| resync.pages(&pages));
@@ -186,6 +186,7 @@ impl Applier {
             }
             Work::Item(Item::Suspect) => self.on_suspect(copy),
             Work::Item(Item::Unsound(database)) => self.on_unsound(copy, &database),
+            Work::Item(Item::SetAside(order)) => order.run(self.readable_position()),
             Work::Item(Item::Delete) => self.on_delete(copy),
             Work::Item(Item::Close(done)) => self.on_close(copy, done),
             Work::Item(Item::Released) => self.on_released(copy),

@@ -86,12 +86,31 @@ async fn refresh(core: &Arc<Core>, read_at: Option<Position>) -> Result<Position
         let (position, reading) = read(core, CatalogueReader::since(changes)).await?;
         let same_history = position.epoch == read_at.epoch;
         if same_history && core.adopt(reading) {
+            core.catalogue_read_at.send_replace(Some(position));
             return Ok(position);
         }
     }
     let (position, reading) = read(core, CatalogueReader::default()).await?;
     core.adopt(reading);
+    core.catalogue_read_at.send_replace(Some(position));
+    note_cluster(core, position).await;
     Ok(position)
+}
+
+/// Brings the cluster file up to the catalogue, which was read at `position`.
+async fn note_cluster(core: &Arc<Core>, position: Position) {
+    let Some(cluster) = core.cluster() else {
+        return;
+    };
+    let saved = core.cluster_file.get();
+    if saved.is_some_and(|(saved, epoch)| saved == cluster && epoch >= position.epoch) {
+        return;
+    }
+    let shared = Arc::clone(core);
+    let save = move || shared.cluster_file.save(cluster, position.epoch);
+    if let Err(error) = core.on_disk_thread(save).await {
+        tracing::warn!(%error, "cannot write down which cluster this node belongs to");
+    }
 }
 
 async fn read(

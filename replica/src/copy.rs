@@ -29,6 +29,7 @@ use tokio::time::{Instant, timeout_at};
 use crate::applier::{Appetite, Applier};
 use crate::metrics::DatabaseMeter;
 use crate::outbox::Outbox;
+use crate::set_aside::Order;
 use crate::site::Site;
 use crate::soundings::{Mark, Sight};
 use crate::standing::{Condition, Standing};
@@ -100,6 +101,8 @@ pub(crate) enum Item {
     Suspect,
     /// The pages of this open database are not what its position says.
     Unsound(Weak<Database>),
+    /// Copy the files elsewhere, if a restored cell may lack something of them.
+    SetAside(Box<Order>),
     /// Delete the files.
     Delete,
     /// Close the files; says when they are.
@@ -301,6 +304,7 @@ impl Copy {
             | Item::Wake
             | Item::Suspect
             | Item::Unsound(_)
+            | Item::SetAside(_)
             | Item::Delete
             | Item::Close(_)
             | Item::Released => {}

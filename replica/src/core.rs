@@ -3,15 +3,19 @@
 //! Lock order: `outbox`, then `leaving`, then `roster`, then a copy's own.
 
 use std::collections::HashMap;
+use std::io;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError, RwLock, RwLockWriteGuard};
 use std::time::Duration;
 
 use tidemark_engine::on_thread;
 use tidemark_protocol::catalogue::{Catalogue, CatalogueEntry, CatalogueReading};
+use tidemark_protocol::node::RefusedSource;
 use tidemark_protocol::render::ServedBy;
-use tidemark_protocol::{DatabaseId, Region};
+use tidemark_protocol::{ClusterId, DatabaseId, Position, Region};
+use tokio::sync::watch;
 use tokio::time::Instant;
 
+use crate::cluster_file::ClusterFile;
 use crate::config::ReplicaConfig;
 use crate::copy::{Copy, Item};
 use crate::metrics::{HeartbeatAge, Metrics};
@@ -31,6 +35,7 @@ pub(crate) struct Core {
     pub(crate) sources: Sources,
     pub(crate) served_by: ServedBy,
     pub(crate) site: Arc<Site>,
+    pub(crate) cluster_file: ClusterFile,
     pub(crate) terms: TermFile,
     pub(crate) heartbeat: Arc<HeartbeatAge>,
     /// The database that lists all others.
@@ -39,6 +44,10 @@ pub(crate) struct Core {
     /// Copies that were let go of, until their files are gone.
     leaving: Mutex<Vec<Arc<Copy>>>,
     catalogue: RwLock<Option<Arc<Catalogue>>>,
+    /// The position at which `catalogue` was read. It changes after `catalogue` does.
+    pub(crate) catalogue_read_at: watch::Sender<Option<Position>>,
+    /// A database of which a source lacked the state here. No source is followed until one has that state.
+    disputed: Mutex<Option<DatabaseId>>,
     /// Of the connection that is up.
     outbox: Mutex<Option<Arc<Outbox>>>,
     source_region: Mutex<Option<Region>>,
@@ -51,6 +60,7 @@ impl Core {
         config: ReplicaConfig,
         sources: Sources,
         site: Arc<Site>,
+        cluster_file: ClusterFile,
         terms: TermFile,
         heartbeat: Arc<HeartbeatAge>,
     ) -> Self {
@@ -65,12 +75,15 @@ impl Core {
             served_by,
             sources,
             site,
+            cluster_file,
             terms,
             heartbeat,
             catalogue_copy,
             roster: RwLock::new(roster),
             leaving: Mutex::default(),
             catalogue: RwLock::new(None),
+            catalogue_read_at: watch::Sender::new(None),
+            disputed: Mutex::new(None),
             outbox: Mutex::new(None),
             source_region: Mutex::new(None),
             alone_since: Mutex::new(Some(Instant::now())),
@@ -106,6 +119,39 @@ impl Core {
             .read()
             .unwrap_or_else(PoisonError::into_inner)
             .clone()
+    }
+
+    /// The newest state of the catalogue that this node knows it had.
+    pub(crate) fn catalogue_position(&self) -> Option<Position> {
+        let read_at = (*self.catalogue_read_at.borrow())?;
+        let applied = self.catalogue_copy.stands_so(|standing| standing.position);
+        applied.filter(|at| at.reached(&read_at)).or(Some(read_at))
+    }
+
+    /// The cluster that this node belongs to, if it ever had a catalogue.
+    pub(crate) fn cluster(&self) -> Option<ClusterId> {
+        let read = self.catalogue().map(|catalogue| catalogue.cluster());
+        read.or_else(|| Some(self.cluster_file.get()?.0))
+    }
+
+    /// The database of which a source lacked the state here, and that state.
+    pub(crate) fn disputed(&self) -> Option<(DatabaseId, Position)> {
+        let database = (*self.disputed.lock().unwrap_or_else(PoisonError::into_inner))?;
+        let position = self.copy(database)?.stands_so(|standing| standing.position);
+        Some((database, position?))
+    }
+
+    /// Notes that a source lacked the state of a database, or with `None` that a source was accepted.
+    pub(crate) fn dispute(&self, database: Option<DatabaseId>) {
+        *self.disputed.lock().unwrap_or_else(PoisonError::into_inner) = database;
+    }
+
+    /// The sources that are refused, while none is followed.
+    pub(crate) fn refused(&self) -> Vec<RefusedSource> {
+        if self.lock_alone_since().is_none() {
+            return Vec::new();
+        }
+        self.sources.refused()
     }
 
     /// Takes a newer catalogue: holds what it lists and what may lie in this region, and nothing else. What is listed
@@ -234,6 +280,15 @@ impl Core {
         job: impl FnOnce() -> R + Send + 'static,
     ) -> Option<R> {
         on_thread(&*self.site.threads, job).await
+    }
+
+    /// Like [`Core::on_thread`], for work on files. A panic is an error of it.
+    pub(crate) async fn on_disk_thread<R: Send + 'static>(
+        &self,
+        job: impl FnOnce() -> io::Result<R> + Send + 'static,
+    ) -> io::Result<R> {
+        let panicked = || Err(io::Error::other("the thread that did it panicked"));
+        self.on_thread(job).await.unwrap_or_else(panicked)
     }
 
     fn lock_alone_since(&self) -> MutexGuard<'_, Option<Instant>> {

@@ -1,8 +1,8 @@
 //! The connection to the source: made, kept, and made again for ever.
 //!
 //! 1. [`search`]: several of the [`Sources`](crate::sources::Sources) are tried until one lets this node in ([`mod@dial`]). A
-//!    source of an older term is left at once; a newer term is written down before anything else of it is looked at.
-//! 2. Every copy learns of the connection and says where it stands.
+//!    source of another cluster or an older term is left, and so is one that lacks what is here ([`mod@vet`]).
+//! 2. After a restore, copies are [set aside](crate::set_aside). A newer term is written down. Then every copy learns of the connection and says where it stands.
 //! 3. What arrives is decoded, checked for its term, and put into the inbox of its database. Bytes that
 //!    wait there are bounded over all databases: at the bound the socket is read no further, and TCP
 //!    holds the source back.
@@ -14,7 +14,9 @@
 //! a restart.
 
 mod dial;
+mod probe;
 mod search;
+mod vet;
 
 use std::convert::Infallible;
 use std::pin::pin;
@@ -23,7 +25,7 @@ use std::time::Duration;
 
 use futures_util::stream::{SplitSink, SplitStream};
 use futures_util::{SinkExt, StreamExt};
-use tidemark_protocol::stream::{self, SourceMessage};
+use tidemark_protocol::stream::{self, CLOSE_LACKS, SourceMessage};
 use tidemark_protocol::{DatabaseId, PAGE_SIZE, Term};
 use tokio::sync::{OwnedSemaphorePermit, watch};
 use tokio::time::timeout;
@@ -32,6 +34,7 @@ use tokio_tungstenite::tungstenite::{self, Message};
 use tokio_util::sync::CancellationToken;
 
 use self::dial::Welcomed;
+pub(crate) use self::probe::SCRATCH;
 use crate::backoff::Backoff;
 use crate::config::Environment;
 use crate::copy::Item;
@@ -41,6 +44,7 @@ use crate::lost::Lost;
 use crate::outbox::Outbox;
 use crate::progress::{Counted, Progress};
 use crate::sabotage;
+use crate::set_aside::{Restore, set_aside};
 use crate::soundings::ASK_EVERY;
 use crate::sources::Source;
 
@@ -148,12 +152,21 @@ impl Follower {
             source,
             node,
             region,
+            term,
+            restore,
             socket,
+            mut inlet,
             heartbeat,
             asks,
             read,
             written,
         } = welcomed;
+        if let Err(lost) = self.accept(term, restore).await {
+            return Ended::Lost(lost);
+        }
+        if let Some(voters) = inlet.voters.take() {
+            self.core.sources.told(voters);
+        }
         let source = Source {
             node: Some(node),
             ..source
@@ -179,12 +192,26 @@ impl Follower {
         let (quiet, is_quiet) = watch::channel(false);
         // Dropping either half in the middle is safe: the connection ends with it.
         tokio::select! {
-            lost = self.read(stream, &outbox, (silence, read, quiet), backoff) => Ended::Lost(lost),
+            lost = self.read((stream, inlet), &outbox, (silence, read, quiet), backoff) => Ended::Lost(lost),
             lost = write(sink, &outbox, silence.max, &written) => Ended::Lost(lost),
-            complaint = outbox.broken() => Ended::Lost(Lost::Protocol { complaint }),
+            complaint = outbox.broken() => Ended::Lost(match outbox.lacking() {
+                Some(database) => Lost::Lacks { database },
+                None => Lost::Protocol { complaint },
+            }),
             successor = self.successor(&source, is_quiet) => Ended::Succeeded(Box::new(successor)),
             never = self.ask() => match never {},
         }
+    }
+
+    /// Makes durable what has to be before anything of a source is applied.
+    async fn accept(&self, term: Term, restore: Option<Restore>) -> Result<(), Lost> {
+        check_term(&self.core, term)?;
+        if let Some(restore) = restore {
+            let kept = set_aside(&self.core, restore).await;
+            kept.map_err(Lost::SetAside)?;
+        }
+        self.core.dispute(None);
+        see(&self.core, term).await
     }
 
     /// Looks for another source whenever this one is quiet: by the time that it may be given up, a successor has
@@ -215,12 +242,11 @@ impl Follower {
 
     async fn read(
         &self,
-        mut stream: SplitStream<Socket>,
+        (mut stream, mut inlet): (SplitStream<Socket>, Inlet),
         outbox: &Arc<Outbox>,
         (silence, read, quiet): (Silence, Progress, watch::Sender<bool>),
         backoff: &mut Backoff,
     ) -> Lost {
-        let mut inlet = Inlet::default();
         let mut yielded_at = 0;
         loop {
             // The time that a full queue takes does not count as silence, nor does a large message.
@@ -351,20 +377,26 @@ impl Drop for Down<'_> {
     }
 }
 
-/// Takes note of a term: an older one than seen before is refused, a newer one made durable.
-async fn see(core: &Arc<Core>, term: Term) -> Result<(), Lost> {
+/// Refuses a term that is older than one seen before.
+fn check_term(core: &Core, term: Term) -> Result<(), Lost> {
     let newest = core.terms.newest();
     if term < newest && !sabotage::takes_old_terms() {
         core.metrics().old_terms.inc();
         return Err(Lost::OldTerm { got: term, newest });
     }
+    Ok(())
+}
+
+/// Takes note of a term: an older one than seen before is refused, a newer one made durable.
+async fn see(core: &Arc<Core>, term: Term) -> Result<(), Lost> {
+    check_term(core, term)?;
+    let newest = core.terms.newest();
     if term <= newest {
         return Ok(());
     }
     let writing = Arc::clone(core);
-    let written = core.on_thread(move || writing.terms.raise(term)).await;
-    let lost_thread = || Err(std::io::Error::other("the thread that wrote it panicked"));
-    written.unwrap_or_else(lost_thread).map_err(Lost::Term)?;
+    let written = core.on_disk_thread(move || writing.terms.raise(term)).await;
+    written.map_err(Lost::Term)?;
     tracing::info!(old = %newest, new = %term, "the term rose");
     Ok(())
 }
@@ -378,6 +410,10 @@ async fn receive(
     loop {
         return match socket.next().await {
             Some(Ok(Message::Binary(bytes))) => Ok(SourceMessage::decode(&bytes)?),
+            Some(Ok(Message::Close(Some(why)))) if u16::from(why.code) == CLOSE_LACKS => {
+                let database = why.reason.as_str().parse();
+                Err(database.map_or(Lost::Closed, |database| Lost::Lacks { database }))
+            }
             Some(Ok(Message::Close(_))) | None => Err(Lost::Closed),
             Some(Ok(Message::Ping(bytes) | Message::Pong(bytes)))
                 if !stream::begins_message(&bytes) =>

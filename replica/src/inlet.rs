@@ -5,6 +5,7 @@ use std::io;
 use bytes::Bytes;
 use tidemark_engine::{Threads, on_thread};
 use tidemark_net::{UnpackError, Unpacker};
+use tidemark_protocol::NodeId;
 use tidemark_protocol::stream::SourceMessage;
 
 use crate::lost::Lost;
@@ -18,6 +19,8 @@ pub(crate) struct Inlet {
     /// Made for the first packed message; not there while a thread has it.
     unpacker: Option<Unpacker>,
     unpacked_bytes: u64,
+    /// The voters that the source named before it was accepted.
+    pub(crate) voters: Option<Vec<(NodeId, String)>>,
 }
 
 impl Inlet {

@@ -3,7 +3,8 @@
 //! How it hangs together:
 //!
 //! * `follow` keeps one connection to the source and sorts what arrives into the inboxes of the
-//!   databases;
+//!   databases. It refuses a source of another cluster, or one that lacks what is here;
+//! * `set_aside` keeps the copies that hold more than a restore brought back;
 //! * a `copy` is one database: its `applier` verifies and applies, publishes where it stands
 //!   (`standing`) and repairs it by `resync` when it has diverged or is too old;
 //! * `catalogue_reader` keeps the list of databases in memory as the catalogue's copy moves;
@@ -16,12 +17,14 @@
 //!
 //! Invariants that are absences: nothing is visible to readers before its checksum was verified; nothing
 //! of an older term than the newest seen is applied, restarts included; no session is answered with less
-//! than its bookmark; a damaged copy is never read.
+//! than its bookmark; a damaged copy is never read; no source overwrites a state that it is known to lack, unless that state was
+//! set aside.
 
 mod applier;
 mod audit;
 mod backoff;
 mod catalogue_reader;
+mod cluster_file;
 mod config;
 mod copy;
 mod core;
@@ -38,6 +41,7 @@ mod read;
 mod replica;
 mod resync;
 mod sabotage;
+mod set_aside;
 mod site;
 mod soundings;
 mod sources;

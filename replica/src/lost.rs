@@ -6,11 +6,16 @@ use std::time::Duration;
 use tidemark_net::UnpackError;
 use tidemark_protocol::headers::{LEADER, LEADER_NODE};
 use tidemark_protocol::stream::StreamError;
-use tidemark_protocol::{NodeId, Term};
+use tidemark_protocol::{ClusterId, DatabaseId, NodeId, Term};
 use tokio_tungstenite::tungstenite;
 use tokio_tungstenite::tungstenite::http::{HeaderMap, HeaderValue, StatusCode};
 
 use crate::sources::Leader;
+
+/// What the operator can do about a source that is refused.
+const ADVICE: &str = "This replica keeps its data and answers the reads that it can. If the cell's data is lost, make a new cell of \
+                      what is left with `tidemark recover` (docs/recovery.md). To follow that source all the same, stop this \
+                      replica, move its data directory away and start it again";
 
 /// Why a connection to the source was not made or has ended.
 #[derive(Debug, thiserror::Error)]
@@ -72,6 +77,26 @@ pub(crate) enum Lost {
         /// The newest seen.
         newest: Term,
     },
+    /// The source is of another cluster.
+    #[error(
+        "the source is of another cluster, {cluster}: it started on an empty disk, or the address is wrong"
+    )]
+    OtherCluster {
+        /// The source's.
+        cluster: ClusterId,
+    },
+    /// The source lacks a state that was committed.
+    #[error("the source lacks the state of {} that this replica has: it started from an old copy of its disk", name(*.database))]
+    Lacks {
+        /// Of which database.
+        database: DatabaseId,
+    },
+    /// The source's catalogue could not be compared with what is here.
+    #[error("looking at the source's catalogue failed")]
+    Probe(#[source] io::Error),
+    /// Copies that a restored cell would overwrite could not be kept.
+    #[error("the cluster was restored, and setting the newer copies of this replica aside failed")]
+    SetAside(#[source] io::Error),
     /// A new term could not be written down.
     #[error("writing the term failed")]
     Term(#[source] io::Error),
@@ -90,8 +115,29 @@ impl Lost {
             Self::Message(_) | Self::Unpack(_) => "message",
             Self::Protocol { .. } => "protocol",
             Self::OldTerm { .. } => "term",
-            Self::Term(_) => "storage",
+            Self::OtherCluster { .. } => "cluster",
+            Self::Lacks { .. } => "lacks",
+            Self::Probe(_) | Self::SetAside(_) | Self::Term(_) => "storage",
         }
+    }
+
+    /// If the source leads and must get no requests: why, and what the operator can do.
+    pub(crate) fn refusal(&self) -> Option<String> {
+        if let Self::OldTerm { .. } = self {
+            return Some(format!(
+                "{self}: it was deposed a moment ago, or it started from an old copy of its disk. {ADVICE}"
+            ));
+        }
+        matches!(self, Self::OtherCluster { .. } | Self::Lacks { .. })
+            .then(|| format!("{self}. {ADVICE}"))
+    }
+
+    /// Whether no node leads at that address.
+    pub(crate) fn is_vacant(&self) -> bool {
+        matches!(
+            self,
+            Self::Connect(_) | Self::NotLeading { .. } | Self::Refused { .. }
+        )
     }
 }
 
@@ -124,6 +170,14 @@ impl From<tungstenite::Error> for Lost {
         } else {
             Self::Socket(Box::new(error))
         }
+    }
+}
+
+fn name(database: DatabaseId) -> String {
+    if database == DatabaseId::CATALOGUE {
+        "the catalogue".to_owned()
+    } else {
+        format!("database {database}")
     }
 }
 

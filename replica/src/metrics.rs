@@ -4,6 +4,7 @@
 //! [`METERED_DATABASES_MAX`] databases that are here get a gauge of their own.
 
 mod audit_age;
+mod survival;
 
 use std::collections::HashMap;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -21,6 +22,7 @@ use tidemark_protocol::{DatabaseId, Position};
 use tokio::sync::Semaphore;
 
 pub(crate) use self::audit_age::AuditAge;
+pub(crate) use self::survival::Survival;
 
 /// Databases with an `applied_seq` gauge of their own.
 pub(crate) const METERED_DATABASES_MAX: usize = 64;

@@ -9,7 +9,7 @@ use tidemark_protocol::catalogue::CatalogueEntry;
 use tidemark_protocol::dump::{DumpOptions, DumpOutput};
 use tidemark_protocol::node::{
     Answer, CreateDatabase, DatabaseInfo, DatabaseList, DatabaseStatus, Import, ListDatabases,
-    NodeStatus, RevokedToken, Role, Verification,
+    NodeStatus, RefusedSource, RevokedToken, Role, Verification,
 };
 use tidemark_protocol::{
     ClusterId, DatabaseId, Epoch, Execute, Executed, Exported, Failure, FailureKind, Node,
@@ -82,7 +82,7 @@ impl Node for Replica {
             limit,
         } = list;
         let Some(catalogue) = self.core().catalogue() else {
-            return Err(no_catalogue());
+            return Err(no_catalogue(self.core()));
         };
         let matching = || {
             let named = |entry: &&CatalogueEntry| {
@@ -203,11 +203,15 @@ impl Node for Replica {
     }
 
     fn cluster(&self) -> Option<ClusterId> {
-        Some(self.core().catalogue()?.cluster())
+        self.core().cluster()
     }
 
     fn upstream(&self) -> Option<String> {
         Some(self.core().sources.now().url)
+    }
+
+    fn refused(&self) -> Vec<RefusedSource> {
+        self.core().refused()
     }
 
     fn patience(&self) -> Duration {
@@ -215,7 +219,8 @@ impl Node for Replica {
     }
 
     fn ready(&self) -> Result<(), Failure> {
-        self.core().catalogue().map(|_| ()).ok_or_else(no_catalogue)
+        let core = self.core();
+        core.catalogue().map(drop).ok_or_else(|| no_catalogue(core))
     }
 }
 
@@ -266,8 +271,13 @@ fn first_region(core: &Core) -> Region {
         .unwrap_or_else(|| core.config.region.clone())
 }
 
-fn no_catalogue() -> Failure {
-    let message = "this replica has no catalogue yet: it never reached its source";
+fn no_catalogue(core: &Core) -> Failure {
+    let message = match core.refused().first() {
+        Some(RefusedSource { url, reason }) => {
+            format!("this replica has no catalogue, and refuses {url}: {reason}")
+        }
+        None => "this replica has no catalogue yet: it never reached its source".to_owned(),
+    };
     Failure::new(FailureKind::Unavailable, message)
 }
 

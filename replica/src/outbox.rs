@@ -35,6 +35,8 @@ struct Waiting {
     confirmations: HashMap<DatabaseId, Position>,
     /// The first complaint: why the connection must end.
     complaint: Option<String>,
+    /// A database of which the source lacks the state here.
+    lacking: Option<DatabaseId>,
 }
 
 /// Hashes on their way, sent piece by piece.
@@ -104,6 +106,17 @@ impl Outbox {
             .complaint
             .get_or_insert_with(|| complaint.into());
         self.broken.cancel();
+    }
+
+    /// The source lacks the state of this database here: the connection must end.
+    pub(crate) fn lacks(&self, database: DatabaseId) {
+        self.lock().lacking = Some(database);
+        self.broken.cancel();
+    }
+
+    /// The database that [`Outbox::lacks`] named.
+    pub(crate) fn lacking(&self) -> Option<DatabaseId> {
+        self.lock().lacking
     }
 
     /// Resolves with the first complaint.

@@ -25,7 +25,7 @@ use tidemark_protocol::{
     Bookmark, BookmarkError, DatabaseId, Delivered, Execute, Executed, Failure, FailureKind,
     Freshness, OnMiss, Position, ReadContract, Rules, Seq, Why,
 };
-use tokio::time::sleep_until;
+use tokio::time::{sleep_until, timeout_at};
 use tracing::field::{self, Empty};
 use tracing::{Instrument, Span, debug_span};
 
@@ -99,6 +99,9 @@ pub(crate) async fn execute(core: &Core, mut request: Execute) -> Result<Execute
             None
         }
     };
+    if let Some(wanted) = wanted {
+        catalogue.check_kept(request.database, wanted)?;
+    }
     // A branch has its name before its content is here: nobody may take it for empty.
     if let Some(first) = copy.lacks_first_state(&catalogue) {
         if request.on_miss == OnMiss::Forward {
@@ -374,6 +377,11 @@ impl Read<'_> {
             tracing::warn!(db = %database, %position, wanted = ?self.wanted, "read went back");
             return self.refused(miss);
         }
+        if let Some(wanted) = self.wanted.filter(|wanted| wanted.epoch < position.epoch)
+            && !Box::pin(self.is_kept(wanted, position)).await?
+        {
+            return self.refused(Miss::Behind { reached: position });
+        }
         self.core.metrics().reads.inc();
         Ok(Executed::Answer(Answer {
             results,
@@ -383,6 +391,21 @@ impl Read<'_> {
             connection,
             delivered: self.delivered,
         }))
+    }
+
+    /// Fails if the restore that led to `read` lost the state that is `wanted`. The catalogue tells, and may come later than
+    /// this copy did: `false` if it does not come in time.
+    async fn is_kept(&mut self, wanted: Position, read: Position) -> Result<bool, Failure> {
+        let patience = self.request.on_miss.patience(self.request.deadline);
+        let mut read_at = self.core.catalogue_read_at.subscribe();
+        let is_new = |at: &Option<Position>| at.is_some_and(|at| at.epoch >= read.epoch);
+        let came = async { read_at.wait_for(is_new).await.is_ok() };
+        let came = timeout_at((self.begun + patience).into(), came).await;
+        let (Ok(true), Some(catalogue)) = (came, self.core.catalogue()) else {
+            return Ok(false);
+        };
+        catalogue.check_kept(self.request.database, wanted)?;
+        Ok(true)
     }
 
     /// A read failed: what that means for the request.

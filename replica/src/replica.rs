@@ -1,10 +1,10 @@
 //! A replica: started, watched, stopped.
 
-use std::fs;
 use std::path::PathBuf;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
+use std::{fs, io};
 
 use futures_util::future::BoxFuture;
 use prometheus_client::registry::Registry;
@@ -19,12 +19,13 @@ use tokio_util::sync::CancellationToken;
 
 use crate::audit::audit;
 use crate::catalogue_reader::{keep_catalogue, read_catalogue_once};
+use crate::cluster_file::ClusterFile;
 use crate::config::{Environment, ReplicaConfig};
 use crate::copy::Item;
 use crate::core::Core;
 use crate::export::EXPORTS_MAX;
-use crate::follow::Follower;
-use crate::metrics::{AtScrape, AuditAge, HeartbeatAge, Metrics};
+use crate::follow::{Follower, SCRATCH};
+use crate::metrics::{AtScrape, AuditAge, HeartbeatAge, Metrics, Survival};
 use crate::site::Site;
 use crate::soundings::Soundings;
 use crate::sources::Sources;
@@ -92,10 +93,13 @@ impl Replica {
             let databases = databases.clone();
             move || {
                 fs::create_dir_all(&databases)?;
-                TermFile::open(directory)
+                match fs::remove_dir_all(directory.join(SCRATCH)) {
+                    Err(error) if error.kind() != io::ErrorKind::NotFound => Err(error),
+                    _ => Ok((ClusterFile::open(&directory)?, TermFile::open(directory)?)),
+                }
             }
         };
-        let terms = on_thread(&*environment.threads, prepare)
+        let (cluster_file, terms) = on_thread(&*environment.threads, prepare)
             .await
             .ok_or(StartError::Panicked)?
             .map_err(|source| StartError::Directory {
@@ -126,7 +130,15 @@ impl Replica {
             queue_bytes_max: config.queue_bytes_max,
         }));
 
-        let core = Arc::new(Core::new(config, sources, site, terms, heartbeat));
+        let core = Arc::new(Core::new(
+            config,
+            sources,
+            site,
+            cluster_file,
+            terms,
+            heartbeat,
+        ));
+        registry.register_collector(Box::new(Survival(Arc::downgrade(&core))));
         let mut standing = core.catalogue_copy.standing();
         let opened = standing
             .wait_for(|standing| standing.condition != Condition::Opening)

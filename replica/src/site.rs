@@ -1,5 +1,6 @@
 //! What all databases of a node share.
 
+use std::io;
 use std::path::PathBuf;
 use std::sync::Arc;
 use std::sync::atomic::AtomicU64;
@@ -38,6 +39,17 @@ impl Site {
     /// The files of one database.
     pub(crate) fn directory_of(&self, database: DatabaseId) -> PathBuf {
         self.directory.join(database.to_string())
+    }
+
+    /// Lists the databases that have files, without the catalogue. Blocks.
+    pub(crate) fn on_disk(&self) -> io::Result<Vec<DatabaseId>> {
+        let mut databases = Vec::new();
+        for entry in std::fs::read_dir(&self.directory)? {
+            let database = entry?.file_name().to_string_lossy().parse().ok();
+            databases.extend(database.filter(|id: &DatabaseId| *id != DatabaseId::CATALOGUE));
+        }
+        databases.sort_unstable();
+        Ok(databases)
     }
 }
 

@@ -5,10 +5,11 @@
 //! reached as configured or not at all, for the ways that are configured may be the only ones wanted: a tunnel, a
 //! proxy that speaks TLS. What the source named is not kept over a restart.
 
-use std::collections::{HashMap, HashSet};
+use std::collections::{BTreeMap, HashMap, HashSet};
 use std::sync::{Mutex, MutexGuard, PoisonError};
 
 use tidemark_protocol::NodeId;
+use tidemark_protocol::node::RefusedSource;
 
 use crate::upstream::{Upstream, UpstreamError};
 
@@ -48,6 +49,8 @@ struct Now {
     source: Source,
     /// One that was followed and says nothing any more.
     silent: Option<Source>,
+    /// Those that lead and are not followed, by URL, with the reason. They get no requests.
+    refused: BTreeMap<String, String>,
     /// Who voted when the source first said so. They are looked for where the configuration says.
     first: Option<HashSet<NodeId>>,
     /// The voters as the source names them.
@@ -99,6 +102,7 @@ impl Sources {
         let now = Now {
             source: first.clone(),
             silent: None,
+            refused: BTreeMap::new(),
             first: None,
             voters: Vec::new(),
             all: listed.clone(),
@@ -173,7 +177,8 @@ impl Sources {
             now.all[at].clone()
         };
         // It may well let this node in again, but requests would wait for it meanwhile.
-        if !now.silent.as_ref().is_some_and(|silent| silent.is(&next)) {
+        let is_silent = now.silent.as_ref().is_some_and(|silent| silent.is(&next));
+        if !is_silent && !now.refused.contains_key(&next.url) {
             now.source = next.clone();
         }
         Some(next)
@@ -183,7 +188,34 @@ impl Sources {
     pub(crate) fn follow(&self, source: &Source) {
         let mut now = self.lock();
         now.silent = None;
+        now.refused.remove(&source.url);
         now.source = source.clone();
+    }
+
+    /// Notes that the node at this URL leads and is not followed. Returns whether the reason is new.
+    pub(crate) fn refuse(&self, url: &str, reason: String) -> bool {
+        let mut now = self.lock();
+        let before = now.refused.insert(url.to_owned(), reason.clone());
+        if now.source.url == url {
+            let mut others = now.all.iter();
+            if let Some(other) = others.find(|other| !now.refused.contains_key(&other.url)) {
+                now.source = other.clone();
+            }
+        }
+        before != Some(reason)
+    }
+
+    /// Notes that no node leads at this URL any more.
+    pub(crate) fn forget_refusal(&self, url: &str) {
+        self.lock().refused.remove(url);
+    }
+
+    /// Lists the nodes that lead and are not followed.
+    pub(crate) fn refused(&self) -> Vec<RefusedSource> {
+        let refused = self.lock().refused.clone().into_iter();
+        refused
+            .map(|(url, reason)| RefusedSource { url, reason })
+            .collect()
     }
 
     /// The one that is followed says nothing.

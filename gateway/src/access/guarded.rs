@@ -22,8 +22,8 @@ use tidemark_protocol::dump::{DumpOptions, DumpOutput};
 use tidemark_protocol::embedded::{Pull, Pulled, Wanted};
 use tidemark_protocol::node::{
     Answer, Branch, CreateDatabase, DatabaseInfo, DatabaseList, DatabaseReplicas, EditDatabase,
-    Execute, Executed, Exported, Import, ListDatabases, NodeStatus, Past, Preview, Restore,
-    Restored, RevokedToken, Undelete, Verification,
+    Execute, Executed, Exported, Import, ListDatabases, NodeStatus, Past, Preview, RefusedSource,
+    Restore, Restored, RevokedToken, Undelete, Verification,
 };
 use tidemark_protocol::standing::{Act, Mode, Turn, Turned};
 use tidemark_protocol::{
@@ -650,6 +650,10 @@ impl Guarded {
 
     pub(crate) fn upstream(&self) -> Option<String> {
         self.node.upstream()
+    }
+
+    pub(crate) fn refused(&self) -> Vec<RefusedSource> {
+        self.node.refused()
     }
 
     pub(crate) fn patience(&self) -> Duration {

@@ -43,6 +43,7 @@ impl Forwarder {
         let Some(upstream) = node.upstream() else {
             return Err(unavailable("no primary is known"));
         };
+        super::check_accepted(node, &upstream)?;
         let moved = Arc::new(AtomicU64::new(0));
         let body = Passing {
             body,
@@ -50,7 +51,8 @@ impl Forwarder {
         };
         let name = self.made_up();
         let span = trace::forward(&upstream, Some(name));
-        let mut headers = self.outgoing_headers(&span, &head.headers, Some(name), DEADLINE_MAX);
+        let mut headers =
+            self.outgoing_headers(node, &span, &head.headers, Some(name), DEADLINE_MAX);
         guard::guard_request(head, &mut headers, None);
         let request = addressed(&upstream, head, headers, Body::new(body))?;
         self.handles.metrics.forwarded();

@@ -13,6 +13,7 @@ use tracing::{Span, debug, debug_span};
 use super::{Applier, DROPPED_PAUSE, Feed, PAUSE_MIN};
 use crate::copy::{Copy, Item};
 use crate::outbox::Outbox;
+use crate::set_aside::is_superseded;
 use crate::standing::Condition;
 
 impl Applier {
@@ -25,6 +26,7 @@ impl Applier {
             return; // told twice, or late
         }
         self.outbox = Some(outbox);
+        self.continued = false;
         self.feed = Feed::Idle;
         self.follow(copy);
     }
@@ -53,6 +55,7 @@ impl Applier {
         if position.is_none() && self.damaged.is_none() {
             return; // not open yet
         }
+        let position = position.filter(|_| !is_superseded(&copy.directory()));
         copy.ask_to_follow(outbox, position.is_none(), || {
             outbox.control(FollowerMessage::Follow {
                 database: self.id,
@@ -82,6 +85,7 @@ impl Applier {
                 drop(span);
                 fail::fail_point!("replica::after_apply");
                 self.pause = PAUSE_MIN;
+                self.continued = true;
                 self.publish(copy, Condition::Following);
                 if let Some(outbox) = &self.outbox {
                     outbox.confirm(self.id, position);

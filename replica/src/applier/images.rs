@@ -4,6 +4,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use tidemark_engine::{Assembled, AssemblyError, OldPages};
+use tidemark_protocol::Position;
 use tidemark_protocol::stream::FollowerMessage;
 use tokio::sync::OwnedSemaphorePermit;
 
@@ -12,6 +13,7 @@ use super::{AfterRelease, Applier, Feed, PAUSE_MIN};
 use crate::copy::Copy;
 use crate::old_pages;
 use crate::resync::{Resync, ResyncError};
+use crate::set_aside;
 use crate::standing::Condition;
 
 impl Applier {
@@ -82,6 +84,25 @@ impl Applier {
             tracing::warn!(db = %self.id, %error, "nothing of a damaged file can be used");
             OldPages::default()
         })
+    }
+
+    /// Begins the file, unless the image shows that the source lacks the state here. A source of this version says so by itself.
+    pub(super) fn on_image_begin(&mut self, copy: &Arc<Copy>, image: Position, page_count: u32) {
+        let directory = copy.directory();
+        // The readers of a source may be a moment behind what it has sent on this connection.
+        let here = self.readable_position().filter(|_| !self.continued);
+        let goes_back = here.is_some_and(|here| here.reached(&image) && here != image);
+        if let (Feed::Resync(_), Some(outbox)) = (&self.feed, &self.outbox)
+            && goes_back
+            && !set_aside::is_superseded(&directory)
+        {
+            outbox.lacks(self.id);
+            self.feed = Feed::Idle;
+            return self.publish(copy, Condition::Alone);
+        }
+        self.on_resync(copy, "begin", |resync| {
+            resync.image(&directory, image, page_count)
+        });
     }
 
     pub(super) fn on_resync(
@@ -161,12 +182,16 @@ impl Applier {
             }
         };
         fail::fail_point!("replica::after_install");
+        if let Err(error) = set_aside::replaced(&copy.directory()) {
+            return self.storage_failed(copy, error);
+        }
         match self.open(copy, Some(installed)) {
             Ok(Some(opened)) if opened == position => {
                 tracing::info!(db = %self.id, %position, received, kept, "a database is in sync");
                 self.site.metrics.resync_pages_received.inc_by(received);
                 self.site.metrics.resync_pages_kept.inc_by(kept);
                 self.resyncs_failed = 0;
+                self.continued = true;
                 self.pause = PAUSE_MIN;
                 if let Some(outbox) = &self.outbox {
                     outbox.confirm(self.id, position);

@@ -1,4 +1,4 @@
-//! Being let in by a source: TCP, WebSocket handshake, `Hello`, `Welcome`.
+//! Being let in by a source: TCP, WebSocket handshake, `Hello`, `Welcome`. Then the source is [vetted](mod@super::vet).
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -7,20 +7,23 @@ use futures_util::SinkExt;
 use tidemark_net::Connector;
 use tidemark_protocol::headers::{self, ADVERTISED};
 use tidemark_protocol::stream::{
-    ASKS, ENVELOPE_BYTES, FollowerMessage, PACKED, PAYLOAD_BYTES_MAX, SourceMessage, TOLD_VOTERS,
-    says,
+    ASKS, ENVELOPE_BYTES, FollowerMessage, Holds, Introduction, PACKED, PAYLOAD_BYTES_MAX,
+    SourceMessage, TOLD_VOTERS, says,
 };
-use tidemark_protocol::{NodeId, Region};
+use tidemark_protocol::{NodeId, Region, Term};
 use tokio::time::timeout;
 use tokio_tungstenite::tungstenite::client::IntoClientRequest;
 use tokio_tungstenite::tungstenite::http::HeaderValue;
 use tokio_tungstenite::tungstenite::protocol::WebSocketConfig;
 use tokio_tungstenite::tungstenite::{self, Message};
 
-use super::{Socket, receive, see};
+use super::vet::{check_cluster, vet};
+use super::{Socket, check_term, receive};
 use crate::core::Core;
+use crate::inlet::Inlet;
 use crate::lost::Lost;
 use crate::progress::{Counted, Progress};
+use crate::set_aside::Restore;
 use crate::sources::Source;
 
 /// Shortest and longest time between heartbeats that a source may announce.
@@ -31,7 +34,11 @@ pub(super) struct Welcomed {
     pub(super) source: Source,
     pub(super) node: NodeId,
     pub(super) region: Region,
+    pub(super) term: Term,
+    /// What its cell began with, if this replica has yet to compare its copies with that.
+    pub(super) restore: Option<Restore>,
     pub(super) socket: Socket,
+    pub(super) inlet: Inlet,
     /// Time between its heartbeats.
     pub(super) heartbeat: Duration,
     /// Whether it understands questions.
@@ -40,7 +47,7 @@ pub(super) struct Welcomed {
     pub(super) written: Progress,
 }
 
-/// Connects to `source`. Its term is written down if it is a newer one; a source of an older one is left.
+/// Connects to `source`. Changes nothing here.
 pub(super) async fn dial(
     core: &Arc<Core>,
     connector: &dyn Connector,
@@ -71,6 +78,10 @@ pub(super) async fn dial(
     };
     let words = HeaderValue::try_from(words.join(", ")).expect("words are ASCII");
     request.headers_mut().insert(headers::STREAM, words);
+    if let Some(catalogue) = core.catalogue_position() {
+        let holds = HeaderValue::try_from(Holds { catalogue }.text()).expect("plain ASCII");
+        request.headers_mut().insert(headers::HOLDS, holds);
+    }
     let message_bytes_max = Some(ENVELOPE_BYTES + PAYLOAD_BYTES_MAX);
     let limits = WebSocketConfig::default()
         .max_message_size(message_bytes_max)
@@ -84,12 +95,22 @@ pub(super) async fn dial(
     let asks = asks.and_then(|understood| understood.to_str().ok());
     let asks = asks.is_some_and(|understood| says(understood, ASKS));
 
+    let introduction = answer.headers().get(headers::SOURCE);
+    let introduction = introduction.and_then(|text| Introduction::parse(text.as_bytes()));
+    if let Some(introduction) = introduction {
+        check_cluster(core, introduction.cluster)?;
+    }
+
     let hello = FollowerMessage::Hello {
         node: core.config.node,
-        term: core.terms.newest(),
+        // A source hangs up on a newer term, and one that has not introduced itself would never show who it is.
+        term: introduction.map_or(Term(0), |_| core.terms.newest()),
         region: core.config.region.clone(),
     };
     socket.send(Message::Binary(hello.encode())).await?;
+    if let Some(introduction) = introduction {
+        check_term(core, introduction.term)?;
+    }
     let first = timeout(wait, receive(&mut socket))
         .await
         .map_err(slow("the welcome"))??;
@@ -104,7 +125,8 @@ pub(super) async fn dial(
             complaint: "no welcome came first".to_owned(),
         });
     };
-    see(core, term).await?;
+    let mut inlet = Inlet::default();
+    let restore = vet(core, (&mut socket, &mut inlet), introduction, term).await?;
 
     let heartbeat = Duration::from_millis(u64::from(heartbeat_ms));
     let heartbeat = heartbeat.clamp(HEARTBEAT_BOUNDS.0, HEARTBEAT_BOUNDS.1);
@@ -113,7 +135,10 @@ pub(super) async fn dial(
         source,
         node,
         region,
+        term,
+        restore,
         socket,
+        inlet,
         heartbeat,
         asks,
         read,

@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use futures_util::StreamExt;
 use futures_util::stream::FuturesUnordered;
-use tidemark_protocol::with_causes;
+use tidemark_protocol::{DatabaseId, with_causes};
 use tokio::time::{Instant, sleep};
 
 use super::Follower;
@@ -85,6 +85,18 @@ impl Follower {
         let mut pause = backoff.pause(pause_max, &*self.environment.random);
         if several && core.alone_for() < SUCCESSOR_WAIT {
             pause = pause.min(SUCCESSOR_PAUSE_MAX);
+        }
+        if let Lost::Lacks { database } = lost
+            && *database != DatabaseId::CATALOGUE
+        {
+            core.dispute(Some(*database));
+        }
+        if lost.is_vacant() {
+            core.sources.forget_refusal(upstream);
+        } else if let Some(reason) = lost.refusal()
+            && core.sources.refuse(upstream, reason.clone())
+        {
+            tracing::warn!(upstream, reason, "a source is refused");
         }
         let reason = with_causes(lost);
         tracing::warn!(upstream, reason, ?pause, "no stream");

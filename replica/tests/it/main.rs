@@ -7,6 +7,7 @@ mod faults;
 mod finding;
 mod following;
 mod reading;
+mod refusing;
 mod relisting;
 mod repairing;
 mod source;

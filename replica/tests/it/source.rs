@@ -13,9 +13,10 @@ use tidemark_engine::{
 };
 use tidemark_net::Packer;
 use tidemark_protocol::catalogue::{self, BOOKMARK_KEY, CatalogueReader, PRIMARY_REGION};
-use tidemark_protocol::headers::STREAM;
+use tidemark_protocol::headers::{HOLDS, SOURCE, STREAM};
 use tidemark_protocol::stream::{
-    ASKS, FollowerMessage, PACKED, PAGES_PER_MESSAGE_MAX, PagesBuilder, SourceMessage, says,
+    ASKS, FollowerMessage, Holds, Introduction, Lineage, PACKED, PAGES_PER_MESSAGE_MAX,
+    PagesBuilder, SourceMessage, says,
 };
 use tidemark_protocol::{
     Bookmark, BookmarkKey, DatabaseId, NodeId, PAGE_SIZE, PageNo, Position, Seq, Statement, Term,
@@ -45,7 +46,10 @@ pub struct State {
     databases: HashMap<DatabaseId, Origin>,
     connections: HashMap<u64, Connection>,
     next_connection: u64,
+    key: BookmarkKey,
     pub term: Term,
+    /// Whether it says in the handshake who it is. Earlier versions do not.
+    pub introduces: bool,
     /// Whether committed transactions are shipped.
     pub shipping: bool,
     /// Whether it gives signs of life: heartbeats, and answers to questions.
@@ -136,13 +140,20 @@ impl Connection {
 impl Source {
     /// A source whose catalogue lists nothing.
     pub fn new() -> Self {
+        Self::with_key(7)
+    }
+
+    /// Like [`Source::new`], for the cluster whose key has this byte sixteen times.
+    pub fn with_key(byte: u8) -> Self {
         let source = Self {
             directory: tempfile::tempdir().unwrap(),
             state: Arc::new(Mutex::new(State {
                 databases: HashMap::new(),
                 connections: HashMap::new(),
                 next_connection: 0,
+                key: BookmarkKey::new([byte; 16]),
                 term: Term(1),
+                introduces: true,
                 shipping: true,
                 beating: true,
                 asks: true,
@@ -159,7 +170,10 @@ impl Source {
         source.open(DatabaseId::CATALOGUE);
         source.write(DatabaseId::CATALOGUE, catalogue::SCHEMA, vec![]);
         let setting = "INSERT INTO settings VALUES (?, ?)";
-        let key = vec![Value::Text(BOOKMARK_KEY.into()), Value::Blob(vec![7; 16])];
+        let key = vec![
+            Value::Text(BOOKMARK_KEY.into()),
+            Value::Blob(vec![byte; 16]),
+        ];
         source.write(DatabaseId::CATALOGUE, setting, key);
         let region = vec![
             Value::Text(PRIMARY_REGION.into()),
@@ -365,6 +379,17 @@ impl Drop for Source {
 }
 
 impl State {
+    fn introduction(&self, holds: Option<Holds>) -> Option<Introduction> {
+        let catalogue = &self.databases[&DatabaseId::CATALOGUE];
+        let next = next_after(catalogue, holds.map(|holds| holds.catalogue));
+        self.introduces.then(|| Introduction {
+            cluster: self.key.cluster(),
+            term: self.term,
+            epoch: catalogue.owner.position().unwrap().epoch,
+            catalogue: next.map_or(Lineage::Unknown, |_| Lineage::Contains),
+        })
+    }
+
     /// Ships what the connections have not got yet.
     fn ship(&mut self) {
         if !self.shipping {
@@ -606,6 +631,12 @@ async fn connection(stream: tokio::net::TcpStream, state: Arc<Mutex<State>>) {
         if asks {
             let understood = HeaderValue::from_static(ASKS);
             response.headers_mut().insert(STREAM, understood);
+        }
+        let holds = request.headers().get(HOLDS);
+        let holds = holds.map(|holds| Holds::parse(holds.as_bytes()).unwrap());
+        if let Some(introduction) = state.lock().unwrap().introduction(holds) {
+            let introduction = HeaderValue::try_from(introduction.text()).unwrap();
+            response.headers_mut().insert(SOURCE, introduction);
         }
         assert_eq!(request.uri().path(), "/tidemark/v1/stream");
         let words = request.headers()[STREAM].to_str().unwrap();

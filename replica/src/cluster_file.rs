@@ -1,0 +1,65 @@
+//! The cluster that this node belongs to, on disk: `data/cluster`, its identifier, a space, an epoch and a newline.
+//!
+//! The catalogue says the same, and counts wherever it can be read. The file is for the time in which it cannot: it is damaged,
+//! or a restore is about to replace it. The epoch is the newest one for which nothing is left to [set aside](crate::set_aside).
+
+use std::path::{Path, PathBuf};
+use std::sync::{Mutex, MutexGuard, PoisonError};
+use std::{fs, io};
+
+use tidemark_engine::replace_file;
+use tidemark_protocol::{ClusterId, Epoch};
+
+const FILE: &str = "cluster";
+
+/// The cluster and the epoch that this node follows.
+#[derive(Debug)]
+pub(crate) struct ClusterFile {
+    path: PathBuf,
+    /// What is on disk.
+    saved: Mutex<Option<(ClusterId, Epoch)>>,
+    /// Held while the file is written.
+    writing: Mutex<()>,
+}
+
+impl ClusterFile {
+    /// Reads the file in `directory`. A damaged one counts as none: it is written again from the catalogue.
+    pub(crate) fn open(directory: &Path) -> io::Result<Self> {
+        let path = directory.join(FILE);
+        let saved = match fs::read(&path) {
+            Ok(bytes) => parse(&bytes).or_else(|| {
+                tracing::warn!(path = %path.display(), "the file names no cluster");
+                None
+            }),
+            Err(error) if error.kind() == io::ErrorKind::NotFound => None,
+            Err(error) => return Err(error),
+        };
+        Ok(Self {
+            path,
+            saved: Mutex::new(saved),
+            writing: Mutex::new(()),
+        })
+    }
+
+    /// Returns what the file says.
+    pub(crate) fn get(&self) -> Option<(ClusterId, Epoch)> {
+        *self.lock()
+    }
+
+    /// Makes the file say this, durably. Blocks.
+    pub(crate) fn save(&self, cluster: ClusterId, epoch: Epoch) -> io::Result<()> {
+        let _writing = self.writing.lock().unwrap_or_else(PoisonError::into_inner);
+        replace_file(&self.path, format!("{cluster} {epoch}\n").as_bytes())?;
+        *self.lock() = Some((cluster, epoch));
+        Ok(())
+    }
+
+    fn lock(&self) -> MutexGuard<'_, Option<(ClusterId, Epoch)>> {
+        self.saved.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+fn parse(bytes: &[u8]) -> Option<(ClusterId, Epoch)> {
+    let (cluster, epoch) = str::from_utf8(bytes).ok()?.trim_end().split_once(' ')?;
+    Some((cluster.parse().ok()?, Epoch(epoch.parse().ok()?)))
+}

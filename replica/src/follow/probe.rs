@@ -1,0 +1,191 @@
+//! Fetches a source's catalogue into a scratch folder and reads it, without touching any copy.
+//!
+//! It uses only messages of the stream's first version, on the connection that is then followed.
+
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::time::{Duration, Instant};
+use std::{fs, io};
+
+use futures_util::SinkExt;
+use tidemark_engine::{Control, Database, Opened, Options, Rebuild};
+use tidemark_protocol::catalogue::CatalogueReading;
+use tidemark_protocol::stream::{FollowerMessage, Pages, SourceMessage};
+use tidemark_protocol::{Catalogue, CatalogueReader, DatabaseId, PageNo, Position};
+use tokio::time::timeout;
+use tokio_tungstenite::tungstenite::Message;
+
+use super::{Socket, receive};
+use crate::core::Core;
+use crate::inlet::Inlet;
+use crate::lost::Lost;
+
+/// The scratch folder in the data directory. It is emptied at every start.
+pub(crate) const SCRATCH: &str = "probe";
+/// Time for fetching the catalogue, and again for reading it.
+const PROBE_WAIT: Duration = Duration::from_secs(120);
+/// Pages of the largest catalogue that is fetched, 256 MiB: they are held in memory.
+const PAGES_MAX: u32 = 1 << 16;
+const CATALOGUE: DatabaseId = DatabaseId::CATALOGUE;
+
+/// What a source showed.
+pub(super) struct Probed {
+    pub(super) catalogue: Catalogue,
+    /// The position of that catalogue.
+    pub(super) position: Position,
+    /// Its changes since the number that was asked for, if both catalogues number them.
+    pub(super) changes: Option<CatalogueReading>,
+    /// Whether it can continue the disputed database from the position here.
+    pub(super) continues: bool,
+}
+
+struct Fetched {
+    position: Position,
+    page_count: u32,
+    pages: Vec<Pages>,
+    continues: bool,
+}
+
+pub(super) async fn probe(
+    core: &Arc<Core>,
+    socket: &mut Socket,
+    inlet: &mut Inlet,
+    since: Option<u64>,
+    disputed: Option<(DatabaseId, Position)>,
+) -> Result<Probed, Lost> {
+    static PROBES: AtomicU64 = AtomicU64::new(0);
+
+    let fetched = timeout(PROBE_WAIT, fetch(core, socket, inlet, disputed)).await;
+    let fetched = fetched.map_err(|_| Lost::Slow {
+        doing: "fetching the catalogue",
+        wait: PROBE_WAIT,
+    })??;
+    let number = PROBES.fetch_add(1, Ordering::Relaxed).to_string();
+    let directory: PathBuf = core.config.directory.join(SCRATCH).join(number);
+    let options = core.site.options.clone();
+    let read = core.on_disk_thread(move || {
+        fs::create_dir_all(&directory)?;
+        let read = read(&directory, &options, &fetched, since);
+        fs::remove_dir_all(&directory)?;
+        read.map_err(io::Error::other)
+    });
+    read.await.map_err(Lost::Probe)
+}
+
+async fn fetch(
+    core: &Core,
+    socket: &mut Socket,
+    inlet: &mut Inlet,
+    disputed: Option<(DatabaseId, Position)>,
+) -> Result<Fetched, Lost> {
+    // The source answers in order: it has asked for the hashes of the first before the image of the second ends.
+    let disputed = disputed.map(|(database, position)| (database, Some(position)));
+    let asked = || disputed.into_iter().chain([(CATALOGUE, None)]);
+    for (database, position) in asked() {
+        say(socket, FollowerMessage::Follow { database, position }).await?;
+    }
+    let (mut begun, mut all, mut count, mut continues) = (None, Vec::new(), 0, true);
+    let (position, page_count) = loop {
+        let wait = core.config.connect_wait.max(PROBE_WAIT / 8);
+        let doing = "the next message";
+        let message = timeout(wait, receive(socket)).await;
+        let message = message.map_err(|_| Lost::Slow { doing, wait })??;
+        match inlet.unpacked(message, &*core.site.threads).await? {
+            SourceMessage::NeedHashes { database } if database == CATALOGUE => {
+                let none = FollowerMessage::Hashes {
+                    database,
+                    first: PageNo(1),
+                    last: true,
+                    hashes: Vec::new(),
+                };
+                say(socket, none).await?;
+            }
+            SourceMessage::Dropped { database } if database == CATALOGUE => {
+                return Err(broken("it does not send its catalogue"));
+            }
+            SourceMessage::NeedHashes { .. } | SourceMessage::Dropped { .. } => continues = false,
+            SourceMessage::ImageBegin {
+                position,
+                page_count,
+                ..
+            } => begun = Some((position, page_count)),
+            SourceMessage::Pages { pages, .. } => {
+                count += pages.iter().count();
+                if count > PAGES_MAX as usize {
+                    return Err(broken("its catalogue is larger than 256 MiB"));
+                }
+                all.push(pages);
+            }
+            SourceMessage::ImageEnd { .. } => {
+                let begun = begun.filter(|(_, page_count)| (1..=PAGES_MAX).contains(page_count));
+                break begun.ok_or_else(|| broken("the image of its catalogue has no size"))?;
+            }
+            SourceMessage::Heartbeat { stamp, .. } => {
+                say(socket, FollowerMessage::Echo { stamp }).await?;
+            }
+            SourceMessage::Voters { voters } => inlet.voters = Some(voters),
+            SourceMessage::Transaction { .. } | SourceMessage::Current { .. } => {}
+            SourceMessage::Welcome { .. } | SourceMessage::Packed { .. } => {
+                return Err(broken("a message came out of turn"));
+            }
+        }
+    };
+    for (database, _) in asked() {
+        say(socket, FollowerMessage::Unfollow { database }).await?;
+    }
+    Ok(Fetched {
+        position,
+        page_count,
+        pages: all,
+        continues,
+    })
+}
+
+async fn say(socket: &mut Socket, message: FollowerMessage) -> Result<(), Lost> {
+    Ok(socket.send(Message::Binary(message.encode())).await?)
+}
+
+fn broken(complaint: &str) -> Lost {
+    Lost::Protocol {
+        complaint: complaint.to_owned(),
+    }
+}
+
+type AnyError = Box<dyn std::error::Error + Send + Sync>;
+
+/// Builds the file, which must give the checksum of its position, and reads it.
+fn read(
+    directory: &Path,
+    options: &Options,
+    fetched: &Fetched,
+    since: Option<u64>,
+) -> Result<Probed, AnyError> {
+    let mut file = Rebuild::begin(directory, CATALOGUE, fetched.position, fetched.page_count)?;
+    for (page, image) in fetched.pages.iter().flat_map(Pages::iter) {
+        file.write(page, image)?;
+    }
+    let installed = file.install()?;
+    let Opened { database, owner } =
+        Database::open_installed(directory, CATALOGUE, options, installed)?;
+    let with = |mut reader: CatalogueReader| -> Result<_, AnyError> {
+        let control = Control::until(Instant::now() + PROBE_WAIT);
+        database.read(&reader.statements(), &control, &mut reader)?;
+        Ok(reader.finish()?)
+    };
+    let probed = with(CatalogueReader::default()).and_then(|whole| {
+        let CatalogueReading::Whole(catalogue) = whole else {
+            unreachable!("the whole catalogue was asked for");
+        };
+        let since = since.filter(|_| catalogue.changes().is_some());
+        Ok(Probed {
+            catalogue,
+            position: fetched.position,
+            changes: since.map(CatalogueReader::since).map(with).transpose()?,
+            continues: fetched.continues,
+        })
+    });
+    drop(database);
+    owner.close();
+    probed
+}

@@ -1,0 +1,183 @@
+//! Sources that must not be followed: those of another cluster, and those that went back to an older state.
+//!
+//! At stake: the replica may hold the only copy that is left. A source of an earlier version does not introduce itself, and
+//! does not notice what it lacks.
+
+use tidemark_protocol::node::Node;
+use tidemark_protocol::{DatabaseId, Term};
+
+use crate::source::Source;
+use crate::world::{DB, World, unconstrained};
+
+const TABLE: &str = "CREATE TABLE t(id INTEGER PRIMARY KEY, v TEXT)";
+const ROW: &str = "INSERT INTO t VALUES (1, 'the only copy')";
+const OTHER: DatabaseId = DatabaseId::from_bytes([0xd2; 16]);
+
+/// A stopped replica that has one row.
+async fn survivor() -> World {
+    let mut world = World::new().await;
+    world.source.write(DB, ROW, vec![]);
+    world.caught_up(DB).await;
+    world.stop().await;
+    world
+}
+
+/// Starts the replica with another source, and returns the one that it had.
+async fn meet(world: &mut World, mut source: Source, introduces: bool) -> Source {
+    source.state().introduces = introduces;
+    source.serve().await;
+    let former = std::mem::replace(&mut world.source, source);
+    world.start().await;
+    former
+}
+
+/// Waits until the source was refused twice.
+async fn assert_refuses(world: &World, reason: &str, words: &str) {
+    let metric = format!("tidemark_replica_disconnects_total{{reason=\"{reason}\"}}");
+    world
+        .eventually("refused", async || world.metric(&metric) >= 2)
+        .await;
+    let refused = world.node().refused();
+    assert_eq!(refused.len(), 1);
+    assert_eq!(refused[0].url, world.source.url());
+    for words in [words, "tidemark recover"] {
+        assert!(refused[0].reason.contains(words), "{refused:?}");
+    }
+    assert_eq!(world.metric("tidemark_replica_refused_sources"), 1);
+}
+
+async fn assert_has_its_row(world: &World) {
+    let value = world.value(unconstrained("SELECT v FROM t")).await;
+    assert_eq!(value, "the only copy");
+}
+
+fn stranger() -> Source {
+    let stranger = Source::with_key(8);
+    stranger.state().term = Term(9);
+    stranger
+}
+
+/// The source as it was before the row was written.
+fn old_copy() -> Source {
+    let source = Source::new();
+    source.create(DB, "db");
+    source.write(DB, TABLE, vec![]);
+    source
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn source_of_another_cluster_changes_nothing() {
+    for introduces in [true, false] {
+        let mut world = survivor().await;
+        meet(&mut world, stranger(), introduces).await;
+        assert_refuses(&world, "cluster", "another cluster").await;
+        assert_has_its_row(&world).await;
+        assert_eq!(world.node().status().await.term, Term(1));
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn replica_with_a_damaged_catalogue_still_knows_its_cluster() {
+    // A replica of an earlier version left no cluster file.
+    for has_file in [true, false] {
+        let mut world = survivor().await;
+        let catalogue = world.files_of(DatabaseId::CATALOGUE).join("main.db");
+        std::fs::write(catalogue, b"not a database").unwrap();
+        if !has_file {
+            std::fs::remove_file(world.directory.join("cluster")).unwrap();
+        }
+        let own = meet(&mut world, stranger(), true).await;
+        assert_refuses(&world, "cluster", "another cluster").await;
+        let unready = world.node().ready().unwrap_err();
+        assert!(unready.message.contains("another cluster"), "{unready}");
+
+        world.stop().await;
+        world.source = own;
+        world.start().await;
+        world.caught_up(DB).await;
+        assert_has_its_row(&world).await;
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn wrong_address_in_the_list_is_passed_over() {
+    for introduces in [true, false] {
+        let mut world = survivor().await;
+        let mut stranger = stranger();
+        stranger.state().introduces = introduces;
+        stranger.serve().await;
+        world.source.state().introduces = introduces;
+        world.upstreams = vec![stranger.url(), world.source.url()];
+        world.start().await;
+        world
+            .source
+            .write(DB, "INSERT INTO t VALUES (2, 'more')", vec![]);
+        world.caught_up(DB).await;
+        assert_eq!(world.node().upstream(), Some(world.source.url()));
+        assert_eq!(world.node().refused(), []);
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn source_that_went_back_stays_refused_when_it_has_written_more_than_it_lost() {
+    let mut world = survivor().await;
+    meet(&mut world, old_copy(), false).await;
+    assert_refuses(&world, "lacks", &DB.to_string()).await;
+    for _ in 0..3 {
+        world
+            .source
+            .write(DB, "INSERT INTO t(v) VALUES ('other')", vec![]);
+    }
+    let metric = "tidemark_replica_disconnects_total{reason=\"lacks\"}";
+    let before = world.metric(metric);
+    world
+        .eventually("refused again", async || world.metric(metric) >= before + 2)
+        .await;
+    assert_has_its_row(&world).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn catalogue_that_lacks_a_database_without_having_deleted_it_is_refused() {
+    let numbered = || {
+        let source = Source::new();
+        source.write(
+            DatabaseId::CATALOGUE,
+            tidemark_protocol::catalogue::CHANGES_SCHEMA,
+            vec![],
+        );
+        source
+    };
+    // The catalogue is older, or it has more changes than the replica's by now.
+    for others in [0, 2] {
+        let mut world = World::without_replica().await;
+        let own = numbered();
+        own.create(DB, "db");
+        own.write(DB, TABLE, vec![]);
+        own.write(DB, ROW, vec![]);
+        meet(&mut world, own, false).await;
+        world.caught_up(DB).await;
+        world.stop().await;
+
+        let old = numbered();
+        for number in 0..others {
+            old.create(
+                DatabaseId::from_bytes([number + 1; 16]),
+                &format!("other-{number}"),
+            );
+        }
+        let own = meet(&mut world, old, false).await;
+        assert_refuses(&world, "lacks", "the catalogue").await;
+        assert_has_its_row(&world).await;
+
+        // A deletion that the replica has missed is no such thing.
+        world.stop().await;
+        own.delete(DB);
+        own.create(OTHER, "other");
+        own.forget();
+        world.source = own;
+        world.start().await;
+        world
+            .eventually("deleted", async || !world.files_of(DB).exists())
+            .await;
+    }
+}
