@@ -12,6 +12,7 @@ use tidemark_protocol::convert::FileFormat;
 use tidemark_protocol::dump::DumpOptions;
 use tokio::task::spawn_blocking;
 
+use super::remote::Wanted;
 use super::script::name as quoted;
 use super::write::{Form, Rows};
 use super::{Endpoint, Format, Target, spinner};
@@ -44,6 +45,10 @@ pub(crate) struct Destination {
     /// Write over a file that is there
     #[arg(long)]
     force: bool,
+
+    /// Fail if no leader can be reached [default: export the node's own copy then, with a warning]
+    #[arg(long)]
+    newest: bool,
 }
 
 impl Destination {
@@ -134,8 +139,12 @@ pub(crate) async fn out_of(args: Destination, endpoint: &Endpoint) -> anyhow::Re
         tables: args.tables.clone(),
         ..DumpOptions::default()
     };
-    let request = endpoint.client.new_request_id();
-    endpoint.remote.export(&options, &sql, request).await?;
+    let wanted = if args.newest {
+        Wanted::Newest
+    } else {
+        Wanted::Any
+    };
+    fetch(endpoint, &options, wanted, &sql).await?;
     spawn_blocking(move || {
         let made = convert(&sql, format, &args.tables, work.path())?;
         deliver(&made, args.output.as_deref())
@@ -153,12 +162,31 @@ pub(crate) async fn dump(
         tables: table.into_iter().collect(),
         ..DumpOptions::default()
     };
-    let request = endpoint.client.new_request_id();
-    endpoint
-        .remote
-        .export(&options, file.path(), request)
-        .await?;
+    fetch(endpoint, &options, Wanted::Any, file.path()).await?;
     Ok(file)
+}
+
+/// Writes the SQL into a file, and warns if it may not be the newest state.
+async fn fetch(
+    endpoint: &Endpoint,
+    options: &DumpOptions,
+    wanted: Wanted,
+    into: &Path,
+) -> anyhow::Result<()> {
+    let request = endpoint.client.new_request_id();
+    if let Some(bookmark) = endpoint
+        .remote
+        .export(options, wanted, into, request)
+        .await?
+    {
+        writeln!(
+            std::io::stderr(),
+            "warning: no leader can be reached, so this export is a node's own copy and may be stale. It is the state at \
+             position {}, bookmark {bookmark}",
+            bookmark.claimed()
+        )?;
+    }
+    Ok(())
 }
 
 /// Writes the SQL of an export in another format, into the folder `work`. Returns the file. Blocks.

@@ -16,9 +16,10 @@ use reqwest::{Body, Client, ClientBuilder, Method, Response, Url};
 use serde::Deserialize;
 use serde_json::{Value, json};
 use tidemark_client::{ACCOUNT_DEFAULT, RequestId};
+use tidemark_protocol::Bookmark;
 use tidemark_protocol::dump::DumpOptions;
 use tidemark_protocol::env::Clock as _;
-use tidemark_protocol::headers::REQUEST_ID;
+use tidemark_protocol::headers::{BOOKMARK, ON_MISS, REQUEST_ID};
 use tokio::io::AsyncWriteExt as _;
 use tokio::sync::mpsc;
 use tokio::time::{Instant, sleep, timeout, timeout_at};
@@ -31,6 +32,8 @@ use crate::system::SystemClock;
 const ANSWER_WAIT: Duration = Duration::from_secs(60);
 /// How long nodes may be without a leader, or busy, before it is given up.
 const PATIENCE: Duration = Duration::from_secs(60);
+/// How long an export waits for a leader before it takes a node's own copy: longer than an election.
+const OUTAGE_WAIT: Duration = Duration::from_secs(3);
 /// How long after its first try an import may be begun again. It may then run for ten minutes, and a node remembers the
 /// request id for fifteen: later than that it could count twice.
 const AGAIN_MAX: Duration = Duration::from_secs(4 * 60);
@@ -48,6 +51,32 @@ pub(super) struct Remote {
     token: Option<String>,
     database: String,
 }
+
+/// Which state an export is content with.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(super) enum Wanted {
+    /// Only the leader's.
+    Newest,
+    /// That of a node's own copy, if no leader can be reached.
+    Any,
+}
+
+/// How to ask.
+#[derive(Clone, Copy)]
+struct Asking<'a> {
+    urls: &'a [Url],
+    action: &'a str,
+    request: RequestId,
+    /// Whether a node should answer from its own copy.
+    own_copy: bool,
+    /// The time after which to give up with [`NoLeader`] while nodes say that they reach none.
+    outage_wait: Option<Duration>,
+}
+
+/// The nodes answer, but none reaches a leader.
+#[derive(Clone, Copy, Debug, thiserror::Error)]
+#[error("no leader can be reached")]
+struct NoLeader;
 
 /// How an import or an export goes.
 #[derive(Deserialize, Debug)]
@@ -205,20 +234,36 @@ impl Remote {
         while_moving(&bar, sending).await.context("send the file")
     }
 
-    /// Writes the database into a file, as SQL of one state.
+    /// Writes the database into a file, as SQL of one state. That is the leader's, unless no leader can be reached and `wanted`
+    /// allows a node's own copy: then it returns the bookmark of the state that was written.
     pub(super) async fn export(
         &self,
         options: &DumpOptions,
+        wanted: Wanted,
         into: &Path,
         request: RequestId,
-    ) -> anyhow::Result<()> {
+    ) -> anyhow::Result<Option<Bookmark>> {
         let bar = spinner("exporting");
         let begin = json!({ "output_format": "polling", "dump_options": options });
-        let mut report = self.ask("export", &begin, request).await?;
+        let asking = Asking {
+            outage_wait: (wanted == Wanted::Any).then_some(OUTAGE_WAIT),
+            ..self.asking("export", request)
+        };
+        let (mut asking, mut begun) = (asking, self.ask_as(asking, &begin).await);
+        if begun.as_ref().is_err_and(anyhow::Error::is::<NoLeader>) {
+            asking.own_copy = true;
+            begun = self.ask_as(asking, &begin).await;
+        }
+        let (mut report, url) = begun?;
+        asking.outage_wait = None;
+        if asking.own_copy {
+            // No other node knows of this export.
+            asking.urls = std::slice::from_ref(url);
+        }
         while report.status == Some(Status::Active) {
             let poll =
                 json!({ "output_format": "polling", "current_bookmark": report.at_bookmark });
-            report = self.ask("export", &poll, request).await?;
+            (report, _) = self.ask_as(asking, &poll).await?;
         }
         bar.finish_and_clear();
         let link = report
@@ -234,7 +279,18 @@ impl Remote {
             );
         };
         let bar = bytes_bar("receiving", 0);
-        while_moving(&bar, self.download(link, into, &bar)).await
+        while_moving(&bar, self.download(link, into, &bar)).await?;
+        if !asking.own_copy {
+            return Ok(None);
+        }
+        let result = report.result.unwrap_or_default();
+        let bookmark = result["filename"]
+            .as_str()
+            .and_then(|name| name.split('.').nth(1));
+        let bookmark = bookmark.and_then(|bookmark| bookmark.parse().ok());
+        bookmark
+            .map(Some)
+            .context("the node does not say which state it exported")
     }
 
     async fn download(&self, link: &str, into: &Path, bar: &ProgressBar) -> anyhow::Result<()> {
@@ -256,16 +312,43 @@ impl Remote {
 
     /// Asks until somebody answers who can. All of these questions may be asked again.
     async fn ask(&self, action: &str, body: &Value, request: RequestId) -> anyhow::Result<Report> {
+        let (report, _) = self.ask_as(self.asking(action, request), body).await?;
+        Ok(report)
+    }
+
+    fn asking<'a>(&'a self, action: &'a str, request: RequestId) -> Asking<'a> {
+        Asking {
+            urls: &self.urls,
+            action,
+            request,
+            own_copy: false,
+            outage_wait: None,
+        }
+    }
+
+    /// Like [`Remote::ask`]. Also returns the node that answered.
+    async fn ask_as<'a>(
+        &self,
+        asking: Asking<'a>,
+        body: &Value,
+    ) -> anyhow::Result<(Report, &'a Url)> {
         #[derive(Deserialize)]
         struct Envelope {
             result: Report,
         }
 
-        let until = Instant::now() + PATIENCE;
+        let begun = Instant::now();
         loop {
             let mut failure = anyhow!("no --url was given");
-            for url in &self.urls {
-                let answer = match self.request(url, action, body, request)?.send().await {
+            let mut is_outage = false;
+            for url in asking.urls {
+                let mut asked = self.request(url, asking.action, body, asking.request)?;
+                if asking.own_copy {
+                    asked = asked
+                        .header(BOOKMARK, "first-unconstrained")
+                        .header(ON_MISS, "stale");
+                }
+                let answer = match asked.send().await {
                     Ok(answer) => answer,
                     Err(error) => {
                         failure = anyhow::Error::new(error).context(format!("ask {url}"));
@@ -275,8 +358,9 @@ impl Remote {
                 if answer.status().is_success() {
                     let text = answer.text().await.context("read the answer")?;
                     let read = serde_json::from_str::<Envelope>(&text);
-                    return Ok(read.context("read the answer")?.result);
+                    return Ok((read.context("read the answer")?.result, url));
                 }
+                is_outage |= answer.status().as_u16() == 503;
                 let is_busy = matches!(answer.status().as_u16(), 429 | 503);
                 let is_busy = is_busy || answer.headers().contains_key(RETRY_AFTER);
                 failure = anyhow!("{}", told(answer).await);
@@ -284,7 +368,14 @@ impl Remote {
                     return Err(failure);
                 }
             }
-            if Instant::now() >= until {
+            if is_outage
+                && asking
+                    .outage_wait
+                    .is_some_and(|wait| begun.elapsed() >= wait)
+            {
+                return Err(failure.context(NoLeader));
+            }
+            if begun.elapsed() >= PATIENCE {
                 return Err(failure);
             }
             sleep(PAUSE).await;

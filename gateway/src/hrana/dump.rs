@@ -1,6 +1,7 @@
 //! `GET dump`: the database as SQL in one transaction, which Turso's shell asks for at `.dump`.
 //!
-//! 1. A read under the client's contract shows that this node is fresh enough. Otherwise the leader gets the request.
+//! 1. A read under the client's contract shows that this node is fresh enough. Otherwise the leader gets the request. If
+//!    no leader can be reached and the client named no contract, it gets this node's copy, and a comment near the top says so.
 //! 2. A SQL thread writes the export to the spool. The disk sets its pace, so a slow client holds no thread and no snapshot.
 //! 3. The answer follows that file while it grows.
 //!
@@ -25,7 +26,9 @@ use futures_util::{StreamExt, stream};
 use tidemark_protocol::contract::DEADLINE_MAX;
 use tidemark_protocol::dump::{DumpOptions, DumpOutput, TRANSACTION_BEGIN, TRANSACTION_END};
 use tidemark_protocol::render::RowShape;
-use tidemark_protocol::{DatabaseId, Failure, FailureKind, Freshness, ReadContract, headers};
+use tidemark_protocol::{
+    Bookmark, DatabaseId, Failure, FailureKind, Freshness, OnMiss, ReadContract, headers,
+};
 use tokio::fs::File;
 use tokio::io::AsyncReadExt;
 use tokio::sync::watch;
@@ -36,7 +39,7 @@ use super::address::{addressed, database, refuse_key};
 use super::refusal;
 use crate::access::guarded::carry;
 use crate::ask::Ask;
-use crate::forward::Effect;
+use crate::forward::{Effect, speaks_of_outage};
 use crate::gateway::Gateway;
 use crate::handover::settled;
 use crate::metrics::Route;
@@ -81,14 +84,26 @@ pub(crate) async fn dump(
         refuse_key(&head)?;
         let options = options(&head)?;
         let ask = Ask::read_within(DEADLINE_MAX, &head.headers)?;
-        if let Some(elsewhere) = catch_up(&gateway, &head, &name, ask).await? {
-            return Ok(elsewhere);
-        }
+        let (seen, may_be_stale) = match catch_up(&gateway, &head, &name, ask).await? {
+            Caught::Elsewhere(response) => return Ok(response),
+            Caught::Up(seen) => (seen, false),
+            Caught::Alone(seen) => (seen, true),
+        };
         let database = resolved(&gateway.node, &name)?;
         let mut reader = begin(&gateway, database, options).await?;
         looked(&ask, reader.wait_for_beginning()).await?;
-        let mut response = Response::new(reader.into_body());
+        let notice = may_be_stale.then(|| {
+            format!(
+                "-- No leader can be reached, so this dump may lack the newest writes. It has all up to position {}.\n",
+                seen.claimed()
+            )
+        });
+        let mut response = Response::new(reader.into_body(notice));
         let headers = response.headers_mut();
+        if may_be_stale {
+            let seen = HeaderValue::from_bytes(&seen.text()).expect("hex digits and dashes");
+            headers.insert(BOOKMARK, seen);
+        }
         headers.insert(CONTENT_TYPE, SQL);
         headers.insert(CACHE_CONTROL, NEVER);
         Ok(response)
@@ -116,13 +131,23 @@ fn options(head: &Parts) -> Result<DumpOptions, Failure> {
     })
 }
 
-/// Waits until this node has what a read of this client would see. Returns the leader's answer if that read is the leader's.
+/// Who makes a dump.
+enum Caught {
+    /// This node, which has what the client asked for: this state or a later one.
+    Up(Bookmark),
+    /// This node, which has this state or a later one and reaches no leader.
+    Alone(Bookmark),
+    /// The leader, whose answer this is.
+    Elsewhere(Response),
+}
+
+/// Waits until this node has what a read of this client would see, unless that read is the leader's.
 async fn catch_up(
     gateway: &Gateway,
     head: &Parts,
     name: &str,
     mut ask: Ask,
-) -> Result<Option<Response>, Failure> {
+) -> Result<Caught, Failure> {
     if let Freshness::At(_) = ask.freshness {
         let text = "a dump shows the present state: for a past one, make a branch of it and dump the branch";
         return Err(Failure::new(FailureKind::BadRequest, text));
@@ -139,6 +164,11 @@ async fn catch_up(
             (None, _) => ReadContract::FirstPrimary,
         };
     }
+    let takes_any = !is_told
+        && !ask.forwarded
+        && !head.headers.contains_key(headers::READ)
+        && ask.on_miss != OnMiss::Error;
+    let mut is_alone = false;
     let head = addressed(head, name);
     loop {
         let job = Job {
@@ -151,10 +181,21 @@ async fn catch_up(
             parse: any_read,
         };
         let failure = match job.run(gateway).await {
-            Ok(Ran::Here(_)) => return Ok(None),
-            Ok(Ran::Elsewhere(response)) => return Ok(Some(response)),
+            Ok(Ran::Here(answer)) if is_alone => return Ok(Caught::Alone(answer.bookmark)),
+            Ok(Ran::Here(answer)) => return Ok(Caught::Up(answer.bookmark)),
+            Ok(Ran::Elsewhere(response)) => return Ok(Caught::Elsewhere(response)),
             Ok(Ran::Misshaped(failure, _)) | Err(failure) => failure,
         };
+        if is_alone {
+            return Err(failure);
+        }
+        // A client whose own write this node lacks has a bookmark here, and gets nothing older.
+        let is_outage = failure.kind == FailureKind::Unavailable && speaks_of_outage(&failure);
+        if takes_any && is_outage && ask.read == ReadContract::FirstPrimary {
+            (ask.read, ask.on_miss) = (ReadContract::FirstUnconstrained, OnMiss::Stale);
+            is_alone = true;
+            continue;
+        }
         // The database was set back or made anew since this client saw it. The leader has all that there is.
         let is_lost = matches!(
             failure.kind,
@@ -275,7 +316,7 @@ impl Reader {
         }
     }
 
-    fn into_body(self) -> Body {
+    fn into_body(self, notice: Option<String>) -> Body {
         let rest = stream::unfold(Some(self), async |reader| {
             let mut reader = reader?;
             Some(match reader.next_piece().await {
@@ -284,7 +325,8 @@ impl Reader {
                 Err(failure) => (reader.broken_off(failure), None),
             })
         });
-        let first = stream::iter([Ok(Bytes::from(TRANSACTION_BEGIN))]);
+        let first = [Bytes::from(TRANSACTION_BEGIN)].into_iter();
+        let first = stream::iter(first.chain(notice.map(Bytes::from)).map(Ok));
         let pieces = first.chain(rest.flat_map(stream::iter));
         Body::from_stream(pieces.then(async |piece| {
             if piece.is_err() {

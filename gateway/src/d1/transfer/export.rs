@@ -18,7 +18,7 @@ use tokio::time::Instant;
 use tracing::{info, warn};
 
 use super::link::{Link, Purpose};
-use super::opening::{Opened, open};
+use super::opening::{Opened, open_export};
 use super::report::{Kind, Outcome, Refused, Report};
 use super::{BROKEN, OnDrop, RUN_MAX};
 use crate::access::guarded::carry;
@@ -161,7 +161,7 @@ pub(crate) async fn export(
     let work = async {
         let call = Call::read(&gateway, path, &head, body).await?;
         let wish = Wish::parse(call.body())?;
-        let (database, at) = match open(&call, wish.effect()).await? {
+        let (database, at) = match open_export(&call, wish.effect()).await? {
             Opened::Elsewhere(response) => return Ok(response),
             Opened::Here(database, at) => (database, at),
         };
