@@ -6,6 +6,7 @@ mod copy;
 mod files;
 mod kept;
 pub(crate) mod loss;
+mod survivors;
 mod undeleted;
 
 use std::path::Path;
