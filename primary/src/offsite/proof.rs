@@ -330,3 +330,17 @@ impl Prover {
         Ok(self.archive.note_copies(self.unproved.clone()).await?)
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[tokio::test(start_paused = true)]
+    async fn allowance_grows_by_its_setting_each_day_up_to_a_bound() {
+        let mut allowance = Allowance::new(400 << 20, 0);
+        sleep(DAY / 4).await;
+        assert_eq!(allowance.available(), 100 << 20);
+        sleep(DAY * 30).await;
+        assert_eq!(allowance.available(), SAVED_BYTES_MAX);
+    }
+}

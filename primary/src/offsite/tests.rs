@@ -45,6 +45,10 @@ enum Fault {
     Kills(AtomicUsize, CancellationToken),
     /// All that it lists is from 1970. It removes so many objects, and then has its client killed.
     KillsAtRemoval(Arc<AtomicUsize>, CancellationToken),
+    /// All that it lists is from 1970. It refuses to remove batches.
+    LocksBatches,
+    /// It has no conditional writes.
+    LacksConditions,
     /// It takes no object while this is true.
     Full(Arc<AtomicBool>),
     /// Its objects come one after the other, each in this time.
@@ -101,6 +105,12 @@ impl ObjectStore for Faulty {
         if matches!(self.fault, Fault::Replaces) {
             options.mode = PutMode::Overwrite;
         }
+        if matches!(self.fault, Fault::LacksConditions) && options.mode == PutMode::Create {
+            return Err(Error::NotImplemented {
+                operation: "a condition".to_owned(),
+                implementer: self.to_string(),
+            });
+        }
         let is_lost = self.luck().await?;
         if matches!(&self.fault, Fault::Full(is_full) if is_full.load(Ordering::Relaxed)) {
             return Err(failure());
@@ -137,6 +147,17 @@ impl ObjectStore for Faulty {
         locations: BoxStream<'static, Result<Path>>,
     ) -> BoxStream<'static, Result<Path>> {
         self.requests.fetch_add(1, Ordering::Relaxed);
+        if matches!(self.fault, Fault::LocksBatches) {
+            let unlocked = locations.and_then(async |location: Path| {
+                let is_batch = location.as_ref().contains("/log/");
+                if is_batch {
+                    Err(failure())
+                } else {
+                    Ok(location)
+                }
+            });
+            return self.store.delete_stream(unlocked.boxed());
+        }
         let Fault::KillsAtRemoval(left, kill) = &self.fault else {
             return self.store.delete_stream(locations);
         };
@@ -157,7 +178,7 @@ impl ObjectStore for Faulty {
 
     fn list(&self, prefix: Option<&Path>) -> BoxStream<'static, Result<ObjectMeta>> {
         self.requests.fetch_add(1, Ordering::Relaxed);
-        let is_old = matches!(self.fault, Fault::KillsAtRemoval(..));
+        let is_old = matches!(self.fault, Fault::KillsAtRemoval(..) | Fault::LocksBatches);
         let aged = move |mut object: ObjectMeta| {
             if is_old {
                 object.last_modified = std::time::UNIX_EPOCH.into();
@@ -426,6 +447,50 @@ async fn writes_go_on_while_the_store_is_full_and_are_copied_afterwards() {
     primary.stop().await;
 }
 
+/// What is at stake: a lock against ransomware ends the backup.
+#[tokio::test(flavor = "multi_thread")]
+async fn copy_goes_on_and_removes_what_it_can_while_the_store_locks_objects() {
+    let home = tempfile::tempdir().unwrap();
+    let primary = start(home.path()).await;
+    let line = database(&primary).await;
+    let term = serving_after(&primary, Default::default()).await;
+    write(&line, TABLE, term).await.unwrap();
+    let archive = primary.archive.as_ref().unwrap();
+    let store = Arc::new(InMemory::new());
+    let copy = sound(&store, None).within(&archive.copy_name().await.unwrap());
+    let old = "files/gone/old.log/0-1";
+    copy.create(old, "x".into()).await.unwrap();
+
+    let locked = place(&store, Fault::LocksBatches);
+    let copier = Copier::new(Arc::clone(&primary), Arc::clone(archive), &locked);
+    let mut copier = copier.await.unwrap();
+    for _ in 0..2 {
+        copier.pass().await.unwrap();
+        write(&line, INSERT, term).await.unwrap();
+        copier.copy_changes().await.unwrap();
+    }
+    assert!(archive.copy_status().unremoved.get() > 0);
+    copy.get(old).await.unwrap_err();
+    is_the_same(&sound(&store, None), &primary, &home.path().join("archive")).await;
+    drop(line);
+    primary.stop().await;
+}
+
+#[tokio::test]
+async fn store_without_conditions_has_nothing_replaced() {
+    let place = place(&Arc::new(InMemory::new()), Fault::LacksConditions);
+    place.check([1; 16]).await.unwrap();
+    for _ in 0..2 {
+        place.create("x", "one".into()).await.unwrap();
+    }
+    let taken = place.create("x", "two".into()).await;
+    assert!(
+        matches!(taken, Err(OffsiteError::Taken { .. })),
+        "{taken:?}"
+    );
+    assert_eq!(place.get("x").await.unwrap(), "one");
+}
+
 /// What is at stake: one request that the store never answers ends the copy.
 #[tokio::test(start_paused = true)]
 async fn store_that_stalls_is_given_up_on_and_asked_again() {
@@ -548,6 +613,48 @@ async fn damaged_copy_is_found_and_keeps_everything_until_it_is_mended() {
     assert!(archive.unproved_copies().await.unwrap().is_empty());
     copier.pass().await.unwrap();
     assert!(!old.exists());
+    drop(line);
+    primary.stop().await;
+}
+
+/// What is at stake: the bill for downloads. A bucket that removes nothing has all batches that there ever were.
+#[tokio::test(flavor = "multi_thread")]
+async fn tests_of_the_copy_download_what_is_allowed_and_no_old_batch() {
+    let home = tempfile::tempdir().unwrap();
+    let primary = start_in_time(home.path()).await;
+    let line = database(&primary).await;
+    let term = serving_after(&primary, Default::default()).await;
+    write(&line, TABLE, term).await.unwrap();
+    let large = "INSERT INTO t SELECT randomblob(3000000)";
+    write(&line, large, term).await.unwrap();
+    let archive = primary.archive.as_ref().unwrap();
+    let store = Arc::new(InMemory::new());
+    let sound = sound(&store, None);
+    let copier = Copier::new(Arc::clone(&primary), Arc::clone(archive), &sound);
+    let mut copier = copier.await.unwrap();
+    copier.pass().await.unwrap();
+    let copy = sound.within(&archive.copy_name().await.unwrap());
+    for number in 0..100 {
+        let name = format!("log/0000000000000000-{number}");
+        copy.create(&name, "old".into()).await.unwrap();
+    }
+
+    let (place, requests) = counted(&store, Fault::None);
+    let mut prover = Prover::new(Arc::clone(archive), place.clone(), Allowance::new(0, 0));
+    assert!(!prover.round().await.unwrap());
+    assert_eq!(requests.load(Ordering::Relaxed), 0);
+
+    // That is enough for the large database once. The second round has the catalogue alone.
+    let mut prover = Prover::new(Arc::clone(archive), place, Allowance::new(0, 5_000_000));
+    prove(&mut prover, &mut copier).await;
+    let first = requests.swap(0, Ordering::Relaxed);
+    let listed = copy.list().await.unwrap().into_iter();
+    for (name, _) in listed.filter(|(name, _)| name.contains(&line.id().to_string())) {
+        assert_eq!(copy.remove(&[name]).await.count, 0);
+    }
+    prove(&mut prover, &mut copier).await;
+    assert!(first < 100, "{first} requests");
+    assert!(archive.unproved_copies().await.unwrap().is_empty());
     drop(line);
     primary.stop().await;
 }

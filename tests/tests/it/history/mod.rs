@@ -1,11 +1,13 @@
 //! Time travel as tools use it, at any node, and over everything that happens to nodes.
 
 pub(crate) mod branch;
+mod bucket;
 mod cluster;
 mod copy;
 mod files;
 mod kept;
 pub(crate) mod loss;
+mod stores;
 mod survivors;
 mod undeleted;
 

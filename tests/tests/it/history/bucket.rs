@@ -1,0 +1,157 @@
+//! A mock of an S3 bucket on loopback, which takes TLS and plain HTTP on one port.
+
+use std::collections::BTreeMap;
+use std::net::SocketAddr;
+use std::sync::{Arc, Mutex, MutexGuard};
+
+use axum::Router;
+use axum::body::Bytes;
+use axum::extract::{Query, State};
+use axum::http::{HeaderMap, Method, StatusCode, Uri};
+use axum::response::{IntoResponse, Response};
+use tidemark_net::{Certificate, Listen, PlainHttp, TlsListener};
+use tidemark_tests::Authority;
+use tokio::net::TcpListener;
+use tokio::task::JoinHandle;
+
+/// Status, code and message of an error.
+pub(super) type Answer = (u16, &'static str, &'static str);
+/// Returns the error for a request that the mock is to refuse.
+pub(super) type Rule = fn(&Method, &HeaderMap) -> Option<Answer>;
+
+struct Content {
+    objects: BTreeMap<String, Bytes>,
+    rule: Rule,
+}
+
+pub(super) struct Bucket {
+    address: SocketAddr,
+    content: Arc<Mutex<Content>>,
+    server: JoinHandle<()>,
+}
+
+impl Bucket {
+    pub(super) async fn start(authority: &Authority, rule: Rule) -> Self {
+        let certificate = Certificate::open(authority.certificate(), authority.key());
+        let certificate = certificate.expect("a certificate");
+        let socket = TcpListener::bind("127.0.0.1:0").await.expect("a port");
+        let address = socket.local_addr().expect("an address");
+        let door = Door(TlsListener::new(socket, &certificate, PlainHttp::All, None));
+        let objects = BTreeMap::new();
+        let content = Arc::new(Mutex::new(Content { objects, rule }));
+        let router = Router::new().fallback(answer);
+        let router = router.with_state(Arc::clone(&content));
+        let server = tokio::spawn(async { axum::serve(door, router).await.expect("serve") });
+        Self {
+            address,
+            content,
+            server,
+        }
+    }
+
+    pub(super) fn url(&self, scheme: &str) -> String {
+        format!("{scheme}://{}", self.address)
+    }
+
+    /// The variables that lead a program to this bucket.
+    pub(super) fn variables(&self, scheme: &str) -> Vec<(String, String)> {
+        let variables = [
+            ("AWS_ACCESS_KEY_ID", "mock"),
+            ("AWS_SECRET_ACCESS_KEY", "mock"),
+            ("AWS_ENDPOINT_URL_S3", &self.url(scheme)),
+            ("NO_PROXY", "127.0.0.1"),
+        ];
+        let owned = variables.map(|(name, value)| (name.to_owned(), value.to_owned()));
+        owned.into()
+    }
+
+    pub(super) fn set_rule(&self, rule: Rule) {
+        self.content().rule = rule;
+    }
+
+    pub(super) fn has(&self, part_of_name: &str) -> bool {
+        let content = self.content();
+        content.objects.keys().any(|key| key.contains(part_of_name))
+    }
+
+    pub(super) fn clear(&self) {
+        self.content().objects.clear();
+    }
+
+    fn content(&self) -> MutexGuard<'_, Content> {
+        self.content.lock().expect("no panic")
+    }
+}
+
+impl Drop for Bucket {
+    fn drop(&mut self) {
+        self.server.abort();
+    }
+}
+
+struct Door(TlsListener);
+
+impl axum::serve::Listener for Door {
+    type Io = <TlsListener as Listen>::Io;
+    type Addr = ();
+
+    async fn accept(&mut self) -> (Self::Io, ()) {
+        loop {
+            // A client may have gone before it is accepted.
+            if let Ok(connection) = self.0.accept().await {
+                return (connection, ());
+            }
+        }
+    }
+
+    fn local_addr(&self) -> std::io::Result<()> {
+        Ok(())
+    }
+}
+
+/// Every object is listed as written in 2020, so the copier finds all batches old enough to remove.
+async fn answer(
+    State(content): State<Arc<Mutex<Content>>>,
+    Query(query): Query<BTreeMap<String, String>>,
+    method: Method,
+    uri: Uri,
+    headers: HeaderMap,
+    body: Bytes,
+) -> Response {
+    let Content { objects, rule } = &mut *content.lock().expect("no panic");
+    if let Some(refusal) = rule(&method, &headers) {
+        return error(refusal);
+    }
+    let key = uri.path().splitn(3, '/').nth(2).unwrap_or_default();
+    let etag = [("etag", "\"mock\"")];
+    if method == Method::PUT {
+        if headers.contains_key("if-none-match") && objects.contains_key(key) {
+            return error((412, "PreconditionFailed", ""));
+        }
+        objects.insert(key.to_owned(), body);
+        etag.into_response()
+    } else if method == Method::POST {
+        let body = String::from_utf8_lossy(&body);
+        objects.retain(|key, _| !body.contains(&format!("<Key>{key}</Key>")));
+        "<DeleteResult><Deleted><Key>mock</Key></Deleted></DeleteResult>".into_response()
+    } else if let Some(prefix) = query.get("prefix") {
+        let listed = objects.iter().filter(|(key, _)| key.starts_with(prefix));
+        let listed = listed.map(|(key, content)| {
+            let size = content.len();
+            let time = "<LastModified>2020-01-01T00:00:00.000Z</LastModified>";
+            format!("<Contents><Key>{key}</Key>{time}<Size>{size}</Size></Contents>")
+        });
+        let listed: String = listed.collect();
+        format!("<ListBucketResult>{listed}</ListBucketResult>").into_response()
+    } else if let Some(content) = objects.get(key) {
+        (etag, content.clone()).into_response()
+    } else {
+        error((404, "NoSuchKey", ""))
+    }
+}
+
+fn error((status, code, message): Answer) -> Response {
+    let status = StatusCode::from_u16(status).expect("a status");
+    let body = format!("<Error><Code>{code}</Code><Message>{message}</Message></Error>");
+    (status, body).into_response()
+}
