@@ -10,7 +10,7 @@ use axum::response::{IntoResponse, Response};
 use prometheus_client::encoding::text;
 use serde::{Deserialize, Serialize};
 use tidemark_protocol::node::{NodeStatus, RefusedSource};
-use tidemark_protocol::{DatabaseId, headers};
+use tidemark_protocol::{DatabaseId, Failure, FailureKind, headers};
 
 use crate::ask::Ask;
 use crate::envelope;
@@ -99,9 +99,29 @@ pub(crate) async fn health() -> &'static str {
     "ok"
 }
 
+/// What a node must have done to count as ready.
+#[derive(Deserialize)]
+pub(crate) struct ReadyQuery {
+    /// A voter must have caught up with its cell.
+    #[serde(default)]
+    caught_up: bool,
+}
+
 /// The node can serve.
-pub(crate) async fn ready(State(gateway): State<Arc<Gateway>>) -> Response {
-    match gateway.node.ready() {
+pub(crate) async fn ready(
+    State(gateway): State<Arc<Gateway>>,
+    query: Result<Query<ReadyQuery>, QueryRejection>,
+) -> Response {
+    // Only `caught_up` can be malformed, and then the caller has asked for it.
+    let must_catch_up = query.map_or(true, |Query(query)| query.caught_up);
+    let ready = gateway.node.ready().and_then(|()| {
+        if must_catch_up && !gateway.node.has_caught_up() {
+            let why = "this voter has not caught up with its cell yet";
+            return Err(Failure::new(FailureKind::Unavailable, why));
+        }
+        Ok(())
+    });
+    match ready {
         // Signed: whoever was told of a node at this address sees whether it is that one, before it sends a token.
         Ok(()) => {
             let mut response = gateway.signed("ready".into_response());

@@ -28,6 +28,7 @@ use tokio_util::sync::CancellationToken;
 
 pub(crate) use self::catalogue::read_with;
 use crate::archive::Archive;
+use crate::catching_up::CaughtUp;
 use crate::chain::ChainFile;
 use crate::config::PrimaryConfig;
 use crate::consensus::{Consensus, ConsensusConfig, Disk};
@@ -70,6 +71,7 @@ pub struct Primary {
     pub(crate) serving: watch::Sender<Option<Term>>,
     pub(crate) ship: Arc<ShipContext>,
     pub(crate) contact: Contact,
+    pub(crate) caught_up: CaughtUp,
     pub(crate) members: Members,
     /// Past states of the databases. `None`: none are kept.
     pub(crate) archive: Option<Arc<Archive>>,
@@ -208,6 +210,7 @@ impl Primary {
             serving,
             ship,
             contact: Contact::new(),
+            caught_up: CaughtUp::default(),
             members,
             archive,
             exports: Arc::new(Semaphore::new(EXPORTS_MAX)),
@@ -234,6 +237,11 @@ impl Primary {
         self.spawn("follow the contact with a majority", async move {
             let contact = &primary.contact;
             contact.follow(&primary.consensus, &primary.stop).await;
+        });
+        let primary = this();
+        self.spawn("see whether this voter has caught up", async move {
+            let caught_up = primary.caught_up.watch(&primary.consensus);
+            primary.stop.run_until_cancelled(caught_up).await;
         });
         self.spawn("follow the leadership", this().follow_leadership());
         self.spawn("follow the catalogue", this().follow_catalogue());

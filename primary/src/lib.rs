@@ -17,6 +17,7 @@
 
 mod append_socket;
 mod archive;
+mod catching_up;
 mod cell;
 mod certified;
 mod chain;

@@ -638,6 +638,11 @@ pub trait Node: Send + Sync + 'static {
         Duration::ZERO
     }
 
+    /// Whether a voter has caught up with its cell since it started, so that another voter may stop. A replica always has.
+    fn has_caught_up(&self) -> bool {
+        true
+    }
+
     /// Whether it can serve: recovered, and (replica) it has a catalogue.
     fn ready(&self) -> Result<(), Failure>;
 }

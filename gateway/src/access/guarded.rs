@@ -660,6 +660,10 @@ impl Guarded {
         self.node.patience()
     }
 
+    pub(crate) fn has_caught_up(&self) -> bool {
+        self.node.has_caught_up()
+    }
+
     pub(crate) fn ready(&self) -> Result<(), Failure> {
         self.node.ready()
     }

@@ -105,6 +105,8 @@ pub(crate) struct ConsensusMetrics {
     pub(crate) appended: Option<LogIndex>,
     /// Last entry known here to be committed.
     pub(crate) committed: Option<LogIndex>,
+    /// Last entry that the leader has reported as committed. This node may lack it.
+    pub(crate) cell_committed: Option<LogIndex>,
     /// Last entry handed to the machine.
     pub(crate) applied: Option<LogIndex>,
     /// Last entry durable without the log.
@@ -450,6 +452,7 @@ impl Consensus {
             term: Term(raft.current_term),
             appended: raft.last_log_index.map(LogIndex),
             committed: index(raft.local_committed),
+            cell_committed: index(raft.cluster_committed),
             applied: index(raft.last_applied),
             durable: index(raft.snapshot),
             purged: index(raft.purged),

@@ -305,6 +305,10 @@ impl Node for Primary {
         self.contact.patience()
     }
 
+    fn has_caught_up(&self) -> bool {
+        self.caught_up.get()
+    }
+
     fn ready(&self) -> Result<(), Failure> {
         if self.is_retiring() {
             // Served to the end all the same: this tells balancers to send no more.
