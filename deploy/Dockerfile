@@ -13,7 +13,7 @@ RUN --mount=type=cache,target=/usr/local/cargo/registry --mount=type=cache,targe
     && strip -o /tidemark target/dist/tidemark \
     && mkdir /data
 
-# glibc, libgcc and name resolution; no shell.
+# glibc, libgcc, name resolution and certificate authorities; no shell.
 FROM gcr.io/distroless/cc-debian12:nonroot
 COPY --from=build /tidemark /tidemark
 COPY --from=build --chown=65532:65532 /data /data

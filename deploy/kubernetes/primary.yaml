@@ -1,6 +1,8 @@
 # A cell of three voters in one region, one per machine. Pod N is voter N + 1 for ever: its id, its name in the
 # list of voters and its volume all come from its ordinal.
 #
+# After a change of this file, `kubectl apply` restarts no voter: run `deploy/kubernetes/roll` then.
+#
 # Never scale the StatefulSet to change the cell: voters join and leave by `tidemark primary --join` and
 # `tidemark cell remove` (docs/operations.md). A voter whose volume is lost must come back under a new id.
 apiVersion: v1
@@ -27,7 +29,7 @@ spec:
   ports:
     - {name: http, port: 8787, targetPort: http}
 ---
-# Two of three must stay: an upgrade of the machines goes one at a time.
+# Two of three must stay: an upgrade of the machines, or of the voters by `roll`, goes one at a time.
 apiVersion: policy/v1
 kind: PodDisruptionBudget
 metadata:
@@ -46,9 +48,10 @@ metadata:
 spec:
   serviceName: tidemark-primary
   replicas: 3
-  # All at once at the first start: a cell begins with all of its voters. Updates still go one by one.
+  # All at once at the first start: a cell begins with all of its voters.
   podManagementPolicy: Parallel
-  updateStrategy: {type: RollingUpdate}
+  # A rolling update ignores the disruption budget. With Parallel it also stops a sound voter while another one is down.
+  updateStrategy: {type: OnDelete}
   selector:
     matchLabels: {app.kubernetes.io/name: tidemark, app.kubernetes.io/component: primary}
   template:
@@ -112,8 +115,9 @@ spec:
             periodSeconds: 10
             timeoutSeconds: 5
             failureThreshold: 6
+          # The disruption budget counts ready pods, and a voter that is behind cannot help to commit.
           readinessProbe:
-            httpGet: {path: /ready, port: http}
+            httpGet: {path: "/ready?caught_up=true", port: http}
             periodSeconds: 2
             timeoutSeconds: 2
             failureThreshold: 2

@@ -4,12 +4,22 @@
 groups:
   - name: tidemark
     rules:
+      # The first line is for prometheus.yml, the others for the pods of deploy/kubernetes. A pod that is gone, or cannot be
+      # scheduled, has no `up`: the last part finds the voters that had one within a day.
       - alert: TidemarkNodeDown
-        expr: up{job="tidemark"} == 0
+        expr: |
+          up{job="tidemark"} == 0
+            or up{app_kubernetes_io_name="tidemark"} == 0
+            or label_replace(
+              max by (namespace, statefulset_kubernetes_io_pod_name) (
+                max_over_time(up{app_kubernetes_io_name="tidemark", app_kubernetes_io_component="primary"}[1d])
+              ) unless on (namespace, statefulset_kubernetes_io_pod_name) up,
+              "instance", "$1", "statefulset_kubernetes_io_pod_name", "(.+)"
+            )
         for: 1m
         labels: {severity: page}
         annotations:
-          summary: "{{ $labels.instance }} in {{ $labels.region }} does not answer"
+          summary: "{{ $labels.instance }}{{ with $labels.region }} in {{ . }}{{ end }} does not answer"
 
       - alert: TidemarkNoLeader
         expr: sum by (cluster) (tidemark_log_leading) < 1
@@ -159,6 +169,20 @@ groups:
         labels: {severity: ticket}
         annotations:
           summary: "{{ $labels.instance }} has not copied its history elsewhere for {{ $value | humanizeDuration }}"
+
+      - alert: TidemarkHistoryCopyStopped
+        expr: tidemark_history_copy_stopped == 1
+        for: 15m
+        labels: {severity: page}
+        annotations:
+          summary: "{{ $labels.instance }} cannot copy its history elsewhere: the store refuses, fails or is away"
+
+      - alert: TidemarkHistoryCopyGrows
+        expr: tidemark_history_copy_unremoved_objects > 0
+        for: 1h
+        labels: {severity: ticket}
+        annotations:
+          summary: "the store did not remove {{ $value }} old objects of the copy that {{ $labels.instance }} makes"
 
       - alert: TidemarkHistoryCopyUnproved
         expr: tidemark_history_copy_unproved_databases > 0

@@ -50,7 +50,8 @@ pub(crate) struct Settings {
     pub(crate) tls_key: Option<PathBuf>,
 
     /// File with the authorities in PEM whose certificates this node believes when it asks others over https://, and no
-    /// others. Read again when it changes [default: those of the system]
+    /// others. The store of --archive may also have one of the system's. Read again when it changes [default: those of the
+    /// system]
     #[arg(long, env = "TIDEMARK_TLS_CA", value_name = "FILE")]
     pub(crate) tls_ca: Option<PathBuf>,
 

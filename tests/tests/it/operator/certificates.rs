@@ -80,12 +80,10 @@ fn unit_hands_a_node_all_files_of_its_folder() {
         .map(|name| name.into_string().expect("text"))
         .collect();
     let unit = text("systemd/tidemark@.service");
-    let loaded = unit.lines().filter_map(|line| {
-        let (name, from) = line.strip_prefix("LoadCredential=")?.split_once(':')?;
-        assert_eq!(from, format!("/etc/tidemark/{name}"));
-        Some(name.to_owned())
-    });
-    assert_eq!(loaded.collect::<BTreeSet<_>>(), files);
+    let granted = unit.split_once("\"GRANTED=").expect("a list of files").1;
+    let granted = granted.split_once('"').expect("its end").0;
+    let granted: BTreeSet<_> = granted.split(' ').map(str::to_owned).collect();
+    assert_eq!(granted, files);
 }
 
 #[tokio::test]

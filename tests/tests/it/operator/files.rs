@@ -5,6 +5,7 @@ use std::process::Command;
 use std::time::Duration;
 
 use serde_json::Value;
+use tidemark_tests::{Cell, Layout, wait};
 
 use super::{settings, text, yaml};
 use crate::PROGRAM;
@@ -154,10 +155,14 @@ fn check_stateful_set(file: &str, spec: &Value) {
             "{file}: {probe}"
         );
     }
-    assert_eq!(
-        container["readinessProbe"]["httpGet"]["path"], "/ready",
-        "{file}"
-    );
+    let readiness = &container["readinessProbe"]["httpGet"]["path"];
+    if container["args"][0] == "primary" {
+        // Only evictions respect the disruption budget, which must not count a voter that is behind.
+        assert_eq!(spec["updateStrategy"]["type"], "OnDelete", "{file}");
+        assert_eq!(readiness, "/ready?caught_up=true", "{file}");
+    } else {
+        assert_eq!(readiness, "/ready", "{file}");
+    }
     assert!(
         container["resources"]["limits"]["memory"].is_string(),
         "{file}"
@@ -183,6 +188,58 @@ fn check_stateful_set(file: &str, spec: &Value) {
         &claim["metadata"]["name"]
     }));
     assert_eq!(mounted, there, "{file}");
+}
+
+/// At stake: a removed secret that goes on working, and a backup that cannot be written.
+#[test]
+fn units_let_a_node_follow_its_secrets_and_write_the_folder_of_the_manual() {
+    let manual = text("../docs/operations.md");
+    let folder = manual.split_once("--archive file://").expect("a folder").1;
+    let folder = folder.split_whitespace().next().expect("its name");
+    assert!(text("systemd/tidemark.sysusers").contains("\nu tidemark "));
+    for (name, is_voter) in [("-primary", true), ("-replica", false), ("@", true)] {
+        let unit = text(&format!("systemd/tidemark{name}.service"));
+        let value = |key: &str| unit.lines().find_map(|line| line.strip_prefix(key));
+        assert_eq!(value("LoadCredential="), None, "{name}: it makes copies");
+        assert_eq!(value("User="), Some("tidemark"), "{name}");
+        let mut writable = value("ReadWritePaths=").unwrap_or_default().split(' ');
+        let is_writable = writable.any(|path| path.trim_start_matches('-') == folder);
+        assert_eq!(is_writable, is_voter, "{name}: {folder}");
+    }
+}
+
+/// At stake: a rollout stops the next voter while this one cannot help to commit.
+#[tokio::test(flavor = "multi_thread")]
+async fn probe_of_a_voter_waits_until_it_has_caught_up() {
+    let layout = Layout {
+        voters: 3,
+        replicas: 0,
+        relays: false,
+    };
+    let mut cell = Cell::of(PROGRAM, layout).await;
+    let leader = cell.leader().await;
+    let at_leader = cell.voters[leader].api();
+    at_leader.create("shop").await;
+    at_leader.query("shop", "CREATE TABLE t(v)").ok().await;
+    let late = &mut cell.voters[(leader + 1) % 3];
+    late.stop().await;
+    for _ in 0..20 {
+        let insert = "INSERT INTO t VALUES (randomblob(1000000))";
+        at_leader.query("shop", insert).ok().await;
+    }
+    let committed = at_leader.metric("tidemark_log_committed_index").await;
+    let committed = committed.expect("metrics").expect("an index");
+
+    late.start();
+    let api = late.api();
+    wait::soon("the voter has caught up", async || {
+        let probe = api.get("/ready?caught_up=true").await.ok()?;
+        (probe.status == 200).then_some(())
+    })
+    .await;
+    let applied = api.metric("tidemark_log_applied_index").await;
+    let applied = applied.expect("metrics").expect("an index");
+    assert!(applied >= committed, "{applied} of {committed}");
 }
 
 #[tokio::test]

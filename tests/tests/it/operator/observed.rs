@@ -126,11 +126,12 @@ const PROMTOOL_WAIT: Duration = Duration::from_secs(60);
 #[tokio::test]
 async fn promtool_accepts_rules_and_configuration() {
     for (what, file) in [
-        ("rules", "prometheus/alerts.yml"),
-        ("config", "prometheus/prometheus.yml"),
+        (["check", "rules"], "prometheus/alerts.yml"),
+        (["check", "config"], "prometheus/prometheus.yml"),
+        (["test", "rules"], "prometheus/alerts.test.yml"),
     ] {
         let mut promtool = std::process::Command::new("promtool");
-        promtool.args(["check", what]).arg(super::path(file));
+        promtool.args(what).arg(super::path(file));
         match crate::d1::program::run(&mut promtool, PROMTOOL_WAIT).await {
             Ok(ran) => assert!(ran.success(), "{ran:?}"),
             Err(error) => tidemark_skip::skipped(&format!("no promtool: {error}")),

@@ -1,0 +1,44 @@
+# Tests of alerts.yml:
+#
+#     promtool test rules deploy/prometheus/alerts.test.yml
+rule_files: [alerts.yml]
+
+tests:
+  - name: a node that does not answer, by prometheus.yml and by the labels of deploy/kubernetes
+    interval: 1m
+    input_series:
+      - {series: 'up{job="tidemark", instance="a"}', values: 1 0x5}
+      - {series: 'up{job="kubernetes-pods", instance="b", app_kubernetes_io_name="tidemark"}', values: 1 0x5}
+      - {series: 'up{job="kubernetes-pods", instance="c", app_kubernetes_io_name="tidemark"}', values: 1x6}
+      - {series: 'up{job="kubernetes-pods", instance="d", app_kubernetes_io_name="other"}', values: 0x6}
+    promql_expr_test:
+      - expr: count by (instance) (ALERTS{alertname="TidemarkNodeDown", alertstate="firing"})
+        eval_time: 4m
+        exp_samples: [{labels: '{instance="a"}', value: 1}, {labels: '{instance="b"}', value: 1}]
+
+  - name: a voter whose pod is gone, and one that came back at another address
+    interval: 1m
+    input_series:
+      - series: 'up{instance="a", app_kubernetes_io_name="tidemark", app_kubernetes_io_component="primary", statefulset_kubernetes_io_pod_name="tidemark-primary-0"}'
+        values: 1 1 stale
+      - series: 'up{instance="b", app_kubernetes_io_name="tidemark", app_kubernetes_io_component="primary", statefulset_kubernetes_io_pod_name="tidemark-primary-1"}'
+        values: 1 1 stale
+      - series: 'up{instance="c", app_kubernetes_io_name="tidemark", app_kubernetes_io_component="primary", statefulset_kubernetes_io_pod_name="tidemark-primary-1"}'
+        values: _ _ _ 1x10
+    promql_expr_test:
+      - expr: count by (instance) (ALERTS{alertname="TidemarkNodeDown", alertstate="firing"})
+        eval_time: 10m
+        exp_samples: [{labels: '{instance="tidemark-primary-0"}', value: 1}]
+
+  - name: a copy that has stopped, one that stopped for a moment, and one that only grows
+    interval: 1m
+    input_series:
+      - {series: 'tidemark_history_copy_stopped{instance="a"}', values: 1x70}
+      - {series: 'tidemark_history_copy_stopped{instance="b"}', values: 0x60 1x10}
+      - {series: 'tidemark_history_copy_unremoved_objects{instance="c"}', values: 9x70}
+    promql_expr_test:
+      - expr: count by (alertname, instance) (ALERTS{alertstate="firing"})
+        eval_time: 65m
+        exp_samples:
+          - {labels: '{alertname="TidemarkHistoryCopyStopped", instance="a"}', value: 1}
+          - {labels: '{alertname="TidemarkHistoryCopyGrows", instance="c"}', value: 1}
