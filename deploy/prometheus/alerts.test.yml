@@ -42,3 +42,18 @@ tests:
         exp_samples:
           - {labels: '{alertname="TidemarkHistoryCopyStopped", instance="a"}', value: 1}
           - {labels: '{alertname="TidemarkHistoryCopyGrows", instance="c"}', value: 1}
+
+  - name: what a disaster leaves, and damage that was found before the first scrape
+    interval: 1m
+    input_series:
+      - {series: 'tidemark_replica_refused_sources{instance="a"}', values: 0 1x5}
+      - {series: 'tidemark_replica_set_aside_folders{instance="b"}', values: 0 1x5}
+      - {series: 'tidemark_primary_damaged_databases_total{instance="c"}', values: 1x6}
+      - {series: 'tidemark_primary_damaged_databases_total{instance="d"}', values: 0x6}
+    promql_expr_test:
+      - expr: count by (alertname, instance) (ALERTS{alertstate="firing"})
+        eval_time: 5m
+        exp_samples:
+          - {labels: '{alertname="TidemarkReplicaRefusesSource", instance="a"}', value: 1}
+          - {labels: '{alertname="TidemarkCopiesSetAside", instance="b"}', value: 1}
+          - {labels: '{alertname="TidemarkDatabaseDamaged", instance="c"}', value: 1}

@@ -50,11 +50,14 @@ groups:
         annotations:
           summary: "{{ $labels.instance }} lacks {{ $value }} entries of the log"
 
+      # `increase` misses damage that a new voter finds before its first scrape.
       - alert: TidemarkDatabaseDamaged
-        expr: increase(tidemark_primary_damaged_databases_total[1h]) > 0
+        expr: |
+          increase(tidemark_primary_damaged_databases_total[1h]) > 0
+            or (tidemark_primary_damaged_databases_total > 0 unless tidemark_primary_damaged_databases_total offset 1h)
         labels: {severity: page}
         annotations:
-          summary: "files of a database failed on {{ $labels.instance }}"
+          summary: "a database is damaged, or its files failed, on {{ $labels.instance }}"
 
       - alert: TidemarkReplicaStorageFailed
         expr: increase(tidemark_replica_storage_failures_total[15m]) > 0
@@ -68,6 +71,20 @@ groups:
         labels: {severity: page}
         annotations:
           summary: "{{ $labels.region }} has not heard of the primary for {{ $value | humanizeDuration }}"
+
+      - alert: TidemarkReplicaRefusesSource
+        expr: tidemark_replica_refused_sources > 0
+        for: 1m
+        labels: {severity: page}
+        annotations:
+          summary: "{{ $labels.instance }} refuses the node that leads, and may have the newest copy: do not empty it"
+
+      - alert: TidemarkCopiesSetAside
+        expr: tidemark_replica_set_aside_folders > 0
+        for: 1m
+        labels: {severity: ticket}
+        annotations:
+          summary: "{{ $labels.instance }} has set aside copies with writes that a restore did not bring back"
 
       - alert: TidemarkReplicaLags
         expr: tidemark_primary_replica_confirm_lag_seconds > 10
