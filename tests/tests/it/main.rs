@@ -31,6 +31,7 @@ mod operator;
 mod owners;
 mod packages;
 mod read_replication;
+mod recover;
 mod released;
 mod reports;
 mod rights;
