@@ -52,6 +52,9 @@ pub(crate) struct Options {
     /// Use only the sources of this cluster, if they are of several
     #[arg(long, value_name = "ID")]
     cluster_id: Option<ClusterId>,
+    /// Leave out the sources of cells that began after this epoch, and give up their writes. This undoes an earlier restore
+    #[arg(long, value_name = "NUMBER")]
+    epoch: Option<u32>,
     /// Where the copy of a jurisdiction's databases is, as the node was told, such as eu=s3://BUCKET/PREFIX (repeat it, or
     /// separate by commas)
     #[arg(

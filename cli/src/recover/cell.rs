@@ -115,7 +115,7 @@ fn fill(
     };
     std::fs::create_dir(&target.replayed).context("make a scratch folder")?;
     let stood = find_all(&survey, options, goal, abandoned, Some(&target))?;
-    let epoch = new_epoch(stood.values().map(|at| at.epoch).chain(survey.epoch));
+    let epoch = new_epoch(stood.values().map(|at| at.epoch).chain(survey.last_epoch));
     for (database, position) in &stood {
         let position = Position { epoch, ..*position };
         let installed = install(&target.directory(*database), *database, position);

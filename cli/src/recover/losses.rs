@@ -193,7 +193,7 @@ impl Survey<'_> {
         let newest = mentions.max_by_key(|mention| mention.age)?;
         Some(format!(
             "{} has writes up to position {} that an earlier restore left behind. `tidemark restore --database {database}` \
-             gets them as a file from that source",
+             gets them as a file from that source, and --epoch undoes that restore",
             newest.name,
             text(newest.age)
         ))

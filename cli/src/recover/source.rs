@@ -102,7 +102,7 @@ impl Source {
         if Offsite::is_url(given) {
             return Self::copies(given, options, workspace);
         }
-        if is_node(given) {
+        if is_node(given) || given.join(HISTORY).is_dir() {
             let mut sources = vec![Self::node(given)];
             let aside = folders(&given.join(SET_ASIDE))?;
             sources.extend(aside.iter().map(|folder| Self::node(folder)));
@@ -131,7 +131,7 @@ impl Source {
         let paths = [std::path::absolute(folder)?, folder.canonicalize()?];
         let above = paths.iter().filter(|path| path.ends_with(HISTORY));
         let mut above = above.filter_map(|path| path.parent());
-        let Some(directory) = above.find(|path| path.join(DATABASES).is_dir()) else {
+        let Some(directory) = above.find(|path| is_node(path)) else {
             return Ok(Self {
                 name: folder.display().to_string(),
                 history: Some(folder.to_owned()),
@@ -319,7 +319,7 @@ impl Source {
 }
 
 fn is_node(directory: &Path) -> bool {
-    let names = [DATABASES, HISTORY, SET_ASIDE, "node.toml", "applied"];
+    let names = [DATABASES, SET_ASIDE, "node.toml", "log.synced"];
     names.iter().any(|name| directory.join(name).exists())
 }
 

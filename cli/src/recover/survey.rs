@@ -6,11 +6,10 @@
 use std::collections::BTreeMap;
 use std::fmt::Write as _;
 use std::fs::File;
-use std::io::Write as _;
 use std::path::Path;
 use std::time::{Duration, Instant};
 
-use anyhow::{Context as _, bail};
+use anyhow::{Context as _, bail, ensure};
 use tidemark_engine::{Control, Database, Prepared, genesis_position};
 use tidemark_primary::Replay;
 use tidemark_protocol::catalogue::CatalogueReading;
@@ -32,6 +31,8 @@ pub(crate) struct Survey<'s> {
     pub(super) logs: Vec<Logs<'s>>,
     /// The epoch of the newest cell.
     pub(super) epoch: Option<Epoch>,
+    /// The same, with the cells that the operator has left out.
+    pub(super) last_epoch: Option<Epoch>,
     pub(super) workspace: &'s Workspace,
 }
 
@@ -67,16 +68,36 @@ impl<'s> Survey<'s> {
             (source.epoch, source.catalogue) = (epoch.or(source.epoch), catalogue);
         }
         let sources: &'s [Source] = sources;
-        let chosen = choose(sources, options)?;
-        let mut out = std::io::stdout().lock();
+        let mut chosen = choose(sources, options)?;
         for source in &chosen {
-            write!(out, "source {}: {}", source.name, source.kind())?;
-            match source.catalogue.as_ref().zip(source.epoch) {
-                Some((it, epoch)) => writeln!(out, " of cluster {}, epoch {epoch}", it.cluster())?,
-                None => writeln!(out, " without a sound catalogue")?,
+            let (name, kind) = (&source.name, source.kind());
+            match source
+                .catalogue
+                .as_ref()
+                .map(Catalogue::cluster)
+                .zip(source.epoch)
+            {
+                Some((id, epoch)) => {
+                    eprintln!("source {name}: {kind} of cluster {id}, epoch {epoch}")
+                }
+                None => eprintln!("source {name}: {kind} without a sound catalogue"),
             }
         }
-        Self::of(chosen, workspace)
+        let last_epoch = chosen.iter().filter_map(|source| source.epoch).max();
+        if let Some(epoch) = options.epoch.map(Epoch) {
+            let is_known = chosen.iter().any(|source| source.epoch == Some(epoch));
+            ensure!(is_known, "no source is of epoch {epoch}");
+            for later in chosen.extract_if(.., |source| source.epoch > Some(epoch)) {
+                let name = &later.name;
+                workspace.note(format!(
+                    "{name} is left out, and its writes after epoch {epoch} are given up"
+                ));
+            }
+        }
+        Ok(Self {
+            last_epoch,
+            ..Self::of(chosen, workspace)?
+        })
     }
 
     fn of(sources: Vec<&'s Source>, workspace: &'s Workspace) -> anyhow::Result<Self> {
@@ -101,8 +122,10 @@ impl<'s> Survey<'s> {
                 replay,
             });
         }
+        let epoch = sources.iter().filter_map(|source| source.epoch).max();
         Ok(Self {
-            epoch: sources.iter().filter_map(|source| source.epoch).max(),
+            epoch,
+            last_epoch: epoch,
             sources,
             logs,
             workspace,
