@@ -183,11 +183,12 @@ mod tests {
 
     /// The words after `program` of each command line in the manual's examples, remarks and dots left out.
     fn commands(program: &str) -> Vec<Vec<String>> {
-        const MANUAL: [&str; 7] = [
+        const MANUAL: [&str; 8] = [
             include_str!("../../README.md"),
             include_str!("../../docs/clusters.md"),
             include_str!("../../docs/files.md"),
             include_str!("../../docs/operations.md"),
+            include_str!("../../docs/recovery.md"),
             include_str!("../../docs/security.md"),
             include_str!("../../docs/shell.md"),
             include_str!("../../docs/testing.md"),
