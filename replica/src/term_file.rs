@@ -2,6 +2,10 @@
 //!
 //! A source of an older term is a deposed primary that may ship what was never committed, so the term
 //! is durable before anything that came under it is applied.
+//!
+//! The number has no checksum, and a flipped bit that raised it would make the node refuse its source for ever. So `term.copy`
+//! has it too, and the lower of the two counts. The copy is written first: after a crash between the two, nothing of the new term
+//! was applied.
 
 use std::fs;
 use std::io;
@@ -14,6 +18,7 @@ use tidemark_engine::replace_file;
 use tidemark_protocol::Term;
 
 const FILE: &str = "term";
+const COPY: &str = "term.copy";
 
 /// The newest term seen. Only grows.
 #[derive(Debug)]
@@ -28,7 +33,7 @@ pub(crate) struct TermFile {
 impl TermFile {
     /// Reads the file in `directory`; none means that no term was seen yet.
     pub(crate) fn open(directory: PathBuf) -> io::Result<Self> {
-        let newest = match fs::read_to_string(directory.join(FILE)) {
+        let newest: u64 = match fs::read_to_string(directory.join(FILE)) {
             Ok(text) => text.trim_end().parse().map_err(|_| {
                 let reason = format!("file '{FILE}' holds '{}', not a term", text.trim_end());
                 io::Error::new(io::ErrorKind::InvalidData, reason)
@@ -36,6 +41,10 @@ impl TermFile {
             Err(error) if error.kind() == io::ErrorKind::NotFound => 0,
             Err(error) => return Err(error),
         };
+        // Older versions wrote no copy.
+        let copy = fs::read_to_string(directory.join(COPY)).ok();
+        let copy = copy.and_then(|text| text.trim_end().parse().ok());
+        let newest = copy.map_or(newest, |copy| newest.min(copy));
         Ok(Self {
             directory,
             newest: AtomicU64::new(newest),
@@ -55,10 +64,12 @@ impl TermFile {
             return Ok(());
         }
         fail::fail_point!("replica::before_term");
-        replace_file(
-            &self.directory.join(FILE),
-            format!("{}\n", term.0).as_bytes(),
-        )?;
+        for name in [COPY, FILE] {
+            replace_file(
+                &self.directory.join(name),
+                format!("{}\n", term.0).as_bytes(),
+            )?;
+        }
         self.newest.store(term.0, Ordering::Release);
         Ok(())
     }
@@ -92,6 +103,17 @@ mod tests {
         terms.raise(Term(3)).unwrap();
         assert_eq!(terms.newest(), Term(7));
         assert_eq!(open().unwrap().newest(), Term(7));
+    }
+
+    #[test]
+    fn a_flipped_bit_in_either_file_does_not_raise_the_term() {
+        for name in [FILE, COPY] {
+            let directory = tempfile::tempdir().unwrap();
+            let open = || TermFile::open(directory.path().to_owned()).unwrap();
+            open().raise(Term(1)).unwrap();
+            fs::write(directory.path().join(name), "9\n").unwrap();
+            assert_eq!(open().newest(), Term(1));
+        }
     }
 
     #[test]
