@@ -210,9 +210,9 @@ impl Applier {
     }
 
     fn set_damaged(&mut self, copy: &Arc<Copy>, reason: &str) {
-        copy.empty();
         let reason: Arc<str> = reason.into();
         copy.publish(None, Condition::Damaged(Arc::clone(&reason)));
+        copy.empty();
         self.damaged = Some(reason);
     }
 

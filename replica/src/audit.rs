@@ -23,7 +23,7 @@ use std::collections::HashMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-use tidemark_engine::{EngineError, PageError, Snapshot, page_hash};
+use tidemark_engine::{EngineError, PageError, Snapshot, genesis_position, page_hash};
 use tidemark_protocol::{DatabaseId, PAGE_SIZE, PageNo, Position, StateChecksum};
 use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
@@ -252,7 +252,9 @@ async fn look_at_asleep(core: &Core, copy: &Arc<Copy>) -> Result<Look, AuditErro
     let rate = core.config.audit_rate.max(1);
     tokio::time::sleep(Duration::from_millis(bytes * 1000 / rate)).await;
     let computed = StateChecksum(hashes.iter().fold(0, |sum, hash| sum ^ hash));
-    if computed == position.checksum {
+    // A database that was never written or read has no file yet.
+    let is_unwritten = hashes.is_empty() && position == genesis_position();
+    if computed == position.checksum || is_unwritten {
         return Ok(Look::Sound);
     }
     // To open it is to see the same, and to do what is to be done.

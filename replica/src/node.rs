@@ -179,12 +179,16 @@ impl Node for Replica {
             .iter()
             .filter(|copy| !is_unfinished(copy.id()))
             .map(|copy| {
+                // A read may have found damage that the applier has yet to hear of.
+                let found = copy
+                    .peek()
+                    .and_then(|open| open.database.damage().map(str::to_owned));
                 let standing = copy.stands();
                 DatabaseStatus {
                     uuid: copy.id(),
                     name: name_of(copy.id()).unwrap_or_default(),
                     position: standing.position.unwrap_or(NOWHERE),
-                    damaged: standing.damage().map(str::to_owned),
+                    damaged: found.or_else(|| standing.damage().map(str::to_owned)),
                 }
             })
             .collect();

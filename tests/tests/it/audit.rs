@@ -53,6 +53,17 @@ async fn check(test: &str, rows: u32, idle: &str, sleeps: bool) {
     let cluster = Cluster::told(PROGRAM, &[Place::near("WEUR")], &words).await;
     let api = cluster.primary.api();
     let uuid = api.create("shop").await;
+    if !sleeps {
+        // A copy that has no file yet is sound, too. Each round looks at the catalogue and at it.
+        cluster.settled(wait::SOON).await;
+        let audits = metric(&cluster.replicas[0], "tidemark_replica_audits_total").await;
+        reaches(
+            &cluster.replicas[0],
+            "tidemark_replica_audits_total",
+            audits + 3.0,
+        )
+        .await;
+    }
     let fill = format!(
         "CREATE TABLE t (a INTEGER PRIMARY KEY, b BLOB NOT NULL);
          WITH RECURSIVE n(i) AS (SELECT 1 UNION ALL SELECT i + 1 FROM n WHERE i < {rows})
