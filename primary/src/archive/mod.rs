@@ -523,7 +523,8 @@ impl Archive {
 /// Takes the folder for this life of a node's directory. Two that write to it would destroy each other's history.
 fn claim(root: &Path, own: Incarnation) -> io::Result<()> {
     let path = root.join(OWNER);
-    match std::fs::read_to_string(&path) {
+    let read = std::fs::read(&path);
+    match read.map(|bytes| String::from_utf8_lossy(&bytes).into_owned()) {
         Err(error) if error.kind() == io::ErrorKind::NotFound => {
             files::replace(&path, format!("{own}\n").as_bytes())
         }

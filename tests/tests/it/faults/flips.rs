@@ -63,7 +63,15 @@ async fn check(test: &str, voters: usize) {
         };
         eprintln!("round {round}: {} at {}", flip.path.display(), flip.offset);
         let restarts = round >= 2 && (!flip.is_in_a_page_file() || random.u8(..8) == 0);
-        let outcome = trial.judge(victim, &flip, restarts, &mut random).await;
+        // There the write must not replace the damaged page before a read finds it.
+        let row = if round < 2 {
+            ROWS - 1
+        } else {
+            random.usize(..ROWS)
+        };
+        let outcome = trial
+            .judge(victim, &flip, (row, restarts), &mut random)
+            .await;
         assert!(round >= 2 || outcome == Outcome::Healed, "{outcome:?}");
         *outcomes.entry((kind(&flip.path), outcome)).or_insert(0) += 1;
         if outcome == Outcome::Refused {
@@ -141,7 +149,7 @@ impl Trial {
         self.cell.nodes_mut().nth(at).expect("a node")
     }
 
-    /// Flips a bit of the newest image of a row that no round writes.
+    /// Flips a bit of the newest image of the first row.
     fn hit_a_row(&self, victim: usize) -> (usize, Flip) {
         let node = self.cell.nodes().nth(victim).expect("a node");
         let main = node.database_file(&self.databases[0].uuid);
@@ -184,12 +192,12 @@ impl Trial {
         }
     }
 
-    /// Uses the cell until the victim has dealt with the flip.
+    /// Writes a row and reads all rows until the victim has dealt with the flip.
     async fn judge(
         &mut self,
         victim: usize,
         flip: &Flip,
-        restarts: bool,
+        (row, restarts): (usize, bool),
         random: &mut fastrand::Rng,
     ) -> Outcome {
         let logged: Vec<_> = self.cell.nodes().map(|node| node.log().len()).collect();
@@ -201,7 +209,7 @@ impl Trial {
         let mut outcome = Outcome::Unharmed;
         let mut must_restart = restarts;
         let mut unwritten: Vec<_> = used.clone().collect();
-        let change = (random.usize(1..ROWS), random.u32(1..));
+        let change = (row, random.u32(1..));
         let by_kill = random.bool();
         if must_restart && random.bool() {
             must_restart = false;
@@ -211,9 +219,10 @@ impl Trial {
         wait::until("the node heals, stops or refuses", PATIENCE, async || {
             if let Some(status) = self.node(victim).ended() {
                 let log = self.node(victim).log();
-                let last = log.lines().rev().take(5).collect::<Vec<_>>().join("\n");
+                // The program's last words, which may have several lines.
+                let last = log.rsplit("\ntidemark: ").next().unwrap_or_default();
                 assert_eq!(status.code(), Some(1), "{last}");
-                assert!(flip.is_named_in(&last), "the cause is not named: {last}");
+                assert!(flip.is_named_in(last), "the cause is not named: {last}");
                 assert_ne!(
                     outcome,
                     Outcome::Stopped,
