@@ -451,7 +451,7 @@ async fn writes_go_on_while_the_store_is_full_and_are_copied_afterwards() {
 #[tokio::test(flavor = "multi_thread")]
 async fn copy_goes_on_and_removes_what_it_can_while_the_store_locks_objects() {
     let home = tempfile::tempdir().unwrap();
-    let primary = start(home.path()).await;
+    let primary = start_in_time(home.path()).await;
     let line = database(&primary).await;
     let term = serving_after(&primary, Default::default()).await;
     write(&line, TABLE, term).await.unwrap();
