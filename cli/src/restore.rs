@@ -106,7 +106,7 @@ fn restore(args: &Args) -> anyhow::Result<()> {
             }
             None => survey.state(database, catalogue, goal, Some(&draft))?,
         };
-        losses.extend(survey.losses(&found, catalogue));
+        losses.extend(survey.losses(&found));
         let lacking = losses.join("; ");
         ensure!(
             losses.is_empty() || found.proved.position.seq != Seq::ZERO,
@@ -140,7 +140,7 @@ fn resolve(
     if let Ok(database) = name.parse() {
         return Ok((database, Vec::new()));
     }
-    let loss = survey.certain_loss(names, None);
+    let loss = survey.certain_loss(names);
     let loss = loss.map(|loss| format!("the catalogue, which has the names: {loss}"));
     let database = catalogue.and_then(|catalogue| catalogue.resolve(name));
     let database = database.with_context(|| match &loss {

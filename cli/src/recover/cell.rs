@@ -152,7 +152,7 @@ fn find_all(
         let found = find(survey, database, &catalogue, goal, target);
         let found = found.with_context(|| format!("recover {name}"))?;
         writeln!(out, "{name}: {}", found.proved)?;
-        let mut losses = survey.losses(&found, Some(&catalogue));
+        let mut losses = survey.losses(&found);
         match (survey.abandoned(&found, &catalogue), abandoned) {
             (Some(text), Abandoned::IsLoss) if database != DatabaseId::CATALOGUE => {
                 losses.push(text)
@@ -210,7 +210,7 @@ fn find<'s>(
 }
 
 fn no_catalogue(survey: &Survey<'_>, found: &Found<'_>) -> anyhow::Result<anyhow::Error> {
-    let why = survey.certain_loss(found, None);
+    let why = survey.certain_loss(found);
     let why = why.unwrap_or_else(|| "nothing was written to it by then".to_owned());
     let all = Vec::from_iter(databases(survey)?);
     if all.is_empty() {

@@ -14,7 +14,7 @@
 
 use tidemark_primary::Gap;
 use tidemark_protocol::catalogue::Fate;
-use tidemark_protocol::{Catalogue, Epoch, Position, Seq, StateChecksum};
+use tidemark_protocol::{Catalogue, DatabaseId, Epoch, Position, Seq, StateChecksum};
 
 use super::pieces::{Age, Goal, InLogs, Pieces, age};
 use super::{Found, Source, Survey};
@@ -27,8 +27,8 @@ fn text((epoch, seq): Age) -> String {
 
 impl Survey<'_> {
     /// A sentence for each reason to think that the state is older than the wanted one.
-    pub(crate) fn losses(&self, found: &Found<'_>, catalogue: Option<&Catalogue>) -> Vec<String> {
-        let mut losses = Vec::from_iter(self.certain_loss(found, catalogue));
+    pub(crate) fn losses(&self, found: &Found<'_>) -> Vec<String> {
+        let mut losses = Vec::from_iter(self.certain_loss(found));
         if !found.is_certain {
             let damage = self.unexcused_damage(&found.pieces).into_iter();
             losses.extend(damage.map(|damage| format!("later writes may be lost: {damage}")));
@@ -37,11 +37,7 @@ impl Survey<'_> {
     }
 
     /// A sentence on the writes that are known to be missing, or on why no source can tell.
-    pub(crate) fn certain_loss(
-        &self,
-        found: &Found<'_>,
-        catalogue: Option<&Catalogue>,
-    ) -> Option<String> {
+    pub(crate) fn certain_loss(&self, found: &Found<'_>) -> Option<String> {
         let (pieces, proved) = (&found.pieces, age(found.proved.position));
         let newest = pieces.newest();
         if proved < found.wanted {
@@ -74,7 +70,7 @@ impl Survey<'_> {
         }
         let mentions = pieces.mentions();
         let is_mentioned = mentions.iter().any(|it| !self.is_earlier(it.source));
-        if is_mentioned || self.is_known_empty(found, catalogue) {
+        if is_mentioned || self.is_known_empty(pieces.database) {
             return None;
         }
         Some(match newest {
@@ -84,21 +80,21 @@ impl Survey<'_> {
     }
 
     /// Whether a source that would have every write to the database knows the database, and has none.
-    fn is_known_empty(&self, found: &Found<'_>, catalogue: Option<&Catalogue>) -> bool {
-        let database = found.pieces.database;
+    pub(super) fn is_known_empty(&self, database: DatabaseId) -> bool {
         let first = Position {
             epoch: Epoch::FIRST,
             seq: Seq(1),
             checksum: StateChecksum::default(),
         };
-        let had_content = catalogue.is_some_and(|it| it.fate(database, first) == Fate::Kept);
+        // The record of a restore shows that the database had content then.
+        let may_be_empty = |own: &Catalogue| {
+            own.get(database).is_some() && own.fate(database, first) != Fate::Kept
+        };
         let mut sources = self.sources.iter().filter(|it| !self.is_earlier(it));
-        !had_content
-            && sources.any(|source| {
-                let own = source.catalogue.as_ref();
-                own.is_some_and(|own| own.get(database).is_some())
-                    && (source.log.is_some() || source.has_whole_history())
-            })
+        sources.any(|source| {
+            source.catalogue.as_ref().is_some_and(may_be_empty)
+                && (source.log.is_some() || source.has_whole_history())
+        })
     }
 
     fn unexcused_damage(&self, pieces: &Pieces<'_>) -> Vec<String> {
@@ -190,6 +186,7 @@ impl Survey<'_> {
         };
         let mentions = pieces.mentions().into_iter();
         let mentions = mentions.filter(|it| it.age.0 < epoch && is_abandoned(it.age));
+        let mentions = mentions.chain(pieces.left_behind);
         let newest = mentions.max_by_key(|mention| mention.age)?;
         Some(format!(
             "{} has writes up to position {} that an earlier restore left behind. `tidemark restore --database {database}` \

@@ -51,6 +51,8 @@ pub(super) struct Pieces<'s> {
     pub(super) files: Vec<(&'s Source, Stored)>,
     pub(super) histories: Vec<(&'s Source, Salvage)>,
     pub(super) logs: Vec<InLogs<'s>>,
+    /// The newest write of the sources that [`Pieces::retain`] has dropped.
+    pub(super) left_behind: Option<Mention<'s>>,
 }
 
 /// The newest position that one part of a source mentions.
@@ -90,11 +92,15 @@ impl<'s> Pieces<'s> {
             files,
             histories,
             logs: logs.iter().map(of_database).collect(),
+            left_behind: None,
         })
     }
 
     /// Keeps the pieces of these sources alone.
     pub(super) fn retain(&mut self, keep: impl Fn(&Source) -> bool) {
+        let dropped = self.mentions().into_iter();
+        let dropped = dropped.filter(|it| !keep(it.source) && it.age.1 != Seq::ZERO);
+        self.left_behind = dropped.max_by_key(|mention| mention.age);
         self.files.retain(|(source, _)| keep(source));
         self.histories.retain(|(source, _)| keep(source));
         self.logs.retain(|part| keep(part.logs.voters[0]));

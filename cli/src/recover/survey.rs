@@ -227,7 +227,9 @@ impl<'s> Survey<'s> {
         let mentions = pieces.mentions().into_iter();
         let newest = mentions.filter(|it| it.source.epoch == self.epoch);
         let newest = newest.map(|it| it.age.0).max();
-        if goal == Goal::Newest && newest == Some(Epoch::FIRST) {
+        let was_empty =
+            newest.map_or_else(|| self.is_known_empty(database), |it| it == Epoch::FIRST);
+        if goal == Goal::Newest && was_empty {
             pieces.retain(|source| !self.is_earlier(source));
         }
         pieces.drop_replaced_tails();
