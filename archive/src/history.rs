@@ -155,7 +155,7 @@ impl History {
         let stretch = self.stretch(run);
         if stretch.last_ms <= clock_ms {
             return Ok(match runs.get(index) {
-                Some(next) if is_restored_as(&stretch.last, &next[0].start.base) => {
+                Some(next) if ends_epoch(&stretch.last, &next[0].start.base) => {
                     Found::At(stretch.last)
                 }
                 Some(next) if stretch.last_ms < clock_ms => Found::Gap {
@@ -304,8 +304,9 @@ pub(crate) fn is_empty(position: &Position) -> bool {
     position.seq == Seq::ZERO
 }
 
-/// Whether `next` is the state `last` in a later epoch: a restored cell began with it, and nothing lies between them.
-fn is_restored_as(last: &Position, next: &Position) -> bool {
+/// Whether `last` is the last known state of a lost cell: a restored cell began at `next`, with that state or an older one.
+fn ends_epoch(last: &Position, next: &Position) -> bool {
     // The empty database enters an epoch with the sequence number 1.
-    last.epoch < next.epoch && (last.seq.max(Seq(1)), last.checksum) == (next.seq, next.checksum)
+    let is_same = (last.seq.max(Seq(1)), last.checksum) == (next.seq, next.checksum);
+    last.epoch < next.epoch && (is_same || next.seq < last.seq)
 }

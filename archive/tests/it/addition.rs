@@ -5,7 +5,7 @@ use std::path::Path;
 use std::sync::Arc;
 
 use tidemark_archive::{Addition, Appender, ArchiveError, Found, History, Later, Proof, Start};
-use tidemark_protocol::{Epoch, Position, StateChecksum};
+use tidemark_protocol::{Epoch, Position};
 
 use crate::model::{Model, PAGES};
 
@@ -109,18 +109,18 @@ fn another_line_is_not_joined() {
     assert_eq!(ends, [model.past[5].position]);
 }
 
-/// At stake: a second restore would take an abandoned request for done.
+/// At stake: a time before a restore is refused, or gives an older state than the database had.
 #[test]
-fn new_epoch_continues_the_old_one_only_at_the_same_state() {
+fn time_before_a_restore_is_a_gap_only_if_the_history_lacks_the_restored_state() {
     let model = model(3);
     let last = &model.past[9];
-    for (checksum, continues) in [(last.position.checksum, true), (StateChecksum(1), false)] {
+    // The restored cell begins with the last state of the history, an older one, or a later one.
+    for restored in [9, 5, 12] {
         let home = tempfile::tempdir().unwrap();
         keep(&model, home.path(), 0..9);
         let base = Position {
             epoch: Epoch(7),
-            checksum,
-            ..last.position
+            ..model.past[restored].position
         };
         let start = Start {
             database: model.log()[0].header().database,
@@ -130,6 +130,6 @@ fn new_epoch_continues_the_old_one_only_at_the_same_state() {
         Appender::begin(home.path(), start).unwrap();
         let history = History::open(home.path()).unwrap();
         let between = history.at_time(last.clock_ms + 50).unwrap();
-        assert_eq!(between == Found::At(last.position), continues);
+        assert_eq!(between == Found::At(last.position), restored <= 9);
     }
 }

@@ -119,13 +119,16 @@ impl Archive {
             since_ms = self.common.reach().since_ms;
             let mut answered = HashSet::new();
             let mut again = AGAIN_MIN;
+            // Gaps may follow each other quickly, so the task rests for as long as it has worked.
             while seen == gaps() {
                 let begun = Instant::now();
                 if self.ask_members(primary, seen, &mut answered, again).await {
                     done = seen;
+                    if seen != gaps() {
+                        sleep(begun.elapsed().min(AGAIN_MAX)).await;
+                    }
                     break;
                 }
-                // Gaps may follow each other quickly.
                 sleep(begun.elapsed().clamp(AGAIN_MIN, AGAIN_MAX)).await;
                 let _ = timeout(again, self.common.gapped.notified()).await;
                 again = (again * 2).min(AGAIN_MAX);
@@ -190,7 +193,12 @@ impl Archive {
         databases.sort_by_key(|database| *database != DatabaseId::CATALOGUE);
         let mut outcome = Ok(!histories.fetching);
         for database in histories.databases {
-            match self.fetch_one(primary, peer, database).await {
+            let mut fetched = self.fetch_one(primary, peer, database).await;
+            if matches!(fetched, Err(FetchError::Changed)) {
+                // The first write since the gap has come. The holes stay as they are from now on.
+                fetched = self.fetch_one(primary, peer, database).await;
+            }
+            match fetched {
                 Ok(()) => {}
                 Err(FetchError::Unsound(error)) => {
                     tracing::error!(%database, %error, "history that a member sent is not kept");

@@ -58,7 +58,7 @@ impl Primary {
         } = undelete;
         let term = self.leading_soon().await?;
         let catalogue = self.catalogue_without(database)?;
-        self.check_fetched(database)?;
+        self.check_fetched(database).await?;
         let Lost {
             position,
             entry,
@@ -105,19 +105,26 @@ impl Primary {
         let name = async {
             self.leading_soon().await?;
             self.catalogue_without(database)?;
-            self.check_fetched(database)?;
+            self.check_fetched(database).await?;
             Ok(self.lost(database).await?.entry.final_name().to_owned())
         };
         timeout(limit, name).await.map_err(|_| deadline(limit))?
     }
 
-    /// Fails while this voter fetches history: what it has of a deleted database may end before the last state.
-    fn check_fetched(&self, database: DatabaseId) -> Result<(), Failure> {
-        if self.is_fetching_history() {
-            let what = format!("the last state of database {database}");
-            return Err(still_fetching(&what));
+    /// Fails while this voter fetches history, unless it has seen the last write to a deleted database itself. Otherwise what it
+    /// has may end before the last state.
+    async fn check_fetched(&self, database: DatabaseId) -> Result<(), Failure> {
+        if !self.is_fetching_history() {
+            return Ok(());
         }
-        Ok(())
+        let archive = self.history()?;
+        let newest = archive.read(database, |history| Ok(history.stretches().pop()));
+        match newest.await {
+            Ok(Some(newest)) if newest.last_ms >= archive.since_ms() => Ok(()),
+            Ok(_) | Err(_) => Err(still_fetching(&format!(
+                "the last state of database {database}"
+            ))),
+        }
     }
 
     /// Returns the catalogue. Fails if it still lists the database.
@@ -184,11 +191,11 @@ impl Primary {
         let newest = archive.read(database, |history| Ok(history.stretches().last().copied()));
         let newest = newest.await.map_err(|error| unreadable(&error))?;
         let newest = newest.ok_or_else(|| no_database(&database.to_string()))?;
-        // It was listed when it was written to last.
+        // It was listed when it was written to last. That may be in a gap of the catalogue's history.
         let then = archive.read(DatabaseId::CATALOGUE, move |history| {
             history.at_time(newest.last_ms)
         });
-        let (Found::At(then) | Found::Last(then)) =
+        let (Found::At(then) | Found::Last(then) | Found::Gap { before: then, .. }) =
             then.await.map_err(|error| unreadable(&error))?
         else {
             return Err(unreadable(

@@ -98,7 +98,11 @@ async fn past_outlives_two_restores() {
     // The restore abandons these.
     states.push(set(&api, 3).await);
     let fill = |value| format!("CREATE TABLE t AS SELECT {value} AS v");
-    api.query("empty", &fill(8)).ok().await;
+    let late = api.create("late").await;
+    now().await;
+    for database in ["empty", "late"] {
+        api.query(database, &fill(8)).ok().await;
+    }
     first.stop().await;
 
     let mut second = voter(home, "second");
@@ -110,6 +114,9 @@ async fn past_outlives_two_restores() {
     assert!(!second.data().join("archive").exists());
     check_present(&api, "shop", 2).await;
     check_past(&api, &states).await;
+    let path = format!("{late}/undelete");
+    ask(&api, Method::POST, &path, String::new()).await;
+    check_present(&api, "late", 8).await;
     states.push(set(&api, 4).await);
     api.query("empty", &fill(9)).ok().await;
     second.stop().await;
