@@ -6,8 +6,8 @@
 //!
 //! It is a new line, and nothing of an earlier one can write into it, should one of its disks come back:
 //!
-//! - its epoch, and with it its terms, are the time of the restore in seconds: no cell has that many elections. Replicas
-//!   and clients that have seen the new line take nothing from the old one;
+//! - its epoch is the time of the restore in seconds, and its terms begin at a thousand times that. No cell holds a thousand
+//!   elections a second, so replicas and clients that have seen the new line take nothing from the old one;
 //! - its voters are other incarnations, which refuse the messages of voters that mean the old ones;
 //! - the first leader puts on record that all earlier members have left, so that none is taken in again.
 //!
@@ -40,6 +40,8 @@ use crate::members::MembersError;
 
 const FILE: &str = "restored";
 const ENDS_FILE: &str = "restored-ends";
+/// The first terms of two cells are this far apart if their epochs differ by one.
+const TERMS_PER_EPOCH: u64 = 1000;
 
 const RECORD_ENDS: &str =
     "INSERT OR REPLACE INTO settings(key, value) SELECT key, value FROM json_each(?)";
@@ -155,7 +157,7 @@ pub(crate) async fn found_cell(
     let epoch = epoch.unwrap_or(Epoch::FIRST);
     tracing::info!(databases = chain.positions.len(), %epoch, "a cell begins with what was restored");
     let (_, member) = config.this_member();
-    let term = Term(epoch.0.into());
+    let term = Term(u64::from(epoch.0) * TERMS_PER_EPOCH);
     found(group, disk, member, term, bytes.clone()).await?;
     file.save(chain.index, &bytes).map_err(PrimaryError::Chain)
 }

@@ -2,7 +2,6 @@
 
 use std::path::{Path, PathBuf};
 use std::process::{Command, Output};
-use std::time::UNIX_EPOCH;
 
 use reqwest::Method;
 use serde_json::json;
@@ -214,12 +213,6 @@ async fn primary_on_an_old_copy_of_its_disk_is_refused_until_the_right_disk_is_b
 }
 
 async fn lose_and_restore(voter: &mut Node, backup: &Path) {
-    // The terms of a restored cell begin with the time in seconds, and must be later than those of the last one.
-    let term = voter.api().status().await.expect("a status").term;
-    wait::soon("the clock passes the term", async || {
-        (UNIX_EPOCH.elapsed().ok()?.as_secs() > term.0).then_some(())
-    })
-    .await;
     voter.kill();
     voter.lose_disk();
     restore_out_of(&backup.join("archive"), &voter.data(), &[]).expect("a cluster");
