@@ -34,6 +34,7 @@ mod retention;
 mod salvage;
 pub mod segment;
 mod state;
+mod way;
 
 pub use addition::Addition;
 pub use block::Point;

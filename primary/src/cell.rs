@@ -47,6 +47,7 @@ use crate::offsite::{self};
 use crate::pipeline::{Line, OpenTransactions, PipelineContext, Room};
 use crate::recent::Recent;
 use crate::restored;
+use crate::ship::descent::Descents;
 use crate::ship::listed::Listed;
 use crate::ship::session::ShipContext;
 use crate::ship::{Followers, ReplicaCollector};
@@ -189,6 +190,7 @@ impl Primary {
             databases: Arc::clone(&databases),
             regions: config.regions.clone(),
             listed: Listed::default(),
+            descents: Descents::default(),
             archive: archive.clone(),
             recent,
             followers: Arc::clone(&followers),

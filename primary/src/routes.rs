@@ -14,8 +14,8 @@ use axum::routing::{get, post};
 use tidemark_net::eager::eager;
 use tidemark_protocol::headers::{ADVERTISED, HOLDS, LEADER, LEADER_NODE, SOURCE, STREAM};
 use tidemark_protocol::stream::{
-    ASKS, ENVELOPE_BYTES, Holds, Introduction, Lineage, PACKED, PAYLOAD_BYTES_MAX, TOLD_VOTERS,
-    says,
+    ASKS, DESCENT_BYTES_MAX, DESCENT_SUFFIX, ENVELOPE_BYTES, Holds, Introduction, Lineage, PACKED,
+    PAYLOAD_BYTES_MAX, TOLD_VOTERS, says,
 };
 use tidemark_protocol::{DatabaseId, with_causes};
 use tokio::time::timeout;
@@ -29,7 +29,7 @@ use crate::install;
 use crate::members;
 use crate::node;
 use crate::peer_http::stranger;
-use crate::ship::session;
+use crate::ship::{descent, session};
 use crate::transport::{INCARNATION, MESSAGE_BYTES_MAX, RAFT_PATH, VOTER};
 
 /// Where replicas connect.
@@ -47,6 +47,7 @@ impl Primary {
     pub fn routes(self: &Arc<Self>) -> Router {
         let of_nodes = Router::new()
             .route(STREAM_PATH, get(stream))
+            .route(&format!("{STREAM_PATH}{DESCENT_SUFFIX}"), get(descents))
             .route(RAFT_PATH, post(raft))
             .route(APPEND_PATH, get(appends))
             .merge(members::routes_of_nodes())
@@ -101,6 +102,30 @@ async fn stream(
             response.headers_mut().insert(name, introduction);
             response
         }
+        Err(rejection) => rejection.into_response(),
+    }
+}
+
+/// A replica's questions about its states from before a restore.
+async fn descents(
+    State(primary): State<Arc<Primary>>,
+    headers: HeaderMap,
+    upgrade: Result<WebSocketUpgrade, WebSocketUpgradeRejection>,
+) -> Response {
+    let Some(mut admitted) = primary.config.cluster_secret.admit(&headers) else {
+        return stranger();
+    };
+    let ship = Arc::clone(&primary.ship);
+    match upgrade {
+        Ok(upgrade) => upgrade
+            .max_message_size(DESCENT_BYTES_MAX)
+            .max_frame_size(DESCENT_BYTES_MAX)
+            .on_upgrade(move |socket| async move {
+                tokio::select! {
+                    () = descent::serve(ship, socket) => {}
+                    () = admitted.expelled() => {}
+                }
+            }),
         Err(rejection) => rejection.into_response(),
     }
 }

@@ -14,15 +14,16 @@ use std::sync::Arc;
 use foldhash::fast::FixedState;
 
 use self::ends::Ends;
-pub use self::ends::{EpochEnd, Fate};
+pub use self::ends::{EpochEnd, Fate, lost_bookmark};
 pub use self::origin::Origin;
 pub use self::reader::{CatalogueReader, CatalogueReading};
 use crate::bookmark::BookmarkKey;
 use crate::embedded::Generations;
-use crate::error::{Failure, FailureKind};
+use crate::error::Failure;
 use crate::id::{ClusterId, DatabaseId, Incarnation, NodeId, Region};
 use crate::node::RevokedToken;
 use crate::position::Position;
+use crate::stream::Descent;
 
 /// Makes the catalogue's tables. Run once, on the empty database of a new cell.
 pub const SCHEMA: &str = "\
@@ -394,16 +395,25 @@ impl Catalogue {
         self.ends.fate(database, state)
     }
 
-    /// Fails if a bookmark names a state that a restore of the cluster did not bring back.
-    pub fn check_kept(&self, database: DatabaseId, wanted: Position) -> Result<(), Failure> {
-        let Fate::Lost { end } = self.fate(database, wanted) else {
-            return Ok(());
+    /// Returns what the history must confirm before a state counts as kept. `None`: [`Self::fate`] says all that can be known.
+    pub fn descent(&self, database: DatabaseId, state: Position) -> Option<Descent> {
+        Descent::between(database, state, self.ends.end_for(database, state)?)
+    }
+
+    /// Fails if a bookmark names a state beyond or beside the one that a restore of the cluster brought back. For a state before
+    /// that one, returns the question for the history.
+    pub fn check_kept(
+        &self,
+        database: DatabaseId,
+        wanted: Position,
+    ) -> Result<Option<Descent>, Failure> {
+        let Some(end) = self.ends.end_for(database, wanted) else {
+            return Ok(None);
         };
-        let text = format!(
-            "bookmark names position {wanted}, which was lost: the cluster was restored with this database at \
-             {end}; begin a new session"
-        );
-        Err(Failure::new(FailureKind::LostBookmark, text))
+        if wanted != end && wanted.reached(&end) {
+            return Err(lost_bookmark(wanted, end));
+        }
+        Ok(Descent::between(database, wanted, end))
     }
 
     /// What is on record of a node of the cell.

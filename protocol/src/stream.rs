@@ -21,6 +21,7 @@
 //! confirmed <= applied <= sent <= acknowledged        (per database and follower)
 //! ```
 
+mod descent;
 mod error;
 mod handshake;
 mod pages;
@@ -37,6 +38,7 @@ use crate::transaction::{
 
 use self::pages::ENTRY_BYTES;
 
+pub use self::descent::{DESCENT_BYTES_MAX, DESCENT_SUFFIX, DESCENTS_MAX, Descent};
 pub use self::error::StreamError;
 pub use self::handshake::{CLOSE_LACKS, Holds, Introduction, Lineage};
 pub use self::pages::{Pages, PagesBuilder};

@@ -39,6 +39,7 @@ use crate::backoff::Backoff;
 use crate::config::Environment;
 use crate::copy::Item;
 use crate::core::Core;
+use crate::descent::Witness;
 use crate::inlet::Inlet;
 use crate::lost::Lost;
 use crate::outbox::Outbox;
@@ -161,7 +162,7 @@ impl Follower {
             read,
             written,
         } = welcomed;
-        if let Err(lost) = self.accept(term, restore).await {
+        if let Err(lost) = self.accept(&source, term, restore).await {
             return Ended::Lost(lost);
         }
         if let Some(voters) = inlet.voters.take() {
@@ -204,10 +205,19 @@ impl Follower {
     }
 
     /// Makes durable what has to be before anything of a source is applied.
-    async fn accept(&self, term: Term, restore: Option<Restore>) -> Result<(), Lost> {
+    async fn accept(
+        &self,
+        source: &Source,
+        term: Term,
+        restore: Option<Restore>,
+    ) -> Result<(), Lost> {
         check_term(&self.core, term)?;
         if let Some(restore) = restore {
-            let kept = set_aside(&self.core, restore).await;
+            let witness = Witness {
+                connector: &*self.environment.connector,
+                upstream: &source.upstream,
+            };
+            let kept = set_aside(&self.core, restore, witness).await;
             kept.map_err(Lost::SetAside)?;
         }
         self.core.dispute(None);

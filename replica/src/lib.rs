@@ -28,6 +28,7 @@ mod cluster_file;
 mod config;
 mod copy;
 mod core;
+mod descent;
 mod export;
 mod follow;
 mod inlet;

@@ -99,8 +99,10 @@ pub(crate) async fn execute(core: &Core, mut request: Execute) -> Result<Execute
             None
         }
     };
-    if let Some(wanted) = wanted {
-        catalogue.check_kept(request.database, wanted)?;
+    if let Some(wanted) = wanted
+        && needs_history(core, &catalogue, &request, wanted)?
+    {
+        return Ok(forward(core, Why::Bookmark));
     }
     // A branch has its name before its content is here: nobody may take it for empty.
     if let Some(first) = copy.lacks_first_state(&catalogue) {
@@ -126,6 +128,18 @@ pub(crate) async fn execute(core: &Core, mut request: Execute) -> Result<Execute
     }
     .run()
     .await
+}
+
+/// Fails if the catalogue shows that a restore lost the state that is `wanted`. Returns whether the leader has to look it up in
+/// its history. A read that takes any state does without that while there is no leader.
+fn needs_history(
+    core: &Core,
+    catalogue: &Catalogue,
+    request: &Execute,
+    wanted: Position,
+) -> Result<bool, Failure> {
+    let is_open = catalogue.check_kept(request.database, wanted)?.is_some();
+    Ok(is_open && (request.on_miss != OnMiss::Stale || core.alone_for() < SUCCESSOR_WAIT))
 }
 
 /// Whether nobody has written to it, as far as this copy knows.
@@ -377,10 +391,13 @@ impl Read<'_> {
             tracing::warn!(db = %database, %position, wanted = ?self.wanted, "read went back");
             return self.refused(miss);
         }
-        if let Some(wanted) = self.wanted.filter(|wanted| wanted.epoch < position.epoch)
-            && !Box::pin(self.is_kept(wanted, position)).await?
-        {
-            return self.refused(Miss::Behind { reached: position });
+        if let Some(wanted) = self.wanted.filter(|wanted| wanted.epoch < position.epoch) {
+            let Some(catalogue) = Box::pin(self.catalogue_for(position)).await else {
+                return self.refused(Miss::Behind { reached: position });
+            };
+            if needs_history(core, &catalogue, &self.request, wanted)? {
+                return Ok(forward(core, Why::Bookmark));
+            }
         }
         self.core.metrics().reads.inc();
         Ok(Executed::Answer(Answer {
@@ -393,19 +410,15 @@ impl Read<'_> {
         }))
     }
 
-    /// Fails if the restore that led to `read` lost the state that is `wanted`. The catalogue tells, and may come later than
-    /// this copy did: `false` if it does not come in time.
-    async fn is_kept(&mut self, wanted: Position, read: Position) -> Result<bool, Failure> {
+    /// Waits for a catalogue that records the restore that led to `read`. It may come later than this copy did. `None`: it does
+    /// not come in time.
+    async fn catalogue_for(&mut self, read: Position) -> Option<Arc<Catalogue>> {
         let patience = self.request.on_miss.patience(self.request.deadline);
         let mut read_at = self.core.catalogue_read_at.subscribe();
         let is_new = |at: &Option<Position>| at.is_some_and(|at| at.epoch >= read.epoch);
         let came = async { read_at.wait_for(is_new).await.is_ok() };
         let came = timeout_at((self.begun + patience).into(), came).await;
-        let (Ok(true), Some(catalogue)) = (came, self.core.catalogue()) else {
-            return Ok(false);
-        };
-        catalogue.check_kept(self.request.database, wanted)?;
-        Ok(true)
+        self.core.catalogue().filter(|_| came == Ok(true))
     }
 
     /// A read failed: what that means for the request.

@@ -1,4 +1,7 @@
-//! Keeps the copies that hold more than a restored cell began with.
+//! Keeps the copies that may hold something that a restored cell lacks.
+//!
+//! A copy of an earlier epoch is given up only with proof: it is empty, it has the checksum of the state that the cell began
+//! with, or the cell's [history confirms](crate::descent) that it led to that state. A lower sequence number is no proof.
 //!
 //! This happens before the replica takes anything from that cell, its term included:
 //!
@@ -17,11 +20,13 @@ use std::sync::Arc;
 
 use tidemark_engine::{Prepared, claimed_position, replace_file, sync_entries};
 use tidemark_protocol::catalogue::Fate;
+use tidemark_protocol::stream::Descent;
 use tidemark_protocol::{Catalogue, DatabaseId, Epoch, Position, Seq};
 use tokio::sync::oneshot;
 
 use crate::copy::Item;
 use crate::core::Core;
+use crate::descent::Witness;
 
 const FOLDER: &str = "set-aside";
 const UNFINISHED: &str = "set-aside.new";
@@ -36,15 +41,32 @@ pub(crate) struct Restore {
     pub(crate) epoch: Epoch,
 }
 
+/// What becomes of a copy.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+enum Outcome {
+    /// The cell has all of it.
+    Covered,
+    /// Only the cell's history can tell.
+    Open(Descent),
+    /// Its files are copied.
+    SetAside,
+}
+
 impl Restore {
-    /// Whether a copy at this position may hold something that the cell lacks. `None`: the copy is damaged.
-    fn may_lack(&self, database: DatabaseId, position: Option<Position>) -> bool {
+    /// Judges a copy at this position. `None`: the copy is damaged.
+    fn judge(&self, database: DatabaseId, position: Option<Position>) -> Outcome {
         let Some(position) = position else {
-            return true;
+            return Outcome::SetAside;
         };
+        if position.seq == Seq::ZERO || position.epoch >= self.epoch {
+            return Outcome::Covered;
+        }
         let is_listed = database == DatabaseId::CATALOGUE || self.catalogue.get(database).is_some();
-        let is_kept = is_listed && self.catalogue.fate(database, position) == Fate::Kept;
-        position.seq != Seq::ZERO && position.epoch < self.epoch && !is_kept
+        if !is_listed || self.catalogue.fate(database, position) != Fate::Kept {
+            return Outcome::SetAside;
+        }
+        let question = self.catalogue.descent(database, position);
+        question.map_or(Outcome::Covered, Outcome::Open)
     }
 }
 
@@ -56,24 +78,29 @@ pub(crate) struct Order {
     database: DatabaseId,
     from: PathBuf,
     to: PathBuf,
-    /// Learns whether they were copied.
-    done: oneshot::Sender<io::Result<bool>>,
+    /// Learns what became of them.
+    done: oneshot::Sender<io::Result<Outcome>>,
 }
 
 impl Order {
     /// Carries it out on files at this position, which must not change meanwhile. Blocks.
     pub(crate) fn run(self, position: Option<Position>) {
         let restore = self.restore.as_ref();
-        let is_needed = restore.is_none_or(|restore| restore.may_lack(self.database, position));
-        let copied = is_needed.then(|| copy_files(&self.from, &self.to));
-        let _ = self
-            .done
-            .send(copied.transpose().map(|copied| copied.is_some())); // the node may have stopped
+        let outcome = restore.map_or(Outcome::SetAside, |it| it.judge(self.database, position));
+        let done = match outcome {
+            Outcome::SetAside => copy_files(&self.from, &self.to),
+            Outcome::Covered | Outcome::Open(_) => Ok(()),
+        };
+        let _ = self.done.send(done.map(|()| outcome)); // the node may have stopped
     }
 }
 
 /// Sets aside what the restored cell may lack. No connection may feed the copies meanwhile.
-pub(crate) async fn set_aside(core: &Arc<Core>, restore: Restore) -> io::Result<()> {
+pub(crate) async fn set_aside(
+    core: &Arc<Core>,
+    restore: Restore,
+    witness: Witness<'_>,
+) -> io::Result<()> {
     let restore = Arc::new(restore);
     let held = blocking(core, |core| {
         match fs::remove_dir_all(core.config.directory.join(UNFINISHED)) {
@@ -81,14 +108,11 @@ pub(crate) async fn set_aside(core: &Arc<Core>, restore: Restore) -> io::Result<
             _ => core.site.on_disk(),
         }
     });
-    let mut copied = Vec::new();
-    for database in held.await? {
-        if copy(core, database, Some(&restore)).await? {
-            copied.push(database);
-        }
-    }
-    let only_if_newer = Some(&restore).filter(|_| copied.is_empty());
-    let is_needed = copy(core, DatabaseId::CATALOGUE, only_if_newer).await?;
+    let copied = copy_unproved(core, held.await?, Some(&restore), witness).await?;
+    let only_if_unproved = Some(&restore).filter(|_| copied.is_empty());
+    let catalogue = vec![DatabaseId::CATALOGUE];
+    let catalogue = copy_unproved(core, catalogue, only_if_unproved, witness).await?;
+    let is_needed = !catalogue.is_empty();
     let (cluster, epoch) = (restore.catalogue.cluster(), restore.epoch);
     blocking(core, move |core| {
         if is_needed {
@@ -108,12 +132,37 @@ pub(crate) async fn set_aside(core: &Arc<Core>, restore: Restore) -> io::Result<
     .await
 }
 
-/// Has the applier of a database copy its files between two of its steps. Returns whether it did.
+/// Copies the files of those databases that the cell is not proved to build on, and returns these. Without `restore`, copies all.
+async fn copy_unproved(
+    core: &Arc<Core>,
+    databases: Vec<DatabaseId>,
+    restore: Option<&Arc<Restore>>,
+    witness: Witness<'_>,
+) -> io::Result<Vec<DatabaseId>> {
+    let (mut copied, mut questions) = (Vec::new(), Vec::new());
+    for database in databases {
+        match copy(core, database, restore).await? {
+            Outcome::Covered => {}
+            Outcome::Open(question) => questions.push(question),
+            Outcome::SetAside => copied.push(database),
+        }
+    }
+    let confirmed = witness.confirms(core, &questions).await;
+    for Descent { database, .. } in questions {
+        if !confirmed.contains(&database) {
+            copy(core, database, None).await?;
+            copied.push(database);
+        }
+    }
+    Ok(copied)
+}
+
+/// Has the applier of a database judge its files, and copy them if need be, between two of its steps.
 async fn copy(
     core: &Arc<Core>,
     database: DatabaseId,
     restore: Option<&Arc<Restore>>,
-) -> io::Result<bool> {
+) -> io::Result<Outcome> {
     let (done, copied) = oneshot::channel();
     let databases = core.config.directory.join(UNFINISHED).join("databases");
     let order = Order {

@@ -47,7 +47,10 @@ pub enum MembersError {
         url: String,
     },
     /// It was one, and is no more.
-    #[error("node {node} was removed from its cell")]
+    #[error(
+        "node {node} was removed from its cell. If that cell was recovered or restored, this node's directory may hold \
+         writes that the cell lacks: keep it until `tidemark recover` has checked that (docs/recovery.md)"
+    )]
     Removed {
         /// This node.
         node: NodeId,

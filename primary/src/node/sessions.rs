@@ -67,7 +67,12 @@ impl Primary {
         };
         let position = line.database().position();
         if let Some(wanted) = wanted {
-            catalogue.check_kept(request.database, wanted)?;
+            // The leader looks a state from before a restore up in its history.
+            if catalogue.check_kept(request.database, wanted)?.is_some()
+                && (request.on_miss != OnMiss::Stale || self.other_leader().is_some())
+            {
+                return Ok(None);
+            }
             let is_of_old_epoch = position.is_some_and(|position| position.epoch > wanted.epoch);
             if is_of_old_epoch && !self.is_member_in(&catalogue) {
                 // This catalogue may not say yet where that epoch ended.

@@ -19,7 +19,7 @@ const LOOK_WAIT: Duration = Duration::from_secs(30);
 impl ShipContext {
     /// Looks for the state among the recent transactions, and then in the history.
     pub(crate) async fn lineage(&self, database: DatabaseId, state: Position) -> Lineage {
-        // The replica itself compares a state from before a restore, with the end that the catalogue records.
+        // A state from before a restore is compared with the end that the catalogue records: see `descent`.
         let newest = self.recent.newest(database);
         if state.seq == Seq::ZERO || newest.is_none_or(|newest| state.epoch < newest.epoch) {
             return Lineage::Unknown;

@@ -7,6 +7,7 @@
 //!
 //! Sources, in order: [recent](crate::recent) transactions in memory, [`image`] by page hashes.
 
+pub(crate) mod descent;
 mod error;
 pub(crate) mod followers;
 pub(crate) mod image;

@@ -34,6 +34,7 @@ use tokio::sync::{mpsc, watch};
 use tokio::time::timeout;
 use tokio_util::sync::CancellationToken;
 
+use super::descent::Descents;
 use super::error::{PATIENCE, SessionError};
 use super::followers::{Follower, Followers};
 use super::image::{self, HashesInProgress};
@@ -71,6 +72,7 @@ pub(crate) struct ShipContext {
     pub(crate) listed: Listed,
     pub(crate) recent: Arc<Recent>,
     pub(crate) archive: Option<Arc<Archive>>,
+    pub(crate) descents: Descents,
     pub(crate) followers: Arc<Followers>,
     /// The term in which this node serves as leader.
     pub(crate) serving: watch::Receiver<Option<Term>>,

@@ -1,12 +1,13 @@
 //! Where the old epoch of each database ended when its cluster was restored.
 //!
 //! Any position of a later epoch counts as having reached those of earlier ones. That is wrong for the writes that a restore
-//! did not bring back, and only this record can tell them from the others.
+//! did not bring back. This record tells those beyond the end. For a state before the end, only the history can tell.
 
 use std::collections::{BTreeMap, HashMap};
 
 use foldhash::fast::FixedState;
 
+use crate::error::{Failure, FailureKind};
 use crate::id::DatabaseId;
 use crate::position::{Epoch, Position, Seq, StateChecksum};
 
@@ -56,7 +57,8 @@ impl EpochEnd {
 /// What the restores of a cluster did to one state of a database.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Fate {
-    /// The present state builds on it.
+    /// It is the state that a restore brought back, or has a lower sequence number. In the second case it may still be of another
+    /// line: see [`Catalogue::descent`](super::Catalogue::descent).
     Kept,
     /// A restore did not bring it back.
     Lost {
@@ -65,6 +67,15 @@ pub enum Fate {
     },
     /// No restore after it is on record: there was none, or an earlier version made it.
     Unrecorded,
+}
+
+/// Returns the failure for a bookmark of `wanted`, which a restore to `end` did not bring back.
+pub fn lost_bookmark(wanted: Position, end: Position) -> Failure {
+    let text = format!(
+        "bookmark names position {wanted}, which was lost: the cluster was restored with this database at \
+         {end}, which does not build on it; begin a new session"
+    );
+    Failure::new(FailureKind::LostBookmark, text)
 }
 
 /// All ends, by database and by the epoch that followed.
@@ -81,8 +92,18 @@ impl Ends {
         ends
     }
 
-    /// Walks back from the newest restore. One that began with an older epoch passes over the restores in between.
     pub(super) fn fate(&self, database: DatabaseId, state: Position) -> Fate {
+        match self.end_for(database, state) {
+            Some(end) if state == end || state.age(&end).is_lt() => Fate::Kept,
+            Some(end) => Fate::Lost { end },
+            None => Fate::Unrecorded,
+        }
+    }
+
+    /// Returns the end that a state is compared with.
+    ///
+    /// Walks back from the newest restore. One that began with an older epoch passes over the restores in between.
+    pub(super) fn end_for(&self, database: DatabaseId, state: Position) -> Option<Position> {
         let mut newest = Epoch(u32::MAX);
         for (next, end) in self.0.get(&database).into_iter().flatten().rev() {
             if *next <= state.epoch {
@@ -91,15 +112,12 @@ impl Ends {
             if *next > newest {
                 continue;
             }
-            if end.epoch > state.epoch {
-                newest = end.epoch;
-            } else if state == *end || state.age(end).is_lt() {
-                return Fate::Kept;
-            } else {
-                return Fate::Lost { end: *end };
+            if end.epoch <= state.epoch {
+                return Some(*end);
             }
+            newest = end.epoch;
         }
-        Fate::Unrecorded
+        None
     }
 }
 

@@ -233,6 +233,7 @@ async fn removed_member_ends_and_its_id_is_spent() {
     let (ended, log) = cell.end(leader).await;
     assert!(!ended.success());
     assert!(log.contains("was removed from its cell"), "{log}");
+    assert!(log.contains("keep it until"), "{log}");
     let rest: Vec<u64> = (1..=3).filter(|id| *id != leader).collect();
     cell.has_voters(&rest).await;
     // Asked twice, it is done already.

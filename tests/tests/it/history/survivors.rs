@@ -315,3 +315,56 @@ async fn restore_sets_newer_copies_aside_and_calls_their_bookmarks_lost() {
         node.api().query("shop", ROWS).bookmark(&kept).ok().await;
     }
 }
+
+/// The restored line has more writes than the replica's, so every sequence number of the replica is below the end.
+#[tokio::test(flavor = "multi_thread")]
+async fn restore_of_another_line_sets_the_copy_aside_and_calls_its_bookmarks_lost() {
+    let (mut cell, shared) = cell().await;
+    let lagging = create(&cell, "lagging").await;
+    let behind = add(&cell, "lagging", "kept").await;
+    let old = back_up(&mut cell.voters[0], "old").await;
+    let lost = add(&cell, "shop", "lost").await;
+    let status = cell.replicas[0].api().status().await.expect("a status");
+    let mut databases = status.databases.iter();
+    let shop = databases.find(|it| it.name == "shop");
+    let shop = shop.expect("the replica has it");
+    cell.replicas[0].stop().await;
+
+    let voter = &mut cell.voters[0];
+    voter.stop().await;
+    voter.lose_disk();
+    std::fs::rename(old, voter.data()).expect("put the old copy in");
+    start(voter).await;
+    let other = write(voter, "shop", "other").await;
+    for database in ["shop", "shop", "lagging", "lagging"] {
+        write(voter, database, "other").await;
+    }
+    // The replica's catalogue lags too.
+    create(&cell, "late").await;
+    let backup = back_up(&mut cell.voters[0], "fork").await;
+    lose_and_restore(&mut cell.voters[0], &backup).await;
+    start(&mut cell.replicas[0]).await;
+    add(&cell, "shop", "new").await;
+    add(&cell, "lagging", "new").await;
+
+    let set_aside = folders(&cell.replicas[0].data().join("set-aside"));
+    assert_eq!(set_aside.len(), 1);
+    let databases = set_aside[0].join("databases");
+    let files = databases.join(shop.uuid.to_string());
+    let found = inspect(&files, shop.uuid, Depth::Full);
+    assert_eq!(found.position, Some(shop.position));
+    assert!(!databases.join(lagging).exists(), "the history proves it");
+
+    cell.join(0, None);
+    cell.voters[1].ready().await;
+    cell.all_vote(wait::SOON).await;
+    for node in cell.nodes() {
+        assert_lost(node, "shop", &lost).await;
+        for (database, mark) in [("shop", &shared), ("shop", &other), ("lagging", &behind)] {
+            for on_miss in ["forward", "error", "stale"] {
+                let reply = read(node, database, mark, on_miss).await;
+                assert_eq!(reply.status, 200, "{}: {}", node.name(), reply.text);
+            }
+        }
+    }
+}
