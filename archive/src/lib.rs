@@ -44,7 +44,7 @@ pub use history::{Found, History, Stretch};
 pub use holes::{Hole, Later, Part};
 pub use picking::Picked;
 pub use proof::{Goal, Proof};
-pub use salvage::{Salvage, Salvaged};
+pub use salvage::{Salvage, Salvaged, TornEnd};
 pub use segment::{Appender, Start};
 pub use state::State;
 

@@ -5,7 +5,7 @@
 //!
 //! | found | verdict |
 //! |---|---|
-//! | the file ends within its last block, or that block has zeros where its header or a part of its body belongs | torn: a crash came before the sync |
+//! | the file ends within its last block, or that block has zeros where its header or a part of its body belongs | torn: a crash may have come before the sync. The caller judges that |
 //! | a block's header is damaged | the header is rebuilt from the body; the checksum of the state proves it later |
 //! | a segment's header is damaged | its blocks are read all the same |
 //! | a body is damaged, or bytes or files are missing in the middle | later headers and file names say how far the history went |
@@ -49,6 +49,27 @@ pub struct Salvage {
     pub damage: Vec<String>,
     /// Damage that may hide positions after `newest`.
     pub damaged_end: Option<String>,
+    /// The end of the last segment, if it is not whole in the way that a crash leaves it.
+    pub torn_end: Option<TornEnd>,
+}
+
+/// Bytes behind the last whole block of a history.
+#[derive(Debug)]
+pub struct TornEnd {
+    /// A sentence that says where they are.
+    pub text: String,
+    /// The header of the block that they were to be, if it is sound.
+    pub header: Option<BlockHeader>,
+}
+
+impl TornEnd {
+    fn new(path: &Path, offset: u64, header: Option<BlockHeader>) -> Self {
+        let mut text = format!("{} is cut off after byte {offset}", path.display());
+        if let Some(header) = &header {
+            text += &format!(", within the writes up to position {}", header.last);
+        }
+        Self { text, header }
+    }
 }
 
 /// A block that was found in a segment.
@@ -133,7 +154,7 @@ impl Salvage {
     /// Adds the newest segment so far. Returns where its last block ends.
     fn add_segment(&mut self, path: &Path) -> u64 {
         // The earlier segments end before this one begins, whatever is damaged in them.
-        self.damaged_end = None;
+        (self.damaged_end, self.torn_end) = (None, None);
         self.newest = self.newest.max(files::age(path, SEGMENT));
         self.read_segment(&Arc::from(path)).unwrap_or_else(|error| {
             let text = format!("cannot read {}: {error}", path.display());
@@ -148,6 +169,7 @@ impl Salvage {
         let length = file.metadata()?.len();
         let mut offset = segment::HEADER_BYTES as u64;
         if length < offset {
+            self.torn_end = Some(TornEnd::new(path, 0, None));
             return Ok(0);
         }
         let mut start = [0; segment::HEADER_BYTES];
@@ -161,13 +183,16 @@ impl Salvage {
             Err(_) if start == [0; segment::HEADER_BYTES] => {}
             Err(reason) => self.damage.push(damaged(path, reason).to_string()),
         }
-        let mut blocks = Vec::new();
+        let (mut blocks, mut torn) = (Vec::new(), None);
         while offset + HEADER_BYTES <= length {
             let mut bytes = [0; block::HEADER_BYTES];
             file.read_exact_at(&mut bytes, offset)?;
             let body = offset + HEADER_BYTES;
             let header = match BlockHeader::decode(&bytes) {
-                Ok(header) if body + u64::from(header.packed) > length => break,
+                Ok(header) if body + u64::from(header.packed) > length => {
+                    torn = Some(header);
+                    break;
+                }
                 Ok(header) => header,
                 Err(_) => {
                     let next = find_header(&file, offset + 1..length)?;
@@ -201,8 +226,10 @@ impl Salvage {
             && last.open().is_err()
             && has_unwritten_part(&file, last.body())?
         {
+            (offset, torn) = (last.offset, torn.or(Some(last.header)));
             blocks.pop();
         }
+        self.torn_end = (offset < length).then(|| TornEnd::new(path, offset, torn));
         let ends = blocks.iter().map(|block| block.header.last);
         let newest = ends.map(|last| (last.epoch, last.seq)).max();
         self.newest = self.newest.max(newest);

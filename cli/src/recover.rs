@@ -7,13 +7,16 @@
 //!    that are only mentioned.
 //! 4. [`walk`] begins at a whole state and applies transactions from any source. Each state must give the checksum of its position.
 //! 5. [`losses`] compares the result with the newest position that is mentioned, and judges damage that may hide a later one.
+//!    [`forks`] finds sources that contradict each other, and [`unlisted`] databases that the catalogue lacks.
 //! 6. [`cell`] prints the result, and fills the data directory of a new node.
 
 mod cell;
+mod forks;
 mod losses;
 mod pieces;
 mod source;
 mod survey;
+mod unlisted;
 mod walk;
 mod workspace;
 

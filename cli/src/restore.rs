@@ -143,9 +143,10 @@ fn resolve(
     let loss = survey.certain_loss(names);
     let loss = loss.map(|loss| format!("the catalogue, which has the names: {loss}"));
     let database = catalogue.and_then(|catalogue| catalogue.resolve(name));
-    let database = database.with_context(|| match &loss {
-        Some(loss) => format!("no database '{name}' is known ({loss}): name it by its UUID"),
-        None => format!("there was no database '{name}' then"),
+    let database = database.with_context(|| match (&loss, names.earliest()) {
+        (Some(loss), _) => format!("no database '{name}' is known ({loss}): name it by its UUID"),
+        (None, Some(earliest)) => format!("there was no database '{name}' then: {earliest}"),
+        (None, None) => format!("there was no database '{name}' then"),
     })?;
     Ok((database, Vec::from_iter(loss)))
 }

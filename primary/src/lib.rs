@@ -48,7 +48,7 @@ mod sabotage;
 mod ship;
 mod transport;
 
-pub use archive::{carry_history, history_is_whole};
+pub use archive::{carry_history, history_is_of_deleted, history_is_whole};
 pub use cell::Primary;
 pub use config::{
     COMMITTED_BYTES_MAX, HEARTBEAT, HISTORY, IDLE_WAIT, INLINE_STEPS_MAX, Join, OFFSITE_TEST_BYTES,
@@ -62,6 +62,6 @@ pub use inspect::{VoterFiles, inspect, inspect_requests};
 pub use members::MembersError;
 pub use offsite::{Fetch, FoundCopy, Gap, Offsite, OffsiteError};
 pub use pipeline::RestoredRequests;
-pub use restored::{begin_restore, end_restore};
+pub use restored::{begin_restore, end_restore, restore_is_unfinished};
 pub use routes::STREAM_PATH;
 pub use transport::RAFT_PATH;

@@ -53,6 +53,12 @@ pub fn begin_restore(directory: &Path) -> io::Result<()> {
     files::replace(&directory.join(FILE), b"")
 }
 
+/// Whether a restore into this directory has begun and not ended.
+pub fn restore_is_unfinished(directory: &Path) -> bool {
+    let mark = directory.join(FILE).metadata();
+    mark.is_ok_and(|mark| mark.len() == 0)
+}
+
 /// Completes a restore. `old` has the position that each restored database had before, the catalogue among them. Their files
 /// are in place, with the same sequence numbers and checksums in the new `epoch`.
 ///

@@ -68,6 +68,7 @@ fn torn_end_is_no_damage_unless_it_was_proved() {
             let salvage = Salvage::open(model.directory()).unwrap();
             assert_eq!(salvage.blocks.len(), 2, "case {case}");
             assert!(salvage.newest < newest(&model), "case {case}");
+            assert!(salvage.torn_end.is_some(), "case {case}");
             assert_eq!(salvage.damaged_end.is_some(), is_proved, "case {case}");
         }
         std::fs::write(&path, &good).unwrap();

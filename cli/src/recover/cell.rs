@@ -7,6 +7,7 @@
 use std::collections::{BTreeSet, HashMap};
 use std::io::Write as _;
 use std::path::{Path, PathBuf};
+use std::time::Duration;
 
 use anyhow::{Context as _, bail, ensure};
 use tidemark_archive::{Appender, Start};
@@ -127,6 +128,7 @@ fn fill(
     for reason in left_out.context("carry the history over")? {
         workspace.note(format!("left out of the history: {reason}"));
     }
+    wait_past(epoch);
     let ended = tidemark_primary::end_restore(data, stood, epoch);
     ended.with_context(|| format!("write to '{}'", data.display()))
 }
@@ -139,8 +141,8 @@ fn find_all(
     abandoned: Abandoned,
     target: Option<&Target<'_>>,
 ) -> anyhow::Result<HashMap<DatabaseId, Position>> {
-    let catalogue = match survey.catalogue(goal)? {
-        (_, Some(catalogue)) => catalogue,
+    let (listing, catalogue) = match survey.catalogue(goal)? {
+        (found, Some(catalogue)) => (found, catalogue),
         (found, None) => return Err(no_catalogue(survey, &found)?),
     };
     // A database that lacked its content then never gets it: the first leader removes it from the catalogue.
@@ -151,7 +153,6 @@ fn find_all(
     for (database, name) in all {
         let found = find(survey, database, &catalogue, goal, target);
         let found = found.with_context(|| format!("recover {name}"))?;
-        writeln!(out, "{name}: {}", found.proved)?;
         let mut losses = survey.losses(&found);
         match (survey.abandoned(&found, &catalogue), abandoned) {
             (Some(text), Abandoned::IsLoss) if database != DatabaseId::CATALOGUE => {
@@ -160,21 +161,39 @@ fn find_all(
             (Some(text), _) => survey.workspace.note(format!("{name}: {text}")),
             (None, _) => {}
         }
+        writeln!(out, "{name}: {}", found.describe(!losses.is_empty()))?;
         for loss in &losses {
             writeln!(out, "{name}: MISSING: {loss}")?;
         }
-        lacking.extend(losses.first().map(|_| name));
+        lacking.extend(losses.first().map(|_| name.to_owned()));
         if found.proved.position.seq != Seq::ZERO {
             stood.insert(database, found.proved.position);
         }
     }
-    let unlisted = databases(survey)?.into_iter();
-    let unlisted: Vec<_> = unlisted.filter(|it| catalogue.get(*it).is_none()).collect();
-    if !unlisted.is_empty() {
+    let mut gone = Vec::new();
+    for database in databases(survey)? {
+        if catalogue.get(database).is_some() {
+            continue;
+        }
+        match survey.unlisted(database, &listing, &catalogue)? {
+            None => gone.push(database),
+            Some(it) if it.is_of_earlier_cell && abandoned == Abandoned::IsNoted => {
+                survey.workspace.note(format!("{}: {}", it.name, it.text));
+            }
+            Some(it) => {
+                writeln!(out, "{}: MISSING: {}", it.name, it.text)?;
+                lacking.push(it.name);
+            }
+        }
+    }
+    if !gone.is_empty() {
+        let why = match goal {
+            Goal::Time(_) => "deleted, or written to only after that time",
+            Goal::Newest | Goal::Exactly(_) => "deleted, empty, or given up by an earlier restore",
+        };
         survey.workspace.note(format!(
-            "the catalogue does not list {}: deleted, or made later. `tidemark restore --database UUID` gets such a database \
-             as a file",
-            some_of(&unlisted)
+            "the catalogue does not list {}: {why}. `tidemark restore --database UUID` gets such a database as a file",
+            some_of(&gone)
         ));
     }
     ensure!(
@@ -210,6 +229,9 @@ fn find<'s>(
 }
 
 fn no_catalogue(survey: &Survey<'_>, found: &Found<'_>) -> anyhow::Result<anyhow::Error> {
+    if let Some(earliest) = found.earliest() {
+        bail!("there is no catalogue of that time: {earliest}");
+    }
     let why = survey.certain_loss(found);
     let why = why.unwrap_or_else(|| "nothing was written to it by then".to_owned());
     let all = Vec::from_iter(databases(survey)?);
@@ -335,6 +357,15 @@ fn whole_histories(survey: &Survey<'_>) -> anyhow::Result<Vec<PathBuf>> {
     }
     let folders = survey.sources.iter().filter_map(|it| it.history.clone());
     Ok(folders.filter(|folder| folder.exists()).collect())
+}
+
+/// Waits until the second of the epoch is over, so that the next recovery gets a later one. A clock that is further behind is
+/// not waited for.
+fn wait_past(epoch: Epoch) {
+    let over_ms = (u64::from(epoch.0) + 1) * 1000;
+    let left_ms = over_ms.saturating_sub(SystemClock.unix_ms());
+    #[allow(clippy::disallowed_methods)] // the time itself is the condition
+    std::thread::sleep(Duration::from_millis(left_ms.min(1000)));
 }
 
 /// The time in seconds: later than that of any cluster that was restored before, and than the epochs of `old` ones.

@@ -7,31 +7,98 @@
 //! |---|---|
 //! | a voter's history or journal | its own log |
 //! | the end of another history, or a replica's journal | the logs of a majority of the voters, if they are no older |
+//! | a torn end that is older than a crash explains, or the folder of a history without any write | the same |
 //! | a batch of a copy | a later batch with that database; or a log or sound copy with a transaction as new as the batch |
 //! | a log | the other logs, entry by entry |
 //!
 //! No source can show that a later write never existed. A source that is merely old gives an old state without a loss.
 
+use tidemark_engine::genesis_position;
 use tidemark_primary::Gap;
 use tidemark_protocol::catalogue::Fate;
 use tidemark_protocol::{Catalogue, DatabaseId, Epoch, Position, Seq, StateChecksum};
 
-use super::pieces::{Age, Goal, InLogs, Pieces, age};
+use super::pieces::{Age, Goal, InLogs, Pieces, age, begins_with, text, timestamp};
 use super::{Found, Source, Survey};
 
 const ANY_AGE: Age = (Epoch(u32::MAX), Seq(u64::MAX));
+const FIRST_WRITE: Position = Position {
+    epoch: Epoch::FIRST,
+    seq: Seq(1),
+    checksum: StateChecksum(0),
+};
 
-fn text((epoch, seq): Age) -> String {
-    format!("{epoch}.{seq}")
+/// A crash tears only what was written shortly before it. Systems write their caches out well within this time.
+const TORN_WITHIN_MS: u64 = 5 * 60 * 1000;
+
+/// Whether a restore left behind writes that the state at `at` has.
+pub(super) fn is_abandoned(pieces: &Pieces<'_>, catalogue: &Catalogue, mut at: Age) -> bool {
+    let mut position = pieces.positions().find(|position| age(*position) == at);
+    if let Some(first) = position {
+        if first.checksum == genesis_position().checksum {
+            return false;
+        }
+        // The state that an epoch began with has no write of that epoch.
+        let earlier = pieces.positions().filter(|it| begins_with(&first, *it));
+        if let Some(earliest) = earlier.min_by_key(|it| age(*it)) {
+            (position, at) = (Some(earliest), age(earliest));
+        }
+    }
+    match position.map(|position| catalogue.fate(pieces.database, position)) {
+        Some(Fate::Kept) => false,
+        Some(Fate::Lost { .. }) => true,
+        Some(Fate::Unrecorded) | None => {
+            let mut epochs = pieces.epochs().into_iter();
+            epochs.any(|first| first.epoch > at.0 && first.seq < at.1)
+        }
+    }
+}
+
+/// Whether the catalogue has on record that a restore brought this database back.
+pub(super) fn was_restored(catalogue: &Catalogue, database: DatabaseId) -> bool {
+    catalogue.fate(database, FIRST_WRITE) != Fate::Unrecorded
+}
+
+impl Found<'_> {
+    /// The state in a few words.
+    pub(crate) fn describe(&self, has_losses: bool) -> String {
+        if has_losses && self.proved.from.is_empty() {
+            return "no state of it can be proved".to_owned();
+        }
+        self.proved.to_string()
+    }
+
+    /// A remark for a time before the first write that the sources have.
+    pub(crate) fn earliest(&self) -> Option<String> {
+        let Goal::Time(time_ms) = self.goal else {
+            return None;
+        };
+        let first_ms = self.pieces.first_ms().filter(|ms| *ms > time_ms)?;
+        let first = timestamp(first_ms).filter(|_| self.proved.position.seq == Seq::ZERO)?;
+        Some(format!(
+            "the earliest time that the sources have is {first}"
+        ))
+    }
 }
 
 impl Survey<'_> {
     /// A sentence for each reason to think that the state is older than the wanted one.
     pub(crate) fn losses(&self, found: &Found<'_>) -> Vec<String> {
         let mut losses = Vec::from_iter(self.certain_loss(found));
+        losses.extend(self.forks(found));
         if !found.is_certain {
             let damage = self.unexcused_damage(&found.pieces).into_iter();
             losses.extend(damage.map(|damage| format!("later writes may be lost: {damage}")));
+        }
+        if losses.is_empty() && !found.is_certain && found.proved.from.is_empty() {
+            let mut logs = found.pieces.logs.iter();
+            if logs.all(|it| self.is_earlier(it.logs.voters[0])) {
+                self.workspace.note(format!(
+                    "database {} counts as empty because no history has a write to it. A history does not show whether the \
+                     folder of a database was removed from it",
+                    found.pieces.database
+                ));
+            }
         }
         losses
     }
@@ -56,9 +123,7 @@ impl Survey<'_> {
             let starts = pieces.histories.iter().flat_map(|(_, it)| &it.starts);
             let starts = starts.filter(|start| age(start.base) > proved);
             let begins = starts.map(|start| start.clock_ms).min();
-            let begins =
-                begins.and_then(|ms| jiff::Timestamp::from_millisecond(ms.try_into().ok()?).ok());
-            return Some(match begins {
+            return Some(match begins.and_then(timestamp) {
                 Some(begins) if proved.1 == Seq::ZERO => format!("its history begins at {begins}"),
                 _ => format!(
                     "its history has a gap there: it ends at position {}, and {} has {}",
@@ -81,14 +146,9 @@ impl Survey<'_> {
 
     /// Whether a source that would have every write to the database knows the database, and has none.
     pub(super) fn is_known_empty(&self, database: DatabaseId) -> bool {
-        let first = Position {
-            epoch: Epoch::FIRST,
-            seq: Seq(1),
-            checksum: StateChecksum::default(),
-        };
         // The record of a restore shows that the database had content then.
         let may_be_empty = |own: &Catalogue| {
-            own.get(database).is_some() && own.fate(database, first) != Fate::Kept
+            own.get(database).is_some() && own.fate(database, FIRST_WRITE) != Fate::Kept
         };
         let mut sources = self.sources.iter().filter(|it| !self.is_earlier(it));
         sources.any(|source| {
@@ -111,21 +171,32 @@ impl Survey<'_> {
             let has_all = |it: &&InLogs<'_>| it.logs.replay.has_majority && it.newest() >= newest;
             !is_current(source) || source.log.is_some() || logs.iter().any(has_all)
         };
+        let has_no_write = pieces.newest().is_none_or(|it| it.age.1 == Seq::ZERO);
         for (source, history) in &pieces.histories {
-            let end = history.damaged_end.as_ref();
+            let torn = history.torn_end.as_ref().filter(|end| {
+                let written_ms = end.header.map(|header| header.clock_ms);
+                written_ms.is_some_and(|ms| source.newest_ms().saturating_sub(ms) > TORN_WITHIN_MS)
+            });
+            let torn = torn.map(|end| format!("{}, and the history went on long after", end.text));
+            let folder = source.history_folder_of(pieces.database);
+            let emptied = folder.filter(|_| has_no_write).map(|folder| {
+                let folder = folder.display();
+                format!("{folder} shows that the database was written to, and has no whole write")
+            });
+            let end = history.damaged_end.clone().or(torn).or(emptied);
             let end = end.filter(|_| !is_excused(source, history.newest));
             damage.extend(end.map(|end| format!("{}: {end}", source.name)));
         }
         for (source, files) in &pieces.files {
             let newest = files.positions.last().copied().map(age);
             let is_known = |checksum| pieces.identify(checksum, ANY_AGE).is_some();
-            if files.is_journal_damaged
+            if files.may_be_ahead()
                 && !is_excused(source, newest)
                 && !files.checksum().is_ok_and(is_known)
             {
                 let name = &source.name;
                 damage.push(format!(
-                    "{name}: the file `positions` of the database is damaged"
+                    "{name}: the file `positions` of the database is damaged or cut off, and its pages are of no known position"
                 ));
             }
         }
@@ -172,22 +243,13 @@ impl Survey<'_> {
         if found.goal != Goal::Newest {
             return None;
         }
-        let epochs = pieces.epochs();
-        let is_abandoned = |at: Age| {
-            let position = pieces.positions().find(|position| age(*position) == at);
-            match position.map(|position| catalogue.fate(database, position)) {
-                Some(Fate::Kept) => false,
-                Some(Fate::Lost { .. }) => true,
-                Some(Fate::Unrecorded) | None => {
-                    let mut later = epochs.iter().filter(|first| first.epoch > at.0);
-                    later.any(|first| first.seq < at.1)
-                }
-            }
-        };
         let mentions = pieces.mentions().into_iter();
-        let mentions = mentions.filter(|it| it.age.0 < epoch && is_abandoned(it.age));
+        let mentions =
+            mentions.filter(|it| it.age.0 < epoch && is_abandoned(pieces, catalogue, it.age));
         let mentions = mentions.chain(pieces.left_behind);
-        let newest = mentions.max_by_key(|mention| mention.age)?;
+        let Some(newest) = mentions.max_by_key(|mention| mention.age) else {
+            return self.earlier_fork(found);
+        };
         Some(format!(
             "{} has writes up to position {} that an earlier restore left behind. `tidemark restore --database {database}` \
              gets them as a file from that source, and --epoch undoes that restore",

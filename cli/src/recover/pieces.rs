@@ -19,6 +19,10 @@ pub(super) fn age(position: Position) -> Age {
     (position.epoch, position.seq)
 }
 
+pub(super) fn text((epoch, seq): Age) -> String {
+    format!("{epoch}.{seq}")
+}
+
 /// Which state is wanted.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) enum Goal {
@@ -196,6 +200,17 @@ impl<'s> Pieces<'s> {
         })
     }
 
+    /// When the first transaction that a history or log has was committed, in milliseconds since 1970.
+    pub(super) fn first_ms(&self) -> Option<u64> {
+        let blocks = self
+            .histories
+            .iter()
+            .filter_map(|(_, it)| it.blocks.first());
+        let kept = blocks.filter_map(|block| Some(block.open().ok()?.points().first()?.clock_ms));
+        let logged = self.logged().map(|logged| logged.header.proposed_at_ms);
+        kept.chain(logged).min()
+    }
+
     /// The newest state that is known to be no later than this time, and whether the state after it is known to be later.
     pub(super) fn at_time(&self, time_ms: u64) -> (Position, bool) {
         let mut until = vec![genesis_position()];
@@ -236,6 +251,10 @@ impl<'s> Pieces<'s> {
         let is_restored = self.epochs().iter().any(|first| begins_with(first, newest));
         (newest, is_restored || followed_later.contains(&newest))
     }
+}
+
+pub(super) fn timestamp(ms: u64) -> Option<jiff::Timestamp> {
+    jiff::Timestamp::from_millisecond(ms.try_into().ok()?).ok()
 }
 
 /// Whether a restore began the epoch of `first` with the state at `position`.

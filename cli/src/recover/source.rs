@@ -11,10 +11,13 @@ use std::path::{Path, PathBuf};
 use anyhow::{Context as _, bail, ensure};
 use tidemark_archive::Salvage;
 use tidemark_engine::Stored;
-use tidemark_primary::{Fetch, FoundCopy, Gap, Offsite, SalvagedLog, history_is_whole};
-use tidemark_protocol::{Catalogue, DatabaseId, Epoch};
+use tidemark_primary::{
+    Fetch, FoundCopy, Gap, Offsite, SalvagedLog, history_is_whole, restore_is_unfinished,
+};
+use tidemark_protocol::{Catalogue, DatabaseId, Epoch, Position};
 use tokio::runtime::Handle;
 
+use super::forks::Link;
 use super::{Options, Workspace};
 use crate::config::JurisdictionPlace;
 
@@ -38,6 +41,12 @@ pub(crate) struct Source {
     pub(super) epoch: Option<Epoch>,
     /// The newest catalogue that it proves by itself.
     pub(super) catalogue: Option<Catalogue>,
+    /// The position of that catalogue.
+    pub(super) catalogue_at: Option<Position>,
+    /// The transactions of each database in its own log, in their order.
+    pub(super) links: HashMap<DatabaseId, Vec<Link>>,
+    /// Whether it is the directory of a recovery that did not end.
+    is_unfinished: bool,
     copy: Option<Copy>,
     newest_ms: OnceCell<u64>,
 }
@@ -74,10 +83,15 @@ impl Source {
         let mut seen = BTreeSet::new();
         for given in given {
             let opened = Self::open(given, options, workspace);
-            let opened = opened.with_context(|| format!("read '{}'", given.display()))?;
+            let mut opened = opened.with_context(|| format!("read '{}'", given.display()))?;
             if opened.is_empty() {
                 let given = given.display();
                 workspace.note(format!("'{given}' has no database, history or copy"));
+            }
+            for Self { name, .. } in opened.extract_if(.., |source| source.is_unfinished) {
+                workspace.note(format!(
+                    "{name} is left out: a recovery or restore into it did not end, so no node has served from it"
+                ));
             }
             // A voter that is named twice must not count as two.
             let is_new = |source: &Self| {
@@ -102,7 +116,7 @@ impl Source {
         if Offsite::is_url(given) {
             return Self::copies(given, options, workspace);
         }
-        if is_node(given) || given.join(HISTORY).is_dir() {
+        if is_data_directory(given) {
             let mut sources = vec![Self::node(given)];
             let aside = folders(&given.join(SET_ASIDE))?;
             sources.extend(aside.iter().map(|folder| Self::node(folder)));
@@ -110,6 +124,15 @@ impl Source {
         }
         if !databases_in(given)?.is_empty() {
             return Ok(vec![Self::history_folder(given)?]);
+        }
+        let is_source = |it: &&PathBuf| {
+            is_data_directory(it) || history_is_whole(it).is_ok_and(|is_whole| is_whole)
+        };
+        if let Some(within) = folders(given)?.iter().find(is_source) {
+            bail!(
+                "it is not a source itself, but has sources in it: name each of them, such as '{}'",
+                within.display()
+            );
         }
         let url = format!("file://{}", given.canonicalize()?.display());
         Self::copies(url.as_ref(), options, workspace)
@@ -122,6 +145,7 @@ impl Source {
             databases: folder(DATABASES),
             history: folder(HISTORY),
             log: SalvagedLog::read(directory),
+            is_unfinished: restore_is_unfinished(directory),
             ..Self::default()
         }
     }
@@ -248,6 +272,12 @@ impl Source {
         Some(self.databases.as_ref()?.join(database.to_string()))
     }
 
+    /// The folder of a database in its history, if that is on this machine and has one.
+    pub(super) fn history_folder_of(&self, database: DatabaseId) -> Option<PathBuf> {
+        let folder = self.history.as_ref()?.join(database.to_string());
+        (!self.is_copy() && folder.is_dir()).then_some(folder)
+    }
+
     pub(super) fn files_of(&self, database: DatabaseId) -> Option<Stored> {
         Stored::open(&self.directory_of(database)?, database)
     }
@@ -321,6 +351,10 @@ impl Source {
 fn is_node(directory: &Path) -> bool {
     let names = [DATABASES, SET_ASIDE, "node.toml", "log.synced"];
     names.iter().any(|name| directory.join(name).exists())
+}
+
+fn is_data_directory(directory: &Path) -> bool {
+    is_node(directory) || directory.join(HISTORY).is_dir() || restore_is_unfinished(directory)
 }
 
 fn is_running(directory: &Path) -> bool {

@@ -3,7 +3,7 @@
 //! A cluster is known by the key in its catalogue, and keeps it over restores. Each restore begins a new cell with a later
 //! epoch. The sources of the newest cell say what the newest state is. Those of earlier cells only lend pieces to it.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, HashSet};
 use std::fmt::Write as _;
 use std::fs::File;
 use std::path::Path;
@@ -15,7 +15,9 @@ use tidemark_primary::Replay;
 use tidemark_protocol::catalogue::CatalogueReading;
 use tidemark_protocol::{Catalogue, CatalogueReader, DatabaseId, Epoch, Position, Seq};
 
+use super::forks;
 use super::pieces::{Age, Goal, Logs, Pieces, age};
+use super::unlisted;
 use super::walk::{self, Proved};
 use super::{Options, Source, Workspace};
 
@@ -47,6 +49,8 @@ pub(crate) struct Found<'s> {
     /// Whether the sources leave no doubt that `wanted` is the state of the goal.
     pub(super) is_certain: bool,
     pub(super) pieces: Pieces<'s>,
+    /// Of the catalogue: the databases that it has on record as made, edited or deleted lately.
+    pub(super) changed: HashSet<DatabaseId>,
 }
 
 impl<'s> Survey<'s> {
@@ -60,12 +64,15 @@ impl<'s> Survey<'s> {
             for damage in source.log.iter().flat_map(|log| log.damage()) {
                 workspace.note(damage);
             }
-            let (epoch, catalogue) = {
+            let (epoch, catalogue, at, links) = {
                 let alone = Survey::of(vec![&*source], workspace)?;
                 let (found, catalogue) = alone.catalogue(Goal::Newest)?;
-                (found.pieces.newest().map(|newest| newest.age.0), catalogue)
+                let epoch = found.pieces.newest().map(|newest| newest.age.0);
+                let at = catalogue.as_ref().map(|_| found.proved.position);
+                (epoch, catalogue, at, forks::links(&alone.logs))
             };
             (source.epoch, source.catalogue) = (epoch.or(source.epoch), catalogue);
+            (source.catalogue_at, source.links) = (at, links);
         }
         let sources: &'s [Source] = sources;
         let mut chosen = choose(sources, options)?;
@@ -143,10 +150,15 @@ impl<'s> Survey<'s> {
         std::fs::create_dir(&directory)
             .with_context(|| format!("make '{}'", directory.display()))?;
         let file = Prepared::path_in(&directory);
-        let found = self.find(DatabaseId::CATALOGUE, goal, Some(&file))?;
+        let mut found = self.find(DatabaseId::CATALOGUE, goal, Some(&file))?;
         let position = found.proved.position;
-        let catalogue = (position.seq != Seq::ZERO).then(|| read_catalogue(&directory, position));
-        Ok((found, catalogue.transpose().context("read the catalogue")?))
+        if position.seq == Seq::ZERO {
+            return Ok((found, None));
+        }
+        let (catalogue, changed) =
+            read_catalogue(&directory, position).context("read the catalogue")?;
+        found.changed = changed;
+        Ok((found, Some(catalogue)))
     }
 
     /// Finds the state of a database. A branch that has no content of its own yet gets that of its origin.
@@ -158,6 +170,14 @@ impl<'s> Survey<'s> {
         file: Option<&Path>,
     ) -> anyhow::Result<Found<'_>> {
         let mut found = self.find(database, goal, file)?;
+        if goal == Goal::Newest && found.proved.position.seq == Seq::ZERO {
+            // A branch of it shows that it had content.
+            let origins = catalogue.into_iter().flat_map(Catalogue::origins);
+            let own = origins.filter(|(_, origin)| origin.database == database);
+            let own = own.map(|(_, origin)| origin.position);
+            let written = own.filter(|at| at.checksum != genesis_position().checksum);
+            found.wanted = written.map(age).fold(found.wanted, Ord::max);
+        }
         let origin = catalogue.and_then(|catalogue| catalogue.origin(database));
         let Some(origin) = origin.filter(|_| found.proved.position.seq == Seq::ZERO) else {
             return Ok(found);
@@ -210,6 +230,7 @@ impl<'s> Survey<'s> {
                         wanted,
                         is_certain,
                         pieces,
+                        changed: HashSet::new(),
                     });
                 }
             }
@@ -219,7 +240,8 @@ impl<'s> Survey<'s> {
     fn pieces(&self, database: DatabaseId, goal: Goal) -> anyhow::Result<Pieces<'_>> {
         let mut pieces = Pieces::gather(database, &self.sources, &self.logs)?;
         for (source, history) in &pieces.histories {
-            for damage in &history.damage {
+            let torn = history.torn_end.iter().map(|end| &end.text);
+            for damage in history.damage.iter().chain(torn) {
                 self.workspace.note(format!("{}: {damage}", source.name));
             }
         }
@@ -277,7 +299,10 @@ pub(super) fn install(directory: &Path, database: DatabaseId, at: Position) -> a
     Ok(())
 }
 
-fn read_catalogue(directory: &Path, position: Position) -> anyhow::Result<Catalogue> {
+fn read_catalogue(
+    directory: &Path,
+    position: Position,
+) -> anyhow::Result<(Catalogue, HashSet<DatabaseId>)> {
     install(directory, DatabaseId::CATALOGUE, position)?;
     let options = tidemark_engine::Options::default();
     let opened = Database::open(directory, DatabaseId::CATALOGUE, &options)?;
@@ -286,7 +311,10 @@ fn read_catalogue(directory: &Path, position: Position) -> anyhow::Result<Catalo
     let statements = reader.statements();
     opened.database.read(&statements, &control, &mut reader)?;
     match reader.finish()? {
-        CatalogueReading::Whole(catalogue) => Ok(catalogue),
+        CatalogueReading::Whole(catalogue) => {
+            let changed = unlisted::changed(&opened.database, &catalogue, &control)?;
+            Ok((catalogue, changed))
+        }
         CatalogueReading::Changes(_) | CatalogueReading::Lost => bail!("it was read in part"),
     }
 }

@@ -35,7 +35,7 @@ pub(crate) struct Proved {
 impl std::fmt::Display for Proved {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         if self.from.is_empty() {
-            return write!(f, "empty: no source has a write to it");
+            return write!(f, "empty: no write to it was found");
         }
         let (bytes, position, from) = (self.bytes, self.position, self.from.join(", then "));
         write!(f, "{bytes} bytes, position {position}, from {from}")

@@ -45,6 +45,13 @@ impl Stored {
         })
     }
 
+    /// Whether the pages may be newer than the journal's last entry. A whole journal has an entry for the last checkpoint, and
+    /// one for each commit in the WAL.
+    pub fn may_be_ahead(&self) -> bool {
+        let has_more = |content: &Content| content.frames.commits >= self.positions.len();
+        self.is_journal_damaged || self.content.as_ref().is_ok_and(has_more)
+    }
+
     /// Hands over each page as SQLite would see it, page 1 first.
     pub fn each_page(
         &self,

@@ -36,6 +36,8 @@ pub(super) struct Frames {
     pub(super) newest: HashMap<PageNo, u64>,
     /// Pages after the last commit, if there is one.
     pub(super) pages: Option<u32>,
+    /// How many commits it has.
+    pub(super) commits: usize,
     /// Where the last commit ends.
     pub(super) end: u64,
     /// What is wrong behind that.
@@ -138,6 +140,7 @@ impl Frames {
             if let pages @ 1.. = be(&frame[4..]) {
                 self.newest.extend(open.drain(..));
                 self.pages = Some(pages);
+                self.commits += 1;
                 self.end = offset;
             }
         }

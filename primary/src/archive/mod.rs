@@ -62,6 +62,7 @@ use self::fetch::Fetching;
 use self::keeper::Keeper;
 use self::proof::Proofs;
 pub use self::reach::history_is_whole;
+pub use self::retention::history_is_of_deleted;
 
 use self::reach::Reach;
 pub(crate) use self::serve::routes;

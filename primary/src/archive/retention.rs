@@ -184,6 +184,11 @@ pub(super) fn noted_deleted(directory: &Path) -> io::Result<Option<u64>> {
     }
 }
 
+/// Whether a voter has marked the history in this folder as that of a deleted database.
+pub fn history_is_of_deleted(directory: &Path) -> bool {
+    directory.join(DELETED).exists()
+}
+
 pub(super) fn note_deleted(directory: &Path, deleted_ms: u64) -> io::Result<()> {
     files::replace(&directory.join(DELETED), deleted_ms.to_string().as_bytes())
 }

@@ -2,6 +2,8 @@
 //!
 //! A record that does not decode is a torn end if it lies behind what `log.synced` calls synced, as at a start. Any other is
 //! damage: the reading goes on at the next sound record, and [`super::replay`] judges what the gap costs.
+//!
+//! A crash neither removes nor damages `log.synced`. Without that file, a log that ends within a record may have been cut anywhere.
 
 use std::collections::BTreeMap;
 use std::fs::File;
@@ -19,7 +21,7 @@ use tidemark_protocol::{DatabaseId, PAGE_SIZE, Position};
 use super::Command;
 use super::applied::Applied;
 use super::inspect::{looks_unfinished, next_record};
-use super::log::synced::Synced;
+use super::log::synced::{self, Synced};
 use super::log::{LogState, Record, segment};
 use super::proposal::Proposal;
 use super::records::{StoredLogId, damaged};
@@ -41,6 +43,8 @@ pub struct SalvagedLog {
     pub(super) hints: BTreeMap<u64, (DatabaseId, Position)>,
     /// Bytes after the last entry that were synced and cannot be read.
     pub(super) lost_bytes: u64,
+    /// Whether `log.synced` is missing or damaged.
+    lacks_synced: bool,
     damage: Vec<String>,
 }
 
@@ -79,7 +83,11 @@ impl SalvagedLog {
         let mut log = Self::default();
         log.read_chain(directory);
         let folder = directory.join("log");
-        let synced = log.or_damage(&folder, Synced::read(&folder)).flatten();
+        let mark = synced::path(&folder);
+        let synced = mark.metadata().and_then(|_| Synced::read(&folder));
+        let synced = log.or_damage(&mark, synced);
+        log.lacks_synced = synced.is_none();
+        let synced = synced.flatten();
         let segments = log.or_damage(&folder, segment::list(&folder));
         let segments = segments.unwrap_or_default();
         let mut end = None;
@@ -108,6 +116,11 @@ impl SalvagedLog {
     /// A sentence for each piece of damage.
     pub fn damage(&self) -> &[String] {
         &self.damage
+    }
+
+    /// Where a database stood at the last persist.
+    pub fn persisted(&self, database: DatabaseId) -> Option<Position> {
+        self.chain.as_ref()?.positions.get(&database).copied()
     }
 
     fn or_damage<T>(&mut self, path: &Path, read: io::Result<T>) -> Option<T> {
@@ -156,6 +169,15 @@ impl SalvagedLog {
                 None => is_last && looks_unfinished(rest, salt, &error),
             };
             if is_torn {
+                let is_cut = error.kind() == io::ErrorKind::UnexpectedEof
+                    && rest.iter().any(|byte| *byte != 0);
+                if is_cut && self.lacks_synced {
+                    self.damage.push(format!(
+                        "{} ends within the record at byte {at}, and no `log.synced` says how long it was",
+                        path.display()
+                    ));
+                    self.lost_bytes = u64::MAX;
+                }
                 return;
             }
             let text = format!("{} is damaged at byte {at}: {error}", path.display());

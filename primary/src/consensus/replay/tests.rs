@@ -6,6 +6,7 @@ use openraft::EntryPayload;
 use tempfile::TempDir;
 
 use super::*;
+use crate::consensus::log::synced::Synced;
 use crate::consensus::log::{LogState, Record, Salt, segment};
 use crate::consensus::parts::split;
 use crate::consensus::records::{StoredLogId, StoredPayload};
@@ -117,6 +118,10 @@ fn damage_is_named_unless_another_log_has_the_entry() {
         assert_eq!(replayed(&[&damaged, &sound]).len(), 3, "{from_the_end}");
     }
     change(&sound, |bytes| bytes.truncate(bytes.len() - 100));
+    assert_eq!(replay(&[&sound]).gaps.len(), 1, "no `log.synced`");
+    std::fs::write(sound.path().join("log.synced"), "damaged").unwrap();
+    assert_eq!(replay(&[&sound]).gaps.len(), 1, "a damaged `log.synced`");
+    Synced::begin(&sound.path().join("log"), 0).unwrap();
     assert_eq!(replay(&[&sound]).gaps, [""; 0], "a torn end");
     assert_eq!(replayed(&[&sound]).len(), 2);
 }

@@ -1,6 +1,7 @@
 //! `tidemark recover` and `tidemark restore` bring back all that is left, and name what is not.
 
 mod disaster;
+mod losses;
 mod sources;
 mod world;
 

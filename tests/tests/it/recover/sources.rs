@@ -8,20 +8,20 @@ use tidemark_tests::{Api, Node, flip_bit};
 use super::{Ran, copied_until, files, node, start, text, tidemark, write_files};
 
 /// Starts a node with the database `shop`, and returns its UUID.
-async fn shop(node: &mut Node) -> String {
+pub(super) async fn shop(node: &mut Node) -> String {
     start(node).await;
     let uuid = node.api().create("shop").await;
     node.api().query("shop", "CREATE TABLE t(v)").ok().await;
     uuid
 }
 
-async fn add(node: &Node, value: &str) -> String {
+pub(super) async fn add(node: &Node, value: &str) -> String {
     let insert = format!("INSERT INTO t VALUES ('{value}')");
     node.api().query("shop", &insert).ok().await.bookmark()
 }
 
 /// Restores `shop` as a file. Returns which of the three values it has.
-async fn restore(from: &str, more: &[&str]) -> (Ran, Vec<&'static str>) {
+pub(super) async fn restore(from: &str, more: &[&str]) -> (Ran, Vec<&'static str>) {
     let into = tempfile::tempdir().expect("a directory");
     let words = ["restore", "--from", from, "--database", "shop", "--data"];
     let ran = tidemark([&words[..], &[text(into.path())], more].concat()).await;

@@ -1,0 +1,151 @@
+//! Finds sources that hold different committed states at one position.
+//!
+//! That happens when a voter runs from an old snapshot of its disk, or when two cells got the same epoch. No state has the
+//! writes of both sides. A fork shows only where both sources still know a checksum for the same position.
+
+use std::collections::{BTreeMap, BTreeSet, HashMap, HashSet};
+
+use tidemark_protocol::{DatabaseId, Position, Seq};
+
+use super::pieces::{Age, Goal, Logs, Pieces, age, text};
+use super::{Found, Source, Survey};
+
+/// A transaction in the log of one voter.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Link {
+    base: Position,
+    next: Position,
+    is_committed: bool,
+}
+
+/// The transactions in the log of a lone source. Merged logs keep only one side of a fork.
+pub(super) fn links(logs: &[Logs<'_>]) -> HashMap<DatabaseId, Vec<Link>> {
+    let mut links: HashMap<_, Vec<_>> = HashMap::new();
+    for (database, all) in logs.iter().flat_map(|logs| &logs.replay.transactions) {
+        let all = all.iter().map(|logged| Link {
+            base: logged.header.base,
+            next: logged.header.next,
+            is_committed: logged.is_committed,
+        });
+        links.entry(*database).or_default().extend(all);
+    }
+    links
+}
+
+/// The states that one source holds as committed.
+struct Side<'s> {
+    source: &'s Source,
+    states: BTreeMap<Age, Position>,
+}
+
+impl<'s> Side<'s> {
+    fn of(source: &'s Source, pieces: &Pieces<'s>) -> Self {
+        let is_own = |other: &Source| std::ptr::eq(other, source);
+        let files = pieces.files.iter().filter(|(it, _)| is_own(it));
+        let files = files.flat_map(|(_, files)| files.positions.iter().copied());
+        let histories = pieces.histories.iter().filter(|(it, _)| is_own(it));
+        let histories = histories.flat_map(|(_, history)| history.positions());
+        let log = source.log.as_ref();
+        let persisted = log.and_then(|log| log.persisted(pieces.database));
+        let mut all: HashSet<_> = files.chain(histories).chain(persisted).collect();
+        // An entry of the log may have been refused or replaced. It counts if it continues the newest state or leads to one.
+        let links = source.links.get(&pieces.database);
+        let links = links.map_or(&[][..], Vec::as_slice);
+        let mut newest = all.iter().copied().max_by_key(|at| age(*at));
+        for link in links.iter().filter(|link| link.is_committed) {
+            if newest.map_or(link.base.seq == Seq::ZERO, |at| at == link.base) {
+                newest = Some(link.next);
+            }
+        }
+        all.extend(newest);
+        for link in links.iter().rev() {
+            if all.contains(&link.next) {
+                all.insert(link.base);
+            }
+        }
+        let all = all.into_iter().filter(|at| at.seq != Seq::ZERO);
+        let states = all.map(|at| (age(at), at)).collect();
+        Self { source, states }
+    }
+
+    /// The first position at which the other side is seen to have another state.
+    fn differs_from(&self, other: &Self, pieces: &Pieces<'s>) -> Option<Age> {
+        let mut own = self.states.iter();
+        let seen = own.find(|(at, state)| other.states.get(*at).is_some_and(|it| it != *state));
+        let seen = seen.map(|(at, _)| *at);
+        seen.or_else(|| {
+            // The newest state of this side may lie within a block of the other's history.
+            let (at, newest) = self.states.last_key_value()?;
+            let mut histories = pieces.histories.iter();
+            let (_, history) = histories.find(|(it, _)| std::ptr::eq(*it, other.source))?;
+            let blocks = history.blocks_from(*newest);
+            let mut blocks = blocks.filter_map(|block| block.open().ok());
+            let is_rival = |it: Position| age(it) == *at && it != *newest;
+            let has_rival =
+                blocks.any(|block| block.points().iter().any(|it| is_rival(it.position)));
+            has_rival.then_some(*at)
+        })
+    }
+
+    fn describe(&self, at: Age) -> String {
+        let of_epoch = self.states.keys().rfind(|it| it.0 == at.0);
+        let newest = text(of_epoch.copied().unwrap_or(at));
+        format!("{} (up to {newest})", self.source.name)
+    }
+}
+
+struct Fork {
+    /// Whether a restore has ended the epoch, or the cell of one side.
+    is_earlier: bool,
+    text: String,
+}
+
+impl Survey<'_> {
+    /// A sentence for each fork in the epoch of the state.
+    pub(super) fn forks(&self, found: &Found<'_>) -> Vec<String> {
+        let all = self.all_forks(found).into_iter();
+        all.filter(|it| !it.is_earlier).map(|it| it.text).collect()
+    }
+
+    /// A sentence on a fork of which an earlier restore took one side.
+    pub(super) fn earlier_fork(&self, found: &Found<'_>) -> Option<String> {
+        let mut all = self.all_forks(found).into_iter();
+        all.find(|it| it.is_earlier).map(|it| it.text)
+    }
+
+    fn all_forks(&self, found: &Found<'_>) -> Vec<Fork> {
+        let (pieces, proved) = (&found.pieces, age(found.proved.position));
+        // The checksum of a bookmark chooses the side.
+        if matches!(found.goal, Goal::Exactly(_)) || self.sources.len() < 2 {
+            return Vec::new();
+        }
+        let sides = self.sources.iter().map(|source| Side::of(source, pieces));
+        let sides: Vec<_> = sides.collect();
+        let (mut forks, mut named) = (Vec::new(), BTreeSet::new());
+        for (first, one) in sides.iter().enumerate() {
+            for (second, other) in sides.iter().enumerate().skip(first + 1) {
+                let seen = one.differs_from(other, pieces);
+                let seen = seen.or_else(|| other.differs_from(one, pieces));
+                let Some(at) = seen.filter(|at| found.goal == Goal::Newest || *at <= proved) else {
+                    continue;
+                };
+                let is_earlier =
+                    at.0 < proved.0 || self.is_earlier(one.source) || self.is_earlier(other.source);
+                // Each source is named, but not each pair.
+                if !(named.insert((first, is_earlier)) | named.insert((second, is_earlier))) {
+                    continue;
+                }
+                let text = format!(
+                    "{} and {} have forked: they hold different committed writes at position {}, and no state has both. Name the \
+                     sources of one side only, or get either as a file with `tidemark restore --from SOURCE --database {}`",
+                    one.describe(at),
+                    other.describe(at),
+                    text(at),
+                    pieces.database
+                );
+                forks.push(Fork { is_earlier, text });
+            }
+        }
+        forks
+    }
+}

@@ -1,0 +1,156 @@
+//! Judges a database that a source has and the chosen catalogue does not list. The first row that fits decides:
+//!
+//! | found | verdict |
+//! |---|---|
+//! | the catalogue has on record that it changed or restored the database | deleted |
+//! | it has no content, or had none at the wanted time | no loss |
+//! | the catalogue of a source lists it | deleted if the chosen catalogue builds on that one, else missing |
+//! | a history marks it as deleted | deleted |
+//! | it was first written to after the last write to the catalogue | missing |
+//! | a source that has it has a catalogue too | that cell has deleted it or given it up |
+//! | anything else | missing |
+
+use std::collections::HashSet;
+
+use tidemark_engine::{Control, Database, genesis_position};
+use tidemark_primary::history_is_of_deleted;
+use tidemark_protocol::render::{AnswerLimit, ResultSink, StatementStatistics};
+use tidemark_protocol::{Catalogue, DatabaseId, Position, Seq, Statement, ValueRef};
+
+use super::losses::{is_abandoned, was_restored};
+use super::pieces::{Goal, Pieces, age, text};
+use super::{Found, Source, Survey};
+
+/// A database with writes that the new cell would lack.
+#[derive(Debug)]
+pub(super) struct Unlisted {
+    /// Its name if a source knows it, or else its UUID.
+    pub(super) name: String,
+    pub(super) text: String,
+    /// Whether only cells that a restore has replaced have it.
+    pub(super) is_of_earlier_cell: bool,
+}
+
+impl Survey<'_> {
+    /// `listing` is the search that found `catalogue`. `None`: leaving the database out loses nothing.
+    pub(super) fn unlisted(
+        &self,
+        database: DatabaseId,
+        listing: &Found<'_>,
+        catalogue: &Catalogue,
+    ) -> anyhow::Result<Option<Unlisted>> {
+        let is_deleted = listing.changed.contains(&database) || was_restored(catalogue, database);
+        if is_deleted || listing.is_certain {
+            return Ok(None);
+        }
+        let pieces = Pieces::gather(database, &self.sources, &self.logs)?;
+        let is_written = |at: Position| at.checksum != genesis_position().checksum;
+        let has_content = match listing.goal {
+            Goal::Time(time_ms) => is_written(pieces.at_time(time_ms).0),
+            Goal::Newest | Goal::Exactly(_) => pieces.positions().any(is_written),
+        };
+        let mut holders = pieces.mentions();
+        holders.retain(|it| it.age.1 != Seq::ZERO);
+        let newest = holders.iter().max_by_key(|it| it.age);
+        let Some(newest) = newest.filter(|_| has_content) else {
+            return Ok(None);
+        };
+        let chosen = listing.proved.position;
+        let is_built_on = |at: Position| {
+            chosen.reached(&at) && !is_abandoned(&listing.pieces, catalogue, age(at))
+        };
+        let listed = self.sources.iter().filter_map(|source| {
+            let entry = source.catalogue.as_ref()?.get(database)?;
+            Some((*source, entry, source.catalogue_at?))
+        });
+        let listed: Vec<_> = listed.collect();
+        let mut folders = self
+            .sources
+            .iter()
+            .filter_map(|it| it.history_folder_of(database));
+        let is_missing = if listed.is_empty() {
+            let is_later = pieces.first_ms().zip(written_ms(listing));
+            !folders.any(|folder| history_is_of_deleted(&folder))
+                && (is_later.is_some_and(|(first_ms, listed_ms)| first_ms > listed_ms)
+                    || holders.iter().all(|it| it.source.catalogue.is_none()))
+        } else {
+            listed.iter().any(|(_, entry, _)| !entry.is_unfinished())
+                && !listed.iter().any(|(_, _, at)| is_built_on(*at))
+        };
+        let is_earlier = |source: &Source| self.is_earlier(source);
+        Ok(is_missing.then(|| Unlisted {
+            name: listed.first().map_or_else(
+                || database.to_string(),
+                |(_, entry, _)| entry.final_name().to_owned(),
+            ),
+            text: format!(
+                "the catalogue does not list it, and nothing shows that it was deleted: {} has writes to it up to position {}. \
+                 `tidemark restore --database {database}` gets them as a file from that source",
+                newest.name,
+                text(newest.age)
+            ),
+            // A restored cell has the history of databases that it does not list.
+            is_of_earlier_cell: holders.iter().all(|it| is_earlier(it.source))
+                || !listed.is_empty() && listed.iter().all(|(it, ..)| is_earlier(it)),
+        }))
+    }
+}
+
+/// When the transaction that led to the state was committed, in milliseconds since 1970.
+fn written_ms(found: &Found<'_>) -> Option<u64> {
+    let (pieces, state) = (&found.pieces, found.proved.position);
+    let blocks = pieces.histories.iter().flat_map(|(_, it)| &it.blocks);
+    let kept = blocks.map(|block| (block.header.last, block.header.clock_ms));
+    let logged = pieces
+        .logged()
+        .map(|it| (it.header.next, it.header.proposed_at_ms));
+    let mut all = kept.chain(logged);
+    all.find(|(at, _)| *at == state).map(|(_, ms)| ms)
+}
+
+/// Reads the databases in the catalogue's table `changes`, which has the last thousand or so.
+pub(super) fn changed(
+    file: &Database,
+    catalogue: &Catalogue,
+    control: &Control,
+) -> anyhow::Result<HashSet<DatabaseId>> {
+    let mut uuids = Uuids::default();
+    if catalogue.changes().is_some() {
+        let statement = Statement {
+            sql: "SELECT uuid FROM changes".to_owned(),
+            params: Vec::new(),
+        };
+        file.read(&[statement], control, &mut uuids)?;
+    }
+    Ok(uuids.0)
+}
+
+/// Keeps the UUIDs of an answer.
+#[derive(Default)]
+struct Uuids(HashSet<DatabaseId>);
+
+impl ResultSink for Uuids {
+    fn begin_statement(&mut self) {}
+    fn columns(&mut self, _names: &[&str]) -> Result<(), AnswerLimit> {
+        Ok(())
+    }
+    fn begin_row(&mut self) {}
+    fn cell(&mut self, _index: usize, value: ValueRef<'_>) {
+        if let ValueRef::Text(uuid) = value {
+            self.0
+                .extend(String::from_utf8_lossy(uuid).parse::<DatabaseId>().ok());
+        }
+    }
+    fn end_row(&mut self) -> Result<(), AnswerLimit> {
+        Ok(())
+    }
+    fn end_statement(&mut self, _statistics: &StatementStatistics) -> Result<(), AnswerLimit> {
+        Ok(())
+    }
+    fn reset(&mut self) {
+        self.0.clear();
+    }
+    fn recorded(&self) -> &[u8] {
+        &[]
+    }
+}

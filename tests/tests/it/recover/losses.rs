@@ -1,0 +1,161 @@
+//! Sources that look sound, and have writes that the recovered cell would lack.
+
+use std::path::{Path, PathBuf};
+
+use reqwest::Method;
+use tidemark_protocol::DatabaseId;
+use tidemark_tests::{Api, flip_bit};
+
+use super::sources::{add, restore, shop};
+use super::{files, node, start, text, tidemark, write_files};
+
+fn copy(from: &Path, home: &Path, name: &str) -> PathBuf {
+    let to = home.join(name);
+    write_files(&to, &files(from));
+    to
+}
+
+fn cut_in_half(path: &Path) {
+    let bytes = std::fs::read(path).expect("read a file");
+    std::fs::write(path, &bytes[..bytes.len() / 2]).expect("cut a file");
+}
+
+/// Runs `recover`, and demands this outcome and these words. Returns all that it said.
+async fn assert_recovers(words: &[&Path], is_ok: bool, says: &str) -> String {
+    let ran = tidemark([&[Path::new("recover")], words].concat()).await;
+    assert!(ran.is_ok == is_ok && ran.said.contains(says), "{ran:?}");
+    ran.said
+}
+
+async fn recover_into(source: &Path, data: &Path) {
+    assert_recovers(&[source, "--data".as_ref(), data], true, "is complete").await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn fork_within_an_epoch_is_a_named_loss() {
+    let home = tempfile::tempdir().expect("a directory");
+    let home = home.path();
+    let mut voter = node(home, "voter", &["primary"]);
+    shop(&mut voter).await;
+    add(&voter, "first").await;
+    voter.stop().await;
+    let old = copy(&voter.data(), home, "old");
+    let mut twin = node(home, "twin", &["primary"]);
+    write_files(&twin.data(), &files(&old));
+    start(&mut voter).await;
+    add(&voter, "second").await;
+    voter.stop().await;
+    start(&mut twin).await;
+    for _ in 0..3 {
+        add(&twin, "third").await;
+    }
+    twin.stop().await;
+
+    let (short, long) = (voter.data(), twin.data());
+    assert_recovers(&[&old, &long], true, "position 1.5").await;
+    let said = assert_recovers(&[&long, &short], false, "shop: MISSING").await;
+    let names = |line: &str| line.contains(text(&short)) && line.contains(text(&long));
+    assert!(
+        said.lines().any(|it| it.contains("forked") && names(it)),
+        "{said}"
+    );
+    // Without the logs, the end of the short side lies within a block of the long one.
+    let histories = [(&short, "a"), (&long, "b")];
+    let [a, b] = histories.map(|(data, name)| copy(&data.join("archive"), home, name));
+    assert_recovers(&[&a, &b], false, "have forked").await;
+    let (ran, _) = restore(text(&a), &["--from", text(&b)]).await;
+    assert!(!ran.is_ok && ran.said.contains("have forked"), "{ran:?}");
+    let new = home.join("new");
+    recover_into(&long, &new).await;
+    assert_recovers(&[&new, &short], false, "have forked").await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn cut_files_and_unlisted_databases_are_named_losses() {
+    let home = tempfile::tempdir().expect("a directory");
+    let home = home.path();
+    let mut voter = node(home, "voter", &["primary"]);
+    let uuid = shop(&mut voter).await;
+    let api = voter.api();
+    let gone = api.create("gone").await;
+    api.query("gone", "CREATE TABLE t(v)").ok().await;
+    let deleted = api.send(Method::DELETE, &Api::path(&gone), &[], "").await;
+    assert_eq!(deleted.expect("the node answers").status, 200);
+    voter.stop().await;
+    let backup = copy(&voter.data().join("archive"), home, "backup");
+    assert_recovers(&[&backup], true, &gone).await;
+
+    let cut = copy(&backup, home, "cut");
+    cut_in_half(&cut.join(&uuid).join("00000001-0000000000000000.log"));
+    let said = assert_recovers(&[&cut], false, "shop: MISSING").await;
+    assert!(
+        said.contains("is cut off") && !said.contains("shop: empty"),
+        "{said}"
+    );
+    std::fs::remove_dir_all(cut.join(&uuid)).expect("remove a folder");
+    assert_recovers(&[&cut], true, "counts as empty").await;
+
+    start(&mut voter).await;
+    let late = voter.api().create("late").await;
+    voter.api().query("late", "CREATE TABLE t(v)").ok().await;
+    for _ in 0..8 {
+        add(&voter, "second").await;
+    }
+    // A stop leaves the databases' files with all writes.
+    voter.stop().await;
+    let databases = voter.data().join("databases");
+    let only = |name: &str, kept: &[&str]| {
+        for database in kept {
+            let within = format!("{name}/databases/{database}");
+            copy(&databases.join(database), home, &within);
+        }
+        home.join(name)
+    };
+    let catalogue = DatabaseId::CATALOGUE.to_string();
+    let bare = only("bare", &[&late]);
+    assert_recovers(&[&bare, &backup], false, &format!("{late}: MISSING")).await;
+    let new = home.join("new");
+    recover_into(&backup, &new).await;
+    let whole = only("whole", &[&catalogue, &late]);
+    assert_recovers(&[&new, &whole], false, "late: MISSING").await;
+
+    let ahead = only("ahead", &[&uuid]);
+    let within = ahead.join("databases").join(&uuid);
+    // The header of the journal is left.
+    let journal = std::fs::read(within.join("positions")).expect("a journal");
+    std::fs::write(within.join("positions"), &journal[..24]).expect("cut the journal");
+    assert_recovers(&[&ahead, &backup], false, "of no known position").await;
+    // Damage in pages is no later write.
+    std::fs::write(within.join("positions"), &journal).expect("write the journal");
+    flip_bit(&within.join("main.db"), 200);
+    let history = copy(&voter.data().join("archive"), home, "history");
+    assert_recovers(&[&ahead, &history], true, "position 1.9").await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn recoveries_get_epochs_of_their_own_and_an_unfinished_one_is_no_source() {
+    let home = tempfile::tempdir().expect("a directory");
+    let home = home.path();
+    let mut voter = node(home, "voter", &["primary"]);
+    shop(&mut voter).await;
+    voter.api().create("idle").await;
+    voter.stop().await;
+    let (old, first) = (voter.data(), home.join("first"));
+    let mut second = node(home, "second", &["primary"]);
+    recover_into(&old, &first).await;
+    recover_into(&old, &second.data()).await;
+    start(&mut second).await;
+    second.stop().await;
+    // Nobody wrote in the epoch of the first.
+    let said = assert_recovers(&[&first, &second.data()], true, "shop: ").await;
+    let sources = said.lines().filter(|line| line.starts_with("source "));
+    let epochs: Vec<_> = sources.map(|line| line.rsplit(' ').next()).collect();
+    assert!(epochs.len() == 2 && epochs[0] < epochs[1], "{said}");
+
+    std::fs::write(first.join("restored"), "").expect("mark the directory");
+    let said = assert_recovers(&[&first, &old], true, "is left out").await;
+    assert!(said.contains("position 1.1:"), "{said}");
+    assert_recovers(&[home], false, "name each of them").await;
+    let (ran, _) = restore(text(&old), &["--at", "2001-01-01T00:00:00Z"]).await;
+    assert!(!ran.is_ok && ran.said.contains("earliest time"), "{ran:?}");
+}
