@@ -84,7 +84,8 @@ impl Found<'_> {
 impl Survey<'_> {
     /// A sentence for each reason to think that the state is older than the wanted one.
     pub(crate) fn losses(&self, found: &Found<'_>) -> Vec<String> {
-        let mut losses = Vec::from_iter(self.certain_loss(found));
+        let certain = self.certain_loss(found);
+        let mut losses = Vec::from_iter(certain.or_else(|| self.cut_off_writes(found)));
         losses.extend(self.forks(found));
         if !found.is_certain {
             let damage = self.unexcused_damage(&found.pieces).into_iter();
@@ -141,6 +142,22 @@ impl Survey<'_> {
         Some(match newest {
             Some(_) => "only sources from before the last restore have it".to_owned(),
             None => "no source has it".to_owned(),
+        })
+    }
+
+    /// A sentence on the writes that the header of a torn block names. A history has only committed writes, whatever tore it.
+    fn cut_off_writes(&self, found: &Found<'_>) -> Option<String> {
+        let proved = age(found.proved.position);
+        let histories = found.pieces.histories.iter();
+        let mut histories = histories.filter(|(it, _)| !found.is_certain && !self.is_earlier(it));
+        histories.find_map(|(source, history)| {
+            let end = history.torn_end.as_ref()?;
+            let last = age(end.header?.last);
+            (last > proved).then(|| {
+                let (proved, last, name) = (text(proved), text(last), &source.name);
+                let cut = &end.text;
+                format!("the writes after position {proved} up to {last} are lost: {name}: {cut}")
+            })
         })
     }
 

@@ -38,7 +38,7 @@ async fn assert_restores(from: &str, more: &[&str], expected: &[&str]) {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn damage_in_a_history_is_a_named_loss_and_a_torn_end_is_none() {
+async fn damage_in_a_history_and_a_torn_block_are_named_losses() {
     let home = tempfile::tempdir().expect("a directory");
     let mut voter = node(home.path(), "voter", &["primary"]);
     let uuid = shop(&mut voter).await;
@@ -75,7 +75,10 @@ async fn damage_in_a_history_is_a_named_loss_and_a_torn_end_is_none() {
     }
     let bytes = &sound[&name];
     std::fs::write(&segment, &bytes[..bytes.len() - 9]).expect("cut the segment");
-    assert_restores(from, &[], &all[..2]).await;
+    let (ran, _) = restore(from, &[]).await;
+    assert!(!ran.is_ok && ran.said.contains("are lost"), "{ran:?}");
+    assert_restores(from, &["--accept-loss"], &all[..2]).await;
+    assert_restores(from, &["--from", text(&archive)], &all).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
