@@ -45,9 +45,9 @@ pub enum EngineError {
     /// The files no longer hold what was written to them. A whole copy has to replace them.
     #[error("the copy of database {database} on this node is damaged: {cause}")]
     Damaged {
-        /// Which database.
+        /// The database whose copy is damaged.
         database: DatabaseId,
-        /// Which page of which file differs.
+        /// The page and the file that differ.
         cause: String,
     },
     /// The content of the files is not a known state; it must be replayed or rebuilt first.

@@ -87,7 +87,7 @@ fn empty(data: &Path) -> std::io::Result<()> {
     files.iter().try_for_each(std::fs::remove_file)
 }
 
-/// Where the states go.
+/// The folders that a recovery writes the proved states to.
 struct Target<'t> {
     data: &'t Path,
     /// A folder of histories for the transactions that were replayed from logs.

@@ -23,7 +23,7 @@ pub(super) fn text((epoch, seq): Age) -> String {
     format!("{epoch}.{seq}")
 }
 
-/// Which state is wanted.
+/// The state of a database that a recovery looks for.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) enum Goal {
     Newest,

@@ -13,9 +13,9 @@ pub const CLOSE_LACKS: u16 = 4001;
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
 pub enum Lineage {
-    /// It did.
+    /// The source went through the state.
     Contains,
-    /// It certainly did not: the source has gone back to an older state since.
+    /// The source certainly lacks the state: it has gone back to an older one since.
     Lacks,
     /// The source cannot tell: the state is too old, or of an earlier epoch.
     #[serde(other)]
