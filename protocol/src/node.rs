@@ -460,7 +460,7 @@ impl RevokedToken {
 }
 
 /// A node, as the HTTP face sees it. Its handlers see it through a guard that knows what a request may do: a new method
-/// has to be let through there as well (`gateway/src/access/guarded.rs`).
+/// has to be let through there as well (`crates/gateway/src/access/guarded.rs`).
 #[async_trait]
 pub trait Node: Send + Sync + 'static {
     /// Runs statements.

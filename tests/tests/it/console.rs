@@ -1,6 +1,6 @@
 //! The console as people see it: in a headless Chromium, on the page of a real node.
 //!
-//! Its scripts are beside its sources, in `gateway/console/test`; they use what `package-lock.json` there pins. Where
+//! Its scripts are beside its sources, in `crates/gateway/console/test`; they use what `package-lock.json` there pins. Where
 //! npm, its registry or Chromium are out of reach, the tests say so and are skipped.
 
 use std::fs;
@@ -21,7 +21,7 @@ use crate::containers::INTERFACES;
 use crate::d1::workshop::{Workshop, sources};
 
 /// Where the console's sources are.
-const SOURCES: &str = "gateway/console";
+const SOURCES: &str = "crates/gateway/console";
 /// What belongs to them, besides what they need from npm.
 const PARTS: [&str; 10] = [
     "package.json",

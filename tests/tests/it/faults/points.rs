@@ -379,8 +379,10 @@ async fn voter_that_dies_beginning_a_cell_begins_it() {
 fn every_point_has_its_test() {
     let root = Path::new(env!("CARGO_MANIFEST_DIR")).join("..");
     let mut found = Vec::new();
-    for part in ["engine", "primary", "replica", "gateway"] {
-        names(&root.join(part).join("src"), &mut found);
+    let inner = std::fs::read_dir(root.join("crates")).expect("the inner crates");
+    let inner = inner.map(|entry| entry.expect("a crate").path());
+    for part in inner.chain(["primary", "replica"].map(|part| root.join(part))) {
+        names(&part.join("src"), &mut found);
     }
     found.sort_unstable();
     found.dedup();

@@ -2,7 +2,7 @@
 //!
 //! [`TARGETS`] takes any bytes each, and panics when a decoder panics, when it takes memory out of proportion
 //! ([`memory`]), or when what it read is written as something else. libFuzzer drives them through the programs in
-//! `targets/`, see `fuzz/run`; the tests of this crate, through the files in
+//! `targets/`, see `tests/fuzz/run`; the tests of this crate, through the files in
 //! `seeds/` (what encoders write) and `regressions/` (what once went wrong).
 //!
 //! What carries a checksum is tried as it came and with the checksum made right ([`sealed`]): else nothing would

@@ -1,6 +1,6 @@
 //! The console: a page for people, served by every node at `/`, with all that it needs.
 //!
-//! Its files are what `gateway/console` builds, compiled into the program: a node needs no directory beside it.
+//! Its files are what `crates/gateway/console` builds, compiled into the program: a node needs no directory beside it.
 //! There are few and their names are known, so `include_bytes!` does what a crate for embedding folders would.
 //!
 //! Invariants:

@@ -1,6 +1,6 @@
 // A result as a file. The forms are those of `tidemark export`.
 
-import { encode } from "../../../client/js/src/values.js";
+import { encode } from "../../../../client/js/src/values.js";
 import type { Value } from "./api.js";
 import { el } from "./dom.js";
 

@@ -1,6 +1,6 @@
 // What the console asks of its node. It asks nobody else.
 
-import { decode, encode } from "../../../client/js/src/values.js";
+import { decode, encode } from "../../../../client/js/src/values.js";
 
 const TOKEN = "tidemark-token";
 /** In the paths of D1's API. Any account is as good as another. */
