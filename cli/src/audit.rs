@@ -6,11 +6,11 @@ use std::time::Duration;
 use reqwest::{Method, Url};
 use serde::Serialize;
 use tidemark_gateway::AuditEntry;
+use tidemark_host::SystemClock;
 use tidemark_protocol::env::Clock as _;
 
 use crate::ask::ask;
 use crate::shell::blank_table;
-use crate::system::SystemClock;
 use crate::token::TokenArgs;
 
 const PATH: &str = "/tidemark/v1/audit";

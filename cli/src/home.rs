@@ -14,7 +14,7 @@ use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
 
 use serde::{Deserialize, Serialize};
-use tidemark_engine::replace_file;
+use tidemark_host::replace_file;
 use tidemark_protocol::env::Random;
 use tidemark_protocol::node::Role;
 use tidemark_protocol::{Incarnation, NodeId};
@@ -299,8 +299,9 @@ mod node_id_as_hex {
 mod tests {
     #![allow(clippy::unwrap_used)]
 
+    use tidemark_host::SystemRandom;
+
     use super::*;
-    use crate::system::SystemRandom;
 
     fn open(directory: &Path, role: Role, cluster: &str) -> Result<Home, HomeError> {
         Home::open(directory, role, cluster, None, NewId::Drawn, &SystemRandom)

@@ -29,7 +29,6 @@ mod secrets;
 mod shell;
 mod signal;
 mod signing;
-mod system;
 mod telemetry;
 mod tls;
 mod token;
@@ -131,7 +130,7 @@ pub fn main() -> ExitCode {
 fn run(command: Option<Command>) -> anyhow::Result<()> {
     let runtime = tokio::runtime::Builder::new_multi_thread()
         .enable_all()
-        .max_blocking_threads(system::SQL_THREADS_MAX)
+        .max_blocking_threads(tidemark_host::SQL_THREADS_MAX)
         .build()?;
     let done = runtime.block_on(async {
         match command {

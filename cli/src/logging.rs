@@ -106,7 +106,9 @@ mod tests {
     #![allow(clippy::unwrap_used)]
 
     use std::io;
-    use std::sync::{Arc, Mutex};
+    use std::sync::Arc;
+
+    use parking_lot::Mutex;
 
     use super::*;
 
@@ -116,7 +118,7 @@ mod tests {
         struct Written(Arc<Mutex<Vec<u8>>>);
         impl io::Write for Written {
             fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
-                self.0.lock().unwrap().write(bytes)
+                self.0.lock().write(bytes)
             }
             fn flush(&mut self) -> io::Result<()> {
                 Ok(())
@@ -135,7 +137,7 @@ mod tests {
             tracing::info!(target: "tidemark_primary::cell", "ours");
             tracing::info!(target: "openraft::core", "consensus");
         });
-        let written = written.0.lock().unwrap().clone();
+        let written = written.0.lock().clone();
         let written = String::from_utf8(written).unwrap();
         written.lines().map(|line| line.trim().to_owned()).collect()
     }

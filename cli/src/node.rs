@@ -14,11 +14,12 @@ use std::sync::Arc;
 use anyhow::Context;
 use prometheus_client::metrics::info::Info;
 use prometheus_client::registry::Registry;
-use tidemark_engine::{Options, Pool, Threads};
+use tidemark_engine::Options;
 use tidemark_gateway::{
     AuditTrail, Dispatch, GatewayConfig, Handles, Identity, ServeConfig, Spool, SpoolConfig,
 };
-use tidemark_net::{Connector, Listen, TlsConnector, TlsListener};
+use tidemark_host::{Connector, Pool, SQL_THREADS_MAX, SystemClock, SystemRandom, Threads};
+use tidemark_net::{Listen, TlsConnector, TlsListener};
 use tidemark_primary::{Join, Offsite, Primary, PrimaryConfig, Voter};
 use tidemark_protocol::Node;
 use tidemark_protocol::env::{Clock, Random};
@@ -31,7 +32,6 @@ use crate::config::{Config, JurisdictionPlace, NodeCertificates, StreamCompressi
 use crate::home::{Home, HomeError, NewId};
 use crate::process::ProcessCollector;
 use crate::secrets::Secrets;
-use crate::system::{SQL_THREADS_MAX, SystemClock, SystemRandom};
 use crate::tls::Tls;
 use crate::{handles, memory};
 
@@ -214,7 +214,7 @@ async fn run_primary(
             advertise,
         )
     };
-    let handles = tidemark_primary::Environment {
+    let handles = tidemark_host::Environment {
         threads: Arc::clone(&environment.threads),
         clock: Arc::clone(&environment.clock),
         random: Arc::clone(&environment.random),

@@ -120,7 +120,7 @@ fn restore(args: &Args) -> anyhow::Result<()> {
         let written = std::fs::File::open(&draft).and_then(|file| file.sync_all());
         written
             .and_then(|()| std::fs::rename(&draft, &path))
-            .and_then(|()| tidemark_engine::sync_entries(data))
+            .and_then(|()| tidemark_host::sync_directory(data))
             .with_context(|| format!("write '{}'", path.display()))?;
         writeln!(out, "{}: {}", path.display(), found.proved)?;
         for loss in losses {

@@ -9,12 +9,12 @@ use std::time::Duration;
 
 use anyhow::bail;
 use tidemark_gateway::{Claims, SigningKey};
+use tidemark_host::{SystemClock, SystemRandom};
 use tidemark_protocol::Right;
 use tidemark_protocol::env::{Clock as _, Random as _};
 
 use self::revocation::{NodeArgs, RevokeArgs};
 use crate::private;
-use crate::system::{SystemClock, SystemRandom};
 
 /// What to make.
 #[derive(clap::Args, Debug)]

@@ -44,7 +44,7 @@ impl Tls {
         let listed = listed.filter(|voter| Some(voter.node) == config.node_id);
         for url in listed.map(|voter| &voter.url).chain(&config.advertise) {
             let address = url.parse().ok();
-            let address = address.and_then(|url| tidemark_net::Address::of(&url).ok());
+            let address = address.and_then(|url| tidemark_host::Address::of(&url).ok());
             let Some(address) = address.filter(|address| address.tls) else {
                 continue;
             };

@@ -1,10 +1,11 @@
 //! The nodes that a client may ask, and which of them it asks now.
 
 use std::fmt;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
+use parking_lot::{Mutex, MutexGuard};
 use tidemark_protocol::node::Role;
 use tokio::time::Instant;
 
@@ -149,7 +150,7 @@ impl Nodes {
 
 impl Nearest {
     pub(crate) fn atlas(&self) -> MutexGuard<'_, Atlas> {
-        self.atlas.lock().unwrap_or_else(PoisonError::into_inner)
+        self.atlas.lock()
     }
 }
 

@@ -1,7 +1,8 @@
 //! Sessions: requests that each see at least what the earlier ones saw.
 
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 
+use parking_lot::Mutex;
 use tidemark_protocol::{Bookmark, Statement};
 
 use crate::connection::Connection;
@@ -158,16 +159,13 @@ impl SessionState {
 
     /// Takes note of an answer's bookmark. Answers may arrive out of order, so the greatest counts.
     pub(crate) fn observe(&self, bookmark: &str) {
-        let mut newest = self.newest.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut newest = self.newest.lock();
         if newest.as_deref().is_none_or(|held| held < bookmark) {
             *newest = Some(bookmark.to_owned());
         }
     }
 
     fn newest(&self) -> Option<String> {
-        self.newest
-            .lock()
-            .unwrap_or_else(PoisonError::into_inner)
-            .clone()
+        self.newest.lock().clone()
     }
 }

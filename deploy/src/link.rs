@@ -5,9 +5,9 @@
 //! ```
 
 use std::num::NonZeroU64;
-use std::sync::{Mutex, PoisonError};
 use std::time::Duration;
 
+use parking_lot::Mutex;
 use tokio::sync::watch;
 use tokio::time::Instant;
 
@@ -83,9 +83,8 @@ impl Lane {
     }
 
     /// What is done to the bytes on the way.
-    pub(crate) fn damage(&self) -> std::sync::MutexGuard<'_, Damage> {
-        // A panic elsewhere leaves it to damage other bytes than the seed says, at worst.
-        self.damage.lock().unwrap_or_else(PoisonError::into_inner)
+    pub(crate) fn damage(&self) -> parking_lot::MutexGuard<'_, Damage> {
+        self.damage.lock()
     }
 
     pub(crate) fn set_cut(&self, cut: bool) {
@@ -115,9 +114,8 @@ impl Lane {
         gone + delay + jitter.mul_f64(schedule.random.f64())
     }
 
-    fn schedule(&self) -> std::sync::MutexGuard<'_, Schedule> {
-        // Every change to the schedule is a whole assignment, so a panic elsewhere leaves it usable.
-        self.schedule.lock().unwrap_or_else(PoisonError::into_inner)
+    fn schedule(&self) -> parking_lot::MutexGuard<'_, Schedule> {
+        self.schedule.lock()
     }
 }
 

@@ -12,21 +12,23 @@
 
 mod catalogue;
 
-use std::sync::{Arc, OnceLock, PoisonError, RwLock};
+use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use futures_util::future::{BoxFuture, join_all};
+use parking_lot::RwLock;
 use prometheus_client::registry::Registry;
-use tidemark_net::Supervisor;
+use tidemark_host::Tasks;
 use tidemark_protocol::render::ServedBy;
 use tidemark_protocol::{
     Catalogue, DatabaseId, Failure, FailureKind, Node, Position, Seq, Term, with_causes,
 };
 use tokio::sync::{Notify, Semaphore, watch};
-use tokio::task::JoinHandle;
 use tokio_util::sync::CancellationToken;
 
 pub(crate) use self::catalogue::read_with;
+use tidemark_host::Environment;
+
 use crate::archive::Archive;
 use crate::catching_up::CaughtUp;
 use crate::chain::ChainFile;
@@ -35,7 +37,6 @@ use crate::consensus::{Consensus, ConsensusConfig, Disk};
 use crate::contact::Contact;
 use crate::databases::{Databases, DatabasesError};
 use crate::embedded::Embedded;
-use crate::environment::Environment;
 use crate::error::PrimaryError;
 use crate::failures::no_database;
 use crate::install::Installer;
@@ -88,8 +89,7 @@ pub struct Primary {
     /// of a newer one.
     refreshing: tokio::sync::Mutex<Option<Position>>,
     stop: CancellationToken,
-    tasks: std::sync::Mutex<Vec<JoinHandle<()>>>,
-    supervisor: Supervisor,
+    tasks: Tasks,
 }
 
 impl Primary {
@@ -221,8 +221,7 @@ impl Primary {
             embedded: Embedded::default(),
             refreshing: tokio::sync::Mutex::default(),
             stop,
-            tasks: std::sync::Mutex::default(),
-            supervisor: Supervisor::default(),
+            tasks: Tasks::default(),
         });
         primary.spawn_background_tasks();
         if let Err(error) = primary.enter_the_cell().await {
@@ -280,9 +279,7 @@ impl Primary {
         name: &'static str,
         task: impl Future<Output = ()> + Send + 'static,
     ) {
-        let task = tokio::spawn(self.supervisor.watch(name, task));
-        let mut tasks = self.tasks.lock().unwrap_or_else(PoisonError::into_inner);
-        tasks.push(task);
+        self.tasks.spawn(name, task);
     }
 
     /// Resolves when this node cannot go on and its process has to exit and recover from its files.
@@ -291,7 +288,7 @@ impl Primary {
         tokio::select! {
             error = self.consensus.failed() => error.into(),
             error = self.members.broken() => PrimaryError::Members(error),
-            failure = self.supervisor.failed() => PrimaryError::Task(failure),
+            failure = self.tasks.failed() => PrimaryError::Task(failure),
             // The sender lives in self.
             Ok(reason) = fatal.wait_for(Option::is_some) => {
                 PrimaryError::Files(reason.clone().unwrap_or_default())
@@ -316,10 +313,7 @@ impl Primary {
             tracing::warn!(%error, "no last checkpoint; the log makes up for it at the next start");
         }
         self.consensus.stop().await;
-        let tasks = std::mem::take(&mut *self.tasks.lock().unwrap_or_else(PoisonError::into_inner));
-        for task in tasks {
-            task.abort();
-        }
+        self.tasks.abort();
         if !self.databases.close(STOP_DEADLINE).await {
             tracing::warn!("some databases were still in use at the end");
         }

@@ -1,7 +1,7 @@
 //! Where the operator wants it, nodes are let in by a certificate beside the cluster secret: whoever has got hold of the one
 //! does not have the other.
 
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
 use axum::Router;
@@ -10,6 +10,7 @@ use axum::http::StatusCode;
 use axum::http::header::CONTENT_TYPE;
 use axum::middleware::{self, Next};
 use axum::response::{IntoResponse, Response};
+use parking_lot::Mutex;
 use tidemark_net::{Uncertified, Way};
 use tidemark_protocol::cell::{CELL_PATH, CellRefusal, CellRefusalCode};
 use tokio::time::Instant;
@@ -38,7 +39,7 @@ pub(crate) fn only<S: Clone + Send + Sync + 'static>(routes: Router<S>) -> Route
 
 fn tell(told: &Mutex<Option<Instant>>, way: Option<&Way>, why: &Uncertified) {
     let now = Instant::now();
-    let mut told = told.lock().unwrap_or_else(PoisonError::into_inner);
+    let mut told = told.lock();
     if told.is_none_or(|told| now - told >= TELL_EVERY) {
         *told = Some(now);
         let peer = way.map(|way| way.peer().to_string());

@@ -16,9 +16,9 @@
 use std::collections::HashMap;
 use std::io;
 use std::path::{Path, PathBuf};
-use std::sync::{Mutex, PoisonError};
 
 use bytes::{Buf, BufMut};
+use parking_lot::Mutex;
 use tidemark_protocol::{DatabaseId, Epoch, Position, Seq, StateChecksum};
 
 use crate::consensus::LogIndex;
@@ -69,9 +69,9 @@ impl ChainFile {
 
     /// Makes `bytes`, the chain behind `index`, durable, unless the file is newer.
     pub(crate) fn save(&self, index: Option<LogIndex>, bytes: &[u8]) -> io::Result<()> {
-        let mut saved = self.saved.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut saved = self.saved.lock();
         if *saved <= index {
-            crate::files::replace(&self.path, bytes)?;
+            tidemark_host::replace_file(&self.path, bytes)?;
             *saved = index;
         }
         Ok(())

@@ -10,14 +10,16 @@ mod tests;
 use std::collections::{HashMap, HashSet};
 use std::hash::{BuildHasher, BuildHasherDefault, DefaultHasher};
 use std::path::{Path, PathBuf};
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
-use std::sync::{Arc, PoisonError, RwLock};
 use std::time::Duration;
 
+use parking_lot::RwLock;
 use tidemark_engine::{
-    Database, EngineError, OpenError, Options, Prepared, RebuildError, SMALL_BYTES_MAX, Threads,
+    Database, EngineError, OpenError, Options, Prepared, RebuildError, SMALL_BYTES_MAX,
     genesis_position, is_marked, mark_damaged,
 };
+use tidemark_host::Threads;
 use tidemark_protocol::{DatabaseId, Position, Seq, with_causes};
 use tokio::sync::{Mutex, oneshot};
 
@@ -139,11 +141,11 @@ pub(crate) struct Databases {
     /// Those whose files are being replaced.
     replacing: RwLock<HashSet<DatabaseId>>,
     /// Those whose new files are made or put in place.
-    arriving: std::sync::Mutex<HashSet<DatabaseId>>,
+    arriving: parking_lot::Mutex<HashSet<DatabaseId>>,
     /// Those of peers' states that were taken over, for the catalogue to look through.
-    taken_over: std::sync::Mutex<HashSet<DatabaseId>>,
+    taken_over: parking_lot::Mutex<HashSet<DatabaseId>>,
     /// Those whose files are being removed.
-    removing: std::sync::Mutex<HashSet<DatabaseId>>,
+    removing: parking_lot::Mutex<HashSet<DatabaseId>>,
     /// Held while one is being opened, closed or dropped: nobody opens the same files twice.
     changing: [Mutex<()>; CHANGING],
     /// Nothing is opened any more.
@@ -181,9 +183,9 @@ impl Databases {
             looks: AtomicU64::new(0),
             gone: RwLock::new(gone),
             replacing: RwLock::default(),
-            arriving: std::sync::Mutex::default(),
-            taken_over: std::sync::Mutex::default(),
-            removing: std::sync::Mutex::default(),
+            arriving: parking_lot::Mutex::default(),
+            taken_over: parking_lot::Mutex::default(),
+            removing: parking_lot::Mutex::default(),
             changing: std::array::from_fn(|_| Mutex::default()),
             closed: AtomicBool::new(false),
         }))
@@ -444,13 +446,13 @@ impl Databases {
 
     /// From now on nobody opens it any more.
     pub(crate) fn mark_gone(&self, database: DatabaseId) {
-        let mut gone = self.gone.write().unwrap_or_else(PoisonError::into_inner);
+        let mut gone = self.gone.write();
         gone.insert(database);
     }
 
     /// Whether it was deleted, as far as this process knows.
     pub(crate) fn is_gone(&self, database: DatabaseId) -> bool {
-        let gone = self.gone.read().unwrap_or_else(PoisonError::into_inner);
+        let gone = self.gone.read();
         gone.contains(&database)
     }
 
@@ -473,8 +475,8 @@ impl Databases {
         Ok(arrival)
     }
 
-    fn arriving(&self) -> std::sync::MutexGuard<'_, HashSet<DatabaseId>> {
-        self.arriving.lock().unwrap_or_else(PoisonError::into_inner)
+    fn arriving(&self) -> parking_lot::MutexGuard<'_, HashSet<DatabaseId>> {
+        self.arriving.lock()
     }
 
     /// Puts a peer's copy in place of the files of a database, or where there were none, and opens it.
@@ -563,25 +565,20 @@ impl Databases {
 
     /// Whether a peer's copy is taking the place of the one here.
     pub(crate) fn is_replacing(&self, database: DatabaseId) -> bool {
-        let replacing = self
-            .replacing
-            .read()
-            .unwrap_or_else(PoisonError::into_inner);
+        let replacing = self.replacing.read();
         replacing.contains(&database)
     }
 
-    fn slots(&self) -> std::sync::RwLockReadGuard<'_, Slots> {
-        self.slots.read().unwrap_or_else(PoisonError::into_inner)
+    fn slots(&self) -> parking_lot::RwLockReadGuard<'_, Slots> {
+        self.slots.read()
     }
 
-    fn slots_write(&self) -> std::sync::RwLockWriteGuard<'_, Slots> {
-        self.slots.write().unwrap_or_else(PoisonError::into_inner)
+    fn slots_write(&self) -> parking_lot::RwLockWriteGuard<'_, Slots> {
+        self.slots.write()
     }
 
-    fn replacing_write(&self) -> std::sync::RwLockWriteGuard<'_, HashSet<DatabaseId>> {
-        self.replacing
-            .write()
-            .unwrap_or_else(PoisonError::into_inner)
+    fn replacing_write(&self) -> parking_lot::RwLockWriteGuard<'_, HashSet<DatabaseId>> {
+        self.replacing.write()
     }
 
     /// These were taken over from a peer, some of them perhaps deleted a moment later: the catalogue, which
@@ -593,20 +590,12 @@ impl Databases {
 
     /// As [`Databases::note_taken_over`], for who took it and could not read the catalogue.
     pub(crate) fn put_back_taken_over(&self, databases: HashSet<DatabaseId>) {
-        self.taken_over
-            .lock()
-            .unwrap_or_else(PoisonError::into_inner)
-            .extend(databases);
+        self.taken_over.lock().extend(databases);
     }
 
     /// Takes what was noted. Only a catalogue that is read later says anything about it.
     pub(crate) fn take_taken_over(&self) -> HashSet<DatabaseId> {
-        std::mem::take(
-            &mut *self
-                .taken_over
-                .lock()
-                .unwrap_or_else(PoisonError::into_inner),
-        )
+        std::mem::take(&mut *self.taken_over.lock())
     }
 
     /// The threads that run SQL.

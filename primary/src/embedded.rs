@@ -26,8 +26,9 @@
 
 use std::collections::{BTreeSet, HashMap};
 use std::ops::Range;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 
+use parking_lot::Mutex;
 use tidemark_engine::LOCK_PAGE;
 use tidemark_protocol::embedded::{Generations, Wanted};
 use tidemark_protocol::{DatabaseId, PageNo, Position, Term};
@@ -69,7 +70,7 @@ impl Embedded {
         database: DatabaseId,
         listed: impl Fn(DatabaseId) -> bool,
     ) -> Arc<tokio::sync::Mutex<Option<Track>>> {
-        let mut tracks = self.tracks.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut tracks = self.tracks.lock();
         if !tracks.contains_key(&database) {
             tracks.retain(|database, _| listed(*database));
         }

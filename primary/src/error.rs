@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use tidemark_net::TaskFailure;
+use tidemark_host::TaskFailure;
 
 use crate::consensus::ConsensusError;
 use crate::databases::DatabasesError;

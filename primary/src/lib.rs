@@ -26,10 +26,8 @@ mod consensus;
 mod contact;
 mod databases;
 mod embedded;
-mod environment;
 mod error;
 mod failures;
-mod files;
 #[cfg(feature = "fuzzing")]
 pub mod fuzzing;
 mod inspect;
@@ -39,7 +37,6 @@ mod members;
 mod metrics;
 mod node;
 mod offsite;
-mod peer_http;
 mod pipeline;
 mod recent;
 mod restored;
@@ -54,9 +51,8 @@ pub use config::{
     COMMITTED_BYTES_MAX, HEARTBEAT, HISTORY, IDLE_WAIT, INLINE_STEPS_MAX, Join, OFFSITE_TEST_BYTES,
     OPEN_MAX, PERSIST_EVERY_BYTES, PrimaryConfig, RECENT_BYTES_MAX, Voter, WRITES_IN_FLIGHT_MAX,
 };
-pub use consensus::{Flush, Logged, Replay, SalvagedLog, SlowDisk};
+pub use consensus::{Logged, Replay, SalvagedLog};
 pub use databases::DatabasesError;
-pub use environment::Environment;
 pub use error::PrimaryError;
 pub use inspect::{VoterFiles, inspect, inspect_requests};
 pub use members::MembersError;

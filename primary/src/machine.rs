@@ -19,7 +19,8 @@ use std::time::Duration;
 use bytes::Bytes;
 use futures_util::StreamExt;
 use futures_util::stream::FuturesUnordered;
-use tidemark_engine::{Threads, genesis_position, on_thread};
+use tidemark_engine::genesis_position;
+use tidemark_host::{Threads, on_thread};
 use tidemark_protocol::{DatabaseId, Position, Transaction};
 
 use crate::archive::Archive;

@@ -6,8 +6,8 @@
 //! that has yet to pass a transaction above [`TRANSACTION_SENT_BYTES_MAX`], which is not held at all.
 
 use std::collections::{HashMap, VecDeque};
-use std::sync::{Mutex, MutexGuard, PoisonError};
 
+use parking_lot::{Mutex, MutexGuard};
 use tidemark_protocol::stream::{Lineage, TRANSACTION_SENT_BYTES_MAX};
 use tidemark_protocol::{DatabaseId, Position, Transaction};
 
@@ -171,7 +171,7 @@ impl Recent {
     }
 
     fn lock(&self) -> MutexGuard<'_, Inner> {
-        self.inner.lock().unwrap_or_else(PoisonError::into_inner)
+        self.inner.lock()
     }
 }
 

@@ -35,7 +35,6 @@ use crate::chain::{Chain, ChainFile};
 use crate::config::PrimaryConfig;
 use crate::consensus::{ConsensusConfig, Disk, FOUNDED, found};
 use crate::error::PrimaryError;
-use crate::files;
 use crate::members::MembersError;
 
 const FILE: &str = "restored";
@@ -50,7 +49,7 @@ const ENDS_PER_STATEMENT: usize = 1000;
 
 /// Notes that a restore into this directory has begun. No node starts on it before [`end_restore`].
 pub fn begin_restore(directory: &Path) -> io::Result<()> {
-    files::replace(&directory.join(FILE), b"")
+    tidemark_host::replace_file(&directory.join(FILE), b"")
 }
 
 /// Whether a restore into this directory has begun and not ended.
@@ -90,8 +89,8 @@ pub fn end_restore(
         index,
         positions: old,
     };
-    files::replace(&directory.join(ENDS_FILE), &ends.encode())?;
-    files::replace(&directory.join(FILE), &Chain { index, positions }.encode())
+    tidemark_host::replace_file(&directory.join(ENDS_FILE), &ends.encode())?;
+    tidemark_host::replace_file(&directory.join(FILE), &Chain { index, positions }.encode())
 }
 
 /// Reads the catalogue of a directory in which no node runs. Returns its position too.

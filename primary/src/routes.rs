@@ -11,7 +11,8 @@ use axum::http::header::{HeaderName, HeaderValue};
 use axum::http::{HeaderMap, StatusCode};
 use axum::response::{IntoResponse, Response};
 use axum::routing::{get, post};
-use tidemark_net::eager::eager;
+use tidemark_host::eager::eager;
+use tidemark_net::unauthorized;
 use tidemark_protocol::headers::{ADVERTISED, HOLDS, LEADER, LEADER_NODE, SOURCE, STREAM};
 use tidemark_protocol::stream::{
     ASKS, DESCENT_BYTES_MAX, DESCENT_SUFFIX, ENVELOPE_BYTES, Holds, Introduction, Lineage, PACKED,
@@ -21,16 +22,11 @@ use tidemark_protocol::{DatabaseId, with_causes};
 use tokio::time::timeout;
 
 use crate::append_socket::{self, APPEND_PATH};
-use crate::archive;
 use crate::cell::Primary;
-use crate::certified;
 use crate::consensus::AnswerError;
-use crate::install;
-use crate::members;
-use crate::node;
-use crate::peer_http::stranger;
 use crate::ship::{descent, session};
 use crate::transport::{INCARNATION, MESSAGE_BYTES_MAX, RAFT_PATH, VOTER};
+use crate::{archive, certified, install, members, node};
 
 /// Where replicas connect.
 pub const STREAM_PATH: &str = "/tidemark/v1/stream";
@@ -71,7 +67,7 @@ async fn stream(
     upgrade: Result<WebSocketUpgrade, WebSocketUpgradeRejection>,
 ) -> Response {
     let Some(admitted) = primary.config.cluster_secret.admit(&headers) else {
-        return stranger();
+        return unauthorized();
     };
     let holds = headers.get(HOLDS);
     let holds = holds.and_then(|holds| Holds::parse(holds.as_bytes()));
@@ -113,7 +109,7 @@ async fn descents(
     upgrade: Result<WebSocketUpgrade, WebSocketUpgradeRejection>,
 ) -> Response {
     let Some(mut admitted) = primary.config.cluster_secret.admit(&headers) else {
-        return stranger();
+        return unauthorized();
     };
     let ship = Arc::clone(&primary.ship);
     match upgrade {
@@ -172,7 +168,7 @@ async fn raft(State(primary): State<Arc<Primary>>, request: Request) -> Response
     let (head, body) = request.into_parts();
     let secret = &primary.config.cluster_secret;
     if secret.admit(&head.headers).is_none() {
-        return stranger();
+        return unauthorized();
     }
     if let Err(misdirected) = meant_for(&primary, &head.headers) {
         return misdirected.into_response();
@@ -207,7 +203,7 @@ async fn appends(
     upgrade: Result<WebSocketUpgrade, WebSocketUpgradeRejection>,
 ) -> Response {
     let Some(mut admitted) = primary.config.cluster_secret.admit(&headers) else {
-        return stranger();
+        return unauthorized();
     };
     if let Err(misdirected) = meant_for(&primary, &headers) {
         return misdirected.into_response();

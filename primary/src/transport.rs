@@ -11,19 +11,20 @@
 //! Appends have a connection of their own, `GET /tidemark/v1/raft/append`: see [`crate::append_socket`].
 
 use std::collections::{HashMap, HashSet};
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
 use axum::http::{HeaderMap, HeaderValue, Method, request};
 use bytes::Bytes;
 use futures_util::future::BoxFuture;
-use tidemark_net::{ClusterSecret, Connector};
+use parking_lot::Mutex;
+use tidemark_host::Connector;
+use tidemark_net::{ClusterSecret, PeerClient};
 use tidemark_protocol::NodeId;
 use tokio::time::timeout;
 
 use crate::append_socket;
 use crate::consensus::{Channel, Member, Transport, TransportError};
-use crate::peer_http::PeerClient;
 
 /// Where voters talk to each other.
 pub const RAFT_PATH: &str = "/tidemark/v1/raft";
@@ -174,7 +175,7 @@ async fn exchange(
 
 impl Lost {
     fn note(&self, node: NodeId, error: Option<&TransportError>) {
-        let mut lost = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut lost = self.0.lock();
         match error {
             Some(error) if lost.insert(node) => tracing::warn!(%error, "a voter is lost"),
             None if lost.remove(&node) => tracing::info!(voter = %node, "a voter is back"),

@@ -4,10 +4,10 @@
 //! or a restore is about to replace it. The epoch is the newest one for which nothing is left to [set aside](crate::set_aside).
 
 use std::path::{Path, PathBuf};
-use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::{fs, io};
 
-use tidemark_engine::replace_file;
+use parking_lot::{Mutex, MutexGuard};
+use tidemark_host::replace_file;
 use tidemark_protocol::{ClusterId, Epoch};
 
 const FILE: &str = "cluster";
@@ -48,14 +48,14 @@ impl ClusterFile {
 
     /// Makes the file say this, durably. Blocks.
     pub(crate) fn save(&self, cluster: ClusterId, epoch: Epoch) -> io::Result<()> {
-        let _writing = self.writing.lock().unwrap_or_else(PoisonError::into_inner);
+        let _writing = self.writing.lock();
         replace_file(&self.path, format!("{cluster} {epoch}\n").as_bytes())?;
         *self.lock() = Some((cluster, epoch));
         Ok(())
     }
 
     fn lock(&self) -> MutexGuard<'_, Option<(ClusterId, Epoch)>> {
-        self.saved.lock().unwrap_or_else(PoisonError::into_inner)
+        self.saved.lock()
     }
 }
 

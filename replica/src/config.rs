@@ -5,8 +5,9 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
-use tidemark_engine::{Options, Threads};
-use tidemark_net::{ClusterSecret, Connector};
+use tidemark_engine::Options;
+use tidemark_host::{Connector, Threads};
+use tidemark_net::ClusterSecret;
 use tidemark_protocol::env::Random;
 use tidemark_protocol::render::AnswerBounds;
 use tidemark_protocol::{NodeId, Region, Regions};

@@ -18,9 +18,11 @@ use std::collections::VecDeque;
 use std::convert::Infallible;
 use std::path::PathBuf;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError, RwLock, Weak};
+use std::sync::{Arc, Weak};
 
-use tidemark_engine::{Database, Strand};
+use parking_lot::{Mutex, MutexGuard, RwLock};
+use tidemark_engine::Database;
+use tidemark_host::Strand;
 use tidemark_protocol::stream::Pages;
 use tidemark_protocol::{Catalogue, DatabaseId, Position, Transaction};
 use tokio::sync::{OwnedSemaphorePermit, mpsc, oneshot, watch};
@@ -198,10 +200,7 @@ impl Copy {
 
     /// As [`Copy::open`], without counting as a use.
     pub(crate) fn peek(&self) -> Option<Arc<Open>> {
-        self.slot
-            .read()
-            .unwrap_or_else(PoisonError::into_inner)
-            .clone()
+        self.slot.read().clone()
     }
 
     /// Notes that the copy is in use.
@@ -225,25 +224,21 @@ impl Copy {
                 open.database.file_size(),
                 open.database.table_count().unwrap_or_default(),
             )),
-            None => *self.measured.lock().unwrap_or_else(PoisonError::into_inner),
+            None => *self.measured.lock(),
         }
     }
 
     /// Whether [`Copy::measure`] has nothing to tell.
     pub(crate) fn is_unmeasured(&self) -> bool {
-        let closed = self
-            .slot
-            .read()
-            .unwrap_or_else(PoisonError::into_inner)
-            .is_none();
-        let measured = self.measured.lock().unwrap_or_else(PoisonError::into_inner);
+        let closed = self.slot.read().is_none();
+        let measured = self.measured.lock();
         closed && measured.is_none()
     }
 
     /// Remembers what [`Copy::measure`] gives while the files are closed.
     pub(crate) fn remember_measures(&self) {
         let measured = self.measure();
-        *self.measured.lock().unwrap_or_else(PoisonError::into_inner) = measured;
+        *self.measured.lock() = measured;
     }
 
     /// The open database, woken if it sleeps. `None` if it cannot be read by then.
@@ -371,7 +366,7 @@ impl Copy {
     /// Lets reads have the database.
     pub(crate) fn fill(&self, database: Arc<Database>) -> Released {
         let (held, released) = mpsc::channel(1);
-        *self.slot.write().unwrap_or_else(PoisonError::into_inner) = Some(Arc::new(Open {
+        *self.slot.write() = Some(Arc::new(Open {
             database,
             _held: held,
         }));
@@ -380,11 +375,7 @@ impl Copy {
 
     /// Lets no further read have the database.
     pub(crate) fn empty(&self) {
-        let open = self
-            .slot
-            .write()
-            .unwrap_or_else(PoisonError::into_inner)
-            .take();
+        let open = self.slot.write().take();
         drop(open); // perhaps the last holder: outside the lock
     }
 
@@ -452,11 +443,11 @@ impl Copy {
         self.inbox().items.clear();
         self.publish(None, Condition::Damaged("its applier failed".into()));
         let cause = format!("panicked at database {}", self.id);
-        self.site.supervisor.fail("apply transactions", cause);
+        self.site.tasks.fail("apply transactions", cause);
     }
 
     fn inbox(&self) -> MutexGuard<'_, Inbox> {
-        self.inbox.lock().unwrap_or_else(PoisonError::into_inner)
+        self.inbox.lock()
     }
 }
 

@@ -4,10 +4,11 @@
 
 use std::collections::HashMap;
 use std::io;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError, RwLock, RwLockWriteGuard};
+use std::sync::Arc;
 use std::time::Duration;
 
-use tidemark_engine::on_thread;
+use parking_lot::{Mutex, MutexGuard, RwLock, RwLockWriteGuard};
+use tidemark_host::on_thread;
 use tidemark_protocol::catalogue::{Catalogue, CatalogueEntry, CatalogueReading};
 use tidemark_protocol::node::RefusedSource;
 use tidemark_protocol::render::ServedBy;
@@ -96,29 +97,17 @@ impl Core {
 
     /// The copy of a database.
     pub(crate) fn copy(&self, database: DatabaseId) -> Option<Arc<Copy>> {
-        self.roster
-            .read()
-            .unwrap_or_else(PoisonError::into_inner)
-            .get(&database)
-            .cloned()
+        self.roster.read().get(&database).cloned()
     }
 
     /// All copies.
     pub(crate) fn copies(&self) -> Vec<Arc<Copy>> {
-        self.roster
-            .read()
-            .unwrap_or_else(PoisonError::into_inner)
-            .values()
-            .cloned()
-            .collect()
+        self.roster.read().values().cloned().collect()
     }
 
     /// The catalogue as of the newest state read from its copy.
     pub(crate) fn catalogue(&self) -> Option<Arc<Catalogue>> {
-        self.catalogue
-            .read()
-            .unwrap_or_else(PoisonError::into_inner)
-            .clone()
+        self.catalogue.read().clone()
     }
 
     /// The newest state of the catalogue that this node knows it had.
@@ -136,14 +125,14 @@ impl Core {
 
     /// The database of which a source lacked the state here, and that state.
     pub(crate) fn disputed(&self) -> Option<(DatabaseId, Position)> {
-        let database = (*self.disputed.lock().unwrap_or_else(PoisonError::into_inner))?;
+        let database = (*self.disputed.lock())?;
         let position = self.copy(database)?.stands_so(|standing| standing.position);
         Some((database, position?))
     }
 
     /// Notes that a source lacked the state of a database, or with `None` that a source was accepted.
     pub(crate) fn dispute(&self, database: Option<DatabaseId>) {
-        *self.disputed.lock().unwrap_or_else(PoisonError::into_inner) = database;
+        *self.disputed.lock() = database;
     }
 
     /// The sources that are refused, while none is followed.
@@ -201,10 +190,10 @@ impl Core {
         };
         let outbox = self.lock_outbox();
         let mut gone = Vec::new();
-        let mut leaving = self.leaving.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut leaving = self.leaving.lock();
         leaving.retain(|copy| !copy.stands_so(|standing| standing.condition == Condition::Closed));
         {
-            let mut roster = self.roster.write().unwrap_or_else(PoisonError::into_inner);
+            let mut roster = self.roster.write();
             let mut place = |roster: &mut Roster, id, entry: Option<&CatalogueEntry>| {
                 if entry.filter(may_hold).is_none() {
                     gone.extend(roster.remove(&id));
@@ -228,17 +217,12 @@ impl Core {
     }
 
     fn catalogue_write(&self) -> RwLockWriteGuard<'_, Option<Arc<Catalogue>>> {
-        self.catalogue
-            .write()
-            .unwrap_or_else(PoisonError::into_inner)
+        self.catalogue.write()
     }
 
     /// A connection is up.
     pub(crate) fn connected(&self, outbox: &Arc<Outbox>, region: Region) {
-        *self
-            .source_region
-            .lock()
-            .unwrap_or_else(PoisonError::into_inner) = Some(region);
+        *self.source_region.lock() = Some(region);
         *self.lock_alone_since() = None;
         let mut current = self.lock_outbox();
         *current = Some(Arc::clone(outbox));
@@ -268,10 +252,7 @@ impl Core {
 
     /// Region of the node that this one follows, if it was ever reached.
     pub(crate) fn source_region(&self) -> Option<Region> {
-        self.source_region
-            .lock()
-            .unwrap_or_else(PoisonError::into_inner)
-            .clone()
+        self.source_region.lock().clone()
     }
 
     /// Runs something that blocks on the threads for that. `None` if it panicked.
@@ -292,12 +273,10 @@ impl Core {
     }
 
     fn lock_alone_since(&self) -> MutexGuard<'_, Option<Instant>> {
-        self.alone_since
-            .lock()
-            .unwrap_or_else(PoisonError::into_inner)
+        self.alone_since.lock()
     }
 
     fn lock_outbox(&self) -> MutexGuard<'_, Option<Arc<Outbox>>> {
-        self.outbox.lock().unwrap_or_else(PoisonError::into_inner)
+        self.outbox.lock()
     }
 }

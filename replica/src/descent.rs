@@ -4,7 +4,7 @@ use std::collections::HashSet;
 use std::time::Duration;
 
 use futures_util::{SinkExt, StreamExt};
-use tidemark_net::Connector;
+use tidemark_host::Connector;
 use tidemark_protocol::stream::{
     DESCENT_BYTES_MAX, DESCENT_SUFFIX, DESCENTS_MAX, Descent, Lineage,
 };

@@ -35,7 +35,8 @@ use tokio_util::sync::CancellationToken;
 
 use self::dial::Welcomed;
 pub(crate) use self::probe::SCRATCH;
-use crate::backoff::Backoff;
+use tidemark_host::Backoff;
+
 use crate::config::Environment;
 use crate::copy::Item;
 use crate::core::Core;
@@ -126,7 +127,7 @@ impl Follower {
     }
 
     async fn follow_for_ever(&mut self) -> Infallible {
-        let mut backoff = Backoff::new(self.core.config.backoff_min);
+        let mut backoff = Backoff::new(self.core.config.backoff_min, self.core.config.backoff_max);
         let mut source = self.search(Duration::ZERO, None, &mut backoff).await;
         loop {
             let url = source.source.url.clone();
@@ -234,7 +235,8 @@ impl Follower {
                 return std::future::pending().await;
             }
             sources.miss(source);
-            let mut backoff = Backoff::new(self.core.config.backoff_min);
+            let mut backoff =
+                Backoff::new(self.core.config.backoff_min, self.core.config.backoff_max);
             tokio::select! {
                 successor = self.search(Duration::ZERO, Some(source), &mut backoff) => return successor,
                 _ = quiet.wait_for(|quiet| !*quiet) => sources.follow(source),

@@ -3,7 +3,7 @@
 use std::io;
 
 use bytes::Bytes;
-use tidemark_engine::{Threads, on_thread};
+use tidemark_host::{Threads, on_thread};
 use tidemark_net::{UnpackError, Unpacker};
 use tidemark_protocol::NodeId;
 use tidemark_protocol::stream::SourceMessage;

@@ -22,7 +22,6 @@
 
 mod applier;
 mod audit;
-mod backoff;
 mod catalogue_reader;
 mod cluster_file;
 mod config;

@@ -6,8 +6,9 @@
 //! may resynchronise at once.
 
 use std::collections::{HashMap, VecDeque};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 
+use parking_lot::{Mutex, MutexGuard};
 use tidemark_protocol::stream::{
     CONFIRMATIONS_PER_MESSAGE_MAX, FollowerMessage, HASHES_PER_MESSAGE_MAX,
 };
@@ -184,7 +185,7 @@ impl Outbox {
     }
 
     fn lock(&self) -> MutexGuard<'_, Waiting> {
-        self.waiting.lock().unwrap_or_else(PoisonError::into_inner)
+        self.waiting.lock()
     }
 }
 

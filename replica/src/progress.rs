@@ -10,10 +10,9 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::task::{Context, Poll};
 use std::time::Duration;
 
+use tidemark_host::Io;
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio::time::sleep;
-
-use tidemark_net::Io;
 
 /// Bytes that went through a connection so far.
 #[derive(Clone, Debug, Default)]

@@ -1,19 +1,18 @@
 //! A replica: started, watched, stopped.
 
 use std::path::PathBuf;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 use std::{fs, io};
 
 use futures_util::future::BoxFuture;
 use prometheus_client::registry::Registry;
-use tidemark_engine::{IdleRule, on_thread, open_files};
-use tidemark_net::{Supervisor, TaskFailure};
+use tidemark_engine::{IdleRule, open_files};
+use tidemark_host::{TaskFailure, Tasks, on_thread};
 use tidemark_protocol::DatabaseId;
 use tokio::runtime::Handle;
 use tokio::sync::{Semaphore, oneshot};
-use tokio::task::JoinHandle;
 use tokio::time::{Instant, timeout_at};
 use tokio_util::sync::CancellationToken;
 
@@ -43,7 +42,6 @@ const STOP_WAIT: Duration = Duration::from_secs(10);
 pub struct Replica {
     core: Arc<Core>,
     stop: CancellationToken,
-    tasks: Mutex<Vec<JoinHandle<()>>>,
 }
 
 /// A replica could not be started.
@@ -120,7 +118,7 @@ impl Replica {
             looks: AtomicU64::new(0),
             exports: Arc::new(Semaphore::new(EXPORTS_MAX)),
             resyncs: Arc::new(Semaphore::new(config.resyncs_max)),
-            supervisor: Supervisor::default(),
+            tasks: Tasks::default(),
         });
         site.metrics.register(registry);
         registry.register_collector(Box::new(AtScrape {
@@ -149,7 +147,6 @@ impl Replica {
         let replica = Arc::new(Self {
             core: Arc::clone(&core),
             stop: CancellationToken::new(),
-            tasks: Mutex::default(),
         });
         let stop = replica.stop.clone();
         replica.spawn(
@@ -174,10 +171,7 @@ impl Replica {
     /// Stops following and closes every database, cleanly if reads of it end in time.
     pub async fn stop(&self) {
         self.stop.cancel();
-        let tasks = std::mem::take(&mut *self.tasks.lock().unwrap_or_else(PoisonError::into_inner));
-        for task in tasks {
-            let _ = task.await; // a panic was reported through `failed`
-        }
+        self.core.site.tasks.join().await;
         let until = Instant::now() + STOP_WAIT;
         let closing: Vec<_> = self
             .core
@@ -199,7 +193,7 @@ impl Replica {
 
     /// Resolves with the cause when a part of the node has failed for good. The process must then end.
     pub async fn failed(&self) -> TaskFailure {
-        self.core.site.supervisor.failed().await
+        self.core.site.tasks.failed().await
     }
 
     pub(crate) fn core(&self) -> &Core {
@@ -208,17 +202,13 @@ impl Replica {
 
     /// Runs a task whose end before [`Replica::stop`], by panic or not, is the node's failure.
     fn spawn(&self, name: &'static str, task: impl Future<Output = ()> + Send + 'static) {
-        let (supervisor, stop) = (self.core.site.supervisor.clone(), self.stop.clone());
-        let task = supervisor.clone().watch(name, async move {
+        let (tasks, stop) = (self.core.site.tasks.clone(), self.stop.clone());
+        tasks.clone().spawn(name, async move {
             task.await;
             if !stop.is_cancelled() {
-                supervisor.fail(name, "ended before the node stopped".to_owned());
+                tasks.fail(name, "ended before the node stopped".to_owned());
             }
         });
-        self.tasks
-            .lock()
-            .unwrap_or_else(PoisonError::into_inner)
-            .push(tokio::spawn(task));
     }
 }
 

@@ -18,7 +18,8 @@ use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-use tidemark_engine::{Prepared, claimed_position, replace_file, sync_entries};
+use tidemark_engine::{Prepared, claimed_position};
+use tidemark_host::{replace_file, sync_directory};
 use tidemark_protocol::catalogue::Fate;
 use tidemark_protocol::stream::Descent;
 use tidemark_protocol::{Catalogue, DatabaseId, Epoch, Position, Seq};
@@ -195,14 +196,14 @@ fn copy_files(from: &Path, to: &Path) -> io::Result<()> {
             File::open(copy)?.sync_all()?;
         }
     }
-    sync_entries(to)
+    sync_directory(to)
 }
 
 /// Gives the complete folder a name that no other has.
 fn publish(directory: &Path, epoch: Epoch) -> io::Result<PathBuf> {
     let (unfinished, all) = (directory.join(UNFINISHED), directory.join(FOLDER));
-    sync_entries(&unfinished.join("databases"))?;
-    sync_entries(&unfinished)?;
+    sync_directory(&unfinished.join("databases"))?;
+    sync_directory(&unfinished)?;
     fs::create_dir_all(&all)?;
     let mut folder = all.join(format!("before-epoch-{epoch}"));
     let mut number = 1;
@@ -211,8 +212,8 @@ fn publish(directory: &Path, epoch: Epoch) -> io::Result<PathBuf> {
         folder = all.join(format!("before-epoch-{epoch}-{number}"));
     }
     fs::rename(unfinished, &folder)?;
-    sync_entries(&all)?;
-    sync_entries(directory)?;
+    sync_directory(&all)?;
+    sync_directory(directory)?;
     Ok(folder)
 }
 
@@ -238,6 +239,6 @@ pub(crate) fn is_superseded(directory: &Path) -> bool {
 pub(crate) fn replaced(directory: &Path) -> io::Result<()> {
     match fs::remove_file(directory.join(SUPERSEDED)) {
         Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(()),
-        removed => removed.and_then(|()| sync_entries(directory)),
+        removed => removed.and_then(|()| sync_directory(directory)),
     }
 }

@@ -5,8 +5,8 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use std::sync::atomic::AtomicU64;
 
-use tidemark_engine::{Options, Threads};
-use tidemark_net::Supervisor;
+use tidemark_engine::Options;
+use tidemark_host::{Tasks, Threads};
 use tidemark_protocol::DatabaseId;
 use tokio::runtime::Handle;
 use tokio::sync::Semaphore;
@@ -32,7 +32,7 @@ pub(crate) struct Site {
     /// Held by each export.
     pub(crate) exports: Arc<Semaphore>,
     /// Learns when a part of the node has failed for good.
-    pub(crate) supervisor: Supervisor,
+    pub(crate) tasks: Tasks,
 }
 
 impl Site {

@@ -36,9 +36,10 @@
 //! what it is longer than that, news are late. See [`Outlook`].
 
 use std::collections::VecDeque;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 
+use parking_lot::{Mutex, MutexGuard};
 use tidemark_protocol::Position;
 use tokio::sync::watch;
 
@@ -191,7 +192,7 @@ impl Soundings {
     }
 
     fn lock(&self) -> MutexGuard<'_, State> {
-        self.state.lock().unwrap_or_else(PoisonError::into_inner)
+        self.state.lock()
     }
 }
 

@@ -6,8 +6,8 @@
 //! proxy that speaks TLS. What the source named is not kept over a restart.
 
 use std::collections::{BTreeMap, HashMap, HashSet};
-use std::sync::{Mutex, MutexGuard, PoisonError};
 
+use parking_lot::{Mutex, MutexGuard};
 use tidemark_protocol::NodeId;
 use tidemark_protocol::node::RefusedSource;
 
@@ -224,7 +224,7 @@ impl Sources {
     }
 
     fn lock(&self) -> MutexGuard<'_, Now> {
-        self.now.lock().unwrap_or_else(PoisonError::into_inner)
+        self.now.lock()
     }
 }
 

@@ -7,14 +7,12 @@
 //! has it too, and the lower of the two counts. The copy is written first: after a crash between the two, nothing of the new term
 //! was applied.
 
-use std::fs;
-use std::io;
 use std::path::PathBuf;
-use std::sync::Mutex;
-use std::sync::PoisonError;
 use std::sync::atomic::{AtomicU64, Ordering};
+use std::{fs, io};
 
-use tidemark_engine::replace_file;
+use parking_lot::Mutex;
+use tidemark_host::replace_file;
 use tidemark_protocol::Term;
 
 const FILE: &str = "term";
@@ -59,7 +57,7 @@ impl TermFile {
 
     /// Makes `term` durable, unless a newer one is. Blocks.
     pub(crate) fn raise(&self, term: Term) -> io::Result<()> {
-        let _writing = self.writing.lock().unwrap_or_else(PoisonError::into_inner);
+        let _writing = self.writing.lock();
         if term <= self.newest() {
             return Ok(());
         }

@@ -1,6 +1,6 @@
 //! The node that a replica follows.
 
-use tidemark_net::Address;
+use tidemark_host::Address;
 use tokio_tungstenite::tungstenite::http::Uri;
 
 /// The node that a replica follows.

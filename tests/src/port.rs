@@ -2,7 +2,8 @@
 
 use std::collections::BTreeSet;
 use std::net::{Ipv4Addr, SocketAddr, TcpListener};
-use std::sync::{Mutex, PoisonError};
+
+use parking_lot::Mutex;
 
 /// Below the range from which Linux takes ports of outgoing connections (32768 to 60999): one of
 /// those could take the port of a node while it is down.
@@ -19,7 +20,7 @@ pub(crate) fn free_address() -> SocketAddr {
 /// The first of `count` ports in a row that nobody listens on, on loopback, and that are given to nobody
 /// else in this process.
 pub fn free_ports(count: u16) -> u16 {
-    let mut given = GIVEN.lock().unwrap_or_else(PoisonError::into_inner);
+    let mut given = GIVEN.lock();
     loop {
         let first = fastrand::u16(RANGE);
         let ports = first..first + count;

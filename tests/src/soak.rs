@@ -14,8 +14,10 @@
 //!
 //! An end before its time, for whatever reason, is a violation.
 
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 use std::time::{Duration, Instant};
+
+use parking_lot::Mutex;
 
 use crate::cell::{Cell, Layout};
 use crate::seed::Seed;
@@ -140,6 +142,6 @@ impl Soak {
 }
 
 /// Every change of what is behind such a lock is whole, so a panic elsewhere leaves it usable.
-fn lock<T>(mutex: &Mutex<T>) -> std::sync::MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
+fn lock<T>(mutex: &Mutex<T>) -> parking_lot::MutexGuard<'_, T> {
+    mutex.lock()
 }

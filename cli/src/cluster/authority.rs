@@ -8,9 +8,8 @@ use rcgen::{
     BasicConstraints, CertificateParams, DnType, ExtendedKeyUsagePurpose, IsCa, Issuer, KeyPair,
     KeyUsagePurpose, date_time_ymd,
 };
+use tidemark_host::SystemClock;
 use tidemark_protocol::env::Clock as _;
-
-use crate::system::SystemClock;
 
 /// How long the authority is valid: changing it takes more than changing what it signs.
 pub(super) const VALID_MAX: Duration = Duration::from_secs(20 * 365 * 86_400);

@@ -26,6 +26,7 @@ use anyhow::{Context as _, bail};
 use serde::Serialize;
 use tempfile::{NamedTempFile, TempDir};
 use tidemark_gateway::{Claims, SigningKey};
+use tidemark_host::{SystemClock, SystemRandom};
 use tidemark_protocol::Right;
 use tidemark_protocol::env::{Clock as _, Random as _};
 
@@ -33,9 +34,7 @@ use super::authority::Authority;
 use super::site::Site;
 use crate::config::credentials::{AUTHORITIES, CERTIFICATE, CLUSTER_SECRET, TOKEN_KEYS};
 use crate::config::{self, REGION_DEFAULT};
-use crate::private;
-use crate::signing;
-use crate::system::{SystemClock, SystemRandom};
+use crate::{private, signing};
 
 const AUTHORITY_KEY: &str = "authority-key.pem";
 const TOKEN_KEY: &str = "token-key.pem";

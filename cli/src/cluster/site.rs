@@ -4,7 +4,7 @@ use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
 use std::str::FromStr;
 
 use axum::http::Uri;
-use tidemark_net::Address;
+use tidemark_host::Address;
 use tidemark_protocol::Region;
 
 use crate::config::{PORT_DEFAULT, is_base_url};

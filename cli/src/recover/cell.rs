@@ -12,6 +12,7 @@ use std::time::Duration;
 use anyhow::{Context as _, bail, ensure};
 use tidemark_archive::{Appender, Start};
 use tidemark_engine::Prepared;
+use tidemark_host::SystemClock;
 use tidemark_primary::RestoredRequests;
 use tidemark_protocol::env::Clock;
 use tidemark_protocol::{Catalogue, DatabaseId, Epoch, Position, Seq};
@@ -19,7 +20,6 @@ use tidemark_protocol::{Catalogue, DatabaseId, Epoch, Position, Seq};
 use super::pieces::{Goal, age, begins_with};
 use super::survey::install;
 use super::{Found, Options, Source, Survey, Workspace};
-use crate::system::SystemClock;
 
 /// Databases that a message names.
 const NAMES_MAX: usize = 10;

@@ -1,7 +1,8 @@
 //! What Tab offers: the shell's orders and what they take, tables, columns and words of SQL.
 
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 
+use parking_lot::Mutex;
 use tidemark_client::DatabaseInfo;
 use tidemark_protocol::dump::quoted;
 
@@ -129,11 +130,11 @@ impl Names {
 
 impl Known {
     pub(crate) fn set(&self, names: Names) {
-        *self.0.lock().unwrap_or_else(PoisonError::into_inner) = names;
+        *self.0.lock() = names;
     }
 
     pub(crate) fn get(&self) -> Names {
-        let names = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let names = self.0.lock();
         names.clone()
     }
 }

@@ -3,8 +3,9 @@
 #![allow(clippy::unwrap_used)]
 
 use std::collections::VecDeque;
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 
+use parking_lot::Mutex;
 use tokio::io::{AsyncBufReadExt as _, AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::{TcpListener, TcpStream};
 
@@ -53,7 +54,6 @@ impl Scripted {
     fn bodies(&self) -> Vec<String> {
         self.asked
             .lock()
-            .unwrap()
             .iter()
             .map(|asked| asked.body.clone())
             .collect()
@@ -80,7 +80,7 @@ async fn serve(socket: TcpStream, status: u16, body: &str, log: &Mutex<Vec<Asked
     let mut sent = vec![0; length];
     socket.read_exact(&mut sent).await.unwrap();
     // Before the answer, so that whoever has the answer finds it.
-    log.lock().unwrap().push(Asked {
+    log.lock().push(Asked {
         line,
         headers,
         body: String::from_utf8(sent).unwrap(),
@@ -245,7 +245,7 @@ async fn session_order_begins_a_new_session() {
     said(&mut console, "SELECT 1").await.unwrap();
     assert!(said(&mut console, ".bookmark").await.is_err());
 
-    let asked = server.asked.lock().unwrap();
+    let asked = server.asked.lock();
     let sent: Vec<Option<&str>> = asked[1..]
         .iter()
         .map(|asked| {
@@ -295,11 +295,7 @@ async fn database_that_does_not_exist_is_not_opened() {
     said(&mut console, ".open shop").await.unwrap();
     assert!(said(&mut console, ".open shed").await.is_err());
     assert_eq!(console.prompt(), "shop> ");
-    assert!(
-        server.asked.lock().unwrap()[1]
-            .line
-            .starts_with("GET /client/v4/")
-    );
+    assert!(server.asked.lock()[1].line.starts_with("GET /client/v4/"));
 }
 
 #[tokio::test]
@@ -493,13 +489,13 @@ async fn drop_asks_for_the_name() {
         error.to_string().contains("nothing was deleted"),
         "{error:#}"
     );
-    assert_eq!(server.asked.lock().unwrap().len(), 2);
+    assert_eq!(server.asked.lock().len(), 2);
 
     let pipe: &[u8] = b".drop shop\nshop\nexit\nSELECT 1;\n";
     read_pipe(&mut console, Box::new(pipe), &mut Vec::new())
         .await
         .unwrap();
-    let asked = server.asked.lock().unwrap();
+    let asked = server.asked.lock();
     assert_eq!(asked.len(), 4);
     assert!(asked[3].line.starts_with("DELETE /client/v4/"));
     assert_eq!(console.prompt(), "tidemark> ");
@@ -534,7 +530,7 @@ async fn past_is_read_until_the_present_is_asked_for() {
     said(&mut console, ".dump").await.unwrap_err();
     said(&mut console, ".at").await.unwrap();
     said(&mut console, "SELECT 1;").await.unwrap();
-    let asked = server.asked.lock().unwrap();
+    let asked = server.asked.lock();
     let reads_past = asked
         .iter()
         .map(|asked| asked.headers.contains("at=2026-12-17t23:49:31"));

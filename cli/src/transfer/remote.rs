@@ -16,6 +16,7 @@ use reqwest::{Body, Client, ClientBuilder, Method, Response, Url};
 use serde::Deserialize;
 use serde_json::{Value, json};
 use tidemark_client::{ACCOUNT_DEFAULT, RequestId};
+use tidemark_host::SystemClock;
 use tidemark_protocol::Bookmark;
 use tidemark_protocol::dump::DumpOptions;
 use tidemark_protocol::env::Clock as _;
@@ -26,7 +27,6 @@ use tokio::time::{Instant, sleep, timeout, timeout_at};
 
 use super::script::Written;
 use super::{bytes_bar, spinner};
-use crate::system::SystemClock;
 
 /// Longest that an answer may take. A node holds one back for a second. A file is given up when it stands still for longer.
 const ANSWER_WAIT: Duration = Duration::from_secs(60);

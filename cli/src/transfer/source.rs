@@ -2,12 +2,12 @@
 
 use std::io::Read as _;
 use std::path::{Path, PathBuf};
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 
 use anyhow::bail;
 use clap::Parser;
-use clap::builder::PossibleValuesParser;
-use clap::builder::TypedValueParser as _;
+use clap::builder::{PossibleValuesParser, TypedValueParser as _};
+use parking_lot::Mutex;
 use tidemark_engine::SqliteFile;
 use tidemark_protocol::convert::{SQLITE_MAGIC, SourceFile, table_for};
 use tidemark_protocol::dump::DumpOptions;
@@ -15,9 +15,8 @@ use tidemark_protocol::dump::DumpOptions;
 use super::csv::Shape;
 use super::script::{Script, Written};
 use super::table::Table;
-use crate::shell::counted;
-
 use super::{Format, csv, json, spinner, text};
+use crate::shell::counted;
 
 /// The name that stands for standard input.
 const STDIN: &str = "-";
@@ -218,7 +217,7 @@ fn from_sqlite(path: &Path) -> anyhow::Result<Written> {
     let output = {
         let script = Arc::clone(&script);
         move |piece: bytes::Bytes| {
-            let mut script = script.lock().unwrap_or_else(PoisonError::into_inner);
+            let mut script = script.lock();
             let written = script.0.write(&piece);
             let is_written = written.is_ok();
             script.1 = written.err();
@@ -228,7 +227,7 @@ fn from_sqlite(path: &Path) -> anyhow::Result<Written> {
     let read = file.export(&DumpOptions::default(), Box::new(output));
     bar.finish_and_clear();
     let script = Arc::into_inner(script).expect("the export has ended");
-    let (script, failed) = script.into_inner().unwrap_or_else(PoisonError::into_inner);
+    let (script, failed) = script.into_inner();
     if let Some(error) = failed {
         return Err(error);
     }

@@ -14,8 +14,6 @@ use std::path::{Path, PathBuf};
 
 use tidemark_protocol::Position;
 
-use crate::Pages;
-use crate::block;
 use crate::error::{ArchiveError, at, damaged};
 use crate::files::{self, IMAGE, SEGMENT};
 use crate::history::History;
@@ -23,6 +21,7 @@ use crate::holes::Hole;
 use crate::image::Image;
 use crate::proof::Goal;
 use crate::segment::{self, Placed, Segment, Start};
+use crate::{Pages, block};
 
 /// Files that are ready to become part of a history.
 #[derive(Debug)]

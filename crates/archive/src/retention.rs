@@ -8,13 +8,12 @@ use std::path::{Path, PathBuf};
 
 use tidemark_protocol::Position;
 
-use crate::Pages;
 use crate::error::{ArchiveError, at};
 use crate::files::{self, NEW, SEGMENT};
 use crate::history::History;
 use crate::image::{self, Image, ImageHeader};
 use crate::state::State;
-use crate::{inventory, segment};
+use crate::{Pages, inventory, segment};
 
 /// An image is rewritten once what could go has this share of its bytes.
 const WORTH: u64 = 4;

@@ -1,12 +1,12 @@
-//! The files of a database directory, and the one way to replace a small file.
+//! The files of a database directory.
 
 use std::fs::{self, File};
-use std::io::{self, Write};
 use std::path::{Path, PathBuf};
-use std::thread;
+use std::{io, thread};
+
+use tidemark_host::{rename_durably, replace_file};
 
 use crate::error::EngineError;
-use crate::ffi::write_back;
 
 /// The database file.
 pub(crate) const MAIN: &str = "main.db";
@@ -33,44 +33,21 @@ pub(crate) fn at<'a>(
     }
 }
 
-/// Puts a file in place, durably: a crash leaves the old or the new one, whole. It is written beside, as `<name>.new`.
-pub fn replace_file(path: &Path, content: &[u8]) -> io::Result<()> {
-    let (Some(directory), Some(name)) = (path.parent(), path.file_name()) else {
-        let text = format!("'{}' names no file", path.display());
-        return Err(io::Error::new(io::ErrorKind::InvalidInput, text));
-    };
-    let mut beside = name.to_owned();
-    beside.push(".new");
-    let beside = directory.join(beside);
-    let mut file = File::create(&beside)?;
-    file.write_all(content)?;
-    write_back(&file)?;
-    file.sync_all()?;
-    fs::rename(&beside, path)?;
-    sync_entries(directory)
-}
-
-/// Makes the entries of a directory durable.
-pub fn sync_entries(directory: &Path) -> io::Result<()> {
-    File::open(directory)?.sync_all()
-}
-
-/// The same for a file of a database.
+/// Replaces a file of a database durably.
 pub(crate) fn replace(directory: &Path, name: &str, content: &[u8]) -> Result<(), EngineError> {
     let path = directory.join(name);
     replace_file(&path, content).map_err(at("replace", &path))
 }
 
-/// Gives a synced file its final name, durably.
+/// Gives a file its final name, durably.
 pub(crate) fn rename(directory: &Path, from: &Path, name: &str) -> Result<(), EngineError> {
     let target = directory.join(name);
-    fs::rename(from, &target).map_err(at("rename to", &target))?;
-    sync_directory(directory)
+    rename_durably(from, &target).map_err(at("rename to", &target))
 }
 
-/// The same as [`sync_entries`] for the directory of a database.
+/// Makes the names in a database's directory durable.
 pub(crate) fn sync_directory(directory: &Path) -> Result<(), EngineError> {
-    sync_entries(directory).map_err(at("sync", directory))
+    tidemark_host::sync_directory(directory).map_err(at("sync", directory))
 }
 
 /// Removes a file if it is there.

@@ -19,12 +19,11 @@ use std::path::Path;
 
 use tidemark_protocol::{DatabaseId, PAGE_SIZE, PageNo, Position, StateChecksum};
 
-use crate::ffi;
 use crate::files::{DAMAGED, MAIN, MAIN_NEW, POSITIONS, WAL, is_marked};
 use crate::finding::{Finding, Severity};
-use crate::genesis;
 use crate::hash::{LOCK_PAGE, page_hash};
 use crate::journal::{self, Survey};
+use crate::{ffi, genesis};
 
 mod stored;
 mod wal;

@@ -30,8 +30,9 @@
 
 use std::collections::BTreeMap;
 use std::path::PathBuf;
-use std::sync::{OnceLock, PoisonError, RwLock, RwLockReadGuard, RwLockWriteGuard};
+use std::sync::OnceLock;
 
+use parking_lot::{RwLock, RwLockReadGuard, RwLockWriteGuard};
 use tidemark_protocol::{DatabaseId, PAGE_SIZE, PageNo};
 
 use crate::error::EngineError;
@@ -91,7 +92,7 @@ impl KnownHashes {
 
     /// Locks the table for reading.
     pub(crate) fn read(&self) -> RwLockReadGuard<'_, Table> {
-        self.table.read().unwrap_or_else(PoisonError::into_inner)
+        self.table.read()
     }
 
     /// Returns the newest version.
@@ -206,7 +207,7 @@ impl KnownHashes {
     }
 
     fn write(&self) -> RwLockWriteGuard<'_, Table> {
-        self.table.write().unwrap_or_else(PoisonError::into_inner)
+        self.table.write()
     }
 }
 

@@ -13,7 +13,7 @@
 //! durable <= position <= tip        (per database; equal but for what is under way)
 //! ```
 //!
-//! The crate is synchronous: SQL runs on threads given through [`Threads`], and [`Strand`] turns an
+//! The crate is synchronous: SQL runs on threads given through [`tidemark_host::Threads`], and [`tidemark_host::Strand`] turns an
 //! owner into an actor on them. No libSQL type leaves this crate, and `unsafe` does not leave `ffi`.
 
 mod assembly;
@@ -39,7 +39,6 @@ mod options;
 mod overlay;
 mod owner;
 mod pinned;
-mod pool;
 mod probe;
 mod readers;
 mod rebuild;
@@ -52,8 +51,6 @@ mod spill;
 mod sql;
 mod sql_file;
 mod stand_in;
-mod strand;
-mod threads;
 mod turns;
 mod verify;
 mod wal_format;
@@ -70,7 +67,7 @@ pub use error::{
 };
 pub use export::{FileError, SqliteFile};
 pub use ffi::{bound_statement_memory, caches_share_a_lock, write_back};
-pub use files::{is_marked, mark_damaged, replace_file, sync_entries};
+pub use files::{is_marked, mark_damaged};
 pub use finding::{Finding, Severity};
 pub use genesis::position as genesis_position;
 pub use hash::{LOCK_PAGE, page_hash};
@@ -79,7 +76,6 @@ pub use inspect::{Depth, Inspection, Stored, inspect};
 pub use options::{Limits, Options, SMALL_BYTES_MAX};
 pub use owner::{CheckpointMode, CheckpointReport, Owner};
 pub use pinned::Pinned;
-pub use pool::Pool;
 pub use rebuild::{Installed, Prepared, Rebuild};
 pub use registry::is_open;
 pub use settled::claimed_position;
@@ -87,8 +83,6 @@ pub use snapshot::Snapshot;
 pub use spill::Spill;
 pub use sql_file::{SqlFile, SqlFileError};
 pub use stand_in::StatePages;
-pub use strand::{PostError, Strand};
-pub use threads::{Threads, on_thread, wait_on};
 pub use turns::Turn;
 pub use verify::{VERIFY_RATE, VERIFY_WAIT, VerifyError};
 

@@ -1,9 +1,10 @@
 //! The pool of reader connections.
 
 use std::ops::{Deref, DerefMut};
-use std::sync::{Arc, Condvar, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 
+use parking_lot::{Condvar, Mutex, MutexGuard};
 use tidemark_protocol::Position;
 
 use crate::control::Control;
@@ -20,7 +21,7 @@ use crate::sql::{Sql, engine_error};
 #[derive(Debug)]
 pub(crate) struct Reader {
     pub(crate) sql: Sql,
-    pub(crate) probe: Arc<Mutex<Probe>>,
+    pub(crate) probe: Arc<std::sync::Mutex<Probe>>,
 }
 
 impl Reader {
@@ -32,7 +33,7 @@ impl Reader {
 
     fn connect(shared: &Arc<Shared>) -> Result<Self, EngineError> {
         let options = &shared.options;
-        let probe = Arc::new(Mutex::new(Probe::new(shared.clone())));
+        let probe = Arc::new(std::sync::Mutex::new(Probe::new(shared.clone())));
         let setup = Setup {
             exclusive: options.exclusive,
             limits: &options.limits,
@@ -193,10 +194,7 @@ impl Readers {
                 return Ok(None);
             }
             state.waiting += 1;
-            (state, _) = self
-                .freed
-                .wait_timeout(state, wait)
-                .unwrap_or_else(PoisonError::into_inner);
+            self.freed.wait_for(&mut state, wait);
             state.waiting -= 1;
         }
     }
@@ -244,7 +242,6 @@ impl Readers {
     }
 
     fn state(&self) -> MutexGuard<'_, State> {
-        // Every critical section leaves the fields consistent, whatever panics.
-        self.state.lock().unwrap_or_else(PoisonError::into_inner)
+        self.state.lock()
     }
 }

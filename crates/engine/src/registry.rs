@@ -2,7 +2,8 @@
 
 use std::collections::HashSet;
 use std::path::{Path, PathBuf};
-use std::sync::{Mutex, MutexGuard, PoisonError};
+
+use parking_lot::{Mutex, MutexGuard};
 
 use crate::ffi::keep_temporary_files_in;
 
@@ -46,5 +47,5 @@ pub fn is_open(directory: &Path) -> bool {
 }
 
 fn open() -> MutexGuard<'static, Option<HashSet<PathBuf>>> {
-    OPEN.lock().unwrap_or_else(PoisonError::into_inner)
+    OPEN.lock()
 }

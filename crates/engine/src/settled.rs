@@ -7,9 +7,8 @@ use std::path::Path;
 use tidemark_protocol::{DatabaseId, PAGE_SIZE, Position};
 
 use crate::files::{WAL, is_marked, main_path};
-use crate::genesis;
-use crate::journal;
 use crate::options::SMALL_BYTES_MAX;
+use crate::{genesis, journal};
 
 /// Bytes of SQLite's header up to the number of pages that it ends with.
 const HEADER_BYTES: usize = 32;

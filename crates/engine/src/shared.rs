@@ -19,8 +19,9 @@
 
 use std::collections::VecDeque;
 use std::path::PathBuf;
-use std::sync::{Arc, Condvar, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 
+use parking_lot::{Condvar, Mutex, MutexGuard};
 use tidemark_protocol::{DatabaseId, Position, Seq};
 
 use crate::ffi::WalKey;
@@ -165,10 +166,9 @@ impl Shared {
         }
         let before = visible.records;
         visible.waiting += 1;
-        let waited = self.recorded.wait_while(visible, |visible| {
+        self.recorded.wait_while(&mut visible, |visible| {
             visible.injecting && visible.records == before
         });
-        visible = waited.unwrap_or_else(PoisonError::into_inner);
         visible.waiting -= 1;
         visible.find(key)
     }
@@ -181,8 +181,7 @@ impl Shared {
     }
 
     fn visible(&self) -> MutexGuard<'_, Visible> {
-        // Every critical section leaves the fields consistent, whatever panics.
-        self.visible.lock().unwrap_or_else(PoisonError::into_inner)
+        self.visible.lock()
     }
 }
 

@@ -31,18 +31,17 @@ use tidemark_protocol::connection::DEFER_FOREIGN_KEYS;
 use tidemark_protocol::render::{AnswerLimit, Interest, ResultSink, StatementStatistics};
 use tidemark_protocol::{PAGE_SIZE, Right, Rights, Rules, Seq, Statement};
 
-use crate::authorizer::Policy;
-use crate::caches::Untold;
-use crate::control::Control;
-use crate::error::{EngineError, SqlError};
-use crate::ffi::{Connection, Prepared};
-
 use self::cache::StatementCache;
 pub(crate) use self::failures::engine_error;
 use self::failures::own_words;
 use self::running::Run;
 pub(crate) use self::texts::Texts;
 pub(crate) use self::vectors::{Touched, Vacuum, before_node_is_deleted, deletes_node};
+use crate::authorizer::Policy;
+use crate::caches::Untold;
+use crate::control::Control;
+use crate::error::{EngineError, SqlError};
+use crate::ffi::{Connection, Prepared};
 
 /// D1's words for a text of blank space and comments.
 const NO_STATEMENT: &str = "No SQL statements detected.";

@@ -18,12 +18,12 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
+use tidemark_host::{Threads, on_thread};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, SemaphorePermit};
 use tokio::time::timeout_at;
 
 use crate::database::Database;
 use crate::error::ReadError;
-use crate::threads::{Threads, on_thread};
 
 /// How long a read may run with a brief permit.
 const BRIEF: Duration = Duration::from_millis(100);

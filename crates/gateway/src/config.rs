@@ -4,7 +4,7 @@ use std::fmt;
 use std::sync::Arc;
 
 use prometheus_client::registry::Registry;
-use tidemark_net::Connector;
+use tidemark_host::Connector;
 use tidemark_protocol::env::{Clock, Random};
 use tidemark_protocol::node::Role;
 use tidemark_protocol::{NodeId, Region};

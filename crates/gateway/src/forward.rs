@@ -51,10 +51,9 @@ use crate::forward::reach::Unreached;
 pub(crate) use crate::forward::search::Search;
 use crate::forward::watched::watched;
 use crate::forwarded::forwarded_host;
-use crate::guard;
 use crate::handover::unknown;
 use crate::names::HEALTH;
-use crate::trace;
+use crate::{guard, trace};
 
 const FORWARDED_BY: HeaderName = HeaderName::from_static(headers::FORWARDED_BY);
 const CLUSTER: HeaderName = HeaderName::from_static(headers::CLUSTER);

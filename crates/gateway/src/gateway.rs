@@ -8,7 +8,7 @@ use axum::http::request::Parts;
 use axum::http::{HeaderMap, HeaderName, HeaderValue, StatusCode};
 use axum::response::Response;
 use futures_util::FutureExt;
-use tidemark_net::panic_text;
+use tidemark_host::panic_text;
 use tidemark_protocol::{Failure, FailureKind, Node, headers};
 use tracing::{Instrument, error, warn};
 

@@ -4,7 +4,7 @@ use std::panic::AssertUnwindSafe;
 use std::time::Duration;
 
 use futures_util::FutureExt;
-use tidemark_net::panic_text;
+use tidemark_host::panic_text;
 use tidemark_protocol::{Failure, FailureKind};
 use tokio::time::timeout;
 use tracing::error;

@@ -17,14 +17,13 @@ use tokio::task::spawn_blocking;
 use tokio::time::Instant;
 
 use crate::ask::Ask;
-use crate::envelope;
 use crate::forward::{Effect, Outgoing, Passed, Search, speaks_of_outage};
 use crate::gateway::Gateway;
 use crate::handover::settled;
 use crate::harmless::only_reads;
 use crate::metrics::Route;
 use crate::names::{self, DatabasePath, missing, no_database};
-use crate::trace;
+use crate::{envelope, trace};
 
 /// A body up to this is parsed in well under a millisecond.
 const PARSED_INLINE_BYTES_MAX: usize = 256 << 10;

@@ -15,12 +15,11 @@ use crate::config::{GatewayConfig, Handles};
 use crate::d1::transfer::{download, export, import, upload};
 use crate::d1::{accounts, analytics, binding, databases, time_travel};
 use crate::dispatch::Dispatch;
-use crate::envelope;
 use crate::gateway::Gateway;
 use crate::hrana::{dump, embedded};
 use crate::metrics::Route;
 use crate::names::{HEALTH, READY};
-use crate::{audit, cluster, console, hrana, openapi, operations, query, revocation};
+use crate::{audit, cluster, console, envelope, hrana, openapi, operations, query, revocation};
 
 /// D1's code for a path that leads nowhere.
 const NO_ROUTE: u32 = 7000;

@@ -9,11 +9,11 @@
 
 use std::collections::HashMap;
 use std::hash::BuildHasher;
-use std::sync::{Mutex, MutexGuard, PoisonError};
 
 use axum::http::HeaderMap;
 use axum::http::header::AUTHORIZATION;
 use foldhash::fast::RandomState;
+use parking_lot::{Mutex, MutexGuard};
 use tidemark_protocol::{Bookmark, DatabaseId};
 
 /// Maps with a lock each, so that databases do not wait for one another.
@@ -61,7 +61,7 @@ impl Seen {
         let shard = usize::try_from(pair.0 % SHARDS as u64).unwrap_or(0);
         // Every use leaves the map whole.
         let locked = self.shards[shard].lock();
-        locked.unwrap_or_else(PoisonError::into_inner)
+        locked
     }
 }
 

@@ -16,11 +16,12 @@ mod text;
 use std::collections::{BTreeMap, HashMap};
 use std::hash::{BuildHasher, Hash, Hasher};
 use std::ops::RangeInclusive;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError, RwLock, RwLockReadGuard, RwLockWriteGuard};
 use std::time::Duration;
 
 use foldhash::fast::RandomState;
+use parking_lot::{Mutex, MutexGuard, RwLock, RwLockReadGuard, RwLockWriteGuard};
 use tidemark_protocol::render::Tally;
 use tidemark_protocol::{DatabaseId, Statement};
 
@@ -94,14 +95,14 @@ pub(crate) struct Query {
 impl Statistics {
     /// Which query these statements are. Before they run: who runs them takes them along.
     pub(crate) fn identify(&self, statements: &[Statement]) -> Arc<str> {
-        let known = self.known.read().unwrap_or_else(PoisonError::into_inner);
+        let known = self.known.read();
         let hash = hash(statements, known.hasher());
         if let Some(query) = known.get(&hash) {
             return Arc::clone(query);
         }
         drop(known);
         let query: Arc<str> = text::without_literals(statements).into();
-        let mut known = self.known.write().unwrap_or_else(PoisonError::into_inner);
+        let mut known = self.known.write();
         if known.len() >= TEXTS_KNOWN_MAX {
             known.clear();
         }
@@ -177,17 +178,16 @@ impl Statistics {
     }
 
     fn read(&self) -> RwLockReadGuard<'_, Counts> {
-        // Counts are whole between any two statements above.
-        self.counts.read().unwrap_or_else(PoisonError::into_inner)
+        self.counts.read()
     }
 
     fn write(&self) -> RwLockWriteGuard<'_, Counts> {
-        self.counts.write().unwrap_or_else(PoisonError::into_inner)
+        self.counts.write()
     }
 }
 
 fn lock(of_hour: &Mutex<HourOfDatabase>) -> MutexGuard<'_, HourOfDatabase> {
-    of_hour.lock().unwrap_or_else(PoisonError::into_inner)
+    of_hour.lock()
 }
 
 impl Counts {
@@ -269,7 +269,7 @@ impl Counts {
 
     fn drop_first(&mut self) {
         if let Some((_, dropped)) = self.hours.pop_first() {
-            let mut dropped = dropped.into_inner().unwrap_or_else(PoisonError::into_inner);
+            let mut dropped = dropped.into_inner();
             *self.bytes.get_mut() -= dropped.bytes;
             *self.distributions.get_mut() -= usize::from(dropped.total.drop_distribution());
         }

@@ -16,11 +16,9 @@ use hyper::{Request, Response, Uri};
 use hyper_util::client::legacy::connect::{Connected, Connection};
 use hyper_util::client::legacy::{Client, Error as ClientError};
 use hyper_util::rt::{TokioExecutor, TokioIo, TokioTimer};
+use tidemark_host::{Address, Connector, Io};
 use tokio::time::timeout;
 use tower::Service;
-
-use crate::address::Address;
-use crate::connector::{Connector, Io};
 
 /// The head of an answer, and its body as it comes.
 pub type Answer = Response<Incoming>;

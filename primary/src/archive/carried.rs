@@ -208,7 +208,7 @@ pub(super) fn move_carried(data: &Path, root: &Path) -> io::Result<()> {
         std::fs::remove_dir_all(&from[0])?;
     }
     let reach = std::fs::read(carried.join(reach::FILE))?;
-    crate::files::replace(&root.join(reach::FILE), &reach)?;
+    tidemark_host::replace_file(&root.join(reach::FILE), &reach)?;
     // Durably: a later start must not put this `reach` over a newer one.
     std::fs::remove_file(carried.join(reach::FILE))?;
     sync_directory(&carried).map_err(io::Error::other)?;

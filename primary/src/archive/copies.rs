@@ -1,9 +1,10 @@
 //! Past states that are read: each is a database of its own, for as long as somebody uses it.
 
 use std::path::{Path, PathBuf};
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
+use parking_lot::Mutex;
 use tidemark_archive::{ArchiveError, State};
 use tidemark_engine::{Database, Opened, Options, Owner, Prepared};
 use tidemark_protocol::{DatabaseId, Position};
@@ -127,8 +128,8 @@ impl Archive {
         Ok(copy)
     }
 
-    fn copies(&self) -> std::sync::MutexGuard<'_, Vec<Known>> {
-        self.copies.lock().unwrap_or_else(PoisonError::into_inner)
+    fn copies(&self) -> parking_lot::MutexGuard<'_, Vec<Known>> {
+        self.copies.lock()
     }
 
     fn known_copy(&self, database: DatabaseId, position: Position) -> Option<Arc<Copy>> {

@@ -4,8 +4,8 @@
 use std::collections::{BTreeMap, HashMap};
 use std::io;
 use std::sync::atomic::Ordering;
-use std::sync::{Mutex, PoisonError};
 
+use parking_lot::Mutex;
 use prometheus_client::metrics::counter::Counter;
 use prometheus_client::metrics::gauge::Gauge;
 use prometheus_client::registry::Registry;
@@ -15,7 +15,6 @@ use tokio::sync::watch;
 use super::keeper::Keeper;
 use super::root::{failed, folders};
 use super::{Archive, HistoryError};
-use crate::files;
 
 /// File that names the copy of this folder.
 const COPY: &str = "copy";
@@ -155,7 +154,7 @@ impl Archive {
         let flushed = self.ask(Keeper::flush).await;
         flushed.map_err(|_| HistoryError::Stopped)?;
         let fresh = self.common.fresh.get_or_init(Mutex::default);
-        let mut fresh = fresh.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut fresh = fresh.lock();
         Ok(std::mem::take(&mut *fresh))
     }
 
@@ -166,7 +165,7 @@ impl Archive {
         let name = self.on_thread(move || match std::fs::read_to_string(&path) {
             Ok(name) => Ok(name.trim().to_owned()),
             Err(error) if error.kind() == io::ErrorKind::NotFound => {
-                let written = files::replace(&path, format!("{new}\n").as_bytes());
+                let written = tidemark_host::replace_file(&path, format!("{new}\n").as_bytes());
                 written
                     .map(|()| new)
                     .map_err(|error| failed("write", &path, error))
@@ -190,7 +189,7 @@ impl Archive {
 
     /// Notes that this node starts with these places for its copy. To be called at the start.
     pub(crate) fn note_places(&self, places: &str) -> io::Result<()> {
-        files::replace(&self.root.join(PLACES), places.as_bytes())
+        tidemark_host::replace_file(&self.root.join(PLACES), places.as_bytes())
     }
 
     /// Notes up to when all is copied. Before the first pass has ended that is only the moment at which the first try began.
@@ -259,7 +258,7 @@ impl Archive {
                     removed => removed,
                 }
             } else {
-                files::replace(&path, text.as_bytes())
+                tidemark_host::replace_file(&path, text.as_bytes())
             };
             noted.map_err(|error| failed("write", &path, error))
         });

@@ -32,7 +32,6 @@ use super::root::failed;
 use super::serve::Listing;
 use super::{Archive, Folder, HistoryError, PAGES, room};
 use crate::cell::Primary;
-use crate::files;
 
 /// File with the time of the last gap that all members were asked about, in milliseconds since 1970.
 const FETCHED: &str = "fetched";
@@ -140,7 +139,7 @@ impl Archive {
         let (path, text) = (self.root.join(FETCHED), since_ms.to_string());
         let noted = self.on_thread(move || match std::fs::read_to_string(&path) {
             Ok(noted) if noted == text => Ok(()),
-            Ok(_) | Err(_) => files::replace(&path, text.as_bytes()),
+            Ok(_) | Err(_) => tidemark_host::replace_file(&path, text.as_bytes()),
         });
         if let Ok(Err(error)) = noted.await {
             // The next start asks the members again.

@@ -39,14 +39,16 @@ use std::io;
 use std::path::{Path, PathBuf};
 use std::pin::pin;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
+use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
+use parking_lot::{Mutex, MutexGuard};
 use prometheus_client::metrics::counter::Counter;
 use prometheus_client::metrics::gauge::Gauge;
 use prometheus_client::registry::Registry;
 use tidemark_archive::{ArchiveError, History, Pages};
-use tidemark_engine::{EngineError, OpenError, Owner, RebuildError, Strand, on_thread, page_hash};
+use tidemark_engine::{EngineError, OpenError, Owner, RebuildError, page_hash};
+use tidemark_host::{Strand, on_thread};
 use tidemark_protocol::{DatabaseId, Incarnation, Position, Transaction};
 use tokio::sync::{Notify, OwnedMutexGuard, RwLock, Semaphore, oneshot};
 use tokio::time::{MissedTickBehavior, interval};
@@ -66,12 +68,12 @@ pub use self::retention::history_is_of_deleted;
 
 use self::reach::Reach;
 pub(crate) use self::serve::routes;
+use tidemark_host::Environment;
+
 use self::spared::Spared;
 use crate::config::PrimaryConfig;
 use crate::consensus::LogIndex;
 use crate::databases::Databases;
-use crate::environment::Environment;
-use crate::files;
 use crate::pipeline::Line;
 
 /// What the files are told of pages.
@@ -148,19 +150,19 @@ struct Common {
 
 impl Common {
     fn joined(&self) -> MutexGuard<'_, HashSet<DatabaseId>> {
-        self.joined.lock().unwrap_or_else(PoisonError::into_inner)
+        self.joined.lock()
     }
 
     fn refused(&self) -> MutexGuard<'_, HashSet<DatabaseId>> {
-        self.refused.lock().unwrap_or_else(PoisonError::into_inner)
+        self.refused.lock()
     }
 
     fn imaging(&self) -> MutexGuard<'_, Vec<(DatabaseId, Position)>> {
-        self.imaging.lock().unwrap_or_else(PoisonError::into_inner)
+        self.imaging.lock()
     }
 
     fn reach(&self) -> MutexGuard<'_, Reach> {
-        self.reach.lock().unwrap_or_else(PoisonError::into_inner)
+        self.reach.lock()
     }
 
     /// A file was written and synced.
@@ -174,7 +176,7 @@ impl Common {
         // One that is gone was old.
         let length = std::fs::metadata(path).ok().map(|file| file.len());
         if let (Some(database), Some(name), Some(length)) = (database, name(path), length) {
-            let mut fresh = fresh.lock().unwrap_or_else(PoisonError::into_inner);
+            let mut fresh = fresh.lock();
             fresh.insert((database, name), length);
         }
     }
@@ -527,7 +529,7 @@ fn claim(root: &Path, own: Incarnation) -> io::Result<()> {
     let read = std::fs::read(&path);
     match read.map(|bytes| String::from_utf8_lossy(&bytes).into_owned()) {
         Err(error) if error.kind() == io::ErrorKind::NotFound => {
-            files::replace(&path, format!("{own}\n").as_bytes())
+            tidemark_host::replace_file(&path, format!("{own}\n").as_bytes())
         }
         Ok(owner) if owner.trim() != own.to_string() => {
             let text = format!(

@@ -23,6 +23,7 @@ use prometheus_client::metrics::counter::Counter;
 use prometheus_client::metrics::gauge::Gauge;
 use prometheus_client::registry::Registry;
 use tidemark_archive::{ArchiveError, Goal, History, Proof};
+use tidemark_host::timestamp;
 use tidemark_protocol::{DatabaseId, Position, Seq};
 use tokio::time::{Instant, sleep};
 
@@ -30,8 +31,6 @@ use super::idle::standing;
 use super::root::folders;
 use super::{Archive, HistoryError, PAGES};
 use crate::databases::Databases;
-use crate::environment::timestamp;
-use crate::files;
 
 /// File in the folder of a history that cannot be proved. It says why.
 const UNPROVED: &str = "unproved";
@@ -403,7 +402,7 @@ fn note(directory: &Path, why_not: Option<&str>) -> io::Result<()> {
     match why_not {
         Some(why) => {
             std::fs::create_dir_all(directory)?;
-            files::replace(&path, format!("{why}\n").as_bytes())
+            tidemark_host::replace_file(&path, format!("{why}\n").as_bytes())
         }
         None => match std::fs::remove_file(&path) {
             Err(error) if error.kind() == ErrorKind::NotFound => Ok(()),

@@ -11,7 +11,6 @@ use std::path::Path;
 use bytes::{Buf, BufMut};
 
 use crate::consensus::LogIndex;
-use crate::files;
 
 pub(super) const FILE: &str = "reach";
 const MAGIC: &[u8; 8] = b"TMRCH\0\0\x01";
@@ -62,7 +61,7 @@ impl Reach {
 
     /// Makes it durable.
     pub(super) fn save(&self, directory: &Path) -> io::Result<()> {
-        files::replace(&directory.join(FILE), &self.encode())
+        tidemark_host::replace_file(&directory.join(FILE), &self.encode())
     }
 
     fn encode(&self) -> Vec<u8> {

@@ -17,7 +17,6 @@ use super::proof::is_unproved;
 use super::root::folders;
 use super::{Archive, Folder, HistoryError, PAGES, room};
 use crate::databases::Databases;
-use crate::files;
 
 /// File in the folder of a deleted database that says since when it is known to be deleted.
 const DELETED: &str = "deleted";
@@ -190,7 +189,7 @@ pub fn history_is_of_deleted(directory: &Path) -> bool {
 }
 
 pub(super) fn note_deleted(directory: &Path, deleted_ms: u64) -> io::Result<()> {
-    files::replace(&directory.join(DELETED), deleted_ms.to_string().as_bytes())
+    tidemark_host::replace_file(&directory.join(DELETED), deleted_ms.to_string().as_bytes())
 }
 
 fn remove(path: &Path) -> io::Result<()> {

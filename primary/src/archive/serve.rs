@@ -16,13 +16,13 @@ use axum::response::{IntoResponse, Response};
 use axum::routing::get;
 use serde::{Deserialize, Serialize};
 use tidemark_archive::{History, Part};
+use tidemark_net::unauthorized;
 use tidemark_protocol::{DatabaseId, Position, with_causes};
 
 use super::retention::noted_deleted;
 use super::root::failed;
 use super::{Archive, HistoryError};
 use crate::cell::Primary;
-use crate::peer_http::stranger;
 use crate::routes::meant_for;
 
 pub(super) const HISTORY_PATH: &str = "/tidemark/v1/cell/history";
@@ -129,7 +129,7 @@ async fn answer(
     body: impl Future<Output = Result<Option<Vec<u8>>, HistoryError>>,
 ) -> Response {
     if primary.config.cluster_secret.admit(headers).is_none() {
-        return stranger();
+        return unauthorized();
     }
     if let Err(misdirected) = meant_for(primary, headers) {
         return misdirected.into_response();

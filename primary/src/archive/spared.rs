@@ -1,9 +1,9 @@
 //! States that are not removed, whatever their age: a branch that lacks its content begins with them.
 
 use std::collections::VecDeque;
-use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
+use parking_lot::{Mutex, MutexGuard};
 use tidemark_protocol::catalogue::Origin;
 use tidemark_protocol::{Catalogue, DatabaseId, Position};
 use tokio::sync::watch;
@@ -70,7 +70,7 @@ impl Spared {
 
     /// Those whose time has not passed.
     fn asked(&self) -> MutexGuard<'_, VecDeque<(Origin, Instant)>> {
-        let mut asked = self.asked.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut asked = self.asked.lock();
         let now = Instant::now();
         let over = asked.partition_point(|(_, until)| *until <= now);
         asked.drain(..over);

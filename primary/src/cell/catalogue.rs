@@ -3,7 +3,7 @@
 //! The leader writes it like any database. Every voter reads what changed after each commit, and removes the databases
 //! that were deleted.
 
-use std::sync::{Arc, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
 use tidemark_engine::{Control, Database};
@@ -37,10 +37,7 @@ struct Adopted {
 impl Primary {
     /// The catalogue as of its newest committed state known here.
     pub(crate) fn catalogue(&self) -> Option<Arc<Catalogue>> {
-        self.catalogue
-            .read()
-            .unwrap_or_else(PoisonError::into_inner)
-            .clone()
+        self.catalogue.read().clone()
     }
 
     /// Writes to the catalogue.
@@ -120,10 +117,7 @@ impl Primary {
 
     /// Everybody sees the newer catalogue from now on.
     fn adopt_catalogue(&self, reading: CatalogueReading) -> Adopted {
-        let mut held = self
-            .catalogue
-            .write()
-            .unwrap_or_else(PoisonError::into_inner);
+        let mut held = self.catalogue.write();
         match (reading, &mut *held) {
             (CatalogueReading::Changes(changes), Some(held)) => {
                 self.ship.listed.change(&changes);

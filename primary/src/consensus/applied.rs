@@ -7,11 +7,11 @@
 use std::io::{self, Write};
 use std::path::Path;
 
+use bytes::Bytes;
+
 use super::cell::{LogId, StoredMembership};
 use super::records::{damaged, get_membership, no_flags, put_membership, take};
 use super::wire::{get_log_id, put_log_id};
-use crate::files;
-use bytes::Bytes;
 
 const MAGIC: [u8; 4] = *b"TMAP";
 const VERSION: u16 = 1;
@@ -45,7 +45,7 @@ impl Applied {
 
     /// Replaces the file; it is durable when this returns.
     pub(super) fn write(&self, path: &Path) -> io::Result<()> {
-        files::replace(path, &self.encode()?)
+        tidemark_host::replace_file(path, &self.encode()?)
     }
 
     pub(super) fn encode(&self) -> io::Result<Vec<u8>> {

@@ -3,7 +3,7 @@
 use std::fmt;
 use std::sync::Arc;
 
-use tidemark_net::TaskFailure;
+use tidemark_host::TaskFailure;
 use tidemark_protocol::with_causes;
 use tokio::sync::watch;
 use tokio::task::JoinHandle;

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 use std::fmt;
-use std::sync::{Arc, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -74,7 +74,7 @@ pub(super) struct Inner {
     pub(super) at_hand: AtHand,
     pub(super) readers: Readers,
     /// The number of the last command in parts. Read-locked by whoever proposes one entry.
-    pub(super) handing_over: std::sync::RwLock<u64>,
+    pub(super) handing_over: parking_lot::RwLock<u64>,
     pub(super) failure: Failure,
     pub(super) leadership: watch::Receiver<Leadership>,
     /// See [`ConsensusConfig::election_max`].
@@ -93,7 +93,7 @@ pub(super) struct Inner {
     /// Takes over what peers send instead of a log that no longer reaches back.
     receiver: Receiver,
     pub(super) stopping: CancellationToken,
-    tasks: std::sync::Mutex<Vec<JoinHandle<()>>>,
+    tasks: parking_lot::Mutex<Vec<JoinHandle<()>>>,
 }
 
 /// What consensus knows about itself. Positions are of the log, sizes in bytes.
@@ -233,7 +233,7 @@ impl Consensus {
                 spreading: Mutex::default(),
                 at_hand,
                 readers: Readers::default(),
-                handing_over: std::sync::RwLock::default(),
+                handing_over: parking_lot::RwLock::default(),
                 failure,
                 leadership,
                 lease: config.election_max,
@@ -244,7 +244,7 @@ impl Consensus {
                 persists,
                 receiver: Receiver::default(),
                 stopping,
-                tasks: std::sync::Mutex::new(vec![follower]),
+                tasks: parking_lot::Mutex::new(vec![follower]),
             }),
         };
         let finisher = members::finish_changes(Arc::downgrade(&consensus.inner), server);
@@ -271,8 +271,8 @@ impl Consensus {
 
     fn spawn(&self, name: &'static str, task: impl Future<Output = ()> + Send + 'static) {
         let task = self.inner.failure.spawn(name, task);
-        let tasks = self.inner.tasks.lock();
-        tasks.unwrap_or_else(PoisonError::into_inner).push(task);
+        let mut tasks = self.inner.tasks.lock();
+        tasks.push(task);
     }
 
     /// Begins a new cell with these voters, this node among them. Nothing happens if this node's log has
@@ -486,7 +486,7 @@ impl Consensus {
             tracing::error!(%error, "the consensus task did not end in order");
         }
         let tasks = {
-            let mut tasks = inner.tasks.lock().unwrap_or_else(PoisonError::into_inner);
+            let mut tasks = inner.tasks.lock();
             std::mem::take(&mut *tasks)
         };
         for task in tasks {

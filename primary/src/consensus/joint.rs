@@ -4,7 +4,9 @@
 //! command can take effect nowhere; otherwise it has an outcome when all parts have, and is committed if all
 //! of them are.
 
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
+
+use parking_lot::{Mutex, MutexGuard};
 
 use super::Proposed;
 use super::completion::Promise;
@@ -92,7 +94,7 @@ impl<F: FnOnce(Proposed)> Drop for PartPromise<F> {
 }
 
 fn lock<F: FnOnce(Proposed)>(joint: &Mutex<Joint<F>>) -> MutexGuard<'_, Joint<F>> {
-    joint.lock().unwrap_or_else(PoisonError::into_inner)
+    joint.lock()
 }
 
 #[cfg(test)]

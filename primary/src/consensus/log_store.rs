@@ -13,24 +13,24 @@
 
 mod flushing;
 
-use std::fmt;
 use std::fmt::Debug;
-use std::io;
 use std::ops::{Bound, RangeBounds};
+use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Arc, Condvar, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
+use std::{fmt, io};
 
 use futures_util::{Stream, StreamExt, stream};
 use openraft::entry::RaftEntry;
 use openraft::storage::{IOFlushed, RaftLogStorage};
 use openraft::{LogState, OptionalSend, RaftLogReader};
+use parking_lot::{Condvar, Mutex, MutexGuard};
+use tidemark_host::SlowDisk;
 use tidemark_protocol::Term;
 use tokio::sync::{Notify, oneshot};
 
 use self::flushing::{Flushing, Waiting};
 use super::cell::{Cell, CellEntry, CellVote, LogId};
-use super::disk::SlowDisk;
 use super::error::ConsensusError;
 use super::failure::{Failure, Fatal};
 use super::fence::Fence;
@@ -281,8 +281,7 @@ enum ReadBound {
 
 impl Shared {
     fn lock(&self) -> MutexGuard<'_, State> {
-        // A panic under the lock ends openraft's core or fails the flush, and with it the node.
-        self.state.lock().unwrap_or_else(PoisonError::into_inner)
+        self.state.lock()
     }
 
     fn lock_open(&self) -> io::Result<MutexGuard<'_, State>> {

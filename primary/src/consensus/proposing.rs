@@ -1,7 +1,5 @@
 //! Proposals: into the log, or refused on the spot.
 
-use std::sync::PoisonError;
-
 use futures_util::FutureExt;
 use tidemark_protocol::Term;
 use tokio::task::unconstrained;
@@ -67,7 +65,7 @@ impl Consensus {
             return;
         };
         let alone = inner.handing_over.write();
-        let mut number = alone.unwrap_or_else(PoisonError::into_inner);
+        let mut number = alone;
         *number += 1;
         let parts = split(command, inner.entry_bytes_max, *number);
         let promises = joint::promises(promise, parts.len());
@@ -120,8 +118,7 @@ impl Consensus {
 impl Inner {
     /// Of the next command in parts.
     pub(super) fn next_number(&self) -> u64 {
-        let last = self.handing_over.write();
-        let mut last = last.unwrap_or_else(PoisonError::into_inner);
+        let mut last = self.handing_over.write();
         *last += 1;
         *last
     }

@@ -21,7 +21,8 @@ use std::io;
 use std::path::Path;
 use std::sync::Arc;
 
-use tidemark_engine::{Spill, Threads, genesis_position, wait_on};
+use tidemark_engine::{Spill, genesis_position};
+use tidemark_host::{Threads, wait_on};
 use tidemark_protocol::transaction::{Arriving, TransactionHeader};
 use tidemark_protocol::{DatabaseId, Position, Term, Transaction};
 

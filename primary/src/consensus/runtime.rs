@@ -1,9 +1,9 @@
-//! openraft's runtime: tokio, with tasks that run on the thread that wakes them ([`tidemark_net::eager`]).
+//! openraft's runtime: tokio, with tasks that run on the thread that wakes them ([`tidemark_host::eager`]).
 
 use std::time::Duration;
 
 use openraft::{AsyncRuntime, OptionalSend, TokioRuntime as Tokio};
-use tidemark_net::eager::eager;
+use tidemark_host::eager::eager;
 
 #[derive(Debug)]
 pub(super) struct Runtime(Tokio);

@@ -11,10 +11,10 @@
 //! the outcome before it proposes what rests on it.
 
 use std::collections::{HashSet, VecDeque};
-use std::sync::{Mutex, PoisonError};
 use std::time::Duration;
 
 use bytes::Bytes;
+use parking_lot::Mutex;
 use tidemark_protocol::{Incarnation, NodeId, Term};
 use tokio::sync::oneshot;
 use tokio::time::{sleep, timeout};
@@ -198,8 +198,8 @@ impl Consensus {
 }
 
 impl Readers {
-    fn lock(&self) -> std::sync::MutexGuard<'_, HashSet<Incarnation>> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+    fn lock(&self) -> parking_lot::MutexGuard<'_, HashSet<Incarnation>> {
+        self.0.lock()
     }
 }
 

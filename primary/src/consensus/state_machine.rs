@@ -12,12 +12,13 @@
 
 use std::io;
 use std::path::PathBuf;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::{Stream, StreamExt};
 use openraft::storage::{ApplyResponder, EntryResponder, RaftStateMachine, Snapshot};
 use openraft::{EntryPayload, OptionalSend, RaftSnapshotBuilder};
+use parking_lot::Mutex;
 use tidemark_protocol::{DatabaseId, NodeId, Term};
 use tokio::sync::{oneshot, watch};
 use tokio::time::Instant;
@@ -32,7 +33,6 @@ use super::machine::{BoxedMachine, Committed, LogIndex, Machine, MachineError, P
 use super::parts::{Assembly, AtHand, Complete, Gathering, Taken};
 use super::proposal::Proposal;
 use super::snapshot::Content;
-use crate::files;
 
 /// Entries handed to the machine at once.
 const BATCH_ENTRIES_MAX: usize = 1024;
@@ -150,10 +150,7 @@ impl StateMachine {
     }
 
     fn machine(&mut self) -> &mut dyn BoxedMachine {
-        self.machine
-            .get_mut()
-            .unwrap_or_else(PoisonError::into_inner)
-            .as_mut()
+        self.machine.get_mut().as_mut()
     }
 
     /// Lets the machine take over a peer's state, durably, beside whatever openraft does; see
@@ -260,10 +257,7 @@ impl Batch {
 
 impl Durable {
     fn get(&self) -> Applied {
-        self.current
-            .lock()
-            .unwrap_or_else(PoisonError::into_inner)
-            .clone()
+        self.current.lock().clone()
     }
 
     /// Makes `applied` the content of the file, unless that is newer.
@@ -274,7 +268,7 @@ impl Durable {
             current,
         } = self.clone();
         let replace = move || {
-            let mut current = current.lock().unwrap_or_else(PoisonError::into_inner);
+            let mut current = current.lock();
             if current.last > applied.last {
                 return Ok(());
             }
@@ -432,11 +426,7 @@ impl RaftSnapshotBuilder<Cell> for Build {
     type SnapshotData = Content;
 
     async fn build_snapshot(&mut self) -> io::Result<CellSnapshot> {
-        let persisting = self
-            .persisting
-            .get_mut()
-            .unwrap_or_else(PoisonError::into_inner)
-            .take();
+        let persisting = self.persisting.get_mut().take();
         let persisting = persisting.ok_or_else(|| io::Error::other("a snapshot is built once"))?;
         let manifest = match persisting.await {
             Ok(manifest) => manifest,
@@ -477,7 +467,7 @@ impl Build {
     where
         E: std::error::Error + Send + Sync + 'static,
     {
-        if files::is_broken(&error) {
+        if tidemark_host::is_disk_broken(&error) {
             self.signals.failure.set(what, &error);
             return Err(io::Error::other(error));
         }

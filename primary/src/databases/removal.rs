@@ -11,9 +11,10 @@
 use std::collections::HashSet;
 use std::io::ErrorKind;
 use std::path::Path;
-use std::sync::{Arc, MutexGuard, PoisonError};
+use std::sync::Arc;
 
-use tidemark_engine::on_thread;
+use parking_lot::MutexGuard;
+use tidemark_host::on_thread;
 use tidemark_protocol::DatabaseId;
 use tokio::task::JoinHandle;
 
@@ -107,7 +108,7 @@ impl Databases {
 
     /// Those whose files are being removed.
     pub(super) fn removing(&self) -> MutexGuard<'_, HashSet<DatabaseId>> {
-        self.removing.lock().unwrap_or_else(PoisonError::into_inner)
+        self.removing.lock()
     }
 }
 

@@ -7,8 +7,9 @@ use std::time::Duration;
 use axum::http::{HeaderValue, Method, StatusCode};
 use bytes::{Bytes, BytesMut};
 use http_body_util::BodyExt as _;
-use tidemark_engine::{Assembled, Assembly, OldPages, Threads, wait_on};
-use tidemark_net::{Answer, ClusterSecret, Connector};
+use tidemark_engine::{Assembled, Assembly, OldPages};
+use tidemark_host::{Connector, Threads, wait_on};
+use tidemark_net::{Answer, ClusterSecret, PeerClient};
 use tidemark_protocol::stream::SourceMessage;
 use tidemark_protocol::{DatabaseId, with_causes};
 use tokio::sync::mpsc;
@@ -19,7 +20,6 @@ use super::body::{Piece, Pieces};
 use super::old_pages::old_pages;
 use super::serve::{DELETED, HASHES_MAX, image_url};
 use crate::databases::Arrival;
-use crate::peer_http::PeerClient;
 use crate::pipeline::{Line, keep_fetched};
 
 /// Databases that are fetched at once.
@@ -236,6 +236,6 @@ async fn on_thread<T: Send + 'static>(
     threads: &Arc<dyn Threads>,
     job: impl FnOnce() -> T + Send + 'static,
 ) -> Result<T, InstallError> {
-    let done = tidemark_engine::on_thread(&**threads, job).await;
+    let done = tidemark_host::on_thread(&**threads, job).await;
     done.ok_or(InstallError::Stopped)
 }

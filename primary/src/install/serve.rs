@@ -21,7 +21,8 @@ use axum::routing::post;
 use axum::{Extension, Router};
 use bytes::{Buf, Bytes};
 use futures_util::stream;
-use tidemark_engine::wait_on;
+use tidemark_host::wait_on;
+use tidemark_net::unauthorized;
 use tidemark_protocol::stream::SourceMessage;
 use tidemark_protocol::{DatabaseId, Term};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, mpsc, oneshot};
@@ -29,7 +30,6 @@ use tokio::time::timeout;
 
 use super::body::table_length;
 use crate::cell::Primary;
-use crate::peer_http::stranger;
 use crate::pipeline::Line;
 use crate::ship::image;
 
@@ -87,7 +87,7 @@ async fn image(
     let (head, body) = request.into_parts();
     let secret = &primary.config.cluster_secret;
     if secret.admit(&head.headers).is_none() {
-        return stranger();
+        return unauthorized();
     }
     let Ok(database) = uuid.parse::<DatabaseId>() else {
         return (StatusCode::BAD_REQUEST, "the path names no database").into_response();

@@ -4,15 +4,16 @@
 
 use std::collections::{HashMap, HashSet};
 use std::path::Path;
-use std::sync::{Arc, Mutex, OnceLock};
+use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use axum::Router;
 use axum::http::StatusCode;
 use axum::response::IntoResponse;
+use parking_lot::Mutex;
 use prometheus_client::registry::Registry;
-use tidemark_engine::{Options, Prepared, Rebuild, Threads};
-use tidemark_net::TcpConnector;
+use tidemark_engine::{Options, Prepared, Rebuild};
+use tidemark_host::{Environment, TcpConnector, Threads};
 use tidemark_protocol::env::{Clock, Random};
 use tidemark_protocol::render::ServedBy;
 use tidemark_protocol::{DatabaseId, Incarnation, NodeId, PAGE_SIZE, PageNo, Position, Seq};
@@ -25,7 +26,6 @@ use crate::chain::Chain;
 use crate::config::PrimaryConfig;
 use crate::consensus::LogIndex;
 use crate::databases::{Databases, DatabasesError};
-use crate::environment::Environment;
 use crate::metrics::Metrics;
 use crate::pipeline::{OpenTransactions, PipelineContext, Room, keep_fetched};
 use crate::recent::Recent;
@@ -61,12 +61,12 @@ impl Gate {
     }
 
     pub(crate) fn allow(&self, jobs: usize) {
-        self.state.lock().unwrap().allowed = jobs;
+        self.state.lock().allowed = jobs;
     }
 
     pub(crate) fn open(&self) {
         let kept = {
-            let mut state = self.state.lock().unwrap();
+            let mut state = self.state.lock();
             state.allowed = usize::MAX;
             std::mem::take(&mut state.kept)
         };
@@ -77,7 +77,7 @@ impl Gate {
 
     pub(crate) async fn keeps_one(&self) {
         let kept = async {
-            while self.state.lock().unwrap().kept.is_empty() {
+            while self.state.lock().kept.is_empty() {
                 tokio::time::sleep(Duration::from_millis(1)).await;
             }
         };
@@ -87,7 +87,7 @@ impl Gate {
 
 impl Threads for Gate {
     fn run(&self, job: Box<dyn FnOnce() + Send>) {
-        let mut state = self.state.lock().unwrap();
+        let mut state = self.state.lock();
         match state.allowed.checked_sub(1) {
             Some(allowed) => {
                 state.allowed = allowed;

@@ -42,7 +42,8 @@ mod watch;
 use std::sync::Arc;
 use std::sync::atomic::AtomicBool;
 
-use tidemark_net::Connector;
+use tidemark_host::Connector;
+use tidemark_net::PeerClient;
 use tidemark_protocol::NodeId;
 use tidemark_protocol::cell::CellVoter;
 use tokio::sync::{Mutex, RwLock, watch as channel};
@@ -50,8 +51,6 @@ use tokio::sync::{Mutex, RwLock, watch as channel};
 use crate::cell::Primary;
 use crate::config::PrimaryConfig;
 use crate::consensus::Member;
-use crate::files;
-use crate::peer_http::PeerClient;
 
 pub use self::error::MembersError;
 pub(crate) use self::record::first_members;
@@ -157,7 +156,7 @@ impl Primary {
     fn remember_joining(&self) -> Result<(), PrimaryError> {
         let path = self.config.directory.join(JOINING_FILE);
         if self.config.join.is_some() {
-            return files::replace(&path, JOINING_TEXT).map_err(PrimaryError::Joining);
+            return tidemark_host::replace_file(&path, JOINING_TEXT).map_err(PrimaryError::Joining);
         }
         if path.try_exists().map_err(PrimaryError::Joining)? {
             let error = MembersError::JoinForgotten {

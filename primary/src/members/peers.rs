@@ -9,15 +9,14 @@ use axum::http::header::{CONTENT_TYPE, HeaderMap, HeaderValue};
 use axum::http::{Method, Response, request};
 use bytes::Bytes;
 use serde::de::DeserializeOwned;
-use tidemark_net::{ClusterSecret, Connector};
+use tidemark_host::Connector;
+use tidemark_net::{ClusterSecret, PeerClient};
 use tidemark_protocol::cell::{
     CELL_PATH, CellIntroduction, CellRefusal, CellRefusalCode, JOIN_PATH, JoinAnswer, JoinRequest,
 };
 use tidemark_protocol::guard::{BodyCrc, Damaged, Guard, body_crc};
 use tidemark_protocol::headers::{GUARD, LEADER, SERVED_BY};
 use tidemark_protocol::{NodeId, Region};
-
-use crate::peer_http::PeerClient;
 
 /// Time for a node to introduce itself.
 const INTRODUCTION_WAIT: Duration = Duration::from_secs(2);

@@ -4,10 +4,10 @@
 //! votes, so an election finds these open. Answers stay in memory only; [`super::placement`] puts the regions on record.
 
 use std::collections::{BTreeMap, VecDeque};
-use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use futures_util::future::join_all;
+use parking_lot::{Mutex, MutexGuard};
 use tidemark_protocol::cell::{CellIntroduction, CellLocation, RoundTrip};
 use tidemark_protocol::{NodeId, Region};
 use tokio::time::{Instant, timeout};
@@ -39,7 +39,7 @@ struct Heard {
 
 impl Survey {
     fn lock(&self) -> MutexGuard<'_, BTreeMap<NodeId, Heard>> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        self.0.lock()
     }
 }
 

@@ -5,6 +5,7 @@
 
 use std::time::Duration;
 
+use tidemark_host::timestamp;
 use tidemark_protocol::catalogue::{ORIGIN, Origin};
 use tidemark_protocol::node::{
     CreateDatabase, DatabaseInfo, DatabaseList, EditDatabase, ListDatabases,
@@ -18,7 +19,6 @@ use tokio::time::Instant;
 use super::reading::read_failure;
 use super::unfilled::is_unfilled;
 use crate::cell::Primary;
-use crate::environment::timestamp;
 use crate::failures::{no_database, not_leading};
 
 /// Longest wait until a branch can be read, and so measured.

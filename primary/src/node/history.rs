@@ -4,6 +4,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use tidemark_archive::{ArchiveError, Found, History, State};
+use tidemark_host::timestamp;
 use tidemark_protocol::node::{Past, Restore, Restored};
 use tidemark_protocol::{
     Bookmark, BookmarkKey, Catalogue, DatabaseId, Failure, FailureKind, Position, Seq,
@@ -13,7 +14,6 @@ use tokio::time::{Instant, timeout_at};
 use super::unfilled::is_unfilled;
 use crate::archive::{Archive, Copy, HistoryError, PAGES, room};
 use crate::cell::Primary;
-use crate::environment::timestamp;
 use crate::failures::{deadline, no_database, not_leading, shut_down};
 use crate::pipeline::Line;
 

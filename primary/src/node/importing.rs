@@ -2,14 +2,14 @@
 
 use std::fs::File;
 
-use tidemark_engine::{SqlFile, SqlFileError, on_thread};
+use tidemark_engine::{SqlFile, SqlFileError};
+use tidemark_host::{Deadline, on_thread};
 use tidemark_protocol::node::{Answer, Import};
 use tidemark_protocol::{Bookmark, Delivered, Failure, FailureKind};
 use tokio::time::{Instant, timeout_at};
 
 use crate::cell::Primary;
 use crate::failures::{deadline, not_leading};
-use crate::pipeline::Until;
 
 impl Primary {
     pub(super) async fn import_file(&self, import: Import) -> Result<Answer, Failure> {
@@ -34,7 +34,11 @@ impl Primary {
             .import(file, rights, request, term, (limit, expires))
             .await?;
         // What a file without any write was told may be of a leadership that is over.
-        if !written.wrote && !self.leads_in_time(term, Until { expires, limit }).await? {
+        if !written.wrote
+            && !self
+                .leads_in_time(term, Deadline { expires, limit })
+                .await?
+        {
             return Err(not_leading());
         }
         Ok(Answer {

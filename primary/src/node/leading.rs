@@ -3,6 +3,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use tidemark_host::Deadline;
 use tidemark_protocol::catalogue::lost_bookmark;
 use tidemark_protocol::node::Answer;
 use tidemark_protocol::stream::Lineage;
@@ -17,7 +18,7 @@ use super::unfilled::{is_empty, is_unfilled};
 use crate::cell::Primary;
 use crate::consensus::ConfirmError;
 use crate::failures::{deadline, no_database, not_leading, shut_down};
-use crate::pipeline::{Line, Until, Written};
+use crate::pipeline::{Line, Written};
 use crate::ship::session::ShipContext;
 
 /// A request, and what was found out about it.
@@ -54,7 +55,7 @@ impl Primary {
                 readable => readable?,
             }
         }
-        let until = Until {
+        let until = Deadline {
             expires,
             limit: request.deadline,
         };
@@ -104,7 +105,7 @@ impl Primary {
         line: &Line,
         read: ReadContract,
         term: Term,
-        until: Until,
+        until: Deadline,
     ) -> Result<Option<Seq>, Failure> {
         match check_bookmark(&self.ship, catalogue, line, read, until).await {
             // It may be of a follower that applied the log sooner, or of a new leader that this one has not heard of.
@@ -170,7 +171,7 @@ impl Primary {
     }
 
     /// The same for a request that may have little time left.
-    pub(super) async fn leads_in_time(&self, term: Term, until: Until) -> Result<bool, Failure> {
+    pub(super) async fn leads_in_time(&self, term: Term, until: Deadline) -> Result<bool, Failure> {
         let leads = !self.has_peers() || self.leads(term, until.expires).await;
         in_time(leads, until)
     }
@@ -238,7 +239,11 @@ impl Primary {
         }
         let limit = request.deadline;
         let written = Box::pin(line.write(request, seen, term, expires)).await?;
-        if !written.wrote && !self.leads_in_time(term, Until { expires, limit }).await? {
+        if !written.wrote
+            && !self
+                .leads_in_time(term, Deadline { expires, limit })
+                .await?
+        {
             return Ok(None);
         }
         Ok(Some(written))
@@ -246,7 +251,7 @@ impl Primary {
 }
 
 /// A request's deadline is no sign that another node leads.
-fn in_time(leads: bool, until: Until) -> Result<bool, Failure> {
+fn in_time(leads: bool, until: Deadline) -> Result<bool, Failure> {
     if !leads && Instant::now() >= until.expires {
         return Err(deadline(until.limit));
     }
@@ -269,7 +274,7 @@ async fn check_bookmark(
     catalogue: &Catalogue,
     line: &Line,
     read: ReadContract,
-    Until { expires, limit }: Until,
+    Deadline { expires, limit }: Deadline,
 ) -> Result<Seq, Failure> {
     let ReadContract::Bookmark(bookmark) = read else {
         return Ok(Seq::ZERO);

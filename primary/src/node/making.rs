@@ -13,11 +13,13 @@
 //! A large branch gets its name before its content where that is safe: see [`super::branch`].
 
 use std::collections::HashSet;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
+use parking_lot::{Mutex, MutexGuard};
 use tidemark_archive::State;
 use tidemark_engine::StatePages;
+use tidemark_host::timestamp;
 use tidemark_protocol::catalogue::Origin;
 use tidemark_protocol::node::{CreateDatabase, DatabaseInfo};
 use tidemark_protocol::transaction::RECORD_BYTES_MAX;
@@ -28,7 +30,6 @@ use tokio::time::{Instant, timeout_at};
 
 use super::admin::{exists, name_taken};
 use crate::cell::Primary;
-use crate::environment::timestamp;
 use crate::failures::{deadline, not_leading};
 
 /// What a request for a database with content comes to.
@@ -68,7 +69,7 @@ pub(crate) struct Makings(Mutex<HashSet<DatabaseId>>);
 
 impl Makings {
     fn lock(&self) -> MutexGuard<'_, HashSet<DatabaseId>> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        self.0.lock()
     }
 
     /// Whether a request is at this one.

@@ -7,6 +7,7 @@
 //! One that was not begun to write sees the state of its first statement, which is as fresh, until it writes
 //! ([`reading`]).
 
+use tidemark_host::Deadline;
 use tidemark_protocol::node::Answer;
 use tidemark_protocol::render::Rendered;
 use tidemark_protocol::standing::{Act, Mode, Turn, Turned};
@@ -18,7 +19,7 @@ use tokio::time::Instant;
 use super::unfilled::is_unfilled;
 use crate::cell::Primary;
 use crate::failures::{no_database, not_leading};
-use crate::pipeline::{Begun, Finished, Line, Outcome, Start, Taken, Until};
+use crate::pipeline::{Begun, Finished, Line, Outcome, Start, Taken};
 
 mod reading;
 
@@ -34,7 +35,7 @@ impl Primary {
             rights,
         } = turn;
         let expires = Instant::now() + limit;
-        let until = Until { expires, limit };
+        let until = Deadline { expires, limit };
         if !self.serves() {
             let within = self.contact.patience().min(limit / 4 * 3);
             Box::pin(self.wait_for_a_leader(within)).await;

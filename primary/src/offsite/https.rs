@@ -4,7 +4,6 @@
 //! - It turns an answer that refuses into a [`Refusal`]. The errors of `object_store` do not show the status.
 
 use std::path::PathBuf;
-use std::sync::{Mutex, PoisonError};
 
 use async_trait::async_trait;
 use http_body_util::{BodyExt, Limited};
@@ -13,6 +12,7 @@ use object_store::client::{
     ReqwestConnector,
 };
 use object_store::{Certificate, ClientOptions};
+use parking_lot::Mutex;
 use reqwest::Method;
 use tidemark_net::Content;
 
@@ -85,7 +85,7 @@ impl Https {
     async fn client(&self) -> HttpClient {
         let files = self.paths.iter().map(tokio::fs::read);
         let content = futures_util::future::try_join_all(files).await;
-        let mut current = self.current.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut current = self.current.lock();
         if let Ok(content) = content
             && content != current.0
         {

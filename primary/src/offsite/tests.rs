@@ -3,8 +3,8 @@
 #![allow(clippy::unwrap_used)]
 
 use std::path::{Path as Folder, PathBuf};
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
-use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use async_trait::async_trait;
@@ -18,6 +18,7 @@ use object_store::{
     ObjectStore, ObjectStoreExt, PutMode, PutMultipartOptions, PutOptions, PutPayload, PutResult,
     Result,
 };
+use parking_lot::Mutex;
 use tidemark_archive::History;
 use tidemark_protocol::Node;
 use tokio_util::sync::CancellationToken;
@@ -82,7 +83,7 @@ impl Faulty {
         let Fault::Shaky(random) = &self.fault else {
             return Ok(false);
         };
-        let drawn = random.lock().unwrap().u8(0..8);
+        let drawn = random.lock().u8(0..8);
         match drawn {
             0 | 1 => Err(failure()),
             2 => {

@@ -2,6 +2,7 @@
 
 use std::sync::{Arc, OnceLock};
 
+use tidemark_host::Environment;
 use tidemark_protocol::Term;
 use tidemark_protocol::render::{AnswerBounds, ServedBy};
 use tokio::sync::{Notify, watch};
@@ -9,7 +10,6 @@ use tokio::sync::{Notify, watch};
 use super::open::OpenTransactions;
 use super::room::Room;
 use crate::consensus::Consensus;
-use crate::environment::Environment;
 use crate::metrics::Metrics;
 use crate::recent::Recent;
 

@@ -8,14 +8,15 @@ use std::collections::HashSet;
 use std::hash::BuildHasher;
 use std::panic::{AssertUnwindSafe, catch_unwind, resume_unwind};
 use std::path::PathBuf;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU8, AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
 use bytes::Bytes;
 use foldhash::fast::RandomState;
-use tidemark_engine::{Database, EngineError, Opened, PostError, Strand, wait_on};
-use tidemark_net::eager;
+use parking_lot::Mutex;
+use tidemark_engine::{Database, EngineError, Opened};
+use tidemark_host::{PostError, Strand, eager, wait_on};
 use tidemark_protocol::render::Rendered;
 use tidemark_protocol::{
     DatabaseId, Execute, Failure, FailureKind, PAGE_SIZE, PageNo, Position, RequestId, Rules, Seq,
@@ -25,7 +26,7 @@ use tokio::sync::futures::Notified;
 use tokio::sync::{Notify, Semaphore, oneshot};
 use tokio::time::Instant;
 
-pub(crate) use self::standing::{Finished, Until};
+pub(crate) use self::standing::Finished;
 use super::reading::Reading;
 use super::remembered::Remembered;
 use super::room::Share;
@@ -114,11 +115,11 @@ pub(crate) struct Newest(Arc<Mutex<Option<Position>>>);
 
 impl Newest {
     pub(crate) fn get(&self) -> Option<Position> {
-        *self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        *self.0.lock()
     }
 
     fn set(&self, position: Position) {
-        *self.0.lock().unwrap_or_else(PoisonError::into_inner) = Some(position);
+        *self.0.lock() = Some(position);
     }
 }
 
@@ -364,7 +365,7 @@ impl Line {
         };
         let next = transaction.header().next;
         self.newest.set(next);
-        let mut inbox = self.inbox.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut inbox = self.inbox.lock();
         inbox.push(Arrived { transaction, share });
         let first = inbox.len() == 1;
         drop(inbox);
@@ -428,7 +429,7 @@ impl Line {
 
     /// The committed transactions that wait.
     pub(crate) fn take_committed(&self) -> Vec<Arrived> {
-        std::mem::take(&mut *self.inbox.lock().unwrap_or_else(PoisonError::into_inner))
+        std::mem::take(&mut *self.inbox.lock())
     }
 
     /// The transaction that leads to `next` will never be applied.
@@ -592,7 +593,7 @@ impl Line {
             (None, Some(_)) if self.is_damaged() => "its files lack committed transactions",
             (None, Some(_)) => return None,
         };
-        let advice = self.advice.lock().unwrap_or_else(PoisonError::into_inner);
+        let advice = self.advice.lock();
         Some(match &*advice {
             Some(advice) => format!("{cause}; {advice}"),
             None => cause.to_owned(),
@@ -601,7 +602,7 @@ impl Line {
 
     /// Marks it as damaged, and adds to [`Line::damage`] what the operator can do.
     pub(crate) fn advise(&self, advice: String) {
-        *self.advice.lock().unwrap_or_else(PoisonError::into_inner) = Some(advice);
+        *self.advice.lock() = Some(advice);
         self.mark_damaged();
     }
 
@@ -645,10 +646,7 @@ impl Line {
     /// Whether one of these statements is known to write, by SQLite's own earlier verdict. Only a
     /// shortcut to the writer, which runs reads just as well.
     pub(crate) fn known_to_write(&self, statements: &[Statement]) -> bool {
-        let known = self
-            .writes_known
-            .lock()
-            .unwrap_or_else(PoisonError::into_inner);
+        let known = self.writes_known.lock();
         !known.is_empty()
             && statements
                 .iter()
@@ -658,10 +656,7 @@ impl Line {
     /// Keeps the verdict that a request writes.
     pub(crate) fn note_write(&self, statements: &[Statement]) {
         let [statement] = statements else { return };
-        let mut known = self
-            .writes_known
-            .lock()
-            .unwrap_or_else(PoisonError::into_inner);
+        let mut known = self.writes_known.lock();
         if known.len() >= WRITES_KNOWN_MAX {
             known.clear();
         }

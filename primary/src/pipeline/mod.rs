@@ -43,7 +43,7 @@ pub(crate) mod tests;
 mod writer;
 
 pub(crate) use context::PipelineContext;
-pub(crate) use line::{Finished, Line, Until, Written};
+pub(crate) use line::{Finished, Line, Written};
 pub(crate) use open::OpenTransactions;
 pub(crate) use proposed::HighestProposed;
 pub(crate) use reading::{AtWork, Begun, Placed, Taken, lock};

@@ -4,9 +4,10 @@
 
 use std::collections::HashMap;
 use std::collections::hash_map::Entry;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
+use std::sync::{Arc, Weak};
 use std::time::Duration;
 
+use parking_lot::{Mutex, MutexGuard};
 use tidemark_protocol::DatabaseId;
 use tokio::sync::Notify;
 
@@ -80,7 +81,7 @@ impl OpenTransactions {
     }
 
     fn lines(&self) -> MutexGuard<'_, HashMap<DatabaseId, (Weak<Line>, usize)>> {
-        self.lines.lock().unwrap_or_else(PoisonError::into_inner)
+        self.lines.lock()
     }
 }
 

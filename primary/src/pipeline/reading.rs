@@ -19,16 +19,17 @@
 //! Nothing.
 
 use std::collections::HashMap;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
+use parking_lot::{Mutex, MutexGuard};
 use tidemark_engine::{Database, Pinned};
+use tidemark_host::Deadline;
 use tidemark_protocol::standing::{Mode, Over};
 use tidemark_protocol::{Failure, FailureKind, Position, RequestId, Seq};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, SemaphorePermit};
 use tokio::time::{Instant, timeout_at};
 
-use super::line::Until;
 use super::open::Listed;
 use super::writer::overdue;
 use crate::failures::shut_down;
@@ -223,7 +224,7 @@ impl Reading {
     pub(crate) async fn place(
         &self,
         database: &Arc<Database>,
-        until: Until,
+        until: Deadline,
     ) -> Result<Placed, Failure> {
         let busy = |text: String| Failure::new(FailureKind::Overloaded, text);
         self.waiting.fetch_add(1, Ordering::Relaxed);
@@ -250,8 +251,7 @@ impl Reading {
     }
 
     fn all(&self) -> MutexGuard<'_, HashMap<RequestId, Entry>> {
-        // Every critical section leaves the map consistent, whatever panics.
-        self.all.lock().unwrap_or_else(PoisonError::into_inner)
+        self.all.lock()
     }
 }
 
@@ -297,8 +297,7 @@ impl Drop for AtWork<'_> {
 
 /// The reader, for one that reads or looks at it.
 pub(crate) fn lock(reader: &Mutex<Placed>) -> MutexGuard<'_, Placed> {
-    // A panic closes the reader at most.
-    reader.lock().unwrap_or_else(PoisonError::into_inner)
+    reader.lock()
 }
 
 #[cfg(test)]

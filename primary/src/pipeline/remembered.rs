@@ -61,7 +61,7 @@ pub(crate) fn keep_fetched(directory: &Path, table: &Bytes) -> io::Result<bool> 
     if decode(table).is_none() {
         return Ok(false);
     }
-    crate::files::replace(&directory.join(FETCHED), table)?;
+    tidemark_host::replace_file(&directory.join(FETCHED), table)?;
     Ok(true)
 }
 
@@ -72,7 +72,7 @@ pub(crate) fn keep_fetched(directory: &Path, table: &Bytes) -> io::Result<bool> 
 /// log no longer has.
 pub(crate) fn adopt(directory: &Path) -> io::Result<()> {
     std::fs::rename(directory.join(FETCHED), directory.join(FILE))?;
-    tidemark_engine::sync_entries(directory)
+    tidemark_host::sync_directory(directory)
 }
 
 /// What became of a request.
@@ -125,7 +125,7 @@ pub(crate) struct Saved(usize);
 impl Unsaved {
     /// Makes it durable. Blocks.
     pub(crate) fn save(self, directory: &Path) -> io::Result<Saved> {
-        crate::files::replace(&directory.join(FILE), &encode(&self.0))?;
+        tidemark_host::replace_file(&directory.join(FILE), &encode(&self.0))?;
         Ok(Saved(self.0.numbers().end))
     }
 }

@@ -10,8 +10,7 @@ use std::time::Duration;
 
 use prometheus_client::registry::Registry;
 use tempfile::TempDir;
-use tidemark_engine::Threads;
-use tidemark_net::TcpConnector;
+use tidemark_host::{Deadline, Environment, TcpConnector, Threads};
 use tidemark_protocol::env::{Clock, Random};
 use tidemark_protocol::node::CreateDatabase;
 use tidemark_protocol::render::{RowShape, ValueForm};
@@ -24,11 +23,10 @@ use tokio::sync::oneshot;
 use tokio::task::JoinHandle;
 use tokio::time::Instant;
 
-use super::{Line, Start, Until};
+use super::{Line, Start};
 use crate::cell::Primary;
 use crate::config::{COMMITTED_BYTES_MAX, PrimaryConfig};
 use crate::consensus::{Command, Proposed, close_fence, depose, wait_until};
-use crate::environment::Environment;
 use crate::error::PrimaryError;
 use crate::install::tests::Gate;
 use crate::recent::After;
@@ -622,7 +620,7 @@ async fn the_cut_of_the_log_takes_its_turn_behind_an_open_transaction() {
     let term = serving_after(&primary, Term(0)).await;
     write(&line, TABLE, term).await.unwrap();
     let name = RequestId::from_bytes([7; 16]);
-    let until = Until {
+    let until = Deadline {
         expires: Instant::now() + DEADLINE,
         limit: DEADLINE,
     };

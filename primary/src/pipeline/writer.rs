@@ -8,12 +8,13 @@ mod standing;
 
 use std::collections::VecDeque;
 use std::path::PathBuf;
-use std::sync::{Arc, Mutex, MutexGuard, Weak};
+use std::sync::{Arc, Weak};
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
+use parking_lot::{Mutex, MutexGuard};
 use tidemark_engine::{ApplyError, Control, Database, EngineError, ExecuteError, Owner, Stamp};
-use tidemark_net::eager;
+use tidemark_host::eager;
 use tidemark_protocol::render::{Rendered, ResultSink, ScriptRenderer};
 use tidemark_protocol::{
     DatabaseId, Execute, Failure, FailureKind, PAGE_SIZE, PageNo, Position, RequestId, Rules, Seq,
@@ -675,7 +676,6 @@ impl Writer {
 
 fn lock(held: &Mutex<Held>) -> MutexGuard<'_, Held> {
     held.lock()
-        .expect("a proposal that panicked ended the writer")
 }
 
 fn run_under<S: ResultSink>(

@@ -4,10 +4,11 @@
 //! as the one that the majority continued while the restored voter was cut off. The history has the line that led to the end.
 
 use std::collections::HashMap;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
 use axum::extract::ws::{Message, WebSocket};
+use parking_lot::{Mutex, MutexGuard};
 use tidemark_archive::History;
 use tidemark_protocol::stream::{Descent, Lineage};
 use tidemark_protocol::with_causes;
@@ -42,7 +43,7 @@ impl Default for Descents {
 
 impl Descents {
     fn known(&self) -> MutexGuard<'_, HashMap<Descent, Lineage>> {
-        self.known.lock().unwrap_or_else(PoisonError::into_inner)
+        self.known.lock()
     }
 
     fn remember(&self, question: Descent, answer: Lineage) {

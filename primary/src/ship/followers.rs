@@ -1,9 +1,10 @@
 //! The replicas that are connected, and what each has yet to be told.
 
 use std::collections::{HashMap, HashSet, VecDeque};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
+use std::sync::{Arc, Weak};
 use std::time::Duration;
 
+use parking_lot::{Mutex, MutexGuard};
 use tidemark_protocol::node::{DatabaseReplica, ReplicaStatus};
 use tidemark_protocol::{DatabaseId, NodeId, Position, Region};
 use tokio::sync::Notify;
@@ -111,9 +112,7 @@ impl Followers {
     }
 
     fn lock(&self) -> MutexGuard<'_, Vec<Weak<Follower>>> {
-        self.connected
-            .lock()
-            .unwrap_or_else(PoisonError::into_inner)
+        self.connected.lock()
     }
 }
 
@@ -263,7 +262,7 @@ impl Follower {
     }
 
     fn lock(&self) -> MutexGuard<'_, State> {
-        self.state.lock().unwrap_or_else(PoisonError::into_inner)
+        self.state.lock()
     }
 }
 

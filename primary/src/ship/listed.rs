@@ -1,8 +1,8 @@
 //! Which databases may go where, as the catalogue says.
 
 use std::collections::HashMap;
-use std::sync::{PoisonError, RwLock};
 
+use parking_lot::RwLock;
 use tidemark_protocol::catalogue::CatalogueChanges;
 use tidemark_protocol::{Catalogue, DatabaseId, Region, Regions};
 
@@ -17,12 +17,12 @@ impl Listed {
         let entries = catalogue.entries();
         let entries = entries.map(|entry| (entry.uuid, entry.jurisdiction.clone()));
         let entries = entries.collect();
-        *self.0.write().unwrap_or_else(PoisonError::into_inner) = entries;
+        *self.0.write() = entries;
     }
 
     /// Takes what is new in a newer catalogue.
     pub(crate) fn change(&self, changes: &CatalogueChanges) {
-        let mut listed = self.0.write().unwrap_or_else(PoisonError::into_inner);
+        let mut listed = self.0.write();
         for (database, entry) in changes.databases() {
             match entry {
                 Some(entry) => listed.insert(database, entry.jurisdiction.clone()),
@@ -38,7 +38,7 @@ impl Listed {
         region: &Region,
         regions: &Regions,
     ) -> bool {
-        let listed = self.0.read().unwrap_or_else(PoisonError::into_inner);
+        let listed = self.0.read();
         let jurisdiction = listed.get(&database);
         database == DatabaseId::CATALOGUE
             || jurisdiction

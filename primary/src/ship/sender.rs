@@ -15,7 +15,7 @@ use std::time::Duration;
 use axum::extract::ws::{CloseFrame, Message};
 use bytes::Bytes;
 use futures_util::{Sink, SinkExt};
-use tidemark_engine::{Threads, on_thread};
+use tidemark_host::{Threads, on_thread};
 use tidemark_net::Packer;
 use tidemark_protocol::Term;
 use tidemark_protocol::stream::SourceMessage;

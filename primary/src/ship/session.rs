@@ -23,7 +23,7 @@ use std::time::Duration;
 use axum::extract::ws::{CloseFrame, Message, WebSocket};
 use futures_util::StreamExt;
 use futures_util::stream::{SplitSink, SplitStream};
-use tidemark_engine::wait_on;
+use tidemark_host::{Environment, wait_on};
 use tidemark_net::Admitted;
 use tidemark_protocol::stream::{
     CLOSE_LACKS, FollowerMessage, Lineage, SourceMessage, VOTER_URL_BYTES_MAX,
@@ -43,7 +43,6 @@ use super::sender::{Heartbeats, Sender};
 use crate::archive::Archive;
 use crate::consensus::Consensus;
 use crate::databases::Databases;
-use crate::environment::Environment;
 use crate::metrics::Metrics;
 use crate::recent::{After, Recent};
 

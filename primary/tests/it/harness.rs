@@ -6,9 +6,9 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use prometheus_client::registry::Registry;
-use tidemark_engine::Threads;
-use tidemark_net::{ClusterSecret, TcpConnector};
-use tidemark_primary::{Environment, Primary, PrimaryConfig, PrimaryError};
+use tidemark_host::{Environment, TcpConnector, Threads};
+use tidemark_net::ClusterSecret;
+use tidemark_primary::{Primary, PrimaryConfig, PrimaryError};
 use tidemark_protocol::env::{Clock, Random};
 use tidemark_protocol::node::{Answer, CreateDatabase};
 use tidemark_protocol::render::{RowShape, ValueForm};

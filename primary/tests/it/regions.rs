@@ -6,7 +6,8 @@ use std::time::Duration;
 
 use axum::http::Request;
 use axum::routing::get;
-use tidemark_net::{ClusterSecret, HttpClient, HttpOptions, TcpConnector};
+use tidemark_host::TcpConnector;
+use tidemark_net::{ClusterSecret, HttpClient, HttpOptions};
 use tidemark_primary::{Join, Primary, PrimaryConfig, PrimaryError};
 use tidemark_protocol::cell::{CellMember, JOIN_PATH};
 use tidemark_protocol::headers::SERVED_BY;

@@ -4,7 +4,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::SinkExt;
-use tidemark_net::Connector;
+use tidemark_host::Connector;
 use tidemark_protocol::headers::{self, ADVERTISED};
 use tidemark_protocol::stream::{
     ASKS, ENVELOPE_BYTES, FollowerMessage, Holds, Introduction, PACKED, PAYLOAD_BYTES_MAX,

@@ -9,12 +9,12 @@ use std::time::Duration;
 
 use futures_util::StreamExt;
 use futures_util::stream::FuturesUnordered;
+use tidemark_host::Backoff;
 use tidemark_protocol::{DatabaseId, with_causes};
 use tokio::time::{Instant, sleep};
 
 use super::Follower;
 use super::dial::{Welcomed, dial};
-use crate::backoff::Backoff;
 use crate::config::SUCCESSOR_WAIT;
 use crate::lost::Lost;
 use crate::sources::Source;
@@ -82,7 +82,8 @@ impl Follower {
         } else {
             core.config.backoff_max
         };
-        let mut pause = backoff.pause(pause_max, &*self.environment.random);
+        let mut pause =
+            tidemark_host::jitter(backoff.pause().min(pause_max), &*self.environment.random);
         if several && core.alone_for() < SUCCESSOR_WAIT {
             pause = pause.min(SUCCESSOR_PAUSE_MAX);
         }

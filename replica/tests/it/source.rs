@@ -3,11 +3,12 @@
 use std::collections::HashMap;
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use futures_util::{SinkExt, StreamExt};
+use parking_lot::{Mutex, MutexGuard};
 use tidemark_engine::{
     CheckpointMode, Control, Database, Opened, Options, Owner, Stamp, page_hash,
 };
@@ -184,7 +185,7 @@ impl Source {
     }
 
     pub fn state(&self) -> MutexGuard<'_, State> {
-        self.state.lock().unwrap_or_else(PoisonError::into_inner)
+        self.state.lock()
     }
 
     pub fn url(&self) -> String {
@@ -624,7 +625,7 @@ fn packed(packer: &mut Packer, message: &Bytes, spoil: Option<Spoil>) -> Option<
 }
 
 async fn connection(stream: tokio::net::TcpStream, state: Arc<Mutex<State>>) {
-    let asks = state.lock().unwrap().asks;
+    let asks = state.lock().asks;
     let mut packer = None;
     #[allow(clippy::result_large_err)]
     let check = |request: &Request, mut response: Response| {
@@ -634,7 +635,7 @@ async fn connection(stream: tokio::net::TcpStream, state: Arc<Mutex<State>>) {
         }
         let holds = request.headers().get(HOLDS);
         let holds = holds.map(|holds| Holds::parse(holds.as_bytes()).unwrap());
-        if let Some(introduction) = state.lock().unwrap().introduction(holds) {
+        if let Some(introduction) = state.lock().introduction(holds) {
             let introduction = HeaderValue::try_from(introduction.text()).unwrap();
             response.headers_mut().insert(SOURCE, introduction);
         }
@@ -655,7 +656,7 @@ async fn connection(stream: tokio::net::TcpStream, state: Arc<Mutex<State>>) {
     let (out, mut outgoing) = mpsc::unbounded_channel();
     let end = CancellationToken::new();
     let number = {
-        let mut state = state.lock().unwrap();
+        let mut state = state.lock();
         state.next_connection += 1;
         let number = state.next_connection;
         let welcome = SourceMessage::Welcome {
@@ -681,7 +682,7 @@ async fn connection(stream: tokio::net::TcpStream, state: Arc<Mutex<State>>) {
     let mut leaving: Option<(Instant, Bytes)> = None;
     loop {
         let due = leaving.as_ref().map(|(since, _)| {
-            let latency = state.lock().unwrap().latency;
+            let latency = state.lock().latency;
             (*since + latency).into()
         });
         tokio::select! {
@@ -692,7 +693,7 @@ async fn connection(stream: tokio::net::TcpStream, state: Arc<Mutex<State>>) {
             () = tokio::time::sleep_until(due.unwrap_or_else(tokio::time::Instant::now)), if due.is_some() => {
                 let (_, mut bytes) = leaving.take().expect("it is due");
                 if let Some(packer) = packer.as_mut().filter(|_| bytes.len() >= PACKED_BYTES_MIN) {
-                    let spoil = state.lock().unwrap().spoil.take();
+                    let spoil = state.lock().spoil.take();
                     let Some(packed) = packed(packer, &bytes, spoil) else { continue };
                     bytes = packed;
                 }
@@ -701,15 +702,15 @@ async fn connection(stream: tokio::net::TcpStream, state: Arc<Mutex<State>>) {
             message = socket.next() => match message {
                 Some(Ok(Message::Binary(bytes))) => {
                     let message = FollowerMessage::decode(&bytes).unwrap();
-                    state.lock().unwrap().handle(number, message);
+                    state.lock().handle(number, message);
                 }
-                Some(Ok(Message::Pong(_))) => state.lock().unwrap().seen.pongs += 1,
+                Some(Ok(Message::Pong(_))) => state.lock().seen.pongs += 1,
                 Some(Ok(_)) => {}
                 Some(Err(_)) | None => break,
             },
             _ = beat.tick() => {
                 let ping = {
-                    let state = state.lock().unwrap();
+                    let state = state.lock();
                     let message = SourceMessage::Heartbeat { stamp: 1, term: state.term };
                     let connection = state.connections.get(&number);
                     if let Some(connection) = connection.filter(|_| state.beating) {
@@ -726,7 +727,7 @@ async fn connection(stream: tokio::net::TcpStream, state: Arc<Mutex<State>>) {
             () = end.cancelled() => return,
         }
     }
-    state.lock().unwrap().connections.remove(&number);
+    state.lock().connections.remove(&number);
 }
 
 /// Copies the files of a node as they lie there, as a crash would leave them.

@@ -6,8 +6,8 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 
 use prometheus_client::registry::Registry;
-use tidemark_engine::Threads;
-use tidemark_net::{ClusterSecret, TcpConnector};
+use tidemark_host::{TcpConnector, Threads};
+use tidemark_net::ClusterSecret;
 use tidemark_protocol::env::Random;
 use tidemark_protocol::node::{Answer, Node};
 use tidemark_protocol::render::{RowShape, ValueForm};

@@ -8,7 +8,7 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use hdrhistogram::Histogram;
-use tidemark_net::{Address, Connector, Io, TcpConnector};
+use tidemark_host::{Address, Connector, Io, TcpConnector};
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWriteExt};
 
 /// Makes the bytes of the n-th request of a connection.

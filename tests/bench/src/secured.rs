@@ -8,7 +8,8 @@ use std::time::Duration;
 
 use tidemark_client::Client;
 use tidemark_gateway::{Claims, SigningKey};
-use tidemark_net::{Address, Connector, TcpConnector, TlsConnector, Trust};
+use tidemark_host::{Address, Connector, TcpConnector};
+use tidemark_net::{TlsConnector, Trust};
 use tidemark_protocol::Right;
 use tidemark_tests::{Authority, Cluster};
 

@@ -11,9 +11,9 @@
 //! Nothing here waits, sends or runs: a simulation judges with it as well as a test of real processes.
 
 use std::sync::atomic::{AtomicUsize, Ordering};
-use std::sync::{Mutex, PoisonError};
 use std::time::{Duration, Instant};
 
+use parking_lot::Mutex;
 use tidemark_protocol::{Position, RequestId};
 
 mod acknowledged;
@@ -209,8 +209,7 @@ impl Recorder {
         std::mem::take(&mut *self.lock())
     }
 
-    fn lock(&self) -> std::sync::MutexGuard<'_, History> {
-        // Every note is one push, so a panic elsewhere leaves it whole.
-        self.history.lock().unwrap_or_else(PoisonError::into_inner)
+    fn lock(&self) -> parking_lot::MutexGuard<'_, History> {
+        self.history.lock()
     }
 }

@@ -1,9 +1,10 @@
 //! Databases in memory's file system, for targets that need real ones.
 
 use std::path::Path;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 
+use parking_lot::Mutex;
 use tempfile::TempDir;
 use tidemark_engine::{Control, Database, ExecuteError, OpenError, Opened, Options, Owner, Stamp};
 use tidemark_protocol::dump::DumpOptions;
@@ -82,7 +83,7 @@ pub(crate) fn exported(database: &Database) -> Option<String> {
     let text = Arc::new(Mutex::new(Vec::new()));
     let into = Arc::clone(&text);
     let output = move |piece: bytes::Bytes| {
-        let mut text = into.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut text = into.lock();
         text.extend_from_slice(&piece);
         text.len() <= EXPORT_BYTES_MAX
     };
@@ -90,7 +91,7 @@ pub(crate) fn exported(database: &Database) -> Option<String> {
     database
         .export(&DumpOptions::default(), deadline, Box::new(output))
         .ok()?;
-    let text = std::mem::take(&mut *text.lock().unwrap_or_else(PoisonError::into_inner));
+    let text = std::mem::take(&mut *text.lock());
     Some(String::from_utf8(text).expect("an export is UTF-8"))
 }
 

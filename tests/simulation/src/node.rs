@@ -5,9 +5,9 @@ use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
 use prometheus_client::registry::Registry;
-use tidemark_engine::Threads;
 use tidemark_gateway::{Dispatch, GatewayConfig, Handles, Identity, Metrics, ServeConfig};
-use tidemark_net::{ClusterSecret, Connector};
+use tidemark_host::{Connector, Threads};
+use tidemark_net::ClusterSecret;
 use tidemark_primary::{Primary, PrimaryConfig, Voter};
 use tidemark_protocol::env::{Clock, Random};
 use tidemark_protocol::node::{NodeStatus, Role};
@@ -102,7 +102,7 @@ impl Site {
                 url(&self.name),
             )
         };
-        let environment = tidemark_primary::Environment {
+        let environment = tidemark_host::Environment {
             threads: Arc::clone(&world.threads),
             clock: Arc::clone(&world.clock),
             random: Arc::clone(&world.random),

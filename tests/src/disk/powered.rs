@@ -4,7 +4,7 @@
 use std::ffi::OsStr;
 use std::io;
 use std::path::{Path, PathBuf};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::time::{Duration, SystemTime};
 
 use fuser::{
@@ -13,6 +13,7 @@ use fuser::{
     ReplyDirectory, ReplyEmpty, ReplyEntry, ReplyOpen, ReplyStatfs, ReplyWrite, Request, TimeOrNow,
     WriteFlags,
 };
+use parking_lot::{Mutex, MutexGuard};
 use tempfile::TempDir;
 
 use super::volatile::{Ino, Lost, ROOT, Volatile};
@@ -151,8 +152,7 @@ impl Drop for Disk {
 struct Served(Arc<Mutex<Volatile>>);
 
 fn lock(content: &Mutex<Volatile>) -> MutexGuard<'_, Volatile> {
-    // A panic in a test leaves nothing that another would read.
-    content.lock().unwrap_or_else(PoisonError::into_inner)
+    content.lock()
 }
 
 impl Served {

@@ -1,7 +1,6 @@
 //! What a session carries from one request to the next.
 
-use std::sync::{Mutex, PoisonError};
-
+use parking_lot::Mutex;
 use tidemark_protocol::Bookmark;
 
 use crate::history::Asked;
@@ -61,7 +60,7 @@ impl Token {
         }
     }
 
-    fn lock(&self) -> std::sync::MutexGuard<'_, String> {
-        self.now.lock().unwrap_or_else(PoisonError::into_inner)
+    fn lock(&self) -> parking_lot::MutexGuard<'_, String> {
+        self.now.lock()
     }
 }

@@ -1,19 +1,18 @@
 //! One epoch: faults, peace, judgement, and the table of the next.
 
-use std::sync::Mutex;
 use std::time::{Duration, Instant};
 
+use parking_lot::Mutex;
 use tidemark_protocol::{DatabaseId, Position};
 
 use super::fault::{Elders, Fault};
 use super::report::{Judged, Report};
 use super::{LOAD, Soak, lock};
-use crate::agreement;
 use crate::cell::Cell;
 use crate::history::{Fate, History, check, check_values};
 use crate::node::Node;
-use crate::wait;
 use crate::workload::{DATABASE, Epoch, Table, Workload, agreed_rows};
+use crate::{agreement, wait};
 
 /// Time for anything that must come about on a busy machine.
 const PATIENCE: Duration = Duration::from_secs(120);

@@ -1,10 +1,12 @@
 //! What processes take of the machine, as the kernel tells it, measured by a thread of its own.
 
 use std::path::{Path, PathBuf};
+use std::sync::Arc;
 use std::sync::mpsc::{self, RecvTimeoutError};
-use std::sync::{Arc, Mutex};
 use std::thread::JoinHandle;
 use std::time::{Duration, Instant};
+
+use parking_lot::Mutex;
 
 use super::fault::Elders;
 use super::trend::Series;

@@ -5,10 +5,11 @@
 #![allow(clippy::unwrap_used)]
 
 use std::process::Output;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, Mutex, PoisonError};
 use std::time::{Duration, Instant};
 
+use parking_lot::Mutex;
 use tidemark_client::Client;
 use tidemark_tests::{Growing, wait};
 use tokio::task::JoinHandle;
@@ -100,8 +101,8 @@ impl Writers {
     }
 }
 
-fn lock(moments: &Mutex<Vec<Instant>>) -> std::sync::MutexGuard<'_, Vec<Instant>> {
-    moments.lock().unwrap_or_else(PoisonError::into_inner)
+fn lock(moments: &Mutex<Vec<Instant>>) -> parking_lot::MutexGuard<'_, Vec<Instant>> {
+    moments.lock()
 }
 
 /// A cell of three voters, a client of all of them, and its writers.

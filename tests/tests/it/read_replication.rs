@@ -4,10 +4,11 @@
 //! them does not notice but for the way to the primary.
 
 use std::path::PathBuf;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
+use parking_lot::Mutex;
 use reqwest::Method;
 use serde_json::json;
 use tidemark_tests::{Api, Cluster, Node, Place, wait};
@@ -62,8 +63,8 @@ impl Shopper {
         self.task.await.expect("no request of the session fails")
     }
 
-    fn lock(&self) -> std::sync::MutexGuard<'_, Vec<Option<String>>> {
-        self.reads.lock().unwrap_or_else(PoisonError::into_inner)
+    fn lock(&self) -> parking_lot::MutexGuard<'_, Vec<Option<String>>> {
+        self.reads.lock()
     }
 }
 
@@ -86,7 +87,7 @@ async fn shop(
         let meta = reply.meta();
         let itself = meta["served_by_primary"] == false;
         let region = meta["served_by_region"].as_str().map(str::to_owned);
-        let mut reads = reads.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut reads = reads.lock();
         reads.push(region.filter(|_| itself));
         if stop.load(Ordering::Relaxed) {
             return n;

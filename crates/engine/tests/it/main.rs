@@ -29,7 +29,6 @@ mod scripts;
 mod sqld_functions;
 mod stand_in;
 mod standing;
-mod strands;
 mod support;
 mod tries;
 mod turns;

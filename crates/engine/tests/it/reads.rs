@@ -1,7 +1,6 @@
 //! Readers: bounds, the pool, snapshots, exact positions across generations of the WAL.
 
-use std::sync::Arc;
-use std::sync::mpsc;
+use std::sync::{Arc, mpsc};
 use std::time::{Duration, Instant};
 
 use tidemark_engine::{

@@ -7,7 +7,6 @@ use tidemark_engine::{Database, Options, ReadError, Turn};
 use tokio::task::JoinSet;
 use tokio::time::timeout;
 
-use crate::strands::Spawn;
 use crate::support::{Node, Rows, statement};
 
 const PATIENCE: Duration = Duration::from_secs(30);
@@ -70,4 +69,13 @@ async fn read_in_its_turn_ends_at_its_deadline() {
     let database = Arc::clone(&node.database);
     let outcome = count(database, u64::MAX, Duration::from_millis(200)).await;
     assert!(matches!(outcome, Err(ReadError::Deadline)), "{outcome:?}");
+}
+
+/// Runs each job on a thread of its own.
+struct Spawn;
+
+impl tidemark_host::Threads for Spawn {
+    fn run(&self, job: Box<dyn FnOnce() + Send>) {
+        std::thread::spawn(job);
+    }
 }

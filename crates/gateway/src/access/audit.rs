@@ -8,10 +8,11 @@
 //! The same is kept in a table that administrators can ask: [`super::trail`].
 
 use std::fmt;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, AtomicUsize};
-use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
+use parking_lot::Mutex;
 use tidemark_protocol::env::Clock;
 use tidemark_protocol::{DatabaseId, Failure};
 use tokio::time::Instant;
@@ -299,7 +300,7 @@ impl Refusals {
     /// How many lines were left out before this one. `None`: this one is.
     fn turn(&self) -> Option<u64> {
         // Every use leaves the counts whole.
-        let mut window = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut window = self.0.lock();
         let now = Instant::now();
         if window.began.is_none_or(|began| now - began >= SECOND) {
             window.began = Some(now);

@@ -6,11 +6,12 @@
 use std::collections::HashMap;
 use std::fmt;
 use std::hint::black_box;
-use std::sync::{Arc, PoisonError, RwLock};
+use std::sync::Arc;
 
 use arc_swap::ArcSwap;
 use foldhash::quality::RandomState;
 use jiff::Timestamp;
+use parking_lot::RwLock;
 use tidemark_protocol::{Failure, FailureKind};
 
 use super::audit::{Subject, Who};
@@ -119,14 +120,14 @@ impl Keyring {
             return None;
         }
         // Every use leaves the map whole.
-        let known = checked.read().unwrap_or_else(PoisonError::into_inner);
+        let known = checked.read();
         if let Some(signed) = known.get(token) {
             return Some(signed.clone());
         }
         drop(known);
         let signed = Signed::new(&keys.check(token)?);
         if token.len() <= CHECKED_BYTES_MAX {
-            let mut known = checked.write().unwrap_or_else(PoisonError::into_inner);
+            let mut known = checked.write();
             if known.len() >= CHECKED_MAX {
                 known.clear();
             }

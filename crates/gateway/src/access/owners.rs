@@ -10,8 +10,8 @@
 //! a new leader must be able to report how a COMMIT ended at its predecessor.
 
 use std::collections::HashMap;
-use std::sync::{Mutex, MutexGuard, PoisonError};
 
+use parking_lot::{Mutex, MutexGuard};
 use ring::digest::{SHA256, SHA256_OUTPUT_LEN, digest};
 use tidemark_protocol::{DatabaseId, Failure, FailureKind, RequestId, Right, Rights};
 
@@ -92,8 +92,7 @@ impl Owners {
     }
 
     fn lock(&self) -> MutexGuard<'_, Generations> {
-        // Every use leaves the maps whole.
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        self.0.lock()
     }
 }
 

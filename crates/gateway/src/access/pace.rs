@@ -7,9 +7,9 @@
 
 use std::collections::HashMap;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Mutex, PoisonError};
 use std::time::Duration;
 
+use parking_lot::Mutex;
 use tidemark_protocol::{DatabaseId, Failure, FailureKind};
 use tokio::time::Instant;
 
@@ -53,7 +53,6 @@ impl Pace {
         if let Some(max) = self.database_rows_max {
             // Every use leaves the map whole.
             let databases = self.databases.lock();
-            let databases = databases.unwrap_or_else(PoisonError::into_inner);
             if let Some(used) = databases.get(&database) {
                 self.check_one(used, max, "of this database")?;
             }
@@ -67,8 +66,7 @@ impl Pace {
             self.count_one(&subject.rows, max, rows);
         }
         if let Some(max) = self.database_rows_max {
-            let databases = self.databases.lock();
-            let mut databases = databases.unwrap_or_else(PoisonError::into_inner);
+            let mut databases = self.databases.lock();
             if databases.len() >= DATABASES_KEPT {
                 let now = self.now();
                 databases.retain(|_, used| used.load(Ordering::Relaxed) > now);

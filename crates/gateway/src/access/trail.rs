@@ -14,13 +14,14 @@ use std::io::{self, Read as _, Seek as _, SeekFrom, Write as _};
 use std::os::unix::fs::OpenOptionsExt as _;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::path::{Path, PathBuf};
+use std::sync::Arc;
 use std::sync::mpsc::{Receiver, SyncSender, sync_channel};
-use std::sync::{Arc, Mutex, PoisonError};
 use std::thread::JoinHandle;
 use std::time::{Duration, SystemTime};
 
+use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
-use tidemark_net::panic_text;
+use tidemark_host::panic_text;
 use tidemark_protocol::{DatabaseId, Failure, FailureKind};
 use tokio::sync::oneshot;
 use tracing::warn;
@@ -148,7 +149,7 @@ impl Desk {
     /// False if too much waits.
     fn order(&self, order: Order) -> bool {
         // Every use leaves it whole.
-        let orders = self.orders.lock().unwrap_or_else(PoisonError::into_inner);
+        let orders = self.orders.lock();
         let sent = orders.as_ref().map(|orders| orders.try_send(order));
         matches!(sent, Some(Ok(())))
     }
@@ -158,9 +159,9 @@ impl Drop for Desk {
     /// What was to be kept is in the files before the process ends.
     fn drop(&mut self) {
         let orders = self.orders.get_mut();
-        *orders.unwrap_or_else(PoisonError::into_inner) = None;
+        *orders = None;
         let thread = self.thread.get_mut();
-        let thread = thread.unwrap_or_else(PoisonError::into_inner).take();
+        let thread = thread.take();
         if let Some(Err(_)) = thread.map(JoinHandle::join) {
             warn!("the thread of the audit trail panicked");
         }

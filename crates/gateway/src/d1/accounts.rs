@@ -10,10 +10,9 @@ use serde::{Deserialize, Serialize};
 use tidemark_protocol::Failure;
 use tidemark_protocol::d1::{ACCOUNT, Account, Membership, ResultInfo, TokenStatus, User};
 
-use crate::envelope;
 use crate::gateway::Gateway;
 use crate::metrics::Route;
-use crate::names;
+use crate::{envelope, names};
 
 /// As text: a page that is no number is one that has nothing on it.
 #[derive(Deserialize)]

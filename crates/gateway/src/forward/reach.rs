@@ -5,8 +5,8 @@
 
 use std::collections::HashSet;
 use std::fmt::Display;
-use std::sync::{Mutex, MutexGuard, PoisonError};
 
+use parking_lot::{Mutex, MutexGuard};
 use tracing::{debug, info, warn};
 
 /// Base URLs. As many as the cell has nodes.
@@ -33,6 +33,6 @@ impl Unreached {
     }
 
     fn lock(&self) -> MutexGuard<'_, HashSet<String>> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        self.0.lock()
     }
 }

@@ -19,11 +19,9 @@ use tidemark_protocol::{Failure, FailureKind};
 use tokio::time::sleep;
 use tracing::{Instrument, warn};
 
-use crate::trace;
-
 use super::{Forwarder, addressed, returned, unavailable};
 use crate::access::Guarded;
-use crate::guard;
+use crate::{guard, trace};
 
 /// A pause is noticed after one to two of these.
 const SILENCE_WAIT: Duration = Duration::from_secs(30);

@@ -11,7 +11,7 @@
 use std::collections::HashMap;
 use std::io;
 use std::path::Path as FilePath;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
 use axum::body::Body;
@@ -23,6 +23,7 @@ use axum::http::{HeaderName, HeaderValue};
 use axum::response::Response;
 use bytes::Bytes;
 use futures_util::{StreamExt, stream};
+use parking_lot::Mutex;
 use tidemark_protocol::contract::DEADLINE_MAX;
 use tidemark_protocol::dump::{DumpOptions, DumpOutput, TRANSACTION_BEGIN, TRANSACTION_END};
 use tidemark_protocol::render::RowShape;
@@ -229,7 +230,7 @@ async fn begin(
         Box::new(move |piece| {
             // The place is taken for as long as a SQL thread works.
             let _ = &place;
-            let mut writer = writer.lock().unwrap_or_else(PoisonError::into_inner);
+            let mut writer = writer.lock();
             writer.write(&piece)
         })
     };
@@ -237,7 +238,7 @@ async fn begin(
     let run = async move {
         let export = gateway.node.export(database, options, EXPORT_MAX, output);
         let exported = settled(EXPORT_MAX, export).await;
-        let mut writer = writer.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut writer = writer.lock();
         writer.end(exported.map(drop));
     };
     // The reader notices if the task vanishes.

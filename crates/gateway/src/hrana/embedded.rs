@@ -14,7 +14,7 @@
 //! - `b` is what the client has room for in its plans, not in its memory: whole transactions are sent, also longer ones.
 
 use std::collections::HashMap;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 
 use axum::body::Body;
 use axum::extract::rejection::PathRejection;
@@ -23,6 +23,7 @@ use axum::http::header::{CACHE_CONTROL, CONTENT_TYPE};
 use axum::http::request::Parts;
 use axum::http::{HeaderValue, StatusCode};
 use axum::response::Response;
+use parking_lot::Mutex;
 use tidemark_protocol::contract::DEADLINE_MAX;
 use tidemark_protocol::dump::DumpOutput;
 use tidemark_protocol::embedded::{Pull, Pulled, Wanted};
@@ -168,7 +169,7 @@ async fn pull_here(
         Box::new(move |piece| {
             // Gone with the request: the node stops copying then.
             held.upgrade().is_some_and(|held| {
-                let mut held = held.lock().unwrap_or_else(PoisonError::into_inner);
+                let mut held = held.lock();
                 held.take(&piece, &transfers)
             })
         })
@@ -179,7 +180,7 @@ async fn pull_here(
         deadline: ask.remaining()?,
     };
     let pulled = looked(ask, gateway.node.pull(pull, output)).await;
-    let held = std::mem::take(&mut *held.lock().unwrap_or_else(PoisonError::into_inner));
+    let held = std::mem::take(&mut *held.lock());
     if let Some(failure) = held.failure {
         return Err(failure);
     }

@@ -15,12 +15,11 @@ use super::baton::{self, Baton};
 use super::first::{self, Whole};
 use super::stream::{Stop, Stream};
 use crate::ask::Ask;
-use crate::envelope;
 use crate::forward::{Effect, Outgoing, Passed, Search, speaks_of_outage};
 use crate::gateway::{Answer, Gateway};
 use crate::names::missing;
 use crate::seen::{Pair, newer};
-use crate::trace;
+use crate::{envelope, trace};
 
 const BOOKMARK: HeaderName = HeaderName::from_static(headers::BOOKMARK);
 

@@ -22,7 +22,7 @@ use axum::http::request::Parts;
 use axum::http::{Method, StatusCode};
 use axum::response::{IntoResponse, Response};
 use futures_util::SinkExt;
-use tidemark_net::eager::eager;
+use tidemark_host::eager::eager;
 use tidemark_protocol::headers;
 use tokio::time::{Instant, interval, sleep_until};
 use tokio_tungstenite::tungstenite::error::{CapacityError, Error as SocketError};

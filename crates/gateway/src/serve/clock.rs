@@ -5,11 +5,12 @@
 //! the earliest of its waits; when that fires and the wait has begun anew meanwhile, it is armed again.
 
 use std::pin::Pin;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 use std::task::{Context, Poll, ready};
 use std::time::{Duration, Instant};
 
 use hyper::rt::{Sleep, Timer};
+use parking_lot::Mutex;
 
 /// The clock of one connection. All its waits are equally long, so that one that begins later ends later.
 #[derive(Default)]
@@ -50,7 +51,7 @@ impl Future for Wait {
 
     fn poll(self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<()> {
         // Only the connection's own task comes here.
-        let mut alarm = self.alarm.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut alarm = self.alarm.lock();
         let until = self.until.into();
         let alarm = alarm.get_or_insert_with(|| Box::pin(tokio::time::sleep_until(until)));
         loop {

@@ -6,9 +6,10 @@ mod secret;
 pub(crate) mod shelf;
 pub(crate) mod spool;
 
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
+use parking_lot::{Mutex, MutexGuard};
 use serde::Serialize;
 use serde_json::value::RawValue;
 use tidemark_protocol::{Failure, FailureKind};
@@ -83,8 +84,7 @@ impl Transfers {
     }
 
     pub(crate) fn state(&self) -> MutexGuard<'_, Known> {
-        // Each change is one call: a panic leaves nothing half done.
-        self.state.lock().unwrap_or_else(PoisonError::into_inner)
+        self.state.lock()
     }
 
     pub(crate) fn spool(&self) -> Result<&Arc<Spool>, Failure> {

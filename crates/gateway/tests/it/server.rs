@@ -9,7 +9,7 @@ use reqwest::header::HeaderMap;
 use reqwest::{Method, StatusCode};
 use serde_json::Value;
 use tidemark_gateway::{GatewayConfig, Handles, Identity, Metrics, ServeConfig, router, serve};
-use tidemark_net::TcpConnector;
+use tidemark_host::TcpConnector;
 use tidemark_protocol::NodeId;
 use tidemark_protocol::env::{Clock, Random};
 use tidemark_protocol::guard::{Guard, body_crc};

@@ -3,10 +3,10 @@
 use std::sync::atomic::{AtomicUsize, Ordering};
 
 use http_body_util::Full;
+use tidemark_host::Connecting;
 use tokio::io::{AsyncReadExt, AsyncWriteExt, DuplexStream, duplex};
 
 use super::*;
-use crate::Connecting;
 
 const OPTIONS: HttpOptions = HttpOptions {
     connect_wait: Duration::from_millis(50),

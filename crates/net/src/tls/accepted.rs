@@ -1,15 +1,15 @@
 //! A connection that was taken: whether it is encrypted shows at its first byte.
 
-use std::fmt;
 use std::future::Future;
-use std::io;
 use std::net::SocketAddr;
 use std::pin::Pin;
 use std::sync::atomic::{AtomicU8, Ordering};
 use std::sync::{Arc, OnceLock};
 use std::task::{Context, Poll, ready};
 use std::time::Duration;
+use std::{fmt, io};
 
+use tidemark_host::Io;
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio::net::TcpStream;
 use tokio::time::timeout;
@@ -17,7 +17,6 @@ use tokio_rustls::TlsAcceptor;
 use tracing::debug;
 
 use super::Trust;
-use crate::connector::Io;
 
 /// Time from the connection to the end of the handshake, for a client at the other end of the world and a bad line.
 const HANDSHAKE_WAIT: Duration = Duration::from_secs(10);

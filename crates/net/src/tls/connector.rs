@@ -1,15 +1,13 @@
 //! Opening connections, encrypted where the address says so.
 
-use std::fmt;
-use std::io;
 use std::sync::Arc;
+use std::{fmt, io};
 
 use rustls::pki_types::ServerName;
+use tidemark_host::{Address, Connecting, Connector, Io};
 use tokio::net::TcpStream;
 
 use super::{Certificate, Trust, cause};
-use crate::address::Address;
-use crate::connector::{Connecting, Connector, Io};
 
 /// TCP, with TLS over it for `https` and `wss`.
 #[derive(Clone)]

@@ -1,9 +1,8 @@
 //! Taking connections that are encrypted, or plain for some.
 
-use std::fmt;
-use std::io;
 use std::net::SocketAddr;
 use std::sync::Arc;
+use std::{fmt, io};
 
 use rustls::ServerConfig;
 use tokio::net::TcpListener;

@@ -10,13 +10,12 @@ use rcgen::{
     KeyPair, date_time_ymd,
 };
 use tempfile::TempDir;
+use tidemark_host::{Address, Connector, Io};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::{TcpListener, TcpStream};
 use tokio::time::{Instant, sleep, timeout};
 
 use super::*;
-use crate::address::Address;
-use crate::connector::{Connector, Io};
 use crate::listen::Listen;
 
 const SOON: Duration = Duration::from_secs(20);

@@ -21,7 +21,7 @@ use std::io;
 use std::os::unix::fs::FileExt;
 use std::path::{Path, PathBuf};
 
-use tidemark_engine::sync_entries;
+use tidemark_host::sync_directory;
 
 use super::contents::{Changes, Step};
 use super::record::{LogState, Record, Salt};
@@ -155,7 +155,7 @@ impl Files {
             std::fs::rename(spare, &path)?;
         }
         fail::fail_point!("log::after_segment");
-        sync_entries(&self.directory)
+        sync_directory(&self.directory)
     }
 
     /// Cuts the open segment to its records, durably.
@@ -178,7 +178,7 @@ impl Files {
                 disposal::unlink(&path, &mut unnamed)?;
             }
         }
-        sync_entries(&self.directory)?;
+        sync_directory(&self.directory)?;
         disposal::free(unnamed);
         Ok(())
     }

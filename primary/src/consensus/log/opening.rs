@@ -4,7 +4,7 @@ use std::fs::{File, TryLockError};
 use std::io;
 use std::path::Path;
 
-use tidemark_engine::sync_entries;
+use tidemark_host::sync_directory;
 use tidemark_protocol::NodeId;
 
 use super::contents::Contents;
@@ -31,7 +31,7 @@ pub(in crate::consensus) fn open(options: &LogOptions) -> io::Result<(Contents, 
     if segment::list(directory)?.is_empty() {
         let mut first = Vec::new();
         Record::State(LogState::default()).encode(Salt::default(), &mut first)?;
-        crate::files::replace(&segment::path(directory, 0), &first)?;
+        tidemark_host::replace_file(&segment::path(directory, 0), &first)?;
     }
     let segments = segment::list(directory)?;
     let mut open = segments.first().map_or(0, |(begins, _)| *begins);
@@ -104,7 +104,7 @@ fn create_directory(path: &Path) -> io::Result<()> {
         let above = created
             .parent()
             .filter(|above| !above.as_os_str().is_empty());
-        sync_entries(above.unwrap_or(Path::new(".")))?;
+        sync_directory(above.unwrap_or(Path::new(".")))?;
     }
     Ok(())
 }

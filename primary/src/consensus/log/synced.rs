@@ -14,7 +14,7 @@ use std::io;
 use std::os::unix::fs::FileExt;
 use std::path::{Path, PathBuf};
 
-use tidemark_engine::sync_entries;
+use tidemark_host::sync_directory;
 
 use crate::consensus::records::damaged;
 
@@ -52,7 +52,7 @@ impl Synced {
         file.set_len(BYTES as u64)?;
         file.sync_all()?;
         let directory = path.parent().expect("a log lies in a directory");
-        sync_entries(directory)?;
+        sync_directory(directory)?;
         Ok(Self(file))
     }
 

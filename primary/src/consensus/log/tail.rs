@@ -32,7 +32,7 @@ use std::io;
 use std::os::unix::fs::FileExt;
 use std::path::Path;
 
-use tidemark_engine::sync_entries;
+use tidemark_host::sync_directory;
 
 use super::segment;
 use crate::consensus::records::damaged;
@@ -65,7 +65,7 @@ pub(super) fn settle(directory: &Path, known: Known) -> io::Result<()> {
         return Err(damaged("there is nothing in it, and there was"));
     }
     empty.iter().try_for_each(std::fs::remove_file)?;
-    sync_entries(directory)
+    sync_directory(directory)
 }
 
 /// Cuts off what follows the whole records, if it was never synced. Refuses to lose anything that was.

@@ -10,18 +10,17 @@
 
 use std::io;
 use std::panic::{AssertUnwindSafe, catch_unwind};
+use std::sync::Arc;
 use std::sync::atomic::Ordering;
-use std::sync::{Arc, Condvar, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 
 use openraft::storage::IOFlushed;
-use tidemark_engine::Pool;
-use tidemark_net::eager;
+use parking_lot::MutexGuard;
+use tidemark_host::{Pool, SlowDisk, eager};
 use tokio::sync::oneshot;
 
 use super::{Shared, State, closed};
 use crate::consensus::cell::Cell;
-use crate::consensus::disk::SlowDisk;
 use crate::consensus::log::{Changes, Files};
 use crate::sabotage;
 
@@ -114,7 +113,7 @@ impl Shared {
         drop(state);
         match &self.slow_disk {
             Some(disk) => self.flush_on(&**disk),
-            None => self.wanted[in_charge as usize].notify_one(),
+            None => _ = self.wanted[in_charge as usize].notify_one(),
         }
     }
 
@@ -145,8 +144,8 @@ impl Shared {
     fn wait_for_turn(&self, flusher: Flusher) -> bool {
         let is_called = |flushing: &Flushing| flushing.is_due() && flushing.in_charge == flusher;
         let rests = |state: &mut State| !state.is_closed && !is_called(&state.flushing);
-        let state = self.wanted[flusher as usize].wait_while(self.lock(), rests);
-        let mut state = state.unwrap_or_else(PoisonError::into_inner);
+        let mut state = self.lock();
+        self.wanted[flusher as usize].wait_while(&mut state, rests);
         if state.is_closed {
             return false;
         }
@@ -160,8 +159,7 @@ impl Shared {
     }
 
     fn files(&self) -> MutexGuard<'_, Option<Files>> {
-        // Panics are caught under the lock.
-        self.files.lock().unwrap_or_else(PoisonError::into_inner)
+        self.files.lock()
     }
 
     /// Step 2: makes all that was written durable. Blocks.
@@ -220,7 +218,9 @@ impl Shared {
         }
         drop(files);
         waiting.complete(&result);
-        self.wanted.iter().for_each(Condvar::notify_all);
+        self.wanted
+            .iter()
+            .for_each(|wanted| _ = wanted.notify_all());
         self.flushed.notify_waiters();
     }
 }

@@ -3,13 +3,12 @@ use std::sync::mpsc;
 
 use openraft::EntryPayload;
 use openraft::type_config::TypeConfigExt;
-use tidemark_engine::{Pool, Threads};
-use tidemark_net::eager::eager;
+use tidemark_host::eager::eager;
+use tidemark_host::{Flush, Pool, Threads};
 use tidemark_protocol::NodeId;
 use tokio::sync::watch;
 
 use super::*;
-use crate::consensus::Flush;
 use crate::consensus::cell::CommittedLeaderId;
 use crate::consensus::log::{SEGMENT_BYTES_MIN, segment};
 
@@ -149,7 +148,7 @@ async fn while_the_logs_thread_runs_a_job_its_deputy_flushes() {
     let log = LogStore::open(&options, None, Fence::default(), Failure::new()).expect("opens");
     let (release, held) = mpsc::channel::<()>();
     let (began, thread) = oneshot::channel();
-    let files = log.shared.files.lock().expect("no panic");
+    let files = log.shared.files.lock();
     let appended = futures_util::FutureExt::now_or_never(append(&log, 0..1)).expect("has room");
     let pool = Pool::new(1);
     let mut follows = Box::pin(eager(async move {

@@ -12,8 +12,9 @@
 
 use std::io;
 use std::path::PathBuf;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 
+use parking_lot::{Mutex, MutexGuard};
 use tidemark_engine::Spill;
 use tidemark_protocol::Term;
 use tidemark_protocol::transaction::{Arriving, TransactionError};
@@ -41,7 +42,7 @@ impl AtHand {
     }
 
     fn lock(&self) -> MutexGuard<'_, Option<(Term, u64, Command)>> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        self.0.lock()
     }
 }
 

@@ -158,7 +158,7 @@ async fn a_restart_applies_again_what_was_not_persisted_and_only_that() {
     let (consensus, recorder, term) = start(directory.path()).await;
     assert_eq!(recorder.seqs(), [1, 2, 3], "nothing was persisted");
     let durable = consensus.snapshot(DEADLINE).await.unwrap().unwrap();
-    assert_eq!(*recorder.0.persists.lock().unwrap(), 1);
+    assert_eq!(*recorder.0.persists.lock(), 1);
     let next = index(&propose(&consensus, term, command(4)).await);
     assert!(next > durable);
     consensus.stop().await;
@@ -206,14 +206,14 @@ async fn a_persist_that_fails_keeps_the_log_and_may_be_tried_again() {
     let directory = tempfile::tempdir().unwrap();
     let (consensus, recorder, term) = start(directory.path()).await;
     propose(&consensus, term, command(1)).await;
-    *recorder.0.fail_persist.lock().unwrap() = true;
+    *recorder.0.fail_persist.lock() = true;
     let refused = consensus.snapshot(DEADLINE).await;
     assert!(
         matches!(&refused, Err(WaitError::Persist { .. })),
         "{refused:?}"
     );
     assert_eq!(consensus.metrics().purged, None);
-    *recorder.0.fail_persist.lock().unwrap() = false;
+    *recorder.0.fail_persist.lock() = false;
     let last = index(&propose(&consensus, term, command(2)).await);
     assert_eq!(consensus.snapshot(DEADLINE).await, Ok(Some(last)));
     consensus.stop().await;
@@ -227,7 +227,7 @@ async fn the_log_is_purged_though_every_persist_takes_longer_than_its_caller_wai
     for seq in 1..=3 {
         let last = index(&propose(&consensus, term, command(seq)).await);
         recorder.0.hold_persist.send_replace(true);
-        let has_begun = || (*recorder.0.persists.lock().unwrap() == seq).then_some(());
+        let has_begun = || (*recorder.0.persists.lock() == seq).then_some(());
         wait_until(|| (consensus.metrics().applied == Some(last)).then_some(())).await;
         tokio::select! {
             ended = consensus.snapshot(DEADLINE) => panic!("{ended:?}"),
@@ -245,7 +245,7 @@ async fn the_log_is_purged_though_every_persist_takes_longer_than_its_caller_wai
 async fn a_machine_that_fails_ends_consensus_for_good() {
     let directory = tempfile::tempdir().unwrap();
     let (consensus, recorder, term) = start(directory.path()).await;
-    *recorder.0.fail.lock().unwrap() = true;
+    *recorder.0.fail.lock() = true;
     assert_eq!(
         propose(&consensus, term, command(1)).await,
         Proposed::Unknown

@@ -1,7 +1,7 @@
 //! Appends overlap, and one that is lost is sent again.
 
+use std::sync::Arc;
 use std::sync::atomic::Ordering;
-use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -10,6 +10,7 @@ use futures_util::{FutureExt, StreamExt, stream};
 use openraft::RaftNetworkV2;
 use openraft::network::RPCOption;
 use openraft::raft::{AppendEntriesRequest, AppendEntriesResponse};
+use parking_lot::Mutex;
 use tidemark_protocol::NodeId;
 use tokio::sync::mpsc;
 use tokio::time::{sleep, timeout};
@@ -110,7 +111,7 @@ impl Transport for OneChannel {
         _member: &Member,
         _within: Duration,
     ) -> BoxFuture<'static, Result<Channel, TransportError>> {
-        let channel = self.0.lock().unwrap().take();
+        let channel = self.0.lock().take();
         Box::pin(sleep(OPENING).map(|()| Ok(channel.expect("only one connection is opened"))))
     }
 }

@@ -1,13 +1,14 @@
 //! What a node says while it applies a long log.
 
 use std::io;
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
 use futures_util::stream;
 use openraft::EntryPayload;
 use openraft::storage::RaftStateMachine;
+use parking_lot::Mutex;
 
 use super::harness::*;
 use crate::consensus::cell::{CellEntry, CommittedLeaderId, LogId};
@@ -36,7 +37,7 @@ struct Written(Arc<Mutex<Vec<u8>>>);
 
 impl io::Write for Written {
     fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
-        self.0.lock().unwrap().write(bytes)
+        self.0.lock().write(bytes)
     }
 
     fn flush(&mut self) -> io::Result<()> {
@@ -65,7 +66,7 @@ async fn applying_that_takes_long_says_every_few_seconds_how_far_it_is() {
     });
     machine.apply(stream::iter(entries)).await.unwrap();
 
-    let written = String::from_utf8(written.0.lock().unwrap().clone()).unwrap();
+    let written = String::from_utf8(written.0.lock().clone()).unwrap();
     let told: Vec<_> = written.lines().collect();
     assert_eq!(told.len(), 2, "{written}");
     for (line, index) in told.into_iter().zip([3071, 6143]) {

@@ -1,13 +1,14 @@
 //! A machine that remembers, and a cell of one around it.
 
 use std::path::Path;
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
 use futures_util::FutureExt;
 use openraft::raft::VoteRequest;
-use tidemark_engine::Threads;
+use parking_lot::Mutex;
+use tidemark_host::Threads;
 use tidemark_protocol::{
     DatabaseId, Epoch, Incarnation, NodeId, PAGE_SIZE, PageNo, Position, Seq, StateChecksum, Term,
     Transaction, TransactionBuilder, TransactionHeader,
@@ -80,7 +81,7 @@ pub(super) struct Recorded {
 
 impl Recorder {
     pub(super) fn applied(&self) -> Vec<Committed> {
-        self.0.applied.lock().unwrap().clone()
+        self.0.applied.lock().clone()
     }
 
     pub(super) fn seqs(&self) -> Vec<u64> {
@@ -93,16 +94,16 @@ impl Recorder {
 
 impl Machine for Recorder {
     async fn apply(&mut self, entries: Vec<Committed>) -> Result<(), MachineError> {
-        if *self.0.fail.lock().unwrap() {
+        if *self.0.fail.lock() {
             return Err(MachineError::new("apply transaction", "told to fail"));
         }
-        self.0.applied.lock().unwrap().extend(entries);
+        self.0.applied.lock().extend(entries);
         Ok(())
     }
 
     fn persist(&mut self) -> Persisting {
-        *self.0.persists.lock().unwrap() += 1;
-        if *self.0.fail_persist.lock().unwrap() {
+        *self.0.persists.lock() += 1;
+        if *self.0.fail_persist.lock() {
             let refused = MachineError::new("persist databases", "told to fail");
             return std::future::ready(Err(refused)).boxed();
         }
@@ -120,10 +121,10 @@ impl Machine for Recorder {
     }
 
     async fn install(&mut self, manifest: Bytes, source: &str) -> Result<(), MachineError> {
-        self.0.installs.lock().unwrap().push(source.to_owned());
+        self.0.installs.lock().push(source.to_owned());
         let mut held = self.0.hold_install.subscribe();
         held.wait_for(|held| !held).await.unwrap();
-        if *self.0.fail_install.lock().unwrap() {
+        if *self.0.fail_install.lock() {
             return Err(MachineError::new("fetch databases", "told to fail"));
         }
         let manifest = String::from_utf8(manifest.into()).unwrap();
@@ -135,7 +136,7 @@ impl Machine for Recorder {
                 command: command(numbers.next().unwrap()),
             }
         };
-        *self.0.applied.lock().unwrap() = manifest.lines().map(entry).collect();
+        *self.0.applied.lock() = manifest.lines().map(entry).collect();
         Ok(())
     }
 }

@@ -2,11 +2,12 @@
 //! nothing any more, and every proposal has one outcome.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
-use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use openraft::EntryPayload;
+use parking_lot::Mutex;
 use tidemark_protocol::{Incarnation, NodeId};
 use tokio::sync::oneshot;
 use tokio::task::JoinHandle;
@@ -48,7 +49,7 @@ impl Writers {
                     if matches!(outcome, Proposed::Refused(_)) {
                         tokio::time::sleep(Duration::from_millis(1)).await;
                     }
-                    record.lock().unwrap().insert(seq, outcome);
+                    record.lock().insert(seq, outcome);
                 }
             })
         };
@@ -60,7 +61,7 @@ impl Writers {
     }
 
     fn committed(&self) -> usize {
-        let record = self.record.lock().unwrap();
+        let record = self.record.lock();
         let committed = |outcome: &&Proposed| matches!(outcome, Proposed::Committed { .. });
         record.values().filter(committed).count()
     }
@@ -76,7 +77,7 @@ impl Writers {
         for task in self.tasks {
             task.await.unwrap();
         }
-        Arc::into_inner(self.record).unwrap().into_inner().unwrap()
+        Arc::into_inner(self.record).unwrap().into_inner()
     }
 }
 
@@ -387,7 +388,7 @@ async fn a_voter_on_another_disk_takes_no_part() {
     commit(&wires, 1).await;
     let (leading, ..) = wires.leader().await;
     let lost = *recorders.keys().find(|node| **node != leading).unwrap();
-    let voter = wires.0.voters.lock().unwrap().remove(&lost).unwrap();
+    let voter = wires.0.voters.lock().remove(&lost).unwrap();
     voter.stop().await;
     drop(voter);
 

@@ -2,12 +2,13 @@
 
 use std::collections::BTreeMap;
 use std::path::Path;
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::stream;
 use openraft::storage::RaftStateMachine;
 use openraft::{EntryPayload, RaftSnapshotBuilder};
+use parking_lot::Mutex;
 use tidemark_protocol::{NodeId, Term};
 use tokio::sync::{oneshot, watch};
 use tokio_util::sync::CancellationToken;
@@ -320,7 +321,7 @@ async fn outlive_their_leader(spread_from: usize) {
                 let bytes = large.body().len();
                 let noted = outcomes.clone();
                 leader.propose(term, large, move |outcome| {
-                    let before = noted.lock().unwrap().insert(seq, outcome);
+                    let before = noted.lock().insert(seq, outcome);
                     assert_eq!(before, None, "{seq} has two outcomes");
                 });
                 // Several are under way at a time, and not without bound. Those that are spread go one by one.
@@ -337,7 +338,7 @@ async fn outlive_their_leader(spread_from: usize) {
     });
     let tasks: Vec<_> = tasks.collect();
     let committed = || {
-        let outcomes = outcomes.lock().unwrap();
+        let outcomes = outcomes.lock();
         let committed = |outcome: &&Proposed| matches!(outcome, Proposed::Committed { .. });
         outcomes.values().filter(committed).count()
     };
@@ -372,7 +373,7 @@ async fn outlive_their_leader(spread_from: usize) {
         .map(|entry| (seq_of(&entry.command), entry.index))
         .collect();
     assert_eq!(applied.len(), all[0].len(), "none twice");
-    let outcomes = outcomes.lock().unwrap();
+    let outcomes = outcomes.lock();
     let mut unknown = 0;
     for (seq, outcome) in &*outcomes {
         match outcome {

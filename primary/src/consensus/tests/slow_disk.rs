@@ -6,6 +6,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use openraft::raft::{AppendEntriesRequest, AppendEntriesResponse};
+use tidemark_host::{Flush, SlowDisk};
 use tidemark_protocol::{NodeId, Term};
 use tokio::runtime::Handle;
 use tokio::sync::{oneshot, watch};

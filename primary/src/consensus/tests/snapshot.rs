@@ -96,7 +96,7 @@ impl World {
     }
 
     async fn kill(&self, node: NodeId) {
-        let voter = self.wires.0.voters.lock().unwrap().remove(&node).unwrap();
+        let voter = self.wires.0.voters.lock().remove(&node).unwrap();
         voter.stop().await;
     }
 
@@ -111,7 +111,7 @@ impl World {
     }
 
     fn installs(&self, node: NodeId) -> Vec<String> {
-        self.recorders[&node].0.installs.lock().unwrap().clone()
+        self.recorders[&node].0.installs.lock().clone()
     }
 }
 
@@ -178,10 +178,10 @@ async fn an_install_that_fails_is_tried_again() {
     let behind = world.some_follower().await;
     world.wires.cut_off(behind);
     world.write_beyond_reach().await;
-    *world.recorders[&behind].0.fail_install.lock().unwrap() = true;
+    *world.recorders[&behind].0.fail_install.lock() = true;
     world.wires.heal();
     wait_until(|| (world.installs(behind).len() >= 2).then_some(())).await;
-    *world.recorders[&behind].0.fail_install.lock().unwrap() = false;
+    *world.recorders[&behind].0.fail_install.lock() = false;
     world.settled().await;
     world.write(2).await;
     world.settled().await;
@@ -312,7 +312,7 @@ async fn a_crash_between_the_note_of_an_install_and_the_log_starts_from_the_note
     world.start(old).await;
     // A machine that lost its memory: what it took over is on its disk, as it were.
     let recorder = &world.recorders[&old];
-    recorder.0.applied.lock().unwrap().splice(0..0, manifest);
+    recorder.0.applied.lock().splice(0..0, manifest);
     world.write(2).await;
     world.settled().await;
     stop(&world.wires).await;

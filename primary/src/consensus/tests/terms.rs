@@ -68,7 +68,7 @@ async fn a_tail_that_a_majority_lacks_is_gone_after_the_leader_restarts() {
     let appended = deposed.metrics().appended;
     let flushed = || (deposed.metrics().unflushed_bytes == 0).then_some(());
     wait_until(flushed).await;
-    wires.0.voters.lock().unwrap().remove(&old);
+    wires.0.voters.lock().remove(&old);
     deposed.stop().await;
     drop(deposed);
     while let Some(outcome) = outcomes.recv().await {

@@ -3,13 +3,14 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
 use std::pin::pin;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use bytes::Bytes;
 use futures_util::future::BoxFuture;
 use futures_util::{StreamExt, stream};
+use parking_lot::Mutex;
 use tidemark_protocol::{NodeId, Term};
 use tokio::sync::{mpsc, watch};
 
@@ -39,31 +40,31 @@ pub(super) struct End {
 
 impl Wires {
     pub(super) fn reach(&self, from: NodeId, to: NodeId) -> Option<Consensus> {
-        let cut_off = self.0.cut_off.lock().unwrap();
+        let cut_off = self.0.cut_off.lock();
         if cut_off.contains(&from) || cut_off.contains(&to) {
             return None;
         }
-        self.0.voters.lock().unwrap().get(&to).cloned()
+        self.0.voters.lock().get(&to).cloned()
     }
 
     pub(super) fn voter(&self, node: NodeId) -> Consensus {
-        self.0.voters.lock().unwrap()[&node].clone()
+        self.0.voters.lock()[&node].clone()
     }
 
     pub(super) fn cut_off(&self, node: NodeId) {
-        self.0.cut_off.lock().unwrap().insert(node);
+        self.0.cut_off.lock().insert(node);
     }
 
     pub(super) fn heal(&self) {
-        self.0.cut_off.lock().unwrap().clear();
+        self.0.cut_off.lock().clear();
     }
 
     /// Waits until one that is not cut off leads.
     pub(super) async fn leader(&self) -> (NodeId, Consensus, Term) {
         let found = wait_until(|| {
             // In the order of `reach`.
-            let cut_off = self.0.cut_off.lock().unwrap();
-            let voters = self.0.voters.lock().unwrap();
+            let cut_off = self.0.cut_off.lock();
+            let voters = self.0.voters.lock();
             let reachable = voters.iter().filter(|(node, _)| !cut_off.contains(*node));
             let leads = reachable.filter(|(_, voter)| voter.leadership().borrow().leading);
             leads
@@ -181,7 +182,7 @@ pub(super) async fn start_voter_on(wires: &Wires, config: ConsensusConfig, disk:
     let voter = Consensus::start(config, disk, end, recorder.clone())
         .await
         .unwrap();
-    wires.0.voters.lock().unwrap().insert(node, voter);
+    wires.0.voters.lock().insert(node, voter);
     recorder
 }
 
@@ -223,7 +224,7 @@ pub(super) async fn cell_of_three_with(
 }
 
 pub(super) async fn stop(wires: &Wires) {
-    let voters = std::mem::take(&mut *wires.0.voters.lock().unwrap());
+    let voters = std::mem::take(&mut *wires.0.voters.lock());
     for voter in voters.into_values() {
         voter.stop().await;
     }

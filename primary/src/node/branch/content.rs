@@ -7,8 +7,9 @@
 
 use std::collections::BTreeSet;
 use std::io;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 
+use parking_lot::Mutex;
 use tidemark_archive::{ArchiveError, History, Picked, State};
 use tidemark_engine::{Database, EngineError, Snapshot, StatePages, page_hash};
 use tidemark_protocol::catalogue::Origin;
@@ -194,7 +195,7 @@ impl StatePages for Through {
             return Ok(());
         }
         // A snapshot has no state that a panic could leave half changed.
-        let mut base = self.base.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut base = self.base.lock();
         base.snapshot.page(page, into).map_err(io::Error::other)
     }
 }

@@ -13,6 +13,7 @@ use axum::http::{Method, StatusCode};
 use axum::response::{IntoResponse, Response};
 use axum::routing::post;
 use futures_util::future::join_all;
+use tidemark_net::{PeerClient, unauthorized};
 use tidemark_protocol::catalogue::Origin;
 use tidemark_protocol::{Catalogue, Failure, FailureKind, NodeId};
 use tokio::time::{sleep, timeout};
@@ -20,7 +21,6 @@ use tokio::time::{sleep, timeout};
 use crate::cell::Primary;
 use crate::consensus::MemberStatus;
 use crate::failures::not_leading;
-use crate::peer_http::{PeerClient, stranger};
 use crate::routes::meant_for;
 use crate::transport::{INCARNATION, VOTER};
 
@@ -120,7 +120,7 @@ pub(crate) fn routes() -> Router<Arc<Primary>> {
 async fn keep(State(primary): State<Arc<Primary>>, request: Request) -> Response {
     let (head, body) = request.into_parts();
     if primary.config.cluster_secret.admit(&head.headers).is_none() {
-        return stranger();
+        return unauthorized();
     }
     if let Err(misdirected) = meant_for(&primary, &head.headers) {
         return misdirected.into_response();

@@ -1,9 +1,11 @@
 //! Transactions that stay open and have not written yet: see [`mod@crate::pipeline::reading`].
 
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 use std::time::Instant;
 
+use parking_lot::Mutex;
 use tidemark_engine::{Control, ReadError, Turn};
+use tidemark_host::Deadline;
 use tidemark_protocol::render::Rendered;
 use tidemark_protocol::standing::{Mode, Run};
 use tidemark_protocol::{Failure, FailureKind, Position, RequestId, Right, Rights, Term};
@@ -12,7 +14,7 @@ use tokio::time::timeout_at;
 use crate::cell::Primary;
 use crate::failures::{deadline, not_leading, shut_down};
 use crate::node::reading::{INLINE_PATIENCE, read_failure};
-use crate::pipeline::{AtWork, Begun, Line, Outcome, Placed, Start, Until, check_unchanged, lock};
+use crate::pipeline::{AtWork, Begun, Line, Outcome, Placed, Start, check_unchanged, lock};
 
 impl Primary {
     /// Begins a transaction that takes its state with its first statement. Gives the newest state now.
@@ -40,7 +42,7 @@ impl Primary {
         mut work: AtWork<'_>,
         (rights, run): (Rights, Run),
         term: Term,
-        until: Until,
+        until: Deadline,
     ) -> Result<Option<Outcome>, Failure> {
         let Begun { mode, reader, .. } = work.begun();
         let (mode, known) = (*mode, reader.clone());
@@ -108,7 +110,7 @@ impl Primary {
         mut work: AtWork<'_>,
         run: (Rights, Run),
         term: Term,
-        until: Until,
+        until: Deadline,
     ) -> Result<Option<Outcome>, Failure> {
         let (name, number) = (work.name, work.number);
         let read = work.position();
@@ -158,7 +160,7 @@ impl Primary {
         line: &Line,
         reader: &Arc<Mutex<Placed>>,
         run: &Run,
-        until: Until,
+        until: Deadline,
     ) -> Result<Result<(Rendered, Position), ReadError>, Failure> {
         let limit = until.expires.into_std();
         let inline = Control {

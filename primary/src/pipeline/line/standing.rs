@@ -1,24 +1,17 @@
 //! Asking for a transaction that stays open: see the writer's side of it.
 
 use std::sync::Arc;
-use std::time::Duration;
 
+use tidemark_host::Deadline;
 use tidemark_protocol::standing::{Over, Run};
 use tidemark_protocol::{Failure, FailureKind, Position, RequestId, Rights, Seq, Term};
 use tokio::sync::oneshot;
-use tokio::time::{Instant, timeout_at};
+use tokio::time::timeout_at;
 
 use super::{Asked, Claim, GRACE, Line, Written, step};
 use crate::failures::{deadline, shut_down, unknown};
 use crate::pipeline::spans::Spans;
 use crate::pipeline::writer::{Begin, Outcome, Start, Writer};
-
-/// By when, and how long that was from the start.
-#[derive(Clone, Copy, Debug)]
-pub(crate) struct Until {
-    pub(crate) expires: Instant,
-    pub(crate) limit: Duration,
-}
 
 /// What came of a COMMIT.
 #[derive(Debug)]
@@ -37,9 +30,9 @@ impl Line {
         name: RequestId,
         start: Start,
         (after, term): (Seq, Term),
-        until: Until,
+        until: Deadline,
     ) -> Result<Position, Failure> {
-        let Until { expires, limit } = until;
+        let Deadline { expires, limit } = until;
         let late = || {
             let text = format!(
                 "the transaction did not begin within its deadline of {limit:?}: others are open, or wait longer"
@@ -89,9 +82,9 @@ impl Line {
         &self,
         (name, number): (RequestId, u32),
         (rights, run): (Rights, Run),
-        until: Until,
+        until: Deadline,
     ) -> Result<Outcome, Failure> {
-        let Until { expires, limit } = until;
+        let Deadline { expires, limit } = until;
         let ran = self.ask(move |writer| {
             let until = (expires.into_std(), limit);
             writer.go_on((name, number), (rights, &run), until)
@@ -111,9 +104,9 @@ impl Line {
         &self,
         (name, number): (RequestId, u32),
         term: Term,
-        until: Until,
+        until: Deadline,
     ) -> Result<Finished, Failure> {
-        let Until { expires, limit } = until;
+        let Deadline { expires, limit } = until;
         let (answer, outcome) = oneshot::channel();
         let spans = Spans::begin(self.id, term, Some(name));
         let sealed = self.ask(move |writer| {

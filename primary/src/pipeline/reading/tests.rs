@@ -80,7 +80,7 @@ impl World {
 
     /// Begins one that has read the newest state, once there is a place for it.
     async fn read(&self, number: usize, limit: Duration) -> Result<(), Failure> {
-        let until = Until {
+        let until = Deadline {
             expires: Instant::now() + limit,
             limit,
         };

@@ -8,7 +8,8 @@ use http_body_util::Full;
 use hyper::{HeaderMap, Method, Request, StatusCode};
 use serde_json::{Value, json};
 use tidemark_checker::Entry;
-use tidemark_net::{Connector, HttpClient, HttpOptions};
+use tidemark_host::Connector;
+use tidemark_net::{HttpClient, HttpOptions};
 use tidemark_protocol::{Bookmark, FailureKind, RequestId, headers};
 
 use crate::node::url;

@@ -15,7 +15,7 @@ use std::sync::{Arc, Condvar, Mutex, MutexGuard, PoisonError};
 use std::task::{Context, Poll, Waker};
 use std::time::Duration;
 
-use tidemark_engine::Threads;
+use tidemark_host::Threads;
 use tokio::runtime::Handle;
 use tokio::time::sleep;
 

@@ -10,7 +10,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
-use tidemark_primary::{Flush, SlowDisk};
+use tidemark_host::{Flush, SlowDisk};
 use tokio::runtime::Handle;
 use tokio::time::sleep;
 

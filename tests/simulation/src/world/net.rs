@@ -3,7 +3,8 @@
 use std::io;
 use std::net::{Ipv4Addr, SocketAddr};
 
-use tidemark_net::{Address, Connecting, Connector, Io, Listen};
+use tidemark_host::{Address, Connecting, Connector, Io};
+use tidemark_net::Listen;
 use turmoil::net::{TcpListener, TcpStream};
 
 /// Where every node listens.

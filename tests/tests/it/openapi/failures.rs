@@ -7,7 +7,7 @@ use async_trait::async_trait;
 use reqwest::Method;
 use serde_json::json;
 use tidemark_gateway::{GatewayConfig, Handles, Identity, Limits, Metrics, ServeConfig};
-use tidemark_net::TcpConnector;
+use tidemark_host::TcpConnector;
 use tidemark_protocol::dump::DumpOutput;
 use tidemark_protocol::embedded::{Pull, Pulled};
 use tidemark_protocol::env::{Clock, Random};

@@ -5,8 +5,9 @@ use std::io::{Read as _, Write as _};
 use std::os::fd::OwnedFd;
 use std::path::Path;
 use std::process::{Child, Command, ExitStatus};
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 
+use parking_lot::Mutex;
 use rustix::fs::{Mode, OFlags};
 use rustix::pty::{OpenptFlags, grantpt, openpt, ptsname, unlockpt};
 use rustix::termios::{Winsize, tcsetwinsize};
@@ -65,7 +66,7 @@ impl Terminal {
             let mut piece = [0; 4096];
             // It fails when the program has ended.
             while let Ok(length @ 1..) = output.read(&mut piece) {
-                let mut shown = shown.lock().unwrap_or_else(PoisonError::into_inner);
+                let mut shown = shown.lock();
                 shown.extend_from_slice(&piece[..length]);
             }
         });
@@ -99,7 +100,7 @@ impl Terminal {
     }
 
     fn finds(&self, text: &str) -> Option<usize> {
-        let screen = self.screen.lock().unwrap_or_else(PoisonError::into_inner);
+        let screen = self.screen.lock();
         let mut places = screen[self.seen..].windows(text.len());
         let place = places.position(|place| place == text.as_bytes())?;
         Some(self.seen + place + text.len())
@@ -120,7 +121,7 @@ impl Drop for Terminal {
         let _ = self.process.kill();
         let _ = self.process.wait();
         if std::thread::panicking() {
-            let screen = self.screen.lock().unwrap_or_else(PoisonError::into_inner);
+            let screen = self.screen.lock();
             eprintln!(
                 "--- screen ---\n{}\n---",
                 String::from_utf8_lossy(&screen).escape_debug()

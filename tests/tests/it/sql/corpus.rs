@@ -8,8 +8,9 @@
 //! says how values are written (`R` with three digits), each on a line of its own, and many of them as a hash.
 
 use std::path::{Path, PathBuf};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 
+use parking_lot::{Mutex, MutexGuard};
 use sqllogictest::{DB, DBOutput, DefaultColumnType, QueryExpect, Record, Runner, parse_file};
 use tidemark_client::{Client, SessionStart, Value};
 use tidemark_tests::{Cluster, Place, wait};
@@ -33,7 +34,7 @@ enum Form {
 }
 
 fn lock(form: &Mutex<Form>) -> MutexGuard<'_, Form> {
-    form.lock().unwrap_or_else(PoisonError::into_inner)
+    form.lock()
 }
 
 /// A database under test.

@@ -1,7 +1,7 @@
 //! A collector of spans, as small as can be: OTLP over HTTP, in memory.
 
 use std::collections::BTreeMap;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 
 use axum::Router;
 use axum::body::Bytes;
@@ -14,6 +14,7 @@ use opentelemetry_proto::tonic::collector::trace::v1::{
 use opentelemetry_proto::tonic::common::v1::KeyValue;
 use opentelemetry_proto::tonic::common::v1::any_value::Value;
 use opentelemetry_proto::tonic::trace::v1 as otlp;
+use parking_lot::Mutex;
 use prost::Message;
 use tokio::net::TcpListener;
 use tokio::task::JoinHandle;
@@ -64,15 +65,12 @@ impl Collector {
 
     /// How many spans have arrived.
     pub(super) fn all(&self) -> usize {
-        self.spans
-            .lock()
-            .unwrap_or_else(PoisonError::into_inner)
-            .len()
+        self.spans.lock().len()
     }
 
     /// The spans of a trace that have arrived.
     pub(super) fn of(&self, trace: &str) -> Vec<Span> {
-        let spans = self.spans.lock().unwrap_or_else(PoisonError::into_inner);
+        let spans = self.spans.lock();
         let spans = spans.iter().filter(|span| span.trace == trace);
         spans.cloned().collect()
     }
@@ -91,7 +89,7 @@ async fn take(
 ) -> Result<Vec<u8>, StatusCode> {
     assert_eq!(headers["content-type"], "application/x-protobuf");
     let request = ExportTraceServiceRequest::decode(body).map_err(|_| StatusCode::BAD_REQUEST)?;
-    let mut arrived = spans.lock().unwrap_or_else(PoisonError::into_inner);
+    let mut arrived = spans.lock();
     for of_node in request.resource_spans {
         let resource = of_node.resource.expect("a resource").attributes;
         let scopes = of_node.scope_spans.into_iter();

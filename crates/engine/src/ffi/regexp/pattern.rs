@@ -2,9 +2,10 @@
 
 use std::collections::VecDeque;
 use std::error::Error as _;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 
 use fancy_regex::{Captures, CompileError, Error, Expr, Regex, RegexBuilder};
+use parking_lot::{Mutex, MutexGuard};
 
 use super::syntax;
 use crate::ffi::call::Failure;
@@ -115,7 +116,7 @@ impl Pattern {
 
 fn cache() -> MutexGuard<'static, VecDeque<Arc<Pattern>>> {
     // Every change leaves the list whole.
-    CACHE.lock().unwrap_or_else(PoisonError::into_inner)
+    CACHE.lock()
 }
 
 /// Estimates the bytes of an expression once it is compiled. The library bounds each part of a pattern, but not their sum.

@@ -3,12 +3,13 @@
 //! A request without `current_bookmark` begins one, later ones ask how it goes, as those of an import do. One
 //! that nobody asks about for [`UNASKED_MAX`] is broken off, as in D1.
 
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
 use axum::extract::{Request, State};
 use axum::response::Response;
+use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 use tidemark_protocol::convert::{Conversion, FileFormat};
 use tidemark_protocol::dump::{DumpOptions, DumpOutput};
@@ -30,11 +31,10 @@ use crate::gateway::Gateway;
 use crate::handover::settled;
 use crate::metrics::Route;
 use crate::names::DatabasePath;
-use crate::transit::Secret;
 use crate::transit::jobs::{Busy, JobId, Told};
 use crate::transit::shelf::Download;
 use crate::transit::spool::{SpoolError, SpoolWriter, Spooled};
-use crate::transit::{ExportFile, HOLD, Known, Transfers};
+use crate::transit::{ExportFile, HOLD, Known, Secret, Transfers};
 
 /// Longest that an export goes on without anybody asking about it. D1's own figure.
 const UNASKED_MAX: Duration = Duration::from_secs(15);
@@ -324,7 +324,7 @@ async fn write(
                 unasked.store(true, Ordering::Relaxed);
                 return false;
             }
-            let mut sink = sink.lock().unwrap_or_else(PoisonError::into_inner);
+            let mut sink = sink.lock();
             let Some(part_is_full) = sink.write(&piece) else {
                 return false;
             };
@@ -337,8 +337,7 @@ async fn write(
     };
     let export = gateway.node.export(database, options, RUN_MAX, output);
     let exported = settled(RUN_MAX, export).await;
-    let Sink { writer, error, .. } =
-        std::mem::take(&mut *sink.lock().unwrap_or_else(PoisonError::into_inner));
+    let Sink { writer, error, .. } = std::mem::take(&mut *sink.lock());
     if let Some(error) = error {
         return Err(error.into());
     }

@@ -41,8 +41,7 @@ use crate::names::DatabasePath;
 use crate::transit::jobs::{Busy, JobId, Stage};
 use crate::transit::shelf::{Slot, Upload};
 use crate::transit::spool::Spooled;
-use crate::transit::{Etag, Secret};
-use crate::transit::{HOLD, Imported, Known, Transfers};
+use crate::transit::{Etag, HOLD, Imported, Known, Secret, Transfers};
 
 /// Characters of a file's name in a message.
 const NAME_SHOWN_MAX: usize = 100;

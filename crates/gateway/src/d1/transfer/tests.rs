@@ -2,10 +2,10 @@
 #![allow(clippy::unwrap_used)]
 
 use std::panic::AssertUnwindSafe;
-use std::sync::Mutex;
 use std::time::Duration;
 
 use axum::http::HeaderMap;
+use parking_lot::Mutex;
 use tidemark_protocol::{
     Bookmark, BookmarkKey, DatabaseId, Epoch, Position, RequestId, Seq, StateChecksum,
 };
@@ -13,10 +13,9 @@ use tokio::time::Instant;
 
 use super::OnDrop;
 use super::link::{Link, Purpose};
-use crate::transit::RETRIED_MAX;
 use crate::transit::jobs::{Busy, Jobs, KEPT, REPEATED, Stage};
 use crate::transit::shelf::{Download, Shelf, Slot, Upload};
-use crate::transit::{Etag, Secret};
+use crate::transit::{Etag, RETRIED_MAX, Secret};
 
 const SECOND: Duration = Duration::from_secs(1);
 
@@ -127,13 +126,13 @@ fn ends_that_nobody_asks_for_have_a_bound() {
 fn job_whose_work_panics_ends() {
     let now = Instant::now();
     let jobs = Mutex::new(Jobs::default());
-    let job = begun(&mut jobs.lock().unwrap(), 1, now);
+    let job = begun(&mut jobs.lock(), 1, now);
     let work = || {
-        let _ended = OnDrop(|| jobs.lock().unwrap().end(job, Err("broken".to_owned()), now));
+        let _ended = OnDrop(|| jobs.lock().end(job, Err("broken".to_owned()), now));
         panic!("at work");
     };
     assert!(std::panic::catch_unwind(AssertUnwindSafe(work)).is_err());
-    assert!(!jobs.lock().unwrap().is_running(database(0)));
+    assert!(!jobs.lock().is_running(database(0)));
 }
 
 #[test]

@@ -1,9 +1,8 @@
 //! Opening connections: a handle, so that a simulation can own the network.
 
-use std::fmt;
 use std::future::Future;
-use std::io;
 use std::pin::Pin;
+use std::{fmt, io};
 
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::net::TcpStream;

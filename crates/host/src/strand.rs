@@ -12,9 +12,11 @@ use std::any::Any;
 use std::collections::VecDeque;
 use std::fmt;
 use std::panic::{AssertUnwindSafe, catch_unwind};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 
-use crate::threads::Threads;
+use parking_lot::{Mutex, MutexGuard};
+
+use crate::{Threads, panic_text};
 
 /// Jobs of one turn. Then other strands are let in.
 const JOBS_PER_TURN: usize = 32;
@@ -162,8 +164,7 @@ impl<T: Send + 'static> Strand<T> {
 
 impl<T> Inner<T> {
     fn state(&self) -> MutexGuard<'_, State<T>> {
-        // Jobs run without the lock, so every critical section is ours and leaves the state whole.
-        self.state.lock().unwrap_or_else(PoisonError::into_inner)
+        self.state.lock()
     }
 }
 
@@ -221,11 +222,7 @@ impl<T: Send + 'static> Inner<T> {
     /// The value may be half changed: it goes, and so do the jobs that wait, whose own answers to
     /// whoever posted them break off as they are dropped.
     fn poison(&self, panic: &(dyn Any + Send)) {
-        let message = panic
-            .downcast_ref::<&str>()
-            .copied()
-            .or_else(|| panic.downcast_ref::<String>().map(String::as_str))
-            .unwrap_or("no message");
+        let message = panic_text(panic);
         tracing::error!(message, "a job panicked: its strand takes no more");
         let jobs = {
             let mut state = self.state();
@@ -235,3 +232,6 @@ impl<T: Send + 'static> Inner<T> {
         drop(jobs);
     }
 }
+
+#[cfg(test)]
+mod tests;

@@ -1,15 +1,15 @@
 //! Strands: order, bounds, panics, fairness.
+#![allow(clippy::unwrap_used)]
 
 use std::sync::mpsc;
-use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
-use tidemark_engine::{PostError, Strand, Threads};
+use super::*;
 
 const PATIENCE: Duration = Duration::from_secs(20);
 
 /// A thread per job.
-pub(crate) struct Spawn;
+struct Spawn;
 
 impl Threads for Spawn {
     fn run(&self, job: Box<dyn FnOnce() + Send>) {
@@ -23,7 +23,7 @@ struct ByHand(Mutex<Vec<Box<dyn FnOnce() + Send>>>);
 
 impl ByHand {
     fn run_one(&self) -> bool {
-        let mut jobs = self.0.lock().unwrap();
+        let mut jobs = self.0.lock();
         if jobs.is_empty() {
             return false;
         }
@@ -36,7 +36,7 @@ impl ByHand {
 
 impl Threads for ByHand {
     fn run(&self, job: Box<dyn FnOnce() + Send>) {
-        self.0.lock().unwrap().push(job);
+        self.0.lock().push(job);
     }
 }
 

@@ -16,11 +16,12 @@ use std::cell::RefCell;
 use std::collections::VecDeque;
 use std::panic::{AssertUnwindSafe, catch_unwind, resume_unwind};
 use std::pin::Pin;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicU8, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::task::{Context, Poll, Wake, Waker};
 
 use futures_util::task::AtomicWaker;
+use parking_lot::{Mutex, MutexGuard};
 use tokio::runtime::{Handle, RuntimeFlavor};
 
 /// Tasks that wait for one thread. More are work for several.
@@ -162,8 +163,7 @@ impl<F: Future> Drop for Host<F> {
 
 impl<F: Future> Task<F> {
     fn stage(&self) -> MutexGuard<'_, Stage<F>> {
-        // Panics of the future are caught under the lock.
-        self.stage.lock().unwrap_or_else(PoisonError::into_inner)
+        self.stage.lock()
     }
 
     fn take(&self) -> Stage<F> {

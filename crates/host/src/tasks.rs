@@ -1,11 +1,13 @@
-//! Watches the background tasks of a node, so that the node ends when one of them fails.
+//! The background tasks of a node. The node ends when one of them fails.
 
 use std::any::Any;
 use std::panic::AssertUnwindSafe;
 use std::sync::Arc;
 
 use futures_util::FutureExt;
+use parking_lot::Mutex;
 use tokio::sync::watch;
+use tokio::task::JoinHandle;
 
 /// A background task has failed, and its node cannot go on without it.
 #[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
@@ -34,23 +36,48 @@ pub fn panic_text(panic: &(dyn Any + Send)) -> &str {
         .unwrap_or("no text")
 }
 
-/// Keeps the first failure among the tasks of a node. Clones share it.
+/// The background tasks of a node, and the first failure among them. Clones share both.
 #[derive(Clone, Debug, Default)]
-pub struct Supervisor(Arc<watch::Sender<Option<TaskFailure>>>);
+pub struct Tasks {
+    failure: Arc<watch::Sender<Option<TaskFailure>>>,
+    running: Arc<Mutex<Vec<JoinHandle<()>>>>,
+}
 
-impl Supervisor {
-    /// Runs `work` and records its panic. The caller spawns the result.
+impl Tasks {
+    /// Spawns a task that runs as long as the node. Its panic is recorded as the node's failure.
+    pub fn spawn(&self, task: &'static str, work: impl Future<Output = ()> + Send + 'static) {
+        self.running
+            .lock()
+            .push(tokio::spawn(self.watch(task, work)));
+    }
+
+    /// Ends all spawned tasks at their next `await`.
+    pub fn abort(&self) {
+        let running = std::mem::take(&mut *self.running.lock());
+        running.iter().for_each(JoinHandle::abort);
+    }
+
+    /// Waits until all spawned tasks have returned. The caller has told them to stop.
+    pub async fn join(&self) {
+        let running = std::mem::take(&mut *self.running.lock());
+        for task in running {
+            // A panic is reported by `failed`.
+            let _ = task.await;
+        }
+    }
+
+    /// Runs `work` and records its panic. It is for short tasks, which the caller spawns itself.
     pub fn watch<F: Future<Output = ()>>(
         &self,
         task: &'static str,
         work: F,
     ) -> impl Future<Output = ()> + use<F> {
-        let supervisor = self.clone();
+        let tasks = self.clone();
         // Boxed, because each `async` frame around it would hold it once more.
         let work = Box::pin(work);
         async move {
             if let Err(TaskFailure { task, cause }) = TaskFailure::catch(task, work).await {
-                supervisor.fail(task, cause);
+                tasks.fail(task, cause);
             }
         }
     }
@@ -59,14 +86,14 @@ impl Supervisor {
     pub fn fail(&self, task: &'static str, cause: String) {
         let failure = TaskFailure { task, cause };
         tracing::error!(%failure, "this node cannot go on");
-        self.0.send_modify(|first| {
+        self.failure.send_modify(|first| {
             first.get_or_insert(failure);
         });
     }
 
     /// Resolves with the first failure.
     pub async fn failed(&self) -> TaskFailure {
-        let mut changes = self.0.subscribe();
+        let mut changes = self.failure.subscribe();
         let first = changes.wait_for(Option::is_some).await;
         let first = first.expect("self holds the sender").clone();
         first.expect("it was waited for")
@@ -79,13 +106,13 @@ mod tests {
 
     #[tokio::test]
     async fn first_panic_is_reported_with_its_task_and_a_return_is_not() {
-        let supervisor = Supervisor::default();
-        supervisor.watch("done", async {}).await;
-        assert_eq!(supervisor.failed().now_or_never(), None);
+        let tasks = Tasks::default();
+        tasks.watch("done", async {}).await;
+        assert_eq!(tasks.failed().now_or_never(), None);
         for task in ["first", "second"] {
-            supervisor.watch(task, async { panic!("in {task}") }).await;
+            tasks.watch(task, async { panic!("in {task}") }).await;
         }
-        let failure = supervisor.failed().await.to_string();
+        let failure = tasks.failed().await.to_string();
         assert_eq!(failure, "the task 'first' panicked: in first");
     }
 }

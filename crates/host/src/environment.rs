@@ -1,25 +1,23 @@
-//! What a voter takes from the world. A simulation replaces all of it.
+//! The handles through which a node reaches its machine. A simulation replaces all of them.
 
 use std::sync::Arc;
 
-use tidemark_engine::Threads;
-use tidemark_net::Connector;
 use tidemark_protocol::env::{Clock, Random};
 
-use crate::consensus::SlowDisk;
+use crate::{Connector, SlowDisk, Threads};
 
-/// What a node takes from the world.
+/// The handles through which a node reaches its machine.
 #[derive(Clone)]
 pub struct Environment {
-    /// Threads that run SQL.
+    /// The threads that run SQL and other work that blocks.
     pub threads: Arc<dyn Threads>,
     /// Wall time.
     pub clock: Arc<dyn Clock>,
     /// Randomness.
     pub random: Arc<dyn Random>,
-    /// Reaches the other nodes of the cell.
+    /// Opens connections to other nodes.
     pub connector: Arc<dyn Connector>,
-    /// Decides when the log is flushed, in a simulation. `None`: nobody need decide.
+    /// In a simulation, this decides when the log is flushed. It is `None` on a real disk.
     pub slow_disk: Option<Arc<dyn SlowDisk>>,
 }
 
@@ -29,8 +27,8 @@ impl std::fmt::Debug for Environment {
     }
 }
 
-/// ISO 8601 in UTC with milliseconds.
-pub(crate) fn timestamp(unix_ms: u64) -> String {
+/// Formats a time as ISO 8601 in UTC with milliseconds.
+pub fn timestamp(unix_ms: u64) -> String {
     let ms = i64::try_from(unix_ms).unwrap_or(i64::MAX);
     let time = jiff::Timestamp::from_millisecond(ms).unwrap_or(jiff::Timestamp::MAX);
     format!("{time:.3}")

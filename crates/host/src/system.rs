@@ -6,7 +6,7 @@ use tidemark_protocol::env::{Clock, Random};
 
 /// The machine's wall clock.
 #[derive(Debug)]
-pub(crate) struct SystemClock;
+pub struct SystemClock;
 
 impl Clock for SystemClock {
     fn unix_ms(&self) -> u64 {
@@ -20,7 +20,7 @@ impl Clock for SystemClock {
 
 /// The machine's source of randomness.
 #[derive(Debug)]
-pub(crate) struct SystemRandom;
+pub struct SystemRandom;
 
 impl Random for SystemRandom {
     fn bytes16(&self) -> [u8; 16] {
@@ -31,4 +31,4 @@ impl Random for SystemRandom {
 }
 
 /// SQL threads at most. More than cores: some wait for a disk, and a read may wait for a connection.
-pub(crate) const SQL_THREADS_MAX: usize = 256;
+pub const SQL_THREADS_MAX: usize = 256;

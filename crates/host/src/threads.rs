@@ -6,7 +6,7 @@ use std::sync::Arc;
 use std::task::{Context, Wake, Waker};
 use std::thread::Thread;
 
-use futures_channel::oneshot;
+use tokio::sync::oneshot;
 
 /// The threads that run SQL.
 pub trait Threads: Send + Sync + 'static {

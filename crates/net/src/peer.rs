@@ -1,4 +1,4 @@
-//! HTTP between the nodes of a cell: the client that shows the cluster secret, and the answer to whoever does not.
+//! HTTP between the nodes of a cell: the client that sends the cluster secret, and the answer to a request without it.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -7,8 +7,10 @@ use axum::http::{Method, Request, Response as Answered, StatusCode, request};
 use axum::response::{IntoResponse, Response};
 use bytes::Bytes;
 use http_body_util::Full;
-use tidemark_net::{Answer, ClusterSecret, Connector, HttpClient, HttpError, HttpOptions};
+use tidemark_host::Connector;
 use tidemark_protocol::with_causes;
+
+use crate::{Answer, ClusterSecret, HttpClient, HttpError, HttpOptions};
 
 /// Time for a connection to come about: two round trips with TLS, and much to spare.
 const CONNECT_WAIT: Duration = Duration::from_secs(1);
@@ -17,14 +19,14 @@ const IDLE_MAX: Duration = Duration::from_secs(30);
 
 /// Asks other nodes of the cell, and shows them the secret.
 #[derive(Clone, Debug)]
-pub(crate) struct PeerClient {
+pub struct PeerClient {
     client: HttpClient<Full<Bytes>>,
     secret: ClusterSecret,
 }
 
 impl PeerClient {
     /// With this cluster secret; `idle_count_max` connections are kept per node.
-    pub(crate) fn new(
+    pub fn new(
         secret: &ClusterSecret,
         connector: &Arc<dyn Connector>,
         idle_count_max: usize,
@@ -41,7 +43,7 @@ impl PeerClient {
     }
 
     /// A request to a node, without a body yet.
-    pub(crate) fn request(&self, method: Method, url: &str) -> request::Builder {
+    pub fn request(&self, method: Method, url: &str) -> request::Builder {
         let mut request = Request::builder().method(method).uri(url);
         // None if the URL is none, which is told when the request is complete.
         if let Some(headers) = request.headers_mut() {
@@ -51,7 +53,7 @@ impl PeerClient {
     }
 
     /// Sends it; returns when the head of the answer is there. The caller bounds the time.
-    pub(crate) async fn send(
+    pub async fn send(
         &self,
         request: request::Builder,
         body: Bytes,
@@ -61,7 +63,7 @@ impl PeerClient {
     }
 
     /// Sends it; returns the whole answer.
-    pub(crate) async fn exchange(
+    pub async fn exchange(
         &self,
         request: request::Builder,
         body: Bytes,
@@ -75,7 +77,7 @@ impl PeerClient {
 
 /// Another node did not answer.
 #[derive(Debug, thiserror::Error)]
-pub(crate) enum PeerHttpError {
+pub enum PeerHttpError {
     /// The address that is known of it is none.
     #[error("{}", with_causes(.0))]
     Url(#[from] axum::http::Error),
@@ -84,8 +86,8 @@ pub(crate) enum PeerHttpError {
     Http(#[from] HttpError),
 }
 
-/// The answer to whoever does not know it.
-pub(crate) fn stranger() -> Response {
+/// The answer to a request without the cluster secret.
+pub fn unauthorized() -> Response {
     let text = "the cluster secret is missing or wrong";
     (StatusCode::UNAUTHORIZED, text).into_response()
 }

@@ -12,10 +12,11 @@
 use std::cell::Cell;
 use std::collections::VecDeque;
 use std::panic::{AssertUnwindSafe, catch_unwind, resume_unwind};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::thread::{self, Thread};
 use std::time::{Duration, Instant};
 
+use parking_lot::{Mutex, MutexGuard};
 use tokio::runtime::Handle;
 
 use crate::threads::Threads;
@@ -97,8 +98,7 @@ impl std::fmt::Debug for Pool {
 
 impl Shared {
     fn state(&self) -> MutexGuard<'_, State> {
-        // Jobs run without the lock.
-        self.state.lock().unwrap_or_else(PoisonError::into_inner)
+        self.state.lock()
     }
 
     /// Restores the invariant. Releases the lock first, which the thread that is called needs at once.

@@ -1,0 +1,55 @@
+//! The moment by which something must be done.
+
+use std::time::Duration;
+
+use tokio::time::{Instant, Timeout, timeout_at};
+
+/// The moment by which something must be done, and the time limit that it came from.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub struct Deadline {
+    /// The moment. It is on the runtime's clock, which a simulation controls.
+    pub expires: Instant,
+    /// The time that was allowed from the start. Errors name it.
+    pub limit: Duration,
+}
+
+impl Deadline {
+    /// Expires when `limit` has passed from now.
+    pub fn after(limit: Duration) -> Self {
+        let expires = Instant::now() + limit;
+        Self { expires, limit }
+    }
+
+    /// The time that is left. It is zero once the deadline has passed.
+    pub fn remaining(self) -> Duration {
+        self.expires.saturating_duration_since(Instant::now())
+    }
+
+    /// Whether no time is left.
+    pub fn has_passed(self) -> bool {
+        Instant::now() >= self.expires
+    }
+
+    /// Waits for `future` until the deadline.
+    pub fn timeout<F: IntoFuture>(self, future: F) -> Timeout<F::IntoFuture> {
+        timeout_at(self.expires, future)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[tokio::test(start_paused = true)]
+    async fn waits_share_the_time_of_one_deadline() {
+        let second = Duration::from_secs(1);
+        let deadline = Deadline::after(3 * second);
+        let wait = || deadline.timeout(tokio::time::sleep(2 * second));
+        assert!(wait().await.is_ok());
+        assert_eq!(deadline.remaining(), second);
+        assert!(!deadline.has_passed());
+        assert!(wait().await.is_err());
+        assert_eq!(deadline.remaining(), Duration::ZERO);
+        assert!(deadline.has_passed());
+    }
+}

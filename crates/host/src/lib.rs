@@ -1,0 +1,38 @@
+//! What a node takes from its machine: threads, time, randomness, connections and durable files.
+//!
+//! A node gets an [`Environment`] of handles and touches the machine through no other. So a simulation can replace them all.
+//!
+//! | for | use |
+//! |---|---|
+//! | work that blocks | [`Threads`], or a [`Strand`] if its jobs must run in order |
+//! | a task that runs as long as the node | [`Tasks`] |
+//! | the time that a request has left | [`Deadline`] |
+//! | pauses between tries | [`Backoff`] |
+//! | a file that must survive a crash | [`replace_file`], [`rename_durably`] |
+
+mod address;
+mod backoff;
+mod connector;
+mod deadline;
+mod disk;
+pub mod eager;
+mod environment;
+mod files;
+mod pool;
+mod strand;
+mod system;
+mod tasks;
+mod threads;
+
+pub use address::{Address, AddressError};
+pub use backoff::{Backoff, jitter};
+pub use connector::{Connecting, Connector, Io, TcpConnector};
+pub use deadline::Deadline;
+pub use disk::{Flush, SlowDisk};
+pub use environment::{Environment, timestamp};
+pub use files::{is_disk_broken, rename_durably, replace_file, sync_directory};
+pub use pool::Pool;
+pub use strand::{PostError, Strand};
+pub use system::{SQL_THREADS_MAX, SystemClock, SystemRandom};
+pub use tasks::{TaskFailure, Tasks, panic_text};
+pub use threads::{Threads, on_thread, wait_on};
