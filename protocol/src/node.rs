@@ -17,10 +17,10 @@ use crate::dump::{DumpOptions, DumpOutput};
 use crate::embedded::{Pull, Pulled};
 use crate::error::{Failure, FailureKind};
 use crate::id::{ClusterId, DatabaseId, NodeId, Region, RequestId, Term};
+use crate::interactive::{Step, StepResult};
 use crate::position::Position;
 use crate::render::{AnswerBounds, AnswerShape, Renderer, ServedBy, Tally, ValueForm};
 use crate::rights::Rights;
-use crate::standing::{Turn, Turned};
 use crate::value::Statement;
 
 /// Run these statements, as one transaction.
@@ -469,10 +469,10 @@ pub trait Node: Send + Sync + 'static {
     /// Runs a file of SQL. Only the node that leads does.
     async fn import(&self, import: Import) -> Result<Answer, Failure>;
 
-    /// Takes a turn in a transaction that stays open between requests. Only the node that leads has such.
-    async fn turn(&self, turn: Turn) -> Result<Turned, Failure> {
-        drop(turn);
-        Ok(Turned::Forward(Why::NotLeading))
+    /// Takes a step in a transaction that stays open between requests. Only the node that leads has such.
+    async fn step(&self, step: Step) -> Result<StepResult, Failure> {
+        drop(step);
+        Ok(StepResult::Forward(Why::NotLeading))
     }
 
     /// Undoes a transaction that stays open: nobody is left who could go on with it.

@@ -16,7 +16,7 @@
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use tidemark_engine::{Control, ReadError, Turn};
+use tidemark_engine::{Control, ReadError, ReadPermit};
 use tidemark_protocol::catalogue::Catalogue;
 use tidemark_protocol::node::Answer;
 use tidemark_protocol::render::Rendered;
@@ -362,7 +362,7 @@ impl Read<'_> {
             let statements = std::mem::take(&mut self.request.statements);
             let request = self.request.clone();
             let (source, served_by) = (Arc::clone(&open), core.served_by.clone());
-            let read = move |turn: &Turn| {
+            let read = move |turn: &ReadPermit| {
                 let mut renderer = request.renderer(answer, &served_by);
                 let position =
                     source
@@ -371,7 +371,7 @@ impl Read<'_> {
                 Ok((position, renderer.finish()))
             };
             let threads = &*core.site.threads;
-            let turn = open.database.take_turn(threads, self.deadline, read);
+            let turn = open.database.queue_read(threads, self.deadline, read);
             let panicked = || Failure::new(FailureKind::Internal, "the read panicked");
             result = Box::pin(turn).await.ok_or_else(panicked)?;
         }

@@ -9,6 +9,7 @@ use std::time::{Duration, Instant};
 use tidemark_protocol::render::{AnswerLimit, ResultSink, StatementStatistics};
 use tidemark_protocol::{DatabaseId, PAGE_SIZE, Position, Rights, Rules, Seq, Statement, ValueRef};
 
+use crate::branch_view::{BranchView, StatePages};
 use crate::control::Control;
 use crate::error::{EngineError, OpenError, ReadError};
 use crate::files::{self, MAIN_NEW, POSITIONS, at};
@@ -16,14 +17,13 @@ use crate::genesis;
 use crate::hash::PageHashes;
 use crate::options::Options;
 use crate::owner::Owner;
+use crate::read_queue::{ReadPermit, ReadQueue};
 use crate::readers::{Reader, Readers};
 use crate::rebuild::Installed;
 use crate::registry::OpenDirectory;
 use crate::shared::Shared;
 use crate::snapshot::Snapshot;
 use crate::sql::{Access, RunError, Sql, Terms, Texts};
-use crate::stand_in::{StandIn, StatePages};
-use crate::turns::{Turn, Turns};
 
 /// An open database: the shared half and its one owner.
 #[derive(Debug)]
@@ -41,7 +41,7 @@ pub struct Opened {
 #[derive(Debug)]
 pub struct Database {
     readers: Readers,
-    turns: Turns,
+    read_queue: ReadQueue,
     /// Whether somebody has all of it read: one at a time.
     pub(crate) verifying: AtomicBool,
     shared: Arc<Shared>,
@@ -83,7 +83,7 @@ impl Database {
         Ok(Opened {
             database: Arc::new(Self {
                 readers: Readers::new(),
-                turns: Turns::new(options.readers_max),
+                read_queue: ReadQueue::new(options.readers_max),
                 verifying: AtomicBool::new(false),
                 shared,
             }),
@@ -99,8 +99,8 @@ impl Database {
         &self.readers
     }
 
-    pub(crate) fn turns(&self) -> &Turns {
-        &self.turns
+    pub(crate) fn read_queue(&self) -> &ReadQueue {
+        &self.read_queue
     }
 
     /// Its identifier.
@@ -121,19 +121,19 @@ impl Database {
     /// Has readers see these pages, at this position, for as long as the files are empty. The caller has compared their checksum.
     pub fn show(&self, position: Position, pages: Arc<dyn StatePages>) {
         let pages = Some(pages);
-        drop(self.shared.show(StandIn { position, pages }));
+        drop(self.shared.show(BranchView { position, pages }));
     }
 
     /// The pages that [`Database::show`] was given, unless they were withdrawn.
     pub fn shown(&self) -> Option<Arc<dyn StatePages>> {
-        self.shared.stand_in()?.pages
+        self.shared.branch_view()?.pages
     }
 
     /// Lets go of the pages that are shown, and returns them. Reads that have begun keep them to their end.
     pub fn withdraw(&self) -> Option<Arc<dyn StatePages>> {
-        let position = self.shared.stand_in()?.position;
+        let position = self.shared.branch_view()?.position;
         let pages = None;
-        self.shared.show(StandIn { position, pages })?.pages
+        self.shared.show(BranchView { position, pages })?.pages
     }
 
     /// The position that reads report: [`Database::position`], or that of the stand-in while the files are empty.
@@ -152,10 +152,10 @@ impl Database {
         self.read_for(None, statements, control, sink)
     }
 
-    /// The same in a read's turn: see [`Database::take_turn`]. `run_max`: how long it may run, if that is less than its turn.
+    /// The same in a read's turn: see [`Database::queue_read`]. `run_max`: how long it may run, if that is less than its turn.
     pub fn read_in<S: ResultSink>(
         &self,
-        turn: &Turn,
+        turn: &ReadPermit,
         run_max: Option<Duration>,
         statements: &[Statement],
         sink: &mut S,
@@ -166,7 +166,7 @@ impl Database {
 
     fn read_for<S: ResultSink>(
         &self,
-        turn: Option<&Turn>,
+        turn: Option<&ReadPermit>,
         statements: &[Statement],
         control: &Control,
         sink: &mut S,
@@ -272,7 +272,7 @@ fn check_header(main: &Path) -> Result<(), OpenError> {
 fn read_on<S: ResultSink>(
     reader: &mut Reader,
     shared: &Shared,
-    turn: Option<&Turn>,
+    turn: Option<&ReadPermit>,
     statements: &[Statement],
     control: &Control,
     sink: &mut S,
@@ -292,7 +292,7 @@ fn read_on<S: ResultSink>(
 pub(crate) fn run_on<S: ResultSink>(
     reader: &mut Reader,
     shared: &Shared,
-    turn: Option<&Turn>,
+    turn: Option<&ReadPermit>,
     statements: &[Statement],
     (control, stands): (&Control, bool),
     sink: &mut S,
@@ -318,7 +318,7 @@ pub(crate) fn run_on<S: ResultSink>(
         stands,
     };
     // A try is on a thread that has other things to do.
-    let is_awaited = control.steps_max.is_some() || turn.is_some_and(Turn::is_brief);
+    let is_awaited = control.steps_max.is_some() || turn.is_some_and(ReadPermit::is_brief);
     sql.connection().make_haste(is_awaited);
     if let Some(turn) = turn {
         let caller_gone = Arc::clone(turn.caller_gone());

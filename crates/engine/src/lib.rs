@@ -19,6 +19,7 @@
 mod assembly;
 mod authorizer;
 mod blank;
+mod branch_view;
 mod caches;
 mod comparison;
 mod control;
@@ -40,6 +41,7 @@ mod overlay;
 mod owner;
 mod pinned;
 mod probe;
+mod read_queue;
 mod readers;
 mod rebuild;
 mod registry;
@@ -50,13 +52,12 @@ mod snapshot;
 mod spill;
 mod sql;
 mod sql_file;
-mod stand_in;
-mod turns;
 mod verify;
 mod wal_format;
 mod window;
 
 pub use assembly::{Assembled, Assembly, AssemblyError, OldPages, PageError, PageSource};
+pub use branch_view::StatePages;
 pub use caches::{CacheFigures, cache_figures};
 pub use control::{Control, Stamp};
 pub use copier::{Copied, Copier};
@@ -76,14 +77,13 @@ pub use inspect::{Depth, Inspection, Stored, inspect};
 pub use options::{Limits, Options, SMALL_BYTES_MAX};
 pub use owner::{CheckpointMode, CheckpointReport, Owner};
 pub use pinned::Pinned;
+pub use read_queue::ReadPermit;
 pub use rebuild::{Installed, Prepared, Rebuild};
 pub use registry::is_open;
 pub use settled::claimed_position;
 pub use snapshot::Snapshot;
 pub use spill::Spill;
 pub use sql_file::{SqlFile, SqlFileError};
-pub use stand_in::StatePages;
-pub use turns::Turn;
 pub use verify::{VERIFY_RATE, VERIFY_WAIT, VerifyError};
 
 #[doc(no_inline)]

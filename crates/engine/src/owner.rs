@@ -36,10 +36,10 @@
 mod checking;
 mod checkpoint;
 mod copying;
+mod interactive;
 mod opening;
 mod restoring;
 mod script;
-mod standing;
 mod taking;
 
 use std::cell::Cell;
@@ -59,9 +59,9 @@ use tidemark_protocol::{
 
 pub use self::checkpoint::{CheckpointMode, CheckpointReport};
 use self::copying::Copying;
+use self::interactive::Interactive;
 use self::opening::{Hashed, hash_all, identify, take_over};
 use self::script::{Given, Script};
-use self::standing::Standing;
 use crate::control::{Control, Stamp};
 use crate::error::{EngineError, ExecuteError, OpenError};
 use crate::ffi::{Code, Connection, InnerWal, Setup, VirtualWal, WalKey};
@@ -100,7 +100,7 @@ pub struct Owner {
     is_set_up: bool,
     poison: Option<String>,
     /// The transaction that stays open, if there is one.
-    standing: Option<Standing>,
+    interactive: Option<Interactive>,
     _not_sync: PhantomData<Cell<()>>,
 }
 
@@ -177,7 +177,7 @@ impl Owner {
             is_marked,
             is_set_up: false,
             poison: None,
-            standing: None,
+            interactive: None,
             shared,
             _not_sync: PhantomData,
         };
@@ -300,7 +300,7 @@ impl Owner {
     /// Undoes the transaction that stays open, or what a request left behind that panicked on its way, in its sink
     /// perhaps.
     fn end_abandoned(&mut self) -> Result<(), EngineError> {
-        self.standing = None;
+        self.interactive = None;
         if self.sql.is_at_rest() {
             return Ok(());
         }
@@ -546,7 +546,7 @@ impl Owner {
     /// too.
     pub fn page(&mut self, page: PageNo, into: &mut [u8; PAGE_SIZE]) -> Result<(), EngineError> {
         self.check_poison()?;
-        let within = self.is_standing();
+        let within = self.is_interactive();
         let mut wal = self.lock()?;
         let read = if within {
             // The snapshot of the open transaction, which is the newest: nothing was flushed since.

@@ -14,8 +14,8 @@ use tidemark_protocol::{Position, Statement};
 use crate::control::Control;
 use crate::database::{Database, read_error, run_on};
 use crate::error::{EngineError, ReadError};
+use crate::read_queue::ReadPermit;
 use crate::readers::Reader;
-use crate::turns::Turn;
 
 /// Statements about savepoints that are kept to be repeated. What comes behind them is the owner's to run.
 const SAVEPOINTS_MAX: usize = 1000;
@@ -71,10 +71,10 @@ impl Pinned {
         self.read_for(None, statements, control, sink)
     }
 
-    /// The same in a read's turn: see [`Database::take_turn`].
+    /// The same in a read's turn: see [`Database::queue_read`].
     pub fn read_in<S: ResultSink>(
         &mut self,
-        turn: &Turn,
+        turn: &ReadPermit,
         statements: &[Statement],
         sink: &mut S,
     ) -> Result<Position, ReadError> {
@@ -84,7 +84,7 @@ impl Pinned {
 
     fn read_for<S: ResultSink>(
         &mut self,
-        turn: Option<&Turn>,
+        turn: Option<&ReadPermit>,
         statements: &[Statement],
         control: &Control,
         sink: &mut S,

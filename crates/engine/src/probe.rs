@@ -3,15 +3,15 @@
 //! It tells SQLite that it has every page, as the frame of the same number. So SQLite never reads the database file itself, and
 //! each page is compared with its known hash ([`crate::known`]).
 //!
-//! In place of the empty state it shows a database's stand-in ([`crate::stand_in`]).
+//! In place of the empty state it shows a database's stand-in ([`crate::branch_view`]).
 
 use std::sync::Arc;
 
 use tidemark_protocol::{PAGE_SIZE, PageNo, Seq};
 
+use crate::branch_view::{BranchView, StatePages};
 use crate::ffi::{Code, InnerWal, VirtualWal};
 use crate::shared::{Located, Shared};
-use crate::stand_in::{StandIn, StatePages};
 
 /// Snapshots taken in a row before a read gives up. Each try fails only if the reader slept through
 /// dozens of injections between two lines of code.
@@ -27,7 +27,7 @@ pub(crate) struct Probe {
     /// The snapshot of the open read transaction.
     reading: Option<Located>,
     /// Whether it looks for a stand-in.
-    takes_stand_in: bool,
+    takes_branch_view: bool,
     /// Where the pages of the open read transaction are, if not in the files.
     shown: Option<Arc<dyn StatePages>>,
     /// Whether the connection's cache has pages of a stand-in.
@@ -41,7 +41,7 @@ impl Probe {
             shared,
             located: None,
             reading: None,
-            takes_stand_in: true,
+            takes_branch_view: true,
             shown: None,
             was_shown: false,
         }
@@ -49,7 +49,7 @@ impl Probe {
 
     /// From now on it sees the files as they are, also if they are empty.
     pub(crate) fn read_files_alone(&mut self) {
-        self.takes_stand_in = false;
+        self.takes_branch_view = false;
     }
 
     /// The snapshot the connection has, or had last.
@@ -87,14 +87,14 @@ impl VirtualWal for Probe {
         for _ in 0..TRIES_MAX {
             changed |= inner.begin_read()?;
             if let Some(located) = shared.locate(inner.key()) {
-                let is_empty = located.position.seq == Seq::ZERO && self.takes_stand_in;
-                match is_empty.then(|| shared.stand_in()).flatten() {
+                let is_empty = located.position.seq == Seq::ZERO && self.takes_branch_view;
+                match is_empty.then(|| shared.branch_view()).flatten() {
                     None => {
                         self.located = Some(located);
                         self.reading = self.located;
                         return Ok(changed | std::mem::take(&mut self.was_shown));
                     }
-                    Some(StandIn {
+                    Some(BranchView {
                         position,
                         pages: Some(shown),
                     }) => {

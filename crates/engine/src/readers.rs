@@ -79,7 +79,7 @@ impl Reader {
 }
 
 /// As many as a database may have now, for a read with these bounds. One that runs long has a place that counts
-/// (see `turns`), and beside it there must be a reader for short ones.
+/// (see `read_queue`), and beside it there must be a reader for short ones.
 fn readers_max(options: &Options, control: &Control) -> usize {
     if control.steps_max.is_some() && open_files() > options.files_max {
         return 1;

@@ -24,12 +24,12 @@ use std::sync::Arc;
 use parking_lot::{Condvar, Mutex, MutexGuard};
 use tidemark_protocol::{DatabaseId, Position, Seq};
 
+use crate::branch_view::BranchView;
 use crate::ffi::WalKey;
 use crate::idle::Counted;
 use crate::known::{KnownHashes, Version};
 use crate::options::Options;
 use crate::registry::OpenDirectory;
-use crate::stand_in::StandIn;
 
 /// Snapshots whose positions are remembered.
 const SNAPSHOTS_KEPT: usize = 64;
@@ -74,7 +74,7 @@ struct Visible {
     /// Readers that wait for the next.
     waiting: usize,
     /// What readers see in place of the empty state.
-    stand_in: Option<StandIn>,
+    branch_view: Option<BranchView>,
 }
 
 /// The owner changes the WAL, until this is dropped.
@@ -100,7 +100,7 @@ impl Shared {
                 injecting: false,
                 records: 0,
                 waiting: 0,
-                stand_in: None,
+                branch_view: None,
             }),
             recorded: Condvar::new(),
             _counted: Counted::new(),
@@ -116,8 +116,8 @@ impl Shared {
     /// The acknowledged position, or that of the stand-in while the files are empty.
     pub(crate) fn read_position(&self) -> Option<Position> {
         let visible = self.visible();
-        match (visible.position, &visible.stand_in) {
-            (Some(at), Some(stand_in)) if at.seq == Seq::ZERO => Some(stand_in.position),
+        match (visible.position, &visible.branch_view) {
+            (Some(at), Some(branch_view)) if at.seq == Seq::ZERO => Some(branch_view.position),
             (position, _) => position,
         }
     }
@@ -128,13 +128,13 @@ impl Shared {
     }
 
     /// What readers see in place of the empty state.
-    pub(crate) fn stand_in(&self) -> Option<StandIn> {
-        self.visible().stand_in.clone()
+    pub(crate) fn branch_view(&self) -> Option<BranchView> {
+        self.visible().branch_view.clone()
     }
 
     /// Sets the stand-in. Returns the one before, to be dropped without the lock.
-    pub(crate) fn show(&self, stand_in: StandIn) -> Option<StandIn> {
-        self.visible().stand_in.replace(stand_in)
+    pub(crate) fn show(&self, branch_view: BranchView) -> Option<BranchView> {
+        self.visible().branch_view.replace(branch_view)
     }
 
     /// Pages of the acknowledged state.

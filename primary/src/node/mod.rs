@@ -13,6 +13,7 @@ mod embedded;
 mod exporting;
 mod history;
 mod importing;
+mod interactive;
 mod leading;
 mod making;
 mod past;
@@ -20,7 +21,6 @@ mod preview;
 mod reading;
 mod revocation;
 mod sessions;
-mod standing;
 mod undelete;
 mod unfilled;
 
@@ -30,12 +30,12 @@ use std::time::Duration;
 use async_trait::async_trait;
 use tidemark_protocol::dump::{DumpOptions, DumpOutput};
 use tidemark_protocol::embedded::{Pull, Pulled};
+use tidemark_protocol::interactive::{Step, StepResult};
 use tidemark_protocol::node::{
     Answer, Branch, CreateDatabase, DatabaseInfo, DatabaseList, DatabaseReplicas, DatabaseStatus,
     EditDatabase, Import, ListDatabases, NodeStatus, Past, Preview, Restore, Restored,
     RevokedToken, Role, Undelete, Verification,
 };
-use tidemark_protocol::standing::{Turn, Turned};
 use tidemark_protocol::{
     Bookmark, CatalogueEntry, ClusterId, DatabaseId, Execute, Executed, Exported, Failure,
     FailureKind, Freshness, Node, ReadContract, RequestId, Why,
@@ -103,8 +103,8 @@ impl Node for Primary {
         self.import_file(import).await
     }
 
-    async fn turn(&self, turn: Turn) -> Result<Turned, Failure> {
-        self.take_turn(turn).await
+    async fn step(&self, step: Step) -> Result<StepResult, Failure> {
+        self.take_step(step).await
     }
 
     fn abandon(&self, database: DatabaseId, transaction: RequestId) {

@@ -7,7 +7,7 @@
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use tidemark_engine::{Control, Database, EngineError, ReadError, Turn, VerifyError};
+use tidemark_engine::{Control, Database, EngineError, ReadError, ReadPermit, VerifyError};
 use tidemark_protocol::node::Verification;
 use tidemark_protocol::render::{Rendered, ServedBy};
 use tidemark_protocol::{Execute, Failure, FailureKind, Position};
@@ -71,13 +71,13 @@ impl Primary {
         let (source, lent) = (Arc::clone(line.database()), Arc::clone(&statements));
         let asked = request.clone();
         let (answer, served_by) = (self.context.answer, served_by.clone());
-        let read = move |turn: &Turn| {
+        let read = move |turn: &ReadPermit| {
             let mut sink = asked.renderer(answer, &served_by);
             let position = source.read_in(turn, asked.run_max, &lent, &mut sink)?;
             Ok(Read::Done(sink.finish(), position))
         };
         let threads = &*self.environment.threads;
-        let read = line.database().take_turn(threads, deadline, read).await?;
+        let read = line.database().queue_read(threads, deadline, read).await?;
         // After the deadline the thread may still have them, and the request is over.
         if !matches!(read, Err(ReadError::Deadline)) {
             request.statements = Arc::unwrap_or_clone(statements);

@@ -1,8 +1,8 @@
 //! The handle of one database on a primary: its readers, and its writer behind a strand.
 
 mod importing;
+mod interactive;
 mod restoring;
-mod standing;
 
 use std::collections::HashSet;
 use std::hash::BuildHasher;
@@ -26,7 +26,7 @@ use tokio::sync::futures::Notified;
 use tokio::sync::{Notify, Semaphore, oneshot};
 use tokio::time::Instant;
 
-pub(crate) use self::standing::Finished;
+pub(crate) use self::interactive::Finished;
 use super::reading::Reading;
 use super::remembered::Remembered;
 use super::room::Share;

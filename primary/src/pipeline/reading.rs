@@ -25,7 +25,7 @@ use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
 use parking_lot::{Mutex, MutexGuard};
 use tidemark_engine::{Database, Pinned};
 use tidemark_host::Deadline;
-use tidemark_protocol::standing::{Mode, Over};
+use tidemark_protocol::interactive::{EndReason, Mode};
 use tidemark_protocol::{Failure, FailureKind, Position, RequestId, Seq};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, SemaphorePermit};
 use tokio::time::{Instant, timeout_at};
@@ -90,7 +90,7 @@ pub(crate) struct Placed {
 pub(crate) enum Taken<'r> {
     Here(AtWork<'r>),
     /// The turn was taken before, or others are still to come before it.
-    OutOfTurn,
+    OutOfOrder,
     /// It has written, or is over.
     NotHere,
 }
@@ -163,7 +163,7 @@ impl Reading {
             return Taken::NotHere;
         };
         if entry.number != number || entry.at_rest.is_none() {
-            return Taken::OutOfTurn;
+            return Taken::OutOfOrder;
         }
         entry.number += 1;
         Taken::Here(AtWork {
@@ -195,7 +195,7 @@ impl Reading {
 
     /// Ends those that keep others waiting for too long, and returns what their clients are to be told. `newest`: what
     /// readers see now.
-    pub(crate) fn end_overdue(&self, newest: Option<Position>) -> Vec<(RequestId, Over)> {
+    pub(crate) fn end_overdue(&self, newest: Option<Position>) -> Vec<(RequestId, EndReason)> {
         let is_crowded = self.waiting.load(Ordering::Relaxed) > 0;
         let is_held_up = self.holds_up_checkpoint.load(Ordering::Relaxed);
         let judge = |entry: &Entry| {

@@ -3,8 +3,8 @@
 mod checking;
 mod checkpoints;
 mod importing;
+mod interactive;
 mod restoring;
-mod standing;
 
 use std::collections::VecDeque;
 use std::path::PathBuf;
@@ -23,8 +23,8 @@ use tidemark_protocol::{
 use tokio::sync::{OwnedSemaphorePermit, oneshot};
 
 use self::checkpoints::Checkpoints;
-use self::standing::Turns;
-pub(crate) use self::standing::{Begin, Outcome, Start, check_unchanged, overdue};
+use self::interactive::Turns;
+pub(crate) use self::interactive::{Begin, Outcome, Start, check_unchanged, overdue};
 use super::held::Held;
 use super::line::{Arrived, Line, Written};
 use super::remembered::Remembered;

@@ -84,9 +84,9 @@ impl PoweredCell {
              exec '{program}' \"$@\"\n",
             mounts = mounts.display(),
         );
-        let stand_in = directory.path().join("node");
-        write_script(&stand_in, &script);
-        let cell = Cell::of(&stand_in.to_string_lossy(), layout).await;
+        let branch_view = directory.path().join("node");
+        write_script(&branch_view, &script);
+        let cell = Cell::of(&branch_view.to_string_lossy(), layout).await;
         Self {
             cell,
             disks,

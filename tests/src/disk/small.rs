@@ -65,9 +65,9 @@ impl SmallDiskCell {
              exec '{program}' \"$@\"\n",
             list = list.display(),
         );
-        let stand_in = mounts.directory.path().join("node");
-        write_script(&stand_in, &script);
-        let cell = Cell::of(&stand_in.to_string_lossy(), layout).await;
+        let branch_view = mounts.directory.path().join("node");
+        write_script(&branch_view, &script);
+        let cell = Cell::of(&branch_view.to_string_lossy(), layout).await;
         Self {
             _mounts: mounts,
             cell,

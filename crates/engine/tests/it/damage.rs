@@ -100,7 +100,7 @@ fn a_write_that_meets_damage_fails_as_a_whole() {
             "{failed:?}"
         );
         assert_eq!(node.owner.tip(), before);
-        assert!(!node.owner.is_standing());
+        assert!(!node.owner.is_interactive());
         assert_eq!(node.owner.failure(), None, "the node need not end");
     }
 }

@@ -6,6 +6,7 @@
 )]
 
 mod basics;
+mod branch_view;
 mod caches;
 mod catalogue;
 mod connection;
@@ -17,9 +18,11 @@ mod dump;
 mod functions;
 mod guards;
 mod inspect;
+mod interactive;
 mod migrations;
 mod mix;
 mod pinned;
+mod read_queue;
 mod reads;
 mod rebuild;
 mod refusals;
@@ -27,9 +30,6 @@ mod rights;
 mod rules;
 mod scripts;
 mod sqld_functions;
-mod stand_in;
-mod standing;
 mod support;
 mod tries;
-mod turns;
 mod vectors;

@@ -20,12 +20,12 @@ use futures_util::TryFutureExt;
 use futures_util::future::Either;
 use tidemark_protocol::dump::{DumpOptions, DumpOutput};
 use tidemark_protocol::embedded::{Pull, Pulled, Wanted};
+use tidemark_protocol::interactive::{Action, Mode, Step, StepResult};
 use tidemark_protocol::node::{
     Answer, Branch, CreateDatabase, DatabaseInfo, DatabaseList, DatabaseReplicas, EditDatabase,
     Execute, Executed, Exported, Import, ListDatabases, NodeStatus, Past, Preview, RefusedSource,
     Restore, Restored, RevokedToken, Undelete, Verification,
 };
-use tidemark_protocol::standing::{Act, Mode, Turn, Turned};
 use tidemark_protocol::{
     Bookmark, ClusterId, DatabaseId, Failure, FailureKind, Node, RequestId, Right, Rights,
 };
@@ -205,15 +205,15 @@ impl Guarded {
         self.owners.claim(transaction, holder, undo)
     }
 
-    /// Refuses a turn in another token's transaction. Returns whether the turn begins one that had no owner.
-    fn may_take(&self, turn: &Turn, holder: Holder) -> Result<bool, Failure> {
-        let transaction = (turn.database, turn.transaction);
-        let is_new = if matches!(turn.act, Act::Begin { .. }) {
+    /// Refuses a step in another token's transaction. Returns whether the step begins one that had no owner.
+    fn may_take(&self, step: &Step, holder: Holder) -> Result<bool, Failure> {
+        let transaction = (step.database, step.transaction);
+        let is_new = if matches!(step.action, Action::Begin { .. }) {
             self.claim(transaction, holder).map(|was_known| !was_known)
         } else {
             self.owners.check(transaction, holder).map(|_| false)
         };
-        is_new.inspect_err(|failure| self.tell_refusal(failure, || self.object(turn.database)))
+        is_new.inspect_err(|failure| self.tell_refusal(failure, || self.object(step.database)))
     }
 
     /// Checks an undeletion under `new_name`. Rights follow names, so a new name gives the content to other tokens, as a
@@ -374,54 +374,57 @@ impl Guarded {
 
     /// A transaction that is begun to write holds up those who write: it is for whoever may write as well. What others may do
     /// in theirs the node looks at.
-    pub(crate) fn turn(&self, turn: Turn) -> impl Future<Output = Result<Turned, Failure>> + Send {
-        let database = turn.database;
+    pub(crate) fn step(
+        &self,
+        step: Step,
+    ) -> impl Future<Output = Result<StepResult, Failure>> + Send {
+        let database = step.database;
         let rights = self.rights(database);
         let writes = matches!(
-            turn.act,
-            Act::Begin {
+            step.action,
+            Action::Begin {
                 mode: Mode::Write,
                 ..
             }
         );
         let right = if writes { Right::Write } else { Right::Read };
         let allowed = self.check(database, right);
-        let deadline = match turn.act {
-            Act::Run { .. } => turn
+        let deadline = match step.action {
+            Action::Run { .. } => step
                 .deadline
                 .min(self.sql_time_max.unwrap_or(Duration::MAX)),
-            Act::Begin { .. } | Act::Commit | Act::RollBack => turn.deadline,
+            Action::Begin { .. } | Action::Commit | Action::RollBack => step.deadline,
         };
         // One that has begun may go on: others wait for its end.
-        let allowed = allowed.and_then(|()| match turn.act {
-            Act::Begin { .. } => self.keeps_pace(database),
-            Act::Run { .. } | Act::Commit | Act::RollBack => Ok(()),
+        let allowed = allowed.and_then(|()| match step.action {
+            Action::Begin { .. } => self.keeps_pace(database),
+            Action::Run { .. } | Action::Commit | Action::RollBack => Ok(()),
         });
-        let (transaction, holder) = ((database, turn.transaction), self.holder(database));
-        let ends = matches!(turn.act, Act::Commit | Act::RollBack);
+        let (transaction, holder) = ((database, step.transaction), self.holder(database));
+        let ends = matches!(step.action, Action::Commit | Action::RollBack);
         let is_new =
-            allowed.and_then(|()| holder.map_or(Ok(false), |holder| self.may_take(&turn, holder)));
+            allowed.and_then(|()| holder.map_or(Ok(false), |holder| self.may_take(&step, holder)));
         let (is_new, allowed) = (matches!(is_new, Ok(true)), is_new.map(drop));
         let done = if_allowed(allowed, move || {
-            self.node.turn(Turn {
+            self.node.step(Step {
                 rights,
                 deadline,
-                ..turn
+                ..step
             })
         });
-        done.inspect_ok(move |turned| {
-            if let Turned::Answer(answer) = turned {
+        done.inspect_ok(move |result| {
+            if let StepResult::Answer(answer) = result {
                 self.count(database, answer);
             }
             let Some(holder) = holder else { return };
-            match turned {
-                Turned::Answer(_) if ends => self.owners.release(transaction),
+            match result {
+                StepResult::Answer(_) if ends => self.owners.release(transaction),
                 // The holder may have more rights by now. Should another token have the name, it keeps it.
-                Turned::Answer(_) => drop(self.claim(transaction, holder)),
-                Turned::Over(_) => self.owners.release(transaction),
+                StepResult::Answer(_) => drop(self.claim(transaction, holder)),
+                StepResult::Ended(_) => self.owners.release(transaction),
                 // A leader that is out of touch forwards too, and keeps what was open before.
-                Turned::Forward(_) if is_new => self.owners.release(transaction),
-                Turned::Forward(_) | Turned::Refused { .. } | Turned::OutOfTurn => {}
+                StepResult::Forward(_) if is_new => self.owners.release(transaction),
+                StepResult::Forward(_) | StepResult::Refused { .. } | StepResult::OutOfOrder => {}
             }
         })
     }

@@ -13,8 +13,8 @@
 use bytes::Bytes;
 use tidemark_protocol::Statement;
 use tidemark_protocol::hrana::{Batch, Condition, Refusal, Step};
+use tidemark_protocol::interactive::Mode;
 use tidemark_protocol::render::RowShape;
-use tidemark_protocol::standing::Mode;
 
 use super::baton::check_expanded;
 use super::stream::{Failed, JOURNAL_MODE, NOTHING, Ready, Stop, Stream, wanted};

@@ -15,7 +15,7 @@ use tidemark_protocol::connection::{
     ConnectionState, Counters, DEFER_FOREIGN_KEYS, FOREIGN_KEYS, QUERY_ONLY,
 };
 use tidemark_protocol::hrana::Refusal;
-use tidemark_protocol::standing::Mode;
+use tidemark_protocol::interactive::Mode;
 use tidemark_protocol::{Bookmark, Failure, FailureKind, RequestId};
 
 use super::refusal::refusal;

@@ -28,12 +28,12 @@ mod baton;
 pub(crate) mod dump;
 pub(crate) mod embedded;
 mod first;
+mod interactive;
 mod job;
 mod refusal;
 mod results;
 mod savepoints;
 mod socket;
-mod standing;
 mod stream;
 mod text;
 

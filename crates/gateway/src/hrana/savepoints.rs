@@ -7,8 +7,8 @@ use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 use tidemark_protocol::Statement;
 use tidemark_protocol::hrana::Refusal;
+use tidemark_protocol::interactive::Mode;
 use tidemark_protocol::sql::tokens;
-use tidemark_protocol::standing::Mode;
 
 use super::refusal::refusal;
 use super::stream::{Stop, Stream};

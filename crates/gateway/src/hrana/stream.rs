@@ -10,9 +10,9 @@
 use bytes::Bytes;
 use md5::{Digest, Md5};
 use tidemark_protocol::hrana::{Refusal, Stmt, Text};
+use tidemark_protocol::interactive::Mode;
 use tidemark_protocol::node::{Answer, Execute, Executed, Rules};
 use tidemark_protocol::render::RowShape;
-use tidemark_protocol::standing::Mode;
 use tidemark_protocol::{
     Bookmark, DatabaseId, Delivered, Failure, FailureKind, ReadContract, RequestId, Rights,
     Statement, Why,

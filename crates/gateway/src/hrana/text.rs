@@ -2,8 +2,8 @@
 //! settings, and which parameters they have.
 
 use tidemark_protocol::connection::is_on;
+use tidemark_protocol::interactive::Mode;
 use tidemark_protocol::sql::{Token, TokenKind, tokens};
-use tidemark_protocol::standing::Mode;
 
 /// SQLite's bound on the number of a parameter. One beyond it is refused when it is compiled.
 const PARAMETERS_MAX: usize = 32_766;

@@ -9,12 +9,12 @@ use async_trait::async_trait;
 use bytes::Bytes;
 use tidemark_protocol::dump::{DumpOptions, DumpOutput};
 use tidemark_protocol::embedded::{Pull, Pulled};
+use tidemark_protocol::interactive::{self, StepResult};
 use tidemark_protocol::node::{
     Answer, Branch, CreateDatabase, DatabaseInfo, DatabaseList, DatabaseStatus, EditDatabase,
     Import, ListDatabases, NodeStatus, Restore, Restored, Role, Verification,
 };
 use tidemark_protocol::render::{AnswerShape, Tally, ValueForm};
-use tidemark_protocol::standing::{self, Turned};
 use tidemark_protocol::{
     Bookmark, BookmarkKey, ClusterId, DatabaseId, Delivered, Epoch, Execute, Executed, Exported,
     Failure, FailureKind, Freshness, Node, NodeId, OnMiss, Position, ReadContract, Region,
@@ -64,8 +64,8 @@ struct State {
     hands_on: bool,
     executed: Vec<Execute>,
     /// For transactions that stay open.
-    turned: VecDeque<Result<Turned, Failure>>,
-    taken: Vec<standing::Turn>,
+    turned: VecDeque<Result<StepResult, Failure>>,
+    taken: Vec<interactive::Step>,
     abandoned: Vec<RequestId>,
     created: Vec<CreateDatabase>,
     edited: Vec<EditDatabase>,
@@ -118,12 +118,15 @@ impl Double {
     }
 
     /// The same for turns of transactions that stay open.
-    pub(crate) fn script_turns(&self, turned: impl IntoIterator<Item = Result<Turned, Failure>>) {
+    pub(crate) fn script_turns(
+        &self,
+        turned: impl IntoIterator<Item = Result<StepResult, Failure>>,
+    ) {
         self.with(|state| state.turned.extend(turned));
     }
 
     /// The turns that it was asked to take, and the transactions that nobody wanted any more.
-    pub(crate) fn taken(&self) -> (Vec<standing::Turn>, Vec<RequestId>) {
+    pub(crate) fn taken(&self) -> (Vec<interactive::Step>, Vec<RequestId>) {
         self.with(|state| (state.taken.clone(), state.abandoned.clone()))
     }
 
@@ -183,8 +186,8 @@ impl Double {
         self.with(|state| state.edited.clone())
     }
 
-    fn with<T>(&self, act: impl FnOnce(&mut State) -> T) -> T {
-        act(&mut self.state.lock().unwrap())
+    fn with<T>(&self, action: impl FnOnce(&mut State) -> T) -> T {
+        action(&mut self.state.lock().unwrap())
     }
 }
 
@@ -308,7 +311,7 @@ impl Node for Double {
         }
     }
 
-    async fn turn(&self, turn: standing::Turn) -> Result<Turned, Failure> {
+    async fn step(&self, turn: interactive::Step) -> Result<StepResult, Failure> {
         let turned = self.with(|state| {
             state.taken.push(turn);
             state.turned.pop_front()

@@ -2,7 +2,7 @@
 
 use bytes::Bytes;
 use serde_json::{Value, json};
-use tidemark_protocol::standing::{Act, Over, Turned};
+use tidemark_protocol::interactive::{Action, EndReason, StepResult};
 use tidemark_protocol::{Failure, FailureKind, ReadContract};
 
 use crate::double::{Double, Turn, answer, bookmark};
@@ -170,8 +170,8 @@ async fn go_on(server: &Server, baton: &Value, requests: &Value) -> (u16, Value)
 #[tokio::test]
 async fn a_transaction_goes_on_under_its_name_turn_by_turn() {
     let server = Server::start(Double::leading()).await;
-    let done = || Ok(Turned::Answer(answer(results(1))));
-    let used = Ok(Turned::OutOfTurn);
+    let done = || Ok(StepResult::Answer(answer(results(1))));
+    let used = Ok(StepResult::OutOfOrder);
     server
         .node
         .script_turns([done(), done(), done(), used, done()]);
@@ -196,7 +196,7 @@ async fn a_transaction_goes_on_under_its_name_turn_by_turn() {
             .iter()
             .all(|turn| turn.transaction == taken[0].transaction)
     );
-    assert_eq!(taken[4].act, Act::RollBack);
+    assert_eq!(taken[4].action, Action::RollBack);
     assert_eq!(abandoned, [], "the other request goes on with it");
 }
 
@@ -206,8 +206,8 @@ async fn a_transaction_that_was_taken_away_fails_until_its_client_ends_it() {
     let server = Server::start(Double::leading()).await;
     let after = std::time::Duration::from_secs(5);
     server.node.script_turns([
-        Ok(Turned::Answer(answer(results(1)))),
-        Ok(Turned::Over(Over::Idle { after })),
+        Ok(StepResult::Answer(answer(results(1)))),
+        Ok(StepResult::Ended(EndReason::Idle { after })),
     ]);
     let begin = json!([execute("BEGIN")]);
     let (_, begun) = go_on(&server, &Value::Null, &begin).await;
@@ -230,7 +230,7 @@ async fn a_transaction_that_was_taken_away_fails_until_its_client_ends_it() {
 async fn an_open_transaction_whose_commit_is_unknown_is_not_said_to_be_undone() {
     let server = Server::start(Double::leading()).await;
     server.node.script_turns([
-        Ok(Turned::Answer(answer(results(1)))),
+        Ok(StepResult::Answer(answer(results(1)))),
         Err(Failure::new(FailureKind::Unknown, "nobody knows")),
     ]);
     let requests = json!([execute("BEGIN"), execute("COMMIT"), execute("ROLLBACK")]);

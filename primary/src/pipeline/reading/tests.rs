@@ -118,7 +118,7 @@ async fn places_are_taken_from_the_silent_if_somebody_waits() {
         panic!("it is at rest")
     };
     work.put_back();
-    assert!(matches!(world.reading.take(name(7), 0), Taken::OutOfTurn));
+    assert!(matches!(world.reading.take(name(7), 0), Taken::OutOfOrder));
     let refused = world.read(PLACES, Duration::from_secs(1)).await;
     assert_eq!(refused.unwrap_err().kind, FailureKind::Overloaded);
     let more = world.read(PLACES, Duration::from_secs(1));

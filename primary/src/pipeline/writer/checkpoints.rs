@@ -50,7 +50,7 @@ impl Writer {
     /// Step 1, behind a commit.
     pub(super) fn checkpoint_if_due(&mut self) {
         let is_due = self.frames_since_last() >= DUE_FRAMES;
-        if is_due && !self.checkpoints.copying && !self.owner.is_standing() {
+        if is_due && !self.checkpoints.copying && !self.owner.is_interactive() {
             fail::fail_point!("primary::before_checkpoint");
             self.copy_on();
         }
@@ -160,7 +160,8 @@ impl Writer {
     fn copy_rest(&mut self) {
         if self.checkpoints.asked.is_empty() {
             self.checkpoint();
-        } else if self.owner.is_standing() && self.owner.position() != Some(self.owner.durable()) {
+        } else if self.owner.is_interactive() && self.owner.position() != Some(self.owner.durable())
+        {
             self.in_turn(|writer| {
                 if !writer.checkpoints.copying {
                     writer.answer_log();
@@ -181,7 +182,7 @@ impl Writer {
     }
 
     fn checkpoint(&mut self) {
-        if self.retired || self.deleted || self.owner.is_standing() {
+        if self.retired || self.deleted || self.owner.is_interactive() {
             return;
         }
         let frames = self.owner.wal_frames();

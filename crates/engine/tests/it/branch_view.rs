@@ -26,7 +26,7 @@ impl StatePages for InMemory {
 
 /// What is at stake: a reader keeps pages of the state before in its cache, or a replica is sent what was not committed.
 #[test]
-fn readers_see_the_stand_in_until_the_files_have_a_transaction() {
+fn readers_see_the_branch_view_until_the_files_have_a_transaction() {
     let mut parent = Node::new();
     let made = parent.commit("CREATE TABLE t AS SELECT 7 AS v, zeroblob(9000) AS filler");
     let first = made.header().next;

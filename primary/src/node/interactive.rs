@@ -1,16 +1,16 @@
 //! Transactions that stay open between requests, on the node that leads.
 //!
 //! What is read in one is as fresh as `first-primary`: it begins on everything that was committed, and a quorum says
-//! afterwards that nobody else led by then. Later turns ask nobody: they see that state, and the transaction's own
+//! afterwards that nobody else led by then. Later steps ask nobody: they see that state, and the transaction's own
 //! changes. A COMMIT needs the quorum anyway.
 //!
 //! One that was not begun to write sees the state of its first statement, which is as fresh, until it writes
 //! ([`reading`]).
 
 use tidemark_host::Deadline;
+use tidemark_protocol::interactive::{Action, Mode, Step, StepResult};
 use tidemark_protocol::node::Answer;
 use tidemark_protocol::render::Rendered;
-use tidemark_protocol::standing::{Act, Mode, Turn, Turned};
 use tidemark_protocol::{
     Bookmark, Catalogue, DatabaseId, Delivered, Executed, Failure, Position, RequestId,
 };
@@ -24,16 +24,16 @@ use crate::pipeline::{Begun, Finished, Line, Outcome, Start, Taken};
 mod reading;
 
 impl Primary {
-    pub(super) async fn take_turn(&self, turn: Turn) -> Result<Turned, Failure> {
-        let Turn {
+    pub(super) async fn take_step(&self, step: Step) -> Result<StepResult, Failure> {
+        let Step {
             database,
             transaction,
             number,
-            act,
+            action,
             read,
             deadline: limit,
             rights,
-        } = turn;
+        } = step;
         let expires = Instant::now() + limit;
         let until = Deadline { expires, limit };
         if !self.serves() {
@@ -56,12 +56,12 @@ impl Primary {
             Box::pin(self.filled(&line, expires)).await?;
         }
         let answered = |rendered, position| {
-            Ok(Turned::Answer(answer(
+            Ok(StepResult::Answer(answer(
                 &catalogue, &line, rendered, position,
             )))
         };
-        let came = match act {
-            Act::Begin { mode } => {
+        let came = match action {
+            Action::Begin { mode } => {
                 let Some(after) = self.seen(&catalogue, &line, read, term, until).await? else {
                     return self.turn_elsewhere();
                 };
@@ -83,10 +83,10 @@ impl Primary {
                 }
                 return answered(nothing(), position);
             }
-            Act::Run(run) => {
+            Action::Run(run) => {
                 let run = (rights, run);
                 match line.reading().take(transaction, number) {
-                    Taken::OutOfTurn => Outcome::OutOfTurn,
+                    Taken::OutOfOrder => Outcome::OutOfOrder,
                     Taken::NotHere => {
                         let ran = line.go_on((transaction, number), run, until);
                         ran.await?
@@ -100,20 +100,20 @@ impl Primary {
                     }
                 }
             }
-            Act::Commit => match line.reading().take(transaction, number) {
+            Action::Commit => match line.reading().take(transaction, number) {
                 Taken::Here(mut work) => {
                     let position = work.position().or_else(|| line.database().position());
                     return answered(nothing(), position.ok_or_else(not_leading)?);
                 }
-                Taken::OutOfTurn => Outcome::OutOfTurn,
+                Taken::OutOfOrder => Outcome::OutOfOrder,
                 Taken::NotHere => match line.finish((transaction, number), term, until).await? {
                     Finished::Committed(written) => return answered(nothing(), written.position),
                     Finished::Not(outcome) => outcome,
                 },
             },
-            Act::RollBack => {
+            Action::RollBack => {
                 if let Some(over) = line.roll_back(transaction).await? {
-                    return Ok(Turned::Over(over));
+                    return Ok(StepResult::Ended(over));
                 }
                 let position = line.database().position().ok_or_else(not_leading)?;
                 return answered(nothing(), position);
@@ -121,15 +121,15 @@ impl Primary {
         };
         match came {
             Outcome::Done(rendered, position) => answered(rendered, position),
-            Outcome::Refused { failure, is_open } => Ok(Turned::Refused { failure, is_open }),
-            Outcome::Over(over) => Ok(Turned::Over(over)),
-            Outcome::OutOfTurn => Ok(Turned::OutOfTurn),
+            Outcome::Refused { failure, is_open } => Ok(StepResult::Refused { failure, is_open }),
+            Outcome::Ended(over) => Ok(StepResult::Ended(over)),
+            Outcome::OutOfOrder => Ok(StepResult::OutOfOrder),
         }
     }
 
-    fn turn_elsewhere(&self) -> Result<Turned, Failure> {
+    fn turn_elsewhere(&self) -> Result<StepResult, Failure> {
         match self.elsewhere()? {
-            Executed::Forward(why) => Ok(Turned::Forward(why)),
+            Executed::Forward(why) => Ok(StepResult::Forward(why)),
             Executed::Answer(_) => unreachable!("it is another node's to answer"),
         }
     }

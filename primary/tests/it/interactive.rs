@@ -4,22 +4,22 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use tidemark_primary::Primary;
+use tidemark_protocol::interactive::{Action, EndReason, Mode, Run, Step, StepResult};
 use tidemark_protocol::node::Answer;
 use tidemark_protocol::render::{RowShape, ValueForm};
-use tidemark_protocol::standing::{Act, Mode, Over, Run, Turn, Turned};
 use tidemark_protocol::{
     DatabaseId, Failure, FailureKind, Node, ReadContract, RequestId, Rights, Statement,
 };
 
 use crate::harness::{create, request, rows, run, start};
 
-/// A transaction and how many turns it has had.
+/// A transaction and how many steps it has had.
 pub(crate) struct Open<'p> {
     primary: &'p Primary,
     database: DatabaseId,
     name: RequestId,
     number: u32,
-    /// How long a turn of it may take, the wait for it included.
+    /// How long a step of it may take, the wait for it included.
     pub(crate) patience: Duration,
 }
 
@@ -44,22 +44,22 @@ impl<'p> Open<'p> {
         open
     }
 
-    pub(crate) async fn take(&self, act: Act) -> Result<Turned, Failure> {
-        let turn = Turn {
+    pub(crate) async fn take(&self, action: Action) -> Result<StepResult, Failure> {
+        let step = Step {
             database: self.database,
             transaction: self.name,
             number: self.number,
-            act,
+            action,
             read: ReadContract::Primary,
             deadline: self.patience,
             rights: Rights::ALL,
         };
-        self.primary.turn(turn).await
+        self.primary.step(step).await
     }
 
-    async fn answered(&self, act: Act) -> Answer {
-        match self.take(act).await {
-            Ok(Turned::Answer(answer)) => answer,
+    async fn answered(&self, action: Action) -> Answer {
+        match self.take(action).await {
+            Ok(StepResult::Answer(answer)) => answer,
             other => panic!("{other:?}"),
         }
     }
@@ -71,12 +71,12 @@ impl<'p> Open<'p> {
     }
 }
 
-pub(crate) fn begin(mode: Mode) -> Act {
-    Act::Begin { mode }
+pub(crate) fn begin(mode: Mode) -> Action {
+    Action::Begin { mode }
 }
 
-fn statement(sql: &str) -> Act {
-    Act::Run(Run {
+fn statement(sql: &str) -> Action {
+    Action::Run(Run {
         statements: vec![Statement {
             sql: sql.to_owned(),
             params: vec![],
@@ -100,7 +100,7 @@ pub(crate) async fn numbers(primary: &Primary, database: DatabaseId) -> serde_js
     rows(&run(primary, read).await.unwrap())[0][0].clone()
 }
 
-/// A write neither slips into somebody's transaction nor overtakes it; and it happens once its turn comes.
+/// A write neither slips into somebody's transaction nor overtakes it; and it happens once its step comes.
 #[tokio::test(flavor = "multi_thread")]
 async fn writes_wait_for_the_end_and_see_it() {
     let directory = tempfile::tempdir().unwrap();
@@ -118,18 +118,18 @@ async fn writes_wait_for_the_end_and_see_it() {
     assert_eq!(late.kind, FailureKind::Deadline, "{late}");
     assert!(!write.is_finished());
     open.run("INSERT INTO t VALUES (5)").await;
-    open.answered(Act::Commit).await;
+    open.answered(Action::Commit).await;
     write.await.unwrap().unwrap();
     assert_eq!(numbers(&primary, database).await, "1,5,6");
     // Asked once more, whoever lost the answer is told the same.
-    open.answered(Act::Commit).await;
+    open.answered(Action::Commit).await;
     assert_eq!(
-        open.take(Act::RollBack).await,
-        Ok(Turned::Over(Over::Committed))
+        open.take(Action::RollBack).await,
+        Ok(StepResult::Ended(EndReason::Committed))
     );
     assert_eq!(
         open.take(statement("DELETE FROM t")).await,
-        Ok(Turned::Over(Over::Committed))
+        Ok(StepResult::Ended(EndReason::Committed))
     );
     let again = open.take(begin(Mode::Write)).await;
     assert_eq!(again.unwrap_err().kind, FailureKind::BadRequest);
@@ -149,7 +149,7 @@ async fn transactions_that_want_to_begin_queue() {
             let count = open.run("SELECT count(*) FROM t").await;
             open.run(&format!("INSERT INTO t VALUES ({})", count[0][0]))
                 .await;
-            open.answered(Act::Commit).await;
+            open.answered(Action::Commit).await;
         }
     });
     futures_util::future::join_all(counts).await;
@@ -157,7 +157,7 @@ async fn transactions_that_want_to_begin_queue() {
     primary.stop().await;
 }
 
-/// A turn that comes twice, because its answer was lost, must not do its work twice.
+/// A step that comes twice, because its answer was lost, must not do its work twice.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_turn_is_taken_once() {
     let directory = tempfile::tempdir().unwrap();
@@ -168,16 +168,16 @@ async fn a_turn_is_taken_once() {
     let twice = open
         .take(statement("INSERT INTO t SELECT n + 1 FROM t"))
         .await;
-    assert_eq!(twice, Ok(Turned::OutOfTurn));
+    assert_eq!(twice, Ok(StepResult::OutOfOrder));
     open.number = 1;
     assert_eq!(open.run("SELECT count(*) FROM t").await[0][0], 1);
     let refused = open.take(statement("INSERT INTO t VALUES (1)")).await;
     assert!(
-        matches!(refused, Ok(Turned::Refused { is_open: true, .. })),
+        matches!(refused, Ok(StepResult::Refused { is_open: true, .. })),
         "{refused:?}"
     );
     open.number = 3;
-    open.answered(Act::Commit).await;
+    open.answered(Action::Commit).await;
     assert_eq!(numbers(&primary, database).await, "1");
     primary.stop().await;
 }
@@ -190,7 +190,7 @@ async fn an_open_transaction_holds_up_neither_stop_nor_deletion() {
     let other = create(&primary, "other").await;
     let lost = Open::begun(1, &primary, other).await;
     primary.delete(other, None).await.unwrap();
-    let gone = lost.take(Act::Commit).await.unwrap_err();
+    let gone = lost.take(Action::Commit).await.unwrap_err();
     assert_eq!(gone.kind, FailureKind::NoDatabase);
 
     let mut open = Open::begun(2, &primary, database).await;
@@ -206,7 +206,10 @@ async fn an_open_transaction_holds_up_neither_stop_nor_deletion() {
     let primary = start(directory.path()).await;
     assert_eq!(numbers(&primary, database).await, serde_json::Value::Null);
     let lost = Open::named(2, &primary, database);
-    assert_eq!(lost.take(Act::Commit).await, Ok(Turned::Over(Over::Lost)));
+    assert_eq!(
+        lost.take(Action::Commit).await,
+        Ok(StepResult::Ended(EndReason::Lost))
+    );
     primary.stop().await;
 }
 
@@ -230,13 +233,13 @@ async fn a_transaction_that_only_read_holds_up_nobody_and_writes_on_the_newest_s
     // What it may build on is what it has read, not when it began.
     assert_eq!(second.run(COUNT).await[0][0], 1);
     let refused = first.take(statement("INSERT INTO t VALUES (2)")).await;
-    let Ok(Turned::Refused { failure, is_open }) = refused else {
+    let Ok(StepResult::Refused { failure, is_open }) = refused else {
         panic!("{refused:?}")
     };
     assert!(is_open && failure.message.contains("SQLITE_BUSY_SNAPSHOT"));
     first.number += 1;
     assert_eq!(first.run(COUNT).await[0][0], 0);
-    first.answered(Act::Commit).await;
+    first.answered(Action::Commit).await;
 
     second.run("SAVEPOINT a").await;
     second.run("INSERT INTO t VALUES (3)").await;
@@ -249,16 +252,16 @@ async fn a_transaction_that_only_read_holds_up_nobody_and_writes_on_the_newest_s
     assert_eq!(third.run(COUNT).await[0][0], 1);
     second.run("ROLLBACK TO a").await;
     second.run("INSERT INTO t VALUES (5)").await;
-    second.answered(Act::Commit).await;
-    second.answered(Act::Commit).await;
+    second.answered(Action::Commit).await;
+    second.answered(Action::Commit).await;
     assert_eq!(numbers(&primary, database).await, "1,5");
     assert_eq!(third.run(COUNT).await[0][0], 1);
-    third.answered(Act::RollBack).await;
+    third.answered(Action::RollBack).await;
     // With nothing read before there is nothing to be overtaken.
     let mut fourth = deferred(4).await;
     insert(&primary, database, 6).await;
     fourth.run("INSERT INTO t VALUES (7)").await;
-    fourth.answered(Act::Commit).await;
+    fourth.answered(Action::Commit).await;
     assert_eq!(numbers(&primary, database).await, "1,5,6,7");
     primary.stop().await;
 }
@@ -274,7 +277,7 @@ async fn a_transaction_that_was_begun_to_read_never_writes() {
         "DROP TABLE IF EXISTS x",
     ] {
         let refused = open.take(statement(sql)).await;
-        let Ok(Turned::Refused { failure, is_open }) = refused else {
+        let Ok(StepResult::Refused { failure, is_open }) = refused else {
             panic!("{refused:?}")
         };
         assert!(is_open && failure.message.contains("SQLITE_READONLY"));
@@ -283,6 +286,6 @@ async fn a_transaction_that_was_begun_to_read_never_writes() {
     assert_eq!(open.run("SELECT count(*) FROM t").await[0][0], 0);
     primary.abandon(database, open.name);
     let gone = open.take(statement("SELECT 1")).await;
-    assert_eq!(gone, Ok(Turned::Over(Over::Lost)));
+    assert_eq!(gone, Ok(StepResult::Ended(EndReason::Lost)));
     primary.stop().await;
 }

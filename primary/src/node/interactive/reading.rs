@@ -4,10 +4,10 @@ use std::sync::Arc;
 use std::time::Instant;
 
 use parking_lot::Mutex;
-use tidemark_engine::{Control, ReadError, Turn};
+use tidemark_engine::{Control, ReadError, ReadPermit};
 use tidemark_host::Deadline;
+use tidemark_protocol::interactive::{Mode, Run};
 use tidemark_protocol::render::Rendered;
-use tidemark_protocol::standing::{Mode, Run};
 use tidemark_protocol::{Failure, FailureKind, Position, RequestId, Right, Rights, Term};
 use tokio::time::timeout_at;
 
@@ -177,7 +177,7 @@ impl Primary {
             read => return Ok(read.map(|position| (sink.finish(), position))),
         }
         let (reader, run) = (Arc::clone(reader), run.clone());
-        let read = move |turn: &Turn| {
+        let read = move |turn: &ReadPermit| {
             let mut sink = run.renderer(bounds, &served_by);
             let position = lock(&reader)
                 .pinned
@@ -185,7 +185,7 @@ impl Primary {
             Ok((sink.finish(), position))
         };
         let threads = &*self.environment.threads;
-        let read = line.database().take_turn(threads, limit, read).await;
+        let read = line.database().queue_read(threads, limit, read).await;
         read.ok_or_else(shut_down)
     }
 }

@@ -36,21 +36,21 @@ static BRIEFS: Semaphore = Semaphore::const_new(32);
 
 /// The permits of one database.
 #[derive(Debug)]
-pub(crate) struct Turns {
+pub(crate) struct ReadQueue {
     lasting: Arc<Semaphore>,
     brief: Arc<Semaphore>,
 }
 
 /// Permission for a read to run on a SQL thread.
 #[derive(Debug)]
-pub struct Turn {
+pub struct ReadPermit {
     until: Instant,
     is_brief: bool,
     caller_gone: Arc<AtomicBool>,
     _permit: Permit,
 }
 
-impl Turn {
+impl ReadPermit {
     /// When the read is to be given up, if it runs then.
     pub(crate) fn until(&self) -> Instant {
         self.until
@@ -84,7 +84,7 @@ impl Drop for Caller {
     }
 }
 
-impl Turns {
+impl ReadQueue {
     pub(crate) fn new(readers_max: usize) -> Self {
         let brief = (readers_max / READERS_PER_BRIEF).max(1);
         let lasting = readers_max.saturating_sub(brief + 1).max(1);
@@ -106,7 +106,7 @@ async fn permit(of_database: &Arc<Semaphore>, of_process: &'static Semaphore) ->
 impl Database {
     /// Runs `read`, which calls [`Database::read_in`], on one of `threads` when it is its turn, perhaps twice.
     /// Gives up at the deadline, and when the future is dropped. `None`: it panicked, or nothing runs any more.
-    pub async fn take_turn<T, R>(
+    pub async fn queue_read<T, R>(
         &self,
         threads: &dyn Threads,
         deadline: Instant,
@@ -114,16 +114,16 @@ impl Database {
     ) -> Option<Result<T, ReadError>>
     where
         T: Send + 'static,
-        R: FnMut(&Turn) -> Result<T, ReadError> + Send + 'static,
+        R: FnMut(&ReadPermit) -> Result<T, ReadError> + Send + 'static,
     {
         let caller = Caller::default();
-        let turn = |until, is_brief, permit| Turn {
+        let turn = |until, is_brief, permit| ReadPermit {
             until,
             is_brief,
             caller_gone: Arc::clone(&caller.0),
             _permit: permit,
         };
-        let Turns { lasting, brief } = self.turns();
+        let ReadQueue { lasting, brief } = self.read_queue();
         // It keeps its place in the queue while the read is tried with a brief one.
         let mut lasting = pin!(timeout_at(deadline.into(), permit(lasting, &LASTING)));
         let found = tokio::select! {

@@ -23,7 +23,7 @@ use crate::sql::{Access, RunError, Terms, Texts};
 
 /// A transaction that stays open.
 #[derive(Clone, Copy, Debug)]
-pub(super) struct Standing {
+pub(super) struct Interactive {
     /// What it was begun on.
     base: Position,
     /// Pages that the database has within it.
@@ -41,7 +41,7 @@ impl Owner {
                 .map(drop);
         }
         self.sql.forget_savepoints();
-        self.standing = Some(Standing {
+        self.interactive = Some(Interactive {
             base,
             pages: self.tip.page_count(),
         });
@@ -49,11 +49,11 @@ impl Owner {
     }
 
     /// Whether [`Owner::begin`]'s transaction is open still.
-    pub fn is_standing(&self) -> bool {
-        self.standing.is_some() && !self.sql.connection().is_autocommit()
+    pub fn is_interactive(&self) -> bool {
+        self.interactive.is_some() && !self.sql.connection().is_autocommit()
     }
 
-    /// Runs statements of a client with these rights within the open transaction, savepoints among them. After a failure [`Owner::is_standing`] tells
+    /// Runs statements of a client with these rights within the open transaction, savepoints among them. After a failure [`Owner::is_interactive`] tells
     /// whether SQLite undid the statement alone.
     pub fn go_on<S: ResultSink>(
         &mut self,
@@ -62,7 +62,7 @@ impl Owner {
         control: &Control,
         sink: &mut S,
     ) -> Result<(), ExecuteError> {
-        let Standing { base, pages } = self.check_standing()?;
+        let Interactive { base, pages } = self.check_interactive()?;
         let right = Right::Write;
         if !rights.has(right) {
             return Err(ExecuteError::Forbidden { right });
@@ -86,8 +86,8 @@ impl Owner {
             true => Ok(pages),
             false => self.sql.page_count(),
         };
-        if let (Ok(pages), Some(standing)) = (&pages, &mut self.standing) {
-            standing.pages = *pages;
+        if let (Ok(pages), Some(interactive)) = (&pages, &mut self.interactive) {
+            interactive.pages = *pages;
         }
         let ran = self
             .shared
@@ -108,17 +108,17 @@ impl Owner {
     }
 
     /// Commits the open transaction, as [`Owner::execute`] does. `None`: it has changed nothing. After a failure
-    /// [`Owner::is_standing`] tells whether it can be mended, as one can that violates a deferred constraint.
+    /// [`Owner::is_interactive`] tells whether it can be mended, as one can that violates a deferred constraint.
     pub fn finish(
         &mut self,
         stamp: &Stamp,
         control: &Control,
     ) -> Result<Option<Transaction>, ExecuteError> {
-        let Standing { base, .. } = self.check_standing()?;
+        let Interactive { base, .. } = self.check_interactive()?;
         if let Err(error) = self.sql.commit(0) {
             return self.fail(error, control).map(|()| None);
         }
-        self.standing = None;
+        self.interactive = None;
         match self.settle(Ok(()), control)? {
             Some((pages, pages_after)) => {
                 let made = self.record(base, pages, pages_after, stamp, &[]);
@@ -133,17 +133,17 @@ impl Owner {
         self.end_abandoned()
     }
 
-    fn check_standing(&self) -> Result<Standing, ExecuteError> {
+    fn check_interactive(&self) -> Result<Interactive, ExecuteError> {
         self.check_poison()?;
-        let standing = self.standing.filter(|_| self.is_standing());
-        standing.ok_or(ExecuteError::NotOpen {
+        let interactive = self.interactive.filter(|_| self.is_interactive());
+        interactive.ok_or(ExecuteError::NotOpen {
             database: self.shared.id,
         })
     }
 
     /// Ends the transaction, unless SQLite undid a statement alone.
     fn fail(&mut self, error: RunError, control: &Control) -> Result<(), ExecuteError> {
-        if matches!(error, RunError::Sql(_)) && self.is_standing() {
+        if matches!(error, RunError::Sql(_)) && self.is_interactive() {
             let error = self.execute_error(error, control);
             if !matches!(error, ExecuteError::Sql(_)) {
                 // It grew too large: SQLite takes that for a full disk.
@@ -151,7 +151,7 @@ impl Owner {
             }
             return Err(error);
         }
-        self.standing = None;
+        self.interactive = None;
         self.settle(Err(error), control).map(drop)
     }
 }

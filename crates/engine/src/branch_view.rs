@@ -23,7 +23,7 @@ pub trait StatePages: Debug + Send + Sync {
 
 /// The first state of a database, before its files have it.
 #[derive(Clone, Debug)]
-pub(crate) struct StandIn {
+pub(crate) struct BranchView {
     pub(crate) position: Position,
     /// `None`: they are withdrawn.
     pub(crate) pages: Option<Arc<dyn StatePages>>,

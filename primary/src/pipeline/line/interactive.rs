@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use tidemark_host::Deadline;
-use tidemark_protocol::standing::{Over, Run};
+use tidemark_protocol::interactive::{EndReason, Run};
 use tidemark_protocol::{Failure, FailureKind, Position, RequestId, Rights, Seq, Term};
 use tokio::sync::oneshot;
 use tokio::time::timeout_at;
@@ -137,7 +137,7 @@ impl Line {
     }
 
     /// The same for a client that is told if it ended otherwise.
-    pub(crate) async fn roll_back(&self, name: RequestId) -> Result<Option<Over>, Failure> {
+    pub(crate) async fn roll_back(&self, name: RequestId) -> Result<Option<EndReason>, Failure> {
         if self.reading().end(name) {
             return Ok(None);
         }

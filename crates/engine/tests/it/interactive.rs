@@ -48,7 +48,7 @@ fn changes_are_its_own_until_it_ends() {
     assert_eq!(node.go_on("SELECT count(*) FROM t").integer(), 2);
     assert_eq!(node.go_on("SELECT last_insert_rowid()").integer(), 2);
     assert_eq!(counted(&node), 0);
-    assert!(node.owner.is_standing());
+    assert!(node.owner.is_interactive());
     // The files are read beside it, as another voter may ask.
     let mut page = Box::new([0; 4096]);
     node.owner.page(PageNo(1), &mut page).expect("there is one");
@@ -63,7 +63,7 @@ fn changes_are_its_own_until_it_ends() {
     node.begin();
     node.go_on("DELETE FROM t");
     node.owner.give_up().expect("undone");
-    assert!(!node.owner.is_standing());
+    assert!(!node.owner.is_interactive());
     assert_eq!(node.execute("SELECT count(*) FROM t").1.integer(), 2);
 }
 
@@ -85,12 +85,12 @@ fn refused_statement_is_undone_alone() {
             matches!(refused, Err(ExecuteError::Sql(_))),
             "{sql}: {refused:?}"
         );
-        assert!(node.owner.is_standing(), "{sql}");
+        assert!(node.owner.is_interactive(), "{sql}");
     }
     assert_eq!(node.go_on("SELECT group_concat(a) FROM t").text(), "1");
     node.try_go_on("INSERT OR ROLLBACK INTO t VALUES(1)")
         .expect_err("it is there");
-    assert!(!node.owner.is_standing());
+    assert!(!node.owner.is_interactive());
     let over = node.try_go_on("INSERT INTO t VALUES(3)");
     assert!(
         matches!(over, Err(ExecuteError::NotOpen { .. })),
@@ -112,7 +112,7 @@ fn more_than_a_refusal_ends_it() {
     let insert = [statement("INSERT INTO t VALUES(1), (2), (3) RETURNING a")];
     let ran = node.owner.go_on(Rights::ALL, &insert, &soon(), &mut rows);
     assert!(matches!(ran, Err(ExecuteError::Answer(_))), "{ran:?}");
-    assert!(!node.owner.is_standing());
+    assert!(!node.owner.is_interactive());
     assert_eq!(node.execute("SELECT count(*) FROM t").1.integer(), 0);
 }
 
@@ -183,7 +183,7 @@ fn other_work_on_the_files_ends_it() {
         node.begin();
         node.go_on("DELETE FROM t");
         work(&mut node);
-        assert!(!node.owner.is_standing());
+        assert!(!node.owner.is_interactive());
         let over = node.owner.finish(&stamp(), &soon());
         assert!(
             matches!(over, Err(ExecuteError::NotOpen { .. })),
@@ -202,7 +202,7 @@ fn foreign_keys_that_are_violated_at_the_end_keep_it_open() {
     node.go_on("INSERT INTO t VALUES(7)");
     let refused = node.owner.finish(&stamp(), &soon());
     assert!(matches!(refused, Err(ExecuteError::Sql(_))), "{refused:?}");
-    assert!(node.owner.is_standing());
+    assert!(node.owner.is_interactive());
     node.go_on("INSERT OR IGNORE INTO p VALUES(7)");
     node.finish().expect("it wrote");
     node.refused("INSERT INTO t VALUES(8)");

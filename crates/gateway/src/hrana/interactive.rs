@@ -1,7 +1,7 @@
 //! Transactions that stay open: BEGIN in one request of a stream, COMMIT in another.
 //!
-//! The node that leads has them. The baton says which is the stream's and how many turns it has had, so a stream goes on at
-//! any node, which hands its requests on. A baton that was used does not work again: a turn is taken once.
+//! The node that leads has them. The baton says which is the stream's and how many steps it has had, so a stream goes on at
+//! any node, which hands its requests on. A baton that was used does not work again: a step is taken once.
 //!
 //! A transaction that the node ended is not taken for a new one. Whatever its client sends next fails, until it says
 //! ROLLBACK or COMMIT, which fails too. But for a COMMIT that was on its way: the node knows by the transaction's name
@@ -13,8 +13,8 @@
 use bytes::Bytes;
 use md5::{Digest, Md5};
 use tidemark_protocol::hrana::Refusal;
+use tidemark_protocol::interactive::{Action, EndReason, Mode, Run, Step, StepResult};
 use tidemark_protocol::render::RowShape;
-use tidemark_protocol::standing::{Act, Mode, Over, Run, Turn, Turned};
 use tidemark_protocol::{Failure, FailureKind, RequestId, Rights, Statement};
 
 use super::baton::Open;
@@ -30,14 +30,14 @@ impl Stream<'_> {
     /// BEGIN.
     pub(super) async fn begin(&mut self, mode: Mode) -> Result<Result<Bytes, Refusal>, Stop> {
         self.kept.open = Some(Open(self.transaction_name(), 0));
-        let came = self.turn(Act::Begin { mode }).await?;
+        let came = self.step(Action::Begin { mode }).await?;
         let failure = match came {
-            Ok(Turned::Answer(answer)) => {
+            Ok(StepResult::Answer(answer)) => {
                 self.note_read(&answer);
                 return Ok(Ok(DONE));
             }
-            Ok(Turned::Refused { failure, .. }) | Err(failure) => failure,
-            Ok(Turned::Over(_) | Turned::OutOfTurn | Turned::Forward(_)) => {
+            Ok(StepResult::Refused { failure, .. }) | Err(failure) => failure,
+            Ok(StepResult::Ended(_) | StepResult::OutOfOrder | StepResult::Forward(_)) => {
                 let text = "this node leads no more: the transaction did not begin";
                 Failure::new(FailureKind::Unavailable, text)
             }
@@ -60,14 +60,14 @@ impl Stream<'_> {
     ) -> Result<Ran, Stop> {
         let count = statements.len();
         let query = self.gateway.statistics.identify(&statements);
-        let act = Act::Run(Run {
+        let action = Action::Run(Run {
             statements,
             shape: shape.into(),
             form: self.ask.form,
             connection: self.kept.connection(),
         });
-        let (failure, is_open) = match self.turn(act).await? {
-            Ok(Turned::Answer(answer)) => {
+        let (failure, is_open) = match self.step(action).await? {
+            Ok(StepResult::Answer(answer)) => {
                 let now_ms = self.gateway.handles.clock.unix_ms();
                 let (tally, bytes) = (&answer.tally, answer.results.len());
                 let statistics = &self.gateway.statistics;
@@ -75,17 +75,17 @@ impl Stream<'_> {
                 self.note_read(&answer);
                 return Ok(Ok(elements(&answer.results, count)));
             }
-            Ok(Turned::Over(Over::Committed)) => {
+            Ok(StepResult::Ended(EndReason::Committed)) => {
                 let text = "an earlier try of this request committed the transaction; what this statement answered \
                             then is lost";
                 return Ok(Err(whole(refusal("TRANSACTION_COMMITTED", text))));
             }
-            Ok(Turned::Over(over)) => {
+            Ok(StepResult::Ended(over)) => {
                 self.is_undone();
                 return Ok(Err(whole(of_the_end(over))));
             }
-            Ok(Turned::Refused { failure, is_open }) => (failure, is_open),
-            Ok(Turned::OutOfTurn | Turned::Forward(_)) => (used(), false),
+            Ok(StepResult::Refused { failure, is_open }) => (failure, is_open),
+            Ok(StepResult::OutOfOrder | StepResult::Forward(_)) => (used(), false),
             Err(failure) => (failure, false),
         };
         let failed = self.failed(&failure);
@@ -101,17 +101,17 @@ impl Stream<'_> {
 
     /// COMMIT.
     pub(super) async fn commit(&mut self) -> Result<Result<Bytes, Refusal>, Stop> {
-        let (refused, is_open) = match self.turn(Act::Commit).await? {
-            Ok(Turned::Answer(answer)) => {
+        let (refused, is_open) = match self.step(Action::Commit).await? {
+            Ok(StepResult::Answer(answer)) => {
                 self.kept.open = None;
                 self.note(&answer);
                 self.wrote = true;
                 return Ok(Ok(DONE));
             }
             // A foreign key that is violated, perhaps: the client can mend it.
-            Ok(Turned::Refused { failure, is_open }) => (of_statement(&failure), is_open),
-            Ok(Turned::Over(over)) => (of_the_end(over), false),
-            Ok(Turned::OutOfTurn | Turned::Forward(_)) => (of_statement(&used()), false),
+            Ok(StepResult::Refused { failure, is_open }) => (of_statement(&failure), is_open),
+            Ok(StepResult::Ended(over)) => (of_the_end(over), false),
+            Ok(StepResult::OutOfOrder | StepResult::Forward(_)) => (of_statement(&used()), false),
             Err(failure) => {
                 // What may have happened must not be done again.
                 self.wrote |= failure.kind == FailureKind::Unknown;
@@ -126,10 +126,10 @@ impl Stream<'_> {
 
     /// ROLLBACK, or the end of the stream.
     pub(super) async fn roll_back(&mut self) -> Result<Result<Bytes, Refusal>, Stop> {
-        let came = self.turn(Act::RollBack).await?;
+        let came = self.step(Action::RollBack).await?;
         self.kept.open = None;
         Ok(match came {
-            Ok(Turned::Over(Over::Committed)) => Err(no_transaction("rollback")),
+            Ok(StepResult::Ended(EndReason::Committed)) => Err(no_transaction("rollback")),
             // Whatever else: nobody has it any more.
             Ok(_) | Err(_) => Ok(DONE),
         })
@@ -148,7 +148,7 @@ impl Stream<'_> {
         }
     }
 
-    async fn turn(&mut self, act: Act) -> Result<Result<Turned, Failure>, Stop> {
+    async fn step(&mut self, action: Action) -> Result<Result<StepResult, Failure>, Stop> {
         let Some(Open(transaction, number)) = self.kept.open else {
             let text = "no transaction is open";
             return Ok(Err(Failure::new(FailureKind::Internal, text)));
@@ -157,26 +157,26 @@ impl Stream<'_> {
             Ok(deadline) => deadline,
             Err(failure) => return Ok(Err(failure)),
         };
-        let turn = Turn {
+        let step = Step {
             database: self.database,
             transaction,
             number,
-            act,
+            action,
             read: self.ask.read,
             deadline,
             rights: Rights::NONE,
         };
         let has_begun = std::mem::replace(&mut self.is_at_work, true);
-        let begins = matches!(turn.act, Act::Begin { .. });
-        let came = settled(deadline, self.gateway.node.turn(turn)).await;
+        let begins = matches!(step.action, Action::Begin { .. });
+        let came = settled(deadline, self.gateway.node.step(step)).await;
         match came {
-            Ok(Turned::Forward(why)) if !self.wrote => {
+            Ok(StepResult::Forward(why)) if !self.wrote => {
                 self.is_at_work = has_begun;
                 Err(Stop::Elsewhere(why))
             }
-            Ok(Turned::Forward(_)) => Ok(Ok(Turned::Over(Over::Lost))),
-            // Another request has this turn, or had it, and goes on.
-            Ok(Turned::OutOfTurn) => {
+            Ok(StepResult::Forward(_)) => Ok(Ok(StepResult::Ended(EndReason::Lost))),
+            // Another request has this step, or had it, and goes on.
+            Ok(StepResult::OutOfOrder) => {
                 self.is_at_work = false;
                 Err(Stop::Failed(used()))
             }
@@ -187,7 +187,7 @@ impl Stream<'_> {
             came => {
                 let was_taken = matches!(
                     came,
-                    Ok(Turned::Answer(_) | Turned::Refused { is_open: true, .. })
+                    Ok(StepResult::Answer(_) | StepResult::Refused { is_open: true, .. })
                 );
                 if was_taken && !begins {
                     self.kept.open = Some(Open(transaction, number + 1));
@@ -219,21 +219,21 @@ fn whole(refusal: Refusal) -> Failed {
     }
 }
 
-fn of_the_end(over: Over) -> Refusal {
+fn of_the_end(over: EndReason) -> Refusal {
     match over {
-        Over::Committed => refusal(
+        EndReason::Committed => refusal(
             "TRANSACTION_COMMITTED",
             "the transaction was committed before",
         ),
-        Over::Idle { after } => {
+        EndReason::Idle { after } => {
             let text = format!("the transaction was undone: nothing came for it in {after:.1?}");
             refusal("TRANSACTION_TIMEOUT", text)
         }
-        Over::Long { after } => {
+        EndReason::Long { after } => {
             let text = format!("the transaction was undone after {after:.1?}, for others waited");
             refusal("TRANSACTION_TIMEOUT", text)
         }
-        Over::Lost => {
+        EndReason::Lost => {
             let text = "the transaction was undone: the node that had it leads no more, or it ended long ago";
             refusal("STREAM_EXPIRED", text)
         }

@@ -1,9 +1,9 @@
-//! Turns of long reads: room beside those that never end, and an end for those that nobody waits for.
+//! ReadQueue of long reads: room beside those that never end, and an end for those that nobody waits for.
 
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use tidemark_engine::{Database, Options, ReadError, Turn};
+use tidemark_engine::{Database, Options, ReadError, ReadPermit};
 use tokio::task::JoinSet;
 use tokio::time::timeout;
 
@@ -18,13 +18,13 @@ async fn count(database: Arc<Database>, last: u64, deadline: Duration) -> Result
          SELECT count(*) FROM n"
     );
     let source = Arc::clone(&database);
-    let read = move |turn: &Turn| {
+    let read = move |turn: &ReadPermit| {
         let mut rows = Rows::default();
         source.read_in(turn, None, &[statement(&sql)], &mut rows)?;
         Ok(rows.integer())
     };
     let deadline = Instant::now() + deadline;
-    let outcome = database.take_turn(&Spawn, deadline, read).await;
+    let outcome = database.queue_read(&Spawn, deadline, read).await;
     outcome.expect("the read does not panic")
 }
 

@@ -1,4 +1,4 @@
-//! Transactions that stay open between requests, as a node takes them: turn by turn.
+//! Transactions that stay open between requests, as a node takes them: step by step.
 //!
 //! Only the node that leads has them, each under a name that whoever begins it draws. The record of the commit has that
 //! name as its request, so any later leader can say how a commit ended whose answer was lost.
@@ -16,15 +16,15 @@ use crate::value::Statement;
 
 /// What comes next in a transaction.
 #[derive(Clone, PartialEq, Debug)]
-pub struct Turn {
+pub struct Step {
     /// Of this database.
     pub database: DatabaseId,
     /// Its name.
     pub transaction: RequestId,
-    /// How many turns it has had. One that comes twice is not taken again.
+    /// How many steps it has had. One that comes twice is not taken again.
     pub number: u32,
     /// What to do.
-    pub act: Act,
+    pub action: Action,
     /// What its client has seen: what it commits is later than that.
     pub read: ReadContract,
     /// By when, from now.
@@ -33,9 +33,9 @@ pub struct Turn {
     pub rights: Rights,
 }
 
-/// What to do in a turn.
+/// What to do in a step.
 #[derive(Clone, PartialEq, Debug)]
-pub enum Act {
+pub enum Action {
     /// Begin it. An open one of the same name is undone.
     Begin {
         /// What for.
@@ -81,9 +81,9 @@ pub enum Mode {
     Write,
 }
 
-/// What came of a turn.
+/// What came of a step.
 #[derive(Clone, PartialEq, Debug)]
-pub enum Turned {
+pub enum StepResult {
     /// It was done. Only statements have results.
     Answer(Answer),
     /// It was refused.
@@ -94,16 +94,16 @@ pub enum Turned {
         is_open: bool,
     },
     /// The transaction was over already.
-    Over(Over),
-    /// The turn was taken before, or others are still to come before it. The transaction is as it was.
-    OutOfTurn,
+    Ended(EndReason),
+    /// The step was taken before, or others are still to come before it. The transaction is as it was.
+    OutOfOrder,
     /// This node has no open transactions. Only one that does not lead says so.
     Forward(Why),
 }
 
 /// How a transaction ended that its client takes for open.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum Over {
+pub enum EndReason {
     /// It was committed.
     Committed,
     /// It was undone, for its client did nothing while others waited.

@@ -18,13 +18,13 @@
 //!
 //! | what happens | to the transaction | to its client |
 //! |---|---|---|
-//! | its client is silent while others wait, or takes too long ([`Writer::end_overdue`]) | undone | [`Over::Idle`], [`Over::Long`] |
-//! | this node leads no more, or a transaction of another leader arrives | undone | [`Over::Lost`], from any leader |
+//! | its client is silent while others wait, or takes too long ([`Writer::end_overdue`]) | undone | [`EndReason::Idle`], [`EndReason::Long`] |
+//! | this node leads no more, or a transaction of another leader arrives | undone | [`EndReason::Lost`], from any leader |
 //! | the same, but COMMIT was proposed | what the log says | the successor knows: the record has the transaction's name |
-//! | the database is deleted, or a peer's copy takes its place | undone | there is no such database; [`Over::Lost`] |
+//! | the database is deleted, or a peer's copy takes its place | undone | there is no such database; [`EndReason::Lost`] |
 //! | a checkpoint is due behind a commit | there is none open then | |
 //! | the log wants to be cut | it waits for its turn, as a write does | |
-//! | the process dies | nothing of it was anywhere | [`Over::Lost`] |
+//! | the process dies | nothing of it was anywhere | [`EndReason::Lost`] |
 //!
 //! A restore, and whatever else changes the database here, has to wait for its turn like a write, or ends the transaction:
 //! the engine sees to that.
@@ -41,8 +41,8 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use tidemark_engine::{Control, ExecuteError};
+use tidemark_protocol::interactive::{EndReason, Run};
 use tidemark_protocol::render::{AnswerShape, Rendered, Renderer, RowShape, ValueForm};
-use tidemark_protocol::standing::{Over, Run};
 use tidemark_protocol::{
     Failure, FailureKind, Position, RequestId, Right, Rights, Seq, Statement, Term,
 };
@@ -110,8 +110,8 @@ pub(crate) enum Outcome {
         failure: Failure,
         is_open: bool,
     },
-    Over(Over),
-    OutOfTurn,
+    Ended(EndReason),
+    OutOfOrder,
 }
 
 /// The open transaction.
@@ -153,7 +153,7 @@ pub(super) struct Turns {
     /// How many in a row were undone because their clients did nothing.
     forgotten: u32,
     /// The last ones that ended otherwise than by their clients' will.
-    over: VecDeque<(RequestId, Over)>,
+    over: VecDeque<(RequestId, EndReason)>,
 }
 
 impl std::fmt::Debug for Turns {
@@ -178,7 +178,7 @@ impl Turns {
         !(self.due.is_empty() && self.writes.is_empty() && self.begins.is_empty())
     }
 
-    pub(super) fn note_over(&mut self, name: RequestId, over: Over) {
+    pub(super) fn note_over(&mut self, name: RequestId, over: EndReason) {
         if self.over.len() == OVER_MAX {
             self.over.pop_front();
         }
@@ -204,7 +204,7 @@ impl Writer {
     /// See the module. [`Writer::next_turn`] begins it.
     pub(crate) fn wants_to_begin(&mut self, begin: Begin) {
         // The same request came again: what its first try began nobody knows how to go on with.
-        if self.give_up(begin.name) == Some(Over::Committed) {
+        if self.give_up(begin.name) == Some(EndReason::Committed) {
             let text =
                 "an earlier try of this request committed the transaction: it is not done again";
             let refused = Failure::new(FailureKind::BadRequest, text);
@@ -339,7 +339,7 @@ impl Writer {
     }
 
     /// Keeps what the client of a transaction is to be told that had not written.
-    pub(crate) fn note_over(&mut self, name: RequestId, over: Over) {
+    pub(crate) fn note_over(&mut self, name: RequestId, over: EndReason) {
         self.turns.note_over(name, over);
     }
 
@@ -350,7 +350,7 @@ impl Writer {
         (rights, run): (Rights, &Run),
         (deadline, limit): (Instant, Duration),
     ) -> Outcome {
-        if let Err(outcome) = self.take_turn(name, number) {
+        if let Err(outcome) = self.take_step(name, number) {
             return outcome;
         }
         let mut sink = run.renderer(self.context.answer, &self.context.served_by);
@@ -375,8 +375,8 @@ impl Writer {
         answer: oneshot::Sender<Result<Written, Failure>>,
         mut spans: Spans,
     ) -> Option<Outcome> {
-        if let Err(outcome) = self.take_turn(name, number) {
-            let is_over = matches!(outcome, Outcome::Over(_));
+        if let Err(outcome) = self.take_step(name, number) {
+            let is_over = matches!(outcome, Outcome::Ended(_));
             let waiter = Waiter {
                 answer,
                 _permit: None,
@@ -385,7 +385,7 @@ impl Writer {
             return earlier.map(|_| outcome);
         }
         let Holder::Lease(lease) = &self.turns.holder else {
-            return Some(Outcome::Over(Over::Lost));
+            return Some(Outcome::Ended(EndReason::Lost));
         };
         let (term, after) = (lease.term, lease.after);
         let stamp = self.stamp(Some(name), after);
@@ -413,7 +413,7 @@ impl Writer {
     }
 
     /// Undoes the open transaction if it has this name. Otherwise tells how that one ended.
-    pub(crate) fn give_up(&mut self, name: RequestId) -> Option<Over> {
+    pub(crate) fn give_up(&mut self, name: RequestId) -> Option<EndReason> {
         if matches!(&self.turns.holder, Holder::Lease(lease) if lease.name == name) {
             self.turns.forgotten = 0;
             self.end_lease(None);
@@ -425,7 +425,7 @@ impl Writer {
     /// Undoes the open transaction, whoever has it: what it rests on is no more, or this node ends.
     pub(crate) fn lose_lease(&mut self) {
         if matches!(self.turns.holder, Holder::Lease(_)) {
-            self.end_lease(Some(Over::Lost));
+            self.end_lease(Some(EndReason::Lost));
         }
     }
 
@@ -439,7 +439,7 @@ impl Writer {
         let Some(over) = overdue(lease.used, lease.since, keeps_waiting, forgotten) else {
             return;
         };
-        if matches!(over, Over::Idle { .. }) {
+        if matches!(over, EndReason::Idle { .. }) {
             self.turns.forgotten = forgotten.saturating_add(1);
         }
         tracing::info!(database = %self.database.id(), ?over, "an open transaction was undone");
@@ -447,35 +447,35 @@ impl Writer {
     }
 
     /// Counts a turn of the open transaction, if it is that one's and the next.
-    fn take_turn(&mut self, name: RequestId, number: u32) -> Result<(), Outcome> {
+    fn take_step(&mut self, name: RequestId, number: u32) -> Result<(), Outcome> {
         let term = self.context.term();
         if let Holder::Lease(lease) = &mut self.turns.holder
             && lease.name == name
         {
             if lease.number != number {
-                return Err(Outcome::OutOfTurn);
+                return Err(Outcome::OutOfOrder);
             }
-            if term == Some(lease.term) && self.owner.is_standing() {
+            if term == Some(lease.term) && self.owner.is_interactive() {
                 lease.number += 1;
                 return Ok(());
             }
             return Err(self.lose());
         }
-        Err(Outcome::Over(self.how_it_ended(name)))
+        Err(Outcome::Ended(self.how_it_ended(name)))
     }
 
-    fn how_it_ended(&self, name: RequestId) -> Over {
+    fn how_it_ended(&self, name: RequestId) -> EndReason {
         let is_committed = self.remembered.get(&name).is_some();
         let in_flight = || {
             let mut requests = self.in_flight.iter().map(|entry| entry.request);
             requests.any(|request| request == Some(name))
         };
         if is_committed || in_flight() {
-            return Over::Committed;
+            return EndReason::Committed;
         }
         let mut over = self.turns.over.iter().rev();
         let over = over.find(|(known, _)| *known == name);
-        over.map_or(Over::Lost, |(_, over)| *over)
+        over.map_or(EndReason::Lost, |(_, over)| *over)
     }
 
     fn note_use(&mut self) {
@@ -486,7 +486,7 @@ impl Writer {
 
     fn refuse_turn(&mut self, error: ExecuteError, limit: Duration) -> Outcome {
         self.end_if_failed();
-        let is_open = self.owner.is_standing();
+        let is_open = self.owner.is_interactive();
         if !is_open {
             self.end_lease(None);
         }
@@ -497,12 +497,12 @@ impl Writer {
     }
 
     fn lose(&mut self) -> Outcome {
-        self.end_lease(Some(Over::Lost));
-        Outcome::Over(Over::Lost)
+        self.end_lease(Some(EndReason::Lost));
+        Outcome::Ended(EndReason::Lost)
     }
 
     /// Undoes the open transaction. `over`: what its client is told when it comes back.
-    fn end_lease(&mut self, over: Option<Over>) {
+    fn end_lease(&mut self, over: Option<EndReason>) {
         let Some(lease) = self.release() else { return };
         if let Some(over) = over {
             self.turns.note_over(lease.name, over);
@@ -535,7 +535,7 @@ pub(crate) fn overdue(
     since: time::Instant,
     keeps_waiting: bool,
     forgotten: u32,
-) -> Option<Over> {
+) -> Option<EndReason> {
     let (idle, length) = (used.elapsed(), since.elapsed());
     let idle_max = if keeps_waiting {
         let halved = IDLE_MAX / 2_u32.saturating_pow(forgotten.min(8));
@@ -544,9 +544,9 @@ pub(crate) fn overdue(
         ALONE_IDLE_MAX
     };
     if idle >= idle_max {
-        Some(Over::Idle { after: idle })
+        Some(EndReason::Idle { after: idle })
     } else if keeps_waiting && length >= LENGTH_MAX {
-        Some(Over::Long { after: length })
+        Some(EndReason::Long { after: length })
     } else {
         None
     }
