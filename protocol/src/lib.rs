@@ -13,14 +13,13 @@ pub mod cluster;
 pub mod connection;
 pub mod contract;
 pub mod convert;
+pub mod crc;
 pub mod d1;
 pub mod dump;
 pub mod embedded;
 pub mod env;
 pub mod error;
-pub mod guard;
 pub mod headers;
-pub mod hrana;
 pub mod id;
 pub mod interactive;
 pub mod node;
@@ -42,7 +41,7 @@ pub use error::{Failure, FailureKind, with_causes};
 pub use id::{
     ClusterId, DatabaseId, Incarnation, IncarnationError, NodeId, Region, RequestId, Term,
 };
-pub use node::{Execute, Executed, Exported, Node, Rules};
+pub use node::{Execute, Executed, Exported, Leader, Node, Rules};
 pub use position::{Epoch, PAGE_SIZE, PageNo, Position, Seq, StateChecksum};
 pub use regions::Regions;
 pub use rights::{Right, RightError, Rights};

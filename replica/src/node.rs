@@ -8,21 +8,20 @@ use tidemark_engine::{EngineError, VerifyError};
 use tidemark_protocol::catalogue::CatalogueEntry;
 use tidemark_protocol::dump::{DumpOptions, DumpOutput};
 use tidemark_protocol::node::{
-    Answer, CreateDatabase, DatabaseInfo, DatabaseList, DatabaseStatus, Import, ListDatabases,
-    NodeStatus, RefusedSource, RevokedToken, Role, Verification,
+    DatabaseInfo, DatabaseList, DatabaseStatus, Leader, ListDatabases, NodeStatus, RefusedSource,
+    RevokedToken, Role, Verification,
 };
 use tidemark_protocol::{
     ClusterId, DatabaseId, Epoch, Execute, Executed, Exported, Failure, FailureKind, Node,
-    Position, Region, RequestId, Seq, StateChecksum,
+    Position, Region, Seq, StateChecksum,
 };
 use tokio::time::Instant;
 
 use crate::config::{SUCCESSOR_WAIT, WAKE_WAIT};
 use crate::copy::Copy;
 use crate::core::Core;
-use crate::export;
-use crate::read;
 use crate::replica::Replica;
+use crate::{export, read};
 
 /// The position of a copy that has none.
 const NOWHERE: Position = Position {
@@ -37,9 +36,8 @@ impl Node for Replica {
         read::execute(self.core(), request).await
     }
 
-    async fn import(&self, import: Import) -> Result<Answer, Failure> {
-        let message = format!("a replica cannot import into database {}", import.database);
-        Err(Failure::new(FailureKind::Unavailable, message))
+    fn leader(&self) -> Option<&dyn Leader> {
+        None
     }
 
     async fn database(&self, name_or_id: &str) -> Result<Option<DatabaseInfo>, Failure> {
@@ -102,20 +100,6 @@ impl Node for Replica {
             databases: infos(self.core(), page).await?,
             total,
         })
-    }
-
-    async fn create(&self, create: CreateDatabase) -> Result<DatabaseInfo, Failure> {
-        let message = format!("a replica cannot create database '{}'", create.name);
-        Err(Failure::new(FailureKind::Unavailable, message))
-    }
-
-    async fn delete(
-        &self,
-        database: DatabaseId,
-        _request: Option<RequestId>,
-    ) -> Result<(), Failure> {
-        let message = format!("a replica cannot delete database {database}");
-        Err(Failure::new(FailureKind::Unavailable, message))
     }
 
     async fn verify(&self, database: DatabaseId) -> Result<Verification, Failure> {
@@ -218,7 +202,7 @@ impl Node for Replica {
         self.core().refused()
     }
 
-    fn patience(&self) -> Duration {
+    fn election_wait(&self) -> Duration {
         SUCCESSOR_WAIT.saturating_sub(self.core().alone_for())
     }
 

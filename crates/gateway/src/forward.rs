@@ -35,7 +35,7 @@ use axum::response::Response;
 use bytes::Bytes;
 use tidemark_net::{Answer, HttpClient, HttpError, HttpOptions};
 use tidemark_protocol::contract::DEADLINE_MAX;
-use tidemark_protocol::guard::Damaged;
+use tidemark_protocol::crc::CrcError;
 use tidemark_protocol::{ClusterId, Failure, FailureKind, NodeId, RequestId, headers};
 use tokio::time::{sleep, timeout};
 use tower_http::timeout::TimeoutBody;
@@ -132,7 +132,7 @@ impl Passed {
     pub(crate) fn last_word(self, node: &Guarded) -> Result<Response, Failure> {
         match self {
             Self::Answered(response) => Ok(response),
-            Self::Undone(outcome) if !node.patience().is_zero() => outcome,
+            Self::Undone(outcome) if !node.election_wait().is_zero() => outcome,
             Self::Undone(Ok(mut response)) => {
                 let wait = HeaderValue::from(OUTAGE_WAIT.as_secs());
                 response.headers_mut().insert(RETRY_AFTER, wait);
@@ -291,7 +291,7 @@ impl Forwarder {
         loop {
             sleep(LOOK_WAIT).await;
             let leads = node.upstream().as_deref() == Some(upstream);
-            if leads && !node.patience().is_zero() {
+            if leads && !node.election_wait().is_zero() {
                 continue;
             }
             match self.probe(upstream, HEALTH).await {
@@ -434,7 +434,7 @@ fn addressed(
     Ok(request)
 }
 
-fn returned(answer: Answer) -> Result<Response, Damaged> {
+fn returned(answer: Answer) -> Result<Response, CrcError> {
     let (mut head, body) = answer.into_parts();
     let body = Body::new(TimeoutBody::new(SILENCE_MAX, body));
     let body = guard::answered(head.status, &mut head.headers, body)?;

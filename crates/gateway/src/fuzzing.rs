@@ -6,6 +6,7 @@ use axum::http::{HeaderMap, HeaderName, HeaderValue};
 use tidemark_protocol::{Statement, headers};
 
 use crate::d1::{analytics, transfer};
+use crate::hrana::wire::{Message, Pipeline};
 use crate::{ask::Ask, statistics};
 
 /// The headers that are understood, in the order in which [`ask`] takes their values.
@@ -36,6 +37,16 @@ pub fn ask<'v>(values: impl IntoIterator<Item = &'v [u8]>) {
 /// The body of a question in GraphQL.
 pub fn question(body: &[u8]) {
     analytics::understood(body);
+}
+
+/// Reads a message of a WebSocket and the body of a pipeline.
+pub fn hrana(bytes: &[u8]) {
+    let _ = serde_json::from_slice::<Message>(bytes);
+    if let Ok(pipeline) = serde_json::from_slice::<Pipeline>(bytes) {
+        // As a node forwards what came over a WebSocket.
+        let again = serde_json::from_value(serde_json::json!(pipeline));
+        assert_eq!(again.ok(), Some(pipeline));
+    }
 }
 
 /// The bodies of `import` and `export`.

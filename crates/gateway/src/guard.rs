@@ -1,4 +1,4 @@
-//! Requests that go from node to node, and their answers, under a CRC: [`Guard`].
+//! Requests that go from node to node, and their answers, under a CRC: [`MessageCrc`].
 //!
 //! 1. Whoever passes a request on adds the guard of all that it sends.
 //! 2. The node that gets it checks the head before anything else, and the body as it is read. What was damaged is refused
@@ -22,7 +22,7 @@ use bytes::Bytes;
 use futures_util::StreamExt;
 use http_body::{Frame, SizeHint};
 use hyper::body::Incoming;
-use tidemark_protocol::guard::{BodyCrc, Damaged, Guard, body_crc};
+use tidemark_protocol::crc::{BodyCrc, CrcError, MessageCrc, body_crc};
 use tidemark_protocol::{Failure, FailureKind, headers};
 use tracing::warn;
 
@@ -43,21 +43,21 @@ pub(crate) fn target(uri: &Uri) -> &str {
     uri.path_and_query().map_or("/", |path| path.as_str())
 }
 
-fn text(guard: Guard) -> HeaderValue {
+fn text(guard: MessageCrc) -> HeaderValue {
     HeaderValue::try_from(guard.to_string()).expect("hex digits and a dash")
 }
 
 /// What the header says. Whoever speaks to a node under a guard is answered under one.
-fn said(headers: &HeaderMap) -> Result<Guard, Damaged> {
+fn said(headers: &HeaderMap) -> Result<MessageCrc, CrcError> {
     let text = headers.get(GUARD).and_then(|text| text.to_str().ok());
-    text.ok_or(Damaged::Missing)?.parse()
+    text.ok_or(CrcError::Missing)?.parse()
 }
 
 /// Puts a request that leaves with these headers under a guard. `body`: if it is held whole.
 pub(crate) fn guard_request(head: &Parts, headers: &mut HeaderMap, body: Option<&Bytes>) {
     let body = body.map(|body| body_crc([&body[..]]));
     let words = [head.method.as_str(), target(&head.uri)];
-    let guard = Guard::of(&words, pairs(headers), body);
+    let guard = MessageCrc::of(&words, pairs(headers), body);
     headers.insert(GUARD, text(guard));
 }
 
@@ -93,7 +93,7 @@ pub(crate) fn admit(request: Request<Incoming>) -> Came {
 }
 
 /// What a request is answered that was damaged: nothing was done.
-fn refused(damaged: Damaged) -> Failure {
+fn refused(damaged: CrcError) -> Failure {
     warn!(%damaged, "a request of another node is not what it sent");
     let text = format!("the request was damaged on its way from node to node: {damaged}");
     Failure::new(FailureKind::Unavailable, text)
@@ -103,7 +103,7 @@ fn refused(damaged: Damaged) -> Failure {
 pub(crate) fn damage(error: &axum::Error) -> Option<Failure> {
     let mut cause = error.source();
     while let Some(error) = cause {
-        if let Some(damaged) = error.downcast_ref::<Damaged>() {
+        if let Some(damaged) = error.downcast_ref::<CrcError>() {
             return Some(refused(*damaged));
         }
         cause = error.source();
@@ -133,7 +133,7 @@ pub(crate) async fn guard_answer(response: Response) -> Response {
     } else {
         (body, None)
     };
-    let guard = Guard::of(&[head.status.as_str()], pairs(&head.headers), crc);
+    let guard = MessageCrc::of(&[head.status.as_str()], pairs(&head.headers), crc);
     head.headers.insert(GUARD, text(guard));
     Response::from_parts(head, body)
 }
@@ -143,7 +143,7 @@ pub(crate) fn answered<B>(
     status: StatusCode,
     headers: &mut HeaderMap,
     body: B,
-) -> Result<Body, Damaged>
+) -> Result<Body, CrcError>
 where
     B: http_body::Body<Data = Bytes, Error: Into<axum::BoxError>> + Send + Unpin + 'static,
 {

@@ -11,7 +11,7 @@ use std::time::Duration;
 
 use futures_util::FutureExt;
 use tidemark_protocol::node::{Past, Restore};
-use tidemark_protocol::{Bookmark, FailureKind, Incarnation, Node, Position};
+use tidemark_protocol::{Bookmark, FailureKind, Incarnation, Leader, Position};
 
 use super::{Archive, FOLDER, history_is_whole};
 use crate::cell::Primary;

@@ -1,4 +1,4 @@
-//! Asking other nodes of the cell: JSON over HTTP, with the cluster secret, and under a [`Guard`] both ways. A URL or an
+//! Asking other nodes of the cell: JSON over HTTP, with the cluster secret, and under a [`MessageCrc`] both ways. A URL or an
 //! incarnation that was damaged would stay in the membership.
 
 use std::collections::HashMap;
@@ -14,7 +14,7 @@ use tidemark_net::{ClusterSecret, PeerClient};
 use tidemark_protocol::cell::{
     CELL_PATH, CellIntroduction, CellRefusal, CellRefusalCode, JOIN_PATH, JoinAnswer, JoinRequest,
 };
-use tidemark_protocol::guard::{BodyCrc, Damaged, Guard, body_crc};
+use tidemark_protocol::crc::{BodyCrc, CrcError, MessageCrc, body_crc};
 use tidemark_protocol::headers::{GUARD, LEADER, SERVED_BY};
 use tidemark_protocol::{NodeId, Region};
 
@@ -173,17 +173,17 @@ fn guarded(request: request::Builder, body: &Bytes) -> request::Builder {
     };
     let words = [method.as_str(), url.path()];
     let headers = request.headers_ref().into_iter().flat_map(pairs);
-    let guard = Guard::of(&words, headers, Some(body_crc([&body[..]])));
+    let guard = MessageCrc::of(&words, headers, Some(body_crc([&body[..]])));
     request.header(GUARD, guard.to_string())
 }
 
 /// Whether an answer is what was sent. One that has no guard passes: something else listens there, or what was damaged
 /// is the name of that header.
-fn check(response: &Response<Bytes>) -> Result<(), Damaged> {
+fn check(response: &Response<Bytes>) -> Result<(), CrcError> {
     let Some(text) = response.headers().get(GUARD) else {
         return Ok(());
     };
-    let guard: Guard = text.to_str().map_err(|_| Damaged::Missing)?.parse()?;
+    let guard: MessageCrc = text.to_str().map_err(|_| CrcError::Missing)?.parse()?;
     let status = response.status();
     let Some(expected) = guard.check_head(&[status.as_str()], pairs(response.headers()))? else {
         return Ok(());

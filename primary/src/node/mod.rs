@@ -99,16 +99,8 @@ impl Node for Primary {
         }
     }
 
-    async fn import(&self, import: Import) -> Result<Answer, Failure> {
-        self.import_file(import).await
-    }
-
-    async fn step(&self, step: Step) -> Result<StepResult, Failure> {
-        self.take_step(step).await
-    }
-
-    fn abandon(&self, database: DatabaseId, transaction: RequestId) {
-        self.give_up(database, transaction);
+    fn leader(&self) -> Option<&dyn tidemark_protocol::Leader> {
+        Some(self)
     }
 
     async fn database(&self, name_or_id: &str) -> Result<Option<DatabaseInfo>, Failure> {
@@ -135,26 +127,6 @@ impl Node for Primary {
         self.list_databases(&list)
     }
 
-    async fn create(&self, create: CreateDatabase) -> Result<DatabaseInfo, Failure> {
-        self.create_database(create).await
-    }
-
-    async fn delete(
-        &self,
-        database: DatabaseId,
-        request: Option<RequestId>,
-    ) -> Result<(), Failure> {
-        self.delete_database(database, request).await
-    }
-
-    async fn edit(
-        &self,
-        database: DatabaseId,
-        edit: EditDatabase,
-    ) -> Result<DatabaseInfo, Failure> {
-        self.edit_database(database, edit).await
-    }
-
     async fn verify(&self, database: DatabaseId) -> Result<Verification, Failure> {
         let known = database == DatabaseId::CATALOGUE
             || self
@@ -177,6 +149,126 @@ impl Node for Primary {
     ) -> Result<Exported, Failure> {
         self.export_database(database, options, deadline, output)
             .await
+    }
+
+    async fn status(&self) -> NodeStatus {
+        let leadership = self.consensus.leadership().borrow().clone();
+        let catalogue = self.catalogue();
+        let name = |database| {
+            let entry = catalogue.as_ref()?.get(database)?;
+            Some(entry.name.clone())
+        };
+        let (lines, asleep) = self.databases.all_and_asleep();
+        let open = lines.into_iter().map(|line| {
+            let position = line.database().position();
+            DatabaseStatus {
+                uuid: line.id(),
+                name: name(line.id()).unwrap_or_default(),
+                position: position.unwrap_or_else(|| line.durable()),
+                damaged: line.damage(),
+            }
+        });
+        let asleep = asleep.into_iter().map(|(uuid, position)| DatabaseStatus {
+            uuid,
+            name: name(uuid).unwrap_or_default(),
+            position,
+            damaged: None,
+        });
+        let unfinished = |database| {
+            let entry = catalogue.as_ref().and_then(|known| known.get(database));
+            entry.is_some_and(CatalogueEntry::is_unfinished)
+        };
+        let databases = open.chain(asleep);
+        let databases = databases.filter(|database| !unfinished(database.uuid));
+        NodeStatus {
+            node: self.config.node,
+            role: Role::Primary,
+            region: self.config.region.clone(),
+            leading: self.serves() && self.contact.is_fresh(),
+            term: leadership.term,
+            primary_url: leadership.leader.map(|leader| leader.address),
+            databases: databases.collect(),
+            replicas: self.followers.status(),
+            cell: Some(self.cell_status()),
+        }
+    }
+
+    fn is_revoked(&self, token: &str) -> bool {
+        let catalogue = self.catalogue();
+        catalogue.is_some_and(|catalogue| catalogue.is_revoked(token))
+    }
+
+    fn revoked(&self) -> Vec<RevokedToken> {
+        let catalogue = self.catalogue();
+        catalogue.map_or_else(Vec::new, |catalogue| catalogue.revoked().collect())
+    }
+
+    fn cluster(&self) -> Option<ClusterId> {
+        Some(self.catalogue()?.cluster())
+    }
+
+    fn upstream(&self) -> Option<String> {
+        let leader = self.other_leader()?;
+        let way = self.config.via.get(&leader.node);
+        Some(way.cloned().unwrap_or(leader.address))
+    }
+
+    fn election_wait(&self) -> Duration {
+        self.contact.patience()
+    }
+
+    fn has_caught_up(&self) -> bool {
+        self.caught_up.get()
+    }
+
+    fn ready(&self) -> Result<(), Failure> {
+        if self.is_retiring() {
+            // Served to the end all the same: this tells balancers to send no more.
+            return Err(shut_down());
+        }
+        // A leader without a majority may have been replaced, and does not know what there is by now. A
+        // follower hands on, for which it has to know what there is.
+        let leads = self.serves() && self.contact.is_fresh();
+        if leads || (self.upstream().is_some() && self.catalogue().is_some()) {
+            Ok(())
+        } else {
+            Err(self.no_leader())
+        }
+    }
+}
+
+#[async_trait]
+impl tidemark_protocol::Leader for Primary {
+    async fn import(&self, import: Import) -> Result<Answer, Failure> {
+        self.import_file(import).await
+    }
+
+    async fn step(&self, step: Step) -> Result<StepResult, Failure> {
+        self.take_step(step).await
+    }
+
+    fn abandon(&self, database: DatabaseId, transaction: RequestId) {
+        self.give_up(database, transaction);
+    }
+
+    async fn create(&self, create: CreateDatabase) -> Result<DatabaseInfo, Failure> {
+        self.create_database(create).await
+    }
+
+    async fn delete(
+        &self,
+        database: DatabaseId,
+        request: Option<RequestId>,
+    ) -> Result<(), Failure> {
+        self.delete_database(database, request).await
+    }
+
+    async fn edit(
+        &self,
+        database: DatabaseId,
+        edit: EditDatabase,
+    ) -> Result<DatabaseInfo, Failure> {
+        self.edit_database(database, edit).await
     }
 
     async fn pull(&self, pull: Pull, output: DumpOutput) -> Result<Pulled, Failure> {
@@ -235,93 +327,8 @@ impl Node for Primary {
         })
     }
 
-    async fn status(&self) -> NodeStatus {
-        let leadership = self.consensus.leadership().borrow().clone();
-        let catalogue = self.catalogue();
-        let name = |database| {
-            let entry = catalogue.as_ref()?.get(database)?;
-            Some(entry.name.clone())
-        };
-        let (lines, asleep) = self.databases.all_and_asleep();
-        let open = lines.into_iter().map(|line| {
-            let position = line.database().position();
-            DatabaseStatus {
-                uuid: line.id(),
-                name: name(line.id()).unwrap_or_default(),
-                position: position.unwrap_or_else(|| line.durable()),
-                damaged: line.damage(),
-            }
-        });
-        let asleep = asleep.into_iter().map(|(uuid, position)| DatabaseStatus {
-            uuid,
-            name: name(uuid).unwrap_or_default(),
-            position,
-            damaged: None,
-        });
-        let unfinished = |database| {
-            let entry = catalogue.as_ref().and_then(|known| known.get(database));
-            entry.is_some_and(CatalogueEntry::is_unfinished)
-        };
-        let databases = open.chain(asleep);
-        let databases = databases.filter(|database| !unfinished(database.uuid));
-        NodeStatus {
-            node: self.config.node,
-            role: Role::Primary,
-            region: self.config.region.clone(),
-            leading: self.serves() && self.contact.is_fresh(),
-            term: leadership.term,
-            primary_url: leadership.leader.map(|leader| leader.address),
-            databases: databases.collect(),
-            replicas: self.followers.status(),
-            cell: Some(self.cell_status()),
-        }
-    }
-
-    fn is_revoked(&self, token: &str) -> bool {
-        let catalogue = self.catalogue();
-        catalogue.is_some_and(|catalogue| catalogue.is_revoked(token))
-    }
-
-    fn revoked(&self) -> Vec<RevokedToken> {
-        let catalogue = self.catalogue();
-        catalogue.map_or_else(Vec::new, |catalogue| catalogue.revoked().collect())
-    }
-
     async fn revoke(&self, token: RevokedToken) -> Result<(), Failure> {
         self.revoke_token(token).await
-    }
-
-    fn cluster(&self) -> Option<ClusterId> {
-        Some(self.catalogue()?.cluster())
-    }
-
-    fn upstream(&self) -> Option<String> {
-        let leader = self.other_leader()?;
-        let way = self.config.via.get(&leader.node);
-        Some(way.cloned().unwrap_or(leader.address))
-    }
-
-    fn patience(&self) -> Duration {
-        self.contact.patience()
-    }
-
-    fn has_caught_up(&self) -> bool {
-        self.caught_up.get()
-    }
-
-    fn ready(&self) -> Result<(), Failure> {
-        if self.is_retiring() {
-            // Served to the end all the same: this tells balancers to send no more.
-            return Err(shut_down());
-        }
-        // A leader without a majority may have been replaced, and does not know what there is by now. A
-        // follower hands on, for which it has to know what there is.
-        let leads = self.serves() && self.contact.is_fresh();
-        if leads || (self.upstream().is_some() && self.catalogue().is_some()) {
-            Ok(())
-        } else {
-            Err(self.no_leader())
-        }
     }
 }
 

@@ -224,7 +224,7 @@ impl Primary {
 mod tests {
     #![allow(clippy::unwrap_used)]
 
-    use tidemark_protocol::{Node, Term};
+    use tidemark_protocol::{Leader, Term};
 
     use super::*;
     use crate::pipeline::tests::{TABLE, Ticking, database, serving_after, start_by, write};

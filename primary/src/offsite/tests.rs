@@ -20,7 +20,7 @@ use object_store::{
 };
 use parking_lot::Mutex;
 use tidemark_archive::History;
-use tidemark_protocol::Node;
+use tidemark_protocol::Leader;
 use tokio_util::sync::CancellationToken;
 
 use super::copier::Copier;

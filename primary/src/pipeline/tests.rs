@@ -15,8 +15,9 @@ use tidemark_protocol::env::{Clock, Random};
 use tidemark_protocol::node::CreateDatabase;
 use tidemark_protocol::render::{RowShape, ValueForm};
 use tidemark_protocol::{
-    Bookmark, DatabaseId, Execute, Executed, FailureKind, Freshness, Incarnation, Node, NodeId,
-    OnMiss, Position, ReadContract, RequestId, Rights, Rules, Seq, Statement, Term, Transaction,
+    Bookmark, DatabaseId, Execute, Executed, FailureKind, Freshness, Incarnation, Leader, Node,
+    NodeId, OnMiss, Position, ReadContract, RequestId, Rights, Rules, Seq, Statement, Term,
+    Transaction,
 };
 use tokio::runtime::{Handle, Runtime};
 use tokio::sync::oneshot;

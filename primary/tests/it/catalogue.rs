@@ -5,7 +5,7 @@ use std::time::{Duration, Instant};
 use tidemark_engine::{CheckpointMode, Control, Database, Opened, Options, Stamp};
 use tidemark_protocol::node::ListDatabases;
 use tidemark_protocol::render::{AnswerBounds, Renderer, RowShape, ServedBy, ValueForm};
-use tidemark_protocol::{DatabaseId, Node, Position, Seq, Statement};
+use tidemark_protocol::{DatabaseId, Leader, Node, Position, Seq, Statement};
 
 use crate::harness::{create, start, start_again};
 

@@ -7,8 +7,8 @@ use std::time::{Duration, Instant};
 use serde_json::json;
 use tidemark_protocol::node::CreateDatabase;
 use tidemark_protocol::{
-    DatabaseId, Executed, FailureKind, Incarnation, Node, NodeId, ReadContract, RequestId, Value,
-    Why,
+    DatabaseId, Executed, FailureKind, Incarnation, Leader, Node, NodeId, ReadContract, RequestId,
+    Value, Why,
 };
 
 use crate::harness::{named, request, rows};

@@ -4,7 +4,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use tidemark_protocol::node::ListDatabases;
-use tidemark_protocol::{FailureKind, Node, Value};
+use tidemark_protocol::{FailureKind, Leader, Node, Value};
 
 use crate::harness::{create, request, run, start};
 

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use serde_json::json;
 use tidemark_protocol::node::{Past, Restore, Undelete};
-use tidemark_protocol::{Node, Value};
+use tidemark_protocol::{Leader, Value};
 
 use crate::harness::{named, request, rows};
 use crate::install::{COUNT, ROWS, filled, kill_a_follower, make_leader, short_log, write_past};

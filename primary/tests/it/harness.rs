@@ -13,7 +13,7 @@ use tidemark_protocol::env::{Clock, Random};
 use tidemark_protocol::node::{Answer, CreateDatabase};
 use tidemark_protocol::render::{RowShape, ValueForm};
 use tidemark_protocol::{
-    DatabaseId, Execute, Executed, Failure, Freshness, Incarnation, Node, NodeId, OnMiss,
+    DatabaseId, Execute, Executed, Failure, Freshness, Incarnation, Leader, Node, NodeId, OnMiss,
     ReadContract, RequestId, Rights, Rules, Statement, Value,
 };
 

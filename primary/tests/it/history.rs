@@ -8,8 +8,8 @@ use serde_json::{Value as Json, json};
 use tidemark_primary::{Primary, PrimaryConfig};
 use tidemark_protocol::node::{Branch, DatabaseInfo, Past, Restore, Restored, Undelete};
 use tidemark_protocol::{
-    Bookmark, DatabaseId, Execute, Failure, FailureKind, Freshness, Incarnation, Node, NodeId,
-    RequestId, Value,
+    Bookmark, DatabaseId, Execute, Failure, FailureKind, Freshness, Incarnation, Leader, Node,
+    NodeId, RequestId, Value,
 };
 
 use crate::harness::{create, request, rows, run, start, start_again, start_with};

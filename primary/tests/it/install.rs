@@ -8,7 +8,7 @@ use serde_json::json;
 use tidemark_primary::PrimaryConfig;
 use tidemark_protocol::cell::{TRANSFER_PATH, TransferRequest};
 use tidemark_protocol::node::CreateDatabase;
-use tidemark_protocol::{DatabaseId, Node, NodeId, Value};
+use tidemark_protocol::{DatabaseId, Leader, Node, NodeId, Value};
 
 use crate::harness::{named, request, rows};
 use crate::voters::{Cell, SECRET, eventually};

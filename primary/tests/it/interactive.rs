@@ -8,7 +8,7 @@ use tidemark_protocol::interactive::{Action, EndReason, Mode, Run, Step, StepRes
 use tidemark_protocol::node::Answer;
 use tidemark_protocol::render::{RowShape, ValueForm};
 use tidemark_protocol::{
-    DatabaseId, Failure, FailureKind, Node, ReadContract, RequestId, Rights, Statement,
+    DatabaseId, Failure, FailureKind, Leader, ReadContract, RequestId, Rights, Statement,
 };
 
 use crate::harness::{create, request, rows, run, start};

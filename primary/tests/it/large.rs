@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use serde_json::json;
 use tidemark_protocol::node::CreateDatabase;
-use tidemark_protocol::{DatabaseId, Execute, FailureKind, Node, RequestId, Value};
+use tidemark_protocol::{DatabaseId, Execute, FailureKind, Leader, RequestId, Value};
 
 use crate::harness::{named, request, rows};
 use crate::voters::Cell;

@@ -67,7 +67,7 @@ async fn tries_that_overlap_share_one_outcome() {
 #[tokio::test(flavor = "multi_thread")]
 async fn create_repeated_under_its_request_id_finds_the_database() {
     use tidemark_protocol::node::CreateDatabase;
-    use tidemark_protocol::{FailureKind, Node, RequestId};
+    use tidemark_protocol::{FailureKind, Leader, RequestId};
 
     let directory = tempfile::tempdir().unwrap();
     let primary = start(directory.path()).await;
@@ -133,7 +133,7 @@ async fn repeated_request_whose_answer_was_too_long_to_keep_has_an_empty_result(
 
 #[tokio::test(flavor = "multi_thread")]
 async fn repeated_delete_spares_a_newer_database_of_the_same_name() {
-    use tidemark_protocol::{Node, RequestId};
+    use tidemark_protocol::{Leader, Node, RequestId};
 
     let directory = tempfile::tempdir().unwrap();
     let primary = start(directory.path()).await;
@@ -148,7 +148,7 @@ async fn repeated_delete_spares_a_newer_database_of_the_same_name() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn repeated_delete_succeeds_and_another_finds_nothing() {
-    use tidemark_protocol::{FailureKind, Node, RequestId};
+    use tidemark_protocol::{FailureKind, Leader, RequestId};
 
     let directory = tempfile::tempdir().unwrap();
     let primary = start(directory.path()).await;

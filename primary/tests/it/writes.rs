@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use serde_json::json;
 use tidemark_protocol::{
-    DatabaseId, Epoch, FailureKind, Node, Position, ReadContract, Seq, StateChecksum, Value,
+    DatabaseId, Epoch, FailureKind, Leader, Node, Position, ReadContract, Seq, StateChecksum, Value,
 };
 
 use crate::harness::{create, request, rows, run, start};

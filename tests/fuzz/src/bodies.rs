@@ -4,7 +4,6 @@
 use serde_json::{Value as Json, json};
 use tidemark_gateway::fuzzing;
 use tidemark_protocol::d1::{CreateBody, EditBody, QueryBounds, parse_binding, parse_query};
-use tidemark_protocol::hrana::{Message, Pipeline};
 use tidemark_protocol::render::ValueForm;
 use tidemark_protocol::{Statement, Value};
 
@@ -16,12 +15,7 @@ const SECRET: &str = "a secret";
 /// The bytes are any of these bodies.
 pub fn check(bytes: &[u8]) {
     bounded(bytes.len(), 256, || {
-        let _ = serde_json::from_slice::<Message>(bytes);
-        if let Ok(pipeline) = serde_json::from_slice::<Pipeline>(bytes) {
-            // As a node forwards what came over a WebSocket.
-            let again = serde_json::from_value(json!(pipeline));
-            assert_eq!(again.ok(), Some(pipeline));
-        }
+        fuzzing::hrana(bytes);
         let bounds = QueryBounds::default();
         for form in [ValueForm::D1, ValueForm::Exact] {
             if let Ok(statements) = parse_query(bytes, form, &bounds) {

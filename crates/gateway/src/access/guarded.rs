@@ -12,7 +12,7 @@
 
 use std::borrow::Cow;
 use std::cell::{Cell, OnceCell};
-use std::future::{Future, ready};
+use std::future::{Future, Ready, ready};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -27,7 +27,8 @@ use tidemark_protocol::node::{
     Restore, Restored, RevokedToken, Undelete, Verification,
 };
 use tidemark_protocol::{
-    Bookmark, ClusterId, DatabaseId, Failure, FailureKind, Node, RequestId, Right, Rights,
+    Bookmark, ClusterId, DatabaseId, Failure, FailureKind, Leader, Node, RequestId, Right, Rights,
+    Why,
 };
 use tokio::time::Instant;
 
@@ -109,6 +110,32 @@ impl Guarded {
             pace: Pace::new(limits),
             owners: Owners::default(),
             sql_time_max: limits.sql_time_max,
+        }
+    }
+
+    /// Returns the leader's operations. A replica has none, and its gateway forwards such requests before they get here.
+    fn leader(&self) -> Result<&dyn Leader, Failure> {
+        let text = "a replica cannot do this: only the leader can";
+        self.node
+            .leader()
+            .ok_or_else(|| Failure::new(FailureKind::Unavailable, text))
+    }
+
+    /// Like [`if_allowed`], for one of the leader's operations.
+    fn as_leader<'a, T: Send, F: Future<Output = Result<T, Failure>> + Send>(
+        &'a self,
+        allowed: Result<(), Failure>,
+        work: impl FnOnce(&'a dyn Leader) -> F,
+    ) -> Either<F, Ready<Result<T, Failure>>> {
+        match allowed.and_then(|()| self.leader()) {
+            Ok(leader) => Either::Left(work(leader)),
+            Err(failure) => Either::Right(ready(Err(failure))),
+        }
+    }
+
+    fn roll_back(&self, (database, name): Transaction) {
+        if let Some(leader) = self.node.leader() {
+            leader.abandon(database, name);
         }
     }
 
@@ -201,7 +228,7 @@ impl Guarded {
 
     /// Records the holder of a transaction, unless it belongs to another. Returns whether it was recorded before.
     fn claim(&self, transaction: Transaction, holder: Holder) -> Result<bool, Failure> {
-        let undo = |(database, name)| self.node.abandon(database, name);
+        let undo = |transaction| self.roll_back(transaction);
         self.owners.claim(transaction, holder, undo)
     }
 
@@ -221,7 +248,10 @@ impl Guarded {
     async fn may_rename(&self, undelete: &Undelete, new_name: &str) -> Result<(), Failure> {
         let database = undelete.database;
         if !self.rights(database).has(Right::Read) {
-            let former = self.node.former_name(database, undelete.deadline).await?;
+            let former = self
+                .leader()?
+                .former_name(database, undelete.deadline)
+                .await?;
             if former == new_name {
                 return Ok(());
             }
@@ -365,9 +395,9 @@ impl Guarded {
     ) -> impl Future<Output = Result<Answer, Failure>> + Send {
         let rights = self.rights(import.database);
         let allowed = self.check(import.database, Right::Write);
-        if_allowed(allowed, move || {
+        self.as_leader(allowed, move |leader| {
             let database = import.database;
-            let work = self.node.import(Import { rights, ..import });
+            let work = leader.import(Import { rights, ..import });
             self.deed("import", database, work)
         })
     }
@@ -405,12 +435,13 @@ impl Guarded {
         let is_new =
             allowed.and_then(|()| holder.map_or(Ok(false), |holder| self.may_take(&step, holder)));
         let (is_new, allowed) = (matches!(is_new, Ok(true)), is_new.map(drop));
-        let done = if_allowed(allowed, move || {
-            self.node.step(Step {
+        let done = if_allowed(allowed, move || match self.node.leader() {
+            Some(leader) => Either::Left(leader.step(Step {
                 rights,
                 deadline,
                 ..step
-            })
+            })),
+            None => Either::Right(ready(Ok(StepResult::Forward(Why::NotLeading)))),
         });
         done.inspect_ok(move |result| {
             if let StepResult::Answer(answer) = result {
@@ -433,7 +464,7 @@ impl Guarded {
     pub(crate) fn abandon(&self, database: DatabaseId, transaction: RequestId) {
         let (name, holder) = ((database, transaction), self.holder(database));
         if holder.is_none_or(|holder| self.owners.check(name, holder).is_ok()) {
-            self.node.abandon(database, transaction);
+            self.roll_back(name);
             self.owners.release(name);
         }
     }
@@ -481,9 +512,9 @@ impl Guarded {
     ) -> impl Future<Output = Result<DatabaseInfo, Failure>> + Send {
         let allowed = self.may_make(&create.name);
         let object = Object::named(&create.name);
-        if_allowed(allowed, move || {
+        self.as_leader(allowed, move |leader| {
             self.audit
-                .deed("create", who(), object, self.node.create(create))
+                .deed("create", who(), object, leader.create(create))
         })
     }
 
@@ -493,8 +524,8 @@ impl Guarded {
         request: Option<RequestId>,
     ) -> impl Future<Output = Result<(), Failure>> + Send {
         let allowed = self.check(database, Right::Administer);
-        if_allowed(allowed, move || {
-            self.deed("delete", database, self.node.delete(database, request))
+        self.as_leader(allowed, move |leader| {
+            self.deed("delete", database, leader.delete(database, request))
         })
     }
 
@@ -504,8 +535,8 @@ impl Guarded {
         edit: EditDatabase,
     ) -> impl Future<Output = Result<DatabaseInfo, Failure>> + Send {
         let allowed = self.check(database, Right::Administer);
-        if_allowed(allowed, move || {
-            self.deed("change", database, self.node.edit(database, edit))
+        self.as_leader(allowed, move |leader| {
+            self.deed("change", database, leader.edit(database, edit))
         })
     }
 
@@ -538,8 +569,8 @@ impl Guarded {
         output: DumpOutput,
     ) -> impl Future<Output = Result<Pulled, Failure>> + Send {
         let allowed = self.check(pull.database, Right::Read);
-        if_allowed(allowed, move || {
-            let work = self.node.pull(pull, output);
+        self.as_leader(allowed, move |leader| {
+            let work = leader.pull(pull, output);
             match pull.wanted {
                 Wanted::File { .. } => Either::Left(self.deed("export", pull.database, work)),
                 Wanted::Generation | Wanted::Frames { .. } => Either::Right(work),
@@ -554,8 +585,8 @@ impl Guarded {
         deadline: Duration,
     ) -> impl Future<Output = Result<Bookmark, Failure>> + Send {
         let allowed = self.check(database, Right::Read);
-        if_allowed(allowed, move || {
-            self.node.bookmark_at(database, time_ms, deadline)
+        self.as_leader(allowed, move |leader| {
+            leader.bookmark_at(database, time_ms, deadline)
         })
     }
 
@@ -565,8 +596,8 @@ impl Guarded {
         restore: Restore,
     ) -> impl Future<Output = Result<Restored, Failure>> + Send {
         let allowed = self.check(restore.database, Right::Schema);
-        if_allowed(allowed, move || {
-            self.deed("restore", restore.database, self.node.restore(restore))
+        self.as_leader(allowed, move |leader| {
+            self.deed("restore", restore.database, leader.restore(restore))
         })
     }
 
@@ -578,7 +609,9 @@ impl Guarded {
         deadline: Duration,
     ) -> impl Future<Output = Result<Preview, Failure>> + Send {
         let allowed = self.check(database, Right::Read);
-        if_allowed(allowed, move || self.node.preview(database, to, deadline))
+        self.as_leader(allowed, move |leader| {
+            leader.preview(database, to, deadline)
+        })
     }
 
     pub(crate) async fn undelete(&self, mut undelete: Undelete) -> Result<DatabaseInfo, Failure> {
@@ -588,7 +621,7 @@ impl Guarded {
             self.may_rename(&undelete, new_name).await?;
             undelete.deadline = undelete.deadline.saturating_sub(begun.elapsed());
         }
-        let work = self.node.undelete(undelete);
+        let work = self.leader()?.undelete(undelete);
         self.deed("undelete", database, work).await
     }
 
@@ -600,9 +633,9 @@ impl Guarded {
         let allowed = self.check(branch.source, Right::Read);
         let allowed = allowed.and_then(|()| self.may_make(&branch.name));
         let object = Object::named(&branch.name).out_of(self.node.name(branch.source));
-        if_allowed(allowed, move || {
+        self.as_leader(allowed, move |leader| {
             self.audit
-                .deed("branch", who(), object, self.node.branch(branch))
+                .deed("branch", who(), object, leader.branch(branch))
         })
     }
 
@@ -611,7 +644,7 @@ impl Guarded {
         database: DatabaseId,
     ) -> impl Future<Output = Result<DatabaseReplicas, Failure>> + Send {
         let allowed = self.check(database, Right::Read);
-        if_allowed(allowed, move || self.node.replicas(database))
+        self.as_leader(allowed, move |leader| leader.replicas(database))
     }
 
     /// Looked up before it is known what the request may do.
@@ -633,9 +666,9 @@ impl Guarded {
     ) -> impl Future<Output = Result<(), Failure>> + Send {
         let allowed = self.check_everywhere(Right::Administer);
         let object = Object::named(&token.id);
-        if_allowed(allowed, move || {
+        self.as_leader(allowed, move |leader| {
             self.audit
-                .deed("revoke", who(), object, self.node.revoke(token))
+                .deed("revoke", who(), object, leader.revoke(token))
         })
     }
 
@@ -659,8 +692,8 @@ impl Guarded {
         self.node.refused()
     }
 
-    pub(crate) fn patience(&self) -> Duration {
-        self.node.patience()
+    pub(crate) fn election_wait(&self) -> Duration {
+        self.node.election_wait()
     }
 
     pub(crate) fn has_caught_up(&self) -> bool {

@@ -35,7 +35,7 @@ impl Search {
     pub(crate) async fn goes_on(&mut self, node: &Guarded) -> bool {
         let now = Instant::now();
         let until = *self.begun.get_or_insert(now) + SEARCH_MAX;
-        if node.patience().is_zero() || now + self.pause >= until.min(self.expires) {
+        if node.election_wait().is_zero() || now + self.pause >= until.min(self.expires) {
             return false;
         }
         sleep(self.pause).await;

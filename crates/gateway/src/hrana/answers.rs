@@ -6,11 +6,11 @@ use axum::http::{HeaderValue, StatusCode};
 use axum::response::Response;
 use bytes::Bytes;
 use serde::Serialize;
-use tidemark_protocol::hrana::{Batch, Refusal, Request};
 
 use super::batch::Outcome;
 use super::refusal::refusal;
 use super::stream::{Stop, Stream};
+use super::wire::{Batch, Refusal, Request};
 use super::{batch, baton, results};
 use crate::envelope;
 

@@ -1,9 +1,9 @@
 //! Which value goes to which parameter.
 
 use tidemark_protocol::Value;
-use tidemark_protocol::hrana::{Refusal, Stmt};
 
 use super::refusal::refusal;
+use super::wire::{Refusal, Stmt};
 
 /// The values of a statement with these parameters, by position.
 pub(super) fn bind(parameters: &[Option<&str>], stmt: &Stmt) -> Result<Vec<Value>, Refusal> {

@@ -12,13 +12,13 @@
 
 use bytes::Bytes;
 use tidemark_protocol::Statement;
-use tidemark_protocol::hrana::{Batch, Condition, Refusal, Step};
 use tidemark_protocol::interactive::Mode;
 use tidemark_protocol::render::RowShape;
 
 use super::baton::check_expanded;
 use super::stream::{Failed, JOURNAL_MODE, NOTHING, Ready, Stop, Stream, wanted};
 use super::text::{Kind, certainly_reads};
+use super::wire::{Batch, Condition, Refusal, Step};
 
 /// What became of a step.
 #[derive(Clone, PartialEq, Debug)]

@@ -14,12 +14,12 @@ use serde::{Deserialize, Serialize};
 use tidemark_protocol::connection::{
     ConnectionState, Counters, DEFER_FOREIGN_KEYS, FOREIGN_KEYS, QUERY_ONLY,
 };
-use tidemark_protocol::hrana::Refusal;
 use tidemark_protocol::interactive::Mode;
 use tidemark_protocol::{Bookmark, Failure, FailureKind, RequestId};
 
 use super::refusal::refusal;
 use super::savepoints::Savepoints;
+use super::wire::Refusal;
 use crate::limits::Limits;
 
 const MAGIC: &str = "tidemark1";

@@ -6,10 +6,10 @@ use axum::body::Body;
 use axum::http::StatusCode;
 use axum::response::Response;
 use serde::Deserialize;
-use tidemark_protocol::hrana::{Batch, Stmt};
 
 use super::answers::batch_result;
 use super::stream::{Stop, Stream};
+use super::wire::{Batch, Stmt};
 use super::{batch, refusal};
 use crate::envelope;
 

@@ -12,7 +12,6 @@
 
 use bytes::Bytes;
 use md5::{Digest, Md5};
-use tidemark_protocol::hrana::Refusal;
 use tidemark_protocol::interactive::{Action, EndReason, Mode, Run, Step, StepResult};
 use tidemark_protocol::render::RowShape;
 use tidemark_protocol::{Failure, FailureKind, RequestId, Rights, Statement};
@@ -21,6 +20,7 @@ use super::baton::Open;
 use super::refusal::{of_statement, refusal};
 use super::results::elements;
 use super::stream::{Failed, NOTHING, Ran, Stop, Stream, no_transaction};
+use super::wire::Refusal;
 use crate::handover::settled;
 
 /// What the answer to a statement that has none consists of.

@@ -5,7 +5,6 @@ use axum::http::{HeaderName, HeaderValue, StatusCode, Uri};
 use axum::response::Response;
 use bytes::Bytes;
 use serde::Serialize;
-use tidemark_protocol::hrana::{self, Batch};
 use tidemark_protocol::{Failure, FailureKind, Freshness, ReadContract, Why, headers};
 use tokio::time::Instant;
 
@@ -14,6 +13,7 @@ use super::answers::{cursor_answer, perform, pipeline_answer, write};
 use super::baton::{self, Baton};
 use super::first::{self, Whole};
 use super::stream::{Stop, Stream};
+use super::wire::{self, Batch};
 use crate::ask::Ask;
 use crate::forward::{Effect, Outgoing, Passed, Search, speaks_of_outage};
 use crate::gateway::{Answer, Gateway};
@@ -25,11 +25,11 @@ const BOOKMARK: HeaderName = HeaderName::from_static(headers::BOOKMARK);
 
 /// What a client asks of a stream.
 pub(super) enum Work {
-    Requests(Vec<hrana::Request>),
+    Requests(Vec<wire::Request>),
     Cursor(Batch),
     Whole(Whole),
     /// One request over a WebSocket.
-    Message(hrana::Request),
+    Message(wire::Request),
 }
 
 /// What comes of it.
@@ -37,7 +37,7 @@ pub(super) enum Reply {
     /// As over HTTP. What the leader answers always is.
     Http(Response),
     /// The result of a [`Work::Message`] that was done here, and where its stream stands now.
-    Message(Result<Option<Bytes>, hrana::Refusal>, Baton),
+    Message(Result<Option<Bytes>, wire::Refusal>, Baton),
 }
 
 impl Answer for Reply {
@@ -253,8 +253,8 @@ fn body_of(baton: &str, key: &str, work: &impl Serialize) -> Bytes {
     body.into()
 }
 
-fn steps(request: &hrana::Request) -> usize {
-    if let hrana::Request::Batch { batch } = request {
+fn steps(request: &wire::Request) -> usize {
+    if let wire::Request::Batch { batch } = request {
         batch.steps.len()
     } else {
         1

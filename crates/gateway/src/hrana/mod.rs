@@ -36,6 +36,7 @@ mod savepoints;
 mod socket;
 mod stream;
 mod text;
+pub(crate) mod wire;
 
 use std::sync::Arc;
 
@@ -48,12 +49,12 @@ use axum::http::request::Parts;
 use axum::response::{IntoResponse, Response};
 use bytes::Bytes;
 use serde::de::DeserializeOwned;
-use tidemark_protocol::hrana::{Cursor, Pipeline, is_too_large};
 use tidemark_protocol::{Failure, FailureKind};
 
 use self::address::{database, refuse_key};
 use self::first::{Several, Single, Whole};
 use self::job::{Job, Reply, Work};
+use self::wire::{Cursor, Pipeline, is_too_large};
 use crate::ask::Ask;
 use crate::console;
 use crate::gateway::Gateway;

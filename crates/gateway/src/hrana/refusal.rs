@@ -2,9 +2,9 @@
 
 use axum::response::Response;
 use serde::Serialize;
-use tidemark_protocol::hrana::Refusal;
 use tidemark_protocol::{Failure, FailureKind};
 
+use super::wire::Refusal;
 use crate::envelope;
 
 /// What the codes of SQLite begin with, in its messages too.

@@ -6,13 +6,13 @@
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 use tidemark_protocol::Statement;
-use tidemark_protocol::hrana::Refusal;
 use tidemark_protocol::interactive::Mode;
 use tidemark_protocol::sql::tokens;
 
 use super::refusal::refusal;
 use super::stream::{Stop, Stream};
 use super::text::Kind;
+use super::wire::Refusal;
 
 /// Bytes of all names: they travel with each request.
 const NAME_BYTES_MAX: usize = 64 << 10;

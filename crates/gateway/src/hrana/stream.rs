@@ -9,7 +9,6 @@
 
 use bytes::Bytes;
 use md5::{Digest, Md5};
-use tidemark_protocol::hrana::{Refusal, Stmt, Text};
 use tidemark_protocol::interactive::Mode;
 use tidemark_protocol::node::{Answer, Execute, Executed, Rules};
 use tidemark_protocol::render::RowShape;
@@ -24,6 +23,7 @@ use super::refusal::{of_statement, refusal};
 use super::results::{count_again, elements, without_rows};
 use super::savepoints::Step;
 use super::text::{Kind, only_statement, statements};
+use super::wire::{Refusal, Stmt, Text};
 use crate::ask::Ask;
 use crate::gateway::Gateway;
 use crate::handover::settled;

@@ -11,8 +11,9 @@ use tidemark_protocol::dump::{DumpOptions, DumpOutput};
 use tidemark_protocol::embedded::{Pull, Pulled};
 use tidemark_protocol::interactive::{self, StepResult};
 use tidemark_protocol::node::{
-    Answer, Branch, CreateDatabase, DatabaseInfo, DatabaseList, DatabaseStatus, EditDatabase,
-    Import, ListDatabases, NodeStatus, Restore, Restored, Role, Verification,
+    Answer, Branch, CreateDatabase, DatabaseInfo, DatabaseList, DatabaseReplicas, DatabaseStatus,
+    EditDatabase, Import, Leader, ListDatabases, NodeStatus, Past, Preview, Restore, Restored,
+    RevokedToken, Role, Undelete, Verification,
 };
 use tidemark_protocol::render::{AnswerShape, Tally, ValueForm};
 use tidemark_protocol::{
@@ -235,6 +236,10 @@ fn info(uuid: &str, name: &str) -> DatabaseInfo {
     }
 }
 
+fn unscripted<T>() -> Result<T, Failure> {
+    Err(Failure::new(FailureKind::Unavailable, "not scripted"))
+}
+
 fn found<'s>(state: &'s State, name_or_id: &str) -> Option<&'s DatabaseInfo> {
     let id = name_or_id.parse::<DatabaseId>().ok();
     state
@@ -283,50 +288,8 @@ impl Node for Double {
         }
     }
 
-    async fn import(&self, import: Import) -> Result<Answer, Failure> {
-        let execute = Execute {
-            database: import.database,
-            statements: vec![Statement {
-                sql: std::io::read_to_string(import.file).unwrap(),
-                params: Vec::new(),
-            }],
-            request: Some(import.request),
-            read: ReadContract::Primary,
-            freshness: Freshness::Any,
-            deadline: import.deadline,
-            on_miss: OnMiss::Error,
-            shape: AnswerShape::default(),
-            form: ValueForm::D1,
-            rules: Rules::Script,
-            rights: import.rights,
-            run_max: None,
-            connection: None,
-        };
-        match self.execute(execute).await? {
-            Executed::Answer(answer) => Ok(answer),
-            Executed::Forward(_) => {
-                let text = "another node leads by now";
-                Err(Failure::new(FailureKind::Unavailable, text))
-            }
-        }
-    }
-
-    async fn step(&self, turn: interactive::Step) -> Result<StepResult, Failure> {
-        let turned = self.with(|state| {
-            state.taken.push(turn);
-            state.turned.pop_front()
-        });
-        turned.expect("as many turns as were scripted")
-    }
-
-    fn abandon(&self, _: DatabaseId, transaction: RequestId) {
-        self.with(|state| state.abandoned.push(transaction));
-    }
-
-    /// Is late, and leaves its output to the test.
-    async fn pull(&self, _: Pull, output: DumpOutput) -> Result<Pulled, Failure> {
-        *self.pulling.0.lock().unwrap() = Some(output);
-        Err(Failure::new(FailureKind::Deadline, "the copy is late"))
+    fn leader(&self) -> Option<&dyn Leader> {
+        Some(self)
     }
 
     async fn export(
@@ -401,6 +364,98 @@ impl Node for Double {
         Ok(DatabaseList { databases, total })
     }
 
+    async fn verify(&self, _: DatabaseId) -> Result<Verification, Failure> {
+        let position = bookmark().claimed();
+        Ok(Verification {
+            position,
+            computed: position.checksum,
+            pages: 2,
+            intact: true,
+        })
+    }
+
+    async fn status(&self) -> NodeStatus {
+        assert!(!self.with(|state| state.panics_on_status), "scripted");
+        NodeStatus {
+            node: NodeId(0xa1),
+            role: Role::Primary,
+            region: region(),
+            leading: true,
+            term: Term(3),
+            primary_url: None,
+            databases: vec![DatabaseStatus {
+                uuid: KNOWN.parse().unwrap(),
+                name: KNOWN_NAME.to_owned(),
+                position: bookmark().claimed(),
+                damaged: None,
+            }],
+            replicas: Vec::new(),
+            cell: None,
+        }
+    }
+
+    fn upstream(&self) -> Option<String> {
+        self.with(|state| state.upstream.clone())
+    }
+
+    fn cluster(&self) -> Option<ClusterId> {
+        Some(ClusterId(0xc1))
+    }
+
+    fn election_wait(&self) -> Duration {
+        self.with(|state| state.patience)
+    }
+
+    fn ready(&self) -> Result<(), Failure> {
+        if self.with(|state| state.not_ready) {
+            return Err(Failure::new(FailureKind::Unavailable, "still recovering"));
+        }
+        Ok(())
+    }
+}
+
+#[async_trait]
+impl Leader for Double {
+    async fn import(&self, import: Import) -> Result<Answer, Failure> {
+        let execute = Execute {
+            database: import.database,
+            statements: vec![Statement {
+                sql: std::io::read_to_string(import.file).unwrap(),
+                params: Vec::new(),
+            }],
+            request: Some(import.request),
+            read: ReadContract::Primary,
+            freshness: Freshness::Any,
+            deadline: import.deadline,
+            on_miss: OnMiss::Error,
+            shape: AnswerShape::default(),
+            form: ValueForm::D1,
+            rules: Rules::Script,
+            rights: import.rights,
+            run_max: None,
+            connection: None,
+        };
+        match self.execute(execute).await? {
+            Executed::Answer(answer) => Ok(answer),
+            Executed::Forward(_) => {
+                let text = "another node leads by now";
+                Err(Failure::new(FailureKind::Unavailable, text))
+            }
+        }
+    }
+
+    async fn step(&self, turn: interactive::Step) -> Result<StepResult, Failure> {
+        let turned = self.with(|state| {
+            state.taken.push(turn);
+            state.turned.pop_front()
+        });
+        turned.expect("as many turns as were scripted")
+    }
+
+    fn abandon(&self, _: DatabaseId, transaction: RequestId) {
+        self.with(|state| state.abandoned.push(transaction));
+    }
+
     async fn create(&self, create: CreateDatabase) -> Result<DatabaseInfo, Failure> {
         self.with(|state| {
             if found(state, &create.name).is_some() {
@@ -453,6 +508,12 @@ impl Node for Double {
         })
     }
 
+    /// Is late, and leaves its output to the test.
+    async fn pull(&self, _: Pull, output: DumpOutput) -> Result<Pulled, Failure> {
+        *self.pulling.0.lock().unwrap() = Some(output);
+        Err(Failure::new(FailureKind::Deadline, "the copy is late"))
+    }
+
     async fn bookmark_at(
         &self,
         _: DatabaseId,
@@ -478,52 +539,23 @@ impl Node for Double {
         Ok(made)
     }
 
-    async fn verify(&self, _: DatabaseId) -> Result<Verification, Failure> {
-        let position = bookmark().claimed();
-        Ok(Verification {
-            position,
-            computed: position.checksum,
-            pages: 2,
-            intact: true,
-        })
+    async fn preview(&self, _: DatabaseId, _: Past, _: Duration) -> Result<Preview, Failure> {
+        unscripted()
     }
 
-    async fn status(&self) -> NodeStatus {
-        assert!(!self.with(|state| state.panics_on_status), "scripted");
-        NodeStatus {
-            node: NodeId(0xa1),
-            role: Role::Primary,
-            region: region(),
-            leading: true,
-            term: Term(3),
-            primary_url: None,
-            databases: vec![DatabaseStatus {
-                uuid: KNOWN.parse().unwrap(),
-                name: KNOWN_NAME.to_owned(),
-                position: bookmark().claimed(),
-                damaged: None,
-            }],
-            replicas: Vec::new(),
-            cell: None,
-        }
+    async fn undelete(&self, _: Undelete) -> Result<DatabaseInfo, Failure> {
+        unscripted()
     }
 
-    fn upstream(&self) -> Option<String> {
-        self.with(|state| state.upstream.clone())
+    async fn former_name(&self, _: DatabaseId, _: Duration) -> Result<String, Failure> {
+        unscripted()
     }
 
-    fn cluster(&self) -> Option<ClusterId> {
-        Some(ClusterId(0xc1))
+    async fn replicas(&self, _: DatabaseId) -> Result<DatabaseReplicas, Failure> {
+        unscripted()
     }
 
-    fn patience(&self) -> Duration {
-        self.with(|state| state.patience)
-    }
-
-    fn ready(&self) -> Result<(), Failure> {
-        if self.with(|state| state.not_ready) {
-            return Err(Failure::new(FailureKind::Unavailable, "still recovering"));
-        }
-        Ok(())
+    async fn revoke(&self, _: RevokedToken) -> Result<(), Failure> {
+        unscripted()
     }
 }

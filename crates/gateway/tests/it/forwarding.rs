@@ -9,7 +9,7 @@ use bytes::Bytes;
 use reqwest::Method;
 use serde_json::json;
 use tidemark_gateway::ServeConfig;
-use tidemark_protocol::guard::{Guard, body_crc};
+use tidemark_protocol::crc::{MessageCrc, body_crc};
 use tidemark_protocol::node::Role;
 use tidemark_protocol::{Failure, FailureKind, OnMiss, ReadContract, RequestId};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
@@ -27,7 +27,7 @@ async fn replica_of(upstream: &str) -> Server {
 
 /// The whole answer of a node that has nothing to say.
 fn no_content() -> String {
-    let guard = Guard::of(&["204"], std::iter::empty(), Some(body_crc([])));
+    let guard = MessageCrc::of(&["204"], std::iter::empty(), Some(body_crc([])));
     format!("HTTP/1.1 204 No Content\r\ntidemark-guard: {guard}\r\n\r\n")
 }
 
@@ -177,7 +177,7 @@ async fn answer_that_was_damaged_between_nodes_is_not_passed_back() {
 
     // Another body: it has to break off, as its head has left.
     let damaged = upstream(|mut stream, _| async move {
-        let guard = Guard::of(&["200"], std::iter::empty(), Some(body_crc([&b"one"[..]])));
+        let guard = MessageCrc::of(&["200"], std::iter::empty(), Some(body_crc([&b"one"[..]])));
         let answer =
             format!("HTTP/1.1 200 OK\r\ncontent-length: 3\r\ntidemark-guard: {guard}\r\n\r\ntwo");
         stream.write_all(answer.as_bytes()).await.unwrap();
@@ -398,7 +398,7 @@ async fn primary_that_does_not_answer_in_time_is_unknown() {
 #[tokio::test]
 async fn answer_that_breaks_off_is_not_taken_for_a_whole_one() {
     let broken = upstream(|mut stream, _| async move {
-        let guard = Guard::of(&["200"], std::iter::empty(), None);
+        let guard = MessageCrc::of(&["200"], std::iter::empty(), None);
         let head = format!(
             "HTTP/1.1 200 OK\r\ncontent-length: 1000\r\ntidemark-guard: {guard}\r\n\r\n{{\"result\":["
         );

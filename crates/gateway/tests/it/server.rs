@@ -11,8 +11,8 @@ use serde_json::Value;
 use tidemark_gateway::{GatewayConfig, Handles, Identity, Metrics, ServeConfig, router, serve};
 use tidemark_host::TcpConnector;
 use tidemark_protocol::NodeId;
+use tidemark_protocol::crc::{MessageCrc, body_crc};
 use tidemark_protocol::env::{Clock, Random};
-use tidemark_protocol::guard::{Guard, body_crc};
 use tidemark_protocol::node::Role;
 use tokio::net::TcpListener;
 use tokio::task::JoinHandle;
@@ -157,7 +157,7 @@ impl Ask {
         let words = [request.method().as_str(), request.url().path()];
         let headers = request.headers().iter();
         let headers = headers.map(|(name, value)| (name.as_str(), value.as_bytes()));
-        let guard = Guard::of(&words, headers, Some(body)).to_string();
+        let guard = MessageCrc::of(&words, headers, Some(body)).to_string();
         let guard = guard.parse().unwrap();
         request.headers_mut().insert("tidemark-guard", guard);
         Self(reqwest::RequestBuilder::from_parts(client, request))

@@ -5,7 +5,9 @@ use std::time::Duration;
 
 use tidemark_protocol::env::Clock;
 use tidemark_protocol::node::{Branch, Past, Restore, Undelete};
-use tidemark_protocol::{Bookmark, DatabaseId, Execute, Executed, Failure, Freshness, Node};
+use tidemark_protocol::{
+    Bookmark, DatabaseId, Execute, Executed, Failure, Freshness, Leader, Node,
+};
 
 use super::archive;
 use crate::cell::Primary;

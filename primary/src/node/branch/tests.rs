@@ -8,8 +8,8 @@ use std::time::Duration;
 use serde_json::{Value as Json, json};
 use tidemark_protocol::node::{Past, Undelete};
 use tidemark_protocol::{
-    Bookmark, DatabaseId, Execute, Executed, FailureKind, Freshness, Node, Position, ReadContract,
-    RequestId, Term,
+    Bookmark, DatabaseId, Execute, Executed, FailureKind, Freshness, Leader, Node, Position,
+    ReadContract, RequestId, Term,
 };
 
 use super::*;

@@ -7,7 +7,7 @@ use std::pin::pin;
 use std::task::Poll;
 
 use tidemark_protocol::Term;
-use tidemark_protocol::node::{Branch, Node};
+use tidemark_protocol::node::{Branch, Leader, Node};
 
 use super::*;
 use crate::pipeline::tests::{TABLE, database, serving_after, start, write};

@@ -8,16 +8,18 @@ use reqwest::Method;
 use serde_json::json;
 use tidemark_gateway::{GatewayConfig, Handles, Identity, Limits, Metrics, ServeConfig};
 use tidemark_host::TcpConnector;
-use tidemark_protocol::dump::DumpOutput;
+use tidemark_protocol::dump::{DumpOptions, DumpOutput};
 use tidemark_protocol::embedded::{Pull, Pulled};
 use tidemark_protocol::env::{Clock, Random};
+use tidemark_protocol::interactive::{Step, StepResult};
 use tidemark_protocol::node::{
     Answer, Branch, CreateDatabase, DatabaseInfo, DatabaseList, DatabaseReplicas, EditDatabase,
     Import, ListDatabases, NodeStatus, Past, Preview, Restore, Restored, RevokedToken, Role,
     Undelete, Verification,
 };
 use tidemark_protocol::{
-    DatabaseId, Execute, Executed, Failure, FailureKind, Node, NodeId, RequestId,
+    Bookmark, DatabaseId, Execute, Executed, Exported, Failure, FailureKind, Leader, Node, NodeId,
+    RequestId, Why,
 };
 use tidemark_tests::{Api, Description, Operation};
 use tokio::net::TcpListener;
@@ -45,14 +47,28 @@ impl Failing {
     }
 }
 
+fn unavailable<T>() -> Result<T, Failure> {
+    Err(Failure::new(FailureKind::Unavailable, "not offered"))
+}
+
 #[async_trait]
 impl Node for Failing {
     async fn execute(&self, _: Execute) -> Result<Executed, Failure> {
         self.fail()
     }
 
-    async fn import(&self, _: Import) -> Result<Answer, Failure> {
-        self.fail()
+    fn leader(&self) -> Option<&dyn Leader> {
+        Some(self)
+    }
+
+    async fn export(
+        &self,
+        _: DatabaseId,
+        _: DumpOptions,
+        _: Duration,
+        _: DumpOutput,
+    ) -> Result<Exported, Failure> {
+        unavailable()
     }
 
     async fn database(&self, _: &str) -> Result<Option<DatabaseInfo>, Failure> {
@@ -68,6 +84,33 @@ impl Node for Failing {
     }
 
     async fn databases(&self, _: ListDatabases) -> Result<DatabaseList, Failure> {
+        self.fail()
+    }
+
+    async fn verify(&self, _: DatabaseId) -> Result<Verification, Failure> {
+        self.fail()
+    }
+
+    async fn status(&self) -> NodeStatus {
+        panic!("as the test wants it")
+    }
+
+    fn upstream(&self) -> Option<String> {
+        let gone = self.0 == FailureKind::Unavailable;
+        gone.then(|| "http://127.0.0.1:9".to_owned())
+    }
+
+    fn ready(&self) -> Result<(), Failure> {
+        if self.0 == FailureKind::Unavailable {
+            return self.fail();
+        }
+        Ok(())
+    }
+}
+
+#[async_trait]
+impl Leader for Failing {
+    async fn import(&self, _: Import) -> Result<Answer, Failure> {
         self.fail()
     }
 
@@ -103,10 +146,6 @@ impl Node for Failing {
         self.fail()
     }
 
-    async fn verify(&self, _: DatabaseId) -> Result<Verification, Failure> {
-        self.fail()
-    }
-
     async fn replicas(&self, _: DatabaseId) -> Result<DatabaseReplicas, Failure> {
         self.fail()
     }
@@ -115,21 +154,19 @@ impl Node for Failing {
         self.fail()
     }
 
-    async fn status(&self) -> NodeStatus {
-        panic!("as the test wants it")
+    async fn bookmark_at(&self, _: DatabaseId, _: u64, _: Duration) -> Result<Bookmark, Failure> {
+        unavailable()
     }
 
-    fn upstream(&self) -> Option<String> {
-        let gone = self.0 == FailureKind::Unavailable;
-        gone.then(|| "http://127.0.0.1:9".to_owned())
+    async fn former_name(&self, _: DatabaseId, _: Duration) -> Result<String, Failure> {
+        unavailable()
     }
 
-    fn ready(&self) -> Result<(), Failure> {
-        if self.0 == FailureKind::Unavailable {
-            return self.fail();
-        }
-        Ok(())
+    async fn step(&self, _: Step) -> Result<StepResult, Failure> {
+        Ok(StepResult::Forward(Why::NotLeading))
     }
+
+    fn abandon(&self, _: DatabaseId, _: RequestId) {}
 }
 
 /// Nothing is random and no time passes.

@@ -14,13 +14,13 @@ use futures_util::StreamExt;
 use futures_util::future::{BoxFuture, join_all};
 use futures_util::stream::FuturesUnordered;
 use serde_json::json;
-use tidemark_protocol::hrana::{Message, Refusal, Request, SocketRequest, Text, is_too_large};
 
 use super::exchange::{AROUND_BYTES, Client};
 use crate::hrana::answers::write;
 use crate::hrana::baton::{self, Baton};
 use crate::hrana::job::Work;
 use crate::hrana::refusal::{of_statement, refusal};
+use crate::hrana::wire::{Message, Refusal, Request, SocketRequest, Text, is_too_large};
 use crate::limits::Held;
 
 /// Requests of one connection that are not answered yet. Beyond that it is not read.

@@ -9,7 +9,6 @@ use axum::response::Response;
 use bytes::Bytes;
 use serde::Deserialize;
 use serde_json::value::RawValue;
-use tidemark_protocol::hrana::Refusal;
 
 use crate::ask::Ask;
 use crate::gateway::Gateway;
@@ -17,6 +16,7 @@ use crate::hrana::answers::write_response;
 use crate::hrana::baton::{self, Baton};
 use crate::hrana::job::{Job, Reply, Work};
 use crate::hrana::refusal::{of_request, refusal};
+use crate::hrana::wire::Refusal;
 use crate::metrics::Route;
 
 /// Longest answer, which holds results of at most 64 MiB and one more.

@@ -1,13 +1,13 @@
-//! The CRC under which one node hands a client's request on to another, and that one its answer back.
+//! The CRC that protects a request from one node to another, and its answer.
 //!
-//! Between nodes nothing else would find a byte that was damaged on the way: the SQL of a write would mean something else,
-//! a row of its answer too. The text of it is a header ([`crate::headers::GUARD`]): a CRC of the head, and one of the body
-//! where that is held whole, eight hex digits each. The head's covers the body's.
+//! Nothing else between nodes would detect a damaged byte, which could change the SQL of a write or a row of an answer.
+//! The header [`crate::headers::GUARD`] carries the CRC of the head, and that of the body if the sender holds all of
+//! it. Each has eight hex digits. The CRC of the head covers that of the body.
 
 use std::fmt;
 use std::str::FromStr;
 
-/// Headers that say something of the connection, and are set after the guard or not by us.
+/// The CRC leaves out these headers: they concern the connection, and are set later or by other software.
 const OUTSIDE: [&str; 11] = [
     "accept",
     "connection",
@@ -24,39 +24,39 @@ const OUTSIDE: [&str; 11] = [
 
 /// The CRCs of a request or an answer.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub struct Guard {
-    /// Of the first line, as far as it means something, all headers but a few, and `body`.
+pub struct MessageCrc {
+    /// Covers the meaningful parts of the first line, all headers but those of the connection, and `body`.
     pub head: u32,
-    /// Of the body. `None`: it is not held whole, and has none.
+    /// Covers the body. A body that is streamed has none.
     pub body: Option<u32>,
 }
 
-/// What a request or an answer says of itself is not what arrived.
+/// Why a request or an answer failed its CRC check.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, thiserror::Error)]
-pub enum Damaged {
-    /// It says nothing, or nothing that could be understood.
+pub enum CrcError {
+    /// The header is missing or malformed.
     #[error("it comes without a guard")]
     Missing,
-    /// The first line or a header.
+    /// The first line or a header was damaged.
     #[error("its head has CRC {got:08x}, and says {expected:08x}")]
     Head {
-        /// What arrived.
+        /// The CRC of what arrived.
         got: u32,
-        /// What was sent.
+        /// The CRC that the sender computed.
         expected: u32,
     },
-    /// The body.
+    /// The body was damaged.
     #[error("its body has CRC {got:08x}, and says {expected:08x}")]
     Body {
-        /// What arrived.
+        /// The CRC of what arrived.
         got: u32,
-        /// What was sent.
+        /// The CRC that the sender computed.
         expected: u32,
     },
 }
 
-impl Guard {
-    /// Of what begins with these words and has these headers, in any order, and this CRC of the body.
+impl MessageCrc {
+    /// Computes the CRC of a message from the words of its first line, its headers in any order, and its body's CRC.
     pub fn of<'a>(
         words: &[&str],
         headers: impl Iterator<Item = (&'a str, &'a [u8])>,
@@ -87,23 +87,23 @@ impl Guard {
         Self { head, body }
     }
 
-    /// Whether a head that came with this guard comes to the same; returns the CRC that the body must have.
+    /// Checks a head that arrived with this CRC. Returns the CRC that the body must have.
     pub fn check_head<'a>(
         self,
         words: &[&str],
         headers: impl Iterator<Item = (&'a str, &'a [u8])>,
-    ) -> Result<Option<u32>, Damaged> {
+    ) -> Result<Option<u32>, CrcError> {
         let got = Self::of(words, headers, self.body).head;
         let expected = self.head;
         if got == expected {
             Ok(self.body)
         } else {
-            Err(Damaged::Head { got, expected })
+            Err(CrcError::Head { got, expected })
         }
     }
 }
 
-/// The CRC of a body.
+/// Computes the CRC of a body.
 pub fn body_crc<'a>(pieces: impl IntoIterator<Item = &'a [u8]>) -> u32 {
     let mut crc = crc32fast::Hasher::new();
     pieces.into_iter().for_each(|piece| crc.update(piece));
@@ -120,28 +120,28 @@ impl BodyCrc {
         self.0.update(piece);
     }
 
-    /// Whether all of it is what was sent.
-    pub fn check(&self, expected: u32) -> Result<(), Damaged> {
+    /// Checks the pieces so far against the CRC that the sender computed.
+    pub fn check(&self, expected: u32) -> Result<(), CrcError> {
         let got = self.0.clone().finalize();
         if got == expected {
             Ok(())
         } else {
-            Err(Damaged::Body { got, expected })
+            Err(CrcError::Body { got, expected })
         }
     }
 }
 
-impl fmt::Display for Guard {
+impl fmt::Display for MessageCrc {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "{:08x}", self.head)?;
         self.body.map_or(Ok(()), |body| write!(f, "-{body:08x}"))
     }
 }
 
-impl FromStr for Guard {
-    type Err = Damaged;
+impl FromStr for MessageCrc {
+    type Err = CrcError;
 
-    fn from_str(text: &str) -> Result<Self, Damaged> {
+    fn from_str(text: &str) -> Result<Self, CrcError> {
         let (head, body) = match text.split_once('-') {
             Some((head, body)) => (head, Some(crc(body)?)),
             None => (text, None),
@@ -151,10 +151,10 @@ impl FromStr for Guard {
     }
 }
 
-fn crc(text: &str) -> Result<u32, Damaged> {
+fn crc(text: &str) -> Result<u32, CrcError> {
     let plain = text.len() == 8 && text.bytes().all(|digit| digit.is_ascii_hexdigit());
     let crc = plain.then(|| u32::from_str_radix(text, 16).ok()).flatten();
-    crc.ok_or(Damaged::Missing)
+    crc.ok_or(CrcError::Missing)
 }
 
 #[cfg(test)]
@@ -173,8 +173,8 @@ mod tests {
         ("host", b"one"),
     ];
 
-    fn guard() -> Guard {
-        Guard::of(
+    fn sample() -> MessageCrc {
+        MessageCrc::of(
             &WORDS,
             HEADERS.into_iter(),
             Some(body_crc([&b"SELECT 1"[..]])),
@@ -182,31 +182,31 @@ mod tests {
     }
 
     #[test]
-    fn text_is_read_back_and_what_is_none_is_refused() {
-        for guard in [
-            guard(),
-            Guard {
+    fn text_round_trips_and_malformed_text_is_refused() {
+        for crc in [
+            sample(),
+            MessageCrc {
                 body: None,
-                ..guard()
+                ..sample()
             },
         ] {
-            assert_eq!(guard.to_string().parse(), Ok(guard));
+            assert_eq!(crc.to_string().parse(), Ok(crc));
         }
-        let text = guard().to_string();
+        let text = sample().to_string();
         for bad in ["", "1", "+1234567", "12345678-", "123456789", &text[..16]] {
-            assert_eq!(bad.parse::<Guard>(), Err(Damaged::Missing), "{bad}");
+            assert_eq!(bad.parse::<MessageCrc>(), Err(CrcError::Missing), "{bad}");
         }
     }
 
     #[test]
     fn anything_that_differs_in_a_head_is_noticed_but_not_the_order_or_the_connection() {
-        let guard = guard();
+        let crc = sample();
         let mut other = HEADERS;
         other.reverse();
         other[0].1 = b"two";
-        assert_eq!(guard.check_head(&WORDS, other.into_iter()), Ok(guard.body));
+        assert_eq!(crc.check_head(&WORDS, other.into_iter()), Ok(crc.body));
         let refused = |words: &[&str], headers: &[(&str, &[u8])]| {
-            guard.check_head(words, headers.iter().copied()).is_err()
+            crc.check_head(words, headers.iter().copied()).is_err()
         };
         assert!(refused(&["POST", "/d1/y/query"], &HEADERS));
         assert!(refused(&["POST", "/d1/x/quer", "y"], &HEADERS));
@@ -217,16 +217,16 @@ mod tests {
         let mut renamed = HEADERS;
         renamed[1].0 = "x-d1-bookmarl";
         assert!(refused(&WORDS, &renamed));
-        let body = Guard {
+        let body = MessageCrc {
             body: Some(1),
-            ..guard
+            ..crc
         };
         assert!(body.check_head(&WORDS, HEADERS.into_iter()).is_err());
     }
 
     #[test]
     fn a_body_in_pieces_is_checked_as_a_whole() {
-        let expected = guard().body.unwrap();
+        let expected = sample().body.unwrap();
         let mut crc = BodyCrc::default();
         crc.update(b"SELECT ");
         assert!(crc.check(expected).is_err());

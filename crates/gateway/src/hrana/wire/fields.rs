@@ -8,11 +8,11 @@ use base64::engine::{DecodePaddingMode, GeneralPurpose, GeneralPurposeConfig};
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 use serde_json::Value as Json;
+use tidemark_protocol::Value;
 
 use super::{
     Argument, Batch, Condition, Message, NamedArgument, Request, SocketRequest, Stmt, Text,
 };
-use crate::value::Value;
 
 /// Takes padding and its absence.
 const BASE64: GeneralPurpose = GeneralPurpose::new(

@@ -4,9 +4,9 @@ use std::fmt;
 
 use serde::de::{Deserialize, Deserializer, Error, IgnoredAny, MapAccess, SeqAccess, Visitor};
 use serde_json::Value as Json;
+use tidemark_protocol::d1::QueryBounds;
 
 use super::{Request, Step};
-use crate::d1::QueryBounds;
 
 /// Parsing stops at this many statements. Up to here a request is read whole, and its refusal has the exact count.
 const STATEMENTS_READ_MAX: usize = 100_000;
@@ -14,7 +14,7 @@ const STATEMENTS_READ_MAX: usize = 100_000;
 const TOO_MANY: &str = "the request has more than";
 
 /// Returns whether parsing stopped because the request has too many statements.
-pub fn is_too_large(error: &serde_json::Error) -> bool {
+pub(crate) fn is_too_large(error: &serde_json::Error) -> bool {
     error.is_data() && error.to_string().starts_with(TOO_MANY)
 }
 

@@ -8,33 +8,34 @@ mod fields;
 
 use serde::{Deserialize, Serialize};
 
-pub use self::bounded::is_too_large;
+pub(crate) use self::bounded::is_too_large;
+use tidemark_protocol::Value;
+
 use self::fields::{ConditionFields, Fields, MessageFields, StmtFields, ValueFields};
-use crate::value::Value;
 
 /// The body of `pipeline`.
 #[derive(Clone, PartialEq, Debug, Deserialize, Serialize)]
-pub struct Pipeline {
+pub(crate) struct Pipeline {
     /// Which stream goes on; none: a new one begins.
-    pub baton: Option<String>,
+    pub(crate) baton: Option<String>,
     /// What to do, in order.
     #[serde(deserialize_with = "bounded::requests")]
-    pub requests: Vec<Request>,
+    pub(crate) requests: Vec<Request>,
 }
 
 /// The body of `cursor`.
 #[derive(Clone, PartialEq, Debug, Deserialize, Serialize)]
-pub struct Cursor {
+pub(crate) struct Cursor {
     /// As in [`Pipeline`].
-    pub baton: Option<String>,
+    pub(crate) baton: Option<String>,
     /// What to run.
-    pub batch: Batch,
+    pub(crate) batch: Batch,
 }
 
 /// One request of a stream.
 #[derive(Clone, PartialEq, Debug, Deserialize, Serialize)]
 #[serde(tag = "type", rename_all = "snake_case", try_from = "Fields")]
-pub enum Request {
+pub(crate) enum Request {
     /// End the stream.
     Close,
     /// Run a statement.
@@ -77,7 +78,7 @@ pub enum Request {
 
 impl Request {
     /// Its `type`, which is also that of its response.
-    pub fn name(&self) -> &'static str {
+    pub(crate) fn name(&self) -> &'static str {
         match self {
             Self::Close => "close",
             Self::Execute { .. } => "execute",
@@ -94,7 +95,7 @@ impl Request {
 /// What a client sends over a WebSocket.
 #[derive(Clone, PartialEq, Debug, Deserialize)]
 #[serde(try_from = "MessageFields")]
-pub enum Message {
+pub(crate) enum Message {
     /// The token for the requests that follow.
     Hello(Option<String>),
     /// A request, with the number by which it is answered.
@@ -103,7 +104,7 @@ pub enum Message {
 
 /// A request over a WebSocket. The client numbers its streams, texts and cursors.
 #[derive(Clone, PartialEq, Debug)]
-pub enum SocketRequest {
+pub(crate) enum SocketRequest {
     /// Begin a stream.
     OpenStream(i32),
     /// A request of this stream.
@@ -129,64 +130,64 @@ pub enum SocketRequest {
 
 /// SQL, or the number under which the stream keeps it.
 #[derive(Clone, PartialEq, Eq, Debug, Default, Deserialize, Serialize)]
-pub struct Text {
+pub(crate) struct Text {
     /// The text itself.
     #[serde(skip_serializing_if = "Option::is_none")]
-    pub sql: Option<String>,
+    pub(crate) sql: Option<String>,
     /// Its number.
     #[serde(skip_serializing_if = "Option::is_none")]
-    pub sql_id: Option<i32>,
+    pub(crate) sql_id: Option<i32>,
 }
 
 /// A statement with its values.
 #[derive(Clone, PartialEq, Debug, Default, Deserialize, Serialize)]
 #[serde(from = "StmtFields")]
-pub struct Stmt {
+pub(crate) struct Stmt {
     /// Its text.
     #[serde(flatten)]
-    pub text: Text,
+    pub(crate) text: Text,
     /// Values by position.
     #[serde(skip_serializing_if = "Option::is_none")]
-    pub args: Option<Vec<Argument>>,
+    pub(crate) args: Option<Vec<Argument>>,
     /// Values by name.
     #[serde(skip_serializing_if = "Option::is_none")]
-    pub named_args: Option<Vec<NamedArgument>>,
+    pub(crate) named_args: Option<Vec<NamedArgument>>,
     /// Whether rows are wanted; they are unless this says no.
     #[serde(skip_serializing_if = "Option::is_none")]
-    pub want_rows: Option<bool>,
+    pub(crate) want_rows: Option<bool>,
 }
 
 /// A value by name.
 #[derive(Clone, PartialEq, Debug, Deserialize, Serialize)]
-pub struct NamedArgument {
+pub(crate) struct NamedArgument {
     /// The name of the parameter, with the character before it or without.
-    pub name: String,
+    pub(crate) name: String,
     /// The value.
-    pub value: Argument,
+    pub(crate) value: Argument,
 }
 
 /// Statements under conditions.
 #[derive(Clone, PartialEq, Debug, Default, Deserialize, Serialize)]
-pub struct Batch {
+pub(crate) struct Batch {
     /// In order.
     #[serde(deserialize_with = "bounded::steps")]
-    pub steps: Vec<Step>,
+    pub(crate) steps: Vec<Step>,
 }
 
 /// One of them.
 #[derive(Clone, PartialEq, Debug, Default, Deserialize, Serialize)]
-pub struct Step {
+pub(crate) struct Step {
     /// When to run it; always if there is none.
     #[serde(skip_serializing_if = "Option::is_none")]
-    pub condition: Option<Condition>,
+    pub(crate) condition: Option<Condition>,
     /// What to run.
-    pub stmt: Stmt,
+    pub(crate) stmt: Stmt,
 }
 
 /// What must be true of earlier steps.
 #[derive(Clone, PartialEq, Eq, Debug, Deserialize, Serialize)]
 #[serde(tag = "type", rename_all = "snake_case", try_from = "ConditionFields")]
-pub enum Condition {
+pub(crate) enum Condition {
     /// This one ran and did not fail.
     Ok {
         /// Which, from 0.
@@ -219,18 +220,18 @@ pub enum Condition {
 /// A value as it is sent.
 #[derive(Clone, PartialEq, Debug, Deserialize, Serialize)]
 #[serde(try_from = "ValueFields", into = "ValueFields")]
-pub struct Argument(pub Value);
+pub(crate) struct Argument(pub(crate) Value);
 
 /// Why a statement was not run, or failed: the error of a result.
 #[derive(Clone, PartialEq, Eq, Debug, Deserialize, Serialize)]
-pub struct Refusal {
+pub(crate) struct Refusal {
     /// For people.
-    pub message: String,
+    pub(crate) message: String,
     /// For programs. Some clients take an error without one for a broken answer.
-    pub code: String,
+    pub(crate) code: String,
     /// SQLite's extended code by name, if there is one.
     #[serde(skip_serializing_if = "Option::is_none")]
-    pub extended_code: Option<String>,
+    pub(crate) extended_code: Option<String>,
 }
 
 #[cfg(test)]
