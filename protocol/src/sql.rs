@@ -1,11 +1,18 @@
-//! SQL as SQLite splits it: into tokens, and into statements.
+//! The tokenizer of SQL. It splits a text as SQLite does: into tokens, and into statements.
 //!
-//! For what has to be known of a text where no database is at hand, as in the gateway and the shell. Only SQLite knows
-//! what a statement means. The engine's tests compare the ends of statements with `sqlite3_complete`.
+//! The engine, the gateway and the shell all use it, so they agree on where a statement ends. Only SQLite knows what a statement
+//! means. The engine's tests compare the ends of statements with `sqlite3_complete`.
+//!
+//! There is one difference. Texts copied from web pages have Unicode spaces between their words, above all U+00A0. SQLite takes
+//! them for letters. Here they are blank, and the engine replaces them with ASCII spaces before SQLite sees them.
+
+use std::borrow::Cow;
 
 /// What a token is.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum TokenKind {
+    /// A space or a comment. Only [`first_token`] returns these. A comment that does not close has the rest of the text.
+    Blank,
     /// A keyword, or a name without quotes.
     Word,
     /// A name in double quotes, backticks or brackets.
@@ -56,7 +63,6 @@ pub struct Tokens<'t> {
     sql: &'t str,
     at: usize,
     state: State,
-    in_comment: bool,
 }
 
 /// Splits a text into tokens.
@@ -65,67 +71,98 @@ pub fn tokens(sql: &str) -> Tokens<'_> {
         sql,
         at: 0,
         state: State::Start,
-        in_comment: false,
     }
 }
 
 /// Whether a text ends with the semicolon of a statement, apart from space and closed comments.
 pub fn is_complete(sql: &str) -> bool {
-    let mut tokens = tokens(sql);
-    let last = tokens.by_ref().last();
-    last.is_some_and(|last| last.ends_statement) && !tokens.in_comment
+    let last = tokens(sql).last().filter(|last| last.ends_statement);
+    last.is_some_and(|last| comment_closer(&sql[last.end()..]) != Some("*/"))
+}
+
+/// Returns the text from its first token on, without the spaces and comments before it.
+#[inline]
+pub fn skip_blank(mut sql: &str) -> &str {
+    while let Some(bytes) = blank(sql.as_bytes()) {
+        sql = &sql[bytes..];
+    }
+    sql
+}
+
+/// Returns the text from its first statement on. Like [`skip_blank`], but it also skips semicolons.
+#[inline]
+pub fn skip_to_statement(sql: &str) -> &str {
+    let mut rest = skip_blank(sql);
+    while let Some(after) = rest.strip_prefix(';') {
+        rest = skip_blank(after);
+    }
+    rest
+}
+
+/// If a text ends inside a comment, returns what would close that comment.
+pub fn comment_closer(sql: &str) -> Option<&'static str> {
+    let mut rest = &sql.as_bytes()[tokens(sql).last().map_or(0, |last| last.end())..];
+    while let Some(bytes) = blank(rest).filter(|bytes| *bytes < rest.len()) {
+        rest = &rest[bytes..];
+    }
+    match rest {
+        [b'-', b'-', inside @ ..] if !inside.ends_with(b"\n") => Some("\n"),
+        [b'/', b'*', inside @ ..] if !inside.ends_with(b"*/") => Some("*/"),
+        _ => None,
+    }
+}
+
+/// Returns the name or string that a token stands for, without its quotes.
+pub fn unquoted(token: &str) -> Cow<'_, str> {
+    let mut inner = token.chars();
+    match inner.next() {
+        Some('[') => Cow::Borrowed(inner.as_str().trim_end_matches(']')),
+        Some(quote @ ('\'' | '"' | '`')) => {
+            let inner = inner.as_str();
+            let inner = inner.strip_suffix(quote).unwrap_or(inner);
+            Cow::Owned(inner.replace(&format!("{quote}{quote}"), &quote.to_string()))
+        }
+        _ => Cow::Borrowed(token),
+    }
+}
+
+/// Returns the kind and the length in bytes of the token that `text` begins with, or `None` if it is empty.
+///
+/// It takes bytes, so that a caller can change the text between two tokens.
+pub fn first_token(text: &[u8]) -> Option<(TokenKind, usize)> {
+    if let Some(bytes) = blank(text) {
+        return Some((TokenKind::Blank, bytes));
+    }
+    Some(match text {
+        [] => return None,
+        [b'\'', ..] => quoted(text, 1, b'\'', TokenKind::Literal),
+        [b'x' | b'X', b'\'', ..] => quoted(text, 2, b'\'', TokenKind::Literal),
+        [quote @ (b'"' | b'`'), ..] => quoted(text, 1, *quote, TokenKind::Quoted),
+        [b'[', ..] => quoted(text, 1, b']', TokenKind::Quoted),
+        [b'0'..=b'9', ..] | [b'.', b'0'..=b'9', ..] => (TokenKind::Literal, number(text)),
+        [b'?', rest @ ..] => (TokenKind::Parameter, 1 + digits(rest)),
+        [b'$' | b'@' | b':', ..] => variable(text),
+        _ if begins_word(text) => (TokenKind::Word, word(text)),
+        _ => (TokenKind::Sign, 1),
+    })
 }
 
 impl<'t> Iterator for Tokens<'t> {
     type Item = Token<'t>;
 
     fn next(&mut self) -> Option<Token<'t>> {
-        self.skip_blank();
-        let rest = &self.sql[self.at..];
-        let (kind, bytes) = match rest.as_bytes() {
-            [] => return None,
-            [b'\'', ..] => quoted(rest, 1, '\'', TokenKind::Literal),
-            [b'x' | b'X', b'\'', ..] => quoted(rest, 2, '\'', TokenKind::Literal),
-            [b'"', ..] => quoted(rest, 1, '"', TokenKind::Quoted),
-            [b'`', ..] => quoted(rest, 1, '`', TokenKind::Quoted),
-            [b'[', ..] => quoted(rest, 1, ']', TokenKind::Quoted),
-            [b'0'..=b'9', ..] | [b'.', b'0'..=b'9', ..] => (TokenKind::Literal, number(rest)),
-            [b'?', ..] => (TokenKind::Parameter, 1 + digits(&rest[1..])),
-            [b'$' | b'@' | b':', ..] => variable(rest),
-            [first, ..] if in_word(*first) => (TokenKind::Word, word(rest)),
-            _ => (TokenKind::Sign, 1),
-        };
+        let rest = skip_blank(&self.sql[self.at..]);
+        let (kind, bytes) = first_token(rest.as_bytes())?;
         let mut token = Token {
             kind,
-            start: self.at,
+            start: self.sql.len() - rest.len(),
             text: &rest[..bytes],
             ends_statement: false,
         };
-        self.at += bytes;
+        self.at = token.end();
         self.state = self.state.after(&token);
         token.ends_statement = self.state == State::Start;
         Some(token)
-    }
-}
-
-impl Tokens<'_> {
-    fn skip_blank(&mut self) {
-        let mut rest = &self.sql[self.at..];
-        loop {
-            rest = rest.trim_ascii_start();
-            rest = if let Some(comment) = rest.strip_prefix("--") {
-                comment.split_once('\n').map_or("", |(_, rest)| rest)
-            } else if let Some(comment) = rest.strip_prefix("/*") {
-                let closed = comment.split_once("*/");
-                self.in_comment = closed.is_none();
-                closed.map_or("", |(_, rest)| rest)
-            } else if let Some(rest) = rest.strip_prefix('\u{feff}') {
-                rest
-            } else {
-                break;
-            };
-        }
-        self.at = self.sql.len() - rest.len();
     }
 }
 
@@ -161,57 +198,97 @@ impl State {
     }
 }
 
-/// A token that reaches from byte `from` to the quote `close`. A doubled quote stands for itself, but not in brackets.
-fn quoted(rest: &str, mut from: usize, close: char, kind: TokenKind) -> (TokenKind, usize) {
-    while let Some(at) = rest[from..].find(close) {
+/// Returns the length of the space or comment that `text` begins with.
+#[inline]
+fn blank(text: &[u8]) -> Option<usize> {
+    match text {
+        [b' ' | b'\t' | b'\n' | b'\x0c' | b'\r', ..] => Some(1),
+        [b'-', b'-', ..] => {
+            let end = text.iter().position(|byte| *byte == b'\n');
+            Some(end.map_or(text.len(), |end| end + 1))
+        }
+        [b'/', b'*', inside @ ..] => {
+            let end = inside.windows(2).position(|pair| pair == b"*/");
+            Some(end.map_or(text.len(), |end| end + 4))
+        }
+        _ => unicode_space(text),
+    }
+}
+
+/// Returns the length of the space beyond ASCII that `text` begins with.
+#[inline]
+fn unicode_space(text: &[u8]) -> Option<usize> {
+    match text {
+        // U+0085, U+00A0
+        [0xc2, 0x85 | 0xa0, ..] => Some(2),
+        // U+1680; U+2000 to U+200B, U+2028, U+2029, U+202F; U+205F, U+2060; U+3000; U+FEFF
+        [0xe1, 0x9a, 0x80, ..]
+        | [0xe2, 0x80, 0x80..=0x8b | 0xa8 | 0xa9 | 0xaf, ..]
+        | [0xe2, 0x81, 0x9f | 0xa0, ..]
+        | [0xe3, 0x80, 0x80, ..]
+        | [0xef, 0xbb, 0xbf, ..] => Some(3),
+        _ => None,
+    }
+}
+
+/// Reads a token from byte `from` to the quote `close`. A doubled quote stands for itself, but not in brackets.
+fn quoted(text: &[u8], mut from: usize, close: u8, kind: TokenKind) -> (TokenKind, usize) {
+    while let Some(at) = text[from..].iter().position(|byte| *byte == close) {
         from += at + 1;
-        if close == ']' || !rest[from..].starts_with(close) {
+        if close == b']' || text.get(from) != Some(&close) {
             return (kind, from);
         }
         from += 1;
     }
-    (TokenKind::Unclosed, rest.len())
+    (TokenKind::Unclosed, text.len())
 }
 
-/// Bytes of a number in any notation, with the letters that stick to it.
-fn number(rest: &str) -> usize {
-    let bytes = rest.as_bytes();
-    let is_hex = matches!(bytes, [b'0', b'x' | b'X', ..]);
-    let goes_on = |at: usize| match bytes[at - 1..] {
+/// Returns the length of a number in any notation, with the letters that stick to it.
+fn number(text: &[u8]) -> usize {
+    let is_hex = matches!(text, [b'0', b'x' | b'X', ..]);
+    let goes_on = |at: usize| match text[at - 1..] {
         [b'e' | b'E', b'+' | b'-', b'0'..=b'9', ..] => !is_hex,
-        _ => bytes[at] == b'.' || in_word(bytes[at]),
+        _ => text[at] == b'.' || begins_word(&text[at..]),
     };
-    (1..bytes.len())
+    (1..text.len())
         .find(|at| !goes_on(*at))
-        .unwrap_or(bytes.len())
+        .unwrap_or(text.len())
 }
 
-fn digits(rest: &str) -> usize {
-    rest.bytes().take_while(u8::is_ascii_digit).count()
+fn digits(text: &[u8]) -> usize {
+    text.iter().take_while(|byte| byte.is_ascii_digit()).count()
 }
 
-fn in_word(byte: u8) -> bool {
-    byte.is_ascii_alphanumeric() || matches!(byte, b'_' | b'$') || !byte.is_ascii()
+/// Whether the first byte of `text` can be part of a word.
+fn begins_word(text: &[u8]) -> bool {
+    match text {
+        [] => false,
+        [b'_' | b'$', ..] => true,
+        [first, ..] if first.is_ascii() => first.is_ascii_alphanumeric(),
+        _ => unicode_space(text).is_none(),
+    }
 }
 
-fn word(rest: &str) -> usize {
-    rest.bytes().take_while(|byte| in_word(*byte)).count()
+fn word(text: &[u8]) -> usize {
+    (0..text.len())
+        .take_while(|at| begins_word(&text[*at..]))
+        .count()
 }
 
-/// `:a`, `@a` or `$a`. SQLite also takes `$a::b` and `$a(b)` for one name.
-fn variable(rest: &str) -> (TokenKind, usize) {
-    let mut bytes = 1 + word(&rest[1..]);
-    while rest[bytes..].starts_with("::") {
-        bytes += 2 + word(&rest[bytes + 2..]);
+/// Reads `:a`, `@a` or `$a`. SQLite also takes `$a::b` and `$a(b)` for one name.
+fn variable(text: &[u8]) -> (TokenKind, usize) {
+    let mut bytes = 1 + word(&text[1..]);
+    while text[bytes..].starts_with(b"::") {
+        bytes += 2 + word(&text[bytes + 2..]);
     }
     if bytes == 1 {
         return (TokenKind::Sign, 1);
     }
-    let after = &rest[bytes..];
-    if after.starts_with('(') {
-        let end = after.find(|c: char| c == ')' || c.is_ascii_whitespace());
-        let closes = end.is_some_and(|at| after.as_bytes()[at] == b')');
-        bytes += end.unwrap_or(after.len()) + usize::from(closes);
+    if text.get(bytes) == Some(&b'(') {
+        let is_space =
+            |at: usize| text[at].is_ascii_whitespace() || unicode_space(&text[at..]).is_some();
+        let end = (bytes..text.len()).find(|at| text[*at] == b')' || is_space(*at));
+        bytes = end.map_or(text.len(), |end| end + usize::from(text[end] == b')'));
     }
     (TokenKind::Parameter, bytes)
 }
@@ -219,6 +296,36 @@ fn variable(rest: &str) -> (TokenKind, usize) {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[track_caller]
+    fn check(sql: &str, rest: &str) {
+        assert_eq!(skip_to_statement(sql), rest, "{sql:?}");
+    }
+
+    #[test]
+    fn blank_space_comments_and_semicolons_are_skipped() {
+        check("", "");
+        check("  ;;\n\t", "");
+        check("-- nothing", "");
+        check("-- one\r\nSELECT 1", "SELECT 1");
+        check("/* a ; b */ ; -- c\n /* d", "");
+        check("/* a */SELECT '--'", "SELECT '--'");
+        check("/*/ a */SELECT 1", "SELECT 1");
+        check("\u{feff}SELECT 1", "SELECT 1");
+        check("\u{a0}\u{2003}\u{3000}SELECT\u{a0}1", "SELECT\u{a0}1");
+    }
+
+    #[test]
+    fn an_operator_that_looks_like_a_comment_is_kept() {
+        check("-1", "-1");
+        check("/ 2", "/ 2");
+    }
+
+    #[test]
+    fn unicode_spaces_end_words_numbers_and_parameters() {
+        let found = tokens("BEGIN\u{a0}1\u{202f}:a\u{3000}$b(c\u{a0}é").map(|token| token.text);
+        assert_eq!(found.collect::<Vec<_>>(), ["BEGIN", "1", ":a", "$b(c", "é"]);
+    }
 
     #[test]
     fn literals_names_and_parameters_are_one_token_each() {

@@ -109,8 +109,7 @@ pub(crate) fn names(statement: &str) -> impl Iterator<Item = String> {
 }
 
 fn bare(name: &str) -> String {
-    name.trim_matches(['"', '\'', '`', '[', ']'])
-        .to_ascii_lowercase()
+    tidemark_protocol::sql::unquoted(name).to_ascii_lowercase()
 }
 
 #[cfg(test)]

@@ -1,7 +1,7 @@
 //! Typed text as statements. The node has the real parser.
 
-pub(crate) use tidemark_protocol::sql::is_complete;
 use tidemark_protocol::sql::tokens;
+pub(crate) use tidemark_protocol::sql::{is_complete, skip_blank};
 
 /// The statements of `text`, each with the remarks before it and its semicolon. The last may lack one.
 pub(crate) fn split(text: &str) -> Vec<&str> {
@@ -16,21 +16,6 @@ pub(crate) fn split(text: &str) -> Vec<&str> {
         statements.push(last);
     }
     statements
-}
-
-/// What is left of `text` after space and comments. A comment that does not close reaches to the end.
-pub(crate) fn skip_blank(text: &str) -> &str {
-    let mut rest = text.trim_start();
-    loop {
-        rest = if let Some(comment) = rest.strip_prefix("--") {
-            comment.split_once('\n').map_or("", |(_, rest)| rest)
-        } else if let Some(comment) = rest.strip_prefix("/*") {
-            comment.split_once("*/").map_or("", |(_, rest)| rest)
-        } else {
-            return rest;
-        }
-        .trim_start();
-    }
 }
 
 /// Whether a statement adds rows to a table.

@@ -18,7 +18,6 @@
 
 mod assembly;
 mod authorizer;
-mod blank;
 mod branch_view;
 mod caches;
 mod comparison;

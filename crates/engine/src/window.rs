@@ -8,10 +8,11 @@
 mod foreign;
 mod nesting;
 mod numbers;
+mod spaces;
 
 use std::ffi::{CStr, CString, NulError};
 
-use crate::blank::to_spaces;
+use self::spaces::to_spaces;
 use crate::ffi::tail;
 
 /// Bytes of a statement that are shown at first.

@@ -1,7 +1,8 @@
 //! Virtual tables of modules that a database here cannot have, such as `fts4`.
 
+use tidemark_protocol::sql::{tokens, unquoted};
+
 use crate::authorizer::is_permitted_module;
-use crate::blank::{tokens, unquoted};
 use crate::ffi::{Code, Connection, Step};
 
 /// Names the first virtual table in the schema whose module is not supported, and says what to do.
@@ -20,7 +21,7 @@ pub(super) fn first_unsupported(connection: &Connection) -> Result<Option<String
 
 /// Explains why the module that a `CREATE VIRTUAL TABLE` names is not supported. `None`: it is.
 pub(crate) fn unsupported(creation: &str) -> Option<String> {
-    let words = tokens(creation).map(|(_, token)| token);
+    let words = tokens(creation).map(|token| token.text);
     let mut from_using = words.skip_while(|word| !word.eq_ignore_ascii_case("USING"));
     let module = unquoted(from_using.nth(1)?);
     let is_full_text = ["fts3", "fts4"].contains(&&*module.to_ascii_lowercase());

@@ -6,12 +6,12 @@ use std::ops::{Deref, DerefMut};
 use std::sync::Arc;
 
 use libsql_ffi as c;
+use tidemark_protocol::sql::skip_to_statement;
 use tidemark_protocol::{Value, ValueRef};
 
 use super::code::Code;
 use super::connection::Context;
 use crate::authorizer::Marks;
-use crate::blank::skip_blank;
 
 const UTF8: c_uchar = 1;
 const _: () = assert!(c::SQLITE_UTF8 == UTF8 as i32);
@@ -103,7 +103,7 @@ impl Prepared {
     pub(crate) fn begins_with_insert(&self) -> bool {
         // SAFETY: the statement is alive, and its text as long as it is.
         let sql = unsafe { text(c::sqlite3_sql(self.raw)) };
-        let sql = skip_blank(sql.unwrap_or_default()).as_bytes();
+        let sql = skip_to_statement(sql.unwrap_or_default()).as_bytes();
         let begins = |word: &[u8]| {
             let begun = sql.get(..word.len());
             begun.is_some_and(|begun| begun.eq_ignore_ascii_case(word))

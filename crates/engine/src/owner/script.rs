@@ -24,11 +24,11 @@ use std::ffi::CStr;
 use std::io;
 use std::ops::Range;
 
+use tidemark_protocol::sql::{tokens, unquoted};
 use tidemark_protocol::{Right, Rights, Rules, Statement};
 
 use self::statements::{Located, Statements, place};
 use self::virtual_tables::VirtualTable;
-use crate::blank::{tokens, unquoted};
 use crate::control::Control;
 use crate::ffi::{Connection, MappedText, blank_out};
 use crate::sql::{RunError, Texts, engine_error};
@@ -234,7 +234,7 @@ fn row_of_virtual_table(statement: &str) -> Option<(String, String)> {
         return None;
     }
     let found: Vec<&str> = tokens(statement)
-        .map(|(_, token)| token)
+        .map(|token| token.text)
         .take(FORM.len() + 1)
         .collect();
     let is_row = found.len() == FORM.len()

@@ -3,6 +3,7 @@
 use std::ffi::CStr;
 
 use tidemark_protocol::render::ResultSink;
+use tidemark_protocol::sql::skip_to_statement;
 use tidemark_protocol::{Rules, Value};
 
 use super::failures::{coded, failure, own_words};
@@ -12,7 +13,6 @@ use super::settings::NOTHING;
 use super::texts::Text;
 use super::{Access, NO_STATEMENT, RunError, Sql};
 use crate::authorizer::Marks;
-use crate::blank::skip_blank;
 use crate::ffi::{Code, Prepared};
 use crate::window::Window;
 
@@ -39,7 +39,7 @@ impl Sql {
             self.untold.tell(self.connection.take_page_uses());
         }
         if let Some(mut prepared) = prepared {
-            run.start = text.sql.len() - skip_blank(text.sql).len();
+            run.start = text.sql.len() - skip_to_statement(text.sql).len();
             let is_last = run.in_last_text;
             self.between(run);
             let result = self.run_one(&mut prepared, text.params, is_last, run, sink);
@@ -51,7 +51,7 @@ impl Sql {
             return Err(RunError::Budget);
         }
         let before = run.statement;
-        let first = skip_blank(text.sql);
+        let first = skip_to_statement(text.sql);
         if first.is_empty() {
             // Only the request as a whole must have a statement; values need one to go to.
             return match text.params.is_empty() {
@@ -117,7 +117,7 @@ impl Sql {
         };
         let rest = match used {
             0 => "",
-            _ => skip_blank(sql.get(used..).unwrap_or_default()),
+            _ => skip_to_statement(sql.get(used..).unwrap_or_default()),
         };
         let next = text.sql.len() - rest.len();
         let Some(mut prepared) = prepared else {
@@ -146,7 +146,7 @@ impl Sql {
         let is_plain = head.verb == Verb::Other
             && run.terms.rules == Rules::Request
             && !prepared.marks().savepoint;
-        let is_only = rest.is_empty() && skip_blank(text.sql).len() == sql.len();
+        let is_only = rest.is_empty() && skip_to_statement(text.sql).len() == sql.len();
         if is_plain && is_only && kept && !run.describes {
             self.cached.put(text.sql, prepared);
         }

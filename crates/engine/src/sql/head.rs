@@ -1,6 +1,6 @@
 //! What has to be known about a statement before it is compiled, from its first words.
 
-use crate::blank::{skip_blank, tokens};
+use tidemark_protocol::sql::{skip_to_statement, tokens};
 
 /// How a statement begins.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -24,8 +24,8 @@ impl Head {
     /// The head of the first statement of `sql`.
     pub(crate) fn of(sql: &str) -> Self {
         let mut is_explained = false;
-        for (_, word) in tokens(skip_blank(sql)) {
-            let is = |known: &str| word.eq_ignore_ascii_case(known);
+        for token in tokens(skip_to_statement(sql)) {
+            let is = |word| token.is(word);
             let verb = if is("EXPLAIN") || (is_explained && (is("QUERY") || is("PLAN"))) {
                 is_explained = true;
                 continue;
@@ -47,7 +47,7 @@ impl Head {
 
 /// Whether a text is `VACUUM`, perhaps with the name of a schema, and nothing else.
 pub(crate) fn is_vacuum(sql: &str) -> bool {
-    let mut words = tokens(skip_blank(sql)).map(|(_, word)| word);
+    let mut words = tokens(skip_to_statement(sql)).map(|token| token.text);
     if !words
         .next()
         .is_some_and(|word| word.eq_ignore_ascii_case("VACUUM"))
@@ -60,7 +60,7 @@ pub(crate) fn is_vacuum(sql: &str) -> bool {
 
 /// Whether the VACUUM that a text begins with writes to another file.
 pub(super) fn is_vacuum_into(sql: &str) -> bool {
-    let words = tokens(sql).map(|(_, word)| word);
+    let words = tokens(sql).map(|token| token.text);
     let mut first = words.take(3).take_while(|word| *word != ";");
     first.any(|word| word.eq_ignore_ascii_case("INTO"))
 }

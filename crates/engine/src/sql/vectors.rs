@@ -14,8 +14,9 @@ use libsql_ffi as c;
 use tidemark_protocol::{Value, ValueRef};
 
 pub(crate) use self::twins::before_node_is_deleted;
+use tidemark_protocol::sql::{tokens, unquoted};
+
 use crate::authorizer::{Action, Verdict};
-use crate::blank::{tokens, unquoted};
 use crate::ffi::{Code, Connection, Step};
 
 /// How the name of an index's table ends.
@@ -164,7 +165,7 @@ fn indexes(connection: &Connection) -> Result<Vec<String>, Code> {
 
 /// Whether the definition of an index calls the function, and does not merely have its name in another.
 fn calls_marker(sql: &str) -> bool {
-    let tokens: Vec<&str> = tokens(sql).map(|(_, token)| token).collect();
+    let tokens: Vec<&str> = tokens(sql).map(|token| token.text).collect();
     let is_call = |three: &[&str]| {
         three[0] == "(" && unquoted(three[1]).eq_ignore_ascii_case(MARKER) && three[2] == "("
     };

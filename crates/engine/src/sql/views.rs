@@ -3,7 +3,8 @@
 
 use std::collections::{HashMap, HashSet};
 
-use crate::blank::{tokens, unquoted};
+use tidemark_protocol::sql::{tokens, unquoted};
+
 use crate::ffi::{Code, Connection, Step};
 
 /// Views in one chain. 2 MiB of stack are enough for twice as many.
@@ -34,7 +35,7 @@ fn longest_chain(views: &[(String, String)]) -> usize {
     let mut readers = vec![Vec::new(); views.len()];
     let mut unresolved = Vec::new();
     for (reader, (_, sql)) in views.iter().enumerate() {
-        let named = tokens(sql).filter_map(|(_, token)| numbers.get(&*unquoted(token)).copied());
+        let named = tokens(sql).filter_map(|token| numbers.get(&*unquoted(token.text)).copied());
         let read: HashSet<usize> = named.filter(|view| *view != reader).collect();
         unresolved.push(read.len());
         read.into_iter().for_each(|view| readers[view].push(reader));

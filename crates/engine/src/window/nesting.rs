@@ -4,7 +4,7 @@
 //! before, nor `COLLATE` behind `COLLATE`. A text of some ten thousand of them exhausts the stack and ends the process
 //! (CVE-2026-119371, CVE-2026-119376; mended in SQLite 3.54.0).
 
-use crate::blank::{Kind, first_token};
+use tidemark_protocol::sql::{TokenKind, first_token};
 
 /// Common table expressions of a statement, and `COLLATE` inside of each other. On 2 MiB of stack SQLite gets through twice
 /// as many.
@@ -24,7 +24,7 @@ pub(super) fn refuse(text: &mut [u8]) {
     let (mut is_after_as, mut is_refused) = (false, false);
     while let Some((kind, bytes)) = first_token(&text[at..]) {
         let token = &text[at..at + bytes];
-        if kind != Kind::Blank {
+        if kind != TokenKind::Blank {
             let is = |word: &[u8]| token.eq_ignore_ascii_case(word);
             nesting.expressions += usize::from(is_after_as && is(b"("));
             // `AS (`, `AS MATERIALIZED (`, `AS NOT MATERIALIZED (`

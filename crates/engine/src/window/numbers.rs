@@ -6,7 +6,7 @@
 
 use std::ops::Range;
 
-use crate::blank::{Kind, first_token};
+use tidemark_protocol::sql::{TokenKind, first_token};
 
 /// Digits that all of them have.
 pub(super) const MARK: &str = "844674407370955";
@@ -21,34 +21,16 @@ const MISREAD_MIN: u64 = 18_446_744_073_709_550_592;
 pub(super) fn mend(text: &mut [u8]) {
     let mut at = 0;
     while let Some((kind, bytes)) = first_token(&text[at..]) {
-        if kind == Kind::Word && text[at].is_ascii_digit() {
-            let end = number(text, at);
-            if let Some(digits) = misread(&text[at..end]) {
-                write(&mut text[at..end], digits);
-            }
-            at = end;
-        } else {
-            at += bytes;
+        let token = &mut text[at..at + bytes];
+        let is_decimal = |byte: &u8| b"0123456789.eE_+-".contains(byte);
+        if kind == TokenKind::Literal
+            && token.iter().all(is_decimal)
+            && let Some(digits) = misread(token)
+        {
+            write(token, digits);
         }
+        at += bytes;
     }
-}
-
-/// Where the number ends that begins at `at`.
-fn number(text: &[u8], mut at: usize) -> usize {
-    let mut is_after_exponent = false;
-    while let Some(byte) = text.get(at) {
-        let is_part = match byte {
-            b'0'..=b'9' | b'.' | b'e' | b'E' | b'_' => true,
-            b'+' | b'-' => is_after_exponent,
-            _ => false,
-        };
-        if !is_part {
-            break;
-        }
-        is_after_exponent = matches!(byte, b'e' | b'E');
-        at += 1;
-    }
-    at
 }
 
 /// Which of the digits of a number are to be others, counted from its first that is not zero.

@@ -79,15 +79,7 @@ impl Step {
 
 /// A word as SQLite compares it: without quotes, and in lower case.
 fn plain(word: &str) -> String {
-    let inner = word.get(1..word.len().saturating_sub(1));
-    let name = match (word.chars().next(), inner) {
-        (Some('['), Some(inner)) => inner.to_owned(),
-        (Some(quote @ ('\'' | '"' | '`')), Some(inner)) => {
-            inner.replace(&format!("{quote}{quote}"), &quote.to_string())
-        }
-        _ => word.to_owned(),
-    };
-    name.to_ascii_lowercase()
+    tidemark_protocol::sql::unquoted(word).to_ascii_lowercase()
 }
 
 /// The names of the savepoints, the outermost first. Empty unless a savepoint began the open transaction.

@@ -1,6 +1,7 @@
 //! Where the statements of a file begin and end.
 
-use crate::blank::{Kind, first_token, skip_blank};
+use tidemark_protocol::sql::{skip_to_statement, tokens};
+
 use crate::sql::Texts;
 
 /// The statements of a text, each with its offset, without what is blank before it and the semicolon after it.
@@ -20,52 +21,15 @@ impl<'t> Iterator for Statements<'t> {
     type Item = (usize, &'t str);
 
     fn next(&mut self) -> Option<Self::Item> {
-        let first = skip_blank(self.rest);
+        let first = skip_to_statement(self.rest);
         if first.is_empty() {
             return None;
         }
-        let (statement, rest) = first.split_at(length(first));
+        let end = tokens(first).find(|token| token.ends_statement);
+        let (statement, rest) = first.split_at(end.map_or(first.len(), |end| end.start));
         self.rest = rest;
         Some((self.text.len() - first.len(), statement))
     }
-}
-
-/// How a statement begins, as far as it tells where it ends.
-#[derive(Clone, Copy, PartialEq, Eq)]
-enum Head {
-    Nothing,
-    Create,
-    /// It has statements inside and ends behind `; END`.
-    Trigger,
-    Other,
-}
-
-/// Bytes of the statement that `text` begins with, up to its semicolon or the end.
-fn length(text: &str) -> usize {
-    let (mut at, mut head) = (0, Head::Nothing);
-    // Of a trigger: whether the last tokens were a semicolon, or that and END.
-    let (mut is_after_inner, mut is_after_end) = (false, false);
-    while let Some((kind, bytes)) = first_token(&text.as_bytes()[at..]) {
-        let token = &text[at..at + bytes];
-        let is = |word: &str| token.eq_ignore_ascii_case(word);
-        if kind != Kind::Blank {
-            if token == ";" && (head != Head::Trigger || is_after_end) {
-                return at;
-            }
-            is_after_end = is_after_inner && is("END");
-            is_after_inner = token == ";";
-            head = match head {
-                Head::Nothing if is("EXPLAIN") || is("QUERY") || is("PLAN") => Head::Nothing,
-                Head::Nothing if is("CREATE") => Head::Create,
-                Head::Create if is("TEMP") || is("TEMPORARY") => Head::Create,
-                Head::Create if is("TRIGGER") => Head::Trigger,
-                Head::Trigger => Head::Trigger,
-                Head::Nothing | Head::Create | Head::Other => Head::Other,
-            };
-        }
-        at += bytes;
-    }
-    at
 }
 
 /// A statement, and the line on which it begins, from 1.

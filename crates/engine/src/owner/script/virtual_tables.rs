@@ -7,10 +7,10 @@
 use std::borrow::Cow;
 use std::ffi::CString;
 
+use tidemark_protocol::sql::{TokenKind, tokens, unquoted};
 use tidemark_protocol::{Value, ValueRef};
 
 use super::fts5::{self, Detail, Segment};
-use crate::blank::{Kind, tokens, unquoted};
 use crate::error::SqlError;
 use crate::export::modules;
 use crate::ffi::{Code, Connection, Prepared, Step, make_apart, with_writable_schema};
@@ -223,7 +223,7 @@ fn quoted(name: &str) -> String {
 
 /// The module of the virtual table of this name that `sql` makes.
 fn module<'s>(sql: &'s str, name: &str) -> Option<Cow<'s, str>> {
-    let mut tokens = tokens(sql).map(|(_, token)| token);
+    let mut tokens = tokens(sql).map(|token| token.text);
     let mut is = |word: &str| Some(tokens.next()?.eq_ignore_ascii_case(word));
     if !(is("CREATE")? && is("VIRTUAL")? && is("TABLE")?) || unquoted(tokens.next()?) != name {
         return None;
@@ -236,9 +236,10 @@ fn module<'s>(sql: &'s str, name: &str) -> Option<Cow<'s, str>> {
 
 /// What an index of FTS5 is told to know. Names of options and values may be cut short.
 fn detail(sql: &str) -> Detail {
-    let tokens: Vec<(Kind, &str)> = tokens(sql).collect();
+    let tokens: Vec<(TokenKind, &str)> =
+        tokens(sql).map(|token| (token.kind, token.text)).collect();
     let mut values = tokens.windows(3).filter_map(|option| match option {
-        [(Kind::Word, name), (_, "="), (_, value)]
+        [(TokenKind::Word, name), (_, "="), (_, value)]
             if "detail".starts_with(&name.to_ascii_lowercase()) =>
         {
             unquoted(value).chars().next()
@@ -256,7 +257,7 @@ fn detail(sql: &str) -> Detail {
 fn are_same(one: &str, other: &str) -> bool {
     let plain = |sql: &str| {
         let tokens: Vec<String> = tokens(sql)
-            .map(|(_, token)| unquoted(token).to_ascii_lowercase())
+            .map(|token| unquoted(token.text).to_ascii_lowercase())
             .collect();
         let is_type = |index: usize| match tokens[index].as_str() {
             "blob" => true,
