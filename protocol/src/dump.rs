@@ -1,41 +1,13 @@
-//! A database as SQL text, nearly in the form of D1's exports.
-//!
-//! In one read, thus on one state:
-//!
-//! 1. [`SchemaReader`] reads what there is, and [`SchemaReader::finish`] makes a [`Plan`] of it.
-//! 2. [`Dump`] writes text as the rows of [`Dump::statements`] come.
-//!
-//! ```text
-//! PRAGMA defer_foreign_keys=TRUE;
-//! CREATE TABLE …;                               all, in the order in which they were made
-//! INSERT INTO "t" ("a","b") VALUES(1,'x');
-//! INSERT INTO "sqlite_sequence" …               the counters of AUTOINCREMENT, if there are any: none is lowered
-//! CREATE INDEX …; CREATE VIEW …; CREATE TRIGGER …
-//! PRAGMA user_version=3;                        and `application_id`, each unless it is 0
-//! ```
-//!
-//! In D1's, rows follow the table that they are of; such a text cannot be read back when they refer to a table
-//! that was made later. Indexes for search travel with what they know (`search.rs`); D1 refuses them.
-//!
-//! Rowids that no column shows are kept where there are such indexes, which refer to them; elsewhere they are not, as in
-//! the dumps of SQLite's shell.
+//! What a dump is asked for with, the lines that frame it, and values as SQL text. The engine writes dumps.
 
 mod literal;
-mod plan;
-mod schema;
-mod search;
 #[cfg(test)]
 mod tests;
 
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
-pub use literal::{name as quoted, write_value};
-pub use plan::{Plan, PlanError};
-pub use schema::SchemaReader;
-
-use crate::render::{AnswerLimit, ResultSink, StatementStatistics};
-use crate::value::{Statement, ValueRef};
+pub use literal::{quote_text, quoted, write_value, write_value_for};
 
 /// The first line of every export.
 pub const FIRST_LINE: &str = "PRAGMA defer_foreign_keys=TRUE;\n";
@@ -43,11 +15,6 @@ pub const FIRST_LINE: &str = "PRAGMA defer_foreign_keys=TRUE;\n";
 pub const TRANSACTION_BEGIN: &str = "PRAGMA foreign_keys=OFF;\nBEGIN TRANSACTION;\n";
 /// What follows such an export once it is whole.
 pub const TRANSACTION_END: &str = "COMMIT;\n";
-
-/// Text is handed over in pieces of about this.
-const PIECE_BYTES: usize = 64 << 10;
-/// With room for the row that makes it full.
-const PIECE_CAPACITY: usize = PIECE_BYTES + PIECE_BYTES / 4;
 
 /// What of a database to export.
 #[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
@@ -66,126 +33,5 @@ pub struct DumpOptions {
     pub keeps_rowids: bool,
 }
 
-/// Takes the text piece by piece, waiting if need be; `false` when nobody wants more.
+/// Takes the text piece by piece, and may block. It returns `false` when the reader has gone.
 pub type DumpOutput = Box<dyn FnMut(Bytes) -> bool + Send>;
-
-/// The sink that writes the text. `F` says which double SQLite makes of a literal.
-pub struct Dump<F> {
-    plan: Plan,
-    output: DumpOutput,
-    reads: F,
-    /// Nobody wants the text any more.
-    unwanted: bool,
-    /// Statements begun.
-    statement: usize,
-    /// Whether the one that runs has yielded a row.
-    has_rows: bool,
-    text: Vec<u8>,
-}
-
-impl<F> Dump<F> {
-    /// Writes what `plan` says to `output`.
-    pub fn new(plan: Plan, output: DumpOutput, reads: F) -> Self {
-        Self {
-            plan,
-            output,
-            reads,
-            unwanted: false,
-            statement: 0,
-            has_rows: false,
-            text: Vec::with_capacity(PIECE_CAPACITY),
-        }
-    }
-
-    /// What to run. Nothing, if there are no rows to be written.
-    pub fn statements(&self) -> Vec<Statement> {
-        let of = |table: &plan::Table| Statement {
-            sql: table.select.clone(),
-            params: Vec::new(),
-        };
-        self.plan.tables.iter().map(of).collect()
-    }
-
-    /// Whether nobody wants the text any more.
-    pub fn is_unwanted(&self) -> bool {
-        self.unwanted
-    }
-
-    /// Writes what follows the rows, once all statements have run. `false`: nobody wants it.
-    pub fn finish(mut self) -> bool {
-        self.text.extend_from_slice(self.plan.tail.as_bytes());
-        self.flush();
-        !self.unwanted
-    }
-
-    fn flush(&mut self) {
-        if !self.unwanted && !self.text.is_empty() {
-            let piece = std::mem::replace(&mut self.text, Vec::with_capacity(PIECE_CAPACITY));
-            self.unwanted = !(self.output)(Bytes::from(piece));
-        }
-    }
-
-    /// A sink can only stop a read by a bound.
-    const STOP: AnswerLimit = AnswerLimit::Rows { max: 0 };
-}
-
-impl<F> std::fmt::Debug for Dump<F> {
-    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.debug_struct("Dump")
-            .field("unwanted", &self.unwanted)
-            .field("statement", &self.statement)
-            .finish_non_exhaustive()
-    }
-}
-
-impl<F: FnMut(&str) -> Option<f64>> ResultSink for Dump<F> {
-    fn begin_statement(&mut self) {
-        self.statement += 1;
-        self.has_rows = false;
-        let Self { plan, text, .. } = self;
-        text.extend_from_slice(plan.tables[self.statement - 1].before.as_bytes());
-    }
-
-    fn columns(&mut self, _: &[&str]) -> Result<(), AnswerLimit> {
-        Ok(())
-    }
-
-    fn begin_row(&mut self) {
-        self.has_rows = true;
-        let table = &self.plan.tables[self.statement - 1];
-        self.text.extend_from_slice(table.insert.as_bytes());
-    }
-
-    fn cell(&mut self, index: usize, value: ValueRef<'_>) {
-        if index > 0 {
-            self.text.push(b',');
-        }
-        literal::write(&mut self.text, value, &mut self.reads);
-    }
-
-    fn end_row(&mut self) -> Result<(), AnswerLimit> {
-        self.text.extend_from_slice(b");\n");
-        if self.text.len() >= PIECE_BYTES {
-            self.flush();
-        }
-        if self.unwanted {
-            return Err(Self::STOP);
-        }
-        Ok(())
-    }
-
-    fn end_statement(&mut self, _: &StatementStatistics) -> Result<(), AnswerLimit> {
-        if self.has_rows {
-            let table = &self.plan.tables[self.statement - 1];
-            self.text.extend_from_slice(table.last.as_bytes());
-        }
-        Ok(())
-    }
-
-    /// What was handed over cannot be taken back: a read that failed is not to be tried again.
-    fn reset(&mut self) {}
-
-    fn recorded(&self) -> &[u8] {
-        &[]
-    }
-}

@@ -89,14 +89,17 @@ pub trait ResultSink {
     fn begin_text(&mut self) {}
 
     /// A statement starts.
-    fn begin_statement(&mut self);
+    fn begin_statement(&mut self) {}
 
     /// Its result columns, before its first row. Not called for a statement without columns. An error
     /// stops the request: names may be as long as SQL, and come without a single row.
-    fn columns(&mut self, names: &[&str]) -> Result<(), AnswerLimit>;
+    fn columns(&mut self, names: &[&str]) -> Result<(), AnswerLimit> {
+        let _ = names;
+        Ok(())
+    }
 
     /// A row starts; one `cell` per column follows, then `end_row`.
-    fn begin_row(&mut self);
+    fn begin_row(&mut self) {}
 
     /// The value of column `index`.
     fn cell(&mut self, index: usize, value: ValueRef<'_>);
@@ -105,14 +108,19 @@ pub trait ResultSink {
     fn end_row(&mut self) -> Result<(), AnswerLimit>;
 
     /// The statement is complete. An error stops the request: statements without rows add up too.
-    fn end_statement(&mut self, statistics: &StatementStatistics) -> Result<(), AnswerLimit>;
+    fn end_statement(&mut self, statistics: &StatementStatistics) -> Result<(), AnswerLimit> {
+        let _ = statistics;
+        Ok(())
+    }
 
     /// Forget everything: the request starts again from its first statement.
     fn reset(&mut self);
 
     /// The answer so far as bytes, to be recorded with the transaction for retries. Asked between
     /// statements, as at the commit, it is a complete JSON array.
-    fn recorded(&self) -> &[u8];
+    fn recorded(&self) -> &[u8] {
+        &[]
+    }
 }
 
 /// The answer outgrew its bound.

@@ -9,7 +9,7 @@ use std::time::Instant;
 
 use tidemark_protocol::dump::quoted;
 use tidemark_protocol::node::{Difference, SchemaChange};
-use tidemark_protocol::render::{AnswerLimit, ResultSink, StatementStatistics};
+use tidemark_protocol::render::{AnswerLimit, ResultSink};
 use tidemark_protocol::{Position, Statement, Value, ValueRef};
 
 use crate::control::Control;
@@ -344,14 +344,6 @@ where
     C: FnMut(&mut R, usize, ValueRef<'_>),
     T: FnMut(&mut R),
 {
-    fn begin_statement(&mut self) {}
-
-    fn columns(&mut self, _: &[&str]) -> Result<(), AnswerLimit> {
-        Ok(())
-    }
-
-    fn begin_row(&mut self) {}
-
     fn cell(&mut self, index: usize, value: ValueRef<'_>) {
         (self.cell)(&mut self.row, index, value);
     }
@@ -365,13 +357,5 @@ where
         }
     }
 
-    fn end_statement(&mut self, _: &StatementStatistics) -> Result<(), AnswerLimit> {
-        Ok(())
-    }
-
     fn reset(&mut self) {}
-
-    fn recorded(&self) -> &[u8] {
-        &[]
-    }
 }

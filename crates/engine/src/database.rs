@@ -6,7 +6,7 @@ use std::sync::Arc;
 use std::sync::atomic::AtomicBool;
 use std::time::{Duration, Instant};
 
-use tidemark_protocol::render::{AnswerLimit, ResultSink, StatementStatistics};
+use tidemark_protocol::render::{AnswerLimit, ResultSink};
 use tidemark_protocol::{DatabaseId, PAGE_SIZE, Position, Rights, Rules, Seq, Statement, ValueRef};
 
 use crate::branch_view::{BranchView, StatePages};
@@ -363,11 +363,6 @@ pub(crate) fn read_error(error: RunError, shared: &Shared, control: &Control) ->
 struct OneInteger(i64);
 
 impl ResultSink for OneInteger {
-    fn begin_statement(&mut self) {}
-    fn columns(&mut self, _names: &[&str]) -> Result<(), AnswerLimit> {
-        Ok(())
-    }
-    fn begin_row(&mut self) {}
     fn cell(&mut self, _index: usize, value: ValueRef<'_>) {
         if let ValueRef::Integer(integer) = value {
             self.0 = integer;
@@ -376,13 +371,7 @@ impl ResultSink for OneInteger {
     fn end_row(&mut self) -> Result<(), AnswerLimit> {
         Ok(())
     }
-    fn end_statement(&mut self, _statistics: &StatementStatistics) -> Result<(), AnswerLimit> {
-        Ok(())
-    }
     fn reset(&mut self) {
         self.0 = 0;
-    }
-    fn recorded(&self) -> &[u8] {
-        &[]
     }
 }

@@ -3,7 +3,6 @@
 use std::io;
 use std::path::PathBuf;
 
-use tidemark_protocol::dump::PlanError;
 use tidemark_protocol::render::AnswerLimit;
 use tidemark_protocol::{
     ConnectionState, DatabaseId, Failure, FailureKind, Position, Right, StateChecksum,
@@ -161,6 +160,18 @@ pub enum ReadError {
     /// The machine failed.
     #[error(transparent)]
     Storage(#[from] EngineError),
+}
+
+/// A schema that cannot be written as text.
+#[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
+#[non_exhaustive]
+pub enum PlanError {
+    /// A table was asked for that is not there.
+    #[error("no such table: {table}: SQLITE_ERROR")]
+    NoTable {
+        /// Its name.
+        table: String,
+    },
 }
 
 /// An export ended early.

@@ -3,16 +3,22 @@
 //! On a connection of its own with an open read transaction: reads of clients wait for no export, the owner
 //! goes on meanwhile, but the WAL cannot start over while one lasts.
 
+mod dump;
 mod file;
 pub(crate) mod modules;
+mod plan;
+mod schema;
+mod search;
 
 use std::time::Instant;
 
-use tidemark_protocol::dump::{Dump, DumpOptions, DumpOutput, SchemaReader};
+use tidemark_protocol::dump::{DumpOptions, DumpOutput};
 use tidemark_protocol::render::ResultSink;
 use tidemark_protocol::{Position, Rights, Rules, Statement, Value, ValueRef};
 
+use self::dump::Dump;
 pub use self::file::{FileError, SqliteFile};
+use self::schema::SchemaReader;
 use crate::control::Control;
 use crate::database::{Database, read_error};
 use crate::error::{ExportError, ReadError};

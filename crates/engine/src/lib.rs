@@ -62,8 +62,8 @@ pub use control::{Control, Stamp};
 pub use copier::{Copied, Copier};
 pub use database::{Database, Opened};
 pub use error::{
-    ApplyError, EngineError, ExecuteError, ExportError, OpenError, ReadError, RebuildError,
-    SqlError,
+    ApplyError, EngineError, ExecuteError, ExportError, OpenError, PlanError, ReadError,
+    RebuildError, SqlError,
 };
 pub use export::{FileError, SqliteFile};
 pub use ffi::{bound_statement_memory, caches_share_a_lock, write_back};

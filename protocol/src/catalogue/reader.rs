@@ -11,7 +11,7 @@ use super::{
 use crate::bookmark::BookmarkKey;
 use crate::embedded::Generations;
 use crate::id::{DatabaseId, Incarnation, NodeId, Region};
-use crate::render::{AnswerLimit, ResultSink, StatementStatistics};
+use crate::render::{AnswerLimit, ResultSink};
 use crate::value::{Statement, Value, ValueRef};
 
 const READ_SETTINGS: &str = "SELECT key, value FROM settings";
@@ -278,10 +278,6 @@ impl ResultSink for CatalogueReader {
         self.statement += 1;
     }
 
-    fn columns(&mut self, _names: &[&str]) -> Result<(), AnswerLimit> {
-        Ok(())
-    }
-
     fn begin_row(&mut self) {
         self.row.clear();
     }
@@ -301,19 +297,11 @@ impl ResultSink for CatalogueReader {
         Ok(())
     }
 
-    fn end_statement(&mut self, _statistics: &StatementStatistics) -> Result<(), AnswerLimit> {
-        Ok(())
-    }
-
     fn reset(&mut self) {
         let since = self.since;
         *self = Self {
             since,
             ..Self::default()
         };
-    }
-
-    fn recorded(&self) -> &[u8] {
-        &[]
     }
 }

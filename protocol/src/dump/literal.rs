@@ -7,15 +7,15 @@ const DIGITS_EXACT_MAX: usize = 15;
 
 /// A value as SQL text on one line, that gives back the same value wherever SQLite reads it.
 pub fn write_value(out: &mut Vec<u8>, value: ValueRef<'_>) {
-    write(out, value, |digits| {
+    write_value_for(out, value, |digits| {
         // So few digits without an exponent are divided once by a power of ten that a double holds too.
         let is_short = digits.len() <= DIGITS_EXACT_MAX && !digits.contains('e');
         is_short.then(|| digits.parse().ok()).flatten()
     });
 }
 
-/// `reads` says which double SQLite makes of a literal: it is not always the nearest.
-pub(super) fn write(
+/// Like [`write_value`], for a given SQLite. `reads` says which double SQLite makes of a literal: it is not always the nearest.
+pub fn write_value_for(
     out: &mut Vec<u8>,
     value: ValueRef<'_>,
     reads: impl FnMut(&str) -> Option<f64>,
@@ -124,12 +124,12 @@ fn hex(out: &mut Vec<u8>, bytes: &[u8]) {
     out.push(b'\'');
 }
 
-/// A text between quotes, as it is.
-pub(super) fn quote(text: &str) -> String {
+/// Puts a text in single quotes.
+pub fn quote_text(text: &str) -> String {
     format!("'{}'", text.replace('\'', "''"))
 }
 
-/// A name in double quotes.
-pub fn name(name: &str) -> String {
+/// Puts a name in double quotes.
+pub fn quoted(name: &str) -> String {
     format!("\"{}\"", name.replace('"', "\"\""))
 }

@@ -1,12 +1,11 @@
 //! What values look like in a dump. Whole dumps are tested where a database is.
 
-use super::literal::{name, write};
-use super::plan::ending;
+use super::literal::{quoted, write_value_for};
 use crate::value::ValueRef;
 
 fn check(value: ValueRef<'_>, want: &str) {
     let mut out = Vec::new();
-    write(&mut out, value, |literal| literal.parse().ok());
+    write_value_for(&mut out, value, |literal| literal.parse().ok());
     assert_eq!(String::from_utf8_lossy(&out), want, "{value:?}");
 }
 
@@ -31,25 +30,7 @@ fn values_are_written_so_that_sqlite_reads_the_same() {
     check(ValueRef::Text(b"\\n\n"), "CAST(X'5C6E0A' AS TEXT)");
     check(ValueRef::Text(b"a\0b"), "CAST(X'610062' AS TEXT)");
     check(ValueRef::Text(b"\xff"), "CAST(X'FF' AS TEXT)");
-    assert_eq!(name("a\"b"), "\"a\"\"b\"");
-}
-
-#[test]
-fn a_comment_at_the_end_of_a_text_does_not_swallow_the_semicolon() {
-    for (sql, want) in [
-        ("CREATE TABLE t(a)", ";"),
-        ("CREATE TABLE t(a -- it's\n)", ";"),
-        ("CREATE VIEW v AS SELECT 1 -- one", "\n;"),
-        ("CREATE VIEW v AS SELECT 1 /* one", "*/;"),
-        ("CREATE VIEW v AS SELECT 1 /* one */", ";"),
-        ("CREATE VIEW v AS SELECT 1 /*/ one", "*/;"),
-        (
-            "CREATE VIEW v AS SELECT '--', 2 - -1, 'it''s /*', \"a--b\", `/*`, [--], 4 / 2",
-            ";",
-        ),
-    ] {
-        assert_eq!(ending(sql), want, "{sql}");
-    }
+    assert_eq!(quoted("a\"b"), "\"a\"\"b\"");
 }
 
 #[test]
@@ -60,7 +41,7 @@ fn a_double_that_its_digits_miss_is_written_as_integers() {
         (2f64.powi(60), "(1.0*4503599627370496.0*256.0)"),
     ] {
         let mut out = Vec::new();
-        write(&mut out, ValueRef::Real(real), |_| None);
+        write_value_for(&mut out, ValueRef::Real(real), |_| None);
         assert_eq!(String::from_utf8_lossy(&out), want);
     }
     // Whatever the double, calculating gives it back.
@@ -74,7 +55,7 @@ fn a_double_that_its_digits_miss_is_written_as_integers() {
                 continue;
             }
             let mut out = Vec::new();
-            write(&mut out, ValueRef::Real(real), |_| None);
+            write_value_for(&mut out, ValueRef::Real(real), |_| None);
             let text = String::from_utf8(out).expect("digits");
             assert_eq!(
                 calculated(&text).to_bits(),

@@ -53,14 +53,6 @@ impl ResultSink for ScriptRenderer {
         self.connection.as_deref_mut()
     }
 
-    fn begin_statement(&mut self) {}
-
-    fn columns(&mut self, _: &[&str]) -> Result<(), AnswerLimit> {
-        Ok(())
-    }
-
-    fn begin_row(&mut self) {}
-
     fn cell(&mut self, _: usize, _: ValueRef<'_>) {}
 
     fn end_row(&mut self) -> Result<(), AnswerLimit> {

@@ -11,7 +11,7 @@ use std::time::{Duration, Instant};
 
 use tidemark_protocol::convert::SQLITE_MAGIC;
 use tidemark_protocol::dump::{DumpOptions, DumpOutput};
-use tidemark_protocol::render::{AnswerLimit, ResultSink, StatementStatistics};
+use tidemark_protocol::render::{AnswerLimit, ResultSink};
 use tidemark_protocol::{Rights, Rules, Statement, ValueRef};
 
 use super::{dump, modules, read};
@@ -220,22 +220,11 @@ fn told(error: RunError) -> EngineError {
 struct Nothing;
 
 impl ResultSink for Nothing {
-    fn begin_statement(&mut self) {}
-    fn columns(&mut self, _: &[&str]) -> Result<(), AnswerLimit> {
-        Ok(())
-    }
-    fn begin_row(&mut self) {}
     fn cell(&mut self, _: usize, _: ValueRef<'_>) {}
     fn end_row(&mut self) -> Result<(), AnswerLimit> {
         Ok(())
     }
-    fn end_statement(&mut self, _: &StatementStatistics) -> Result<(), AnswerLimit> {
-        Ok(())
-    }
     fn reset(&mut self) {}
-    fn recorded(&self) -> &[u8] {
-        &[]
-    }
 }
 
 /// The WAL that a file may have. One that is made here has a journal instead.

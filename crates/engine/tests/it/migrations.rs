@@ -6,7 +6,7 @@ use std::panic::{AssertUnwindSafe, catch_unwind};
 
 use tidemark_engine::ExecuteError;
 use tidemark_protocol::ValueRef;
-use tidemark_protocol::render::{AnswerLimit, ResultSink, StatementStatistics};
+use tidemark_protocol::render::{AnswerLimit, ResultSink};
 
 use crate::support::{Node, soon, stamp, statement};
 
@@ -190,10 +190,6 @@ fn whatever_fails_the_next_request_has_foreign_keys_again() {
 struct Bomb;
 
 impl ResultSink for Bomb {
-    fn begin_statement(&mut self) {}
-    fn columns(&mut self, _: &[&str]) -> Result<(), AnswerLimit> {
-        Ok(())
-    }
     fn begin_row(&mut self) {
         panic!("a row");
     }
@@ -201,13 +197,7 @@ impl ResultSink for Bomb {
     fn end_row(&mut self) -> Result<(), AnswerLimit> {
         Ok(())
     }
-    fn end_statement(&mut self, _: &StatementStatistics) -> Result<(), AnswerLimit> {
-        Ok(())
-    }
     fn reset(&mut self) {}
-    fn recorded(&self) -> &[u8] {
-        &[]
-    }
 }
 
 #[test]

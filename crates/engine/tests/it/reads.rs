@@ -7,7 +7,7 @@ use tidemark_engine::{
     ApplyError, CheckpointMode, Control, ExecuteError, OpenError, Options, ReadError, Stamp,
     bound_statement_memory,
 };
-use tidemark_protocol::render::{AnswerLimit, ResultSink, StatementStatistics};
+use tidemark_protocol::render::{AnswerLimit, ResultSink};
 use tidemark_protocol::transaction::TRANSACTION_BYTES_MAX;
 use tidemark_protocol::{PAGE_SIZE, PageNo, RequestId, Seq, ValueRef};
 
@@ -92,24 +92,13 @@ struct Slow {
 }
 
 impl ResultSink for Slow {
-    fn begin_statement(&mut self) {}
-    fn columns(&mut self, _names: &[&str]) -> Result<(), AnswerLimit> {
-        Ok(())
-    }
-    fn begin_row(&mut self) {}
     fn cell(&mut self, _index: usize, _value: ValueRef<'_>) {}
     fn end_row(&mut self) -> Result<(), AnswerLimit> {
         self.reached.send(()).unwrap();
         self.go_on.recv().unwrap();
         Ok(())
     }
-    fn end_statement(&mut self, _statistics: &StatementStatistics) -> Result<(), AnswerLimit> {
-        Ok(())
-    }
     fn reset(&mut self) {}
-    fn recorded(&self) -> &[u8] {
-        &[]
-    }
 }
 
 #[test]

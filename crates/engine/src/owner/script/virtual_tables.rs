@@ -7,6 +7,7 @@
 use std::borrow::Cow;
 use std::ffi::CString;
 
+use tidemark_protocol::dump::quoted;
 use tidemark_protocol::sql::{TokenKind, tokens, unquoted};
 use tidemark_protocol::{Value, ValueRef};
 
@@ -215,10 +216,6 @@ impl Maker<'_> {
 
 fn terminated(sql: &str) -> Result<CString, Failure> {
     CString::new(sql).map_err(|_| Failure::Told("there is a zero in its name".to_owned()))
-}
-
-fn quoted(name: &str) -> String {
-    format!("\"{}\"", name.replace('"', "\"\""))
 }
 
 /// The module of the virtual table of this name that `sql` makes.

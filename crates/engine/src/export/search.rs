@@ -9,7 +9,8 @@
 //! A full-text index is no function of the tables: it has the rows that it was given, and settings. So has one of
 //! vectors the neighbours that it happened to find.
 
-use super::literal::quote;
+use tidemark_protocol::dump::quote_text;
+
 use super::schema::{Object, Schema, Storage};
 
 /// What a virtual table keeps.
@@ -99,7 +100,7 @@ impl<'s> VectorIndexes<'s> {
     /// Which rows of this table are exported, if not all: the settings of the indexes of wanted tables.
     pub(super) fn only(&self, table: &str, wanted: impl Fn(&str) -> bool) -> Option<String> {
         let indexes = self.indexes.iter().filter(|index| wanted(&index.table));
-        let names: Vec<_> = indexes.map(|index| quote(&index.name)).collect();
+        let names: Vec<_> = indexes.map(|index| quote_text(&index.name)).collect();
         (table == SETTINGS).then(|| format!(" WHERE name IN ({})", names.join(",")))
     }
 

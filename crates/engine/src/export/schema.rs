@@ -2,10 +2,12 @@
 
 use std::collections::HashMap;
 
-use super::DumpOptions;
-use super::plan::{Plan, PlanError};
-use crate::render::{AnswerLimit, ResultSink, StatementStatistics};
-use crate::value::{Statement, Value, ValueRef};
+use tidemark_protocol::dump::DumpOptions;
+use tidemark_protocol::render::{AnswerLimit, ResultSink};
+use tidemark_protocol::value::{Statement, Value, ValueRef};
+
+use super::plan::Plan;
+use crate::error::PlanError;
 
 const READ_OBJECTS: &str = "SELECT type, name, tbl_name, sql FROM sqlite_schema ORDER BY rowid";
 const READ_COLUMNS: &str = "SELECT s.name, x.name, x.hidden \
@@ -25,7 +27,7 @@ const ROWID_NAMES: [&str; 3] = ["rowid", "_rowid_", "oid"];
 
 /// The sink for [`SchemaReader::statements`].
 #[derive(Debug, Default)]
-pub struct SchemaReader {
+pub(super) struct SchemaReader {
     statement: usize,
     row: Vec<Value>,
     rows: [Vec<Vec<Value>>; 5],
@@ -65,7 +67,7 @@ pub(super) enum Storage {
 
 impl SchemaReader {
     /// What to run.
-    pub fn statements() -> [Statement; 5] {
+    pub(super) fn statements() -> [Statement; 5] {
         let texts = [
             READ_OBJECTS,
             READ_COLUMNS,
@@ -80,7 +82,7 @@ impl SchemaReader {
     }
 
     /// The plan for what was read.
-    pub fn finish(self, options: &DumpOptions) -> Result<Plan, PlanError> {
+    pub(super) fn finish(self, options: &DumpOptions) -> Result<Plan, PlanError> {
         Plan::new(&Schema::from(self), options)
     }
 }
@@ -198,10 +200,6 @@ impl ResultSink for SchemaReader {
         self.statement += 1;
     }
 
-    fn columns(&mut self, _: &[&str]) -> Result<(), AnswerLimit> {
-        Ok(())
-    }
-
     fn begin_row(&mut self) {
         self.row.clear();
     }
@@ -216,15 +214,7 @@ impl ResultSink for SchemaReader {
         Ok(())
     }
 
-    fn end_statement(&mut self, _: &StatementStatistics) -> Result<(), AnswerLimit> {
-        Ok(())
-    }
-
     fn reset(&mut self) {
         *self = Self::default();
-    }
-
-    fn recorded(&self) -> &[u8] {
-        &[]
     }
 }

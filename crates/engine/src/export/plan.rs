@@ -3,10 +3,11 @@
 use std::collections::HashSet;
 use std::fmt::Write as _;
 
-use super::literal::{name as quoted, quote};
+use tidemark_protocol::dump::{DumpOptions, FIRST_LINE, quote_text, quoted};
+
 use super::schema::{Object, Schema, Storage};
 use super::search::{Search, VectorIndexes};
-use super::{DumpOptions, FIRST_LINE};
+use crate::error::PlanError;
 
 /// What D1 keeps for itself in its files, and refuses in an import.
 const TABLES_OF_D1: [&str; 3] = ["_cf_ALARM", "_cf_KV", "_cf_METADATA"];
@@ -17,21 +18,9 @@ const COUNTERS: &str = "sqlite_sequence";
 const KEEP_HIGHEST: &str = "DELETE FROM sqlite_sequence AS a WHERE EXISTS \
     (SELECT 1 FROM sqlite_sequence AS b WHERE b.name=a.name AND (b.seq,b.rowid)>(a.seq,a.rowid));\n";
 
-/// A schema that cannot be written as text.
-#[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
-#[non_exhaustive]
-pub enum PlanError {
-    /// A table was asked for that is not there.
-    #[error("no such table: {table}: SQLITE_ERROR")]
-    NoTable {
-        /// Its name.
-        table: String,
-    },
-}
-
 /// What to read and what to write around it.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub struct Plan {
+pub(super) struct Plan {
     pub(super) tables: Vec<Table>,
     /// What follows the last row.
     pub(super) tail: String,
@@ -91,7 +80,7 @@ impl Plan {
                 if !std::mem::replace(&mut schema_is_writable, true) {
                     text.push_str("PRAGMA writable_schema=ON;\n");
                 }
-                let (name, sql) = (quote(&object.name), quote(&object.sql));
+                let (name, sql) = (quote_text(&object.name), quote_text(&object.sql));
                 let _ = writeln!(
                     text,
                     "INSERT INTO sqlite_schema(type,name,tbl_name,rootpage,sql)\
@@ -117,7 +106,10 @@ impl Plan {
         // Where this text is read there may be other tables that count, and no counters at all: only a row of
         // them says that its table counts.
         if part.has_data() && schema.tables().any(|object| object.name == COUNTERS) {
-            let names: Vec<_> = exported.iter().map(|object| quote(&object.name)).collect();
+            let names: Vec<_> = exported
+                .iter()
+                .map(|object| quote_text(&object.name))
+                .collect();
             let mut counters = Table::new(COUNTERS, None, &["name", "seq"], Insert::New);
             let _ = write!(counters.select, " WHERE name IN ({})", names.join(","));
             counters.before = std::mem::take(&mut text);
@@ -293,35 +285,38 @@ fn creation(sql: &str) -> String {
 }
 
 /// What ends a statement of the schema: its text may end in a comment, closed or not.
-pub(super) fn ending(sql: &str) -> &'static str {
-    let mut rest = sql;
-    while let Some(at) = rest.find(['\'', '"', '`', '[', '-', '/']) {
-        let (found, after) = rest[at..].split_at(1);
-        let close = match found {
-            "[" => "]",
-            "-" if after.starts_with('-') => "\n",
-            "/" if after.starts_with('*') => "*/",
-            "-" | "/" => {
-                rest = after;
-                continue;
-            }
-            quote => quote,
-        };
-        // Behind the star that opens a comment: it does not close it as well.
-        let inside = after.strip_prefix('*').filter(|_| close == "*/");
-        match inside.unwrap_or(after).split_once(close) {
-            // A doubled quote is one literal after another.
-            Some((_, outside)) => rest = outside,
-            None if close == "\n" => return "\n;",
-            None if close == "*/" => return "*/;",
-            None => return ";",
-        }
-    }
-    ";"
+fn ending(sql: &str) -> String {
+    format!(
+        "{};",
+        tidemark_protocol::sql::comment_closer(sql).unwrap_or_default()
+    )
 }
 
 /// Whether a table is libSQL's `RANDOM ROWID`. Its rowids are its keys, and would not come again by themselves.
 fn has_random_rowids(sql: &str) -> bool {
     let options = sql.rsplit_once(')').map_or("", |(_, options)| options);
-    crate::sql::tokens(options).any(|token| token.is("random"))
+    tidemark_protocol::sql::tokens(options).any(|token| token.is("random"))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_comment_at_the_end_of_a_text_does_not_swallow_the_semicolon() {
+        for (sql, want) in [
+            ("CREATE TABLE t(a)", ";"),
+            ("CREATE TABLE t(a -- it's\n)", ";"),
+            ("CREATE VIEW v AS SELECT 1 -- one", "\n;"),
+            ("CREATE VIEW v AS SELECT 1 /* one", "*/;"),
+            ("CREATE VIEW v AS SELECT 1 /* one */", ";"),
+            ("CREATE VIEW v AS SELECT 1 /*/ one", "*/;"),
+            (
+                "CREATE VIEW v AS SELECT '--', 2 - -1, 'it''s /*', \"a--b\", `/*`, [--], 4 / 2",
+                ";",
+            ),
+        ] {
+            assert_eq!(ending(sql), want, "{sql}");
+        }
+    }
 }
