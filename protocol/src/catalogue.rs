@@ -94,7 +94,7 @@ const UNFINISHED: char = '/';
 /// One database as the catalogue lists it.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct CatalogueEntry {
-    /// Its identifier.
+    /// The identifier.
     pub uuid: DatabaseId,
     /// Its name, unique.
     pub name: String,
@@ -212,7 +212,7 @@ pub enum CatalogueError {
     /// A setting is missing or of the wrong type.
     #[error("the catalogue has no usable setting '{key}'")]
     Setting {
-        /// Its key.
+        /// The key.
         key: &'static str,
     },
     /// A row of `databases` is malformed.

@@ -118,7 +118,7 @@ pub struct CellIntroduction {
 /// What a member tells the others about regions.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct CellLocation {
-    /// Its region.
+    /// The region.
     pub region: Region,
     /// The region in which it wants the leader, if it names one.
     pub lead_in: Option<Region>,
@@ -141,7 +141,7 @@ pub struct JoinRequest {
     pub url: String,
     /// The voter whose place it takes, if any.
     pub replace: Option<NodeId>,
-    /// Its region. Versions 0.1.0 do not say.
+    /// The region. Versions 0.1.0 do not say.
     #[serde(default)]
     pub region: Option<Region>,
 }

@@ -40,12 +40,12 @@ pub struct ClusterMap {
 /// A node on the map.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct ClusterNode {
-    /// Its identifier.
+    /// The identifier.
     #[serde(with = "as_text")]
     pub node: NodeId,
-    /// Its part.
+    /// The role.
     pub role: Role,
-    /// Its region.
+    /// The region.
     pub region: Region,
     /// Base URL under which it says that it is reached.
     pub url: Option<String>,

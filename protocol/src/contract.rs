@@ -77,7 +77,7 @@ const BOOKMARK: &str = "bookmark=";
 pub struct ReadWish {
     /// What may be missing.
     pub freshness: Freshness,
-    /// The same as in `x-d1-bookmark`, for protocols and clients without that.
+    /// A bookmark, as in `x-d1-bookmark`, for protocols and clients without that header.
     pub bookmark: Option<Bookmark>,
 }
 
@@ -205,7 +205,7 @@ impl fmt::Display for Freshness {
             // Rounded down: a stricter bound keeps the promise.
             Self::MaxStaleness(bound) => match u64::try_from(bound.as_nanos()) {
                 Ok(ns) => write!(f, "{MAX_STALENESS}{}us", ns / 1000),
-                // Whoever reads parts of a second counts nanoseconds, to 64 bits.
+                // The parser of fractions counts nanoseconds in 64 bits.
                 Err(_) => write!(f, "{MAX_STALENESS}{}s", bound.as_secs()),
             },
             Self::Linearizable => f.write_str(LINEARIZABLE),
@@ -410,7 +410,7 @@ impl FromStr for Delivered {
 
 /// Time a request may take when it names none, but for one with statements.
 pub const DEADLINE_DEFAULT: Duration = Duration::from_secs(10);
-/// The same for one with statements, where the node is told nothing else: what D1 allows.
+/// The default deadline of a request with statements. It is what D1 allows.
 pub const STATEMENTS_DEADLINE_DEFAULT: Duration = Duration::from_secs(30);
 /// Longest time a request may ask for.
 pub const DEADLINE_MAX: Duration = Duration::from_secs(120);

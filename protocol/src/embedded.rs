@@ -13,7 +13,7 @@ use crate::position::{Epoch, Position, Seq, StateChecksum};
 /// What a client asks for to keep its copy up to date.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Pull {
-    /// Of which database.
+    /// The database.
     pub database: DatabaseId,
     /// What.
     pub wanted: Wanted,
@@ -55,7 +55,7 @@ pub enum Pulled {
 pub struct Generations {
     /// The database that has the name.
     pub database: DatabaseId,
-    /// Whoever comes to this generation is given all pages.
+    /// A client that enters this generation gets all pages.
     pub full: u32,
     /// The newest one.
     pub newest: u32,

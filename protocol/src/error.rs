@@ -198,7 +198,7 @@ impl Failure {
         Self::new(FailureKind::Forbidden, text)
     }
 
-    /// The same, with a time to wait before trying again.
+    /// Adds a time to wait before trying again.
     #[must_use]
     pub fn retry_after(mut self, wait: Duration) -> Self {
         self.retry_after = Some(wait);

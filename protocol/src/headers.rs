@@ -2,7 +2,7 @@
 
 /// The contract of a read on the way in, the state that was read or written on the way out.
 pub const BOOKMARK: &str = "x-d1-bookmark";
-/// The same for a Worker's D1 binding. Nothing comes back where nothing was sent.
+/// The bookmark of a Worker's D1 binding. Nothing comes back where nothing was sent.
 pub const SESSION: &str = "x-cf-d1-session-commit-token";
 /// Which database a Worker's D1 binding means: its UUID or its name.
 pub const DATABASE: &str = "x-d1-database-id";

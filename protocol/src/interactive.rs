@@ -1,7 +1,7 @@
-//! Transactions that stay open between requests, as a node takes them: step by step.
+//! Interactive transactions: they stay open between requests, and each request is one [`Step`].
 //!
-//! Only the node that leads has them, each under a name that whoever begins it draws. The record of the commit has that
-//! name as its request, so any later leader can say how a commit ended whose answer was lost.
+//! Only the leader has them. The gateway that begins one gives it a random name. The record of its commit has that name as its
+//! request id, so any later leader can say how a commit ended whose answer was lost.
 
 use std::time::Duration;
 
@@ -14,20 +14,20 @@ use crate::render::{AnswerBounds, AnswerShape, Renderer, ServedBy, ValueForm};
 use crate::rights::Rights;
 use crate::value::Statement;
 
-/// What comes next in a transaction.
+/// One request of an interactive transaction.
 #[derive(Clone, PartialEq, Debug)]
 pub struct Step {
-    /// Of this database.
+    /// The database.
     pub database: DatabaseId,
-    /// Its name.
+    /// The name of the transaction.
     pub transaction: RequestId,
-    /// How many steps it has had. One that comes twice is not taken again.
+    /// The number of steps before this one. A step that arrives twice runs once.
     pub number: u32,
     /// What to do.
     pub action: Action,
-    /// What its client has seen: what it commits is later than that.
+    /// The state that the client has seen. The transaction commits after it.
     pub read: ReadContract,
-    /// By when, from now.
+    /// The time that the step may take.
     pub deadline: Duration,
     /// What the client may do here. See [`Execute::rights`](crate::Execute::rights).
     pub rights: Rights,
@@ -36,16 +36,16 @@ pub struct Step {
 /// What to do in a step.
 #[derive(Clone, PartialEq, Debug)]
 pub enum Action {
-    /// Begin it. An open one of the same name is undone.
+    /// Begin the transaction. An open one of the same name is rolled back.
     Begin {
-        /// What for.
+        /// Whether it reads or writes.
         mode: Mode,
     },
     /// Run statements, savepoints among them.
     Run(Run),
-    /// Commit it.
+    /// Commit the transaction.
     Commit,
-    /// Undo it. Whatever its number.
+    /// Roll the transaction back. The number of the step is ignored.
     RollBack,
 }
 
@@ -81,41 +81,41 @@ pub enum Mode {
     Write,
 }
 
-/// What came of a step.
+/// The result of a step.
 #[derive(Clone, PartialEq, Debug)]
 pub enum StepResult {
     /// It was done. Only statements have results.
     Answer(Answer),
     /// It was refused.
     Refused {
-        /// Why.
+        /// The cause.
         failure: Failure,
         /// Whether the transaction is open still, without what was refused.
         is_open: bool,
     },
-    /// The transaction was over already.
+    /// The transaction had ended before this step.
     Ended(EndReason),
     /// The step was taken before, or others are still to come before it. The transaction is as it was.
     OutOfOrder,
-    /// This node has no open transactions. Only one that does not lead says so.
+    /// This node has no open transactions. It does not lead, so the gateway forwards the step.
     Forward(Why),
 }
 
-/// How a transaction ended that its client takes for open.
+/// Why a transaction ended while its client believed that it was open.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum EndReason {
     /// It was committed.
     Committed,
-    /// It was undone, for its client did nothing while others waited.
+    /// It was rolled back, because its client was idle while others waited.
     Idle {
-        /// For how long.
+        /// How long the client was idle.
         after: Duration,
     },
-    /// It was undone, for others waited and it took long.
+    /// It was rolled back, because it took long while others waited.
     Long {
-        /// How long.
+        /// How long it was open.
         after: Duration,
     },
-    /// It was undone with the leadership under which it was begun, or long ago.
+    /// It was rolled back when its leader's term ended, or so long ago that the reason is forgotten.
     Lost,
 }

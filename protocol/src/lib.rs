@@ -1,8 +1,8 @@
-//! Tidemark's formats: identifiers, positions, bookmarks, SQL values, D1's JSON, the records of the
-//! log and the messages of the replica stream.
+//! What clients, gateways and nodes share: identifiers, positions, bookmarks, SQL values and tokens, D1's JSON, the
+//! transaction record, and the trait [`Node`].
 //!
-//! This crate knows nobody: no I/O, no async runtime, no database engine. Every format that leaves a
-//! process is defined here, once, and documented as a byte table in `docs/formats.md`.
+//! This crate has no I/O, no async runtime and no database engine. The formats of the log, the replica stream and the history
+//! are in the crates that write them.
 
 #![warn(missing_docs)]
 

@@ -10,8 +10,8 @@
 //! free.
 
 mod json;
+mod memory_limit;
 mod meta;
-mod room;
 mod script;
 #[cfg(test)]
 mod tests;
@@ -22,9 +22,9 @@ use std::time::Duration;
 
 use bytes::Bytes;
 
+use self::memory_limit::Room;
+pub use self::memory_limit::bound_answer_memory;
 use self::meta::Meta;
-use self::room::Room;
-pub use self::room::bound_answer_memory;
 pub use self::script::ScriptRenderer;
 use crate::value::ValueRef;
 use crate::{ConnectionState, Failure, FailureKind};
@@ -32,10 +32,10 @@ use crate::{ConnectionState, Failure, FailureKind};
 /// After which other answers may have been sent.
 const SENT_WAIT: Duration = Duration::from_secs(1);
 
-/// What a sink wants to be told of each statement.
+/// What a sink needs of each statement.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub enum Interest {
-    /// Its rows.
+    /// The rows.
     #[default]
     Rows,
     /// Its rows, and the declared types of their columns.
@@ -62,7 +62,7 @@ pub struct Description<'a> {
 /// Receives what statements yield, in order: for each text `begin_text`, and for each statement in it
 /// `begin_statement`, perhaps `columns` and rows, `end_statement`.
 pub trait ResultSink {
-    /// What it wants to be told. The same for all statements of a request.
+    /// Returns what the sink needs. It is the same for all statements of a request.
     fn interest(&self) -> Interest {
         Interest::Rows
     }
@@ -395,7 +395,7 @@ impl Renderer {
         }
     }
 
-    /// The same for a client that may have a connection.
+    /// Adds the state of the client's connection, if it has one.
     #[must_use]
     pub fn on(mut self, connection: Option<ConnectionState>) -> Self {
         self.connection = connection.map(Box::new);

@@ -1,4 +1,4 @@
-//! What the nodes of a cluster agree on where they tell of a request's stages.
+//! The target and level of all tracing spans.
 
 /// Target of the spans, and of the events in them, that tell of the stages of one request. They are below
 /// info, so that a node whose log and collector do not ask for them spends no more than a comparison on each; a

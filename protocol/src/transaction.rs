@@ -7,15 +7,15 @@
 //! A large record is kept in a file that is mapped into memory, where it is made and where it arrives: it takes as much
 //! memory as there is to spare.
 
-mod arriving;
 mod backing;
-mod building;
+mod builder;
+mod reassembly;
 
 use bytes::{Buf, BufMut, Bytes};
 
-pub use self::arriving::Arriving;
 pub use self::backing::Backing;
-pub use self::building::TransactionBuilder;
+pub use self::builder::TransactionBuilder;
+pub use self::reassembly::Arriving;
 
 use crate::id::{DatabaseId, RequestId};
 use crate::position::{Epoch, PAGE_SIZE, PageNo, Position, Seq, StateChecksum};

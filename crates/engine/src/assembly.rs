@@ -59,12 +59,12 @@ impl OldPages {
         Ok(Self::new(snapshot, hashes))
     }
 
-    /// What the peer is told.
+    /// The hashes that are sent to the peer.
     pub fn hashes(&self) -> &Arc<Vec<u64>> {
         &self.hashes
     }
 
-    /// Reads a page, which must be as the peer was told.
+    /// Reads a page, which must have the hash that the peer was sent.
     fn read(&mut self, number: PageNo, into: &mut [u8; PAGE_SIZE]) -> Result<(), AssemblyError> {
         let PageNo(page) = number;
         let hash = self.hashes.get(page as usize - 1);

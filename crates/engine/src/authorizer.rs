@@ -8,7 +8,7 @@
 //! |---|---|
 //! | this one, [`functions`], [`pragmas`] | Is the action permitted? |
 //! | [`guards`] | Would the statement run into a known fault of SQLite? |
-//! | [`marks`] | What does the engine have to know in order to run it? |
+//! | [`statement_facts`] | What does the engine have to know in order to run it? |
 //! | [`refusal`] | What is the client told? |
 //!
 //! Refused is what would reach beyond the database or outlast a request on a shared connection: attached databases,
@@ -16,17 +16,17 @@
 
 mod functions;
 mod guards;
-mod marks;
 pub(crate) mod pragmas;
 mod refusal;
+mod statement_facts;
 mod step_cost;
 
 use libsql_ffi as c;
 use tidemark_protocol::Rules;
 
 pub(crate) use self::guards::Guards;
-pub(crate) use self::marks::Marks;
 pub(crate) use self::refusal::Refusal;
+pub(crate) use self::statement_facts::StatementFacts;
 pub(crate) use self::step_cost::StepCost;
 
 /// Modules that `CREATE VIRTUAL TABLE` may name.

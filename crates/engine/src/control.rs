@@ -1,4 +1,4 @@
-//! What a caller says about one run of statements besides the statements.
+//! The deadline, bounds and rights of one run of statements.
 
 use std::time::{Duration, Instant};
 
@@ -23,7 +23,7 @@ impl Control {
         }
     }
 
-    /// The same for a run that may take no longer than this from now on.
+    /// Returns a copy whose deadline is at most this far away.
     #[must_use]
     pub fn within(self, run_max: Option<Duration>) -> Self {
         let latest = run_max.and_then(|max| Instant::now().checked_add(max));

@@ -15,15 +15,15 @@ use crate::error::{EngineError, OpenError, ReadError};
 use crate::files::{self, MAIN_NEW, POSITIONS, at};
 use crate::genesis;
 use crate::hash::PageHashes;
+use crate::open_directory::OpenDirectory;
 use crate::options::Options;
 use crate::owner::Owner;
 use crate::read_queue::{ReadPermit, ReadQueue};
 use crate::readers::{Reader, Readers};
 use crate::rebuild::Installed;
-use crate::registry::OpenDirectory;
 use crate::shared::Shared;
 use crate::snapshot::Snapshot;
-use crate::sql::{Access, RunError, Sql, Terms, Texts};
+use crate::sql::{Access, RunError, RunOptions, Sql, Texts};
 
 /// An open database: the shared half and its one owner.
 #[derive(Debug)]
@@ -103,7 +103,7 @@ impl Database {
         &self.read_queue
     }
 
-    /// Its identifier.
+    /// The identifier.
     pub fn id(&self) -> DatabaseId {
         self.shared.id
     }
@@ -152,21 +152,21 @@ impl Database {
         self.read_for(None, statements, control, sink)
     }
 
-    /// The same in a read's turn: see [`Database::queue_read`]. `run_max`: how long it may run, if that is less than its turn.
+    /// Reads under a permit of [`Database::queue_read`]. `run_max` limits the time further than the permit does.
     pub fn read_in<S: ResultSink>(
         &self,
-        turn: &ReadPermit,
+        permit: &ReadPermit,
         run_max: Option<Duration>,
         statements: &[Statement],
         sink: &mut S,
     ) -> Result<Position, ReadError> {
-        let control = Control::until(turn.until()).within(run_max);
-        self.read_for(Some(turn), statements, &control, sink)
+        let control = Control::until(permit.until()).within(run_max);
+        self.read_for(Some(permit), statements, &control, sink)
     }
 
     fn read_for<S: ResultSink>(
         &self,
-        turn: Option<&ReadPermit>,
+        permit: Option<&ReadPermit>,
         statements: &[Statement],
         control: &Control,
         sink: &mut S,
@@ -182,7 +182,7 @@ impl Database {
             .acquire(shared, control)
             .map_err(|error| read_error(RunError::Storage(error), shared, control))?
             .ok_or(ReadError::Busy { readers_max })?;
-        let (ran, ended) = read_on(&mut reader, shared, turn, statements, control, sink);
+        let (ran, ended) = read_on(&mut reader, shared, permit, statements, control, sink);
         // Statements that touched no page are true at any position.
         let position = reader.position().unwrap_or(position);
         if ended.is_err() || reader.sql.has_other_like() || matches!(ran, Err(RunError::Storage(_)))
@@ -272,7 +272,7 @@ fn check_header(main: &Path) -> Result<(), OpenError> {
 fn read_on<S: ResultSink>(
     reader: &mut Reader,
     shared: &Shared,
-    turn: Option<&ReadPermit>,
+    permit: Option<&ReadPermit>,
     statements: &[Statement],
     control: &Control,
     sink: &mut S,
@@ -282,7 +282,7 @@ fn read_on<S: ResultSink>(
     if !is_single && let Err(error) = reader.sql.begin_read() {
         return (Err(RunError::Storage(error)), Ok(()));
     }
-    let ran = run_on(reader, shared, turn, statements, (control, false), sink);
+    let ran = run_on(reader, shared, permit, statements, (control, false), sink);
     let sql = &mut reader.sql;
     let ended = if is_single { Ok(()) } else { sql.roll_back() };
     (ran, ended.and_then(|()| sql.switch_back()))
@@ -292,7 +292,7 @@ fn read_on<S: ResultSink>(
 pub(crate) fn run_on<S: ResultSink>(
     reader: &mut Reader,
     shared: &Shared,
-    turn: Option<&ReadPermit>,
+    permit: Option<&ReadPermit>,
     statements: &[Statement],
     (control, stands): (&Control, bool),
     sink: &mut S,
@@ -307,7 +307,7 @@ pub(crate) fn run_on<S: ResultSink>(
         let position = located.map_or_else(|| shared.position(), |located| Some(located.position));
         position.map_or(Seq::ZERO, |position| position.seq)
     };
-    let terms = Terms {
+    let terms = RunOptions {
         access: Access::Read,
         rules: Rules::Request,
         rights: Rights::ALL,
@@ -318,14 +318,14 @@ pub(crate) fn run_on<S: ResultSink>(
         stands,
     };
     // A try is on a thread that has other things to do.
-    let is_awaited = control.steps_max.is_some() || turn.is_some_and(ReadPermit::is_brief);
+    let is_awaited = control.steps_max.is_some() || permit.is_some_and(ReadPermit::is_brief);
     sql.connection().make_haste(is_awaited);
-    if let Some(turn) = turn {
-        let caller_gone = Arc::clone(turn.caller_gone());
+    if let Some(permit) = permit {
+        let caller_gone = Arc::clone(permit.caller_gone());
         sql.connection().end_once(Some(caller_gone));
     }
     let ran = sql.run(Texts::of(statements), terms, sink).map(|_| ());
-    if turn.is_some() {
+    if permit.is_some() {
         sql.connection().end_once(None);
     }
     // Some of SQLite's modules go on after a page could not be read.

@@ -36,7 +36,7 @@ pub enum EngineError {
     /// An earlier failure left the state of the files in doubt. Close and open the database again.
     #[error("database {database} is closed to writes since an earlier failure: {reason}")]
     Poisoned {
-        /// Which database.
+        /// The database.
         database: DatabaseId,
         /// The earlier failure.
         reason: String,
@@ -52,7 +52,7 @@ pub enum EngineError {
     /// The content of the files is not a known state; it must be replayed or rebuilt first.
     #[error("the content of database {database} is not at a known position")]
     Unidentified {
-        /// Which database.
+        /// The database.
         database: DatabaseId,
     },
 }
@@ -88,7 +88,7 @@ pub struct SqlError {
     pub message: String,
     /// SQLite's extended code by name, such as `SQLITE_CONSTRAINT_UNIQUE`.
     pub code: &'static str,
-    /// Which statement of the request failed, from 0, counting every statement of every text.
+    /// The number of the statement of the request failed, from 0, counting every statement of every text.
     pub statement: usize,
     /// In which text of the request, from 0. `None`: it failed as a whole.
     pub text: Option<usize>,
@@ -124,7 +124,7 @@ pub enum ReadError {
     /// Some statement would write. Give the request to the owner.
     #[error("statement {statement} writes")]
     NotReadOnly {
-        /// Which statement, from 0.
+        /// The number of the statement, from 0.
         statement: usize,
     },
     /// A statement was refused.
@@ -154,7 +154,7 @@ pub enum ReadError {
     /// The content of the files is not a known state, or a page does not have its known hash.
     #[error("the copy of database {database} on this node is damaged or incomplete")]
     Damaged {
-        /// Which database.
+        /// The database.
         database: DatabaseId,
     },
     /// The machine failed.
@@ -169,7 +169,7 @@ pub enum PlanError {
     /// A table was asked for that is not there.
     #[error("no such table: {table}: SQLITE_ERROR")]
     NoTable {
-        /// Its name.
+        /// The name.
         table: String,
     },
 }
@@ -233,13 +233,13 @@ pub enum ExecuteError {
     /// The transaction that stays open has ended, or there was none.
     #[error("no transaction is open in database {database}")]
     NotOpen {
-        /// Which database.
+        /// The database.
         database: DatabaseId,
     },
     /// The content of the files is not a known state, or a page does not have its known hash.
     #[error("the copy of database {database} on this node is damaged or incomplete")]
     Damaged {
-        /// Which database.
+        /// The database.
         database: DatabaseId,
     },
     /// The machine failed.
@@ -254,7 +254,7 @@ pub enum ApplyError {
     /// It does not start where the database stands.
     #[error("transaction starts at {base}, database {database} stands at {current}")]
     Base {
-        /// Which database.
+        /// The database.
         database: DatabaseId,
         /// Where the transaction starts.
         base: Position,
@@ -264,7 +264,7 @@ pub enum ApplyError {
     /// Its pages do not give the content it promises: this copy has diverged.
     #[error("transaction to {next} gives checksum {computed} on database {database}")]
     Checksum {
-        /// Which database.
+        /// The database.
         database: DatabaseId,
         /// Where the transaction leads.
         next: Position,
@@ -282,7 +282,7 @@ pub enum ApplyError {
     /// Transactions of this node await acknowledgement: acknowledge or discard them first.
     #[error("{count} transactions of database {database} await acknowledgement")]
     Pending {
-        /// Which database.
+        /// The database.
         database: DatabaseId,
         /// How many.
         count: usize,

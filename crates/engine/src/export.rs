@@ -24,7 +24,7 @@ use crate::database::{Database, read_error};
 use crate::error::{ExportError, ReadError};
 use crate::ffi::Prepared;
 use crate::readers::Reader;
-use crate::sql::{Access, RunError, Sql, Terms, Texts, engine_error};
+use crate::sql::{Access, RunError, RunOptions, Sql, Texts, engine_error};
 
 impl Database {
     /// Writes the newest committed state to `output`, and says which it was. Ends early, with an error, when
@@ -89,7 +89,7 @@ pub(crate) fn read<S: ResultSink>(
     control: &Control,
     sink: &mut S,
 ) -> Result<(), RunError> {
-    let terms = Terms {
+    let terms = RunOptions {
         access: Access::Read,
         rules: Rules::Request,
         rights: Rights::ALL,

@@ -54,7 +54,7 @@ impl Finding {
         }
     }
 
-    /// The same as what a crash leaves.
+    /// Marks the finding as something that a crash leaves.
     #[must_use]
     pub fn unfinished(self) -> Self {
         Self {

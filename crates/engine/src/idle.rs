@@ -1,4 +1,4 @@
-//! Which of the open databases are closed for want of use.
+//! Decides which idle databases are closed.
 
 use std::sync::atomic::{AtomicUsize, Ordering};
 

@@ -22,7 +22,7 @@ use tidemark_protocol::{DatabaseId, PAGE_SIZE, PageNo, Position, StateChecksum};
 use crate::files::{DAMAGED, MAIN, MAIN_NEW, POSITIONS, WAL, is_marked};
 use crate::finding::{Finding, Severity};
 use crate::hash::{LOCK_PAGE, page_hash};
-use crate::journal::{self, Survey};
+use crate::positions_journal::{self, Survey};
 use crate::{ffi, genesis};
 
 mod stored;
@@ -85,7 +85,9 @@ fn look(directory: &Path, id: DatabaseId, depth: Depth, seen: &mut Inspection) -
     }
 
     let journal = read_if_there(&journal_path)?;
-    let survey = journal.as_deref().map(|bytes| journal::survey(id, bytes));
+    let survey = journal
+        .as_deref()
+        .map(|bytes| positions_journal::survey(id, bytes));
     if let Some(survey) = &survey {
         seen.findings.extend(survey.findings(&journal_path));
         seen.noted = survey.entries.last().copied();

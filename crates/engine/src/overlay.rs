@@ -2,7 +2,7 @@
 //!
 //! ```text
 //! pages SQLite writes -> current -> sealed -> pending -> (acknowledged) -> libSQL's own WAL
-//!                        spills,    COMMIT    the owner      flush: one merged WAL transaction
+//!                        spills,    COMMIT    the owner      apply: one merged WAL transaction
 //!                        savepoints           made a record
 //! ```
 //!
@@ -28,7 +28,7 @@ use tidemark_protocol::transaction::{ANSWER_BYTES_MAX, RECORD_BYTES_MAX, TRANSAC
 use tidemark_protocol::{PAGE_SIZE, PageNo, Seq, Transaction, TransactionBuilder};
 
 use crate::ffi::{CheckpointCall, Code, InnerWal, PageList, VirtualWal, WalKey};
-use crate::known::{KnownHashes, Version};
+use crate::known_hashes::{KnownHashes, Version};
 use crate::sabotage;
 use crate::spill::Spill;
 
@@ -227,14 +227,14 @@ impl Overlay {
     }
 
     /// Writes the oldest `count` pending transactions to libSQL's WAL as one and forgets them.
-    pub(crate) fn flush(&mut self, count: usize) -> Result<WalKey, Code> {
-        let flushed: Vec<Transaction> = self.pending.iter().take(count).cloned().collect();
-        let key = self.write(&flushed)?;
+    pub(crate) fn apply(&mut self, count: usize) -> Result<WalKey, Code> {
+        let applied: Vec<Transaction> = self.pending.iter().take(count).cloned().collect();
+        let key = self.write(&applied)?;
         self.pending.drain(..count);
         self.first_serial += count as u64;
         let first_serial = self.first_serial;
         self.latest.retain(|_, place| place.serial >= first_serial);
-        self.bytes -= flushed
+        self.bytes -= applied
             .iter()
             .map(|transaction| transaction.encoded().len())
             .sum::<usize>();

@@ -6,7 +6,7 @@
 //!    changed pages to the overlay; hashing them gives the next position; the record is encoded once,
 //!    and its bytes are what the overlay keeps, the log stores and the replicas receive.
 //! 2. The cell commits the record, elsewhere.
-//! 3. [`Owner::acknowledge`] flushes it, with all before it, to the WAL file: readers see it.
+//! 3. [`Owner::acknowledge`] applies it, with all before it, to the WAL file: readers see it.
 //!    [`Owner::discard`] drops what will never be acknowledged.
 //!
 //! On a follower or replica [`Owner::apply`] does the same from records: it checks the chain, computes
@@ -14,7 +14,7 @@
 //!
 //! # What is on disk when
 //!
-//! A flush or an injection writes a journal entry and WAL frames, and syncs neither: the log is what
+//! An apply or an injection writes a journal entry and WAL frames, and syncs neither: the log is what
 //! makes a transaction durable. A process that dies loses nothing of either. A power loss may take any
 //! tail of both; the content is then some state since the last checkpoint, or, if the journal's tail is
 //! gone too, an unidentified one, and [`Owner::replay`] from [`Owner::durable`] on repairs it.
@@ -27,20 +27,20 @@
 //! Before a large one a [`Copier`](crate::Copier) does most of that on another thread. The owner writes on meanwhile, and makes
 //! no checkpoint until that has ended.
 //!
-//! A transaction that reads a damaged page fails as a whole ([`crate::known`]). A checkpoint stops before such a page, and leaves
+//! A transaction that reads a damaged page fails as a whole ([`crate::known_hashes`]). A checkpoint stops before such a page, and leaves
 //! the files as a crash would.
 //!
 //! A failed write or sync is final: the owner refuses everything from then on until the database is
 //! opened again, because nobody can tell what the files hold.
 
-mod checking;
+mod apply;
+mod backfill;
 mod checkpoint;
-mod copying;
 mod interactive;
-mod opening;
-mod restoring;
+mod invariants;
+mod open;
+mod restore;
 mod script;
-mod taking;
 
 use std::cell::Cell;
 use std::collections::VecDeque;
@@ -57,20 +57,20 @@ use tidemark_protocol::{
     TransactionBuilder, with_causes,
 };
 
+use self::backfill::BackfillState;
 pub use self::checkpoint::{CheckpointMode, CheckpointReport};
-use self::copying::Copying;
 use self::interactive::Interactive;
-use self::opening::{Hashed, hash_all, identify, take_over};
+use self::open::{Hashed, hash_all, identify, take_over};
 use self::script::{Given, Script};
 use crate::control::{Control, Stamp};
 use crate::error::{EngineError, ExecuteError, OpenError};
 use crate::ffi::{Code, Connection, InnerWal, Setup, VirtualWal, WalKey};
 use crate::files;
 use crate::hash::{Ahead, Change, LOCK_PAGE, PageHashes};
-use crate::journal::Journal;
 use crate::overlay::Overlay;
+use crate::positions_journal::Journal;
 use crate::shared::Shared;
-use crate::sql::{Access, Ran, RunError, Sql, Terms};
+use crate::sql::{Access, Ran, RunError, RunOptions, Sql};
 use crate::sql_file::SqlFile;
 
 /// Fewest differing pages of the tip that are worth a sweep.
@@ -93,7 +93,7 @@ pub struct Owner {
     acknowledged: Option<Position>,
     /// The newest snapshot of the WAL.
     wal_key: WalKey,
-    copying: Copying,
+    copying: BackfillState,
     /// The content is at no position, whatever it is.
     is_marked: bool,
     /// The connection's settings are made. They need a readable schema.
@@ -173,7 +173,7 @@ impl Owner {
             changes: VecDeque::new(),
             acknowledged,
             wal_key: key,
-            copying: Copying::after(key),
+            copying: BackfillState::after(key),
             is_marked,
             is_set_up: false,
             poison: None,
@@ -382,7 +382,7 @@ impl Owner {
         }
         self.sql.forget_savepoints();
         let wal = Arc::clone(&self.wal);
-        let terms = Terms {
+        let terms = RunOptions {
             access: Access::Write,
             rules,
             rights,
@@ -549,7 +549,7 @@ impl Owner {
         let within = self.is_interactive();
         let mut wal = self.lock()?;
         let read = if within {
-            // The snapshot of the open transaction, which is the newest: nothing was flushed since.
+            // The snapshot of the open transaction, which is the newest: nothing was applied since.
             wal.read_page(page, into)
         } else {
             wal.inner().and_then(InnerWal::begin_read).and_then(|_| {

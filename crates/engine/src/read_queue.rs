@@ -47,7 +47,7 @@ pub struct ReadPermit {
     until: Instant,
     is_brief: bool,
     caller_gone: Arc<AtomicBool>,
-    _permit: Permit,
+    _slots: Slots,
 }
 
 impl ReadPermit {
@@ -69,7 +69,7 @@ impl ReadPermit {
 
 /// Held while a read runs, also by one that nobody waits for and that cannot be stopped at once.
 #[derive(Debug)]
-struct Permit {
+struct Slots {
     _of_database: OwnedSemaphorePermit,
     _of_process: SemaphorePermit<'static>,
 }
@@ -95,16 +95,16 @@ impl ReadQueue {
     }
 }
 
-async fn permit(of_database: &Arc<Semaphore>, of_process: &'static Semaphore) -> Permit {
+async fn acquire(of_database: &Arc<Semaphore>, of_process: &'static Semaphore) -> Slots {
     let never = "no permit is ever closed";
-    Permit {
+    Slots {
         _of_database: Arc::clone(of_database).acquire_owned().await.expect(never),
         _of_process: of_process.acquire().await.expect(never),
     }
 }
 
 impl Database {
-    /// Runs `read`, which calls [`Database::read_in`], on one of `threads` when it is its turn, perhaps twice.
+    /// Runs `read`, which calls [`Database::read_in`], on one of `threads` once it has a permit, perhaps twice.
     /// Gives up at the deadline, and when the future is dropped. `None`: it panicked, or nothing runs any more.
     pub async fn queue_read<T, R>(
         &self,
@@ -117,23 +117,23 @@ impl Database {
         R: FnMut(&ReadPermit) -> Result<T, ReadError> + Send + 'static,
     {
         let caller = Caller::default();
-        let turn = |until, is_brief, permit| ReadPermit {
+        let grant = |until, is_brief, permit| ReadPermit {
             until,
             is_brief,
             caller_gone: Arc::clone(&caller.0),
-            _permit: permit,
+            _slots: permit,
         };
         let ReadQueue { lasting, brief } = self.read_queue();
         // It keeps its place in the queue while the read is tried with a brief one.
-        let mut lasting = pin!(timeout_at(deadline.into(), permit(lasting, &LASTING)));
+        let mut lasting = pin!(timeout_at(deadline.into(), acquire(lasting, &LASTING)));
         let found = tokio::select! {
             biased;
             found = &mut lasting => found,
-            permit = permit(brief, &BRIEFS) => {
+            permit = acquire(brief, &BRIEFS) => {
                 let until = deadline.min(Instant::now() + BRIEF);
-                let turn = turn(until, true, permit);
+                let permit = grant(until, true, permit);
                 let run = on_thread(threads, move || {
-                    let outcome = read(&turn);
+                    let outcome = read(&permit);
                     (outcome, read)
                 });
                 let Ok(ran) = timeout_at(deadline.into(), run).await else {
@@ -153,8 +153,8 @@ impl Database {
             let readers_max = self.shared().options.readers_max;
             return Some(Err(ReadError::Busy { readers_max }));
         };
-        let turn = turn(deadline, false, permit);
-        let run = on_thread(threads, move || read(&turn));
+        let permit = grant(deadline, false, permit);
+        let run = on_thread(threads, move || read(&permit));
         let ran = timeout_at(deadline.into(), run).await;
         ran.unwrap_or(Some(Err(ReadError::Deadline)))
     }

@@ -13,7 +13,7 @@ use crate::ffi::{Connection, Setup, VirtualWal};
 use crate::files;
 use crate::idle::open_files;
 use crate::options::Options;
-use crate::probe::Probe;
+use crate::reader_wal::ReaderWal;
 use crate::shared::{Located, Shared};
 use crate::sql::{Sql, engine_error};
 
@@ -21,7 +21,7 @@ use crate::sql::{Sql, engine_error};
 #[derive(Debug)]
 pub(crate) struct Reader {
     pub(crate) sql: Sql,
-    pub(crate) probe: Arc<std::sync::Mutex<Probe>>,
+    pub(crate) probe: Arc<std::sync::Mutex<ReaderWal>>,
 }
 
 impl Reader {
@@ -33,7 +33,7 @@ impl Reader {
 
     fn connect(shared: &Arc<Shared>) -> Result<Self, EngineError> {
         let options = &shared.options;
-        let probe = Arc::new(std::sync::Mutex::new(Probe::new(shared.clone())));
+        let probe = Arc::new(std::sync::Mutex::new(ReaderWal::new(shared.clone())));
         let setup = Setup {
             exclusive: options.exclusive,
             limits: &options.limits,
@@ -102,25 +102,25 @@ struct State {
     )]
     idle: Vec<Box<Reader>>,
     open: usize,
-    /// Threads that wait for one. A wake of nobody would be a system call all the same, in every read.
+    /// Threads that wait for one. It spares each read a system call when no thread waits.
     waiting: usize,
 }
 
 /// A reader on loan. Goes back to the pool when dropped, unless it broke.
 #[derive(Debug)]
-pub(crate) struct Lease<'pool> {
+pub(crate) struct PooledReader<'pool> {
     readers: &'pool Readers,
     reader: Option<Box<Reader>>,
 }
 
-impl Lease<'_> {
+impl PooledReader<'_> {
     /// Closes the reader instead of giving it back.
     pub(crate) fn close(mut self) {
         self.reader = None;
     }
 }
 
-impl Deref for Lease<'_> {
+impl Deref for PooledReader<'_> {
     type Target = Reader;
 
     fn deref(&self) -> &Reader {
@@ -128,13 +128,13 @@ impl Deref for Lease<'_> {
     }
 }
 
-impl DerefMut for Lease<'_> {
+impl DerefMut for PooledReader<'_> {
     fn deref_mut(&mut self) -> &mut Reader {
         self.reader.as_mut().expect("present until dropped")
     }
 }
 
-impl Drop for Lease<'_> {
+impl Drop for PooledReader<'_> {
     fn drop(&mut self) {
         let reader = self.reader.take().filter(|_| !std::thread::panicking());
         let mut state = self.readers.state();
@@ -168,12 +168,12 @@ impl Readers {
         &self,
         shared: &Arc<Shared>,
         control: &Control,
-    ) -> Result<Option<Lease<'_>>, EngineError> {
+    ) -> Result<Option<PooledReader<'_>>, EngineError> {
         let mut state = self.state();
         loop {
             // The one used last: its cache is warm.
             if let Some(reader) = state.idle.pop() {
-                return Ok(Some(Lease {
+                return Ok(Some(PooledReader {
                     readers: self,
                     reader: Some(reader),
                 }));
@@ -182,7 +182,7 @@ impl Readers {
                 state.open += 1;
                 drop(state);
                 // Counts the reader out again if it cannot be opened.
-                let mut lease = Lease {
+                let mut lease = PooledReader {
                     readers: self,
                     reader: None,
                 };
@@ -224,7 +224,7 @@ impl Readers {
         }
         state.open += 1;
         drop(state);
-        drop(Lease {
+        drop(PooledReader {
             readers: self,
             reader: Some(Box::new(reader)),
         });

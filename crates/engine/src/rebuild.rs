@@ -18,8 +18,8 @@ use crate::error::RebuildError;
 use crate::ffi::STEP_BYTES;
 use crate::files::{self, MAIN, MAIN_NEW, at};
 use crate::hash::{PageHashes, page_hash};
-use crate::journal::Journal;
-use crate::registry::OpenDirectory;
+use crate::open_directory::OpenDirectory;
+use crate::positions_journal::Journal;
 
 /// A database file under construction beside the old one. Dropped without [`Rebuild::install`] it
 /// leaves the old files as they were.

@@ -1,4 +1,4 @@
-//! Promises that a test can have this crate break, to see that the judges notice.
+//! Faults that a test can switch on in this crate, to see that the checker notices them.
 //!
 //! A promise is kept unless a test has turned its point on. Other builds have no points.
 

@@ -27,9 +27,9 @@ use tidemark_protocol::{DatabaseId, Position, Seq};
 use crate::branch_view::BranchView;
 use crate::ffi::WalKey;
 use crate::idle::Counted;
-use crate::known::{KnownHashes, Version};
+use crate::known_hashes::{KnownHashes, Version};
+use crate::open_directory::OpenDirectory;
 use crate::options::Options;
-use crate::registry::OpenDirectory;
 
 /// Snapshots whose positions are remembered.
 const SNAPSHOTS_KEPT: usize = 64;
@@ -173,7 +173,7 @@ impl Shared {
         visible.find(key)
     }
 
-    /// Readers that wait look again. A call to the system, so not for nobody.
+    /// Wakes the readers that wait. That is a system call, so it is skipped if there are none.
     fn wake(&self, visible: &Visible) {
         if visible.waiting > 0 {
             self.recorded.notify_all();

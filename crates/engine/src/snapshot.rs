@@ -48,7 +48,7 @@ impl Snapshot {
         })
     }
 
-    /// Which state.
+    /// The position of the state that it holds.
     pub fn position(&self) -> Position {
         self.located.position
     }

@@ -72,7 +72,7 @@ impl Spill {
 }
 
 impl Drop for Spill {
-    /// Whoever is the last to have it may have others waiting: readers, or all that run on a thread of the runtime.
+    /// Others may be waiting for the thread that drops it: readers, or the tasks of a runtime thread.
     fn drop(&mut self) {
         let Some(map) = self.map.take() else {
             return;

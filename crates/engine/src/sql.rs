@@ -13,16 +13,16 @@
 //! also among others: its values would be lost, and results would no longer stand where their texts do.
 
 mod cache;
-mod compiling;
-mod failures;
-mod head;
-mod own;
-mod references;
-mod running;
+mod compile;
+mod errors;
+mod foreign_keys;
+mod internal;
+mod run;
 mod settings;
+mod statement_kind;
 mod texts;
 mod vectors;
-mod views;
+mod view_depth;
 
 use std::collections::BTreeMap;
 use std::ffi::CString;
@@ -32,13 +32,13 @@ use tidemark_protocol::render::{AnswerLimit, Interest, ResultSink, StatementStat
 use tidemark_protocol::{PAGE_SIZE, Right, Rights, Rules, Seq, Statement};
 
 use self::cache::StatementCache;
-pub(crate) use self::failures::engine_error;
-use self::failures::own_words;
-use self::running::Run;
+pub(crate) use self::errors::engine_error;
+use self::errors::own_words;
+use self::run::Run;
 pub(crate) use self::texts::Texts;
 pub(crate) use self::vectors::{Touched, Vacuum, before_node_is_deleted, deletes_node};
 use crate::authorizer::Policy;
-use crate::caches::Untold;
+use crate::cache_metrics::Unreported;
 use crate::control::Control;
 use crate::error::{EngineError, SqlError};
 use crate::ffi::{Connection, Prepared};
@@ -60,7 +60,7 @@ pub(crate) enum Access {
 
 /// How statements run, and what they need to know of the database.
 #[derive(Clone, Copy)]
-pub(crate) struct Terms<'a> {
+pub(crate) struct RunOptions<'a> {
     pub(crate) access: Access,
     pub(crate) rules: Rules,
     /// Of the client. Readers need not look: they cannot write.
@@ -124,7 +124,7 @@ pub(crate) struct Sql {
     has_new_savepoint: bool,
     /// Rows are taken to refer to what is there, or was where they come from.
     trusts_references: bool,
-    untold: Untold,
+    untold: Unreported,
     connection: Connection,
 }
 
@@ -134,7 +134,7 @@ pub(crate) struct Ran {
     /// How many.
     pub(crate) count: usize,
     /// The last of them, if it writes: the sink has yet to hear of its end.
-    pub(crate) unended: Option<Unended>,
+    pub(crate) unended: Option<Uncommitted>,
     /// They were only explained or described. What libSQL wrote while it compiled them was undone, and need not be committed.
     pub(crate) is_void: bool,
 }
@@ -142,13 +142,13 @@ pub(crate) struct Ran {
 /// The last statement of a request that writes. How many pages the database has then, the commit tells for nothing;
 /// to ask SQLite costs as much as the statement, for a PRAGMA is compiled each time it runs.
 #[derive(Debug)]
-pub(crate) struct Unended {
+pub(crate) struct Uncommitted {
     /// But for what depends on the pages.
     statistics: StatementStatistics,
     pages_before: u32,
 }
 
-impl Unended {
+impl Uncommitted {
     /// Tells the sink of its end.
     pub(crate) fn end<S: ResultSink>(self, pages: u32, sink: &mut S) -> Result<(), AnswerLimit> {
         let Self {
@@ -176,7 +176,7 @@ impl Sql {
             has_savepoints: false,
             has_new_savepoint: false,
             trusts_references: false,
-            untold: Untold::default(),
+            untold: Unreported::default(),
             connection,
         }
     }
@@ -221,7 +221,8 @@ impl Sql {
 
     /// Whether the request is a VACUUM by itself, which must run outside of a transaction.
     pub(crate) fn is_vacuum(&self, statements: &[Statement]) -> bool {
-        matches!(statements, [one] if head::is_vacuum(&one.sql)) && !self.connection.policy().as_d1
+        matches!(statements, [one] if statement_kind::is_vacuum(&one.sql))
+            && !self.connection.policy().as_d1
     }
 
     /// Whether the request is one statement that needs no transaction around it to see one state.
@@ -239,7 +240,7 @@ impl Sql {
     pub(crate) fn run<S: ResultSink>(
         &mut self,
         texts: Texts<'_>,
-        terms: Terms<'_>,
+        terms: RunOptions<'_>,
         sink: &mut S,
     ) -> Result<Ran, RunError> {
         let Control {

@@ -1,4 +1,4 @@
-//! Reading an open database again, all of it, on somebody's wish.
+//! Verifies an open database on request, by reading all its pages again.
 //!
 //! Through a snapshot: writes go on, and only the WAL cannot start over meanwhile. Not faster than [`VERIFY_RATE`], so that
 //! the disk has time for others, and not for longer than [`VERIFY_WAIT`].
@@ -30,7 +30,7 @@ pub enum VerifyError {
     /// Somebody has it read already: a second time would only slow both down.
     #[error("database {database} is being verified already")]
     Busy {
-        /// Which.
+        /// The database.
         database: DatabaseId,
     },
     /// It would take too long at the rate at which pages are read. Nothing was read.
@@ -38,7 +38,7 @@ pub enum VerifyError {
         "database {database} has {pages} pages, too many to be read in {within:?}; stop the node and look at its files"
     )]
     Large {
-        /// Which.
+        /// The database.
         database: DatabaseId,
         /// Pages it has.
         pages: u32,
@@ -48,7 +48,7 @@ pub enum VerifyError {
     /// It takes too long.
     #[error("database {database}: {read} of {pages} pages read in {within:?}")]
     Slow {
-        /// Which.
+        /// The database.
         database: DatabaseId,
         /// Pages read.
         read: u32,

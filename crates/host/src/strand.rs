@@ -95,7 +95,7 @@ impl<T: Send + 'static> Strand<T> {
         Self::with_rest(value, threads, jobs_max, |_| {})
     }
 
-    /// The same for a value that puts things off from job to job: `rest` is called when its thread is about to
+    /// Like [`Strand::new`], for a value that defers work from job to job: `rest` is called when its thread is about to
     /// leave it, because no job waits or because others are let in. The next may be long in coming.
     pub fn with_rest(
         value: T,

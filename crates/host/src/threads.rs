@@ -40,7 +40,7 @@ pub async fn on_thread<T: Send + 'static>(
 ) -> Option<T> {
     let (done, result) = oneshot::channel();
     threads.run(Box::new(move || {
-        // Whoever is gone wants no result.
+        // The caller may have gone.
         let _ = done.send(job());
     }));
     result.await.ok()

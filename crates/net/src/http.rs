@@ -59,7 +59,7 @@ pub enum HttpError {
     /// The connection ended before the answer, or what came was none.
     #[error("the connection broke")]
     Broken(#[source] ClientError),
-    /// The same, within the body of the answer.
+    /// The connection failed within the body of the answer.
     #[error("the answer broke off")]
     Body(#[source] hyper::Error),
     /// There was no answer in time.

@@ -6,18 +6,18 @@
 //! does not look into answers. [`TlsConnector`] and [`TlsListener`] encrypt connections.
 //! By the [`ClusterSecret`] they know each other. [`Packer`] and [`Unpacker`] compress what a connection carries.
 
-mod files;
+mod compression;
+mod file_watch;
 mod http;
 mod listen;
-mod packing;
 mod peer;
 mod secret;
 mod tls;
 
-pub use files::{Content, follow as follow_files};
+pub use compression::{Packer, UnpackError, Unpacker};
+pub use file_watch::{Content, follow as follow_files};
 pub use http::{Answer, HttpClient, HttpError, HttpOptions, read_whole};
 pub use listen::Listen;
-pub use packing::{Packer, UnpackError, Unpacker};
 pub use peer::{PeerClient, PeerHttpError, unauthorized};
 pub use secret::{Admitted, ClusterSecret, ClusterSecretError};
 pub use tls::{

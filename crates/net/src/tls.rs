@@ -10,11 +10,11 @@
 //! The cryptography is ring's, chosen here and not by the process.
 
 mod accepted;
-mod asking;
-mod cause;
 mod certificate;
+mod client_auth;
 mod connector;
 mod listener;
+mod refusal;
 #[cfg(test)]
 mod tests;
 mod trust;
@@ -24,10 +24,10 @@ use std::sync::Arc;
 use rustls::crypto::{CryptoProvider, ring};
 
 pub use accepted::{Accepted, Transport, Uncertified, Way};
-pub use cause::refused_certificate;
 pub use certificate::{Certificate, CertificateError};
 pub use connector::TlsConnector;
 pub use listener::{PlainHttp, TlsListener};
+pub use refusal::refused_certificate;
 pub use trust::{Trust, TrustError};
 
 /// What HTTP/1.1 is called in a handshake (RFC 7301).

@@ -27,7 +27,7 @@ impl Account {
 /// What connects the user with the account.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct Membership {
-    /// Its identifier.
+    /// The identifier.
     pub id: String,
     /// Always `accepted`.
     pub status: String,

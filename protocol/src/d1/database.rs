@@ -35,9 +35,9 @@ pub struct ReadReplication {
 /// A database, as `create` and `get` answer it.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct Database {
-    /// Its identifier.
+    /// The identifier.
     pub uuid: DatabaseId,
-    /// Its name.
+    /// The name.
     pub name: String,
     /// Always `production`: wrangler refuses some commands for older ones.
     pub version: String,
@@ -62,9 +62,9 @@ pub struct Database {
 /// A database, as `list` answers it.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct DatabaseSummary {
-    /// Its identifier.
+    /// The identifier.
     pub uuid: DatabaseId,
-    /// Its name.
+    /// The name.
     pub name: String,
     /// Always `production`.
     pub version: String,

@@ -31,7 +31,7 @@ impl ScriptRenderer {
         }
     }
 
-    /// The same for a client that may have a connection.
+    /// Adds the state of the client's connection, if it has one.
     #[must_use]
     pub fn on(mut self, connection: Option<ConnectionState>) -> Self {
         self.connection = connection.map(Box::new);

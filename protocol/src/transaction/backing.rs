@@ -1,4 +1,4 @@
-//! Where the bytes of a record are while it is made.
+//! The memory or file that holds a record while it is built.
 
 use std::fmt::Debug;
 use std::io;
@@ -13,7 +13,7 @@ pub trait Backing: Debug + Send + Sync {
     /// All that there are.
     fn bytes(&self) -> &[u8];
 
-    /// The same, to be changed.
+    /// Returns the bytes for writing.
     fn bytes_mut(&mut self) -> &mut [u8];
 
     /// Adds some at the end, or none if there is no room.

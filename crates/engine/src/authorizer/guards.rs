@@ -39,7 +39,7 @@ const AGGREGATES: [&str; 12] = [
 /// What the guards remember from one action to the next.
 #[derive(Debug, Default)]
 pub(crate) struct Guards {
-    terms: Terms,
+    terms: RunOptions,
     /// A function of FTS5 was named, and not yet the table that it takes.
     lacks_table: Option<&'static str>,
 }
@@ -64,7 +64,7 @@ impl Guards {
             }
             c::SQLITE_READ => self.terms.add_column(action),
             // SQLite resolves all names of a query in one go. Any other action begins a statement or a query.
-            _ => self.terms = Terms::default(),
+            _ => self.terms = RunOptions::default(),
         }
         self.terms.check()
     }
@@ -78,7 +78,7 @@ impl Guards {
 
 /// The names in the query that SQLite is resolving, with its subqueries and views.
 #[derive(Debug, Default)]
-struct Terms {
+struct RunOptions {
     aggregates: usize,
     /// Each time that one is named.
     columns: usize,
@@ -88,7 +88,7 @@ struct Terms {
     widest: usize,
 }
 
-impl Terms {
+impl RunOptions {
     fn add_column(&mut self, action: &Action<'_>) {
         self.columns += 1;
         if self.columns > COLUMNS_FEW {
@@ -103,7 +103,7 @@ impl Terms {
     fn check(&self) -> Result<(), Refusal> {
         let different = self.columns.min(COLUMNS_FEW + self.widest * JOINED_MAX);
         if self.aggregates > TERMS_MAX || (self.aggregates > 0 && different > TERMS_MAX) {
-            return Err(Refusal::Terms);
+            return Err(Refusal::RunOptions);
         }
         Ok(())
     }

@@ -1,4 +1,4 @@
-//! What a client is told when its statement is refused: what it was, why, and what to do.
+//! The error for a refused statement: what it was, why it is refused, and what to do.
 //!
 //! The advice is for the way by which the statement came: a request to D1's API, a connection, or a file. With D1's limits
 //! a request gets D1's own words, so that a program can be tried against them.
@@ -37,7 +37,7 @@ pub(crate) enum Refusal {
     /// It calls this function, which D1 does not have.
     FunctionNotInD1(String),
     /// It has more aggregate terms than SQLite can number.
-    Terms,
+    RunOptions,
     /// Its triggers and foreign keys lead further than SQLite can compile.
     Depth,
     /// It gives this function of FTS5 something else than the table's name.
@@ -58,7 +58,7 @@ impl Refusal {
     }
 
     fn is_of_guard(&self) -> bool {
-        matches!(self, Self::Terms | Self::Depth | Self::Table(_))
+        matches!(self, Self::RunOptions | Self::Depth | Self::Table(_))
     }
 
     /// The message, without place and code. `sqlites` is SQLite's own, which is D1's too.
@@ -98,7 +98,7 @@ impl Refusal {
                 "not authorized: D1 refuses {what}, and this node runs with --sql-limits d1; leave it out, or start \
                  the nodes without that setting"
             ),
-            Self::Terms => format!(
+            Self::RunOptions => format!(
                 "too many columns and aggregate functions in one query with aggregates, {TERMS_MAX} of each at most; \
                  split the query"
             ),

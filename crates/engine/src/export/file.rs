@@ -19,11 +19,11 @@ use crate::control::Control;
 use crate::error::{EngineError, ExportError, ReadError};
 use crate::ffi::{Code, Connection, InnerWal, Setup, VirtualWal};
 use crate::options::Limits;
-use crate::sql::{Access, RunError, Sql, Terms, Texts, engine_error};
+use crate::sql::{Access, RunError, RunOptions, Sql, Texts, engine_error};
 
 /// How long another program may hold its lock.
 const LOCKED_MAX: Duration = Duration::from_secs(10);
-/// Longer than anybody waits: whoever asked is there and can end it.
+/// The deadline is very long, because the user is at the terminal and can interrupt.
 const FOREVER: Duration = Duration::from_secs(30 * 24 * 3600);
 /// For one that is made: most tables and their rows fit.
 const CACHE_KIB: u32 = 64 << 10;
@@ -35,7 +35,7 @@ pub enum FileError {
     /// It cannot be opened or made.
     #[error("{path}: {source}", path = path.display())]
     Io {
-        /// Which file.
+        /// The file.
         path: PathBuf,
         /// Why.
         source: io::Error,
@@ -43,13 +43,13 @@ pub enum FileError {
     /// It is something else.
     #[error("{path} is no SQLite database", path = path.display())]
     Foreign {
-        /// Which file.
+        /// The file.
         path: PathBuf,
     },
     /// SQLite cannot read it, or make it.
     #[error("{path}: {reason}", path = path.display())]
     Sqlite {
-        /// Which file.
+        /// The file.
         path: PathBuf,
         /// In SQLite's words.
         reason: String,
@@ -134,7 +134,7 @@ impl SqliteFile {
     fn fill(&mut self, sql: &str) -> Result<(), EngineError> {
         self.set([c"SELECT tidemark_defensive(0)", c"PRAGMA writable_schema=1"])?;
         let control = Control::until(Instant::now() + FOREVER);
-        let terms = Terms {
+        let terms = RunOptions {
             access: Access::Write,
             rules: Rules::Script,
             rights: Rights::ALL,
@@ -199,7 +199,7 @@ impl SqliteFile {
     }
 }
 
-/// Nobody but the caller is there to tell kinds of failure apart for.
+/// Describes a failure as text. The caller treats all kinds alike.
 fn told(error: RunError) -> EngineError {
     let message = match error {
         RunError::Storage(error) => return error,

@@ -1,8 +1,8 @@
 //! A connection: opening it over a virtual WAL, its bounds, its counters, its errors.
 
-mod account;
 mod counters;
 mod memory;
+mod memory_limit;
 mod vectors;
 
 use std::cell::{Cell, OnceCell, RefCell};
@@ -17,24 +17,24 @@ use std::{fmt, ptr};
 
 use libsql_ffi as c;
 
-use super::code::Code;
+use super::result_code::Code;
 use super::statement::Prepared;
 use super::virtual_wal::{VirtualWal, manager};
-use super::{call, like, math};
-use crate::authorizer::{Action, Guards, Marks, Policy, Refusal, Verdict, judge};
+use super::{function_call, like, math};
+use crate::authorizer::{Action, Guards, Policy, Refusal, StatementFacts, Verdict, judge};
 use crate::options::Limits;
 use crate::sql::{Vacuum, deletes_node};
 
-pub use self::account::bound_statement_memory;
-pub(crate) use self::account::{Account, refusal};
 pub use self::memory::caches_share_a_lock;
 pub(super) use self::memory::initialize;
+pub use self::memory_limit::bound_statement_memory;
+pub(crate) use self::memory_limit::{MemoryAccount, refusal};
 pub(crate) use self::vectors::Block;
 
 const PERSISTENT: c_uint = c::SQLITE_PREPARE_PERSISTENT.cast_unsigned();
 /// Steps of the virtual machine between two looks at the deadline.
 const PROGRESS_STEPS: u32 = 400;
-/// The same while others wait for the run to end. More than a point read takes.
+/// The interval that holds while others wait for the run to end. It is more than a point read takes.
 const PROGRESS_STEPS_IN_HASTE: u32 = 50;
 
 /// Connections that are open.
@@ -79,7 +79,7 @@ pub(super) struct Context {
     /// How statements of clients are judged.
     policy: Cell<Policy>,
     /// What the authorizer has noticed, while [`Connection::prepare`] compiles a statement.
-    marks: RefCell<Option<Marks>>,
+    marks: RefCell<Option<StatementFacts>>,
     guards: RefCell<Guards>,
     /// Where the stack was when SQLite was called last.
     stack_start: Cell<usize>,
@@ -251,17 +251,17 @@ impl Connection {
         sql: &CStr,
         kept: bool,
     ) -> Result<(Option<Prepared>, usize), Code> {
-        let (compiled, marks) = self.prepare_marked(sql, kept, Marks::default());
+        let (compiled, marks) = self.prepare_marked(sql, kept, StatementFacts::default());
         compiled.map(|(prepared, used)| (prepared.map(|one| one.with(marks)), used))
     }
 
-    /// The same, beginning with what is known of the statement. Returns the marks apart from it, also after a failure.
+    /// Compiles a statement, given the facts known of it so far. Returns the facts separately, also after a failure.
     pub(crate) fn prepare_marked(
         &self,
         sql: &CStr,
         kept: bool,
-        marks: Marks,
-    ) -> (Result<(Option<Prepared>, usize), Code>, Marks) {
+        marks: StatementFacts,
+    ) -> (Result<(Option<Prepared>, usize), Code>, StatementFacts) {
         let context = &self.context;
         context.begin_statement();
         context.enter();
@@ -331,7 +331,7 @@ impl Connection {
     /// Undoes `PRAGMA case_sensitive_like`, as far as that is possible: see [`like`].
     pub(crate) fn restore_like(&self) -> Result<(), Code> {
         // SAFETY: the connection is open, and one thread uses it at a time.
-        unsafe { call::add_to(self.raw, &like::FUNCTIONS) }
+        unsafe { function_call::add_to(self.raw, &like::FUNCTIONS) }
     }
 
     /// Sets the bytes of the longest statement that SQLite compiles.

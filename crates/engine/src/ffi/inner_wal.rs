@@ -8,10 +8,10 @@ use std::time::{Duration, Instant};
 use libsql_ffi as c;
 use tidemark_protocol::{PAGE_SIZE, PageNo};
 
-use super::code::Code;
-use super::diverted::{OwnFile, with_writes_diverted};
-use super::gathered::Gathered;
-use super::paced::{begin_write_back, filled_pieces};
+use super::result_code::Code;
+use super::write_back::{begin_write_back, filled_pieces};
+use super::write_buffer::WriteBuffer;
+use super::write_hook::{OwnFile, with_writes_diverted};
 use crate::wal_format::wal_bytes;
 
 /// Flags for `xFrames` and `xCheckpoint` that amount to `synchronous=NORMAL`: no sync at a commit, a
@@ -242,7 +242,7 @@ impl InnerWal {
                 ptr::null_mut()
             ))
         };
-        let mut gathered = Gathered::new(pages.len());
+        let mut gathered = WriteBuffer::new(pages.len());
         let mut gather = |file: &OwnFile, bytes: &[u8], offset| {
             gathered.add(bytes, offset, |bytes, offset| file.write(bytes, offset))
         };

@@ -9,7 +9,7 @@ use std::ffi::CString;
 use libsql_ffi as c;
 use tidemark_protocol::Value;
 
-use super::call::{Call, Failure, Function, Outcome};
+use super::function_call::{Call, Failure, Function, Outcome};
 
 pub(super) static FUNCTIONS: [Function; 2] = [
     Function {

@@ -7,8 +7,8 @@ use std::{ptr, slice};
 
 use libsql_ffi as c;
 
-use super::code::Code;
-use super::{call, regexp, schema, texts, uuids};
+use super::result_code::Code;
+use super::{function_call, regexp, text_functions, uuids, writable_schema};
 
 /// A number that SQLite gave or gets.
 #[derive(Clone, Copy, PartialEq, Debug)]
@@ -91,10 +91,10 @@ pub(super) unsafe fn add_to(connection: *mut c::sqlite3) -> Result<(), Code> {
     }
     // SAFETY: as above.
     unsafe {
-        call::add_to(connection, &texts::FUNCTIONS)?;
-        call::add_to(connection, &regexp::FUNCTIONS)?;
-        call::add_to(connection, &uuids::FUNCTIONS)?;
-        schema::add_to(connection)
+        function_call::add_to(connection, &text_functions::FUNCTIONS)?;
+        function_call::add_to(connection, &regexp::FUNCTIONS)?;
+        function_call::add_to(connection, &uuids::FUNCTIONS)?;
+        writable_schema::add_to(connection)
     }
 }
 

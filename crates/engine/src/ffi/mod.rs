@@ -12,44 +12,44 @@
 //!   it initialises and would crash as the first call of a process.
 #![allow(unsafe_code)]
 
-mod apart;
-mod call;
-mod check;
-mod code;
+mod c_string;
 mod connection;
-mod diverted;
-mod gathered;
+mod function_call;
 mod inner_wal;
+mod integrity_check;
 mod like;
-mod mapped;
 mod math;
-mod paced;
-mod plain;
+mod mmap;
+mod plain_connection;
 mod regexp;
-mod schema;
+mod result_code;
+mod scratch_table;
 mod statement;
-mod temporary;
-mod text;
-mod texts;
+mod temp_files;
+mod text_functions;
 mod uuids;
 mod virtual_wal;
+mod writable_schema;
+mod write_back;
+mod write_buffer;
+mod write_hook;
 
-pub(crate) use apart::make_apart;
-pub(crate) use check::check;
-pub(crate) use code::Code;
+pub(crate) use c_string::tail;
 pub(crate) use connection::{
-    Account, Block, Connection, Setup, Stopped, open_connections, refusal,
+    Block, Connection, MemoryAccount, Setup, Stopped, open_connections, refusal,
 };
 pub use connection::{bound_statement_memory, caches_share_a_lock};
 pub(crate) use inner_wal::{InnerWal, WalKey};
-pub(crate) use mapped::{MappedText, blank_out, map, unmap};
-pub(crate) use paced::STEP_BYTES;
-pub use paced::write_back;
-pub(crate) use schema::with_writable_schema;
+pub(crate) use integrity_check::check;
+pub(crate) use mmap::{MappedText, blank_out, map, unmap};
+pub(crate) use result_code::Code;
+pub(crate) use scratch_table::make_apart;
 pub(crate) use statement::{Prepared, Step};
-pub(crate) use temporary::keep_temporary_files_in;
-pub(crate) use text::tail;
+pub(crate) use temp_files::keep_temporary_files_in;
 pub(crate) use virtual_wal::{CheckpointCall, PageList, VirtualWal};
+pub(crate) use writable_schema::with_writable_schema;
+pub(crate) use write_back::STEP_BYTES;
+pub use write_back::write_back;
 
 #[cfg(test)]
 mod tests {

@@ -15,7 +15,7 @@ use tidemark_protocol::Value;
 
 use self::pattern::Pattern;
 use self::replacement::Replacement;
-use super::call::{Call, Class, Failure, Function, Outcome};
+use super::function_call::{Call, Class, Failure, Function, Outcome};
 
 pub(super) static FUNCTIONS: [Function; 6] = [
     Function {

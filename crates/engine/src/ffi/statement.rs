@@ -9,9 +9,9 @@ use libsql_ffi as c;
 use tidemark_protocol::sql::skip_to_statement;
 use tidemark_protocol::{Value, ValueRef};
 
-use super::code::Code;
 use super::connection::Context;
-use crate::authorizer::Marks;
+use super::result_code::Code;
+use crate::authorizer::StatementFacts;
 
 const UTF8: c_uchar = 1;
 const _: () = assert!(c::SQLITE_UTF8 == UTF8 as i32);
@@ -32,7 +32,7 @@ pub(crate) struct Prepared {
     /// The callbacks' context: a statement may outlive its connection's handle.
     context: Arc<Context>,
     /// Boxed: each request moves its statement out of the cache and back.
-    marks: Box<Marks>,
+    marks: Box<StatementFacts>,
 }
 
 // SAFETY: statements stay beside their connection in `Sql` and move with it; see `Connection`.
@@ -49,18 +49,18 @@ impl Prepared {
         }
     }
 
-    /// The same with what the authorizer noticed.
-    pub(crate) fn with(mut self, marks: Marks) -> Self {
+    /// Adds the facts that the authorizer noted.
+    pub(crate) fn with(mut self, marks: StatementFacts) -> Self {
         *self.marks = marks;
         self
     }
 
     /// What the authorizer noticed when it was compiled first.
-    pub(crate) fn marks(&self) -> &Marks {
+    pub(crate) fn marks(&self) -> &StatementFacts {
         &self.marks
     }
 
-    pub(crate) fn marks_mut(&mut self) -> &mut Marks {
+    pub(crate) fn marks_mut(&mut self) -> &mut StatementFacts {
         &mut self.marks
     }
 

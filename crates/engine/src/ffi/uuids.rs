@@ -3,7 +3,7 @@
 use tidemark_protocol::Value;
 use uuid::Uuid;
 
-use super::call::{Call, Class, Failure, Function, Outcome};
+use super::function_call::{Call, Class, Failure, Function, Outcome};
 
 pub(super) static FUNCTIONS: [Function; 6] = [
     Function {

@@ -18,9 +18,9 @@ use std::sync::{Arc, Mutex};
 use libsql_ffi as c;
 use tidemark_protocol::{PAGE_SIZE, PageNo};
 
-use super::code::Code;
 use super::inner_wal::InnerWal;
-use super::paced::{synced_in_steps, write_back};
+use super::result_code::Code;
+use super::write_back::{synced_in_steps, write_back};
 
 /// What stands in place of libSQL's WAL. Defaults hand reads through and refuse whatever writes, so one that takes writes
 /// has all methods from [`VirtualWal::begin_write`] on, but for `end_write`.

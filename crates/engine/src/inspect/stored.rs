@@ -10,7 +10,7 @@ use super::wal::Frames;
 use super::{Content, read_if_there};
 use crate::files::{MAIN, POSITIONS, WAL, is_marked, set_aside};
 use crate::finding::Severity;
-use crate::journal;
+use crate::positions_journal;
 
 /// The files of a database that no process has open. Only the checksum of the pages says which position they hold.
 pub struct Stored {
@@ -34,7 +34,7 @@ impl Stored {
             return None;
         }
         let journal = read_if_there(&positions).ok().flatten();
-        let survey = journal::survey(id, &journal.unwrap_or_default());
+        let survey = positions_journal::survey(id, &journal.unwrap_or_default());
         let is_journal_damaged = survey
             .findings(&positions)
             .any(|finding| finding.severity != Severity::Unfinished);

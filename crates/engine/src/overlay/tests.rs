@@ -179,7 +179,7 @@ fn check(seed: u64) {
         let waiting = real.lock().pending.len();
         if waiting > 0 && random.below(3) == 0 {
             let count = 1 + usize::try_from(random.below(waiting as u64)).expect("small");
-            real.lock().flush(count).expect("flushed");
+            real.lock().apply(count).expect("applied");
             assert_eq!(real.lock().pending.len(), waiting - count);
         }
         assert_eq!(real.content(), plain.content());
@@ -192,7 +192,7 @@ fn check(seed: u64) {
     // Everything acknowledged: another connection, without overlay, sees the same.
     let waiting = real.lock().pending.len();
     if waiting > 0 {
-        real.lock().flush(waiting).expect("flushed");
+        real.lock().apply(waiting).expect("applied");
     }
     assert_eq!(real.lock().bytes, 0);
     assert!(real.lock().latest.is_empty());

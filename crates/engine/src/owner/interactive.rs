@@ -19,7 +19,7 @@ use tidemark_protocol::{Position, Right, Rights, Rules, Statement, Transaction};
 use super::{Owner, release_savepoints};
 use crate::control::{Control, Stamp};
 use crate::error::{EngineError, ExecuteError};
-use crate::sql::{Access, RunError, Terms, Texts};
+use crate::sql::{Access, RunError, RunOptions, Texts};
 
 /// A transaction that stays open.
 #[derive(Clone, Copy, Debug)]
@@ -70,7 +70,7 @@ impl Owner {
         let wal = Arc::clone(&self.wal);
         let bytes_max = self.shared.options.limits.sql_length;
         self.sql.connection().set_statement_bytes_max(bytes_max);
-        let terms = Terms {
+        let terms = RunOptions {
             access: Access::Write,
             rules: Rules::Request,
             rights,

@@ -54,7 +54,7 @@ fn a_failed_write_closes_the_owner_while_readers_go_on() {
         .expect("valid")
         .expect("writes");
     let last = made.header().next;
-    owner.acknowledge(last.seq).expect("flushed");
+    owner.acknowledge(last.seq).expect("applied");
     let lost = execute(&mut owner, "INSERT INTO t VALUES(1)")
         .expect("valid")
         .expect("writes");
@@ -114,7 +114,7 @@ fn a_panic_in_a_callback_is_an_error() {
 /// SQLite's readers take the write lock for a moment when they saw half of a new header. At stake: a node that ends because
 /// its database could not be written.
 #[test]
-fn a_flush_waits_for_whoever_looks_at_the_header() {
+fn applying_waits_for_a_reader_of_the_header() {
     let scenario = fail::FailScenario::setup();
     let directory = tempfile::tempdir().expect("a directory");
     let Opened {
@@ -134,20 +134,20 @@ fn a_flush_waits_for_whoever_looks_at_the_header() {
     let main = files::main_path(directory.path());
     let other = Connection::open(&main, Arc::<Mutex<Overlay>>::default(), &setup).expect("opened");
     other.run_internal(c"BEGIN IMMEDIATE").expect("locked");
-    let (flushes, begun) = std::sync::mpsc::channel();
+    let (applies, begun) = std::sync::mpsc::channel();
     let thread = std::thread::current().id();
     fail::cfg_callback("engine-before-inject", move || {
         if std::thread::current().id() == thread {
-            flushes.send(()).expect("awaited");
+            applies.send(()).expect("awaited");
         }
     })
     .expect("a point");
     let unlocks = std::thread::spawn(move || {
-        begun.recv().expect("a flush");
+        begun.recv().expect("an apply");
         other.run_internal(c"ROLLBACK")
     });
     let next = made.header().next;
-    owner.acknowledge(next.seq).expect("flushed");
+    owner.acknowledge(next.seq).expect("applied");
     unlocks.join().expect("no panic").expect("unlocked");
     assert_eq!(database.position(), Some(next));
     scenario.teardown();

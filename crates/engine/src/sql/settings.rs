@@ -14,7 +14,7 @@ use std::ffi::{CStr, CString};
 use tidemark_protocol::Rules;
 use tidemark_protocol::connection::{ConnectionState, Counters, FOREIGN_KEYS};
 
-use super::running::Run;
+use super::run::Run;
 use super::{Access, Sql, engine_error};
 use crate::authorizer::pragmas::{CASE_SENSITIVE_LIKE, Pragma, SETTINGS, Setting};
 use crate::error::EngineError;

@@ -1,4 +1,4 @@
-//! What a request says: its statements, or a file of them.
+//! The SQL of a request: its statements, or a file of them.
 
 use std::slice;
 

@@ -6,14 +6,14 @@
 //! tables that are there already, as dumps do it; then they are read here before libSQL does. A dump also adds its own indexes
 //! to what the blocks of all are like: behind that, all that are there are read.
 
-mod twins;
+mod duplicates;
 
 use std::ffi::CString;
 
 use libsql_ffi as c;
 use tidemark_protocol::{Value, ValueRef};
 
-pub(crate) use self::twins::before_node_is_deleted;
+pub(crate) use self::duplicates::before_node_is_deleted;
 use tidemark_protocol::sql::{tokens, unquoted};
 
 use crate::authorizer::{Action, Verdict};

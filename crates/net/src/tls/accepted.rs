@@ -167,7 +167,7 @@ async fn open(
         let mut first = [0];
         let is_tls = stream.peek(&mut first).await? == 1 && first[0] == HANDSHAKE;
         if !is_tls {
-            // Whoever is unwanted is told so, by whoever understands what he says.
+            // The HTTP server refuses an unwanted client, and gives it the reason.
             way.is(if plain {
                 Transport::Plain
             } else {

@@ -20,8 +20,8 @@ use tokio::sync::watch;
 use tokio::time::{Instant, sleep, timeout};
 use tracing::{info, warn};
 
-use super::{cause, provider};
-use crate::files::{self, Content};
+use super::{provider, refusal};
+use crate::file_watch::{self, Content};
 
 /// How long before its end a certificate is warned of, and how often.
 const WARN_BEFORE: Duration = Duration::from_secs(14 * 86_400);
@@ -54,7 +54,7 @@ pub enum CertificateError {
     /// One of them cannot be read.
     #[error("cannot read '{path}'")]
     Read {
-        /// Which.
+        /// The file.
         path: PathBuf,
         /// Why.
         source: io::Error,
@@ -156,7 +156,7 @@ impl Certificate {
         let files = &self.files;
         let paths = [files.certificate.as_path(), files.key.as_path()];
         let (newest, changed) = watch::channel(Content::new());
-        let changes = files::follow(&paths, self.first.clone(), |content| {
+        let changes = file_watch::follow(&paths, self.first.clone(), |content| {
             newest.send_replace(content.clone());
         });
         tokio::select! {
@@ -196,7 +196,7 @@ impl Certificate {
         }
     }
 
-    /// Whoever forgets to renew it hears of that before all others refuse the node.
+    /// Warns the operator before the certificate expires and other nodes refuse this one.
     async fn warn_of_end(&self) -> Infallible {
         loop {
             if let Some(end) = self.ends_within(WARN_BEFORE) {
@@ -214,7 +214,7 @@ impl Certificate {
             Duration::from_secs(UnixTime::now().as_secs()).saturating_add(time),
         );
         let error = refused_for(&current.cert, then, &self.shown.provider)?;
-        cause::of_end(&error)
+        refusal::of_end(&error)
     }
 
     /// Why others who reach the node as `host` will refuse its certificate, if they will.
@@ -225,7 +225,7 @@ impl Certificate {
         let refused = verify_server_name(&parsed, &name).err()?;
         let path = self.files.certificate.display();
         let error = io::Error::other(refused);
-        let cause = cause::of_handshake(&error, "");
+        let cause = refusal::of_handshake(&error, "");
         Some(format!("'{path}': {cause}"))
     }
 
@@ -288,9 +288,9 @@ impl Files {
         provider: &CryptoProvider,
     ) -> Result<(), CertificateError> {
         let refused = refused_for(chain, UnixTime::now(), provider);
-        let when = refused.as_ref().and_then(cause::of_time);
+        let when = refused.as_ref().and_then(refusal::of_time);
         let path = self.certificate.clone();
-        let valid_in = refused.as_ref().and_then(cause::until_valid);
+        let valid_in = refused.as_ref().and_then(refusal::until_valid);
         when.map_or(Ok(()), |when| {
             Err(CertificateError::Time {
                 path,

@@ -7,7 +7,7 @@ use rustls::pki_types::ServerName;
 use tidemark_host::{Address, Connecting, Connector, Io};
 use tokio::net::TcpStream;
 
-use super::{Certificate, Trust, cause};
+use super::{Certificate, Trust, refusal};
 
 /// TCP, with TLS over it for `https` and `wss`.
 #[derive(Clone)]
@@ -42,7 +42,7 @@ impl Connector for TlsConnector {
             })?;
             let shaken = self.tls.connect(name, stream).await;
             let stream = shaken.map_err(|error| {
-                let cause = cause::of_handshake(&error, &self.trust.name());
+                let cause = refusal::of_handshake(&error, &self.trust.name());
                 io::Error::new(error.kind(), format!("no TLS with {to}: {cause}"))
             })?;
             Ok(Box::new(stream) as Box<dyn Io>)

@@ -15,7 +15,7 @@ use crate::listen::Listen;
 /// Who may speak plain HTTP where TLS is spoken, on the same port.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub enum PlainHttp {
-    /// Whoever is on this machine: health checks, a proxy.
+    /// Clients on this machine: health checks, a proxy.
     #[default]
     Local,
     /// Everybody: while clients and nodes change over to TLS.

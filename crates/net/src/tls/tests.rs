@@ -48,7 +48,7 @@ impl World {
         self.write_for(host, year, Vec::new());
     }
 
-    /// The same, for these uses alone, if there are any.
+    /// Issues a certificate for these uses alone, if there are any.
     fn write_for(&self, host: &str, year: i32, uses: Vec<ExtendedKeyUsagePurpose>) {
         let mut params = CertificateParams::new([host.to_owned()]).unwrap();
         params.not_before = date_time_ymd(2020, 1, 1);

@@ -1,4 +1,4 @@
-//! Whose certificates are believed.
+//! The certificate authorities that a node trusts.
 
 use std::convert::Infallible;
 use std::io;
@@ -16,9 +16,9 @@ use rustls::server::{VerifierBuilderError, WebPkiClientVerifier};
 use rustls::{ClientConfig, DigitallySignedStruct, Error, RootCertStore, SignatureScheme};
 use tracing::{info, warn};
 
-use super::asking::Asking;
-use super::{HTTP_1_1, cause, provider};
-use crate::files::{self, Content};
+use super::client_auth::Asking;
+use super::{HTTP_1_1, provider, refusal};
+use crate::file_watch::{self, Content};
 
 /// The authorities whose certificates are believed: those of the system, or those that a file has now. Clones are the
 /// same.
@@ -84,7 +84,7 @@ impl Trust {
         let Some((path, first)) = &self.0.file else {
             return std::future::pending().await;
         };
-        files::follow(&[path], vec![first.clone()], |content: &Content| {
+        file_watch::follow(&[path], vec![first.clone()], |content: &Content| {
             match understand(path, &content[0], &self.0.provider) {
                 Ok(roots) => {
                     self.0.roots.store(Some(roots));
@@ -137,8 +137,8 @@ impl Trust {
         match judged {
             Ok(_) => Ok(()),
             Err(Error::InvalidCertificate(error)) => {
-                // Where they lie is nobody's business who is not believed.
-                Err(cause::of_certificate(
+                // An untrusted peer must not learn the paths of these files.
+                Err(refusal::of_certificate(
                     &error,
                     "the authorities of this node",
                 ))

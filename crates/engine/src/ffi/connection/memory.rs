@@ -6,7 +6,7 @@ use std::{mem, ptr};
 
 use libsql_ffi as c;
 
-use super::account;
+use super::memory_limit;
 use crate::ffi::Code;
 
 /// Bytes behind each allocation that SQLite does not know of. Where FTS5 merges row ids for a prefix it writes up to 8
@@ -76,7 +76,7 @@ unsafe extern "C" fn x_malloc(bytes: c_int) -> *mut c_void {
     let (Some(own), Some(whole)) = (OWN.get(), bytes.checked_add(SPARE)) else {
         return ptr::null_mut();
     };
-    if !account::take(bytes) {
+    if !memory_limit::take(bytes) {
         return ptr::null_mut();
     }
     // SAFETY: SQLite's own function, called as SQLite calls this one.
@@ -96,7 +96,7 @@ unsafe extern "C" fn x_realloc(memory: *mut c_void, bytes: c_int) -> *mut c_void
     };
     // SAFETY: as above.
     unsafe {
-        if account::is_kept() && !account::take(bytes - x_size(memory)) {
+        if memory_limit::is_kept() && !memory_limit::take(bytes - x_size(memory)) {
             return ptr::null_mut();
         }
         (own.realloc)(memory, whole)
@@ -109,8 +109,8 @@ unsafe extern "C" fn x_free(memory: *mut c_void) {
     };
     // SAFETY: as above.
     unsafe {
-        if account::is_kept() {
-            account::take(-x_size(memory));
+        if memory_limit::is_kept() {
+            memory_limit::take(-x_size(memory));
         }
         (own.free)(memory);
     }

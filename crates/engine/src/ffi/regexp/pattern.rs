@@ -8,7 +8,7 @@ use fancy_regex::{Captures, CompileError, Error, Expr, Regex, RegexBuilder};
 use parking_lot::{Mutex, MutexGuard};
 
 use super::syntax;
-use crate::ffi::call::Failure;
+use crate::ffi::function_call::Failure;
 
 /// The longest pattern. It is SQLite's limit for `LIKE`.
 const BYTES_MAX: usize = 50_000;

@@ -12,7 +12,7 @@
 use fancy_regex::Captures;
 
 use super::syntax::{skip, take};
-use crate::ffi::call::Failure;
+use crate::ffi::function_call::Failure;
 
 /// What to put in the place of each match.
 pub(super) struct Replacement<'r> {

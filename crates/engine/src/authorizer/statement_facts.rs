@@ -1,0 +1,72 @@
+//! What the engine learns about a statement while it compiles it.
+
+use libsql_ffi as c;
+
+use super::pragmas::{self, Pragma};
+use super::{Action, StepCost, Verdict};
+use crate::sql::Touched;
+
+/// What was noticed about a statement besides whether it is allowed.
+#[derive(Clone, Debug, Default)]
+pub(crate) struct StatementFacts {
+    /// It may change the schema, or a number in the file's header.
+    pub(crate) schema: bool,
+    /// The statement makes a view, so the chain of views must be checked.
+    pub(crate) view: bool,
+    /// It inserts, updates or deletes rows.
+    pub(crate) rows: bool,
+    /// One of its triggers calls `changes()`.
+    pub(crate) trigger_asks_changes: bool,
+    /// It is a VACUUM outside of a transaction.
+    pub(crate) vacuum: bool,
+    /// The statement is a client's PRAGMA, which the engine may answer in SQLite's place.
+    pub(crate) pragma: bool,
+    /// SQLite ignored this PRAGMA, with this value, so that the engine can answer it.
+    pub(crate) unanswered: Option<(Pragma, Option<String>)>,
+    /// It sets a savepoint, releases one or goes back to it.
+    pub(crate) savepoint: bool,
+    /// It is the BEGIN (`true`) or the COMMIT of a file, which does nothing.
+    pub(crate) begins: Option<bool>,
+    /// What its longest step grows with.
+    pub(crate) step: StepCost,
+    /// What it does to the tables of vector indexes.
+    pub(crate) vectors: Touched,
+}
+
+impl StatementFacts {
+    /// Notes an action that was not refused.
+    pub(crate) fn note(&mut self, action: &Action<'_>, verdict: Verdict) {
+        self.vectors.note(action, self.schema);
+        self.step = self.step.max(StepCost::of(action));
+        match action.code {
+            c::SQLITE_INSERT | c::SQLITE_UPDATE | c::SQLITE_DELETE => self.rows = true,
+            c::SQLITE_FUNCTION => {
+                self.trigger_asks_changes |=
+                    self.rows && action.is_indirect && action.second == Some("changes");
+            }
+            c::SQLITE_SAVEPOINT => self.savepoint = true,
+            c::SQLITE_TRANSACTION => self.begins = Some(action.first == Some("BEGIN")),
+            c::SQLITE_PRAGMA if self.pragma => {
+                let pragma = pragmas::find(action.first.unwrap_or_default());
+                self.schema |= matches!(pragma, Pragma::Header) && action.second.is_some();
+                if verdict == Verdict::Ignore {
+                    self.unanswered = Some((pragma, action.second.map(str::to_owned)));
+                }
+            }
+            c::SQLITE_CREATE_VIEW => (self.schema, self.view) = (true, true),
+            c::SQLITE_CREATE_INDEX
+            | c::SQLITE_CREATE_TABLE
+            | c::SQLITE_CREATE_TRIGGER
+            | c::SQLITE_CREATE_VTABLE
+            | c::SQLITE_DROP_INDEX
+            | c::SQLITE_DROP_TABLE
+            | c::SQLITE_DROP_TRIGGER
+            | c::SQLITE_DROP_VIEW
+            | c::SQLITE_DROP_VTABLE
+            | c::SQLITE_ALTER_TABLE
+            | c::SQLITE_REINDEX
+            | c::SQLITE_ANALYZE => self.schema = true,
+            _ => {}
+        }
+    }
+}

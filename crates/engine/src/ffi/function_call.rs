@@ -1,0 +1,238 @@
+//! One call of a SQL function that is written in Rust: its arguments, its result, and what its statement keeps for it.
+
+use std::any::Any;
+use std::ffi::{CStr, c_int, c_void};
+use std::panic::{AssertUnwindSafe, catch_unwind};
+use std::{ptr, slice};
+
+use libsql_ffi as c;
+use tidemark_protocol::Value;
+
+use super::result_code::Code;
+
+const UTF8: u8 = 1;
+const _: () = assert!(c::SQLITE_UTF8 == UTF8 as c_int);
+
+/// A SQL function without side effects, which views, triggers and constraints may call too.
+pub(super) struct Function {
+    pub(super) name: &'static CStr,
+    pub(super) argument_count: c_int,
+    /// Equal arguments give equal results, so indexes and generated columns may use it.
+    pub(super) is_deterministic: bool,
+    pub(super) run: fn(&Call<'_>) -> Result<Outcome, Failure>,
+}
+
+/// What a function returns.
+pub(super) enum Outcome {
+    Value(Value),
+    /// A text that need not be UTF-8.
+    Text(Vec<u8>),
+    /// The argument with this index.
+    Argument(usize),
+}
+
+/// Why a function fails its statement.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub(super) enum Failure {
+    /// The result would be longer than a value may be.
+    TooLong,
+    /// SQLite has no memory to convert an argument.
+    NoMemory,
+    /// Anything else, with the message for the client.
+    Message(String),
+}
+
+/// The storage class of an argument.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(super) enum Class {
+    Null,
+    Integer(i64),
+    Real,
+    Text,
+    Blob,
+}
+
+/// A call that is running.
+pub(super) struct Call<'c> {
+    context: *mut c::sqlite3_context,
+    values: &'c [*mut c::sqlite3_value],
+}
+
+/// Adds functions to an open connection.
+///
+/// # Safety
+///
+/// `connection` is open, and nobody else uses it.
+pub(super) unsafe fn add_to(
+    connection: *mut c::sqlite3,
+    functions: &'static [Function],
+) -> Result<(), Code> {
+    for function in functions {
+        let mut flags = c::SQLITE_UTF8 | c::SQLITE_INNOCUOUS;
+        if function.is_deterministic {
+            flags |= c::SQLITE_DETERMINISTIC;
+        }
+        // SAFETY: the caller vouches for the connection; name and user data live as long as the program.
+        Code::check(unsafe {
+            c::sqlite3_create_function_v2(
+                connection,
+                function.name.as_ptr(),
+                function.argument_count,
+                flags,
+                ptr::from_ref(function).cast_mut().cast::<c_void>(),
+                Some(x_call),
+                None,
+                None,
+                None,
+            )
+        })?;
+    }
+    Ok(())
+}
+
+impl Call<'_> {
+    /// The class of an argument. Ask before [`Call::bytes`], which may turn a blob into a text.
+    pub(super) fn class(&self, index: usize) -> Class {
+        let value = self.values[index];
+        // SAFETY: the value lives during the call. Reading an integer as one converts nothing.
+        unsafe {
+            match c::sqlite3_value_type(value) {
+                c::SQLITE_INTEGER => Class::Integer(c::sqlite3_value_int64(value)),
+                c::SQLITE_FLOAT => Class::Real,
+                c::SQLITE_TEXT => Class::Text,
+                c::SQLITE_BLOB => Class::Blob,
+                _ => Class::Null,
+            }
+        }
+    }
+
+    /// The bytes of an argument, or the digits of a number. `None` for NULL.
+    pub(super) fn bytes(&self, index: usize) -> Result<Option<&[u8]>, Failure> {
+        if self.class(index) == Class::Null {
+            return Ok(None);
+        }
+        let value = self.values[index];
+        // SAFETY: a text stays in place until its value is asked for another form, which no method here does. Its
+        // pointer is asked for before its length, as SQLite's manual requires.
+        unsafe {
+            let text = c::sqlite3_value_text(value);
+            if text.is_null() {
+                return Err(Failure::NoMemory);
+            }
+            let length = usize::try_from(c::sqlite3_value_bytes(value)).unwrap_or(0);
+            Ok(Some(slice::from_raw_parts(text, length)))
+        }
+    }
+
+    /// Like [`Call::bytes`], up to the first zero byte, where SQLite's own functions on texts stop too.
+    pub(super) fn text(&self, index: usize) -> Result<Option<&[u8]>, Failure> {
+        Ok(self
+            .bytes(index)?
+            .map(|bytes| CStr::from_bytes_until_nul(bytes).map_or(bytes, CStr::to_bytes)))
+    }
+
+    /// How many arguments it has.
+    pub(super) fn count(&self) -> usize {
+        self.values.len()
+    }
+
+    /// The length that a value may have on this connection.
+    pub(super) fn value_bytes_max(&self) -> usize {
+        self.limit(c::SQLITE_LIMIT_LENGTH)
+    }
+
+    /// One of the connection's limits, by SQLite's number.
+    pub(super) fn limit(&self, limit: c_int) -> usize {
+        // SAFETY: the context lives during the call. A negative value changes no limit.
+        let max = unsafe {
+            let connection = c::sqlite3_context_db_handle(self.context);
+            c::sqlite3_limit(connection, limit, -1)
+        };
+        usize::try_from(max).unwrap_or(0)
+    }
+
+    /// What an earlier call of this statement left with [`Call::keep`], if that argument is a constant.
+    pub(super) fn kept<T: Any + Clone>(&self, index: usize) -> Option<T> {
+        let index = c_int::try_from(index).ok()?;
+        // SAFETY: the pointer is null or comes from `keep`, and the value is cloned before SQLite can drop it.
+        let kept = unsafe {
+            let kept = c::sqlite3_get_auxdata(self.context, index);
+            kept.cast::<Kept>().as_ref()
+        };
+        kept?.downcast_ref().cloned()
+    }
+
+    /// Keeps something that was made from an argument, for the next rows of the statement.
+    pub(super) fn keep<T: Any + Send>(&self, index: usize, made: T) {
+        let Ok(index) = c_int::try_from(index) else {
+            return;
+        };
+        let kept = Box::into_raw(Box::<Kept>::new(Box::new(made)));
+        // SAFETY: SQLite owns the box from here on, and passes it to `x_drop` once.
+        unsafe { c::sqlite3_set_auxdata(self.context, index, kept.cast(), Some(x_drop)) };
+    }
+
+    fn finish(&self, result: Result<Outcome, Failure>) {
+        let (context, copied) = (self.context, c::SQLITE_TRANSIENT());
+        // SAFETY: context and values live during the call, and SQLite copies what it is given.
+        unsafe {
+            let give_text = |text: &[u8]| {
+                let length = text.len() as u64;
+                c::sqlite3_result_text64(context, text.as_ptr().cast(), length, copied, UTF8);
+            };
+            match result {
+                Ok(Outcome::Argument(index)) => {
+                    c::sqlite3_result_value(context, self.values[index]);
+                }
+                Ok(Outcome::Value(Value::Null)) => c::sqlite3_result_null(context),
+                Ok(Outcome::Value(Value::Integer(value))) => {
+                    c::sqlite3_result_int64(context, value);
+                }
+                Ok(Outcome::Value(Value::Real(value))) => c::sqlite3_result_double(context, value),
+                Ok(Outcome::Value(Value::Text(text))) => give_text(text.as_bytes()),
+                Ok(Outcome::Text(text)) => give_text(&text),
+                Ok(Outcome::Value(Value::Blob(bytes))) => {
+                    let length = bytes.len() as u64;
+                    c::sqlite3_result_blob64(context, bytes.as_ptr().cast(), length, copied);
+                }
+                Err(Failure::TooLong) => c::sqlite3_result_error_toobig(context),
+                Err(Failure::NoMemory) => c::sqlite3_result_error_nomem(context),
+                Err(Failure::Message(message)) => {
+                    let length = c_int::try_from(message.len()).unwrap_or(c_int::MAX);
+                    c::sqlite3_result_error(context, message.as_ptr().cast(), length);
+                }
+            }
+        }
+    }
+}
+
+/// What SQLite keeps for a function between the rows of a statement.
+type Kept = Box<dyn Any + Send>;
+
+unsafe extern "C" fn x_drop(kept: *mut c_void) {
+    // SAFETY: `Call::keep` made the box, and SQLite gives it back once.
+    drop(unsafe { Box::from_raw(kept.cast::<Kept>()) });
+}
+
+unsafe extern "C" fn x_call(
+    context: *mut c::sqlite3_context,
+    count: c_int,
+    values: *mut *mut c::sqlite3_value,
+) {
+    // SAFETY: SQLite passes as many values as it says, and perhaps no array for none. The user data come from `add_to`.
+    let (function, values) = unsafe {
+        let values = match usize::try_from(count).unwrap_or(0) {
+            0 => &[],
+            count => slice::from_raw_parts(values, count),
+        };
+        (&*c::sqlite3_user_data(context).cast::<Function>(), values)
+    };
+    let call = Call { context, values };
+    let ran = catch_unwind(AssertUnwindSafe(|| call.finish((function.run)(&call))));
+    if ran.is_err() {
+        // Not SQLITE_INTERNAL, which would blame the database's files for what the arguments caused.
+        let name = function.name.to_string_lossy();
+        let message = format!("the function {name} failed on these arguments");
+        call.finish(Err(Failure::Message(message)));
+    }
+}

@@ -1,0 +1,41 @@
+//! A virtual table made in memory, to see what `CREATE VIRTUAL TABLE` makes.
+
+use std::ffi::CStr;
+
+use libsql_ffi as c;
+
+use super::plain_connection::Plain;
+use super::result_code::Code;
+
+/// What a virtual table comes with.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub(crate) struct Made {
+    /// The tables in which it keeps its content: names, and what makes them.
+    pub(crate) tables: Vec<(String, String)>,
+    /// Columns, without those that are hidden.
+    pub(crate) columns: u64,
+}
+
+/// Runs `sql`, which the authorizer has let pass and which makes a virtual table, in a database of its own. An error is
+/// SQLite's message.
+pub(crate) fn make_apart(sql: &CStr) -> Result<Made, String> {
+    let flags = c::SQLITE_OPEN_READWRITE | c::SQLITE_OPEN_MEMORY;
+    let failed = |code: Code| code.name().to_owned();
+    let plain = Plain::open(c":memory:", flags).map_err(failed)?;
+    plain.texts(sql).map_err(|_| plain.message())?;
+    let tables = c"SELECT name, sql FROM sqlite_schema WHERE rootpage > 0 AND sql NOT NULL";
+    let tables = plain.texts(tables).map_err(failed)?;
+    let columns = c"SELECT count(*) FROM sqlite_schema AS s, pragma_table_xinfo(s.name) AS x
+                    WHERE s.rootpage = 0 AND x.hidden = 0";
+    let columns = plain.texts(columns).map_err(failed)?;
+    Ok(Made {
+        tables: tables
+            .chunks_exact(2)
+            .map(|table| (table[0].clone(), table[1].clone()))
+            .collect(),
+        columns: columns
+            .first()
+            .and_then(|count| count.parse().ok())
+            .unwrap_or(0),
+    })
+}

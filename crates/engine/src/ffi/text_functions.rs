@@ -1,0 +1,101 @@
+//! Functions on texts: `unistr`, which dumps of newer versions of SQLite call and this one lacks, and `concat_ws`, whose
+//! own one here writes past the end of its buffer when separators take more than 2 GiB (CVE-2025-3277).
+
+use tidemark_protocol::Value;
+
+use super::function_call::{Call, Failure, Function, Outcome};
+
+pub(super) static FUNCTIONS: [Function; 2] = [
+    Function {
+        name: c"concat_ws",
+        argument_count: -1,
+        is_deterministic: true,
+        run: concat_ws,
+    },
+    Function {
+        name: c"unistr",
+        argument_count: 1,
+        is_deterministic: true,
+        run: unistr,
+    },
+];
+
+/// The arguments behind the first, with the first between them. NULL and what is empty are left out: SQLite counts
+/// what is empty since 3.50.2, but indexes and stored columns may hold what this version made.
+fn concat_ws(call: &Call<'_>) -> Result<Outcome, Failure> {
+    let arguments = (0..call.count()).map(|index| call.bytes(index));
+    let arguments = arguments.collect::<Result<Vec<_>, _>>()?;
+    let Some((separator, parts)) = arguments
+        .split_first()
+        .filter(|(_, parts)| !parts.is_empty())
+    else {
+        let text = "wrong number of arguments to function concat_ws()";
+        return Err(Failure::Message(text.to_owned()));
+    };
+    let Some(separator) = separator else {
+        return Ok(Outcome::Value(Value::Null));
+    };
+    let parts: Vec<&[u8]> = parts
+        .iter()
+        .flatten()
+        .copied()
+        .filter(|part| !part.is_empty())
+        .collect();
+    let between = separator.len() * parts.len().saturating_sub(1);
+    if between + parts.iter().map(|part| part.len()).sum::<usize>() > call.value_bytes_max() {
+        return Err(Failure::TooLong);
+    }
+    Ok(Outcome::Text(parts.join(*separator)))
+}
+
+/// The text with its escapes made characters: `\XXXX`, `\uXXXX`, `\+XXXXXX`, `\UXXXXXXXX` and `\\`.
+fn unistr(call: &Call<'_>) -> Result<Outcome, Failure> {
+    let Some(mut rest) = call.bytes(0)? else {
+        return Ok(Outcome::Value(Value::Null));
+    };
+    let mut made = Vec::with_capacity(rest.len());
+    while let Some(escape) = rest.iter().position(|byte| *byte == b'\\') {
+        made.extend_from_slice(&rest[..escape]);
+        rest = &rest[escape + 1..];
+        let (mark, digits) = match rest.first() {
+            Some(b'\\') => {
+                made.push(b'\\');
+                rest = &rest[1..];
+                continue;
+            }
+            Some(b'u') => (1, 4),
+            Some(b'+') => (1, 6),
+            Some(b'U') => (1, 8),
+            _ => (0, 4),
+        };
+        let code = rest.get(mark..mark + digits).and_then(hexadecimal);
+        push(
+            &mut made,
+            code.ok_or_else(|| Failure::Message("invalid Unicode escape".to_owned()))?,
+        );
+        rest = &rest[mark + digits..];
+    }
+    made.extend_from_slice(rest);
+    Ok(Outcome::Text(made))
+}
+
+fn hexadecimal(digits: &[u8]) -> Option<u32> {
+    digits.iter().try_fold(0, |code: u32, digit| {
+        Some(code << 4 | char::from(*digit).to_digit(16)?)
+    })
+}
+
+/// As UTF-8. What is no character, half of a surrogate pair for instance, gets the bytes that SQLite gives it.
+fn push(made: &mut Vec<u8>, code: u32) {
+    if let Some(character) = char::from_u32(code) {
+        made.extend_from_slice(character.encode_utf8(&mut [0; 4]).as_bytes());
+        return;
+    }
+    let bits = |shift: u32, mask: u32| ((code >> shift) & mask).to_le_bytes()[0];
+    if code < 0x1_0000 {
+        made.push(0xe0 | bits(12, 0x0f));
+    } else {
+        made.extend([0xf0 | bits(18, 0x07), 0x80 | bits(12, 0x3f)]);
+    }
+    made.extend([0x80 | bits(6, 0x3f), 0x80 | bits(0, 0x3f)]);
+}

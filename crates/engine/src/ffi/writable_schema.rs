@@ -1,0 +1,74 @@
+//! Allows writes to `sqlite_schema` for a while.
+//!
+//! SQLite gives it to a connection that is not defensive. That is a setting of the connection, turned here by a function
+//! of SQL that our own statements alone may call: it is not among those that the authorizer permits, and may not be part
+//! of a schema.
+
+use std::ffi::{CString, c_int};
+use std::ptr;
+
+use libsql_ffi as c;
+
+use super::connection::Connection;
+use super::result_code::Code;
+
+/// Adds the function to an open connection.
+///
+/// # Safety
+///
+/// `connection` is open, and nobody else uses it.
+pub(super) unsafe fn add_to(connection: *mut c::sqlite3) -> Result<(), Code> {
+    // SAFETY: the caller vouches for the connection; the name lives as long as the program.
+    Code::check(unsafe {
+        c::sqlite3_create_function_v2(
+            connection,
+            c"tidemark_defensive".as_ptr(),
+            1,
+            c::SQLITE_UTF8 | c::SQLITE_DIRECTONLY,
+            ptr::null_mut(),
+            Some(x_defensive),
+            None,
+            None,
+            None,
+        )
+    })
+}
+
+/// Lets statements that `work` runs write to the schema. It is read anew afterwards, by every connection.
+pub(crate) fn with_writable_schema<R>(
+    connection: &Connection,
+    work: impl FnOnce() -> R,
+) -> Result<R, Code> {
+    connection.run_internal(c"SELECT tidemark_defensive(0)")?;
+    let worked = connection
+        .run_internal(c"PRAGMA writable_schema=1")
+        .map(|()| work());
+    let read_anew = count_change(connection)
+        .and_then(|()| connection.run_internal(c"PRAGMA writable_schema=RESET"));
+    connection.run_internal(c"SELECT tidemark_defensive(1)")?;
+    read_anew.and(worked)
+}
+
+/// The schema has a number, by which other connections know that it changed.
+fn count_change(connection: &Connection) -> Result<(), Code> {
+    let mut version = connection.prepare_internal(c"PRAGMA schema_version")?;
+    version.step()?;
+    let next = version.integer(0).wrapping_add(1);
+    drop(version);
+    let set = CString::new(format!("PRAGMA schema_version={next}"));
+    connection.run_internal(&set.expect("a number has no zero byte"))
+}
+
+unsafe extern "C" fn x_defensive(
+    context: *mut c::sqlite3_context,
+    _count: c_int,
+    values: *mut *mut c::sqlite3_value,
+) {
+    // SAFETY: SQLite passes the one value that was announced; the connection is the one that runs this.
+    unsafe {
+        let on: c_int = c::sqlite3_value_int(*values);
+        let connection = c::sqlite3_context_db_handle(context);
+        let option = c::SQLITE_DBCONFIG_DEFENSIVE;
+        c::sqlite3_db_config(connection, option, on, ptr::null_mut::<c_int>());
+    }
+}

@@ -1,0 +1,133 @@
+//! Large files reach the disk a little at a time.
+//!
+//! One sync hands all that is new in a file to the disk, and what others sync meanwhile waits behind it: the log first of
+//! all, on which every write and the leader's term depend. A disk that takes 50 MB/s needs five seconds for the pages of a
+//! large transaction. So they are handed over in steps, and others get their turn in between.
+//!
+//! For the same reason a WAL is handed over as it grows. Linux would collect what all databases write, and then write hundreds of
+//! megabytes in one go.
+
+use std::fs::File;
+use std::io;
+use std::ops::Range;
+
+use libsql_ffi as c;
+
+use super::result_code::Code;
+use super::write_hook::{OwnFile, with_writes_diverted};
+
+/// Bytes written between two syncs of a large file.
+pub(crate) const STEP_BYTES: usize = 1 << 20;
+/// Bytes handed to the disk at once without a sync, which costs less: a millisecond at 250 MB/s.
+const BACK_BYTES: usize = 256 << 10;
+
+/// Has the disk write what is new in a file, so that a sync finds little left. Nothing is durable by this alone: the sync
+/// has to follow.
+#[cfg(target_os = "linux")]
+pub fn write_back(file: &File) -> io::Result<()> {
+    use std::os::fd::AsRawFd;
+
+    const ALL: u32 = libc::SYNC_FILE_RANGE_WAIT_BEFORE
+        | libc::SYNC_FILE_RANGE_WRITE
+        | libc::SYNC_FILE_RANGE_WAIT_AFTER;
+
+    let length = i64::try_from(file.metadata()?.len()).unwrap_or(i64::MAX);
+    if length <= BACK_BYTES as i64 {
+        return Ok(());
+    }
+    for offset in (0..length).step_by(BACK_BYTES) {
+        // SAFETY: a call with numbers alone, on a file that is open.
+        let written =
+            unsafe { libc::sync_file_range(file.as_raw_fd(), offset, BACK_BYTES as i64, ALL) };
+        if written != 0 {
+            return Err(io::Error::last_os_error());
+        }
+    }
+    Ok(())
+}
+
+/// Elsewhere there is no such call: the sync does it all.
+#[cfg(not(target_os = "linux"))]
+pub fn write_back(_file: &File) -> io::Result<()> {
+    Ok(())
+}
+
+/// The pieces that these bytes at the end of a file have filled. `None` also after a large write, which would fill the disk's queue.
+pub(super) fn filled_pieces(written: Range<usize>) -> Option<Range<usize>> {
+    let piece = |offset: usize| offset - offset % BACK_BYTES;
+    let filled = piece(written.start)..piece(written.end);
+    (!filled.is_empty() && filled.len() <= STEP_BYTES).then_some(filled)
+}
+
+/// Has the disk begin to write these bytes, and does not wait for it. A failure shows at the next sync.
+#[cfg(target_os = "linux")]
+pub(super) fn begin_write_back(file: &File, bytes: Range<usize>) {
+    use std::os::fd::AsRawFd;
+
+    let (offset, length) = (bytes.start as i64, bytes.len() as i64);
+    // SAFETY: a call with numbers alone, on a file that is open.
+    unsafe {
+        libc::sync_file_range(
+            file.as_raw_fd(),
+            offset,
+            length,
+            libc::SYNC_FILE_RANGE_WRITE,
+        )
+    };
+}
+
+/// Elsewhere there is no such call.
+#[cfg(not(target_os = "linux"))]
+pub(super) fn begin_write_back(_file: &File, _bytes: Range<usize>) {}
+
+/// Runs `work`, during which the file is synced each time that a step was written to it. `check` sees each write first,
+/// and may refuse it.
+///
+/// # Safety
+/// `file` is open, and nobody uses it meanwhile but `work`, which does not close it.
+pub(super) unsafe fn synced_in_steps<R>(
+    file: *mut c::sqlite3_file,
+    check: impl Fn(&[u8], i64) -> Result<(), Code>,
+    work: impl FnOnce() -> R,
+) -> R {
+    let mut unsynced = 0;
+    let mut write = |file: &OwnFile, bytes: &[u8], offset| {
+        check(bytes, offset)?;
+        file.write(bytes, offset)?;
+        unsynced += bytes.len();
+        if unsynced < STEP_BYTES {
+            return Ok(());
+        }
+        unsynced = 0;
+        file.sync()
+    };
+    // SAFETY: by this function's contract.
+    unsafe { with_writes_diverted(file, &mut write, work) }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::io::Write as _;
+
+    use super::*;
+
+    #[test]
+    fn small_writes_hand_over_each_full_piece_once_and_a_large_one_nothing() {
+        let writes = (0..1000).map(|frame| frame * 4120..(frame + 1) * 4120);
+        let pieces: Vec<_> = writes.filter_map(filled_pieces).collect();
+        let full = (0..4_120_000 / BACK_BYTES).map(|at| at * BACK_BYTES..(at + 1) * BACK_BYTES);
+        assert_eq!(pieces, full.collect::<Vec<_>>());
+        assert_eq!(filled_pieces(0..2 * STEP_BYTES), None);
+    }
+
+    #[test]
+    fn files_of_any_length_are_written_back_and_stay_as_they_are() {
+        let mut file = tempfile::tempfile().expect("a file");
+        for _ in 0..5 {
+            write_back(&file).expect("written");
+            file.write_all(&vec![7; 1_500_000]).expect("room");
+        }
+        write_back(&file).expect("written");
+        assert_eq!(file.metadata().expect("its length").len(), 7_500_000);
+    }
+}

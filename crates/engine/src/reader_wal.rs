@@ -1,0 +1,158 @@
+//! The readers' WAL: libSQL's own, wrapped to learn the position of each snapshot and to refuse writes.
+//!
+//! It tells SQLite that it has every page, as the frame of the same number. So SQLite never reads the database file itself, and
+//! each page is compared with its known hash ([`crate::known_hashes`]).
+//!
+//! In place of the empty state it shows a database's stand-in ([`crate::branch_view`]).
+
+use std::sync::Arc;
+
+use tidemark_protocol::{PAGE_SIZE, PageNo, Seq};
+
+use crate::branch_view::{BranchView, StatePages};
+use crate::ffi::{Code, InnerWal, VirtualWal};
+use crate::shared::{Located, Shared};
+
+/// Snapshots taken in a row before a read gives up. Each try fails only if the reader slept through
+/// dozens of injections between two lines of code.
+const TRIES_MAX: u32 = 1000;
+
+/// The WAL of one reader connection.
+#[derive(Debug)]
+pub(crate) struct ReaderWal {
+    inner: Option<InnerWal>,
+    shared: Arc<Shared>,
+    /// The snapshot the connection has, or had last.
+    located: Option<Located>,
+    /// The snapshot of the open read transaction.
+    reading: Option<Located>,
+    /// Whether it looks for a stand-in.
+    takes_branch_view: bool,
+    /// Where the pages of the open read transaction are, if not in the files.
+    shown: Option<Arc<dyn StatePages>>,
+    /// Whether the connection's cache has pages of a stand-in.
+    was_shown: bool,
+}
+
+impl ReaderWal {
+    pub(crate) fn new(shared: Arc<Shared>) -> Self {
+        Self {
+            inner: None,
+            shared,
+            located: None,
+            reading: None,
+            takes_branch_view: true,
+            shown: None,
+            was_shown: false,
+        }
+    }
+
+    /// From now on it sees the files as they are, also if they are empty.
+    pub(crate) fn read_files_alone(&mut self) {
+        self.takes_branch_view = false;
+    }
+
+    /// The snapshot the connection has, or had last.
+    pub(crate) fn located(&self) -> Option<Located> {
+        self.located
+    }
+
+    /// Forgets it, so that one request does not report the snapshot of another.
+    pub(crate) fn forget(&mut self) {
+        self.located = None;
+    }
+
+    /// Reads a page of the open read transaction from the files, and compares it with its known hash.
+    pub(crate) fn read_page(&mut self, page: PageNo, into: &mut [u8]) -> Result<(), Code> {
+        let (Some(inner), Some(reading)) = (&mut self.inner, self.reading) else {
+            return Err(Code(Code::MISUSE));
+        };
+        self.shared
+            .known
+            .read_page(inner, reading.version, page, into)
+    }
+}
+
+impl VirtualWal for ReaderWal {
+    const ALWAYS_EXISTS: bool = true;
+
+    fn inner_slot(&mut self) -> &mut Option<InnerWal> {
+        &mut self.inner
+    }
+
+    fn begin_read(&mut self) -> Result<bool, Code> {
+        let inner = self.inner.as_mut().ok_or(Code(Code::MISUSE))?;
+        let shared = &self.shared;
+        let mut changed = false;
+        for _ in 0..TRIES_MAX {
+            changed |= inner.begin_read()?;
+            if let Some(located) = shared.locate(inner.key()) {
+                let is_empty = located.position.seq == Seq::ZERO && self.takes_branch_view;
+                match is_empty.then(|| shared.branch_view()).flatten() {
+                    None => {
+                        self.located = Some(located);
+                        self.reading = self.located;
+                        return Ok(changed | std::mem::take(&mut self.was_shown));
+                    }
+                    Some(BranchView {
+                        position,
+                        pages: Some(shown),
+                    }) => {
+                        let pages = shown.page_count();
+                        self.located = Some(Located {
+                            position,
+                            pages,
+                            ..located
+                        });
+                        self.reading = self.located;
+                        self.shown = Some(shown);
+                        return Ok(changed | !std::mem::replace(&mut self.was_shown, true));
+                    }
+                    Some(_) if shared.position() == Some(located.position) => {
+                        inner.end_read();
+                        return Err(Code(Code::IOERR));
+                    }
+                    // It was withdrawn because the files have the content by now.
+                    Some(_) => {}
+                }
+            }
+            inner.end_read();
+            if shared.position().is_none() {
+                break; // unidentified: no snapshot is a known state
+            }
+        }
+        Err(Code(Code::PROTOCOL))
+    }
+
+    fn end_read(&mut self) {
+        self.shown = None;
+        self.reading = None;
+        if let Some(inner) = &mut self.inner {
+            inner.end_read();
+        }
+    }
+
+    fn find_frame(&mut self, page: PageNo) -> Result<u32, Code> {
+        Ok(page.0)
+    }
+
+    fn read_frame(&mut self, frame: u32, into: &mut [u8]) -> Result<(), Code> {
+        match &self.shown {
+            Some(shown) => read_shown(&**shown, PageNo(frame), into),
+            None => self.read_page(PageNo(frame), into),
+        }
+    }
+
+    fn pages(&mut self) -> u32 {
+        self.reading.map_or(0, |reading| reading.pages)
+    }
+}
+
+#[cold]
+fn read_shown(shown: &dyn StatePages, page: PageNo, into: &mut [u8]) -> Result<(), Code> {
+    let into: &mut [u8; PAGE_SIZE] = into.try_into().map_err(|_| Code(Code::MISUSE))?;
+    shown.page(page, into).map_err(|error| {
+        tracing::warn!(%page, %error, "a page of a stand-in cannot be read");
+        Code(Code::IOERR)
+    })
+}

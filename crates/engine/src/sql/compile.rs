@@ -1,0 +1,239 @@
+//! The statements of a text, one after the other: taken from the cache or compiled, and handed on to be run.
+
+use std::ffi::CStr;
+
+use tidemark_protocol::render::ResultSink;
+use tidemark_protocol::sql::skip_to_statement;
+use tidemark_protocol::{Rules, Value};
+
+use super::errors::{coded, failure, own_words};
+use super::run::{Run, WRONG_COUNT};
+use super::settings::NOTHING;
+use super::statement_kind::{StatementKind, Verb, is_vacuum_into};
+use super::texts::Text;
+use super::{Access, NO_STATEMENT, RunError, Sql};
+use crate::authorizer::StatementFacts;
+use crate::ffi::{Code, Prepared};
+use crate::sql_buffer::SqlBuffer;
+
+/// Texts longer than this are compiled each time.
+const CACHED_TEXT_BYTES_MAX: usize = 16 << 10;
+
+impl Sql {
+    pub(super) fn run_text<S: ResultSink>(
+        &mut self,
+        text: Text<'_>,
+        run: &mut Run<'_>,
+        sink: &mut S,
+    ) -> Result<(), RunError> {
+        sink.begin_text();
+        let prepared = if run.describes {
+            // A kept statement knows the columns of its last run, and a new one those of the schema in memory: either
+            // may be older than the database, which a statement that runs finds out.
+            self.read_schema();
+            None
+        } else {
+            self.cached.take(text.sql)
+        };
+        if self.untold.count(prepared.is_some()) {
+            self.untold.tell(self.connection.take_page_uses());
+        }
+        if let Some(mut prepared) = prepared {
+            run.start = text.sql.len() - skip_to_statement(text.sql).len();
+            let is_last = run.in_last_text;
+            self.between(run);
+            let result = self.run_one(&mut prepared, text.params, is_last, run, sink);
+            self.cached.put(text.sql, prepared);
+            return result;
+        }
+        if run.is_try() && text.sql.len() > CACHED_TEXT_BYTES_MAX {
+            // Compiling has no bound.
+            return Err(RunError::Budget);
+        }
+        let before = run.statement;
+        let first = skip_to_statement(text.sql);
+        if first.is_empty() {
+            // Only the request as a whole must have a statement; values need one to go to.
+            return match text.params.is_empty() {
+                true => Ok(()),
+                false => Err(RunError::Sql(own_words(WRONG_COUNT, run.statement))),
+            };
+        }
+        let mut window = SqlBuffer::new(text.sql, self.connection.statement_bytes_max());
+        run.start = text.sql.len() - first.len();
+        while run.start < text.sql.len() {
+            let head = StatementKind::of(&text.sql[run.start..]);
+            self.between(run);
+            let is_defining = head.verb == Verb::Define;
+            if is_defining {
+                // libSQL's own statements must not find another schema than the one that it is compiling against.
+                self.read_schema();
+            }
+            let is_void = head.is_explained || run.describes;
+            // A request that fails is undone as a whole. Here the transaction goes on.
+            let needs_savepoint =
+                is_defining && run.terms.access == Access::Write && (is_void || run.terms.stands);
+            let mut next = |sql: &mut Self| sql.run_next(text, head, &mut window, run, sink);
+            run.start = if needs_savepoint {
+                self.in_savepoint(!is_void, next)?
+            } else {
+                next(self)?
+            };
+        }
+        if run.statement == before {
+            return Err(RunError::Sql(own_words(NO_STATEMENT, before)));
+        }
+        Ok(())
+    }
+
+    fn between(&self, run: &Run<'_>) {
+        if !self.has_savepoints {
+            (run.terms.between)();
+        }
+    }
+
+    /// Compiles and runs the statement at `run.start`. Returns where the next one begins.
+    fn run_next<S: ResultSink>(
+        &mut self,
+        text: Text<'_>,
+        head: StatementKind,
+        window: &mut SqlBuffer<'_>,
+        run: &mut Run<'_>,
+        sink: &mut S,
+    ) -> Result<usize, RunError> {
+        let sql = &text.sql[run.start..];
+        let kept = sql.len() <= CACHED_TEXT_BYTES_MAX;
+        let (prepared, used) = loop {
+            let Ok(shown) = window.at(run.start) else {
+                let message = "unrecognized token: \"\\0\": SQLITE_ERROR";
+                return Err(RunError::Sql(own_words(message, run.statement)));
+            };
+            let compiled = self.compile(shown, head, kept, run);
+            let ends_inside = matches!(&compiled, Ok((_, used)) if *used < shown.count_bytes());
+            // Perhaps it is only cut off.
+            if ends_inside || !window.grow() {
+                break compiled?;
+            }
+        };
+        let rest = match used {
+            0 => "",
+            _ => skip_to_statement(sql.get(used..).unwrap_or_default()),
+        };
+        let next = text.sql.len() - rest.len();
+        let Some(mut prepared) = prepared else {
+            return Ok(next);
+        };
+        if !rest.is_empty() && prepared.parameter_count() > 0 {
+            let message = "When executing multiple SQL statements in a single call, only \
+                           the last statement can have parameters.";
+            return Err(RunError::Sql(own_words(message, run.statement)));
+        }
+        let params = if rest.is_empty() { text.params } else { &[] };
+        let is_last = rest.is_empty() && run.in_last_text;
+        let is_vacuum = head.verb == Verb::Vacuum && !head.is_explained && !run.describes;
+        if is_vacuum && run.terms.access == Access::Write {
+            self.run_vacuum((prepared, params), sql, is_last, run, sink)?;
+            return Ok(next);
+        }
+        let unanswered = prepared.marks_mut().unanswered.take();
+        if let Some(pragma) = unanswered.filter(|_| !head.is_explained) {
+            let answer = self.answer_pragma(&pragma, run);
+            prepared = answer.map_err(RunError::Storage)?;
+        }
+        run.has_begun = prepared.marks().begins.unwrap_or(run.has_begun);
+        let result = self.run_one(&mut prepared, params, is_last, run, sink);
+        // The others may do their work when they are compiled, or are judged by the circumstances of that moment.
+        let is_plain = head.verb == Verb::Other
+            && run.terms.rules == Rules::Request
+            && !prepared.marks().savepoint;
+        let is_only = rest.is_empty() && skip_to_statement(text.sql).len() == sql.len();
+        if is_plain && is_only && kept && !run.describes {
+            self.cached.put(text.sql, prepared);
+        }
+        result.map(|()| next)
+    }
+
+    fn compile(
+        &mut self,
+        sql: &CStr,
+        head: StatementKind,
+        kept: bool,
+        run: &Run<'_>,
+    ) -> Result<(Option<Prepared>, usize), RunError> {
+        let statement = run.statement;
+        let connection = &self.connection;
+        let prepare = || {
+            let known = StatementFacts {
+                pragma: head.verb == Verb::Pragma,
+                ..StatementFacts::default()
+            };
+            connection.prepare_marked(sql, kept, known)
+        };
+        let was_open = !connection.is_autocommit();
+        let (mut compiled, mut marks) = prepare();
+        if head.verb != Verb::Define
+            && matches!(compiled, Err(code) if code.primary() == Code::ERROR)
+        {
+            // Perhaps another connection changed the schema. SQLite looks again by itself for some
+            // messages only ("no such table"), but running a statement makes it look for any.
+            self.read_schema();
+            (compiled, marks) = prepare();
+        }
+        // libSQL does not look whether it could drop the tables of a vector index.
+        if let Some(stopped) = connection.stopped() {
+            return Err(stopped.into());
+        }
+        if was_open && connection.is_autocommit() {
+            compiled = compiled.and(Err(Code(Code::IOERR)));
+        }
+        self.has_savepoints |= marks.savepoint;
+        self.has_new_savepoint |= marks.savepoint;
+        match compiled {
+            Ok((prepared, used)) => Ok((prepared.map(|one| one.with(marks)), used)),
+            Err(_) if run.terms.access == Access::Read && marks.vectors.makes_index() => {
+                Err(RunError::NotReadOnly { statement })
+            }
+            // With an open end, SQLite notices the limit token by token and says it otherwise.
+            Err(code) if code.primary() == Code::TOOBIG => {
+                Err(coded("statement too long".to_owned(), code, statement))
+            }
+            Err(code) => {
+                let doing = "compile a statement";
+                Err(failure(connection, code, Some(run.start), statement, doing))
+            }
+        }
+    }
+
+    /// Runs a VACUUM, if the owner has begun no transaction for it. `sql` begins with it.
+    fn run_vacuum<S: ResultSink>(
+        &mut self,
+        (mut prepared, params): (Prepared, &[Value]),
+        sql: &str,
+        is_last: bool,
+        run: &mut Run<'_>,
+        sink: &mut S,
+    ) -> Result<(), RunError> {
+        let statement = run.statement;
+        let refused = |message: &str, code| Err(coded(message.to_owned(), Code(code), statement));
+        if self.connection.is_autocommit() {
+            if run.is_try() {
+                return Err(RunError::Budget);
+            }
+            let marks = prepared.marks_mut();
+            (marks.schema, marks.vacuum) = (true, true);
+        } else if self.connection.policy().as_d1 {
+            // SQLite refuses it in D1's words.
+        } else if is_vacuum_into(sql) {
+            let message = "not authorized: VACUUM INTO is refused, because a statement writes no file on a node; export \
+                           the database instead";
+            return refused(message, Code::AUTH);
+        } else if run.terms.rules == Rules::Script {
+            // A file is one transaction, and its content does not depend on this.
+            prepared = self.in_place(NOTHING).map_err(RunError::Storage)?;
+        } else if !run.terms.stands {
+            let message = "cannot VACUUM from within a transaction, and each request is one; send VACUUM by itself";
+            return refused(message, Code::ERROR);
+        }
+        self.run_one(&mut prepared, params, is_last, run, sink)
+    }
+}

@@ -1,0 +1,133 @@
+//! Turns SQLite's errors into those of the engine and of D1.
+
+use super::RunError;
+use crate::error::{EngineError, SqlError};
+use crate::ffi::{Code, Connection, Stopped, refusal};
+use crate::sql_buffer::refusal_in;
+
+/// A failure that is not SQLite's.
+pub(super) fn own_words(message: &str, statement: usize) -> SqlError {
+    SqlError {
+        message: message.to_owned(),
+        code: "SQLITE_ERROR",
+        statement,
+        text: None,
+        connection: None,
+    }
+}
+
+/// A failure in our words, with one of SQLite's codes behind them.
+pub(super) fn coded(message: String, code: Code, statement: usize) -> RunError {
+    RunError::Sql(SqlError {
+        code: code.name(),
+        ..own_words(&with_codes(message, code), statement)
+    })
+}
+
+/// SQLite's last failure as an [`EngineError`].
+pub(crate) fn engine_error(
+    connection: &Connection,
+    code: Code,
+    doing: &'static str,
+) -> EngineError {
+    let message = with_codes(connection.message(), code);
+    EngineError::Sqlite {
+        doing,
+        message,
+        code: code.0,
+    }
+}
+
+/// SQLite's last failure, sorted by whose fault it is. `start`: where the statement's text begins.
+pub(super) fn failure(
+    connection: &Connection,
+    code: Code,
+    start: Option<usize>,
+    statement: usize,
+    doing: &'static str,
+) -> RunError {
+    // First: a vector index reports the interruption of its own statements as any kind of error.
+    if let Some(stopped) = connection.stopped() {
+        return stopped.into();
+    }
+    if code.primary() == Code::NOMEM
+        && let Some(refusal) = refusal()
+    {
+        return coded(refusal, code, statement);
+    }
+    if code.primary() == Code::READONLY {
+        return RunError::NotReadOnly { statement };
+    }
+    if code.is_machine() {
+        return RunError::Storage(engine_error(connection, code, doing));
+    }
+    let mut message = connection.message();
+    if let Some(words) = refusal_in(&message) {
+        return coded(words.to_owned(), code, statement);
+    }
+    // SQLite says ERROR where a function is refused, and also where a text goes wrong behind a BEGIN.
+    let is_syntax = message.ends_with("syntax error");
+    let refusal = connection
+        .take_refusal()
+        .filter(|_| code.primary() == Code::AUTH || (code.primary() == Code::ERROR && !is_syntax));
+    if let Some(refusal) = refusal {
+        let policy = connection.policy();
+        if let Some(words) = refusal.in_words_of_d1(policy) {
+            return RunError::Sql(SqlError {
+                code: code.name(),
+                ..own_words(words, statement)
+            });
+        }
+        message = refusal.message(policy, &message);
+        if refusal.is_error(policy) {
+            return coded(message, Code(Code::ERROR), statement);
+        }
+    }
+    if is_of_search_table(&message) && !connection.policy().as_d1 {
+        message.push_str(
+            ", because its name is that of a table behind a search index; write to the virtual table, or give one of the \
+             two another name",
+        );
+    }
+    if let (Some(start), Some(offset)) = (start, connection.error_offset()) {
+        message.push_str(&format!(" at offset {}", start + offset));
+    }
+    coded(message, code, statement)
+}
+
+/// Whether SQLite refuses a table that it takes for one of FTS5's or R*Tree's own.
+fn is_of_search_table(message: &str) -> bool {
+    const ENDS: [&str; 8] = [
+        "config", "content", "data", "docsize", "idx", "node", "parent", "rowid",
+    ];
+    let table = message
+        .strip_suffix(" may not be modified")
+        .or(message.strip_prefix("object name reserved for internal use: "));
+    table.is_some_and(|table| {
+        let is_own = table.contains("sqlite_");
+        !is_own
+            && table
+                .rsplit_once('_')
+                .is_some_and(|(_, end)| ENDS.contains(&end))
+    })
+}
+
+impl From<Stopped> for RunError {
+    fn from(stopped: Stopped) -> Self {
+        match stopped {
+            Stopped::Budget => Self::Budget,
+            Stopped::Deadline => Self::Deadline,
+        }
+    }
+}
+
+/// D1's form of a message.
+pub(super) fn with_codes(mut message: String, code: Code) -> String {
+    let (primary, extended) = (code.primary_name(), code.name());
+    message.push_str(": ");
+    message.push_str(primary);
+    if extended != primary {
+        message.push_str(&format!(" (extended: {extended})"));
+    }
+    message
+}

@@ -1,0 +1,154 @@
+//! Statements of the engine's own on the connection of a client's: each is compiled once, and no rule of requests holds for it.
+
+use std::ffi::CStr;
+
+use super::errors::{engine_error, failure};
+use super::{RunError, Sql};
+use crate::error::EngineError;
+use crate::ffi::{Code, Connection, Prepared};
+
+impl Sql {
+    /// Opens a transaction that takes its snapshot with the first statement that reads.
+    pub(crate) fn begin_read(&mut self) -> Result<(), EngineError> {
+        let Self {
+            connection,
+            begin_read,
+            ..
+        } = self;
+        run_own(connection, begin_read, c"BEGIN", "begin a read transaction")
+    }
+
+    /// Opens a transaction that may write.
+    pub(crate) fn begin_write(&mut self) -> Result<(), EngineError> {
+        let Self {
+            connection,
+            begin_write,
+            ..
+        } = self;
+        run_own(
+            connection,
+            begin_write,
+            c"BEGIN IMMEDIATE",
+            "begin a write transaction",
+        )
+    }
+
+    /// Commits. A constraint that was deferred to the end is the statement's failure.
+    pub(crate) fn commit(&mut self, statement: usize) -> Result<(), RunError> {
+        let Self {
+            connection, commit, ..
+        } = self;
+        let result = with_own(connection, commit, c"COMMIT", Prepared::run_to_end);
+        result.map_err(|code| failure(&self.connection, code, None, statement, "commit"))
+    }
+
+    /// Rolls back whatever is open. An open transaction that cannot be rolled back is fatal.
+    pub(crate) fn roll_back(&mut self) -> Result<(), EngineError> {
+        if self.connection.is_autocommit() {
+            return Ok(()); // SQLite did so itself
+        }
+        let Self {
+            connection,
+            rollback,
+            ..
+        } = self;
+        run_own(connection, rollback, c"ROLLBACK", "roll back")
+    }
+
+    /// Pages of the database as this connection sees it, changes in hand included.
+    pub(crate) fn page_count(&mut self) -> Result<u32, EngineError> {
+        let Self {
+            connection,
+            page_count,
+            ..
+        } = self;
+        let pages = integer(connection, page_count, c"PRAGMA page_count", "count pages")?;
+        Ok(u32::try_from(pages).unwrap_or(u32::MAX))
+    }
+
+    pub(super) fn schema_version(&mut self) -> Result<u64, EngineError> {
+        let Self {
+            connection,
+            schema_version,
+            ..
+        } = self;
+        integer(
+            connection,
+            schema_version,
+            c"PRAGMA schema_version",
+            "read the schema's version",
+        )
+    }
+
+    /// Makes SQLite look whether another connection has changed the schema. A reader takes its snapshot.
+    pub(super) fn read_schema(&self) {
+        // Whatever is wrong, the client's statement finds it too.
+        let _ = self
+            .connection
+            .run_internal(c"SELECT 1 FROM sqlite_schema LIMIT 0");
+    }
+
+    /// Runs `work` in a savepoint, and undoes what it did unless it succeeds and is `to_keep`.
+    pub(super) fn in_savepoint<R>(
+        &mut self,
+        to_keep: bool,
+        work: impl FnOnce(&mut Self) -> Result<R, RunError>,
+    ) -> Result<R, RunError> {
+        let run = |sql: &Self, statement| {
+            let done = sql.connection.run_internal(statement);
+            let doing = "keep a savepoint around a statement";
+            done.map_err(|code| RunError::Storage(engine_error(&sql.connection, code, doing)))
+        };
+        run(self, c"SAVEPOINT tidemark_statement")?;
+        let result = work(self);
+        // Some failures end the whole transaction.
+        if !self.connection.is_autocommit() {
+            if !to_keep || result.is_err() {
+                run(self, c"ROLLBACK TO tidemark_statement")?;
+            }
+            run(self, c"RELEASE tidemark_statement")?;
+        }
+        result
+    }
+}
+
+/// Runs a statement of our own, compiled once.
+fn run_own(
+    connection: &Connection,
+    kept: &mut Option<Prepared>,
+    sql: &CStr,
+    doing: &'static str,
+) -> Result<(), EngineError> {
+    with_own(connection, kept, sql, Prepared::run_to_end)
+        .map_err(|code| engine_error(connection, code, doing))
+}
+
+fn integer(
+    connection: &Connection,
+    kept: &mut Option<Prepared>,
+    sql: &CStr,
+    doing: &'static str,
+) -> Result<u64, EngineError> {
+    let read = |prepared: &mut Prepared| {
+        let step = prepared.step();
+        let value = prepared.integer(0);
+        prepared.reset();
+        step.map(|_| u64::try_from(value).unwrap_or(0))
+    };
+    with_own(connection, kept, sql, read).map_err(|code| engine_error(connection, code, doing))
+}
+
+fn with_own<R>(
+    connection: &Connection,
+    kept: &mut Option<Prepared>,
+    sql: &CStr,
+    work: impl FnOnce(&mut Prepared) -> Result<R, Code>,
+) -> Result<R, Code> {
+    connection.internally(|| {
+        let prepared = match kept {
+            Some(prepared) => prepared,
+            None => kept.insert(connection.prepare_internal(sql)?),
+        };
+        work(prepared)
+    })
+}

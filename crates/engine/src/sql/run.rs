@@ -1,0 +1,341 @@
+//! One compiled statement: checked against the client's rights, stepped, and reported to the sink.
+
+use std::time::Instant;
+
+use tidemark_protocol::connection::QUERY_ONLY;
+use tidemark_protocol::render::{Description, Interest, ResultSink, StatementStatistics};
+use tidemark_protocol::{PAGE_SIZE, Right, Rules, Value, ValueRef};
+
+use super::errors::{coded, failure, own_words};
+use super::{Access, RunError, RunOptions, Sql, Uncommitted, view_depth};
+use crate::authorizer::{StatementFacts, StepCost};
+use crate::ffi::{Code, MemoryAccount, Prepared, Step};
+
+/// Bytes of a value with which SQLite and the sink are done in some ten microseconds.
+const SHORT_BYTES_MAX: usize = 32 << 10;
+/// Pages of a database that are read one after the other in well under a millisecond.
+const PAGES_SOON_READ: u32 = 1024;
+
+/// D1's words.
+pub(super) const WRONG_COUNT: &str = "Wrong number of parameter bindings for SQL query.";
+
+/// A request on its way through the connection.
+pub(super) struct Run<'a> {
+    pub(super) terms: RunOptions<'a>,
+    /// Statements begun so far, over all texts.
+    pub(super) statement: usize,
+    /// Where in its text the statement in hand begins.
+    pub(super) start: usize,
+    /// Whether the text in hand is the last.
+    pub(super) in_last_text: bool,
+    /// Pages of the database since.
+    pub(super) pages: Option<u32>,
+    /// The last statement, if its end is left to the caller.
+    pub(super) unended: Option<Uncommitted>,
+    /// The statements are described, and do not run.
+    pub(super) describes: bool,
+    /// Those so far were explained or described.
+    pub(super) is_void: bool,
+    /// Those so far were PRAGMAs, which end no transaction.
+    pub(super) has_only_pragmas: bool,
+    /// A file is between its own BEGIN and COMMIT.
+    pub(super) has_begun: bool,
+    /// A PRAGMA has turned foreign keys off.
+    pub(super) skipped_foreign_keys: bool,
+}
+
+impl<'a> Run<'a> {
+    pub(super) fn new(terms: RunOptions<'a>, describes: bool) -> Self {
+        Self {
+            terms,
+            statement: 0,
+            start: 0,
+            in_last_text: false,
+            pages: None,
+            unended: None,
+            describes,
+            is_void: true,
+            has_only_pragmas: true,
+            has_begun: false,
+            skipped_foreign_keys: false,
+        }
+    }
+
+    fn pages(&self) -> u32 {
+        self.pages.unwrap_or_else(self.terms.pages_known)
+    }
+
+    /// Whether it is only tried, on a thread that has other things to do. A file of SQL never is.
+    pub(super) fn is_try(&self) -> bool {
+        self.terms.rules == Rules::Request && self.terms.control.steps_max.is_some()
+    }
+
+    /// Whether one step of the statement may take longer than others can wait for.
+    fn may_hang(&self, prepared: &Prepared, params: &[Value]) -> bool {
+        let is_long = |value: &Value| match value {
+            Value::Text(text) => text.len() > SHORT_BYTES_MAX,
+            Value::Blob(bytes) => bytes.len() > SHORT_BYTES_MAX,
+            Value::Null | Value::Integer(_) | Value::Real(_) => false,
+        };
+        match prepared.marks().step {
+            // On a thread of its own, a pattern that is short as a rule does no harm.
+            step if !self.is_try() => step == StepCost::Product,
+            StepCost::Argument | StepCost::Product => true,
+            StepCost::Pages if self.pages() > PAGES_SOON_READ => true,
+            StepCost::Pages | StepCost::Value => params.iter().any(is_long),
+        }
+    }
+}
+
+impl Sql {
+    pub(super) fn run_one<S: ResultSink>(
+        &mut self,
+        prepared: &mut Prepared,
+        params: &[Value],
+        is_last: bool,
+        run: &mut Run<'_>,
+        sink: &mut S,
+    ) -> Result<(), RunError> {
+        let statement = run.statement;
+        run.statement += 1;
+        let is_read_only = prepared.is_read_only();
+        run.is_void &= run.describes || prepared.is_explain();
+        run.has_only_pragmas &= run.describes || prepared.marks().pragma;
+        if run.describes {
+            sink.begin_statement();
+            sink.describe(&described(prepared))?;
+            return Ok(());
+        }
+        let is_savepoint = run.terms.stands && prepared.marks().savepoint;
+        let may_write = !is_read_only || (prepared.is_command() && !is_savepoint);
+        if !is_read_only && self.settings.contains_key(QUERY_ONLY) {
+            let message = "attempt to write a readonly database".to_owned();
+            return Err(coded(message, Code(Code::READONLY), statement));
+        }
+        if run.terms.access == Access::Read && may_write {
+            return Err(RunError::NotReadOnly { statement });
+        }
+        // Here and not in the authorizer: it does not see a statement again that was kept.
+        let right = Right::Schema;
+        if !is_read_only && prepared.marks().schema && !run.terms.rights.has(right) {
+            return Err(RunError::Forbidden { right });
+        }
+        if prepared.parameter_count() != params.len() {
+            return Err(RunError::Sql(own_words(WRONG_COUNT, statement)));
+        }
+        if (run.is_try() || self.connection.is_in_haste()) && run.may_hang(prepared, params) {
+            return Err(RunError::Budget);
+        }
+        let StatementFacts {
+            schema,
+            rows,
+            trigger_asks_changes,
+            vacuum,
+            pragma,
+            ..
+        } = *prepared.marks();
+        if !is_read_only {
+            let changed = prepared.marks().vectors.index_changed(&self.connection);
+            self.refuse(statement, changed, |index| {
+                format!("only libSQL changes the tables of the vector index {index}; change the indexed table, or drop the index")
+            })?;
+        }
+        let pages_before = run.pages();
+        // These two change the file in any case. After a VACUUM it cannot be read until its transaction is recorded.
+        let writes_header = !is_read_only && schema && (vacuum || pragma);
+        let schema_before = match is_read_only || !schema || writes_header {
+            true => None,
+            false => Some(self.schema_version().map_err(RunError::Storage)?),
+        };
+        let changes_before = self.connection.total_changes();
+        let rowid_before = self.connection.last_insert_rowid();
+        let steps_before = self.connection.steps();
+
+        sink.begin_statement();
+        let started = Instant::now();
+        let connection = &self.connection;
+        let changes_rows = !is_read_only && rows && !schema;
+        let stepped = connection.counting(changes_rows, trigger_asks_changes, || {
+            let mut step_all = || self.step_all(prepared, params, run, statement, sink);
+            match vacuum {
+                true => connection.vacuuming(step_all),
+                false => step_all(),
+            }
+        });
+        let duration = started.elapsed();
+        let (rows_read, rows_written) = (prepared.take_rows_read(), prepared.take_rows_written());
+        let steps = prepared.take_steps();
+        let watched = connection.unwatch_nested();
+        stepped?;
+        watched
+            .map_err(|code| failure(connection, code, None, statement, "mend a vector index"))?;
+        if let Some(stopped) = self.connection.check_bounds(steps_before, steps) {
+            return Err(stopped.into());
+        }
+        if !is_read_only {
+            self.check_made(prepared.marks(), statement)?;
+        }
+
+        let changes = self.connection.total_changes() - changes_before;
+        let last_row_id = self.connection.last_insert_rowid();
+        // SQLite's counter is left as it was by a statement that changes no rows.
+        let affected = if changes == 0 { 0 } else { prepared.changes() };
+        // An INSERT that did nothing has no rowid. UPDATE and DELETE report that of the connection, as a local one does.
+        let has_rowid = match prepared.begins_with_insert() {
+            true => affected > 0,
+            false => changes_rows && (last_row_id != 0 || last_row_id != rowid_before),
+        };
+        let schema_changed = match schema_before {
+            Some(before) => self.schema_version().map_err(RunError::Storage)? != before,
+            None => writes_header,
+        };
+        if schema_changed {
+            // The marks of kept statements tell of the triggers and views that there were.
+            self.cached.clear();
+        }
+        let changed_db = !is_read_only
+            && (changes != 0 || rows_written != 0 || last_row_id != rowid_before || schema_changed);
+        let mut statistics = StatementStatistics {
+            duration,
+            changes,
+            last_row_id,
+            changed_db,
+            size_after: 0,
+            rows_read,
+            rows_written,
+            affected,
+            inserted: has_rowid.then_some(last_row_id),
+        };
+        if !is_read_only && is_last {
+            run.unended = Some(Uncommitted {
+                statistics,
+                pages_before,
+            });
+            return Ok(());
+        }
+        if !is_read_only {
+            run.pages = Some(self.page_count().map_err(RunError::Storage)?);
+        }
+        // Of a reader the page count is known only now: the snapshot came with the first step.
+        let pages_after = run.pages();
+        statistics.changed_db |= !is_read_only && pages_after != pages_before;
+        statistics.size_after = u64::from(pages_after) * PAGE_SIZE as u64;
+        sink.end_statement(&statistics)?;
+        Ok(())
+    }
+
+    /// Refuses a statement that has made something with which SQLite could end the process.
+    fn check_made(&self, marks: &StatementFacts, statement: usize) -> Result<(), RunError> {
+        let connection = &self.connection;
+        let failed = |code| failure(connection, code, None, statement, "look at views");
+        if marks.view && view_depth::chain_is_too_long(connection).map_err(failed)? {
+            let message = format!(
+                "more than {} views would read from each other in a chain; let this one read the tables",
+                view_depth::CHAIN_MAX
+            );
+            return Err(coded(message, Code(Code::ERROR), statement));
+        }
+        self.refuse(
+            statement,
+            marks.vectors.index_damaged(connection),
+            |index| {
+                format!(
+                    "the vector index {index} is damaged; drop its tables, and it is built anew"
+                )
+            },
+        )
+    }
+
+    /// Refuses a statement for the vector index that was found, if one was.
+    fn refuse(
+        &self,
+        statement: usize,
+        found: Result<Option<String>, Code>,
+        why: impl FnOnce(&str) -> String,
+    ) -> Result<(), RunError> {
+        let found = found.map_err(|code| {
+            failure(
+                &self.connection,
+                code,
+                None,
+                statement,
+                "look at vector indexes",
+            )
+        })?;
+        found.map_or(Ok(()), |index| {
+            let message = format!("{}: SQLITE_ERROR", why(&index));
+            Err(RunError::Sql(own_words(&message, statement)))
+        })
+    }
+
+    fn step_all<S: ResultSink>(
+        &self,
+        prepared: &mut Prepared,
+        params: &[Value],
+        run: &Run<'_>,
+        statement: usize,
+        sink: &mut S,
+    ) -> Result<(), RunError> {
+        // First, so that it is closed last.
+        let _account = MemoryAccount::open();
+        // With a place, if the first step compiles it anew.
+        let start = Some(run.start);
+        let failed = |code| failure(&self.connection, code, start, statement, "run a statement");
+        let mut bound = prepared.bind(params).map_err(failed)?;
+        let mut columns: Option<usize> = None;
+        let mut had_long_value = false;
+        loop {
+            let step = bound.step().map_err(failed)?;
+            // Known only now: the first step recompiles the statement after a change of the schema.
+            let count = match columns {
+                Some(count) => count,
+                None => {
+                    let count = bound.column_count();
+                    if count > 0 {
+                        let names: Vec<&str> = (0..count)
+                            .map(|i| bound.column_name(i).unwrap_or("?"))
+                            .collect();
+                        if sink.interest() == Interest::TypedRows {
+                            let types: Vec<_> = (0..count).map(|i| bound.column_type(i)).collect();
+                            sink.typed_columns(&names, &types)?;
+                        } else {
+                            sink.columns(&names)?;
+                        }
+                    }
+                    *columns.insert(count)
+                }
+            };
+            if step == Step::Done {
+                return Ok(());
+            }
+            // The step that found it was one of few, and the next may take as long.
+            if had_long_value && run.is_try() && Instant::now() >= run.terms.control.deadline {
+                return Err(RunError::Deadline);
+            }
+            sink.begin_row();
+            for column in 0..count {
+                let value = bound.column(column);
+                if let ValueRef::Text(bytes) | ValueRef::Blob(bytes) = value {
+                    had_long_value |= bytes.len() > SHORT_BYTES_MAX;
+                }
+                sink.cell(column, value);
+            }
+            sink.end_row()?;
+        }
+    }
+}
+
+fn described(prepared: &Prepared) -> Description<'_> {
+    let columns = 0..prepared.column_count();
+    let parameters = 0..prepared.parameter_count();
+    Description {
+        parameters: parameters.map(|at| prepared.parameter_name(at)).collect(),
+        columns: columns
+            .clone()
+            .map(|at| prepared.column_name(at).unwrap_or("?"))
+            .collect(),
+        types: columns.map(|at| prepared.column_type(at)).collect(),
+        is_explain: prepared.is_explain(),
+        is_read_only: prepared.is_read_only(),
+    }
+}

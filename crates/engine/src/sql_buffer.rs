@@ -1,0 +1,152 @@
+//! Gives SQLite a text with a zero byte at its end, without copying all of it.
+//!
+//! The text of a request may be a file of 100 MB. SQLite compiles one statement at a time and refuses one that
+//! is longer than its limit, so what it is shown need not reach further than that; and most are far shorter, so
+//! it is shown more only of those that turn out to need it. What is shown is SQL as this version of SQLite can
+//! take it: with spaces for every kind of blank, without what nests too deeply or would be misread.
+
+mod nesting;
+mod not_sql;
+mod numbers;
+mod spaces;
+
+use std::ffi::{CStr, CString, NulError};
+
+use self::spaces::to_spaces;
+use crate::ffi::tail;
+
+/// Bytes of a statement that are shown at first.
+const FIRST_BYTES: usize = 1 << 20;
+/// Bytes copied beyond the longest statement, so that not every statement needs another copy.
+const STRIDE_BYTES: usize = 1 << 20;
+
+/// Our own words, if SQLite's message is about a statement that was refused before SQLite saw it.
+pub(crate) fn refusal_in(message: &str) -> Option<&str> {
+    let quoted = message
+        .strip_prefix("near \"")?
+        .strip_suffix("\": syntax error")?;
+    let ours = [
+        nesting::REFUSAL,
+        not_sql::DATABASE.to_bytes(),
+        not_sql::UTF_16.to_bytes(),
+    ];
+    ours.contains(&quoted.as_bytes())
+        .then(|| quoted.trim_matches('"'))
+}
+
+/// Parts of a text, with a zero behind each.
+#[derive(Debug)]
+pub(crate) struct SqlBuffer<'t> {
+    text: &'t str,
+    /// Whether there may be a number in it that SQLite misreads.
+    has_misread: bool,
+    /// Bytes of a statement that are shown.
+    reach: usize,
+    /// SQLite looks at one byte more before it finds a statement too long.
+    reach_max: usize,
+    part: CString,
+    /// Where in the text the part lies.
+    start: usize,
+    end: usize,
+}
+
+impl<'t> SqlBuffer<'t> {
+    /// Over `text`, whose statements are refused beyond `statement_bytes_max`.
+    pub(crate) fn new(text: &'t str, statement_bytes_max: usize) -> Self {
+        let reach_max = statement_bytes_max.saturating_add(1);
+        Self {
+            text,
+            has_misread: text.contains(numbers::MARK),
+            reach: reach_max.min(FIRST_BYTES),
+            reach_max,
+            part: CString::default(),
+            start: 0,
+            end: 0,
+        }
+    }
+
+    /// Shows more of each statement. `false`: there is no more, or it would be too long.
+    pub(crate) fn grow(&mut self) -> bool {
+        let can = self.end < self.text.len() && self.reach < self.reach_max;
+        if can {
+            self.reach = self.reach.saturating_mul(8).min(self.reach_max);
+        }
+        can
+    }
+
+    /// The text from `start` on, where a statement begins: all of it, unless it reaches to the end of what is shown;
+    /// then let it [`SqlBuffer::grow`]. An error: there is a zero in it.
+    pub(crate) fn at(&mut self, start: usize) -> Result<&CStr, NulError> {
+        let wanted = start.saturating_add(self.reach).min(self.text.len());
+        if start < self.start || wanted > self.end {
+            let end = wanted.saturating_add(STRIDE_BYTES).min(self.text.len());
+            // Perhaps in the middle of a character, which is beyond what SQLite looks at.
+            let mut part = Vec::with_capacity(end - start + 1);
+            part.extend_from_slice(&self.text.as_bytes()[start..end]);
+            to_spaces(&mut part);
+            nesting::refuse(&mut part);
+            if self.has_misread {
+                numbers::mend(&mut part);
+            }
+            (self.part, self.end) = match CString::new(part) {
+                Ok(part) => (part, end),
+                Err(zero) => {
+                    let name = not_sql::name(self.text).ok_or(zero)?;
+                    (name.to_owned(), self.text.len())
+                }
+            };
+            self.start = start;
+        }
+        Ok(tail(&self.part, start - self.start))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn every_place_shows_a_whole_statement_or_the_end() {
+        let text = "\u{e9}x".repeat(STRIDE_BYTES);
+        let reach = 1001;
+        let mut window = SqlBuffer::new(&text, reach - 1);
+        for start in (0..=text.len()).step_by(3 * 7919).chain([text.len()]) {
+            let shown = window.at(start).expect("no zero").to_bytes();
+            let rest = &text.as_bytes()[start..];
+            assert!(shown.len() >= rest.len().min(reach), "at {start}");
+            assert_eq!(shown, &rest[..shown.len()], "at {start}");
+        }
+    }
+
+    #[test]
+    fn it_grows_to_the_longest_statement_or_the_end() {
+        let text = "x".repeat(3 * STRIDE_BYTES);
+        let mut window = SqlBuffer::new(&text, 10);
+        assert_eq!(
+            window.at(0).expect("no zero").to_bytes().len(),
+            11 + STRIDE_BYTES
+        );
+        assert!(!window.grow(), "a longer one is refused");
+        let mut window = SqlBuffer::new(&text, text.len() * 2);
+        assert_eq!(
+            window.at(1).expect("no zero").to_bytes().len(),
+            FIRST_BYTES + STRIDE_BYTES
+        );
+        assert!(window.grow());
+        assert_eq!(
+            window.at(1).expect("no zero").to_bytes().len(),
+            text.len() - 1
+        );
+        assert!(!window.grow(), "there is no more");
+    }
+
+    #[test]
+    fn a_zero_is_noticed_when_it_comes_into_reach() {
+        let text = format!("{}\0", "x".repeat(3 * STRIDE_BYTES));
+        let mut window = SqlBuffer::new(&text, 10);
+        assert!(window.at(0).is_ok());
+        assert!(window.at(3 * STRIDE_BYTES - 5).is_err());
+        let mut empty = SqlBuffer::new("", 10);
+        assert_eq!(empty.at(0).expect("no zero"), c"");
+    }
+}

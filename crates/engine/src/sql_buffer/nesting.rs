@@ -1,0 +1,154 @@
+//! Bounds the nesting that SQLite does not bound itself.
+//!
+//! SQLite bounds the depth of expressions, but counts neither common table expressions, each of which may read from the one
+//! before, nor `COLLATE` behind `COLLATE`. A text of some ten thousand of them exhausts the stack and ends the process
+//! (CVE-2026-119371, CVE-2026-119376; mended in SQLite 3.54.0).
+
+use tidemark_protocol::sql::{TokenKind, first_token};
+
+/// Common table expressions of a statement, and `COLLATE` inside of each other. On 2 MiB of stack SQLite gets through twice
+/// as many.
+const NESTED_MAX: usize = 2500;
+/// No statement below this has as many.
+const BYTES_MIN: usize = NESTED_MAX * "COLLATE x".len();
+/// What a statement with more of them begins with instead: SQLite says that it is no syntax.
+pub(super) const REFUSAL: &[u8] =
+    b"\"more than 2500 COLLATE and WITH ... AS lie inside of each other, which SQLite cannot compile; split the statement\"";
+
+/// Makes statements that nest too deeply begin with [`REFUSAL`]. `text` begins outside of literals.
+pub(super) fn refuse(text: &mut [u8]) {
+    if text.len() < BYTES_MIN {
+        return;
+    }
+    let (mut at, mut start, mut nesting) = (0, None, Nesting::default());
+    let (mut is_after_as, mut is_refused) = (false, false);
+    while let Some((kind, bytes)) = first_token(&text[at..]) {
+        let token = &text[at..at + bytes];
+        if kind != TokenKind::Blank {
+            let is = |word: &[u8]| token.eq_ignore_ascii_case(word);
+            nesting.expressions += usize::from(is_after_as && is(b"("));
+            // `AS (`, `AS MATERIALIZED (`, `AS NOT MATERIALIZED (`
+            is_after_as = is(b"AS") || (is_after_as && (is(b"NOT") || is(b"MATERIALIZED")));
+            let first = *start.get_or_insert(at);
+            if !is_refused {
+                nesting.take(token);
+            }
+            if token == b";" {
+                (start, nesting, is_refused) = (None, Nesting::default(), false);
+            } else if nesting.depth() > NESTED_MAX && !is_refused {
+                is_refused = true;
+                text[first..first + REFUSAL.len()].copy_from_slice(REFUSAL);
+            }
+        }
+        at += bytes;
+    }
+}
+
+/// How deeply a statement nests, as far as it was read. What commas separate lies side by side, and so do the parts of a CASE.
+#[derive(Default)]
+struct Nesting {
+    /// Common table expressions. Any of them may read any other.
+    expressions: usize,
+    /// The list within the innermost parentheses, and those around it.
+    list: List,
+    outer: Vec<List>,
+    /// The most `COLLATE` inside of each other so far.
+    collations: usize,
+}
+
+/// The `COLLATE` of a list.
+#[derive(Default)]
+struct List {
+    /// In the item that is being read, outside of its parentheses.
+    own: usize,
+    /// In the deepest of its parentheses.
+    inner: usize,
+    /// In the deepest item so far.
+    deepest: usize,
+    /// It is a CASE, whose items WHEN, THEN and ELSE separate.
+    is_case: bool,
+}
+
+impl Nesting {
+    fn take(&mut self, token: &[u8]) {
+        let is = |word: &[u8]| token.eq_ignore_ascii_case(word);
+        let in_case = self.list.is_case;
+        if is(b"(") || is(b"CASE") {
+            let is_case = is(b"CASE");
+            let inner = List {
+                is_case,
+                ..List::default()
+            };
+            self.outer.push(std::mem::replace(&mut self.list, inner));
+        } else if is(b")") || (in_case && is(b"END")) {
+            // A column named `end` closes a list too early, which only adds to the count.
+            let inner = std::mem::replace(&mut self.list, self.outer.pop().unwrap_or_default());
+            self.list.inner = self.list.inner.max(inner.deepest);
+        } else if is(b",") || (in_case && (is(b"WHEN") || is(b"THEN") || is(b"ELSE"))) {
+            (self.list.own, self.list.inner) = (0, 0);
+        } else if is(b"COLLATE") {
+            self.list.own += 1;
+        }
+        self.list.deepest = self.list.deepest.max(self.list.own + self.list.inner);
+        self.collations = self.collations.max(self.list.deepest);
+    }
+
+    fn depth(&self) -> usize {
+        // Parentheses are as deep as any other nesting, and take our own memory.
+        (self.expressions + self.collations).max(self.outer.len())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[track_caller]
+    fn check(sql: &str, refused: &[usize]) {
+        let mut text = sql.as_bytes().to_vec();
+        refuse(&mut text);
+        let text = String::from_utf8(text).expect("still a text");
+        let refusal = std::str::from_utf8(REFUSAL).expect("a text");
+        let found: Vec<usize> = text.match_indices(refusal).map(|(at, _)| at).collect();
+        assert_eq!(found, refused);
+        assert_eq!(text.len(), sql.len());
+    }
+
+    #[test]
+    fn only_a_statement_with_too_many_is_refused() {
+        let chain = |count: usize| format!("SELECT a{}", " COLLATE x".repeat(count));
+        let with = |count: usize, how: &str| {
+            format!(
+                "WITH {} SELECT 1",
+                format!("a AS {how}(SELECT 1),").repeat(count)
+            )
+        };
+        let many = NESTED_MAX + 1;
+        check(&chain(many), &[0]);
+        check(&chain(NESTED_MAX), &[]);
+        check(
+            &format!(" ;{}; {};", chain(NESTED_MAX), chain(many)),
+            &[chain(NESTED_MAX).len() + 4],
+        );
+        let half = " COLLATE x".repeat(NESTED_MAX / 2 + 1);
+        check(&format!("SELECT f(1, a{half}, 2){half}"), &[0]);
+        check(
+            &format!("VALUES (1){}", ", ('a' COLLATE x)".repeat(many)),
+            &[],
+        );
+        let branches = " WHEN 1 THEN 'a' COLLATE x".repeat(many);
+        check(&format!("SELECT CASE 1{branches} END"), &[]);
+        check(
+            &format!("SELECT CASE WHEN end THEN a{half} ELSE 1 END{half}"),
+            &[0],
+        );
+        check(
+            &format!("SELECT CASE WHEN 1 THEN a{half} ELSE 1 END{half}"),
+            &[0],
+        );
+        check(&with(many, ""), &[0]);
+        check(&with(many, "NOT MATERIALIZED "), &[0]);
+        check(&format!("SELECT '{}'", chain(many)), &[]);
+        check(&"SELECT 1 AS a, (2) AS b;".repeat(many), &[]);
+    }
+}

@@ -1,0 +1,116 @@
+//! Explains to an operator why a certificate is refused.
+
+use std::error::Error;
+use std::io;
+use std::time::{Duration, SystemTime};
+
+use rustls::CertificateError;
+use rustls::pki_types::UnixTime;
+
+/// Why a handshake failed. `roots`: whose certificates are believed.
+pub(super) fn of_handshake(error: &io::Error, roots: &str) -> String {
+    let inner = error.get_ref();
+    let error = inner.and_then(|inner| inner.downcast_ref::<rustls::Error>());
+    match error {
+        Some(rustls::Error::InvalidCertificate(error)) => {
+            format!("its certificate {}", of_certificate(error, roots))
+        }
+        Some(rustls::Error::InvalidMessage(_)) => "it does not speak TLS there".to_owned(),
+        Some(error) => error.to_string(),
+        None => inner.map_or_else(|| "the connection broke".to_owned(), ToString::to_string),
+    }
+}
+
+/// What is wrong with the certificate of a server, if that is why a request failed. The text is the rest of a sentence that
+/// begins with the certificate. `roots` names the authorities that were trusted.
+pub fn refused_certificate(error: &(dyn Error + 'static), roots: &str) -> Option<String> {
+    let mut causes = std::iter::successors(Some(error), |&cause| {
+        // The `source` of an I/O error skips the error that it wraps.
+        match cause.downcast_ref::<io::Error>() {
+            Some(outer) => outer.get_ref().map(|inner| inner as &(dyn Error + 'static)),
+            None => cause.source(),
+        }
+    });
+    let error = causes.find_map(|cause| cause.downcast_ref::<rustls::Error>())?;
+    let rustls::Error::InvalidCertificate(error) = error else {
+        return None;
+    };
+    Some(of_certificate(error, roots))
+}
+
+/// What is wrong with a certificate, as the rest of a sentence that begins with it.
+#[allow(
+    clippy::wildcard_enum_match_arm,
+    reason = "rustls has more to say than is told apart here"
+)]
+pub(super) fn of_certificate(error: &CertificateError, roots: &str) -> String {
+    if let Some(text) = of_time(error) {
+        return text;
+    }
+    match error {
+        CertificateError::NotValidForNameContext {
+            expected,
+            presented,
+        } => {
+            let expected = expected.to_str();
+            if presented.is_empty() {
+                return format!("is for no name, and so not for {expected}");
+            }
+            let presented = presented.join(", ");
+            format!("is for {presented}, and not for {expected}")
+        }
+        CertificateError::UnknownIssuer => format!("is signed by none of {roots}"),
+        // An authority that was made anew under its old name.
+        CertificateError::BadSignature => {
+            format!("is signed by none of {roots}, but by one of the same name")
+        }
+        CertificateError::InvalidPurposeContext { required, .. } => {
+            format!("is not made for {required}")
+        }
+        error => format!("is not valid: {error}"),
+    }
+}
+
+/// When a certificate ends that would be refused for that.
+pub(super) fn of_end(error: &CertificateError) -> Option<String> {
+    if let CertificateError::ExpiredContext { not_after, .. } = error {
+        Some(date(*not_after).to_string())
+    } else {
+        None
+    }
+}
+
+/// How long it is until a certificate is valid that is refused for being too new.
+pub(super) fn until_valid(error: &CertificateError) -> Option<Duration> {
+    let CertificateError::NotValidYetContext { time, not_before } = error else {
+        return None;
+    };
+    let seconds = not_before.as_secs().saturating_sub(time.as_secs());
+    Some(Duration::from_secs(seconds))
+}
+
+fn date(time: UnixTime) -> humantime::Rfc3339Timestamp {
+    let time = SystemTime::UNIX_EPOCH + Duration::from_secs(time.as_secs());
+    humantime::format_rfc3339_seconds(time)
+}
+
+/// What is said of a certificate whose time has passed, or has not come.
+#[allow(
+    clippy::wildcard_enum_match_arm,
+    reason = "rustls has more to say than is told apart here"
+)]
+pub(super) fn of_time(error: &CertificateError) -> Option<String> {
+    match error {
+        CertificateError::ExpiredContext { time, not_after } => Some(format!(
+            "expired at {}, and it is {}",
+            date(*not_after),
+            date(*time)
+        )),
+        CertificateError::NotValidYetContext { time, not_before } => Some(format!(
+            "is not valid before {}, and it is {}",
+            date(*not_before),
+            date(*time)
+        )),
+        _ => None,
+    }
+}
