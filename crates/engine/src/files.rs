@@ -72,7 +72,7 @@ pub(crate) fn remove_side_files(directory: &Path) -> Result<(), EngineError> {
 }
 
 /// Closes a file that has lost its name, on a thread of its own. The file system takes its blocks back then, which takes
-/// seconds where it tells the disk of each, and others may wait for the caller that closes it.
+/// seconds where it tells the disk of each, and others may wait for the thread that closes it.
 pub(crate) fn close_apart(file: File) {
     apart(move || drop(file));
 }

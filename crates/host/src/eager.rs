@@ -2,7 +2,7 @@
 //!
 //! One write passes through five tasks of consensus and its connection's, each of which works for microseconds. The runtime
 //! takes such a chain for parallel work: it wakes other threads for it, which takes longer than the work. So a task that is
-//! wrapped in [`eager`] is polled by whoever wakes it from within a [`scope`], when that scope ends. Each poll of such a task
+//! wrapped in [`eager`] is polled by the thread that wakes it within a [`scope`], when that scope ends. Each poll of such a task
 //! is a scope too.
 //!
 //! - A task is never polled within another one's poll. So it sees no task-local value but its own.
@@ -10,19 +10,25 @@
 //! - A panic is that of the task, whichever thread polled it.
 //! - On a runtime of one thread, such as a simulation's, there is nothing to gain, and nothing changes.
 //!
+//! So the simulation does not cover this module. The tests check the protocol between threads with loom instead.
+//!
 //! Trap: woken tasks wait for the end of the scope. Nothing in a scope may block, or take long.
+
+mod state;
 
 use std::cell::RefCell;
 use std::collections::VecDeque;
 use std::panic::{AssertUnwindSafe, catch_unwind, resume_unwind};
 use std::pin::Pin;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU8, Ordering};
+use std::sync::atomic::AtomicU8;
 use std::task::{Context, Poll, Wake, Waker};
 
 use futures_util::task::AtomicWaker;
 use parking_lot::{Mutex, MutexGuard};
 use tokio::runtime::{Handle, RuntimeFlavor};
+
+use self::state::{Polled, State};
 
 /// Tasks that wait for one thread. More are work for several.
 const WAITING_MAX: usize = 3;
@@ -31,13 +37,6 @@ const TAKEN_MAX: usize = 16;
 /// Polls in a row of a task that is woken while it runs. A connection wakes itself with each request's body, for which the
 /// runtime would wake another thread.
 const POLLS_MAX: usize = 2;
-
-/// A task was woken since its last poll began.
-const WOKEN: u8 = 1;
-/// A thread polls it.
-const RUNNING: u8 = 2;
-/// Its future has ended.
-const ENDED: u8 = 4;
 
 thread_local! {
     static SCOPE: RefCell<Scope> = const {
@@ -99,7 +98,7 @@ where
 {
     let runtime = Handle::current();
     let task = Arc::new(Task {
-        state: AtomicU8::new(WOKEN),
+        state: State::woken(),
         stage: Mutex::new(Stage::Pending(Box::pin(future))),
         host: AtomicWaker::new(),
         is_eager: runtime.runtime_flavor() == RuntimeFlavor::MultiThread,
@@ -112,13 +111,13 @@ where
 /// What the runtime polls. The future is dropped with it.
 struct Host<F: Future> {
     task: Arc<Task<F>>,
-    /// Of the task.
+    /// The task's waker.
     waker: Waker,
 }
 
 struct Task<F: Future> {
-    state: AtomicU8,
-    /// Locked by the thread that has set [`RUNNING`], and by the host at the end.
+    state: State,
+    /// Locked by the thread that polls the future, and by the host at the end.
     stage: Mutex<Stage<F>>,
     host: AtomicWaker,
     runtime: Handle,
@@ -144,7 +143,7 @@ impl<F: Future<Output: Send> + Send + 'static> Future for Host<F> {
         let Self { task, waker } = &*self;
         task.host.register(context.waker());
         scope(|| task.poll(waker));
-        if task.state.load(Ordering::Acquire) & ENDED == 0 {
+        if !task.state.has_ended() {
             return Poll::Pending;
         }
         match task.take() {
@@ -170,30 +169,15 @@ impl<F: Future> Task<F> {
         std::mem::replace(&mut self.stage(), Stage::Gone)
     }
 
-    /// Polls the future if it was woken, and no other thread is at it. Returns whether it has ended by that.
+    /// Polls the future if it was woken and no other thread polls it. Returns whether it has ended now.
     fn poll(&self, waker: &Waker) -> bool {
-        let (state, both) = (&self.state, Ordering::AcqRel);
-        for _ in 0..POLLS_MAX {
-            if state
-                .compare_exchange(WOKEN, RUNNING, both, Ordering::Acquire)
-                .is_err()
-            {
-                return false;
-            }
-            if self.poll_future(waker) {
-                state.store(ENDED, Ordering::Release);
-                return true;
-            }
-            if state.fetch_and(!RUNNING, both) & WOKEN == 0 {
-                return false;
-            }
-            if !self.is_eager {
-                break;
-            }
+        let polls_max = if self.is_eager { POLLS_MAX } else { 1 };
+        let polled = self.state.poll(polls_max, || self.poll_future(waker));
+        if polled == Polled::WokenAgain {
+            // It may be yielding, so it goes to the back of the runtime's queue.
+            self.host.wake();
         }
-        // Perhaps it wants to let others have the thread.
-        self.host.wake();
-        false
+        polled == Polled::Ended
     }
 
     /// Returns whether it has ended.
@@ -233,8 +217,7 @@ impl<F: Future<Output: Send> + Send + 'static> Wake for Task<F> {
     }
 
     fn wake_by_ref(self: &Arc<Self>) {
-        if self.state.fetch_or(WOKEN, Ordering::AcqRel) != 0 {
-            // A poll is coming, or the thread that is at it sees to the next.
+        if !self.state.wake() {
             return;
         }
         let take_on = |scope: &RefCell<Scope>| {
@@ -251,5 +234,7 @@ impl<F: Future<Output: Send> + Send + 'static> Wake for Task<F> {
     }
 }
 
+#[cfg(test)]
+mod model;
 #[cfg(test)]
 mod tests;

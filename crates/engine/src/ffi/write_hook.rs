@@ -85,7 +85,7 @@ unsafe extern "C" fn x_write(
     let Ok(length) = usize::try_from(length) else {
         return c::SQLITE_MISUSE;
     };
-    // SAFETY: `with_writes_diverted` put these methods there, and waits for the caller that calls them. SQLite lends `length` bytes.
+    // SAFETY: `with_writes_diverted` put these methods there, and waits for the call that uses them. SQLite lends `length` bytes.
     let (diverted, bytes) = unsafe {
         let bytes = std::slice::from_raw_parts(from.cast(), length);
         (&*(*file).pMethods.cast::<Diverted<'_>>(), bytes)
