@@ -5,7 +5,7 @@ use std::io::Write;
 use std::net::SocketAddr;
 use std::os::unix::process::ExitStatusExt;
 use std::path::{Path, PathBuf};
-use std::process::{Child, ChildStdin, Command, ExitStatus, Stdio};
+use std::process::{Child, ChildStdin, Command, ExitStatus, Output, Stdio};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU32, Ordering};
 use std::time::Duration;
@@ -121,6 +121,14 @@ impl Node {
             Some(roots) => Api::believing(&self.url(), roots),
             None => Api::of_node(&self.url()),
         }
+    }
+
+    /// Runs a command of the program in `directory`, against this node.
+    pub async fn command(&self, directory: &Path, words: &[&str]) -> Output {
+        let mut command = tokio::process::Command::new(&self.program);
+        command.args(words).args(["--url", &self.url()]);
+        let output = command.current_dir(directory).output().await;
+        output.expect("run the program")
     }
 
     /// The authorities that a client has to believe, in PEM.

@@ -41,6 +41,3 @@ pub const TARGETS: [(&str, Check); 10] = [
     ("database", database::check),
     ("http", http::check),
 ];
-
-#[cfg(test)]
-mod tests;

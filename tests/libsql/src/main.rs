@@ -1,13 +1,13 @@
 //! An embedded replica and a remote connection of the crate `libsql`.
 //!
 //! Arguments: the URL of a database, a folder for the replica's file, and steps. After each step the file must be whole and
-//! have the primary's rows. `tests/tests/it/hrana/embedded.mjs` does the same with the TypeScript client.
+//! have the primary's rows. `tests/tests/clients/libsql/embedded.mjs` does the same with the TypeScript client.
 
 mod calls;
 
 use std::path::{Path, PathBuf};
-use std::process::Command;
-use std::time::Duration;
+use std::process::{Command};
+use std::time::{Duration};
 
 use anyhow::{Context, Result, bail, ensure};
 use libsql::{Builder, Connection, Database, TransactionBehavior, Value};

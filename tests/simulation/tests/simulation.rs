@@ -1,0 +1,63 @@
+//! The longer simulations of the gate.
+
+#[path = "it/program.rs"]
+mod program;
+
+use program::sim;
+
+/// The same seed on every machine.
+#[test]
+fn clusters_of_fixed_seeds_keep_what_they_promise() {
+    let (succeeded, text) = sim(&["--seed", "1", "--minutes", "5"]);
+    assert!(succeeded, "{text}");
+}
+
+/// Another seed each time, printed, unless `TIDEMARK_SEED` says which.
+#[test]
+fn clusters_of_random_seeds_keep_what_they_promise() {
+    let seed = std::env::var("TIDEMARK_SEED").ok();
+    let mut args = vec!["--minutes", "5"];
+    if let Some(seed) = &seed {
+        args.extend(["--seed", seed]);
+    }
+    let (succeeded, text) = sim(&args);
+    assert!(succeeded, "{text}");
+}
+
+/// Whatever a violation is found by can be looked at again.
+#[test]
+fn a_seed_replays() {
+    for seed in ["3", "4"] {
+        let once = || sim(&["--once", "--seed", seed, "--work", "30"]);
+        assert_eq!(once(), once());
+    }
+}
+
+/// The manual says what they cost: one write waits for 5 s, the next for half of that, and so on, down to half a second.
+#[test]
+fn two_hundred_clients_that_forget_to_commit_cost_the_stated_seconds_and_no_more() {
+    for seed in ["3", "4"] {
+        let (succeeded, text) = sim(&["--once", "--seed", seed, "--forgetful", "200"]);
+        assert!(succeeded, "{text}");
+    }
+}
+
+/// A simulation that finds nothing proves nothing.
+#[track_caller]
+fn check_found(point: &str, words: &[&str]) {
+    let args = ["--seed", "1", "--minutes", "60", "--break", point];
+    let (succeeded, text) = sim(&args);
+    assert!(!succeeded, "{text}");
+    assert!(words.iter().any(|words| text.contains(words)), "{text}");
+}
+
+#[test]
+fn clusters_that_answer_before_they_commit_are_found() {
+    // A client that shows the bookmark of such a write may hear of the loss before the judges look.
+    check_found("sabotage::gate", &["lost", "is not there", "LOST_BOOKMARK"]);
+}
+
+#[test]
+fn transactions_that_write_upon_what_is_no_more_are_found() {
+    check_found("sabotage::snapshot", &["overtaken"]);
+}

@@ -1,0 +1,213 @@
+//! The console as people see it: in a headless Chromium, on the page of a real node.
+//!
+//! Its scripts are beside its sources, in `crates/gateway/console/test`; they use what `package-lock.json` there pins. Where
+//! npm, its registry or Chromium are out of reach, the tests say so and are skipped.
+
+use std::fs;
+use std::io::{BufRead, BufReader, Write};
+use std::path::Path;
+use std::process::{Child, ChildStdout, Command, Stdio};
+use std::time::Duration;
+
+use tidemark_deploy::Link;
+use tidemark_skip::skipped;
+use tidemark_tests::{Cell, Cluster, Layout, Node, Place};
+use tokio::task::spawn_blocking;
+use tokio::time::timeout;
+
+use crate::PROGRAM;
+use crate::workshop::{Workshop, sources};
+
+/// Where the console's sources are.
+const SOURCES: &str = "crates/gateway/console";
+/// What belongs to them, besides what they need from npm.
+const PARTS: [&str; 10] = [
+    "package.json",
+    "package-lock.json",
+    "biome.json",
+    "tsconfig.json",
+    "build.mjs",
+    "land.mjs",
+    "src",
+    "dist",
+    "test",
+    // How values travel, which the console has from the JavaScript client.
+    "../../client/js/src",
+];
+/// Where Chromium may be.
+const BROWSERS: [&str; 3] = [
+    "/usr/bin/chromium",
+    "/usr/bin/chromium-browser",
+    "/usr/bin/google-chrome",
+];
+/// Longest that a script may take between two of its wishes, on a busy machine.
+const SCRIPT_WAIT: Duration = Duration::from_secs(240);
+
+fn browser() -> Option<&'static str> {
+    let found = BROWSERS.into_iter().find(|path| Path::new(path).exists());
+    if found.is_none() {
+        skipped("Chromium is not installed");
+    }
+    found
+}
+
+/// A script that drives a browser, and says what it wants done meanwhile.
+pub(crate) struct Script {
+    process: Child,
+    lines: BufReader<ChildStdout>,
+    // Last: its files go when it has ended.
+    _home: Workshop,
+}
+
+impl Script {
+    /// Starts it for the page at `url`. `None` where it cannot be had.
+    async fn start(name: &str, url: &str) -> Option<Self> {
+        Self::start_with(name, url, &[]).await
+    }
+
+    /// Starts a script that takes more arguments.
+    pub(crate) async fn start_with(name: &str, url: &str, more: &[&Path]) -> Option<Self> {
+        let browser = browser()?;
+        let home = Workshop::open(SOURCES, &PARTS).await?;
+        let mut command = Command::new("node");
+        command
+            .current_dir(home.path())
+            .arg(format!("test/{name}.mjs"))
+            .args([url, browser])
+            .args(more)
+            .stdin(Stdio::piped())
+            .stdout(Stdio::piped());
+        if let Some(pictures) = std::env::var_os("TIDEMARK_PICTURES") {
+            command.arg(pictures);
+        }
+        let mut process = command.spawn().expect("start node");
+        let lines = process.stdout.take().expect("its output is a pipe");
+        Some(Self {
+            process,
+            lines: BufReader::new(lines),
+            _home: home,
+        })
+    }
+
+    /// Waits until it wants `word` done. Panics if it ends, or wants something else.
+    async fn wants(mut self, word: &str) -> Self {
+        let reading = spawn_blocking(move || {
+            let mut line = String::new();
+            let read = self.lines.read_line(&mut line);
+            (self, read.map(|_| line))
+        });
+        let read = timeout(SCRIPT_WAIT, reading).await;
+        let (script, line) = read
+            .expect("the script says something in time")
+            .expect("read what the script says");
+        let line = line.expect("read what the script says");
+        assert_eq!(line.trim(), format!("do {word}"), "what the script wants");
+        script
+    }
+
+    /// Tells it that it was done.
+    fn done(&mut self) {
+        let input = self.process.stdin.as_mut().expect("its input is a pipe");
+        writeln!(input, "done").expect("answer the script");
+    }
+
+    /// Waits until it has ended, and asserts that it ended well.
+    pub(crate) async fn ends(mut self) {
+        let ending = spawn_blocking(move || {
+            let ended = self.process.wait().expect("wait for node");
+            (self, ended)
+        });
+        let ended = timeout(SCRIPT_WAIT, ending).await;
+        let (_script, ended) = ended
+            .expect("the script ends in time")
+            .expect("wait for it");
+        assert!(ended.success(), "the script ended with {ended}; see above");
+    }
+}
+
+impl Drop for Script {
+    fn drop(&mut self) {
+        // It has ended by itself unless the test failed.
+        let _ = self.process.kill();
+        let _ = self.process.wait();
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn committed_console_is_what_its_sources_build() {
+    let Some(home) = Workshop::open(SOURCES, &PARTS).await else {
+        return;
+    };
+    let checked = spawn_blocking(move || {
+        let mut check = Command::new("npm");
+        check.current_dir(home.path());
+        check.args(["run", "check"]);
+        check.output().expect("run npm")
+    });
+    let output = checked.await.expect("run npm");
+    let said = [output.stdout, output.stderr].concat();
+    let said = String::from_utf8_lossy(&said);
+    assert!(output.status.success(), "{said}");
+}
+
+#[test]
+fn locked_packages_name_no_host() {
+    // The registry is whichever npm is set to: one machine's mirror is of no use to another.
+    let lock = fs::read_to_string(sources(SOURCES).join("package-lock.json"));
+    let lock = lock.expect("read package-lock.json");
+    assert!(!lock.contains("\"resolved\""));
+    assert!(lock.contains("\"integrity\""));
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn console_of_a_replica_runs_queries_and_shows_how_a_region_falls_behind() {
+    let places = [
+        Place::at("WEUR", Duration::from_millis(20)),
+        Place::at("APAC", Duration::from_millis(40)),
+    ];
+    let mut cluster = Cluster::start(PROGRAM, &places).await;
+    let url = cluster.replicas[0].url();
+    if let Some(script) = Script::start("cluster", &url).await {
+        let mut script = script.wants("delay").await;
+        cluster.ways[1].set_link(Link::with_delay(Duration::from_millis(400)));
+        script.done();
+        script.ends().await;
+    }
+    cluster.stop().await;
+}
+
+/// At stake: what a person sees of a table is what it holds, and nothing is lost by a slip.
+#[tokio::test(flavor = "multi_thread")]
+async fn tables_are_browsed_explained_saved_and_dropped_by_name() {
+    let cluster = Cluster::start(PROGRAM, &[Place::at("WEUR", Duration::from_millis(20))]).await;
+    if let Some(script) = Script::start("desk", &cluster.replicas[0].url()).await {
+        script.ends().await;
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn console_shows_who_leads_after_the_leader_died() {
+    let mut cell = Cell::of(PROGRAM, Layout::default()).await;
+    let url = cell.replicas[0].url();
+    let Some(script) = Script::start("cell", &url).await else {
+        return;
+    };
+    let mut script = script.wants("kill").await;
+    let leader = cell.leader().await;
+    cell.voters[leader].kill();
+    script.done();
+    script.ends().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn console_of_a_voter_shows_the_state_of_its_history() {
+    let home = tempfile::tempdir().expect("a directory");
+    let place = format!("file://{}", home.path().join("copies").display());
+    let words = ["primary", "--archive", &place].map(str::to_owned).into();
+    let mut node = Node::new("voter", PROGRAM.as_ref(), home.path(), words);
+    node.start();
+    node.ready().await;
+    if let Some(script) = Script::start("backup", &node.url()).await {
+        script.ends().await;
+    }
+}

@@ -1,0 +1,10 @@
+//! D1's own tools, clients and Workers, from npm and PyPI, before a cluster.
+
+mod exec;
+mod javascript;
+mod oracle;
+mod sdk;
+mod sdk_python;
+mod sdk_typescript;
+mod worker;
+mod wrangler;

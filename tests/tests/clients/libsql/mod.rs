@@ -1,0 +1,4 @@
+//! libSQL's and Turso's clients from npm and PyPI, unchanged.
+
+mod clients;
+pub(crate) mod embedded;

@@ -1,0 +1,18 @@
+//! End-to-end tests with other people's clients, which come from npm and PyPI, and with a browser.
+//!
+//! Do not run this suite at the same time as `packaging`. Containers add and remove network interfaces, and Chromium then
+//! fails its requests with `ERR_NETWORK_CHANGED`.
+
+mod console;
+mod d1;
+mod everyday_files;
+mod libsql;
+#[cfg(feature = "long")]
+mod long;
+mod npm;
+mod python;
+mod schemathesis;
+mod workshop;
+
+/// The `tidemark` program as cargo built it for these tests.
+const PROGRAM: &str = env!("CARGO_BIN_EXE_tidemark-node");

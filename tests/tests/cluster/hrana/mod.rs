@@ -1,0 +1,7 @@
+//! Hrana, the protocol of libSQL's clients: the bytes that they exchange with a node.
+
+mod connection;
+mod rust;
+mod socket;
+mod transactions;
+mod wire;

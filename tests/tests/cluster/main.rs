@@ -1,0 +1,33 @@
+//! End-to-end tests of what a user of a healthy cluster relies on, on real processes.
+//!
+//! `cargo test --workspace` runs this suite. Keep it short, and free of npm, PyPI, Docker and browsers.
+
+mod bad_input;
+mod contracts;
+mod data_set;
+mod dev;
+mod examples;
+mod first_steps;
+mod hrana;
+mod jurisdictions;
+mod logging;
+#[cfg(feature = "long")]
+mod long;
+mod migrations;
+mod nearest;
+mod openapi;
+mod owners;
+mod read_replication;
+mod released;
+mod rights;
+mod same_files;
+mod secured;
+mod shell;
+mod sql;
+mod steady;
+mod tls;
+mod tracing;
+mod transfer;
+
+/// The `tidemark` program as cargo built it for these tests.
+const PROGRAM: &str = env!("CARGO_BIN_EXE_tidemark-node");

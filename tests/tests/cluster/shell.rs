@@ -1,0 +1,166 @@
+//! `tidemark shell` as a program: at a terminal with somebody who types, and in scripts.
+
+mod connection;
+mod terminal;
+
+use std::path::Path;
+use std::process::Output;
+
+use tidemark_tests::{Cluster, Node, Place, sqlite3};
+
+use self::terminal::Terminal;
+use crate::PROGRAM;
+
+/// Runs orders and statements in a directory, one after the other.
+async fn run(node: &Node, directory: &Path, words: &[&str], commands: &[&str]) -> Output {
+    let url = node.url();
+    let mut command = tokio::process::Command::new(PROGRAM);
+    command.args(["shell", "--url", &url]).args(words);
+    command.current_dir(directory);
+    for text in commands {
+        command.args(["--command", text]);
+    }
+    command.output().await.expect("run the shell")
+}
+
+async fn prints(node: &Node, directory: &Path, words: &[&str], commands: &[&str]) -> String {
+    let output = run(node, directory, words, commands).await;
+    let errors = String::from_utf8_lossy(&output.stderr);
+    assert!(output.status.success(), "{commands:?}: {errors}");
+    String::from_utf8(output.stdout).expect("text")
+}
+
+/// A first session, with the habits of sqlite3 and psql.
+#[tokio::test(flavor = "multi_thread")]
+async fn newcomer_finds_the_way_at_a_terminal() {
+    let cluster = Cluster::start(PROGRAM, &[]).await;
+    let api = cluster.primary.api();
+    api.create("atlas").await;
+    api.create("shop").await;
+    let home = tempfile::tempdir().expect("make a directory");
+    let url = cluster.primary.url();
+    let mut terminal = Terminal::start(&["shell", "--url", &url], home.path());
+
+    terminal.shows(".open NAME opens one of atlas, shop").await;
+    terminal.shows("tidemark@ENAM> ").await;
+    terminal.types("SELECT 1;\r");
+    terminal.shows("no database is open: see .databases").await;
+    terminal.types("help\r");
+    terminal.shows(".tables ").await;
+    terminal.shows("tidemark@ENAM> ").await;
+    terminal.types(".use sh");
+    terminal.completes(".use shop").await;
+    terminal.types("\r");
+    terminal.shows("shop@ENAM> ").await;
+
+    terminal.types("CREATE TABLE towns (id INTEGER PRIMARY KEY,\r");
+    terminal.shows("      ...> ").await;
+    terminal.types("name TEXT);\r");
+    terminal.shows("done · ").await;
+    terminal.shows("shop@ENAM> ").await;
+    terminal.types("INSERT INTO to");
+    terminal.completes("INSERT INTO towns").await;
+    terminal.types(" (id, name) VALUES (41, 'Chur');\r");
+    terminal.shows("1 changed, last row id 41 · ").await;
+    terminal.types("CREATE TABLE zips (code TEXT PRIMARY KEY) WITHOUT ROWID;\r");
+    terminal.shows("done · ").await;
+    terminal.shows("shop@ENAM> ").await;
+    terminal.types("SELECT * FROM zi");
+    terminal.completes("SELECT * FROM zips").await;
+    terminal.types(";\r");
+    terminal.shows("0 rows · ").await;
+    terminal.types("INSERT INTO zips VALUES ('7000');\r");
+    terminal.shows("1 changed · ").await;
+    // Nobody has to wait for the prompt.
+    terminal.types(".mode line\rSELECT * FROM towns;\r");
+    terminal.shows("name = Chur").await;
+    terminal.shows("shop@ENAM> ").await;
+    terminal.types(".explain SELECT * FROM towns ORDER BY name;\r");
+    terminal.shows("`--USE TEMP B-TREE FOR ORDER BY").await;
+
+    // What is longer than the screen goes through the pager, and what is said of it does not.
+    let long = "WITH RECURSIVE n (i) AS (SELECT 1 UNION ALL SELECT i + 1 FROM n WHERE i < 20000) SELECT i FROM n;\r";
+    terminal.types(long);
+    terminal.shows("paged: i = 20000\r\n20000 rows · ").await;
+    terminal.types(".pager off\r");
+    terminal.shows("the pager is off").await;
+    terminal.types(long);
+    terminal.shows("\ni = 20000\r\n20000 rows · ").await;
+
+    terminal.types(".drop atlas\r");
+    terminal.shows("its name: ").await;
+    terminal.types("atlas\r");
+    terminal.shows("atlas is deleted").await;
+    terminal.shows("shop@ENAM> ").await;
+    terminal.types("exit\r");
+    assert!(terminal.ends().await.success());
+
+    // Nothing is lost by a pager that is not there.
+    let words = [
+        "shell",
+        "--url",
+        &url,
+        "--mode",
+        "line",
+        "--command",
+        long.trim_end(),
+    ];
+    let mut terminal = Terminal::with_pager("no-such-pager", &words, home.path());
+    terminal.shows("\ni = 1\r\n").await;
+    terminal.shows("i = 20000\r\n").await;
+    assert!(terminal.ends().await.success());
+
+    let history = std::fs::read_to_string(home.path().join(".tidemark_history"));
+    let history = history.expect("a history");
+    assert!(history.contains("INSERT INTO towns"), "{history}");
+}
+
+/// Who imports at a node far from the primary reads the rows there with the next statement.
+#[tokio::test(flavor = "multi_thread")]
+async fn imported_rows_are_there_at_once_and_come_out_as_sql() {
+    let cluster = Cluster::start(PROGRAM, &[Place::near("WEUR")]).await;
+    cluster.primary.api().create("atlas").await;
+    let replica = &cluster.replicas[0];
+    let folder = tempfile::tempdir().expect("make a directory");
+    let folder = folder.path();
+    std::fs::write(folder.join("some towns.csv"), "id;name\n1;Chur\n2;Zürich\n").expect("write");
+
+    let import = ".import 'some towns.csv' towns";
+    let words = ["--mode", "csv"];
+    let text = prints(replica, folder, &words, &[import, "SELECT * FROM towns"]).await;
+    assert_eq!(text, "id,name\n1,Chur\n2,Zürich\n");
+
+    let dump = prints(replica, folder, &[], &[".dump towns"]).await;
+    assert!(dump.contains("VALUES(2,'Zürich');\n"), "{dump}");
+    if sqlite3::available() {
+        let copy = folder.join("copy.db");
+        sqlite3::run(&copy, &[], &dump);
+        let names = sqlite3::run(&copy, &[], "SELECT name FROM towns ORDER BY id");
+        assert_eq!(names, "Chur\nZürich\n");
+    }
+
+    // A branch is opened, and has them as well.
+    let branch = [
+        ".branch copy",
+        "DELETE FROM towns WHERE id = 1 RETURNING name",
+    ];
+    let text = prints(replica, folder, &words, &branch).await;
+    assert_eq!(text, "name\nChur\n");
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn node_that_wants_a_token_is_told_how() {
+    let token = ["--token", "token-of-the-tests"];
+    let cluster = Cluster::told(PROGRAM, &[], &token).await;
+    let folder = tempfile::tempdir().expect("make a directory");
+    let orders = [".create shop", ".databases"];
+    let refused = run(&cluster.primary, folder.path(), &[], &orders).await;
+    assert!(!refused.status.success());
+    let error = String::from_utf8_lossy(&refused.stderr);
+    assert!(
+        error.contains("--token-file FILE, --token TOKEN"),
+        "{error}"
+    );
+    let shown = prints(&cluster.primary, folder.path(), &token, &orders).await;
+    assert!(shown.contains("shop"), "{shown}");
+}

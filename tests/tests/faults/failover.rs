@@ -1,0 +1,182 @@
+//! The moments after a leader's death: whoever asks another node then waits for the successor and is answered,
+//! without trying again; and replicas find the successor by themselves. A leader that is restarted on purpose costs
+//! no request, and one that hangs no more time than one that is killed.
+
+use std::collections::BTreeMap;
+use std::time::{Duration, Instant};
+
+use tidemark_deploy::Link;
+use tidemark_tests::{Api, Cell, Layout, Patrons, Visit, rounds, silence, wait};
+use tokio::task::JoinSet;
+
+use crate::PROGRAM;
+
+const ROUNDS: usize = 2;
+/// What each request allows itself.
+const DEADLINE: &str = "10s";
+
+/// Clients at each node.
+const PATRONS: u64 = 24;
+/// One way between the replica and the voters: when it hears of a handover, the one that led may be gone.
+const AWAY: Duration = Duration::from_millis(40);
+/// Time for anything that must come about under load on a busy machine.
+const PATIENCE: Duration = Duration::from_secs(60);
+/// Writes that show that a node is at work.
+const PROGRESS: u64 = 50;
+/// Values that one round may write.
+const ROUND: u64 = 1_000_000;
+/// Longest time without a write when the leader hangs: one that is killed costs some 2 s, and this machine may have
+/// more to do.
+const SILENCE_MAX: Duration = Duration::from_secs(5);
+
+/// Asks once, and gives the bookmark of the answer.
+async fn answered(name: String, api: Api, sql: String) -> String {
+    let begun = Instant::now();
+    let query = api.query("moments", &sql);
+    let reply = query.header("tidemark-deadline", DEADLINE).send().await;
+    let reply = reply.expect("the node lives");
+    assert_eq!(reply.status, 200, "{name}: {sql}: {}", reply.text);
+    eprintln!("{name} answered after {:?}: {sql}", begun.elapsed());
+    reply.bookmark()
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn requests_at_other_nodes_wait_for_the_successor_and_replicas_follow_it() {
+    let mut cell = Cell::start(PROGRAM).await;
+    let leader = cell.leader().await;
+    cell.voters[leader].api().create("moments").await;
+    let replica = cell.replicas[0].api();
+    let table = "CREATE TABLE moment (n INTEGER PRIMARY KEY)";
+    let made = replica.query("moments", table).ok().await;
+    for voter in &cell.voters {
+        let read = voter.api().query("moments", "SELECT n FROM moment");
+        read.bookmark(&made.bookmark()).ok().await;
+    }
+    for round in 0..ROUNDS {
+        let leader = cell.leader().await;
+        cell.voters[leader].kill();
+        let killed = Instant::now();
+        let mut asked = JoinSet::new();
+        for (at, node) in cell.nodes().enumerate().filter(|(at, _)| *at != leader) {
+            let read = "SELECT count(*) FROM moment".to_owned();
+            let write = format!("INSERT INTO moment VALUES ({})", round * 10 + at);
+            for sql in [read, write] {
+                asked.spawn(answered(node.name().to_owned(), node.api(), sql));
+            }
+        }
+        let mut written = Vec::new();
+        while let Some(bookmark) = asked.join_next().await {
+            written.push(bookmark.expect("every request is answered at its first try"));
+        }
+        let newest = written.into_iter().max().expect("some were written");
+        wait::soon("the replica follows the successor", async || {
+            let read = replica.query("moments", "SELECT count(*) AS n FROM moment");
+            let read = read.bookmark(&newest).header("tidemark-on-miss", "error");
+            let reply = read.send().await.expect("the replica lives");
+            (reply.status == 200).then_some(())
+        })
+        .await;
+        eprintln!("the replica has it {:?} after the kill", killed.elapsed());
+        cell.voters[leader].start();
+        cell.voters[leader].ready().await;
+    }
+    cell.verified(Duration::from_secs(30)).await;
+    cell.stop().await;
+}
+
+/// What becomes of a leader.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
+enum Fate {
+    Killed,
+    Hangs,
+    /// On purpose: SIGTERM.
+    Restarted,
+}
+
+/// Voters in one region, and a replica in another.
+async fn far_apart() -> Cell {
+    let layout = Layout {
+        relays: true,
+        ..Layout::default()
+    };
+    let cell = Cell::of(PROGRAM, layout).await;
+    cell.ways.set_link_of_replicas(Link::with_delay(AWAY));
+    let leader = cell.leader().await;
+    Patrons::make_table(&cell.voters[leader]).await;
+    cell
+}
+
+/// Has this happen to the leader while clients are at work at the replica and at a follower, and ends it. Returns the
+/// place of the follower, and what became of the requests.
+async fn befalls(fate: Fate, cell: &mut Cell, round: usize) -> (usize, Vec<Visit>) {
+    let leader = cell.leader().await;
+    let follower = (leader + 1) % cell.voters.len();
+    let asked = [&cell.replicas[0], &cell.voters[follower]];
+    let patrons = Patrons::at(asked, PATRONS, round as u64 * ROUND);
+    patrons.progress(PROGRESS, PATIENCE).await;
+    match fate {
+        Fate::Killed => cell.voters[leader].kill(),
+        Fate::Hangs => cell.voters[leader].freeze(),
+        Fate::Restarted => cell.voters[leader].stop().await,
+    }
+    patrons.progress(PROGRESS, PATIENCE).await;
+    if fate == Fate::Hangs {
+        cell.voters[leader].thaw();
+    } else {
+        cell.voters[leader].start();
+        cell.voters[leader].ready().await;
+    }
+    patrons.progress(PROGRESS, PATIENCE).await;
+    let visits = patrons.stop().await;
+    Patrons::check(&cell.voters[follower], &visits).await;
+    (follower, visits)
+}
+
+/// At stake: `docs/operations.md` promises that an upgrade fails no request. Those on their way through other nodes
+/// when the leader stops are tried once, by clients that know nothing of it.
+#[tokio::test(flavor = "multi_thread")]
+async fn restart_of_the_leader_fails_no_request_at_other_nodes() {
+    let mut cell = far_apart().await;
+    for round in 1..=rounds(4) {
+        let (_, visits) = befalls(Fate::Restarted, &mut cell, round).await;
+        let failed: Vec<_> = visits.iter().filter(|one| one.failure.is_some()).collect();
+        eprintln!("{} requests, {} failed", visits.len(), failed.len());
+        assert!(failed.is_empty(), "{failed:#?}");
+    }
+    cell.stop().await;
+}
+
+/// At stake: a leader that hangs takes connections and says nothing, whichever of its addresses a replica tries, and its
+/// clients wait for longer than if it had died.
+///
+/// `TIDEMARK_ROUNDS=51` gives the figures of `docs/testing.md`.
+#[tokio::test(flavor = "multi_thread")]
+async fn clients_of_other_nodes_write_again_soon_whatever_becomes_of_the_leader() {
+    let mut cell = far_apart().await;
+    let fates = [Fate::Killed, Fate::Hangs, Fate::Restarted];
+    let mut silences = BTreeMap::<_, Vec<_>>::new();
+    for (round, fate) in (1..=rounds(3)).zip(fates.into_iter().cycle()) {
+        let (follower, visits) = befalls(fate, &mut cell, round).await;
+        let nodes = [
+            ("replica", &cell.replicas[0]),
+            ("follower", &cell.voters[follower]),
+        ];
+        for (role, node) in nodes {
+            let silence = silence(&visits, node);
+            let there = visits.iter().filter(|visit| visit.node == node.name());
+            let failed = there.filter(|visit| visit.failure.is_some()).count();
+            eprintln!("round {round}, {fate:?}, {role}: {silence:?}, {failed} failed");
+            assert!(silence < SILENCE_MAX, "{silence:?}");
+            // A follower that is elected cannot ask itself for what the leader may have done.
+            assert!(failed == 0 || role == "follower", "{failed} failed");
+            silences.entry((fate, role)).or_default().push(silence);
+        }
+    }
+    for ((fate, role), mut silences) in silences {
+        silences.sort_unstable();
+        let (count, middle) = (silences.len(), silences[silences.len() / 2]);
+        let longest = silences[count - 1];
+        eprintln!("{fate:?}, at a {role}: {count} rounds, p50 {middle:?}, max {longest:?}");
+    }
+    cell.stop().await;
+}

@@ -1,0 +1,195 @@
+//! A node with 512 MiB, the least that the manual names, lives through the greatest requests that its limits allow. Each is
+//! answered, with success or with what was too much, and the next one is served.
+
+use serde_json::{Value, json};
+use tidemark_tests::{Api, Bound, Cell, Confined, Layout, Reply, TransferTool};
+use tokio::task::JoinSet;
+
+use crate::PROGRAM;
+
+/// Memory of the node, with the pages of files that the kernel cannot do without.
+const MEMORY: u64 = 512 << 20;
+/// Longest body of a request, by default 32 MiB, with some room for what is around the text.
+const BODY_BYTES: usize = (32 << 20) - 1000;
+/// Bytes of a file of SQL: more than the 256 MiB that a request may change.
+const FILE_BYTES: usize = 290_000_000;
+/// Requests that come at once: more than fit.
+const AT_ONCE: usize = 12;
+/// What large writes may take on a slow disk.
+const DEADLINE: &str = "120s";
+
+/// A node that has a database `app` with a table `t`.
+struct Small {
+    cell: Cell,
+    // After the cell: its processes are in there.
+    _confined: Confined,
+}
+
+impl Small {
+    /// `None`, with a word, where the kernel allows no such bounds.
+    async fn start() -> Option<Self> {
+        let confined = match Confined::new(PROGRAM, Bound::Memory(MEMORY)) {
+            Ok(confined) => confined,
+            Err(error) => {
+                tidemark_skip::skipped(&format!(
+                    "the memory of a process cannot be bounded here: {error}"
+                ));
+                return None;
+            }
+        };
+        let alone = Layout {
+            voters: 1,
+            replicas: 0,
+            relays: false,
+        };
+        let cell = Cell::of(&confined.program(), alone).await;
+        let small = Self {
+            cell,
+            _confined: confined,
+        };
+        small.api().create("app").await;
+        small.query("CREATE TABLE t (a)").await;
+        Some(small)
+    }
+
+    fn api(&self) -> Api {
+        self.cell.voters[0].api()
+    }
+
+    async fn query(&self, sql: &str) -> Reply {
+        let query = self.api().query("app", sql);
+        query.header("tidemark-deadline", DEADLINE).ok().await
+    }
+
+    async fn count(&self) -> Value {
+        self.query("SELECT count(*) AS n FROM t").await.rows()[0]["n"].clone()
+    }
+
+    /// All of these at once. Each must be answered by a node that lives: with success, or with one of `refusals`.
+    async fn crowd(&self, body: Value, refusals: &[u16]) -> usize {
+        let mut asked = JoinSet::new();
+        for _ in 0..AT_ONCE {
+            let query = self.api().query_body("app", body.clone());
+            asked.spawn(query.header("tidemark-deadline", DEADLINE).send());
+        }
+        let mut served = 0;
+        while let Some(reply) = asked.join_next().await {
+            let reply = reply.expect("no panic").expect("the node lives");
+            let text: String = reply.text.chars().take(300).collect();
+            assert!(
+                reply.status == 200 || refusals.contains(&reply.status),
+                "{text}"
+            );
+            served += usize::from(reply.status == 200);
+        }
+        served
+    }
+
+    /// The process is the one that was started, and serves.
+    async fn lives(mut self) {
+        assert_eq!(self.cell.voters[0].ended(), None);
+        self.query("INSERT INTO t VALUES ('next')").await;
+        self.cell.stop().await;
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn bodies_of_the_greatest_length_at_once() {
+    let Some(small) = Small::start().await else {
+        return;
+    };
+    let text = "x".repeat(BODY_BYTES);
+    let body = json!({ "sql": "INSERT INTO t VALUES (?)", "params": [text] });
+    let served = small.crowd(body, &[429]).await;
+    assert!(served > 0, "nobody was served");
+    assert_eq!(small.count().await, served);
+    small.lives().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_request_that_changes_as_much_as_one_may() {
+    let Some(small) = Small::start().await else {
+        return;
+    };
+    let rows = |count: u32| {
+        format!(
+            "WITH RECURSIVE n(n) AS (SELECT 1 UNION ALL SELECT n + 1 FROM n WHERE n < {count})
+             INSERT INTO t SELECT randomblob(1048576) FROM n"
+        )
+    };
+    small.query(&rows(250)).await;
+    assert_eq!(small.count().await, 250);
+    let over = small.api().query("app", &rows(1000));
+    let over = over.header("tidemark-deadline", DEADLINE).send().await;
+    assert_eq!(over.expect("the node lives").status, 413);
+    small.lives().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_file_of_sql_that_changes_more_than_a_request_may() {
+    let Some(small) = Small::start().await else {
+        return;
+    };
+    let row = format!("INSERT INTO t VALUES('{}');\n", "x; y''--z ".repeat(2000));
+    let rows = FILE_BYTES / row.len();
+    let tool = TransferTool::at(&small.cell.voters[0]);
+    tool.import("app", &row.repeat(rows)).await;
+    assert_eq!(small.count().await, rows);
+    small.lives().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn answers_of_the_greatest_length() {
+    let Some(small) = Small::start().await else {
+        return;
+    };
+    let sql = "WITH RECURSIVE n(n) AS (SELECT 1 UNION ALL SELECT n + 1 FROM n WHERE n < 60)
+               SELECT hex(zeroblob(500000)) AS a FROM n";
+    assert_eq!(small.query(sql).await.rows().len(), 60);
+    let served = small.crowd(json!({ "sql": sql }), &[429]).await;
+    assert!(served > 0, "nobody was served");
+    small.lives().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn values_of_the_greatest_length_as_many_as_a_statement_can_name() {
+    let Some(small) = Small::start().await else {
+        return;
+    };
+    small
+        .query("INSERT INTO t VALUES (zeroblob(67000000))")
+        .await;
+    let all = vec!["randomblob(60000000)"; 100].join(", ");
+    for sql in [
+        format!("SELECT length(max({all})) AS n"),
+        format!("INSERT INTO t SELECT length(max({all}))"),
+    ] {
+        let reply = small.api().query("app", &sql).send().await;
+        let reply = reply.expect("the node lives");
+        assert_eq!(reply.status, 400, "{}", reply.text);
+        let (_, message) = reply.error();
+        assert!(
+            message.contains("256 MiB of this node's memory"),
+            "{message}"
+        );
+    }
+    let body =
+        json!({ "sql": "SELECT length(max(randomblob(60000000), randomblob(60000000))) AS n" });
+    assert!(
+        small.crowd(body, &[400, 429]).await > 0,
+        "nobody was served"
+    );
+    assert_eq!(small.count().await, 1);
+    small.lives().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_sort_of_more_than_statements_may_have() {
+    let Some(small) = Small::start().await else {
+        return;
+    };
+    let sql = "WITH RECURSIVE n(n) AS (SELECT 1 UNION ALL SELECT n + 1 FROM n WHERE n < 28000)
+               SELECT count(*) AS n FROM (SELECT randomblob(10000) AS b FROM n ORDER BY b LIMIT -1 OFFSET 1)";
+    assert_eq!(small.query(sql).await.rows()[0]["n"], 27_999);
+    small.lives().await;
+}

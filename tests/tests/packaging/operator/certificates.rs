@@ -1,0 +1,143 @@
+//! Secure clusters by the files of `deploy/`: what they take of `tidemark cluster init` is what that makes by their own words.
+
+use std::collections::BTreeSet;
+use std::path::{Path, PathBuf};
+use std::process::Command;
+use std::time::Duration;
+
+use serde_json::Value;
+use tempfile::TempDir;
+use tidemark_net::Certificate;
+use tidemark_tests::program;
+
+use super::files::assert_known;
+use super::{path, text, yaml};
+use crate::PROGRAM;
+
+/// Longest that kubectl may take to put files together.
+const KUSTOMIZE_WAIT: Duration = Duration::from_secs(60);
+
+/// The folder that `tidemark cluster init` makes by these words.
+fn made(words: &str) -> (TempDir, PathBuf) {
+    let home = tempfile::tempdir().expect("a directory");
+    let dir = home.path().join("cluster");
+    let mut init = Command::new(PROGRAM);
+    init.args(["cluster", "init", "--dir"]).arg(&dir);
+    let words = words.split_whitespace().filter(|word| *word != "\\");
+    let done = init.args(words).output().expect("the program runs");
+    assert!(done.status.success(), "{done:?}");
+    (home, dir)
+}
+
+/// What stands between the two in a file of `deploy/`.
+fn between(file: &str, from: &str, to: &str) -> String {
+    let text = text(file);
+    let found = text
+        .split_once(from)
+        .and_then(|(_, rest)| rest.split_once(to));
+    let (found, _) = found.unwrap_or_else(|| panic!("{file} has no {from}…{to}"));
+    found.to_owned()
+}
+
+fn assert_for(file: &Path, names: &[&str]) {
+    let certificate = Certificate::open(file.to_owned(), file.to_owned());
+    let certificate = certificate.expect("a certificate and its key");
+    for name in names {
+        assert_eq!(certificate.refused_as(name), None);
+    }
+}
+
+#[test]
+fn each_container_has_the_certificate_of_its_name() {
+    let (_home, dir) = made(&between("up", "\nnodes=\"", "\""));
+    let services = yaml("docker-compose.yml").remove(0)["services"].take();
+    let secured = yaml("docker-compose.tls.yml").remove(0)["services"].take();
+    let secured = secured.as_object().expect("services");
+    let nodes = services.as_object().expect("services").keys();
+    assert!(secured.keys().eq(nodes.filter(|name| *name != "wan")));
+    for (name, service) in secured {
+        let folder = service["volumes"][0].as_str().expect("a folder");
+        let expected = format!("/cluster/nodes/{name}:/credentials:ro");
+        assert!(folder.ends_with(&expected), "{folder}");
+        let file = dir.join("nodes").join(name).join("certificate.pem");
+        assert_for(&file, &[name, "127.0.0.1", "localhost"]);
+        let command = services[name]["command"][0].as_str().expect("a command");
+        let environment = service["environment"].as_object().expect("an environment");
+        assert_known(name, command, environment.keys().map(String::as_str));
+        // Whatever names a node names it by TLS.
+        let urls = environment.values().filter_map(Value::as_str);
+        assert!(urls.clone().any(|value| value.contains("https://")));
+        assert!(!urls.clone().any(|value| value.contains("http://")));
+    }
+}
+
+#[test]
+fn unit_hands_a_node_all_files_of_its_folder() {
+    let (_home, dir) = made("--primary ENAM=db-1.example");
+    let folder = std::fs::read_dir(dir.join("nodes/db-1.example")).expect("a folder");
+    let files = folder.map(|file| file.expect("a file").file_name());
+    let files: BTreeSet<_> = files
+        .map(|name| name.into_string().expect("text"))
+        .collect();
+    let unit = text("systemd/tidemark@.service");
+    let granted = unit.split_once("\"GRANTED=").expect("a list of files").1;
+    let granted = granted.split_once('"').expect("its end").0;
+    let granted: BTreeSet<_> = granted.split(' ').map(str::to_owned).collect();
+    assert_eq!(granted, files);
+}
+
+#[tokio::test]
+async fn pods_have_the_certificates_of_their_names() {
+    const FILE: &str = "kubernetes/kustomization.yaml";
+
+    let words = between(FILE, "tidemark cluster init", "#     kubectl").replace('#', "");
+    let (home, dir) = made(&words);
+    for file in ["kustomization.yaml", "primary.yaml", "replica.yaml"] {
+        let from = path("kubernetes").join(file);
+        std::fs::copy(from, home.path().join(file)).expect("copy a file");
+    }
+    let secret = &yaml(FILE)[0]["secretGenerator"][0]["files"];
+    for file in secret.as_array().expect("files") {
+        let file = file.as_str().expect("text");
+        let (key, from) = file.split_once('=').unwrap_or(("", file));
+        let from = home.path().join(from);
+        assert!(from.starts_with(&dir) && from.exists(), "{file}");
+        if let Some(pod) = key.strip_suffix(".pem") {
+            let (service, nodes) = match pod.rsplit_once('-').expect("its number").0 {
+                "tidemark-primary" => ("tidemark", "tidemark-primary"),
+                set => (set, "tidemark-weur-nodes"),
+            };
+            assert_for(&from, &[&format!("{pod}.{nodes}"), service]);
+        }
+    }
+
+    let mut kustomize = Command::new("kubectl");
+    kustomize.arg("kustomize").arg(home.path());
+    let objects = match program::run(&mut kustomize, KUSTOMIZE_WAIT).await {
+        Ok(ran) => {
+            assert!(ran.success(), "{ran:?}");
+            ran.out
+        }
+        Err(error) => return tidemark_skip::skipped(&format!("no kubectl: {error}")),
+    };
+    let objects: Vec<Value> = serde_saphyr::from_multiple(&objects).expect("YAML");
+    let sets = objects
+        .iter()
+        .filter(|object| object["kind"] == "StatefulSet");
+    for set in sets.clone() {
+        let container = &set["spec"]["template"]["spec"]["containers"][0];
+        let command = container["args"][0].as_str().expect("a command");
+        let environment = container["env"].as_array().expect("an environment");
+        let names = environment.iter().filter_map(|one| one["name"].as_str());
+        assert_known(FILE, command, names.clone());
+        assert!(!names.clone().any(|name| name == "TIDEMARK_TOKEN_FILE"));
+        // A variable is made of those before it.
+        assert_eq!(names.clone().next(), Some("POD"));
+        let values = environment.iter().filter_map(|one| one["value"].as_str());
+        assert!(!values.clone().any(|value| value.contains("http://")));
+        for probe in ["startupProbe", "livenessProbe", "readinessProbe"] {
+            assert_eq!(container[probe]["httpGet"]["scheme"], "HTTPS", "{probe}");
+        }
+    }
+    assert_eq!(sets.count(), 2);
+}

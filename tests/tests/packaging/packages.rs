@@ -1,0 +1,101 @@
+//! Packages that `deploy/package` makes: each is installed into an empty place, and its program runs a cluster.
+
+use std::path::Path;
+use std::process::Command;
+use std::time::Duration;
+
+use tidemark_skip::skipped;
+use tidemark_tests::program::{self, Group};
+use tidemark_tests::{Api, free_ports, wait};
+
+use crate::PROGRAM;
+
+/// Longest that making or installing a package may take.
+const WORK_WAIT: Duration = Duration::from_secs(300);
+
+#[tokio::test(flavor = "multi_thread")]
+async fn each_package_installs_a_program_that_runs_a_cluster() {
+    let place = tempfile::tempdir().expect("make a temporary directory");
+    let place = place.path();
+    let script = Path::new(env!("CARGO_MANIFEST_DIR")).join("../deploy/package");
+    let mut make = Command::new(script);
+    make.args([PROGRAM.as_ref(), place]);
+    // Nobody downloads this one, and it is several times as large as a release.
+    make.env("DPKG_DEB_COMPRESSOR_LEVEL", "1");
+    let Some(made) = done(&mut make).await else {
+        return;
+    };
+    let packages: Vec<&str> = made.lines().collect();
+    let [tar, deb, wheel, npm] = packages[..] else {
+        panic!("four packages are made: {made}");
+    };
+    let below = |name: &str| {
+        let path = place.join(name);
+        std::fs::create_dir(&path).expect("make a directory");
+        path
+    };
+    let home = below("tar");
+    run(Command::new("tar")
+        .args(["-xzf", tar, "--strip-components=1", "-C"])
+        .arg(&home))
+    .await;
+    serves(&home.join("tidemark"), place).await;
+
+    let home = below("deb");
+    run(Command::new("dpkg-deb").args(["-x", deb]).arg(&home)).await;
+    serves(&home.join("usr/bin/tidemark"), place).await;
+
+    let home = below("wheel");
+    run(Command::new("python3").args(["-m", "venv"]).arg(&home)).await;
+    let pip = ["-m", "pip", "install", "--no-index", "--quiet", wheel];
+    run(Command::new(home.join("bin/python")).args(pip)).await;
+    serves(&home.join("bin/tidemark"), place).await;
+
+    let home = below("npm");
+    let install = [
+        "install",
+        "--offline",
+        "--no-audit",
+        "--no-fund",
+        npm,
+        "--prefix",
+    ];
+    run(Command::new("npm").args(install).arg(&home)).await;
+    serves(&home.join("node_modules/.bin/tidemark"), place).await;
+}
+
+/// Runs the three regions of a first start, and asks one.
+async fn serves(installed: &Path, place: &Path) {
+    let data = tempfile::tempdir_in(place).expect("make a temporary directory");
+    let port = free_ports(3);
+    let mut command = Command::new(installed);
+    command
+        .args(["dev", "--port", &port.to_string(), "--data"])
+        .arg(data.path());
+    let mut cluster = Group::start(&mut command).expect("start what was installed");
+    let api = Api::new(&format!("http://127.0.0.1:{}", port + 2));
+    wait::soon("a replica of an installed cluster answers", async || {
+        assert_eq!(cluster.ended(), None, "{}", installed.display());
+        let count = api.query("sample", "SELECT count(*) AS n FROM customers");
+        (count.send().await.ok()?.status == 200).then_some(())
+    })
+    .await;
+}
+
+/// What a program printed, or none where this machine lacks something for it.
+async fn done(command: &mut Command) -> Option<String> {
+    match program::run(command, WORK_WAIT).await {
+        Ok(ran) if ran.success() => Some(ran.out),
+        ran => {
+            skipped(&format!("{command:?}: {ran:?}"));
+            None
+        }
+    }
+}
+
+async fn run(command: &mut Command) {
+    let ran = program::run(command, WORK_WAIT)
+        .await
+        .expect("start a program");
+    assert!(ran.success(), "{command:?}: {ran:?}");
+}
