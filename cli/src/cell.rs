@@ -19,11 +19,11 @@ use tidemark_protocol::cell::{
     CellStatus, REMOVE_PATH, RemoveAnswer, RemoveRequest, TRANSFER_PATH, TransferAnswer,
     TransferRequest,
 };
+use tidemark_server::config::{GivenId, Secret};
 use tokio::time::{Instant, timeout};
 
 use self::leader::Leader;
 use self::table::show;
-use crate::config::{GivenId, Secret};
 use crate::tls::TrustArgs;
 use crate::token::{Access, TokenArgs};
 

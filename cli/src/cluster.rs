@@ -12,12 +12,12 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use anyhow::bail;
+use tidemark_server::config::REGION_DEFAULT;
+use tidemark_server::config::credentials::CERTIFICATE;
 
 use self::authority::VALID_MAX;
 use self::folder::{CONFIGURATION, Folder, Knows, Made, NODES, Node};
 use self::site::Site;
-use crate::config::REGION_DEFAULT;
-use crate::config::credentials::CERTIFICATE;
 
 /// What to make.
 #[derive(clap::Args, Debug)]

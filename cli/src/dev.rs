@@ -18,14 +18,14 @@ use tidemark_deploy::{Link, Relay};
 use tidemark_gateway::Origin;
 use tidemark_protocol::Region;
 use tidemark_protocol::node::Role;
+use tidemark_server::config::{Config, LogFormat, PORT_DEFAULT, REGION_DEFAULT};
+use tidemark_server::logging;
 use tokio::net::TcpListener;
 use tokio::task::JoinSet;
 use tokio_util::sync::CancellationToken;
 
 use self::sample::SAMPLE;
 use self::wan::{WAN_DEFAULT, Wan};
-use crate::config::{Config, LogFormat, PORT_DEFAULT, REGION_DEFAULT};
-use crate::{logging, node, signal};
 
 /// Where a dev cluster keeps its files unless told otherwise.
 const DATA_DEFAULT: &str = "tidemark-dev";
@@ -82,7 +82,7 @@ pub(crate) async fn run(args: Args) -> anyhow::Result<()> {
         anyhow::bail!("--allow-origin *: a dev cluster has no tokens, so name the origins");
     }
     let _logging = logging::start(args.log.as_deref(), LogFormat::Human, LOG_DEFAULT, None)?;
-    let stop = signal::stop_token()?;
+    let stop = tidemark_server::stop_token()?;
     let started = Instant::now();
     let cluster = Cluster::start(&args).await?;
     let Cluster {
@@ -163,11 +163,12 @@ impl Cluster {
             region: region.clone(),
             upstreams: upstream.into_iter().collect(),
             origins: args.allow_origin.clone(),
+            converter: crate::transfer::convert::program(),
             ..Config::default()
         };
         let (stop_primary, stop_replicas) = (CancellationToken::new(), CancellationToken::new());
         let mut nodes = JoinSet::new();
-        nodes.spawn(node::run(
+        nodes.spawn(tidemark_server::run(
             Role::Primary,
             config(&primary.region, None),
             primary_listener,
@@ -187,7 +188,7 @@ impl Cluster {
                 delay: *delay,
             });
             let config = config(region, Some(upstream));
-            nodes.spawn(node::run(
+            nodes.spawn(tidemark_server::run(
                 Role::Replica,
                 config,
                 listener,
@@ -205,7 +206,7 @@ impl Cluster {
 }
 
 async fn listen(address: SocketAddr) -> anyhow::Result<TcpListener> {
-    node::bind(address)
+    tidemark_server::bind(address)
         .await
         .context("is another dev cluster running? --port takes other ports")
 }

@@ -6,8 +6,8 @@ use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
 use std::time::Duration;
 
 use anyhow::{Context as _, bail};
+use tidemark_server::config::LISTEN_DEFAULT;
 
-use crate::config::LISTEN_DEFAULT;
 use crate::tls::TrustArgs;
 
 /// Bytes of a refusal that are shown.

@@ -10,26 +10,14 @@ mod ask;
 mod audit;
 mod cell;
 mod cluster;
-mod config;
 mod databases;
 mod dev;
-#[cfg(feature = "fuzzing")]
-pub mod fuzzing;
-mod handles;
 mod health;
-mod home;
-mod logging;
-mod memory;
-mod node;
 mod private;
-mod process;
 mod recover;
 mod restore;
-mod secrets;
 mod shell;
-mod signal;
 mod signing;
-mod telemetry;
 mod tls;
 mod token;
 mod transfer;
@@ -41,9 +29,8 @@ use std::process::ExitCode;
 
 use clap::{Parser, Subcommand};
 use tidemark_protocol::node::Role;
-
-use crate::config::{Config, Settings};
-use crate::telemetry::Telemetry;
+use tidemark_server::config::{Config, Settings};
+use tidemark_server::{DataDirectory, Telemetry, logging};
 
 /// What is logged by a server that is not told.
 const SERVER_LOG_DEFAULT: &str = "info";
@@ -109,7 +96,6 @@ struct NodeArgs {
 /// Runs the program of this process's command line.
 pub fn main() -> ExitCode {
     tidemark_net::choose_cryptography();
-    transfer::convert::offer();
     let CommandLine { command } = CommandLine::parse();
     match run(command) {
         Ok(()) => ExitCode::SUCCESS,
@@ -159,15 +145,16 @@ fn run(command: Option<Command>) -> anyhow::Result<()> {
 }
 
 async fn serve(role: Role, NodeArgs { config, settings }: NodeArgs) -> anyhow::Result<()> {
-    let config = Config::load(config.as_deref(), settings, role)?;
-    let listener = node::bind(config.listen).await?;
-    let home = node::home(role, &config)?;
+    let mut config = Config::load(config.as_deref(), settings, role)?;
+    config.converter = transfer::convert::program();
+    let listener = tidemark_server::bind(config.listen).await?;
+    let directory = DataDirectory::open(role, &config)?;
     // Spans say which node they are of.
-    let telemetry = Telemetry::open(&config, home.identity(), role)?;
+    let telemetry = Telemetry::open(&config, directory.identity())?;
     let (filter, format) = (config.log.as_deref(), config.log_format);
     let _logging = logging::start(filter, format, SERVER_LOG_DEFAULT, telemetry.as_ref())?;
-    let stop = signal::stop_token()?;
-    let served = node::run_at(role, config, home, listener, stop).await;
+    let stop = tidemark_server::stop_token()?;
+    let served = tidemark_server::run_in(directory, config, listener, stop).await;
     if let Some(telemetry) = telemetry {
         telemetry.close().await;
     }

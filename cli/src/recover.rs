@@ -30,7 +30,7 @@ pub(crate) use self::pieces::Goal;
 pub(crate) use self::source::Source;
 pub(crate) use self::survey::{Found, Survey};
 pub(crate) use self::workspace::Workspace;
-use crate::config::JurisdictionPlace;
+use tidemark_server::config::JurisdictionPlace;
 
 /// What is left, and where the new cell begins.
 #[derive(clap::Args, Debug)]

@@ -1,73 +1,9 @@
-//! TLS of this program: what a node shows and believes, and what a command believes.
+//! The authorities that a command trusts.
 
-use std::convert::Infallible;
 use std::path::PathBuf;
 
 use anyhow::Context as _;
-use tidemark_net::{Certificate, Trust};
-
-use crate::config::Config;
-
-/// What a node shows and believes, as its files have it now.
-#[derive(Debug)]
-pub(crate) struct Tls {
-    /// `None`: it speaks plain HTTP.
-    pub(crate) certificate: Option<Certificate>,
-    pub(crate) trust: Trust,
-}
-
-impl Tls {
-    /// Reads the files of a validated configuration.
-    pub(crate) async fn open(config: &Config) -> anyhow::Result<Self> {
-        let certificate = match (&config.tls_cert, &config.tls_key) {
-            (Some(certificate), Some(key)) => {
-                let opened = Certificate::open_when_valid(certificate.clone(), key.clone()).await;
-                Some(opened.context("tls-cert, tls-key")?)
-            }
-            _ => None,
-        };
-        let trust = match &config.tls_ca {
-            Some(path) => Trust::file(path.clone()).context("tls-ca")?,
-            None => Trust::system(),
-        };
-        let tls = Self { certificate, trust };
-        tls.warn_of_name(config);
-        Ok(tls)
-    }
-
-    /// Whoever reaches the node by a URL that its certificate is not for refuses it. A proxy in front may have another one.
-    fn warn_of_name(&self, config: &Config) {
-        let Some(certificate) = &self.certificate else {
-            return;
-        };
-        let listed = config.voters.iter();
-        let listed = listed.filter(|voter| Some(voter.node) == config.node_id);
-        for url in listed.map(|voter| &voter.url).chain(&config.advertise) {
-            let address = url.parse().ok();
-            let address = address.and_then(|url| tidemark_host::Address::of(&url).ok());
-            let Some(address) = address.filter(|address| address.tls) else {
-                continue;
-            };
-            if let Some(cause) = certificate.refused_as(&address.host) {
-                tracing::warn!(%url, cause, "others will refuse this node's certificate");
-            }
-        }
-    }
-
-    /// Has the files count again whenever they change.
-    pub(crate) async fn follow(&self) -> Infallible {
-        let certificate = async {
-            match &self.certificate {
-                Some(certificate) => certificate.follow().await,
-                None => std::future::pending().await,
-            }
-        };
-        tokio::select! {
-            never = certificate => never,
-            never = self.trust.follow() => never,
-        }
-    }
-}
+use tidemark_net::Trust;
 
 /// Whose certificates a command believes.
 #[derive(clap::Args, Clone, Debug, Default)]
@@ -85,7 +21,7 @@ impl TrustArgs {
             Some(path) => Trust::file(path.clone()).context("--tls-ca")?,
             None => Trust::system(),
         };
-        Ok(http(&trust))
+        Ok(tidemark_server::http_client(&trust))
     }
 
     /// For the Rust client: the file, if one is named.
@@ -97,11 +33,4 @@ impl TrustArgs {
         let pem = pem.with_context(|| format!("--tls-ca: cannot read '{}'", path.display()))?;
         Ok(Some(pem))
     }
-}
-
-/// An HTTP client that goes straight to where it is sent and believes these authorities.
-pub(crate) fn http(trust: &Trust) -> reqwest::ClientBuilder {
-    let config = trust.client_config();
-    let builder = reqwest::Client::builder().no_proxy();
-    builder.tls_backend_preconfigured(config)
 }

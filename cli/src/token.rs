@@ -4,8 +4,8 @@
 use std::path::PathBuf;
 
 use tidemark_client::{Client, ClientBuilder, FailureKind};
+use tidemark_server::config::{Secret, SecretFileError};
 
-use crate::config::{Secret, SecretFileError};
 use crate::tls::TrustArgs;
 
 /// Which token to present.

@@ -5,9 +5,8 @@ use std::path::PathBuf;
 use std::sync::Arc;
 
 use tidemark_deploy::{Wan, WanConfig};
-
-use crate::config::LogFormat;
-use crate::{logging, node, signal};
+use tidemark_server::config::LogFormat;
+use tidemark_server::logging;
 
 /// Where links are changed unless told otherwise.
 const LISTEN_DEFAULT: SocketAddr = SocketAddr::new(IpAddr::V4(Ipv4Addr::LOCALHOST), 8780);
@@ -37,9 +36,9 @@ pub(crate) struct Args {
 /// Runs until told to stop.
 pub(crate) async fn run(args: Args) -> anyhow::Result<()> {
     let _logging = logging::start(args.log.as_deref(), args.log_format, LOG_DEFAULT, None)?;
-    let stop = signal::stop_token()?;
+    let stop = tidemark_server::stop_token()?;
     let config = WanConfig::read(&args.config)?;
-    let listener = node::bind(args.listen).await?;
+    let listener = tidemark_server::bind(args.listen).await?;
     let wan = Arc::new(Wan::start(config).await?);
     tracing::info!(address = %listener.local_addr()?, "serving");
     let router = tidemark_deploy::wan::control(wan);

@@ -9,9 +9,8 @@ use serde::Serialize;
 use serde::de::DeserializeOwned;
 use tidemark_protocol::cell::{CellRefusal, CellRefusalCode};
 use tidemark_protocol::headers::LEADER;
+use tidemark_server::config::Secret;
 use tokio::time::{Instant, sleep, timeout_at};
-
-use crate::config::Secret;
 
 /// Pause before asking again.
 const AGAIN: Duration = Duration::from_millis(300);

@@ -29,11 +29,11 @@ use tidemark_gateway::{Claims, SigningKey};
 use tidemark_host::{SystemClock, SystemRandom};
 use tidemark_protocol::Right;
 use tidemark_protocol::env::{Clock as _, Random as _};
+use tidemark_server::config::credentials::{AUTHORITIES, CERTIFICATE, CLUSTER_SECRET, TOKEN_KEYS};
+use tidemark_server::config::{self, REGION_DEFAULT};
 
 use super::authority::Authority;
 use super::site::Site;
-use crate::config::credentials::{AUTHORITIES, CERTIFICATE, CLUSTER_SECRET, TOKEN_KEYS};
-use crate::config::{self, REGION_DEFAULT};
 use crate::{private, signing};
 
 const AUTHORITY_KEY: &str = "authority-key.pem";

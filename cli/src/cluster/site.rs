@@ -6,8 +6,7 @@ use std::str::FromStr;
 use axum::http::Uri;
 use tidemark_host::Address;
 use tidemark_protocol::Region;
-
-use crate::config::{PORT_DEFAULT, is_base_url};
+use tidemark_server::config::{PORT_DEFAULT, is_base_url};
 
 /// See the module.
 #[derive(Clone, PartialEq, Eq, Debug)]

@@ -7,10 +7,10 @@ use std::os::unix::fs::PermissionsExt as _;
 use clap::Parser;
 use tidemark_net::{Certificate, Trust};
 use tidemark_protocol::node::Role;
+use tidemark_server::Secrets;
+use tidemark_server::config::{Config, Settings};
 
 use super::*;
-use crate::config::{Config, Settings};
-use crate::secrets::Secrets;
 
 #[derive(Parser, Debug)]
 struct Line {

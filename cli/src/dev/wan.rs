@@ -4,8 +4,7 @@ use std::str::FromStr;
 use std::time::Duration;
 
 use tidemark_protocol::Region;
-
-use crate::config::Period;
+use tidemark_server::config::Period;
 
 /// Replicas of a dev cluster and the one-way delay between each and the primary.
 #[derive(Clone, PartialEq, Eq, Debug)]

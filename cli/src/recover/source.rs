@@ -15,11 +15,11 @@ use tidemark_primary::{
     Fetch, FoundCopy, Gap, Offsite, SalvagedLog, history_is_whole, restore_is_unfinished,
 };
 use tidemark_protocol::{Catalogue, DatabaseId, Epoch, Position};
+use tidemark_server::config::JurisdictionPlace;
 use tokio::runtime::Handle;
 
 use super::forks::Link;
 use super::{Options, Workspace};
-use crate::config::JurisdictionPlace;
 
 const DATABASES: &str = "databases";
 const HISTORY: &str = "archive";

@@ -2,7 +2,6 @@
 
 use std::fs;
 use std::path::{Path, PathBuf};
-use std::sync::OnceLock;
 
 use anyhow::{Context as _, bail};
 use rustix::process::{Resource, Rlimit, setrlimit};
@@ -17,21 +16,11 @@ const STATEMENT_BYTES_MAX: u64 = 128 << 20;
 /// Jumps between the lines of a source and those of its SQL that the node is told of. It holds them in memory.
 const ORIGINS_MAX: usize = 200_000;
 
-/// Unset where another program, such as a test, runs a node.
-static PROGRAM: OnceLock<PathBuf> = OnceLock::new();
-
-/// Lets the nodes of this process start its program to convert files.
-pub(crate) fn offer() {
+/// Returns the path of this program, which a node starts to convert a file.
+pub(crate) fn program() -> Option<PathBuf> {
     // On Linux this stays the running version when an upgrade replaces the file.
     let running = Some(PathBuf::from("/proc/self/exe")).filter(|path| path.exists());
-    if let Some(program) = running.or_else(|| std::env::current_exe().ok()) {
-        PROGRAM.get_or_init(|| program);
-    }
-}
-
-/// The program that converts files, if there is one.
-pub(crate) fn program() -> Option<PathBuf> {
-    PROGRAM.get().cloned()
+    running.or_else(|| std::env::current_exe().ok())
 }
 
 /// Does the job in the working directory.

@@ -25,9 +25,9 @@ use tidemark_client::{NodeStatus, Role};
 use tidemark_engine::{Depth, Finding, Inspection, Severity};
 use tidemark_primary::VoterFiles;
 use tidemark_protocol::{DatabaseId, NodeId, Position, Seq};
+use tidemark_server::{Identity, IdleDirectory};
 use tokio::time::timeout;
 
-use crate::home::{Identity, Unused};
 use crate::shell::blank_table;
 use crate::token::Access;
 
@@ -66,7 +66,7 @@ struct Seen {
 pub(super) async fn run(wanted: Wanted<'_>) -> anyhow::Result<()> {
     let shown = wanted.directory.display();
     let unseen = || Unread(format!("'{shown}' was not looked at"));
-    let home = Unused::take(wanted.directory).with_context(unseen)?;
+    let home = IdleDirectory::take(wanted.directory).with_context(unseen)?;
     let (directory, depth) = (wanted.directory.to_owned(), wanted.depth);
     let identity = home.identity().clone();
     let seen = tokio::task::spawn_blocking(move || look(&directory, identity, depth));

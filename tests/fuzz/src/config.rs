@@ -1,6 +1,6 @@
 //! Files that an operator writes, or a node at its first start: TOML, and lists of tokens.
 
-use tidemark_cli::fuzzing;
+use tidemark_server::fuzzing;
 
 use crate::memory::bounded;
 

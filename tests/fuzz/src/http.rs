@@ -8,7 +8,7 @@ use std::sync::OnceLock;
 use std::time::{Duration, Instant};
 
 use tempfile::TempDir;
-use tidemark_cli::fuzzing;
+use tidemark_server::fuzzing;
 
 use crate::engine::directory;
 

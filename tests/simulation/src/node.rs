@@ -4,15 +4,12 @@ use std::sync::atomic::AtomicI64;
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
-use prometheus_client::registry::Registry;
-use tidemark_gateway::{Dispatch, GatewayConfig, Handles, Identity, Metrics, ServeConfig};
-use tidemark_host::{Connector, Threads};
-use tidemark_net::ClusterSecret;
-use tidemark_primary::{Primary, PrimaryConfig, Voter};
-use tidemark_protocol::env::{Clock, Random};
-use tidemark_protocol::node::{NodeStatus, Role};
+use tidemark_host::{Environment, SlowDisk};
+use tidemark_net::Listen;
+use tidemark_protocol::node::Role;
 use tidemark_protocol::{Incarnation, Node, NodeId, Region};
-use tidemark_replica::{Replica, ReplicaConfig};
+use tidemark_server::config::{Config, LogBounds, Voter};
+use tidemark_server::{Identity, Secrets, Server, Setup};
 use tokio::runtime::Handle;
 use tokio::time::sleep;
 use tokio_util::sync::CancellationToken;
@@ -64,156 +61,90 @@ impl Site {
 
     /// Begins with the files that are there and goes on until the host crashes, or the node cannot go on.
     pub(crate) async fn live(self: Arc<Self>) -> anyhow::Result<()> {
-        let world = World::of(&self);
-        match self.role {
-            Role::Primary => self.vote(&world).await,
-            Role::Replica => self.follow(&world).await,
+        let config = self.config()?;
+        std::fs::create_dir_all(&config.data)?;
+        let identity = Identity {
+            node: self.node,
+            incarnation: self.incarnation,
+            role: self.role,
+            cluster: config.cluster.clone(),
+        };
+        let secrets = Secrets::open(&config)?;
+        let environment = self.environment();
+        let listener = SimListener::bind().await?;
+        let setup = Setup {
+            config: &config,
+            identity: &identity,
+            secrets: &secrets,
+            address: listener.local_address()?,
+            environment,
+            resources: None,
+        };
+        let server = Server::start(setup).await?;
+        let node = server.node();
+        tokio::select! {
+            ended = server.serve(listener, CancellationToken::new()) => ended,
+            () = self.look(&*node) => unreachable!("looks for ever"),
         }
     }
 
-    async fn vote(&self, world: &World) -> anyhow::Result<()> {
-        let mut registry = Registry::default();
+    /// The tuning lies below the ranges that the program accepts, so this configuration is not validated.
+    fn config(&self) -> anyhow::Result<Config> {
+        let folders = self.folders.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut config = Config {
+            data: folders.now(),
+            region: self.region.clone(),
+            cluster_secret: Some(SECRET.parse()?),
+            checkpoint_every_bytes: self.tuning.persist_every_bytes,
+            idle_wait: self.tuning.idle_wait,
+            log_bounds: Some(LogBounds {
+                segment_bytes: 1 << 20,
+                entries_kept: self.tuning.log_entries_kept,
+                bytes_kept: self.tuning.log_bytes_kept,
+                recent_bytes_max: self.tuning.recent_bytes_max,
+            }),
+            ..Config::default()
+        };
         let voters = self.layout.voters().map(|(node, name)| Voter {
             node,
             url: url(&name),
         });
-        let Tuning {
-            persist_every_bytes,
-            log_entries_kept,
-            log_bytes_kept,
-            recent_bytes_max,
-            idle_wait,
-            ..
-        } = self.tuning;
-        let config = PrimaryConfig {
-            voters: voters.collect(),
-            cluster_secret: ClusterSecret::new(&[SECRET]).expect("plain text"),
-            log_segment_bytes: 1 << 20,
-            persist_every_bytes,
-            log_entries_kept,
-            log_bytes_kept,
-            recent_bytes_max,
-            idle_wait,
-            ..PrimaryConfig::new(
-                world.directory.clone(),
-                self.node,
-                self.incarnation,
-                self.region.clone(),
-                url(&self.name),
-            )
-        };
-        let environment = tidemark_host::Environment {
-            threads: Arc::clone(&world.threads),
-            clock: Arc::clone(&world.clock),
-            random: Arc::clone(&world.random),
-            connector: Arc::clone(&world.connector),
-            slow_disk: Some(Arc::new(SimDisk {
+        match self.role {
+            Role::Primary => config.voters = voters.collect(),
+            Role::Replica => {
+                config.upstreams = voters.map(|voter| voter.url).collect();
+                config.advertise = Some(url(&self.name));
+            }
+        }
+        Ok(config)
+    }
+
+    fn environment(&self) -> Environment {
+        let threads = TakingTurns::new(Arc::clone(&self.stage), self.draw(), self.pause_max);
+        let disk = || -> Arc<dyn SlowDisk> {
+            Arc::new(SimDisk {
                 runtime: Handle::current(),
                 speed: Arc::clone(&self.speed),
                 random: Mutex::new(self.draw()),
-            })),
+            })
         };
-        let listener = SimListener::bind().await?;
-        let primary = Primary::start(config, environment, &mut registry).await?;
-        let router = self.router(&primary, registry, world);
-        let router = router.merge(primary.routes());
-        tokio::select! {
-            ended = serve(listener, router) => ended,
-            () = self.look(&primary) => unreachable!("looks for ever"),
-            error = primary.failed() => Err(error.into()),
-        }
-    }
-
-    async fn follow(&self, world: &World) -> anyhow::Result<()> {
-        let mut registry = Registry::default();
-        let urls: Vec<_> = self.layout.voters().map(|(_, name)| url(&name)).collect();
-        let config = ReplicaConfig {
-            upstreams: urls.clone(),
-            advertise: Some(url(&self.name)),
-            cluster_secret: ClusterSecret::new(&[SECRET]).expect("plain text"),
-            idle_wait: self.tuning.idle_wait,
-            ..ReplicaConfig::new(
-                world.directory.clone(),
-                self.node,
-                self.region.clone(),
-                urls[0].clone(),
-            )
-        };
-        let environment = tidemark_replica::Environment {
-            threads: Arc::clone(&world.threads),
-            random: Arc::clone(&world.random),
-            connector: Arc::clone(&world.connector),
-        };
-        let listener = SimListener::bind().await?;
-        let replica = Replica::start(config, environment, &mut registry).await?;
-        let router = self.router(&replica, registry, world);
-        tokio::select! {
-            ended = serve(listener, router) => ended,
-            () = self.look(&replica) => unreachable!("looks for ever"),
-            error = replica.failed() => Err(error.into()),
-        }
-    }
-
-    fn router<N: Node>(&self, node: &Arc<N>, mut registry: Registry, world: &World) -> Dispatch {
-        let identity = Identity {
-            node: self.node,
-            region: self.region.clone(),
-            role: self.role,
-        };
-        let gateway = GatewayConfig {
-            urls: vec![url(&self.name)],
-            ..GatewayConfig::new(identity)
-        };
-        let handles = Handles {
-            random: Arc::clone(&world.random),
-            clock: Arc::clone(&world.clock),
-            connector: Arc::clone(&world.connector),
-            metrics: Metrics::register(&mut registry),
-            registry: Arc::new(registry),
-        };
-        tidemark_gateway::router(node.clone(), gateway, handles)
-    }
-
-    /// Has the node tell of itself, time and again.
-    async fn look<N: Node>(&self, node: &Arc<N>) {
-        loop {
-            let status: NodeStatus = node.status().await;
-            self.watch.saw(&self.name, status);
-            sleep(LOOK_EVERY).await;
-        }
-    }
-}
-
-async fn serve(listener: SimListener, router: Dispatch) -> anyhow::Result<()> {
-    let never = CancellationToken::new();
-    tidemark_gateway::serve(listener, router, never, ServeConfig::default()).await;
-    Ok(())
-}
-
-/// The handles of one life.
-struct World {
-    directory: std::path::PathBuf,
-    threads: Arc<dyn Threads>,
-    clock: Arc<dyn Clock>,
-    random: Arc<dyn Random>,
-    connector: Arc<dyn Connector>,
-}
-
-impl World {
-    fn of(site: &Site) -> Self {
-        let folders = site.folders.lock().unwrap_or_else(PoisonError::into_inner);
-        std::fs::create_dir_all(folders.now()).expect("a folder can be made");
-        let threads = TakingTurns::new(Arc::clone(&site.stage), site.draw(), site.pause_max);
-        let clock = SkewedClock {
-            time: Arc::clone(&site.time),
-            ahead_ms: Arc::clone(&site.ahead_ms),
-        };
-        Self {
-            directory: folders.now(),
+        Environment {
             threads: Arc::new(threads),
-            clock: Arc::new(clock),
-            random: Arc::new(Drawn(Mutex::new(site.draw()))),
+            clock: Arc::new(SkewedClock {
+                time: Arc::clone(&self.time),
+                ahead_ms: Arc::clone(&self.ahead_ms),
+            }),
+            random: Arc::new(Drawn(Mutex::new(self.draw()))),
             connector: Arc::new(SimConnector),
+            slow_disk: (self.role == Role::Primary).then(disk),
+        }
+    }
+
+    /// Reports the node's status to the watch at regular times.
+    async fn look(&self, node: &dyn Node) {
+        loop {
+            self.watch.saw(&self.name, node.status().await);
+            sleep(LOOK_EVERY).await;
         }
     }
 }

@@ -9,28 +9,28 @@ use tidemark_protocol::NodeId;
 /// A node's id as it is given: hexadecimal digits, leading zeros or not.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Deserialize)]
 #[serde(try_from = "String")]
-pub(crate) struct GivenId(pub(crate) NodeId);
+pub struct GivenId(pub NodeId);
 
 /// A voter: `1=http://10.0.1.5:8787`.
 #[derive(Clone, PartialEq, Eq, Debug, Deserialize)]
 #[serde(try_from = "String")]
-pub(crate) struct Voter {
+pub struct Voter {
     /// Its id.
-    pub(crate) node: NodeId,
+    pub node: NodeId,
     /// Base URL under which other nodes reach it.
-    pub(crate) url: String,
+    pub url: String,
 }
 
 /// The text is not a node's id.
 #[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
 #[error("'{text}' is not a node id: want 1 to 16 hexadecimal digits, not all zero")]
-pub(crate) struct IdError {
+pub struct IdError {
     text: String,
 }
 
 /// The text is not a voter.
 #[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
-pub(crate) enum VoterError {
+pub enum VoterError {
     #[error("'{text}' is not a voter: want ID=URL")]
     Form { text: String },
     #[error(transparent)]

@@ -5,13 +5,13 @@ use std::path::Path;
 use super::Config;
 
 /// The node's certificate and its key, in one file: so both change at once.
-pub(crate) const CERTIFICATE: &str = "certificate.pem";
+pub const CERTIFICATE: &str = "certificate.pem";
 /// The authorities that it believes.
-pub(crate) const AUTHORITIES: &str = "authorities.pem";
+pub const AUTHORITIES: &str = "authorities.pem";
 /// The public keys of signed tokens.
-pub(crate) const TOKEN_KEYS: &str = "token-keys.pem";
+pub const TOKEN_KEYS: &str = "token-keys.pem";
 /// What the nodes of the cluster show each other.
-pub(crate) const CLUSTER_SECRET: &str = "cluster-secret";
+pub const CLUSTER_SECRET: &str = "cluster-secret";
 
 /// Has the files of this folder stand for the settings that are not given one by one.
 pub(super) fn fill_in(config: &mut Config, folder: &Path) {

@@ -12,11 +12,11 @@ pub(crate) const SECRET_LENGTH_MIN: usize = 8;
 /// A text that must not be shown.
 #[derive(Clone, PartialEq, Eq, Deserialize)]
 #[serde(try_from = "String")]
-pub(crate) struct Secret(String);
+pub struct Secret(String);
 
 /// What is wrong with a secret. Its text is not told.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, thiserror::Error)]
-pub(crate) enum SecretError {
+pub enum SecretError {
     #[error("a secret of {got} characters is too short, expected at least {min}", min = SECRET_LENGTH_MIN)]
     Short { got: usize },
     #[error("a secret holds a character at offset {offset} that an HTTP header cannot carry")]
@@ -25,7 +25,7 @@ pub(crate) enum SecretError {
 
 /// A file of secrets cannot be used.
 #[derive(Debug, thiserror::Error)]
-pub(crate) enum SecretFileError {
+pub enum SecretFileError {
     #[error("cannot read the secrets in '{path}'")]
     Read {
         path: PathBuf,
@@ -43,12 +43,12 @@ pub(crate) enum SecretFileError {
 
 impl Secret {
     /// The text, for the place that sends or compares it.
-    pub(crate) fn reveal(&self) -> &str {
+    pub fn reveal(&self) -> &str {
         &self.0
     }
 
     /// The secrets of a file: one a line, lines that are empty or start with `#` apart.
-    pub(crate) fn read_file(path: &Path) -> Result<Vec<Self>, SecretFileError> {
+    pub fn read_file(path: &Path) -> Result<Vec<Self>, SecretFileError> {
         let text = std::fs::read_to_string(path).map_err(|source| SecretFileError::Read {
             path: path.to_owned(),
             source,

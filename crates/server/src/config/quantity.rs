@@ -9,7 +9,7 @@ use serde::{Deserialize, Serialize};
 /// A length of time: `100us`, `250ms`, `10s`, `1m 30s`.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
 #[serde(try_from = "String", into = "String")]
-pub(crate) struct Period(pub(crate) Duration);
+pub struct Period(pub Duration);
 
 /// A number of bytes: `512`, `64KiB`, `32MiB`, `1GiB`.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
@@ -19,7 +19,7 @@ pub(crate) struct Size(pub(crate) u64);
 /// The text is not a length of time.
 #[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
 #[error("'{text}' is not a length of time such as 250ms, 10s or 2m: {reason}")]
-pub(crate) struct PeriodError {
+pub struct PeriodError {
     text: String,
     reason: String,
 }

@@ -9,8 +9,7 @@ use tidemark_protocol::node::Role;
 use tokio_util::sync::CancellationToken;
 
 use crate::config::{self, Config, Secret};
-use crate::home::Identity;
-use crate::node;
+use crate::data_directory::Identity;
 
 /// A configuration file, for a node of either role.
 pub fn configuration(text: &str) {
@@ -57,7 +56,7 @@ pub fn serve(directory: &Path) -> std::io::Result<SocketAddr> {
     let listener = runtime.block_on(tokio::net::TcpListener::bind("127.0.0.1:0"))?;
     let address = listener.local_addr()?;
     std::thread::spawn(move || {
-        let served = node::run(Role::Primary, config, listener, CancellationToken::new());
+        let served = crate::run(Role::Primary, config, listener, CancellationToken::new());
         let ended = runtime.block_on(served);
         panic!("the node ended: {ended:?}");
     });

@@ -9,23 +9,23 @@ use tidemark_primary::Offsite;
 /// A place for them: `eu=s3://eu-backups/tidemark`.
 #[derive(Clone, PartialEq, Eq, Debug, Deserialize)]
 #[serde(try_from = "String")]
-pub(crate) struct JurisdictionPlace {
+pub struct JurisdictionPlace {
     /// The jurisdiction.
-    pub(crate) name: String,
+    pub name: String,
     /// As `--archive` takes it.
-    pub(crate) url: PathBuf,
+    pub url: PathBuf,
 }
 
 /// The text is no such place.
 #[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
 #[error("'{text}' is not a jurisdiction's place: want NAME=URL, such as eu=s3://BUCKET/PREFIX")]
-pub(crate) struct JurisdictionPlaceError {
+pub struct JurisdictionPlaceError {
     text: String,
 }
 
 impl JurisdictionPlace {
     /// As the copy takes it.
-    pub(crate) fn parts(&self) -> (&str, &Path) {
+    pub fn parts(&self) -> (&str, &Path) {
         (&self.name, &self.url)
     }
 }

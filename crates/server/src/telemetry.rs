@@ -17,12 +17,11 @@ use opentelemetry_sdk::trace::{
     BatchConfigBuilder, BatchSpanProcessor, Sampler, SdkTracer, SdkTracerProvider,
 };
 use tidemark_net::Trust;
-use tidemark_protocol::node::Role;
 use tokio::runtime::Handle;
 use tokio::task::spawn_blocking;
 
 use crate::config::Config;
-use crate::home::Identity;
+use crate::data_directory::Identity;
 use crate::tls;
 
 /// Where a collector takes spans, below its base URL.
@@ -40,22 +39,18 @@ const FLUSH_WAIT_MAX: Duration = Duration::from_secs(3);
 
 /// The way to a collector.
 #[derive(Debug)]
-pub(crate) struct Telemetry {
+pub struct Telemetry {
     provider: SdkTracerProvider,
 }
 
 impl Telemetry {
     /// Opens it for a node, within the runtime. None where no collector is configured. From then on nodes and
     /// clients are told in `traceparent` which trace they are in, and tell.
-    pub(crate) fn open(
-        config: &Config,
-        identity: &Identity,
-        role: Role,
-    ) -> anyhow::Result<Option<Self>> {
+    pub fn open(config: &Config, identity: &Identity) -> anyhow::Result<Option<Self>> {
         let Some(endpoint) = &config.otlp_endpoint else {
             return Ok(None);
         };
-        let client = tls::http(&Trust::system())
+        let client = tls::http_client(&Trust::system())
             .timeout(EXPORT_WAIT_MAX)
             .build()
             .context("make a client of the collector")?;
@@ -83,7 +78,10 @@ impl Telemetry {
                 KeyValue::new("service.instance.id", identity.node.to_string()),
                 KeyValue::new("service.version", env!("CARGO_PKG_VERSION")),
                 KeyValue::new("cloud.region", config.region.to_string()),
-                KeyValue::new("tidemark.role", format!("{role:?}").to_lowercase()),
+                KeyValue::new(
+                    "tidemark.role",
+                    format!("{:?}", identity.role).to_lowercase(),
+                ),
             ])
             .build();
         // Whoever began a trace has decided whether it is kept: all its spans, or none.
@@ -103,7 +101,7 @@ impl Telemetry {
     }
 
     /// Sends what is left, for as long as that may take.
-    pub(crate) async fn close(self) {
+    pub async fn close(self) {
         let closing = spawn_blocking(move || self.provider.shutdown_with_timeout(FLUSH_WAIT_MAX));
         match closing.await {
             Ok(Ok(())) => {}

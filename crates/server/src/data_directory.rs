@@ -14,10 +14,12 @@ use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
 
 use serde::{Deserialize, Serialize};
-use tidemark_host::replace_file;
+use tidemark_host::{SystemRandom, replace_file};
 use tidemark_protocol::env::Random;
 use tidemark_protocol::node::Role;
 use tidemark_protocol::{Incarnation, NodeId};
+
+use crate::config::Config;
 
 const IDENTITY_FILE: &str = "node.toml";
 const LOCK_FILE: &str = "node.lock";
@@ -30,7 +32,7 @@ const IDENTITY_COMMENT: &str = "\
 
 /// A node's directory, held by this process.
 #[derive(Debug)]
-pub(crate) struct Home {
+pub struct DataDirectory {
     directory: PathBuf,
     identity: Identity,
     /// The lock ends with the file handle.
@@ -40,21 +42,21 @@ pub(crate) struct Home {
 /// Who a node is, for ever.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
-pub(crate) struct Identity {
+pub struct Identity {
     /// The node's id, as sixteen hex digits.
     #[serde(with = "node_id_as_hex")]
-    pub(crate) node: NodeId,
+    pub node: NodeId,
     /// This life of the directory, drawn when it was made.
-    pub(crate) incarnation: Incarnation,
+    pub incarnation: Incarnation,
     /// Its part.
-    pub(crate) role: Role,
+    pub role: Role,
     /// The cluster it belongs to.
-    pub(crate) cluster: String,
+    pub cluster: String,
 }
 
 /// Where a new node's id comes from if none is given.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub(crate) enum NewId {
+enum NewId {
     /// Drawn at random.
     Drawn,
     /// Nowhere: others have it in their lists.
@@ -64,7 +66,7 @@ pub(crate) enum NewId {
 /// A directory cannot be this node's home.
 #[derive(Debug, thiserror::Error)]
 #[non_exhaustive]
-pub(crate) enum HomeError {
+pub enum DataDirectoryError {
     #[error("another process is using the data directory '{directory}'")]
     InUse { directory: PathBuf },
     #[error("cannot {doing} '{path}'")]
@@ -100,20 +102,38 @@ pub(crate) enum HomeError {
     },
 }
 
-impl Home {
+impl DataDirectory {
+    /// Opens the data directory of a configuration, and locks it against other processes.
+    pub fn open(role: Role, config: &Config) -> Result<Self, DataDirectoryError> {
+        // The other voters would not have a random id in their list.
+        let new_id = if config.voters.is_empty() {
+            NewId::Drawn
+        } else {
+            NewId::Required
+        };
+        Self::open_as(
+            &config.data,
+            role,
+            &config.cluster,
+            config.node_id,
+            new_id,
+            &SystemRandom,
+        )
+    }
+
     /// Opens `directory` for a node of this role and cluster; makes it, and a new identity, if there
     /// is none: with this id, or with one that comes from where `new_id` says.
-    pub(crate) fn open(
+    fn open_as(
         directory: &Path,
         role: Role,
         cluster: &str,
         node: Option<NodeId>,
         new_id: NewId,
         random: &dyn Random,
-    ) -> Result<Self, HomeError> {
+    ) -> Result<Self, DataDirectoryError> {
         let at = |doing, path: &Path| {
             let path = path.to_owned();
-            move |source| HomeError::Io {
+            move |source| DataDirectoryError::Io {
                 doing,
                 path,
                 source,
@@ -125,7 +145,7 @@ impl Home {
         match lock.try_lock() {
             Ok(()) => {}
             Err(TryLockError::WouldBlock) => {
-                return Err(HomeError::InUse {
+                return Err(DataDirectoryError::InUse {
                     directory: directory.to_owned(),
                 });
             }
@@ -134,7 +154,7 @@ impl Home {
 
         let path = directory.join(IDENTITY_FILE);
         let identity = match std::fs::read_to_string(&path) {
-            Ok(text) => toml::from_str(&text).map_err(|source| HomeError::Identity {
+            Ok(text) => toml::from_str(&text).map_err(|source| DataDirectoryError::Identity {
                 path: path.clone(),
                 source: Box::new(source),
             })?,
@@ -143,7 +163,7 @@ impl Home {
                     (Some(given), _) => given,
                     (None, NewId::Drawn) => new_node_id(random),
                     (None, NewId::Required) => {
-                        return Err(HomeError::NoId {
+                        return Err(DataDirectoryError::NoId {
                             directory: directory.to_owned(),
                         });
                     }
@@ -166,14 +186,14 @@ impl Home {
             && identity.node != expected
         {
             let got = identity.node;
-            return Err(HomeError::Node {
+            return Err(DataDirectoryError::Node {
                 directory,
                 got,
                 expected,
             });
         }
         if identity.role != role {
-            return Err(HomeError::Role {
+            return Err(DataDirectoryError::Role {
                 directory,
                 got: identity.role,
                 expected: role,
@@ -181,7 +201,7 @@ impl Home {
         }
         if identity.cluster != cluster {
             let (got, expected) = (identity.cluster, cluster.to_owned());
-            return Err(HomeError::Cluster {
+            return Err(DataDirectoryError::Cluster {
                 directory,
                 got,
                 expected,
@@ -194,41 +214,38 @@ impl Home {
         })
     }
 
-    /// Where it is.
-    pub(crate) fn directory(&self) -> &Path {
-        &self.directory
-    }
-
     /// Who lives here.
-    pub(crate) fn identity(&self) -> &Identity {
+    pub fn identity(&self) -> &Identity {
         &self.identity
     }
 
     /// Tells where this node listens now, for scripts that gave it port 0.
-    pub(crate) fn tell_address(&self, address: SocketAddr) -> Result<(), HomeError> {
+    pub(crate) fn write_address(&self, address: SocketAddr) -> Result<(), DataDirectoryError> {
         let path = self.directory.join(LISTEN_FILE);
-        replace_file(&path, format!("{address}\n").as_bytes()).map_err(|source| HomeError::Io {
-            doing: "write",
-            path,
-            source,
+        replace_file(&path, format!("{address}\n").as_bytes()).map_err(|source| {
+            DataDirectoryError::Io {
+                doing: "write",
+                path,
+                source,
+            }
         })
     }
 }
 
 /// The directory of a node that does not run, kept from being started by this process.
 #[derive(Debug)]
-pub(crate) struct Unused {
+pub struct IdleDirectory {
     identity: Identity,
     /// The lock ends with the file handle.
     _lock: File,
 }
 
-impl Unused {
+impl IdleDirectory {
     /// Takes the lock of a directory that is a node's already. Changes nothing.
-    pub(crate) fn take(directory: &Path) -> Result<Self, HomeError> {
+    pub fn take(directory: &Path) -> Result<Self, DataDirectoryError> {
         let path = directory.join(IDENTITY_FILE);
         let io = |doing, path: PathBuf| {
-            move |source| HomeError::Io {
+            move |source| DataDirectoryError::Io {
                 doing,
                 path,
                 source,
@@ -240,12 +257,12 @@ impl Unused {
             Ok(()) => {}
             Err(TryLockError::WouldBlock) => {
                 let directory = directory.to_owned();
-                return Err(HomeError::InUse { directory });
+                return Err(DataDirectoryError::InUse { directory });
             }
             Err(TryLockError::Error(error)) => return Err(io("lock", lock_path)(error)),
         }
         let text = std::fs::read_to_string(&path).map_err(io("read", path.clone()))?;
-        let identity = toml::from_str(&text).map_err(|source| HomeError::Identity {
+        let identity = toml::from_str(&text).map_err(|source| DataDirectoryError::Identity {
             path,
             source: Box::new(source),
         })?;
@@ -256,7 +273,7 @@ impl Unused {
     }
 
     /// Who lives there.
-    pub(crate) fn identity(&self) -> &Identity {
+    pub fn identity(&self) -> &Identity {
         &self.identity
     }
 }
@@ -299,12 +316,14 @@ mod node_id_as_hex {
 mod tests {
     #![allow(clippy::unwrap_used)]
 
-    use tidemark_host::SystemRandom;
-
     use super::*;
 
-    fn open(directory: &Path, role: Role, cluster: &str) -> Result<Home, HomeError> {
-        Home::open(directory, role, cluster, None, NewId::Drawn, &SystemRandom)
+    fn open(
+        directory: &Path,
+        role: Role,
+        cluster: &str,
+    ) -> Result<DataDirectory, DataDirectoryError> {
+        DataDirectory::open_as(directory, role, cluster, None, NewId::Drawn, &SystemRandom)
     }
 
     #[test]
@@ -325,16 +344,22 @@ mod tests {
         let directory = tempfile::tempdir().unwrap();
         let open = |node| {
             let (role, random) = (Role::Primary, &SystemRandom);
-            Home::open(directory.path(), role, "c", node, NewId::Required, random)
+            DataDirectory::open_as(directory.path(), role, "c", node, NewId::Required, random)
         };
         let nobody = open(None).unwrap_err();
-        assert!(matches!(nobody, HomeError::NoId { .. }), "{nobody:?}");
+        assert!(
+            matches!(nobody, DataDirectoryError::NoId { .. }),
+            "{nobody:?}"
+        );
         let first = open(Some(NodeId(7))).unwrap();
         assert_eq!(first.identity().node, NodeId(7));
         drop(first);
         assert_eq!(open(None).unwrap().identity().node, NodeId(7));
         let other = open(Some(NodeId(8))).unwrap_err();
-        assert!(matches!(other, HomeError::Node { .. }), "{other:?}");
+        assert!(
+            matches!(other, DataDirectoryError::Node { .. }),
+            "{other:?}"
+        );
     }
 
     #[test]
@@ -362,7 +387,10 @@ mod tests {
         let directory = tempfile::tempdir().unwrap();
         let home = open(directory.path(), Role::Primary, "one").unwrap();
         let error = open(directory.path(), Role::Primary, "one").unwrap_err();
-        assert!(matches!(error, HomeError::InUse { .. }), "{error:?}");
+        assert!(
+            matches!(error, DataDirectoryError::InUse { .. }),
+            "{error:?}"
+        );
         drop(home);
         open(directory.path(), Role::Primary, "one").unwrap();
     }
@@ -385,7 +413,10 @@ mod tests {
         let path = directory.path().join(IDENTITY_FILE);
         std::fs::write(&path, "node = 'xyz'\nrole = 'primary'\ncluster = 'one'\n").unwrap();
         let error = open(directory.path(), Role::Primary, "one").unwrap_err();
-        assert!(matches!(error, HomeError::Identity { .. }), "{error:?}");
+        assert!(
+            matches!(error, DataDirectoryError::Identity { .. }),
+            "{error:?}"
+        );
         assert!(std::fs::read_to_string(&path).unwrap().contains("xyz"));
     }
 }

@@ -14,9 +14,9 @@ use crate::config::{Config, Secret};
 
 /// See the module.
 #[derive(Debug)]
-pub(crate) struct Secrets {
+pub struct Secrets {
     /// Of nodes.
-    pub(crate) cluster: ClusterSecret,
+    pub cluster: ClusterSecret,
     /// Of clients.
     pub(crate) clients: Keyring,
     /// The one token that is given directly.
@@ -41,7 +41,7 @@ struct File {
 
 impl Secrets {
     /// Reads the files of a validated configuration.
-    pub(crate) fn open(config: &Config) -> anyhow::Result<Self> {
+    pub fn open(config: &Config) -> anyhow::Result<Self> {
         let open = |kind: Kind, path: &Option<PathBuf>| {
             let file = path.clone().map(|path| {
                 let first = std::fs::read(&path);

@@ -5,7 +5,7 @@ use clap::Parser;
 
 use super::*;
 
-const SAMPLE: &str = include_str!("../../../deploy/tidemark.toml");
+const SAMPLE: &str = include_str!("../../../../deploy/tidemark.toml");
 
 #[derive(Parser, Debug)]
 struct Line {
@@ -64,8 +64,8 @@ fn sample_file_names_every_setting_and_no_other() {
 #[test]
 fn settings_of_earlier_releases_are_understood() {
     for file in [
-        include_str!("../../../tests/released/0.1.0/tidemark.toml"),
-        include_str!("../../../tests/released/c6b0eee/tidemark.toml"),
+        include_str!("../../../../tests/released/0.1.0/tidemark.toml"),
+        include_str!("../../../../tests/released/c6b0eee/tidemark.toml"),
     ] {
         each_setting_parses(file);
         load(file, &[], Role::Primary).unwrap();

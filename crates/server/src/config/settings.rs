@@ -21,7 +21,7 @@ use super::{Config, LogFormat, NodeCertificates, PlainHttp, SqlLimits, StreamCom
 /// Settings that one source gives. What it does not give is left to the next.
 #[derive(Clone, Default, Debug, clap::Args, Deserialize)]
 #[serde(rename_all = "kebab-case", deny_unknown_fields, default)]
-pub(crate) struct Settings {
+pub struct Settings {
     /// Directory of this node's files [default: data]
     #[arg(long, env = "TIDEMARK_DATA", value_name = "DIR")]
     pub(crate) data: Option<PathBuf>,
@@ -33,7 +33,7 @@ pub(crate) struct Settings {
     /// Base URL under which other nodes reach this one [default: http://, or https:// with --tls-cert, and the listen
     /// address]
     #[arg(long, env = "TIDEMARK_ADVERTISE", value_name = "URL")]
-    pub(crate) advertise: Option<String>,
+    pub advertise: Option<String>,
 
     /// Folder of this node that `tidemark cluster` made: its files stand for --tls-cert, --tls-key, --tls-ca,
     /// --token-key-file and --cluster-secret-file, where these are not given. In the configuration file relative to that
@@ -117,11 +117,11 @@ pub(crate) struct Settings {
         value_delimiter = ','
     )]
     #[serde(deserialize_with = "one_or_several")]
-    pub(crate) upstream: Option<Vec<String>>,
+    pub upstream: Option<Vec<String>>,
 
     /// Region of this node, such as ENAM, WEUR or APAC [default: ENAM]
     #[arg(long, env = "TIDEMARK_REGION", value_name = "REGION")]
-    pub(crate) region: Option<Region>,
+    pub region: Option<Region>,
 
     /// What is said of each region: see the sample. In the file alone, the same on all nodes.
     #[arg(skip)]

@@ -12,7 +12,7 @@ const TOLD_TWICE: i32 = 130;
 const LINE_WRITTEN_WAIT: Duration = Duration::from_millis(20);
 
 /// A token that is cancelled by the first SIGTERM or SIGINT. A second one ends the process at once.
-pub(crate) fn stop_token() -> io::Result<CancellationToken> {
+pub fn stop_token() -> io::Result<CancellationToken> {
     let mut terminate = signal(SignalKind::terminate())?;
     let mut interrupt = signal(SignalKind::interrupt())?;
     let stop = CancellationToken::new();

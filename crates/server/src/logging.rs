@@ -4,6 +4,8 @@
 //! disk that a large transaction keeps busy. The threads that answer requests and voters would wait with it, and
 //! with them the lease. Lines beyond [`LINES_MAX`] unwritten ones are dropped and counted.
 
+mod targets;
+
 use std::io::IsTerminal;
 use std::sync::OnceLock;
 
@@ -35,11 +37,11 @@ static DROPPED: OnceLock<ErrorCounter> = OnceLock::new();
 /// Logging that was started. Dropped, it waits a second at most for what was logged to be written.
 #[must_use]
 #[derive(Debug)]
-pub(crate) struct Logging(#[expect(dead_code)] WorkerGuard);
+pub struct Logging(#[expect(dead_code)] WorkerGuard);
 
 /// Starts logging, once per process. `text` wins over `RUST_LOG`, that over `otherwise`. With a way to a
 /// collector, spans go there as well, and with them what is logged at warn and above while they are entered.
-pub(crate) fn start(
+pub fn start(
     text: Option<&str>,
     format: LogFormat,
     otherwise: &str,
@@ -92,7 +94,8 @@ pub(crate) fn start(
 /// The filter that `text` asks for. A level without a module speaks of Tidemark, see [`LIBRARIES`].
 fn filter(text: &str) -> anyhow::Result<EnvFilter> {
     // Of two directives for one module the later counts.
-    let filter = EnvFilter::try_new(format!("{LIBRARIES},{text}"));
+    let directives = targets::with_moved_modules(text);
+    let filter = EnvFilter::try_new(format!("{LIBRARIES},{directives}"));
     filter.with_context(|| format!("log filter '{text}'"))
 }
 

@@ -1,0 +1,376 @@
+//! Checks a configuration, and reports all of its problems at once.
+
+use std::fmt;
+use std::net::SocketAddr;
+use std::time::Duration;
+
+use tidemark_gateway::Origin;
+use tidemark_primary::Offsite;
+use tidemark_protocol::NodeId;
+use tidemark_protocol::contract::DEADLINE_MAX;
+use tidemark_protocol::node::Role;
+
+use super::{Config, JurisdictionPlace, NodeCertificates, Voter};
+
+/// Longest name of a cluster, in bytes.
+const CLUSTER_LENGTH_MAX: usize = 64;
+/// Least page cache that SQLite can work with reasonably, in bytes.
+const PAGE_CACHE_BYTES_MIN: u64 = 64 << 10;
+/// Most page cache per connection, in bytes.
+const PAGE_CACHE_BYTES_MAX: u64 = 64 << 30;
+
+/// One thing that is wrong with a configuration.
+#[derive(Debug, thiserror::Error)]
+#[non_exhaustive]
+pub(crate) enum Problem {
+    #[error(
+        "listen: {listen} can be reached from other machines and no token is set: set token-file, \
+         or listen on a loopback address"
+    )]
+    OpenToAll { listen: SocketAddr },
+    #[error(
+        "allow-origin: * without a token lets every web page use this node: name the origins, or set token-file"
+    )]
+    OpenToAllPages,
+    #[error(
+        "listen: {listen} can be reached from other machines and no cluster secret is set: anybody \
+         could follow the databases; set cluster-secret-file, or listen on a loopback address"
+    )]
+    OpenStream { listen: SocketAddr },
+    #[error(
+        "advertise: is not set, and other nodes cannot reach {listen}: set it to this node's URL"
+    )]
+    AdvertiseMissing { listen: SocketAddr },
+    #[error("{setting}: '{url}' is not of the form http://HOST:PORT or https://HOST:PORT")]
+    Url { setting: &'static str, url: String },
+    #[error("{given}: is set, and {missing} is not: a certificate and its key belong together")]
+    HalfCertificate {
+        given: &'static str,
+        missing: &'static str,
+    },
+    #[error(
+        "node-certificates: is set to 'required', and {missing} is not set: nodes show each other certificates over TLS \
+         alone, and those of a public authority say nothing of who is a node"
+    )]
+    NodeCertificates { missing: &'static str },
+    #[error("voter: {got} voters are listed: a cell has 1, 3 or 5")]
+    VoterCount { got: usize },
+    #[error("voter: {node} is listed twice")]
+    VoterTwice { node: NodeId },
+    #[error("voter: {node} is not listed, which is this node's id")]
+    VoterMissing { node: NodeId },
+    #[error("voter: is set, but a replica has no vote")]
+    VoterOfReplica,
+    #[error("{setting}: is set, but a replica is in no cell")]
+    CellOfReplica { setting: &'static str },
+    #[error(
+        "join: is set to '{url}', and first voters are listed: a node begins a cell or joins one"
+    )]
+    JoinAndVoters { url: String },
+    #[error(
+        "replace: is set to {node}, but join is not: only a node that joins takes another's place"
+    )]
+    ReplaceAlone { node: NodeId },
+    #[error("upstream: is not set: a replica needs the URL of its primary")]
+    UpstreamMissing,
+    #[error("upstream: is set to '{url}', but a primary has no upstream")]
+    UpstreamOfPrimary { url: String },
+    #[error(
+        "cluster: '{name}' is not a cluster name: want 1 to {max} ASCII letters, digits, '-' or '_'",
+        max = CLUSTER_LENGTH_MAX
+    )]
+    ClusterName { name: String },
+    #[error("otlp-ratio: is {got}, expected 0 to 1")]
+    Ratio { got: f64 },
+    #[error("{setting} and {setting}-file are both set: keep one")]
+    TwoSecrets { setting: &'static str },
+    #[error("{setting}: is set, and archive names no place for a copy, such as s3://BUCKET/PREFIX")]
+    NoCopy { setting: &'static str },
+    #[error("archive-jurisdiction: '{name}' is none of {known}")]
+    Jurisdiction { name: String, known: String },
+    #[error("archive-jurisdiction: '{name}' is listed twice")]
+    JurisdictionTwice { name: String },
+    #[error("{setting}: is {got}, expected {min} to {max}")]
+    OutOfRange {
+        setting: &'static str,
+        got: u64,
+        min: u64,
+        max: u64,
+    },
+}
+
+/// All that is wrong with a configuration, at once.
+#[derive(Debug)]
+pub struct Problems(pub(crate) Vec<Problem>);
+
+impl std::error::Error for Problems {}
+
+impl fmt::Display for Problems {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str("the configuration cannot be used:")?;
+        self.0
+            .iter()
+            .try_for_each(|problem| write!(f, "\n  {problem}"))
+    }
+}
+
+impl Config {
+    /// Tells all that is wrong, for a node of this role.
+    pub(crate) fn validate(&self, role: Role) -> Result<(), Problems> {
+        let mut problems = Vec::new();
+        let listen = self.listen;
+        let is_open =
+            self.token.is_none() && self.token_file.is_none() && self.token_key_file.is_none();
+        if is_open && self.origins.iter().any(Origin::is_any) {
+            problems.push(Problem::OpenToAllPages);
+        }
+        if !listen.ip().is_loopback() {
+            if is_open {
+                problems.push(Problem::OpenToAll { listen });
+            }
+            let secret = self.cluster_secret.is_some() || self.cluster_secret_file.is_some();
+            if role == Role::Primary && !secret {
+                problems.push(Problem::OpenStream { listen });
+            }
+        }
+        match &self.advertise {
+            None if listen.ip().is_unspecified() && self.voters.is_empty() => {
+                problems.push(Problem::AdvertiseMissing { listen });
+            }
+            Some(url) if !is_base_url(url) => {
+                problems.push(Problem::Url {
+                    setting: "advertise",
+                    url: url.clone(),
+                });
+            }
+            None | Some(_) => {}
+        }
+        let (given, missing) = ("tls-cert", "tls-key");
+        match (&self.tls_cert, &self.tls_key) {
+            (Some(_), None) => problems.push(Problem::HalfCertificate { given, missing }),
+            (None, Some(_)) => problems.push(Problem::HalfCertificate {
+                given: missing,
+                missing: given,
+            }),
+            (Some(_), Some(_)) | (None, None) => {}
+        }
+        if self.node_certificates == NodeCertificates::Required {
+            let needed = [("tls-cert", &self.tls_cert), ("tls-ca", &self.tls_ca)];
+            let missing = needed.into_iter().filter(|(_, path)| path.is_none());
+            problems.extend(missing.map(|(missing, _)| Problem::NodeCertificates { missing }));
+        }
+        self.validate_voters(role, &mut problems);
+        self.validate_join(role, &mut problems);
+        if role == Role::Replica && self.upstreams.is_empty() {
+            problems.push(Problem::UpstreamMissing);
+        }
+        for url in &self.upstreams {
+            match role {
+                Role::Primary => problems.push(Problem::UpstreamOfPrimary { url: url.clone() }),
+                Role::Replica if !is_base_url(url) => problems.push(Problem::Url {
+                    setting: "upstream",
+                    url: url.clone(),
+                }),
+                Role::Replica => {}
+            }
+        }
+        let name_fits = (1..=CLUSTER_LENGTH_MAX).contains(&self.cluster.len())
+            && self
+                .cluster
+                .bytes()
+                .all(|b| b.is_ascii_alphanumeric() || b == b'-' || b == b'_');
+        if !name_fits {
+            problems.push(Problem::ClusterName {
+                name: self.cluster.clone(),
+            });
+        }
+        if self.cluster_secret.is_some() && self.cluster_secret_file.is_some() {
+            problems.push(Problem::TwoSecrets {
+                setting: "cluster-secret",
+            });
+        }
+        self.validate_archive(&mut problems);
+        if let Some(url) = self.otlp_endpoint.as_ref().filter(|url| !is_base_url(url)) {
+            problems.push(Problem::Url {
+                setting: "otlp-endpoint",
+                url: url.clone(),
+            });
+        }
+        if !(0.0..=1.0).contains(&self.otlp_ratio) {
+            let got = self.otlp_ratio;
+            problems.push(Problem::Ratio { got });
+        }
+        for (setting, got, min, max) in [
+            ("body-size", self.body_bytes, 1 << 10, 1 << 30),
+            ("requests", self.requests as u64, 1, 1 << 20),
+            (
+                "token-requests",
+                self.token_requests.unwrap_or(1) as u64,
+                1,
+                1 << 20,
+            ),
+            ("token-rows", self.token_rows.unwrap_or(1), 1, u64::MAX),
+            (
+                "database-rows",
+                self.database_rows.unwrap_or(1),
+                1,
+                u64::MAX,
+            ),
+            (
+                "sql-time (milliseconds)",
+                self.sql_time.map_or(1, milliseconds),
+                1,
+                DEADLINE_MAX.as_secs() * 1000,
+            ),
+            (
+                "checkpoint-every",
+                self.checkpoint_every_bytes,
+                1 << 20,
+                1 << 40,
+            ),
+            (
+                "page-cache",
+                self.page_cache_bytes,
+                PAGE_CACHE_BYTES_MIN,
+                PAGE_CACHE_BYTES_MAX,
+            ),
+            ("readers", self.readers as u64, 1, 1024),
+            (
+                "statements-deadline (milliseconds)",
+                milliseconds(self.statements_deadline),
+                1,
+                DEADLINE_MAX.as_secs() * 1000,
+            ),
+            ("idle-wait (seconds)", self.idle_wait.as_secs(), 1, 86_400),
+            (
+                "audit-every (seconds)",
+                self.audit_every.as_secs(),
+                1,
+                31 * 86_400,
+            ),
+            ("audit-rate", self.audit_bytes_per_second, 1 << 16, 1 << 34),
+            ("open-databases", self.open_databases as u64, 1, 1 << 20),
+            ("answer-rows", self.answer_rows, 1, u64::MAX),
+            ("answer-size", self.answer_bytes, 1 << 10, 1 << 30),
+            ("import-size", self.import_bytes, 1 << 10, 1 << 40),
+            ("spool-size", self.spool_bytes, 1 << 20, 1 << 50),
+        ] {
+            if !(min..=max).contains(&got) {
+                problems.push(Problem::OutOfRange {
+                    setting,
+                    got,
+                    min,
+                    max,
+                });
+            }
+        }
+        if problems.is_empty() {
+            Ok(())
+        } else {
+            Err(Problems(problems))
+        }
+    }
+
+    fn validate_archive(&self, problems: &mut Vec<Problem>) {
+        let places = &self.archive_jurisdictions;
+        if !self.archive.as_deref().is_some_and(Offsite::is_url) {
+            let given = [
+                ("archive-jurisdiction", !places.is_empty()),
+                ("archive-key", self.archive_key.is_some()),
+            ];
+            let given = given.into_iter().filter(|(_, given)| *given);
+            problems.extend(given.map(|(setting, _)| Problem::NoCopy { setting }));
+        }
+        let known = self.regions.jurisdictions();
+        for (at, JurisdictionPlace { name, .. }) in places.iter().enumerate() {
+            let name = name.clone();
+            if !known.contains(&*name) {
+                let known: Vec<_> = known.iter().copied().collect();
+                let known = known.join(", ");
+                problems.push(Problem::Jurisdiction { name, known });
+            } else if places[..at].iter().any(|before| before.name == name) {
+                problems.push(Problem::JurisdictionTwice { name });
+            }
+        }
+    }
+
+    fn validate_voters(&self, role: Role, problems: &mut Vec<Problem>) {
+        if self.voters.is_empty() {
+            return;
+        }
+        if role == Role::Replica {
+            problems.push(Problem::VoterOfReplica);
+        }
+        if !matches!(self.voters.len(), 1 | 3 | 5) {
+            let got = self.voters.len();
+            problems.push(Problem::VoterCount { got });
+        }
+        for (at, Voter { node, url }) in self.voters.iter().enumerate() {
+            if self.voters[..at].iter().any(|before| before.node == *node) {
+                problems.push(Problem::VoterTwice { node: *node });
+            }
+            if !is_base_url(url) {
+                problems.push(Problem::Url {
+                    setting: "voter",
+                    url: url.clone(),
+                });
+            }
+        }
+        if let Some(node) = self.node_id
+            && !self.voters.iter().any(|voter| voter.node == node)
+        {
+            problems.push(Problem::VoterMissing { node });
+        }
+    }
+
+    fn validate_join(&self, role: Role, problems: &mut Vec<Problem>) {
+        if role == Role::Replica {
+            let given = [
+                ("join", self.join.is_some()),
+                ("replace", self.replace.is_some()),
+                ("lead-in", self.lead_in.is_some()),
+            ];
+            let given = given.into_iter().filter(|(_, given)| *given);
+            problems.extend(given.map(|(setting, _)| Problem::CellOfReplica { setting }));
+        }
+        let urls = self.join.iter().map(|url| ("join", url));
+        let urls = urls.chain(self.via.iter().map(|voter| ("via", &voter.url)));
+        for (setting, url) in urls.filter(|(_, url)| !is_base_url(url)) {
+            problems.push(Problem::Url {
+                setting,
+                url: url.clone(),
+            });
+        }
+        match (&self.join, self.replace) {
+            (Some(url), _) if !self.voters.is_empty() => {
+                problems.push(Problem::JoinAndVoters { url: url.clone() });
+            }
+            (None, Some(node)) => problems.push(Problem::ReplaceAlone { node }),
+            _ => {}
+        }
+    }
+}
+
+fn milliseconds(time: Duration) -> u64 {
+    u64::try_from(time.as_millis()).unwrap_or(u64::MAX)
+}
+
+/// Whether it is `http://HOST` or `http://HOST:PORT`, or the same with `https`, perhaps with a slash behind.
+pub fn is_base_url(url: &str) -> bool {
+    let plain = url.strip_prefix("http://");
+    let Some(authority) = plain.or_else(|| url.strip_prefix("https://")) else {
+        return false;
+    };
+    let authority = authority.strip_suffix('/').unwrap_or(authority);
+    let (host, port) = match authority.rsplit_once(':') {
+        // The colon may belong to an IPv6 address in brackets.
+        Some((host, port)) if !port.ends_with(']') => (host, port),
+        _ => (authority, "80"),
+    };
+    let host_fits = |byte: u8| {
+        byte.is_ascii_alphanumeric() || matches!(byte, b'.' | b'-' | b'_' | b'[' | b']' | b':')
+    };
+    !host.is_empty()
+        && host.bytes().all(host_fits)
+        && port.parse::<u16>().is_ok_and(|port| port > 0)
+}

@@ -1,0 +1,31 @@
+//! A Tidemark node: its configuration, its data directory, and the assembly of its parts.
+//!
+//! ```text
+//! Settings → Config → DataDirectory → Server (a voter or a replica, behind a gateway) → serve until stopped
+//! ```
+//!
+//! The program calls [`run()`], which gives a [`Server`] the real machine. The simulation starts a [`Server`] itself, with a
+//! simulated [`Environment`](tidemark_host::Environment).
+
+pub mod config;
+mod data_directory;
+mod file_handles;
+#[cfg(feature = "fuzzing")]
+pub mod fuzzing;
+pub mod logging;
+mod memory;
+mod metrics;
+mod run;
+mod secrets;
+mod server;
+mod signal;
+mod telemetry;
+mod tls;
+
+pub use data_directory::{DataDirectory, DataDirectoryError, Identity, IdleDirectory};
+pub use run::{bind, run, run_in};
+pub use secrets::Secrets;
+pub use server::{Resources, Server, Setup};
+pub use signal::stop_token;
+pub use telemetry::Telemetry;
+pub use tls::http_client;

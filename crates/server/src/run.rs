@@ -1,0 +1,121 @@
+//! Runs a node on a real machine, from its configuration until it stops.
+//!
+//! 1. The caller binds the listener first, so that a port in use is found before any file is touched.
+//! 2. The [`DataDirectory`] is locked. Certificates and secrets are read, and read again whenever they change.
+//! 3. The [`Server`] recovers from its files, and then serves.
+
+use std::net::SocketAddr;
+use std::pin::Pin;
+use std::sync::Arc;
+
+use anyhow::Context;
+use tidemark_host::{Environment, Pool, SQL_THREADS_MAX, SystemClock, SystemRandom};
+use tidemark_net::{TlsConnector, TlsListener};
+use tidemark_protocol::node::Role;
+use tokio::net::TcpListener;
+use tokio_util::sync::CancellationToken;
+
+use crate::config::{Config, NodeCertificates};
+use crate::data_directory::DataDirectory;
+use crate::secrets::Secrets;
+use crate::server::{Resources, Server, Setup};
+use crate::tls::Tls;
+use crate::{file_handles, memory};
+
+/// Binds a listener. The error names the address.
+pub async fn bind(address: SocketAddr) -> anyhow::Result<TcpListener> {
+    TcpListener::bind(address)
+        .await
+        .with_context(|| format!("listen on {address}"))
+}
+
+/// Runs a node until `stop` is cancelled or the node fails.
+pub async fn run(
+    role: Role,
+    config: Config,
+    listener: TcpListener,
+    stop: CancellationToken,
+) -> anyhow::Result<()> {
+    let directory = DataDirectory::open(role, &config)?;
+    run_in(directory, config, listener, stop).await
+}
+
+/// Like [`run`], in a data directory that is open already.
+pub fn run_in(
+    directory: DataDirectory,
+    config: Config,
+    listener: TcpListener,
+    stop: CancellationToken,
+) -> Pin<Box<dyn Future<Output = anyhow::Result<()>> + Send>> {
+    Box::pin(async move {
+        let tls = Tls::open(&config).await?;
+        let secrets = Secrets::open(&config)?;
+        let setup = Setup {
+            config: &config,
+            identity: directory.identity(),
+            secrets: &secrets,
+            address: listener.local_addr()?,
+            environment: Environment {
+                threads: Arc::new(Pool::new(SQL_THREADS_MAX)),
+                clock: Arc::new(SystemClock),
+                random: Arc::new(SystemRandom),
+                connector: Arc::new(TlsConnector::new(
+                    tls.trust.clone(),
+                    tls.certificate.as_ref(),
+                )),
+                slow_disk: None,
+            },
+            resources: Some(Resources {
+                file_handles: file_handles::for_databases(),
+                bodies_bytes: memory::for_bodies(),
+            }),
+        };
+        tidemark_engine::bound_statement_memory(memory::for_statements());
+        tidemark_protocol::render::bound_answer_memory(memory::for_answers(
+            config.answer().bytes_max,
+        ));
+        tracing::info!(
+            node = %setup.identity.node,
+            role = ?setup.identity.role,
+            region = %config.region,
+            data = %config.data.display(),
+            "starting"
+        );
+        if tidemark_engine::caches_share_a_lock() {
+            tracing::warn!(
+                "in this build all reads share one lock, which slows them on many cores; \
+                 build inside the checkout, or with LIBSQLITE3_FLAGS=-USQLITE_ENABLE_MEMORY_MANAGEMENT"
+            );
+        }
+        tokio::select! {
+            ended = serve(setup, &directory, &tls, listener, stop) => ended,
+            never = tls.follow() => match never {},
+            never = secrets.follow() => match never {},
+        }
+    })
+}
+
+async fn serve(
+    setup: Setup<'_>,
+    directory: &DataDirectory,
+    tls: &Tls,
+    listener: TcpListener,
+    stop: CancellationToken,
+) -> anyhow::Result<()> {
+    let Setup {
+        config, address, ..
+    } = setup;
+    let server = Server::start(setup).await?;
+    if let Err(error) = directory.write_address(address) {
+        server.stop().await;
+        return Err(error.into());
+    }
+    tracing::info!(%address, tls = tls.certificate.is_some(), "serving");
+    let Some(certificate) = &tls.certificate else {
+        return server.serve(listener, stop).await;
+    };
+    let required = config.node_certificates == NodeCertificates::Required;
+    let authorities = required.then(|| tls.trust.clone());
+    let listener = TlsListener::new(listener, certificate, config.plain_http.into(), authorities);
+    server.serve(listener, stop).await
+}

@@ -1,0 +1,341 @@
+//! Assembles one node: a voter or a replica, with the gateway in front of it.
+//!
+//! Nothing here touches the machine except through the [`Environment`] and the data directory, so the program and the
+//! simulation start their nodes with the same code.
+
+use std::net::SocketAddr;
+use std::pin::Pin;
+use std::sync::Arc;
+
+use anyhow::Context;
+use prometheus_client::metrics::info::Info;
+use prometheus_client::registry::Registry;
+use tidemark_engine::Options;
+use tidemark_gateway::{AuditTrail, Dispatch, GatewayConfig, Handles, ServeConfig, Spool};
+use tidemark_host::Environment;
+use tidemark_net::Listen;
+use tidemark_primary::{Join, Offsite, Primary, PrimaryConfig, Voter};
+use tidemark_protocol::Node;
+use tidemark_protocol::node::Role;
+use tidemark_replica::{Replica, ReplicaConfig};
+use tokio_util::sync::CancellationToken;
+
+use crate::config::{Config, JurisdictionPlace, NodeCertificates, StreamCompression};
+use crate::data_directory::Identity;
+use crate::metrics::ProcessCollector;
+use crate::secrets::Secrets;
+
+/// The folder of the audit trail, in the data directory.
+const AUDIT: &str = "audit";
+
+/// Everything that a node starts from.
+#[derive(Debug)]
+pub struct Setup<'a> {
+    /// The node's configuration.
+    pub config: &'a Config,
+    /// The node's id and role.
+    pub identity: &'a Identity,
+    /// The secrets that clients and other nodes must present.
+    pub secrets: &'a Secrets,
+    /// The address that the node listens on.
+    pub address: SocketAddr,
+    /// The node's threads, clock, randomness and network.
+    pub environment: Environment,
+    /// The node's share of a real machine. A simulation passes `None`: the node then has default bounds, and neither a
+    /// spool nor an audit trail, since those work outside the environment.
+    pub resources: Option<Resources>,
+}
+
+/// How much of its machine a node may use.
+#[derive(Clone, Copy, Debug)]
+pub struct Resources {
+    /// The file handles that all databases may have open.
+    pub(crate) file_handles: usize,
+    /// The bytes of request bodies that may be in memory.
+    pub(crate) bodies_bytes: usize,
+}
+
+/// A node that has recovered from its files and is ready to serve.
+pub struct Server {
+    node: RunningNode,
+    router: Dispatch,
+    bounds: ServeConfig,
+}
+
+enum RunningNode {
+    Primary(Arc<Primary>),
+    Replica(Arc<Replica>),
+}
+
+impl Server {
+    /// Starts a node from the files in its data directory.
+    pub fn start(
+        setup: Setup<'_>,
+    ) -> Pin<Box<dyn Future<Output = anyhow::Result<Self>> + Send + '_>> {
+        Box::pin(async move {
+            let mut registry = Registry::default();
+            let environment = setup.environment.clone();
+            let (node, router) = match setup.identity.role {
+                Role::Primary => {
+                    let primary =
+                        Primary::start(setup.primary_config()?, environment, &mut registry);
+                    let primary = primary.await.context("start the primary")?;
+                    let router = setup.router(primary.clone(), registry)?;
+                    let router = router.merge(primary.routes());
+                    (RunningNode::Primary(primary), router)
+                }
+                Role::Replica => {
+                    let environment = tidemark_replica::Environment {
+                        threads: environment.threads,
+                        random: environment.random,
+                        connector: environment.connector,
+                    };
+                    let replica =
+                        Replica::start(setup.replica_config()?, environment, &mut registry);
+                    let replica = replica.await.context("start the replica")?;
+                    let router = setup.router(replica.clone(), registry)?;
+                    (RunningNode::Replica(replica), router)
+                }
+            };
+            let bounds = ServeConfig {
+                farewell: setup.config.stop_delay,
+                drain: setup.config.stop_deadline,
+                ..ServeConfig::default()
+            };
+            Ok(Self {
+                node,
+                router,
+                bounds,
+            })
+        })
+    }
+
+    /// Returns the voter or replica behind the gateway.
+    pub fn node(&self) -> Arc<dyn Node> {
+        match &self.node {
+            RunningNode::Primary(primary) => primary.clone(),
+            RunningNode::Replica(replica) => replica.clone(),
+        }
+    }
+
+    /// Serves requests until `stop` is cancelled or the node fails.
+    ///
+    /// To stop, a leader first hands over, and the gateway forwards the requests that arrive meanwhile. Then the gateway
+    /// finishes the requests in flight, and the node makes everything durable. A node that failed is not stopped: its next
+    /// start recovers from the files.
+    pub async fn serve(self, listener: impl Listen, stop: CancellationToken) -> anyhow::Result<()> {
+        let Self {
+            node,
+            router,
+            bounds,
+        } = self;
+        let close = CancellationToken::new();
+        let retire = async {
+            stop.cancelled().await;
+            if let RunningNode::Primary(primary) = &node {
+                primary.retire().await;
+            }
+            close.cancel();
+            std::future::pending::<()>().await;
+        };
+        tokio::select! {
+            () = tidemark_gateway::serve(listener, router, close.clone(), bounds) => {}
+            () = retire => unreachable!("pending for ever"),
+            error = node.failed() => return Err(error),
+        }
+        node.stop().await;
+        Ok(())
+    }
+
+    /// Stops a node that has not begun to serve.
+    pub(crate) async fn stop(self) {
+        self.node.stop().await;
+    }
+}
+
+impl std::fmt::Debug for Server {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.debug_struct("Server").finish_non_exhaustive()
+    }
+}
+
+impl RunningNode {
+    async fn failed(&self) -> anyhow::Error {
+        match self {
+            Self::Primary(primary) => {
+                anyhow::Error::from(primary.failed().await).context("the primary failed")
+            }
+            Self::Replica(replica) => {
+                anyhow::Error::from(replica.failed().await).context("the replica failed")
+            }
+        }
+    }
+
+    async fn stop(&self) {
+        match self {
+            Self::Primary(primary) => primary.stop().await,
+            Self::Replica(replica) => replica.stop().await,
+        }
+    }
+}
+
+impl Setup<'_> {
+    fn primary_config(&self) -> anyhow::Result<PrimaryConfig> {
+        let Self {
+            config, identity, ..
+        } = self;
+        let advertise = self.own_urls().next();
+        let advertise = advertise.unwrap_or_else(|| config.url_of(self.address));
+        let voters = config.voters.iter().map(|voter| Voter {
+            node: voter.node,
+            url: voter.url.clone(),
+        });
+        let join = config.join.as_ref().map(|url| Join {
+            url: url.clone(),
+            replace: config.replace,
+        });
+        // `archive` names either the folder of the history, or the store of its backup.
+        let (archive, offsite) = match &config.archive {
+            Some(store) if Offsite::is_url(store) => {
+                let jurisdictions = &config.archive_jurisdictions;
+                let jurisdictions = jurisdictions.iter().map(JurisdictionPlace::parts);
+                let key = config.archive_key.as_deref();
+                let tls_ca = config.tls_ca.as_deref();
+                (
+                    None,
+                    Some(Offsite::open(store, jurisdictions, key, tls_ca)?),
+                )
+            }
+            folder => (folder.clone(), None),
+        };
+        let mut primary = PrimaryConfig {
+            voters: voters.collect(),
+            join,
+            lead_in: config.lead_in.clone(),
+            via: config.ways(),
+            regions: config.regions.clone(),
+            cluster_secret: self.secrets.cluster.clone(),
+            node_certificates: config.node_certificates == NodeCertificates::Required,
+            engine: self.engine(),
+            answer: config.answer(),
+            persist_every_bytes: config.checkpoint_every_bytes,
+            // The log is purged in whole segments, and keeps a few for reuse.
+            log_segment_bytes: (config.checkpoint_every_bytes / 4).clamp(1 << 20, 64 << 20),
+            idle_wait: config.idle_wait,
+            open_max: config.open_databases,
+            history: config.history,
+            archive,
+            offsite,
+            offsite_test_bytes: config.archive_test_bytes,
+            ..PrimaryConfig::new(
+                config.data.clone(),
+                identity.node,
+                identity.incarnation,
+                config.region.clone(),
+                advertise,
+            )
+        };
+        if let Some(bounds) = config.log_bounds {
+            primary.log_segment_bytes = bounds.segment_bytes;
+            primary.log_entries_kept = bounds.entries_kept;
+            primary.log_bytes_kept = bounds.bytes_kept;
+            primary.recent_bytes_max = bounds.recent_bytes_max;
+        }
+        Ok(primary)
+    }
+
+    fn replica_config(&self) -> anyhow::Result<ReplicaConfig> {
+        let Self {
+            config, address, ..
+        } = *self;
+        let first = config.upstreams.first().cloned();
+        let first = first.context("a replica needs an upstream")?;
+        let own = || (!address.ip().is_unspecified()).then(|| config.url_of(address));
+        Ok(ReplicaConfig {
+            advertise: config.advertise.clone().or_else(own),
+            upstreams: config.upstreams.clone(),
+            via: config.ways(),
+            regions: config.regions.clone(),
+            cluster_secret: self.secrets.cluster.clone(),
+            engine: self.engine(),
+            answer: config.answer(),
+            idle_wait: config.idle_wait,
+            open_max: config.open_databases,
+            audit_every: config.audit_every,
+            audit_rate: config.audit_bytes_per_second,
+            compress: config.stream_compression == StreamCompression::Zstd,
+            ..ReplicaConfig::new(
+                config.data.clone(),
+                self.identity.node,
+                config.region.clone(),
+                first,
+            )
+        })
+    }
+
+    fn router(&self, node: Arc<dyn Node>, mut registry: Registry) -> anyhow::Result<Dispatch> {
+        let Self {
+            config,
+            environment,
+            ..
+        } = self;
+        let identity = tidemark_gateway::Identity {
+            node: self.identity.node,
+            region: config.region.clone(),
+            role: self.identity.role,
+        };
+        registry.register(
+            "tidemark_node",
+            "Who this node is",
+            Info::new([
+                ("node", identity.node.to_string()),
+                ("region", identity.region.to_string()),
+                ("role", format!("{:?}", identity.role).to_lowercase()),
+                ("version", env!("CARGO_PKG_VERSION").to_owned()),
+            ]),
+        );
+        registry.register_collector(Box::new(ProcessCollector));
+        let bodies_bytes = self
+            .resources
+            .map_or(usize::MAX, |resources| resources.bodies_bytes);
+        let mut gateway = GatewayConfig {
+            keyring: self.secrets.clients.clone(),
+            urls: self.own_urls().collect(),
+            origins: config.origins.clone(),
+            limits: config.limits(bodies_bytes),
+            ..GatewayConfig::new(identity)
+        };
+        if self.resources.is_some() {
+            let spool = Spool::open(config.spool());
+            gateway.spool = Some(spool.context("empty the folder of files in transit")?);
+            let audit = AuditTrail::open(&config.data.join(AUDIT));
+            gateway.audit = Some(audit.context("open the audit trail")?);
+        }
+        let handles = Handles {
+            random: Arc::clone(&environment.random),
+            clock: Arc::clone(&environment.clock),
+            connector: Arc::clone(&environment.connector),
+            metrics: tidemark_gateway::Metrics::register(&mut registry),
+            registry: Arc::new(registry),
+        };
+        Ok(tidemark_gateway::router(node, gateway, handles))
+    }
+
+    /// Returns this node's URL in the list of voters, then the one that it advertises.
+    fn own_urls(&self) -> impl Iterator<Item = String> {
+        let listed = self.config.voters.iter();
+        let listed = listed.filter(|voter| voter.node == self.identity.node);
+        listed
+            .map(|voter| &voter.url)
+            .chain(&self.config.advertise)
+            .cloned()
+    }
+
+    fn engine(&self) -> Options {
+        let mut options = self.config.engine();
+        if let Some(resources) = self.resources {
+            options.files_max = resources.file_handles;
+        }
+        options
+    }
+}
