@@ -8,7 +8,7 @@
 # Every region has a network of its own. Only `wan` is in all of them: in the networks of the replicas it goes by
 # the names of the voters, so that a replica, whatever URL it is told, takes the long way. Nodes listen on the
 # ports under which this machine has them: ENAM 8781 to 8783, WNAM 8784, WEUR 8785, EEUR 8786, APAC 8787, OC 8788.
-# Links are shown and changed on 8780 (wan.toml; docs/operations.md says how). TIDEMARK_PORTS=1234 makes it 12340 to
+# Links are shown and changed on 8780 (wan.toml; docs/run/containers.md says how). TIDEMARK_PORTS=1234 makes it 12340 to
 # 12348 on this machine.
 
 x-service: &service

@@ -13,6 +13,8 @@ mod cluster;
 mod databases;
 mod dev;
 mod health;
+#[cfg(test)]
+mod manual;
 mod private;
 mod recover;
 mod restore;
@@ -159,61 +161,4 @@ async fn serve(role: Role, NodeArgs { config, settings }: NodeArgs) -> anyhow::R
         telemetry.close().await;
     }
     served
-}
-
-#[cfg(test)]
-mod tests {
-    #![allow(clippy::unwrap_used)]
-
-    use super::*;
-
-    /// The words after `program` of each command line in the manual's examples, remarks and dots left out.
-    fn commands(program: &str) -> Vec<Vec<String>> {
-        const MANUAL: [&str; 8] = [
-            include_str!("../../README.md"),
-            include_str!("../../docs/clusters.md"),
-            include_str!("../../docs/files.md"),
-            include_str!("../../docs/operations.md"),
-            include_str!("../../docs/recovery.md"),
-            include_str!("../../docs/security.md"),
-            include_str!("../../docs/shell.md"),
-            include_str!("../../docs/testing.md"),
-        ];
-        let examples = MANUAL
-            .iter()
-            .flat_map(|page| page.split("```console\n").skip(1));
-        let examples = examples.map(|rest| rest.split_once("\n```").unwrap().0);
-        let mut commands = Vec::new();
-        let mut goes_on = false;
-        for line in examples.flat_map(str::lines) {
-            let words = match line.strip_prefix(program) {
-                Some(rest) if !goes_on => {
-                    commands.push(Vec::new());
-                    rest
-                }
-                _ if goes_on => line,
-                _ => continue,
-            };
-            // Up to a remark, or to where the shell puts what is printed.
-            let words = words.split(" #").next().unwrap();
-            let words = words.split(" > ").next().unwrap().trim_end_matches('\\');
-            let words = shlex::split(words).unwrap().into_iter();
-            let words = words.filter(|word| word != "…");
-            commands.last_mut().unwrap().extend(words);
-            goes_on = line.ends_with('\\');
-        }
-        commands
-    }
-
-    #[test]
-    fn commands_of_the_manual_exist() {
-        let installed = commands("tidemark ");
-        let built = commands("cargo run --release -- ");
-        assert!(installed.len() >= 20, "{installed:?}");
-        assert!(!built.is_empty());
-        for words in installed.iter().chain(&built) {
-            let line = std::iter::once("tidemark").chain(words.iter().map(String::as_str));
-            CommandLine::try_parse_from(line).unwrap_or_else(|error| panic!("{words:?}: {error}"));
-        }
-    }
 }

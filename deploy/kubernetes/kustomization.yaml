@@ -9,7 +9,7 @@
 # balancer. Keep the folder `cluster` off the nodes: the Secret has what they need of it. After `tidemark cluster renew` apply
 # this again: nodes take the new certificates without a restart. After any other change, run `./roll` too.
 #
-# A cell that began without TLS knows its voters by http://: go on with the files alone, or see docs/security.md.
+# A cell that began without TLS knows its voters by http://: go on with the files alone, or see docs/run/tls.md.
 apiVersion: kustomize.config.k8s.io/v1beta1
 kind: Kustomization
 resources: [primary.yaml, replica.yaml]

@@ -1,4 +1,4 @@
-# What an operator should hear of. docs/operations.md says of each what it means and what to do.
+# What an operator should hear of. docs/run/alerts.md says of each what it means and what to do.
 #
 # "page": users notice, or data is less safe than it should be. "ticket": look at it this week.
 groups:

@@ -3,7 +3,7 @@
 //! One connection between a follower (a replica) and its source (the primary, or a replica nearer to
 //! it); all databases share it. Every message is one binary WebSocket message: a fixed envelope with
 //! magic, version, kind, length and CRC-32, then the payload. Little-endian; the byte tables are in
-//! `docs/formats.md`.
+//! `docs/internals/formats/stream.md`.
 //!
 //! 1. The follower says [`FollowerMessage::Hello`], the source [`SourceMessage::Welcome`].
 //! 2. Per database the follower says from where it wants to go on ([`FollowerMessage::Follow`]). The

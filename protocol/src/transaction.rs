@@ -2,7 +2,7 @@
 //!
 //! The same bytes are a raft log payload, a message of the replica stream and a piece of the
 //! archive: encoded once by the engine as the pages arrive from SQLite, never copied again.
-//! Little-endian; the byte table is in `docs/formats.md`.
+//! Little-endian; the byte table is in `docs/internals/formats/common.md`.
 //!
 //! A large record is kept in a file that is mapped into memory, where it is made and where it arrives: it takes as much
 //! memory as there is to spare.

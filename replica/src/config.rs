@@ -87,7 +87,7 @@ pub struct ReplicaConfig {
     /// See [`AUDIT_RATE`].
     pub audit_rate: u64,
     /// Whether the source is asked to compress the stream. What that costs is in
-    /// `docs/decisions/0007-stream-compression.md`.
+    /// `docs/internals/decisions/0007-stream-compression.md`.
     pub compress: bool,
 }
 

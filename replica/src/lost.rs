@@ -14,7 +14,7 @@ use crate::sources::Leader;
 
 /// What the operator can do about a source that is refused.
 const ADVICE: &str = "This replica keeps its data and answers the reads that it can. If the cell's data is lost, make a new cell of \
-                      what is left with `tidemark recover` (docs/recovery.md). To follow that source all the same, stop this \
+                      what is left with `tidemark recover` (docs/run/recovery.md). To follow that source all the same, stop this \
                       replica, move its data directory away and start it again";
 
 /// Why a connection to the source was not made or has ended.

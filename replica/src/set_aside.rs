@@ -122,7 +122,7 @@ pub(crate) async fn set_aside(
                 folder = %folder.display(),
                 databases = copied.len(),
                 "the cluster was restored, and this replica has writes that it may lack: they are set aside. \
-                 `tidemark recover` takes the folder as a source (docs/recovery.md); remove it when it is not needed"
+                 `tidemark recover` takes the folder as a source (docs/run/recovery.md); remove it when it is not needed"
             );
         }
         for database in copied {

@@ -4,7 +4,7 @@
 //! is of the same number. The parts that an update leaves alone are left out, so the packer does not go through them. A
 //! block needs no other block to be read. Both ways are streams: neither holds more than one page, and a few bytes for each.
 //!
-//! The byte table is in `docs/formats.md`.
+//! The byte table is in `docs/internals/formats/history.md`.
 
 use std::io::{self, BufReader, BufWriter, Read, Seek, SeekFrom, Write};
 

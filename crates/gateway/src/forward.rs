@@ -377,7 +377,7 @@ pub(crate) fn check_cluster(node: &Guarded, head: &HeaderMap) -> Result<(), Fail
     match theirs.zip(node.cluster()) {
         Some((theirs, ours)) if theirs != ours => Err(unavailable(format!(
             "a node of cluster {theirs} forwarded this request to a node of cluster {ours}: the address is wrong, or the cell \
-             started on an empty disk. `tidemark recover` makes a cell of what is left (docs/recovery.md)"
+             started on an empty disk. `tidemark recover` makes a cell of what is left (docs/run/recovery.md)"
         ))),
         Some(_) | None => Ok(()),
     }

@@ -2,7 +2,7 @@
 //!
 //! Written after every persist and before the log is purged, by replacing it whole. On start, the log is
 //! applied from there on. Also carries what raft needs to know at that point: the membership, and the
-//! manifest for a peer that is too far behind. Byte table in `docs/formats.md`, under "Log".
+//! manifest for a peer that is too far behind. Byte table in `docs/internals/formats/log.md`.
 
 use std::io::{self, Write};
 use std::path::Path;

@@ -1,7 +1,7 @@
 //! The bytes of votes, log ids, payloads and memberships, in the log's records and in the voters' messages.
 //!
 //! Our own codec: neither openraft's nor any other crate's derived format is stable across versions. The
-//! byte tables are in `docs/formats.md`, under "Log". An entry's log id is stored beside its payload, which is why the
+//! byte tables are in `docs/internals/formats/log.md`. An entry's log id is stored beside its payload, which is why the
 //! payload omits it.
 //!
 //! Trap: what is cut short must fail with `UnexpectedEof`, what is damaged with anything else.

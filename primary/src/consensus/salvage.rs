@@ -246,7 +246,7 @@ fn hint(
     length: u64,
     last: Option<StoredLogId>,
 ) -> Option<(StoredLogId, (DatabaseId, Position))> {
-    // The offsets are in `docs/formats.md`: type, log id, kind and length of the entry, then the transaction record.
+    // The offsets are in `docs/internals/formats/common.md`: type, log id, kind and length of the entry, then the transaction record.
     record = record.get(4..4 + 16 + 5 + 72)?;
     let (term, index) = (record.get_u64_le(), record.get_u64_le());
     record.advance(1);

@@ -2,7 +2,7 @@
 //!
 //! One request, one answer, each under a CRC of its own: what was damaged on the way is refused here, before any of it
 //! is believed. Lengths are bounded before anything is allocated; that bytes come from a voter of this cell is the
-//! transport's part. Byte tables in `docs/formats.md`, under "Log".
+//! transport's part. Byte tables in `docs/internals/formats/peers.md`.
 
 use std::io::{self, Read, Write};
 

@@ -49,7 +49,7 @@ pub enum MembersError {
     /// It was one, and is no more.
     #[error(
         "node {node} was removed from its cell. If that cell was recovered or restored, this node's directory may hold \
-         writes that the cell lacks: keep it until `tidemark recover` has checked that (docs/recovery.md)"
+         writes that the cell lacks: keep it until `tidemark recover` has checked that (docs/run/recovery.md)"
     )]
     Removed {
         /// This node.

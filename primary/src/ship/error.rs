@@ -27,7 +27,7 @@ pub(crate) enum SessionError {
     OldTerm { theirs: Term, ours: Term },
     #[error(
         "the replica holds database {database} at {position}, a state that this cell lacks: was the cell started from an old \
-         copy of its disks? See docs/recovery.md"
+         copy of its disks? See docs/run/recovery.md"
     )]
     Lacks {
         database: DatabaseId,

@@ -50,7 +50,7 @@ fn rewrite(directory: &std::path::Path, sql: &str) {
     std::fs::write(chain, bytes).unwrap();
 }
 
-/// The file `chain` (`docs/formats.md`) with the catalogue at this position.
+/// The file `chain` (`docs/internals/formats/files.md`) with the catalogue at this position.
 fn chained(mut bytes: Vec<u8>, next: &Position) -> Vec<u8> {
     const HEAD: usize = 20;
     const ENTRY: usize = 36;

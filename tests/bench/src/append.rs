@@ -1,5 +1,5 @@
 //! What the disk allows: a closed loop of writers whose records are as long as the log's for an update. They are written over
-//! old bytes and made durable in groups, by the log's rules (`docs/decisions/0004-log-flush.md`), and nothing else is done.
+//! old bytes and made durable in groups, by the log's rules (`docs/internals/decisions/0004-log-flush.md`), and nothing else is done.
 
 use std::fs::File;
 use std::os::unix::fs::FileExt;

@@ -43,7 +43,7 @@ pub(crate) async fn run(pairs: usize, docs: &Path) -> anyhow::Result<()> {
 
     let table = table(&lines);
     print!("{table}");
-    page::put(&docs.join("read-your-writes.md"), "regions", &table)?;
+    page::put(&docs.join("benchmarks.md"), "regions", &table)?;
     let column = |figure: fn(&Line) -> &Histogram<u64>| {
         let middles = lines.iter().map(|line| ms(figure(line), 0.5));
         middles.collect::<Vec<_>>()

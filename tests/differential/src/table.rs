@@ -10,7 +10,7 @@ use anyhow::{Context, bail};
 use crate::paths::Path;
 use crate::program::Statement;
 
-const PAGE: &str = "docs/libsql-differences.md";
+const PAGE: &str = "docs/reference/libsql-differences.md";
 
 /// The intended differences.
 pub(crate) struct Table {

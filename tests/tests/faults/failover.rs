@@ -132,7 +132,7 @@ async fn befalls(fate: Fate, cell: &mut Cell, round: usize) -> (usize, Vec<Visit
     (follower, visits)
 }
 
-/// At stake: `docs/operations.md` promises that an upgrade fails no request. Those on their way through other nodes
+/// At stake: `docs/run/upgrade.md` promises that an upgrade fails no request. Those on their way through other nodes
 /// when the leader stops are tried once, by clients that know nothing of it.
 #[tokio::test(flavor = "multi_thread")]
 async fn restart_of_the_leader_fails_no_request_at_other_nodes() {

@@ -1,7 +1,7 @@
 //! Guards against faults of SQLite by which a statement could write past its memory or exhaust the stack.
 //!
 //! Each guard looks at the thing that is at risk, and not at how many actions have come by: SQLite compiles one statement
-//! many times, and many statements inside of one. `docs/sqlite.md` lists the faults.
+//! many times, and many statements inside of one. `docs/reference/sqlite.md` lists the faults.
 
 use std::collections::{HashMap, HashSet};
 

@@ -9,8 +9,8 @@
 //! synced <= taken <= end          (offsets: bytes of all segments since the first)
 //! ```
 //!
-//! [`open`] makes both halves from what a stop or a crash left. The bytes are in `docs/formats.md`, and
-//! `docs/decisions/0004-log-flush.md` says why the log is our own.
+//! [`open`] makes both halves from what a stop or a crash left. The bytes are in `docs/internals/formats/log.md`, and
+//! `docs/internals/decisions/0004-log-flush.md` says why the log is our own.
 
 mod contents;
 mod disposal;

@@ -7,7 +7,7 @@
 //! perhaps never synced, and is cut off with all that follows ([`super::tail`]); before it, it was, and the log is
 //! refused.
 //!
-//! Bytes in `docs/formats.md`.
+//! Bytes in `docs/internals/formats/log.md`.
 
 use std::fs::{File, OpenOptions};
 use std::io;

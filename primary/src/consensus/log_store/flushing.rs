@@ -6,7 +6,7 @@
 //!    threads ([`Pool::lend_thread`]). So a lone write goes from its sync to its answer without a change of threads.
 //!
 //! Step 3 may take any time. Meanwhile a deputy thread does the flushes, and leaves what follows from them to others. A
-//! simulated disk replaces both threads. `docs/decisions/0004-log-flush.md` has the reasons.
+//! simulated disk replaces both threads. `docs/internals/decisions/0004-log-flush.md` has the reasons.
 
 use std::io;
 use std::panic::{AssertUnwindSafe, catch_unwind};

@@ -3,7 +3,7 @@
 //! Both speak the protocol of a Worker's binding, so that answers are compared as they are on the wire:
 //! rows, column names, value forms, every counter of `meta`, and error texts to the letter. The requests
 //! are in `corpus/`, in files by subject; each heading there is a new database on either side. What differs
-//! on purpose is marked there and explained in `docs/d1-differences.md`, which has both answers: one that
+//! on purpose is marked there and explained in `oracle/differences.md`, which has both answers: one that
 //! is not listed fails the test, and so does a listed one that is gone or looks otherwise. With
 //! `TIDEMARK_BLESS=1` the lists in the document are written anew; the reasons are for people to write.
 //! What differs again and again by one rule ([`compare::Difference::rule`]) needs no mark: of such a reason

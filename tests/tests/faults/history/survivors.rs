@@ -103,7 +103,7 @@ async fn assert_refuses(replica: &Node, words: &str) {
         "{}",
         written.text
     );
-    assert!(replica.log().contains("docs/recovery.md"));
+    assert!(replica.log().contains("docs/run/recovery.md"));
 }
 
 fn export(node: &Node) -> Output {

@@ -193,7 +193,7 @@ fn check_stateful_set(file: &str, spec: &Value) {
 /// At stake: a removed secret that goes on working, and a backup that cannot be written.
 #[test]
 fn units_let_a_node_follow_its_secrets_and_write_the_folder_of_the_manual() {
-    let manual = text("../docs/operations.md");
+    let manual = text("../docs/run/backup.md");
     let folder = manual.split_once("--archive file://").expect("a folder").1;
     let folder = folder.split_whitespace().next().expect("its name");
     assert!(text("systemd/tidemark.sysusers").contains("\nu tidemark "));

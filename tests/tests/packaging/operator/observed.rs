@@ -54,8 +54,8 @@ async fn alerts_and_dashboard_name_metrics_that_nodes_show() {
 /// An alert wakes somebody: it must say what it means and what to do, and wait out what mends itself.
 #[test]
 fn alerts_are_explained_and_patient() {
-    let manual = std::fs::read_to_string(super::path("../docs/operations.md"));
-    let manual = manual.expect("docs/operations.md");
+    let manual = std::fs::read_to_string(super::path("../docs/run/alerts.md"));
+    let manual = manual.expect("docs/run/alerts.md");
     let alerts = queries::alerts();
     assert!(alerts.len() >= 15);
     for (name, rule) in &alerts {

@@ -1,5 +1,5 @@
-//! `docs/d1-differences.md`: a section per reason, whose heading begins with its name, and which ends
-//! with the answers that differ for it.
+//! The file `differences.md` has a section for each reason. Its heading begins with the reason's name, and it ends
+//! with the answers that differ. `docs/reference/d1-differences.md` must name every reason.
 
 use std::collections::BTreeMap;
 use std::fmt::Write as _;
@@ -12,6 +12,8 @@ use super::corpus::{Group, Request};
 
 /// Longest value that is shown whole, in characters.
 const SHOWN_MAX: usize = 160;
+/// The manual's summary of the differences.
+const MANUAL: &str = include_str!("../../../../../docs/reference/d1-differences.md");
 /// What a section's list is between.
 const FENCES: (&str, &str) = ("```text\n", "```\n");
 
@@ -88,8 +90,9 @@ impl Found {
 
 impl Document {
     pub(super) fn read() -> Self {
-        let path = Path::new(env!("CARGO_MANIFEST_DIR")).join("../docs/d1-differences.md");
-        let text = std::fs::read_to_string(&path).expect("read docs/d1-differences.md");
+        let path =
+            Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/clients/d1/oracle/differences.md");
+        let text = std::fs::read_to_string(&path).expect("read differences.md");
         Self { path, text }
     }
 
@@ -113,20 +116,19 @@ impl Document {
             written.extend([head, FENCES.0, &now, FENCES.1, tail]);
         }
         if std::env::var_os("TIDEMARK_BLESS").is_some() {
-            std::fs::write(&self.path, written).expect("write docs/d1-differences.md");
+            std::fs::write(&self.path, written).expect("write differences.md");
         } else {
-            assert!(wrong.is_empty(), "docs/d1-differences.md:\n{wrong}");
+            assert!(wrong.is_empty(), "differences.md:\n{wrong}");
         }
         for reason in found.listed.keys() {
             let known = known.contains(&&**reason);
-            assert!(known, "docs/d1-differences.md has no section {reason}");
+            assert!(known, "differences.md has no section {reason}");
         }
         for reason in known {
+            let named = MANUAL.contains(&format!("`{reason}`"));
+            assert!(named, "the manual does not name the difference {reason}");
             let found = found.listed.contains_key(reason);
-            assert!(
-                found,
-                "docs/d1-differences.md: nothing differs for {reason}"
-            );
+            assert!(found, "differences.md: nothing differs for {reason}");
         }
     }
 }
