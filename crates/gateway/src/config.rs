@@ -1,28 +1,24 @@
-//! What the operator may set, and what the process hands in.
+//! The configuration of the gateway.
 
 use std::fmt;
 use std::sync::Arc;
 
-use prometheus_client::registry::Registry;
-use tidemark_host::Connector;
-use tidemark_protocol::env::{Clock, Random};
 use tidemark_protocol::node::Role;
 use tidemark_protocol::{NodeId, Region};
 
 use crate::access::{AuditTrail, Keyring};
+use crate::http::cors::Origin;
 use crate::limits::Limits;
-use crate::metrics::Metrics;
-use crate::origins::Origin;
-use crate::transit::Spool;
+use crate::transfer::Spool;
 
-/// Who this node is, for `tidemark-served-by` and `tidemark-forwarded-by`.
+/// Identifies this node in `tidemark-served-by` and `tidemark-forwarded-by`.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Identity {
-    /// Its identifier.
+    /// The node's identifier.
     pub node: NodeId,
-    /// Its region.
+    /// The node's region.
     pub region: Region,
-    /// Its part.
+    /// The node's role.
     pub role: Role,
 }
 
@@ -36,29 +32,29 @@ impl fmt::Display for Identity {
     }
 }
 
-/// Configuration of the HTTP face.
-#[derive(Clone)]
+/// The configuration of the gateway.
+#[derive(Clone, Debug)]
 pub struct GatewayConfig {
-    /// Who this node is.
+    /// Identifies this node.
     pub identity: Identity,
-    /// What opens the API. Nothing: everybody may do everything, which whoever binds the listener must allow on loopback
-    /// addresses alone.
+    /// The tokens and keys that open the API. If it is empty, every client may do everything, so the caller must listen
+    /// on loopback addresses only.
     pub keyring: Keyring,
-    /// Base URLs by which other nodes know this one. Without tokens, what reads must come to one of their hosts
-    /// or to a loopback address: another name may have been made to lead here by anybody.
+    /// The base URLs by which other nodes know this one. Without tokens, a read must name one of their hosts or a
+    /// loopback address, because anybody can point another name at this machine.
     pub urls: Vec<String>,
     /// The sites whose pages may use this node.
     pub origins: Vec<Origin>,
-    /// Bounds.
+    /// Bounds what requests may take.
     pub limits: Limits,
-    /// Where files lie that are imported and exported. None: neither can be done.
+    /// Holds the files of imports and exports. Without it, neither works.
     pub spool: Option<Arc<Spool>>,
-    /// Where the audit trail is kept. None: in the log alone.
+    /// Keeps the audit trail in files. Without it, only the log has the entries.
     pub audit: Option<AuditTrail>,
 }
 
 impl GatewayConfig {
-    /// No tokens, no names, default bounds.
+    /// Returns a configuration without tokens or URLs, and with the default limits.
     pub fn new(identity: Identity) -> Self {
         Self {
             identity,
@@ -69,49 +65,5 @@ impl GatewayConfig {
             spool: None,
             audit: None,
         }
-    }
-}
-
-impl fmt::Debug for GatewayConfig {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let Self {
-            identity,
-            keyring,
-            urls,
-            origins,
-            limits,
-            spool,
-            audit,
-        } = self;
-        f.debug_struct("GatewayConfig")
-            .field("identity", identity)
-            .field("keyring", keyring)
-            .field("urls", urls)
-            .field("origins", origins)
-            .field("limits", limits)
-            .field("spool", spool)
-            .field("audit", audit)
-            .finish()
-    }
-}
-
-/// What the HTTP face takes from the process around it.
-#[derive(Clone)]
-pub struct Handles {
-    /// Names requests that are passed on without one.
-    pub random: Arc<dyn Random>,
-    /// Tells in which hour a request ran, for statistics.
-    pub clock: Arc<dyn Clock>,
-    /// Reaches the node that leads.
-    pub connector: Arc<dyn Connector>,
-    /// This face's own metrics, registered in `registry`.
-    pub metrics: Metrics,
-    /// All metrics of the process, for `/metrics`.
-    pub registry: Arc<Registry>,
-}
-
-impl fmt::Debug for Handles {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str("Handles(..)")
     }
 }

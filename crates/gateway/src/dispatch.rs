@@ -1,8 +1,8 @@
-//! Which way a request goes: past the router, or through it.
+//! Sends queries straight to their handlers, and all other requests through the router.
 //!
-//! A router looks for a path among all of them, takes the names out of it piece by piece, and boxes the answer on its way
-//! back: a tenth of a point read. Nearly every request is a query, so its paths are looked for first. What happens
-//! behind them is the same; what is written in another way, with encoded names for instance, takes the router's.
+//! The router searches all paths, extracts the names piece by piece, and boxes the answer. That costs a tenth of a
+//! point read. Nearly every request is a query, so the paths of queries are matched first. The handlers are the same
+//! either way, and an unusual spelling, such as an encoded name, goes through the router.
 
 use std::convert::Infallible;
 use std::fmt;
@@ -16,10 +16,10 @@ use bytes::Bytes;
 use http_body::Body as HttpBody;
 use tower::Service as _;
 
+use crate::d1::query;
 use crate::gateway::Gateway;
 use crate::hrana;
-use crate::origins::{self, Origin};
-use crate::query::{self};
+use crate::http::cors::{self, Origin};
 
 /// The routes of a node, as [`crate::serve()`] takes them.
 #[derive(Clone)]
@@ -38,7 +38,7 @@ impl Dispatch {
         }
     }
 
-    /// With the routes of a router that has no fallback of its own.
+    /// Adds the routes of a router that has no fallback of its own.
     #[must_use]
     pub fn merge(self, other: Router) -> Self {
         let router = self.router.merge(other);
@@ -51,16 +51,19 @@ impl Dispatch {
         B: HttpBody<Data = Bytes, Error: Into<axum::BoxError>> + Send + 'static,
     {
         let (method, path) = (request.method(), request.uri().path());
-        if origins::allow(&self.origins, request.headers()) {
-            let request = hrana::tidied(request).map(Body::new);
-            Box::pin(origins::answer(self.router.clone(), request)).await
-        } else if let Some(asked) = query::asked(method, path) {
-            Ok(Box::pin(query::run(&self.gateway, asked, request.map(Body::new))).await)
-        } else if let Some(named) = hrana::asked(method, path) {
+        if cors::allow(&self.origins, request.headers()) {
+            let request = hrana::collapse_slashes(request).map(Body::new);
+            Box::pin(cors::answer(self.router.clone(), request)).await
+        } else if let Some(query) = query::match_path(method, path) {
+            Ok(Box::pin(query::run(&self.gateway, query, request.map(Body::new))).await)
+        } else if let Some(named) = hrana::match_path(method, path) {
             let state = State(Arc::clone(&self.gateway));
-            Ok(Box::pin(hrana::pipeline_of(state, named, request.map(Body::new))).await)
+            Ok(Box::pin(hrana::pipeline(state, named, request.map(Body::new))).await)
         } else {
-            self.router.clone().call(hrana::tidied(request)).await
+            self.router
+                .clone()
+                .call(hrana::collapse_slashes(request))
+                .await
         }
     }
 }

@@ -1,15 +1,16 @@
-//! A door to the decoders that this crate keeps to itself, for fuzz targets alone (feature `fuzzing`).
+//! Gives fuzz targets access to this crate's private decoders (feature `fuzzing`).
 //!
-//! Each function takes what a client may send, and reads or refuses it. A panic is a finding.
+//! Each function takes what a client may send, and parses or refuses it. A panic is a finding.
 
 use axum::http::{HeaderMap, HeaderName, HeaderValue};
 use tidemark_protocol::{Statement, headers};
 
 use crate::d1::{analytics, transfer};
 use crate::hrana::wire::{Message, Pipeline};
-use crate::{ask::Ask, statistics};
+use crate::http::options::RequestOptions;
+use crate::statistics;
 
-/// The headers that are understood, in the order in which [`ask`] takes their values.
+/// The headers that the gateway reads, in the order in which [`request_options`] takes their values.
 pub const HEADERS: [&str; 6] = [
     headers::BOOKMARK,
     headers::READ,
@@ -19,8 +20,8 @@ pub const HEADERS: [&str; 6] = [
     headers::ON_MISS,
 ];
 
-/// What a request asks for in its headers: values of [`HEADERS`], over and over. Empty ones are left out.
-pub fn ask<'v>(values: impl IntoIterator<Item = &'v [u8]>) {
+/// Reads the options of a request. The values go to [`HEADERS`] in rotation, and empty ones are left out.
+pub fn request_options<'v>(values: impl IntoIterator<Item = &'v [u8]>) {
     let mut map = HeaderMap::new();
     for (name, value) in HEADERS.iter().cycle().zip(values).take(24) {
         if let Ok(value) = HeaderValue::from_bytes(value)
@@ -29,32 +30,32 @@ pub fn ask<'v>(values: impl IntoIterator<Item = &'v [u8]>) {
             map.append(HeaderName::from_static(name), value);
         }
     }
-    if let Ok(ask) = Ask::read(&map) {
-        let _ = ask.remaining();
+    if let Ok(options) = RequestOptions::read(&map) {
+        let _ = options.remaining();
     }
 }
 
-/// The body of a question in GraphQL.
+/// Reads the body of a GraphQL query.
 pub fn question(body: &[u8]) {
-    analytics::understood(body);
+    analytics::fuzz(body);
 }
 
 /// Reads a message of a WebSocket and the body of a pipeline.
 pub fn hrana(bytes: &[u8]) {
     let _ = serde_json::from_slice::<Message>(bytes);
     if let Ok(pipeline) = serde_json::from_slice::<Pipeline>(bytes) {
-        // As a node forwards what came over a WebSocket.
+        // A node writes a WebSocket's request anew when it forwards it.
         let again = serde_json::from_value(serde_json::json!(pipeline));
         assert_eq!(again.ok(), Some(pipeline));
     }
 }
 
-/// The bodies of `import` and `export`.
+/// Reads the bodies of `import` and `export`.
 pub fn transfers(body: &[u8]) {
-    transfer::understood(body);
+    transfer::fuzz(body);
 }
 
-/// SQL of a client, as statistics show it: without what is in its literals.
+/// Returns a client's SQL as the statistics show it, without its literals.
 pub fn query_text(sql: &str) -> String {
     statistics::without_literals(&[Statement {
         sql: sql.to_owned(),

@@ -1,30 +1,33 @@
-//! What all handlers share, and the frame around each of them.
+//! The state that all handlers share, and the checks that surround each of them.
 
 use std::panic::AssertUnwindSafe;
 use std::pin::Pin;
 use std::sync::Arc;
 
+use axum::body::Body;
 use axum::http::request::Parts;
 use axum::http::{HeaderMap, HeaderName, HeaderValue, StatusCode};
 use axum::response::Response;
 use futures_util::FutureExt;
-use tidemark_host::panic_text;
-use tidemark_protocol::{Failure, FailureKind, Node, headers};
+use prometheus_client::registry::Registry;
+use tidemark_host::{Environment, panic_text};
+use tidemark_protocol::{DatabaseId, Failure, FailureKind, Node, headers, node};
 use tracing::{Instrument, error, warn};
 
-use crate::access::audit::{Audit, Who};
-use crate::access::guarded::asking;
-use crate::access::{Guarded, Leave, Share, needed};
-use crate::auth::Tokens;
-use crate::config::{GatewayConfig, Handles};
-use crate::envelope::{self, FAULTS};
-use crate::forward::{Forwarder, check_cluster};
-use crate::limits::Gate;
-use crate::metrics::Route;
-use crate::seen::Seen;
+use crate::access::audit::{Audit, Principal};
+use crate::access::context::with_context;
+use crate::access::{Authenticator, AuthorizedNode, Permissions, TokenPermit, required_right};
+use crate::config::GatewayConfig;
+use crate::http::admission::{Admission, HeldBody};
+use crate::http::envelope::{self, FAULTS};
+use crate::http::options::RequestOptions;
+use crate::metrics::{Metrics, Route};
+use crate::route::DatabaseRoute;
+use crate::route::bookmark_cache::BookmarkCache;
+use crate::route::forwarder::{Forwarder, check_cluster};
 use crate::statistics::Statistics;
 use crate::trace;
-use crate::transit::Transfers;
+use crate::transfer::Transfers;
 
 const SERVED_BY: HeaderName = HeaderName::from_static(headers::SERVED_BY);
 
@@ -42,25 +45,31 @@ impl Answer for Response {
     }
 }
 
-/// The HTTP face of `node`.
+/// The state that all handlers of one node share.
 pub(crate) struct Gateway {
-    /// As the request in hand may see it.
-    pub(crate) node: Guarded,
-    pub(crate) gate: Gate,
+    pub(crate) node: AuthorizedNode,
+    pub(crate) admission: Admission,
     pub(crate) forwarder: Forwarder,
-    pub(crate) handles: Handles,
+    pub(crate) environment: Environment,
+    pub(crate) metrics: Metrics,
+    /// All metrics of the process, for `/metrics`.
+    pub(crate) registry: Registry,
     pub(crate) statistics: Statistics,
     pub(crate) transfers: Arc<Transfers>,
-    /// By clients that know nothing of bookmarks.
-    pub(crate) seen: Seen,
-    tokens: Tokens,
+    pub(crate) bookmarks: BookmarkCache,
+    authenticator: Authenticator,
     served_by: HeaderValue,
-    /// Where it says that it is reached, if that was said.
+    /// The base URL that this node advertises, if it has one.
     pub(crate) url: Option<String>,
 }
 
 impl Gateway {
-    pub(crate) fn new(node: Arc<dyn Node>, config: GatewayConfig, handles: Handles) -> Self {
+    pub(crate) fn new(
+        node: Arc<dyn Node>,
+        config: GatewayConfig,
+        environment: Environment,
+        mut registry: Registry,
+    ) -> Self {
         let GatewayConfig {
             identity,
             keyring,
@@ -70,25 +79,58 @@ impl Gateway {
             spool,
             audit,
         } = config;
-        let audit = Audit::new(audit, Arc::clone(&handles.clock));
+        let audit = Audit::new(audit, Arc::clone(&environment.clock));
+        let metrics = Metrics::register(&mut registry);
         let served_by = HeaderValue::try_from(identity.to_string())
             .expect("regions and identifiers are plain ASCII");
         Self {
-            node: Guarded::new(node, &limits, audit),
-            gate: Gate::new(limits),
-            forwarder: Forwarder::new(identity.node, handles.clone()),
-            tokens: Tokens::new(keyring, &urls),
+            node: AuthorizedNode::new(node, &limits, audit),
+            admission: Admission::new(limits),
+            forwarder: Forwarder::new(identity.node, &environment, metrics.clone()),
+            authenticator: Authenticator::new(keyring, &urls),
             served_by,
             url: urls.into_iter().next(),
-            handles,
+            environment,
+            metrics,
+            registry,
             statistics: Statistics::default(),
             transfers: Transfers::new(spool),
-            seen: Seen::default(),
+            bookmarks: BookmarkCache::default(),
         }
     }
 
-    /// Does `work` for a request with this head: checks the token, takes a place, and makes an
-    /// envelope of whatever goes wrong.
+    /// Returns the route to a database, by the name or UUID in a request, or else to the leader of the cluster.
+    pub(crate) fn route<'r>(&'r self, database: Option<&'r str>) -> DatabaseRoute<'r> {
+        DatabaseRoute {
+            node: &self.node,
+            forwarder: &self.forwarder,
+            database,
+        }
+    }
+
+    /// Reads a whole body, within the limits and the request's deadline.
+    pub(crate) fn read_body(
+        &self,
+        head: &Parts,
+        body: Body,
+        options: &RequestOptions,
+    ) -> impl Future<Output = Result<HeldBody, Failure>> {
+        self.admission.read(&head.headers, body, options.deadline)
+    }
+
+    /// Counts a query that this node has answered.
+    pub(crate) fn count_query(
+        &self,
+        database: DatabaseId,
+        query: &Arc<str>,
+        answer: &node::Answer,
+    ) {
+        let (bytes, now_ms) = (answer.results.len(), self.environment.clock.unix_ms());
+        self.statistics
+            .count(database, query, &answer.tally, bytes, now_ms);
+    }
+
+    /// Runs `work` for a request: checks its token, takes a permit, and turns any failure into an envelope.
     ///
     /// Trap: the futures of handlers are large, and an `async fn` that takes one holds it twice. So `work` is boxed
     /// here, before anything is awaited.
@@ -101,7 +143,7 @@ impl Gateway {
         self.answer_as(envelope::failure, route, head, work)
     }
 
-    /// The same, with `refuse` to make an answer of what goes wrong.
+    /// Like [`Self::answer`], but `refuse` turns a failure into the answer.
     pub(crate) fn answer_as<A: Answer>(
         &self,
         refuse: fn(&Failure) -> A,
@@ -109,42 +151,44 @@ impl Gateway {
         head: &Parts,
         work: impl Future<Output = Result<A, Failure>>,
     ) -> impl Future<Output = A> {
-        let now = self.handles.clock.unix_ms();
+        let now = self.environment.clock.unix_ms();
         let is_revoked = |token: &str| self.node.is_revoked(token);
-        let admitted = self.tokens.check(head, now, is_revoked);
-        self.frame(refuse, route, head, admitted, Box::pin(work))
+        let admitted = self.authenticator.check(head, now, is_revoked);
+        self.admit_and_run(refuse, route, head, admitted, Box::pin(work))
     }
 
-    /// The same for whoever has a link, which is as good as a token for what it leads to.
+    /// Like [`Self::answer`], for requests that carry an upload or download link instead of a token.
     pub(crate) fn answer_link(
         &self,
         route: Route,
         head: &Parts,
         work: impl Future<Output = Result<Response, Failure>>,
     ) -> impl Future<Output = Response> {
-        let admitted = (Who::Link, Ok(Leave::Everything));
-        self.frame(envelope::failure, route, head, admitted, Box::pin(work))
+        let admitted = (Principal::Link, Ok(Permissions::All));
+        self.admit_and_run(envelope::failure, route, head, admitted, Box::pin(work))
     }
 
-    async fn frame<A: Answer>(
+    async fn admit_and_run<A: Answer>(
         &self,
         refuse: fn(&Failure) -> A,
         route: Route,
         head: &Parts,
-        (who, leave): (Who, Result<Leave, Failure>),
-        // Boxed also because handlers around a node's futures nest deeper than the compiler is ready to follow.
+        (who, permissions): (Principal, Result<Permissions, Failure>),
+        // The box also keeps the nested futures within the compiler's recursion limit.
         work: Pin<Box<impl Future<Output = Result<A, Failure>>>>,
     ) -> A {
-        let counted = self.handles.metrics.begin(route);
-        let span = trace::request(route, head, leave.is_ok());
+        let counted = self.metrics.begin(route);
+        let span = trace::request(route, head, permissions.is_ok());
         let admitted = async {
             check_cluster(&self.node, &head.headers)?;
-            let leave = leave.inspect_err(|failure| self.node.audit.refuse(&who, None, failure))?;
-            let _share = Share::take(&who, self.gate.limits().token_requests_max)?;
-            let _place = self.gate.enter()?;
-            asking(who, leave, needed(route), work).await
+            let permissions =
+                permissions.inspect_err(|failure| self.node.audit.refuse(&who, None, failure))?;
+            let _token_permit =
+                TokenPermit::take(&who, self.admission.limits().token_requests_max)?;
+            let _permit = self.admission.enter()?;
+            with_context(who, permissions, required_right(route), work).await
         };
-        // The state behind `self` is atomics and semaphores: a panic leaves none of it half-changed.
+        // The shared state is atomics and semaphores, so a panic leaves none of it half changed.
         let outcome = AssertUnwindSafe(admitted).catch_unwind();
         let outcome = match outcome.instrument(span.clone()).await {
             Ok(outcome) => outcome,
@@ -164,14 +208,14 @@ impl Gateway {
         response
     }
 
-    /// The response with the name of this node, unless it came from another.
+    /// Adds the name of this node to a response, unless another node made it.
     pub(crate) fn signed(&self, mut response: Response) -> Response {
         response.finish(&self.served_by);
         response
     }
 }
 
-/// Logs failures that are no fault of the client and no passing shortage.
+/// Logs a failure, unless the client caused it or it is a passing shortage.
 fn note(route: Route, head: &HeaderMap, failure: &Failure) {
     if FAULTS.contains(&failure.kind) {
         let request = head

@@ -1,72 +1,56 @@
-//! The HTTP face of a Tidemark node, the same on both roles: D1's REST API and Tidemark's own
-//! additions, over any [`tidemark_protocol::Node`].
+//! The HTTP API of a Tidemark node: D1's REST API, libSQL's Hrana and Tidemark's additions, over any
+//! [`tidemark_protocol::Node`].
 //!
-//! The way of a query:
+//! A query takes these steps:
 //!
-//! 1. [`serve()`] accepts the connection; [`Dispatch`] finds the handler.
-//! 2. `gateway` counts the request, asks `auth` whether it may come in and `limits` for a place, and turns
-//!    whatever goes wrong, a panic included, into an envelope.
-//! 3. `ask` reads the headers, `limits` the body, `tidemark_protocol::d1` the statements.
-//! 4. `query` hands them to the node, or `forward` passes the request on as it came.
-//! 5. `envelope` puts D1's envelope around the node's bytes; `d1::binding` sends a Worker's D1 binding the bare
-//!    bytes.
+//! 1. [`serve()`] accepts the connection, and [`Dispatch`] finds the handler.
+//! 2. `gateway` counts the request, checks its token (`access`) and admits it. It turns any failure, even a panic, into an
+//!    envelope.
+//! 3. `http` reads the headers and the body, and `sql_request` parses the statements.
+//! 4. `route` runs them at this node, or forwards the request unchanged to the leader.
+//! 5. `http::envelope` wraps the node's bytes in D1's envelope. A Worker's binding gets them bare.
 //!
-//! Import and export have a way of their own, in `d1::transfer`; so have libSQL's clients, in `hrana`.
+//! The handlers are in `d1`, `hrana` and `admin`. They use `gateway`, which holds `route`, `transfer` and `access`, and those
+//! use `http`. No import points the other way.
 //!
 //! Invariants:
-//! - Every answer under `/client/` and `/tidemark/v1/` of this crate's own is an envelope, whatever went
-//!   wrong, and so is that of a path or method that is not there. Not envelopes: what a Worker's binding
-//!   gets, and what libSQL's clients get; a file that was exported; `/health`, `/metrics` and a `/ready` that is; what the HTTP library itself answers to bytes that are no HTTP request;
-//!   what another node answered to a request that was passed on; and the paths of merged routers.
-//! - A 5xx says that nothing happened: D1's clients repeat it blindly. Once a write was handed to the
-//!   node or sent to another, only the node's own answer may claim so; without one it is
+//! - Every answer of this crate under `/client/` and `/tidemark/v1/` is an envelope, whatever went wrong, and so is the answer
+//!   to an unknown path or method. These are not envelopes: answers to a Worker's binding and to libSQL's clients, exported
+//!   files, `/health`, `/metrics`, a successful `/ready`, the HTTP library's answer to bytes that are not HTTP, another node's
+//!   answer to a forwarded request, and the paths of merged routers.
+//! - A 5xx means that nothing happened, because D1's clients retry it blindly. Once a write has reached the node or left for
+//!   another, only that node's own answer may claim so. Without one, the failure is
 //!   [`tidemark_protocol::FailureKind::Unknown`].
-//! - A request is passed on at most once.
-//! - Nothing here knows which role the node has.
+//! - A request is forwarded at most once.
+//! - The same code serves voters and replicas.
 
 mod access;
-mod ask;
-mod audit;
-mod auth;
-mod call;
-mod cluster;
+mod admin;
 mod config;
-mod console;
 mod d1;
+mod database_call;
 mod dispatch;
-mod envelope;
-mod forward;
-mod forwarded;
 #[cfg(feature = "fuzzing")]
 pub mod fuzzing;
 mod gateway;
-mod guard;
-mod handover;
-mod harmless;
 mod hrana;
+mod http;
 mod limits;
 mod metrics;
-mod names;
-mod openapi;
-mod operations;
-mod origins;
-mod primary;
-mod query;
-mod revocation;
+mod route;
 mod router;
-mod seen;
 mod serve;
+mod sql_request;
 mod statistics;
 mod trace;
-mod transit;
+mod transfer;
 
 pub use access::{AuditEntry, AuditTrail, Claims, KeyError, Keyring, SigningKey, TokenKeys};
-pub use config::{GatewayConfig, Handles, Identity};
+pub use admin::openapi::DESCRIPTION;
+pub use config::{GatewayConfig, Identity};
 pub use dispatch::Dispatch;
+pub use http::cors::Origin;
 pub use limits::Limits;
-pub use metrics::Metrics;
-pub use openapi::DESCRIPTION;
-pub use origins::Origin;
 pub use router::{router, routes};
 pub use serve::{ServeConfig, serve};
-pub use transit::{Spool, SpoolConfig};
+pub use transfer::{Spool, SpoolConfig};

@@ -1,4 +1,4 @@
-//! What the HTTP face counts.
+//! The metrics of the gateway.
 
 mod durations;
 pub(crate) mod exposition;
@@ -14,7 +14,7 @@ use prometheus_client::registry::Registry;
 
 use self::durations::Durations;
 
-/// What was asked for: the label `route`, and never a path, which would be unbounded.
+/// The kind of a request. It is the label `route`; a path as label would be unbounded.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, Debug)]
 pub(crate) enum Route {
     Query,
@@ -105,15 +105,14 @@ struct Routed {
 
 /// Status under which requests are counted whose client went away before the answer.
 const CLIENT_GONE: u16 = 499;
-/// The usual one.
 const OK: u16 = 200;
 
-/// The metrics of the HTTP face. Clones share them.
+/// The metrics of the gateway. Clones share them.
 #[derive(Clone, Debug)]
-pub struct Metrics {
+pub(crate) struct Metrics {
     requests: Family<Served, Counter>,
-    /// Those of `requests` with status 200, once there was one. Like the next, one per [`Route::ALL`], in that
-    /// order: no look-up on the way of a request, nor a lock that all databases share.
+    /// Caches the counters of `requests` with status 200. This array and the next are indexed as [`Route::ALL`], so a
+    /// request needs neither a lookup nor a lock that all databases share.
     succeeded: Arc<[OnceLock<Counter>; Route::ALL.len()]>,
     durations: [Durations; Route::ALL.len()],
     in_flight: Gauge,
@@ -121,8 +120,7 @@ pub struct Metrics {
 }
 
 impl Metrics {
-    /// Registers them.
-    pub fn register(registry: &mut Registry) -> Self {
+    pub(crate) fn register(registry: &mut Registry) -> Self {
         let requests = Family::default();
         let family = Family::<Routed, Durations>::default();
         let durations = Route::ALL.map(|route| {
@@ -161,7 +159,7 @@ impl Metrics {
         }
     }
 
-    /// Counts a request in; the guard counts it out.
+    /// Counts a request as in flight until the result is dropped.
     pub(crate) fn begin(&self, route: Route) -> InFlight<'_> {
         self.in_flight.inc();
         InFlight {
@@ -186,7 +184,7 @@ pub(crate) struct InFlight<'m> {
 }
 
 impl InFlight<'_> {
-    /// The answer is there.
+    /// Records the status of the answer.
     pub(crate) fn answered(mut self, status: u16) {
         self.status = status;
     }

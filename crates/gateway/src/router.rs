@@ -1,4 +1,4 @@
-//! Which path leads where.
+//! Maps methods and paths to handlers.
 
 use std::sync::Arc;
 
@@ -8,25 +8,29 @@ use axum::handler::Handler;
 use axum::http::{Method, StatusCode};
 use axum::response::Response;
 use axum::routing::{self, MethodRouter};
+use prometheus_client::registry::Registry;
+use tidemark_host::Environment;
 use tidemark_protocol::d1::ErrorItem;
 use tidemark_protocol::{Failure, FailureKind, Node};
 
-use crate::config::{GatewayConfig, Handles};
+use crate::admin::{audit, console, monitoring, openapi, revocation, status};
+use crate::config::GatewayConfig;
 use crate::d1::transfer::{download, export, import, upload};
-use crate::d1::{accounts, analytics, binding, databases, time_travel};
+use crate::d1::{accounts, analytics, binding, databases, query, time_travel};
 use crate::dispatch::Dispatch;
 use crate::gateway::Gateway;
+use crate::hrana;
 use crate::hrana::{dump, embedded};
+use crate::http::envelope;
+use crate::http::paths::{HEALTH, READY};
 use crate::metrics::Route;
-use crate::names::{HEALTH, READY};
-use crate::{audit, cluster, console, envelope, hrana, openapi, operations, query, revocation};
 
 /// D1's code for a path that leads nowhere.
 const NO_ROUTE: u32 = 7000;
 /// D1's code for a method that a path does not have.
 const NO_METHOD: u32 = 7001;
 
-/// One thing that a node can be asked for.
+/// One route.
 struct Entry {
     method: Method,
     path: &'static str,
@@ -84,13 +88,13 @@ fn entries() -> Vec<Entry> {
         post("/v2/pipeline", hrana::pipeline),
         post("/v3/pipeline", hrana::pipeline),
         post("/v3/cursor", hrana::cursor),
-        post("/db/{database}/v1/execute", hrana::execute_of),
-        post("/db/{database}/v1/batch", hrana::batch_of),
-        get("/db/{database}/v2", hrana::version_of),
-        get("/db/{database}/v3", hrana::version_of),
-        post("/db/{database}/v2/pipeline", hrana::pipeline_of),
-        post("/db/{database}/v3/pipeline", hrana::pipeline_of),
-        post("/db/{database}/v3/cursor", hrana::cursor_of),
+        post("/db/{database}/v1/execute", hrana::execute),
+        post("/db/{database}/v1/batch", hrana::batch),
+        get("/db/{database}/v2", hrana::version),
+        get("/db/{database}/v3", hrana::version),
+        post("/db/{database}/v2/pipeline", hrana::pipeline),
+        post("/db/{database}/v3/pipeline", hrana::pipeline),
+        post("/db/{database}/v3/cursor", hrana::cursor),
         get("/dump", dump::dump),
         get("/db/{database}/dump", dump::dump),
         get("/info", embedded::info),
@@ -107,15 +111,12 @@ fn entries() -> Vec<Entry> {
             "/db/{database}/sync/{generation}/{from}/{to}",
             embedded::push,
         ),
-        get("/tidemark/v1/status", operations::status),
-        get("/tidemark/v1/cluster", cluster::map),
-        post(
-            "/tidemark/v1/databases/{database}/verify",
-            operations::verify,
-        ),
+        get("/tidemark/v1/status", status::status),
+        get("/tidemark/v1/cluster", status::cluster),
+        post("/tidemark/v1/databases/{database}/verify", status::verify),
         get(
             "/tidemark/v1/databases/{database}/replicas",
-            operations::replicas,
+            status::replicas,
         ),
         get("/tidemark/v1/tokens/revoked", revocation::list),
         post("/tidemark/v1/tokens/revoked", revocation::revoke),
@@ -123,9 +124,9 @@ fn entries() -> Vec<Entry> {
         put("/tidemark/v1/uploads/{secret}", upload::upload),
         get("/tidemark/v1/downloads/{secret}", download::download),
         get("/tidemark/v1/openapi.json", openapi::description),
-        get(HEALTH, operations::health),
-        get(READY, operations::ready),
-        get("/metrics", operations::metrics),
+        get(HEALTH, monitoring::health),
+        get(READY, monitoring::ready),
+        get("/metrics", monitoring::metrics),
     ]
 }
 
@@ -135,20 +136,26 @@ pub fn routes() -> Vec<(Method, &'static str)> {
     entries.map(|entry| (entry.method, entry.path)).collect()
 }
 
-/// The routes of a node. Other routers without a fallback of their own may be merged in.
-pub fn router(node: Arc<dyn Node>, config: GatewayConfig, handles: Handles) -> Dispatch {
+/// Builds the gateway of a node, and registers its metrics in `registry`, which `/metrics` then serves. Other routers
+/// without a fallback of their own may be merged in.
+pub fn router(
+    node: Arc<dyn Node>,
+    config: GatewayConfig,
+    environment: Environment,
+    registry: Registry,
+) -> Dispatch {
     let origins = config.origins.as_slice().into();
-    let gateway = Arc::new(Gateway::new(node, config, handles));
+    let gateway = Arc::new(Gateway::new(node, config, environment, registry));
     let add = |router: Router<_>, entry: Entry| router.route(entry.path, entry.handler);
     let router = entries()
         .into_iter()
         .fold(Router::new(), add)
-        // For people, not for programs: no part of what is described.
+        // The console and WebSockets are not part of the OpenAPI description.
         .route("/", routing::get(hrana::root))
         .route("/console/{file}", routing::get(console::asset))
         .route("/db/{database}", routing::get(hrana::root_of))
         .route("/db/{database}/", routing::get(hrana::root_of))
-        // What comes of a URL without its last slash.
+        // A client whose URL lacks its trailing slash sends these paths.
         .route("/db/v1/execute", routing::post(hrana::nameless))
         .route("/db/v1/batch", routing::post(hrana::nameless))
         .route("/db/v2/pipeline", routing::post(hrana::nameless))
@@ -196,9 +203,9 @@ async fn no_method(State(gateway): State<Arc<Gateway>>, request: Request) -> Res
     refuse(&gateway, StatusCode::METHOD_NOT_ALLOWED, &error)
 }
 
-/// Nothing is known of such a request, so it needs no token, and takes no place.
+/// Such a request does no work, so it needs neither a token nor a permit.
 fn refuse(gateway: &Gateway, status: StatusCode, error: &ErrorItem) -> Response {
-    let counted = gateway.handles.metrics.begin(Route::Other);
+    let counted = gateway.metrics.begin(Route::Other);
     let failure = Failure::new(FailureKind::BadRequest, error.message.clone());
     let response = gateway.signed(envelope::refusal(status, error, &failure));
     counted.answered(status.as_u16());

@@ -1,19 +1,22 @@
-//! Accepting connections, and ending them in order.
+//! Accepts connections, and closes them in order.
 //!
-//! To stop: for [`ServeConfig::farewell`] requests are served as before, but each answer is the last on its
-//! connection, and `/ready` says no: clients and balancers turn elsewhere by themselves. Then no new connection
-//! is taken, and those that there are have [`LAST_WAIT`] for one more request: some were made a moment ago. Idle ones
-//! are closed; busy ones finish the request in hand; after [`ServeConfig::drain`] whatever is left is cut.
+//! The server stops in three steps:
 //!
-//! A WebSocket keeps the place of its connection until it ends. The sockets of clients never time out, so they may take only
-//! nine tenths of the places: other nodes and health checks must still get in. Stopping does not wait for WebSockets.
+//! 1. For [`ServeConfig::farewell`] it serves as before, but closes each connection after its answer, and `/ready`
+//!    fails. Clients and load balancers turn to other nodes by themselves.
+//! 2. It stops accepting. Open connections have [`LAST_WAIT`] for one more request, since some have just been made.
+//! 3. It closes idle connections, and busy ones finish their request. After [`ServeConfig::drain`] it cuts the rest.
 //!
-//! Trap: HTTP/1.1 cannot close an idle connection without the chance that a request is just on its way to it,
-//! which then meets a reset. The farewell makes that rare: who sends often has been told to go.
+//! A WebSocket keeps the permit of its connection until it ends. The sockets of clients never time out, so they may
+//! take only nine tenths of the permits: other nodes and health checks must still get in. Stopping does not wait for
+//! WebSockets.
+//!
+//! Trap: HTTP/1.1 cannot close an idle connection without the risk that a request is just on its way, and meets a
+//! reset. Step 1 makes that rare, because clients that send often have left by then.
 
-mod clock;
-mod lent;
-mod patient;
+mod header_timer;
+mod returning_stream;
+mod write_timeout;
 
 use std::convert::Infallible;
 use std::io;
@@ -43,13 +46,13 @@ use tokio_util::task::TaskTracker;
 use tracing::{debug, warn};
 
 use crate::dispatch::Dispatch;
-use crate::envelope;
-use crate::forwarded::FORWARDED_PROTO;
-use crate::guard::{self, Came};
-use crate::names::{OWN, READY};
-use crate::serve::clock::Clock;
-use crate::serve::lent::Lent;
-use crate::serve::patient::Patient;
+use crate::http::crc::{self, Arrival};
+use crate::http::envelope;
+use crate::http::paths::{OWN, READY};
+use crate::http::proxy_headers::FORWARDED_PROTO;
+use crate::serve::header_timer::HeaderTimer;
+use crate::serve::returning_stream::ReturningStream;
+use crate::serve::write_timeout::WriteTimeout;
 
 /// How long to wait after a failed accept: out of file descriptors, most likely.
 const ACCEPT_RETRY_WAIT: Duration = Duration::from_millis(100);
@@ -58,9 +61,9 @@ const ACCEPT_RETRY_WAIT: Duration = Duration::from_millis(100);
 /// just been made.
 const LAST_WAIT: Duration = Duration::from_millis(100);
 
-/// One in this many places is never given to a client's WebSocket.
+/// One in this many permits is never given to a client's WebSocket.
 const RESERVED_ONE_IN: usize = 10;
-/// How long a client should wait whose WebSocket found no place.
+/// How long a client should wait whose WebSocket got no permit.
 const SOCKET_RETRY_WAIT: Duration = Duration::from_secs(1);
 /// How long the client of a closed WebSocket may be silent before the node stops reading from it.
 const LINGER_SILENCE: Duration = Duration::from_secs(5);
@@ -76,7 +79,7 @@ pub struct ServeConfig {
     pub head_wait: Duration,
     /// Longest wait for a client to take some of its answer. 30 s.
     pub write_wait: Duration,
-    /// How long to go on once the server is to stop, telling everybody to go elsewhere. 200 ms.
+    /// How long a stopping server continues to serve while it sends clients away. 200 ms.
     pub farewell: Duration,
     /// How long requests may take to finish after that. 10 s.
     pub drain: Duration,
@@ -101,9 +104,9 @@ pub async fn serve<L: Listen>(
     stop: CancellationToken,
     config: ServeConfig,
 ) {
-    let places_max = config.connections_max.min(Semaphore::MAX_PERMITS);
-    let places = Arc::new(Semaphore::new(places_max));
-    let sockets_max = places_max - places_max / RESERVED_ONE_IN;
+    let permits_max = config.connections_max.min(Semaphore::MAX_PERMITS);
+    let permits = Arc::new(Semaphore::new(permits_max));
+    let sockets_max = permits_max - permits_max / RESERVED_ONE_IN;
     let connections = TaskTracker::new();
     let cut = CancellationToken::new();
     let closing = CancellationToken::new();
@@ -125,8 +128,8 @@ pub async fn serve<L: Listen>(
     let mut last = false;
     loop {
         let accepted = if last {
-            // What waits in the kernel's queue would be reset.
-            let waiting = accept(&listener, &places).now_or_never();
+            // Accept what waits in the kernel's queue, or it would be reset.
+            let waiting = accept(&listener, &permits).now_or_never();
             let Some(Ok(accepted)) = waiting else { break };
             Ok(accepted)
         } else {
@@ -135,10 +138,10 @@ pub async fn serve<L: Listen>(
                     last = true;
                     continue;
                 }
-                accepted = accept(&listener, &places) => accepted,
+                accepted = accept(&listener, &permits) => accepted,
             }
         };
-        let (stream, place) = match accepted {
+        let (stream, permit) = match accepted {
             Ok(accepted) => accepted,
             Err(error) => {
                 warn!(%error, "cannot accept a connection");
@@ -151,14 +154,14 @@ pub async fn serve<L: Listen>(
             socket: Arc::default(),
             ..service.clone()
         };
-        let ends = Ends {
-            // Of its own: whoever looks at a token takes its lock.
+        let signals = StopSignals {
+            // Each connection gets a child token, because polling a token takes its lock.
             closing: closing.child_token(),
             cut: cut.clone(),
         };
         connections.spawn(async move {
-            connection(Box::new(stream), service, ends, config).await;
-            drop(place);
+            connection(Box::new(stream), service, signals, config).await;
+            drop(permit);
         });
     }
     drop(listener);
@@ -175,29 +178,29 @@ pub async fn serve<L: Listen>(
     }
 }
 
-type Seat = tokio::sync::OwnedSemaphorePermit;
+type Permit = tokio::sync::OwnedSemaphorePermit;
 
-async fn accept<L: Listen>(listener: &L, places: &Arc<Semaphore>) -> io::Result<(L::Io, Seat)> {
-    let place = Arc::clone(places)
+async fn accept<L: Listen>(listener: &L, permits: &Arc<Semaphore>) -> io::Result<(L::Io, Permit)> {
+    let permit = Arc::clone(permits)
         .acquire_owned()
         .await
         .map_err(io::Error::other)?;
-    Ok((listener.accept().await?, place))
+    Ok((listener.accept().await?, permit))
 }
 
-/// What each request meets.
+/// Handles the requests of one connection.
 #[derive(Clone)]
 struct Service {
     dispatch: Dispatch,
-    /// How what is said on the connection travels. `None`: as it is.
+    /// Tells whether the connection is encrypted. It is `None` on a listener without TLS.
     way: Option<Way>,
-    /// The server is to stop. No token: to look at one takes a lock that all connections share.
+    /// The server is stopping. Checking a cancellation token would take a lock that all connections share.
     leaving: Arc<AtomicBool>,
-    /// The places for the WebSockets of clients, and their number.
+    /// The permits for the WebSockets of clients, and their number.
     sockets: Arc<Semaphore>,
     sockets_max: usize,
-    /// This connection's place among them, once it is a client's WebSocket.
-    socket: Arc<OnceLock<Seat>>,
+    /// This connection's permit, once it is a client's WebSocket.
+    socket: Arc<OnceLock<Permit>>,
 }
 
 impl Service {
@@ -210,27 +213,29 @@ impl Service {
         if transport == Some(Transport::Unwanted) {
             return Ok(plain_is_refused());
         }
-        // For the ways of nodes, which may depend on a certificate. Queries need not carry it.
+        // The routes between nodes may depend on a certificate. Queries do not need it.
         let is_own = request.uri().path().starts_with(OWN);
         if let Some(way) = &self.way
             && is_own
         {
             request.extensions_mut().insert(way.clone());
         }
-        let mut response = match guard::admit(request) {
-            Came::Client(mut request) => {
+        let mut response = match crc::check_request(request) {
+            Arrival::Client(mut request) => {
                 if transport == Some(Transport::Encrypted) {
-                    say_https(request.headers_mut());
+                    mark_https(request.headers_mut());
                 }
                 self.dispatch.answer(request).await?
             }
-            Came::Node(request) => guard::guard_answer(self.dispatch.answer(request).await?).await,
-            Came::Damaged(refusal) => guard::guard_answer(refusal).await,
+            Arrival::Node(request) => {
+                crc::add_to_response(self.dispatch.answer(request).await?).await
+            }
+            Arrival::Damaged(refusal) => crc::add_to_response(refusal).await,
         };
         if response.status() == StatusCode::SWITCHING_PROTOCOLS && !is_own {
             match Arc::clone(&self.sockets).try_acquire_owned() {
                 // A connection is upgraded once.
-                Ok(seat) => drop(self.socket.set(seat)),
+                Ok(permit) => drop(self.socket.set(permit)),
                 Err(_) => response = socket_is_refused(self.sockets_max),
             }
         }
@@ -238,7 +243,7 @@ impl Service {
             if asks_for_readiness {
                 response = (StatusCode::SERVICE_UNAVAILABLE, "stopping").into_response();
             }
-            // Not of an upgrade, which is a connection of another kind from here on.
+            // An upgraded connection no longer speaks HTTP, so it gets no such header.
             if response.status() != StatusCode::SWITCHING_PROTOCOLS {
                 let close = HeaderValue::from_static("close");
                 response.headers_mut().insert(CONNECTION, close);
@@ -260,8 +265,8 @@ fn socket_is_refused(max: usize) -> Response {
     response
 }
 
-/// The answer to plain HTTP from whoever was to encrypt. What it showed was seen by all on the way: nothing is done with
-/// it, and the connection ends.
+/// Refuses plain HTTP from a client that must use TLS, and ends the connection. Anybody on the path could read the
+/// request, so the node does nothing with it.
 fn plain_is_refused() -> Response {
     let text =
         "This node takes plain HTTP from nobody, or from its own machine alone: ask https://";
@@ -271,17 +276,17 @@ fn plain_is_refused() -> Response {
     response
 }
 
-/// Links of answers lead back by TLS as well. A proxy in front knows better what the client used.
-fn say_https(headers: &mut HeaderMap) {
+/// Makes links in answers use TLS too, unless a proxy has reported the client's scheme.
+fn mark_https(headers: &mut HeaderMap) {
     let https = HeaderValue::from_static("https");
     headers.entry(FORWARDED_PROTO).or_insert(https);
 }
 
-/// What ends a connection that would go on.
-struct Ends {
-    /// No further request is taken.
+/// The signals that end a connection.
+struct StopSignals {
+    /// The connection takes no further request.
     closing: CancellationToken,
-    /// After that: not even the one in hand is finished.
+    /// The connection does not even finish its current request.
     cut: CancellationToken,
 }
 
@@ -290,13 +295,13 @@ struct Ends {
 fn connection(
     stream: Box<dyn Io>,
     service: Service,
-    ends: Ends,
+    signals: StopSignals,
     config: ServeConfig,
 ) -> BoxFuture<'static, ()> {
     Box::pin(async move {
-        let (stream, returned) = Lent::new(stream);
-        let (socket, closing) = (Arc::clone(&service.socket), ends.closing.clone());
-        eager(serve_http(stream, service, ends, config)).await;
+        let (stream, returned) = ReturningStream::new(stream);
+        let (socket, closing) = (Arc::clone(&service.socket), signals.closing.clone());
+        eager(serve_http(stream, service, signals, config)).await;
         // The stream is back already, unless the connection has become a WebSocket.
         let upgraded = async {
             if let (Ok(stream), Some(_)) = (returned.await, socket.get()) {
@@ -317,15 +322,20 @@ async fn linger(mut stream: Box<dyn Io>) -> io::Result<()> {
     Ok(())
 }
 
-async fn serve_http(stream: Lent, service: Service, ends: Ends, config: ServeConfig) {
-    // Its requests count on this, and not on the parts, which all threads share.
+async fn serve_http(
+    stream: ReturningStream,
+    service: Service,
+    signals: StopSignals,
+    config: ServeConfig,
+) {
+    // Requests clone this one `Arc`, and not those inside it, which all threads share.
     let service = Arc::new(service);
     let service = service_fn(move |request| Arc::clone(&service).answer(request));
     let connection = http1::Builder::new()
-        .timer(Clock::default())
+        .timer(HeaderTimer::default())
         .header_read_timeout(config.head_wait)
         .serve_connection(
-            TokioIo::new(Patient::new(stream, config.write_wait)),
+            TokioIo::new(WriteTimeout::new(stream, config.write_wait)),
             service,
         )
         .with_upgrades();
@@ -333,11 +343,11 @@ async fn serve_http(stream: Lent, service: Service, ends: Ends, config: ServeCon
     let ended = tokio::select! {
         biased;
         ended = connection.as_mut() => ended,
-        () = ends.closing.cancelled() => {
+        () = signals.closing.cancelled() => {
             connection.as_mut().graceful_shutdown();
             tokio::select! {
                 ended = connection => ended,
-                () = ends.cut.cancelled() => return,
+                () = signals.cut.cancelled() => return,
             }
         }
     };

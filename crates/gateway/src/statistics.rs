@@ -1,14 +1,12 @@
-//! What was asked of this node's databases, by hour and by query: the figures of D1's analytics.
+//! Counts the queries of this node's databases, by hour and by query text, for D1's analytics.
 //!
-//! Counted are requests that this node ran itself, on whichever role; what it passed on counts where it ran, and
-//! an answer that was repeated counts nothing. A query is a text with its literals replaced ([`text`]); a batch
-//! is one, of all its texts. Kept in memory, since the node started, for 31 days as D1 has it, and for fewer if
-//! that takes more than [`BYTES_MAX`]: the oldest hours go first. Of an hour with more distinct queries than its
-//! bound the others are in the totals alone.
+//! A node counts the requests that it ran itself. A forwarded request counts where it ran, and a repeated answer does
+//! not count. A query is a text with its literals replaced ([`text`]), and a batch is one query. The figures are kept
+//! in memory since the node started, for 31 days as in D1. The oldest hours are dropped earlier if they exceed
+//! [`BYTES_MAX`]. If an hour has too many distinct queries, the rest count only in its totals.
 //!
-//! Every query passes here twice, so both ways are short: a text that was seen lately is looked up by its hash,
-//! and counting touches one hour of one database, which has a lock of its own: databases do not wait for each
-//! other, but for the first request of an hour.
+//! Every query passes here twice, so both paths are short. A recent text is looked up by its hash. Counting locks only
+//! one hour of one database, so databases wait for each other only at the first request of an hour.
 
 mod figures;
 mod text;
@@ -21,7 +19,7 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
 
 use foldhash::fast::RandomState;
-use parking_lot::{Mutex, MutexGuard, RwLock, RwLockReadGuard, RwLockWriteGuard};
+use parking_lot::{Mutex, RwLock};
 use tidemark_protocol::render::Tally;
 use tidemark_protocol::{DatabaseId, Statement};
 
@@ -31,20 +29,20 @@ pub(crate) use self::text::without_literals;
 
 /// Hours that are kept.
 const HOURS_MAX: u64 = 31 * 24;
-/// Hours of which the distribution of durations is kept,
+/// The distribution of durations is kept for this many hours.
 const DISTRIBUTIONS_HOURS_MAX: u64 = 25;
-/// and of how many databases and hours: about two kilobytes each.
+/// The largest number of distributions, over all databases and hours. Each takes about two kilobytes.
 const DISTRIBUTIONS_MAX: usize = 4096;
 /// Distinct queries of one database in one hour.
 const QUERIES_PER_HOUR_MAX: usize = 250;
-/// Figures and the texts of their queries, each text counted in every hour that has it.
+/// Bounds the figures and the texts of their queries. A text counts in every hour that has it.
 const BYTES_MAX: usize = 64 << 20;
-/// What is left of them once they are too many: so that not every new one drops another.
+/// Shrinking goes down to this size, so that not every new query drops another.
 const BYTES_LEFT: usize = BYTES_MAX / 8 * 7;
-/// What the figures of a query take besides its text, about; and those of an hour.
+/// The approximate sizes of a query's figures, without its text, and of an hour's.
 const FIGURES_BYTES: usize = 160;
 const HOUR_BYTES: usize = 256;
-/// Texts that were looked at before, of at most two kilobytes each. Emptied when full.
+/// The cache of texts is emptied when it has this many. Each takes at most two kilobytes.
 const TEXTS_KNOWN_MAX: usize = 4096;
 
 /// Hours since 1970.
@@ -52,28 +50,28 @@ const TEXTS_KNOWN_MAX: usize = 4096;
 pub(crate) struct Hour(pub(crate) u64);
 
 impl Hour {
-    /// The one that this moment is in.
+    /// Returns the hour that contains this moment.
     pub(crate) fn of(unix_ms: u64) -> Self {
         Self(unix_ms / 3_600_000)
     }
 }
 
-/// The counting of one node.
+/// The query statistics of one node.
 #[derive(Debug, Default)]
 pub(crate) struct Statistics {
-    /// Queries by the hash of what they were asked as.
+    /// Caches the text of each query by the hash of its original SQL.
     known: RwLock<HashMap<u64, Arc<str>, RandomState>>,
     counts: RwLock<Counts>,
 }
 
 #[derive(Debug, Default)]
 struct Counts {
-    /// In the order in which they are dropped.
+    /// The first entry is dropped first.
     hours: BTreeMap<(Hour, DatabaseId), Mutex<HourOfDatabase>>,
     newest: Option<Hour>,
-    /// Of everything in `hours`, about.
+    /// The approximate size of `hours`.
     bytes: AtomicUsize,
-    /// Of those in `hours`.
+    /// The number of distributions in `hours`.
     distributions: AtomicUsize,
 }
 
@@ -93,7 +91,7 @@ pub(crate) struct Query {
 }
 
 impl Statistics {
-    /// Which query these statements are. Before they run: who runs them takes them along.
+    /// Returns the query text of these statements. Call it before they run, because the node consumes them.
     pub(crate) fn identify(&self, statements: &[Statement]) -> Arc<str> {
         let known = self.known.read();
         let hash = hash(statements, known.hasher());
@@ -119,25 +117,25 @@ impl Statistics {
         answer_bytes: usize,
         unix_ms: u64,
     ) {
-        // A repeated answer.
+        // A repeated answer ran no statements.
         if tally.statements == 0 {
             return;
         }
         let hour = Hour::of(unix_ms);
         let counted = {
-            let counts = self.read();
+            let counts = self.counts.read();
             let of_hour = counts.of(hour, database);
-            of_hour.map(|of| counts.add(&mut lock(of), query, tally, answer_bytes))
+            of_hour.map(|of| counts.add(&mut of.lock(), query, tally, answer_bytes))
         };
         let bytes = counted.unwrap_or_else(|| {
-            let mut counts = self.write();
+            let mut counts = self.counts.write();
             counts.advance(hour);
             counts.hours.entry((hour, database)).or_default();
             let of_hour = &counts.hours[&(hour, database)];
-            counts.add(&mut lock(of_hour), query, tally, answer_bytes)
+            counts.add(&mut of_hour.lock(), query, tally, answer_bytes)
         });
         if bytes > BYTES_MAX {
-            self.write().shrink(BYTES_LEFT);
+            self.counts.write().shrink(BYTES_LEFT);
         }
     }
 
@@ -147,10 +145,10 @@ impl Statistics {
         hours: RangeInclusive<Hour>,
         database: Option<DatabaseId>,
     ) -> Vec<(Hour, DatabaseId, HourFigures)> {
-        let counts = self.read();
+        let counts = self.counts.read();
         let found = counts.within(hours, database);
         found
-            .map(|(hour, database, of_hour)| (hour, database, lock(of_hour).total.clone()))
+            .map(|(hour, database, of_hour)| (hour, database, of_hour.lock().total.clone()))
             .collect()
     }
 
@@ -160,10 +158,10 @@ impl Statistics {
         hours: RangeInclusive<Hour>,
         database: Option<DatabaseId>,
     ) -> Vec<Query> {
-        let counts = self.read();
+        let counts = self.counts.read();
         let mut sums: HashMap<(DatabaseId, Arc<str>), QueryFigures> = HashMap::new();
         for (_, database, of_hour) in counts.within(hours, database) {
-            for (query, figures) in &lock(of_hour).queries {
+            for (query, figures) in &of_hour.lock().queries {
                 let key = (database, Arc::clone(query));
                 sums.entry(key).or_default().merge(figures);
             }
@@ -176,28 +174,16 @@ impl Statistics {
         };
         sums.into_iter().map(query).collect()
     }
-
-    fn read(&self) -> RwLockReadGuard<'_, Counts> {
-        self.counts.read()
-    }
-
-    fn write(&self) -> RwLockWriteGuard<'_, Counts> {
-        self.counts.write()
-    }
-}
-
-fn lock(of_hour: &Mutex<HourOfDatabase>) -> MutexGuard<'_, HourOfDatabase> {
-    of_hour.lock()
 }
 
 impl Counts {
-    /// What is counted of a database in this hour, if that has begun.
+    /// Returns a database's figures for this hour, if the hour has begun.
     fn of(&self, hour: Hour, database: DatabaseId) -> Option<&Mutex<HourOfDatabase>> {
         let begun = self.newest.is_some_and(|newest| newest >= hour);
         self.hours.get(&(hour, database)).filter(|_| begun)
     }
 
-    /// Counts a request. Returns the bytes of everything.
+    /// Counts a request, and returns the total size of the statistics.
     fn add(
         &self,
         of_hour: &mut HourOfDatabase,
@@ -241,7 +227,7 @@ impl Counts {
             .map(|((hour, database), of_hour)| (*hour, *database, of_hour))
     }
 
-    /// At the first request of an hour: drops what is too old by then.
+    /// Drops what is too old, at the first request of an hour.
     fn advance(&mut self, now: Hour) {
         if self.newest.is_some_and(|newest| newest >= now) {
             return;
@@ -253,7 +239,7 @@ impl Counts {
             self.drop_first();
         }
         for ((hour, _), of_hour) in &self.hours {
-            if hour.0 + DISTRIBUTIONS_HOURS_MAX <= now.0 && lock(of_hour).total.drop_distribution()
+            if hour.0 + DISTRIBUTIONS_HOURS_MAX <= now.0 && of_hour.lock().total.drop_distribution()
             {
                 self.distributions.fetch_sub(1, Ordering::Relaxed);
             }
@@ -276,7 +262,7 @@ impl Counts {
     }
 }
 
-/// Of as much as decides which query it is.
+/// Hashes as much of the statements as decides which query they are.
 fn hash(statements: &[Statement], state: &RandomState) -> u64 {
     let mut hasher = state.build_hasher();
     statements.len().hash(&mut hasher);
@@ -386,7 +372,7 @@ mod tests {
         statistics.count(database(1), &query, &tally(1, false), 2, later);
         let kept: Vec<Hour> = statistics.hours(all, None).iter().map(|of| of.0).collect();
         assert_eq!(kept, [Hour(1 + HOURS_MAX)]);
-        let mut counts = statistics.write();
+        let mut counts = statistics.counts.write();
         assert_eq!(*counts.distributions.get_mut(), 1);
         let bytes = HOUR_BYTES + FIGURES_BYTES + "SELECT ?".len();
         assert_eq!(*counts.bytes.get_mut(), bytes);
@@ -401,16 +387,16 @@ mod tests {
             let hour = n / (QUERIES_PER_HOUR_MAX as u64 - 1);
             statistics.count(database(1), &query, &tally(1, false), 2, hour * HOUR_MS);
         }
-        let mut counts = statistics.write();
+        let mut counts = statistics.counts.write();
         let bytes = *counts.bytes.get_mut();
         assert!(bytes <= BYTES_MAX, "{bytes}");
-        let summed: usize = counts.hours.values().map(|of| lock(of).bytes).sum();
+        let summed: usize = counts.hours.values().map(|of| of.lock().bytes).sum();
         assert_eq!(bytes, summed);
         assert!(!counts.hours.contains_key(&(Hour(0), database(1))));
         let distributed = counts
             .hours
             .values()
-            .filter(|of| lock(of).total.duration_p90().is_some());
+            .filter(|of| of.lock().total.duration_p90().is_some());
         let distributed = distributed.count();
         assert_eq!(*counts.distributions.get_mut(), distributed);
     }

@@ -1,6 +1,6 @@
 //! The span of a request, and its place in a trace that a client or another node began (W3C `traceparent`).
 //!
-//! Where nobody asks for spans, each of these costs a comparison, and headers go on as they came.
+//! If spans are turned off, each function costs one comparison, and headers are forwarded unchanged.
 
 use axum::http::HeaderMap;
 use axum::http::request::Parts;
@@ -14,8 +14,7 @@ use tracing_opentelemetry::OpenTelemetrySpanExt;
 
 use crate::metrics::Route;
 
-/// The span around the work on a request. `admitted`: it is of somebody who may say which trace it belongs to, and
-/// that this trace is kept.
+/// Creates the span of a request. Only an `admitted` client may choose the trace, and have it sampled.
 pub(crate) fn request(route: Route, head: &Parts, admitted: bool) -> Span {
     let span = debug_span!(
         target: TARGET,
@@ -36,13 +35,13 @@ pub(crate) fn request(route: Route, head: &Parts, admitted: bool) -> Span {
         let parent = global::get_text_map_propagator(|known| {
             known.extract_with_context(&Context::new(), &came)
         });
-        // Nobody exports it where only the log asks for spans.
+        // This fails if only the log wants spans, and no collector.
         let _ = span.set_parent(parent);
     }
     span
 }
 
-/// What became of it.
+/// Records the status of the answer.
 pub(crate) fn answered(span: &Span, status: u16) {
     span.record("http.response.status_code", status);
     if status >= 500 {
@@ -50,26 +49,26 @@ pub(crate) fn answered(span: &Span, status: u16) {
     }
 }
 
-/// Why it failed.
+/// Records the kind of a failure.
 pub(crate) fn failed(span: &Span, failure: &Failure) {
     span.record("failure", failure.kind.name());
 }
 
-/// Its database is known now. From within its span.
+/// Records the database in the current span.
 pub(crate) fn database(database: DatabaseId) {
-    if asked_for() {
+    if is_enabled() {
         Span::current().record("db", display(database));
     }
 }
 
-/// It is handed on, and why. From within its span.
-pub(crate) fn handed_on(why: Why) {
-    if asked_for() {
+/// Records in the current span why the request is forwarded.
+pub(crate) fn forwarded(why: Why) {
+    if is_enabled() {
         Span::current().record("forwarded", why.name());
     }
 }
 
-/// The span around handing a request on to the node at this URL.
+/// Creates the span for forwarding a request to `peer`.
 pub(crate) fn forward(peer: &str, request: Option<RequestId>) -> Span {
     debug_span!(
         target: TARGET,
@@ -82,8 +81,8 @@ pub(crate) fn forward(peer: &str, request: Option<RequestId>) -> Span {
     )
 }
 
-/// Has the node that gets these headers go on with the trace of `span`.
-pub(crate) fn goes_on(span: &Span, out: &mut HeaderMap) {
+/// Adds the headers by which the next node continues the trace of `span`.
+pub(crate) fn propagate(span: &Span, out: &mut HeaderMap) {
     if !span.is_disabled() {
         let context = span.context();
         let mut out = HeaderInjector(out);
@@ -91,8 +90,8 @@ pub(crate) fn goes_on(span: &Span, out: &mut HeaderMap) {
     }
 }
 
-/// Whether anybody wants to know: without that the thread's current span is not even looked for.
-fn asked_for() -> bool {
+/// Whether spans are turned on. If not, even the lookup of the current span is skipped.
+fn is_enabled() -> bool {
     tracing::enabled!(target: TARGET, Level::DEBUG)
 }
 

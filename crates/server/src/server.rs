@@ -11,7 +11,7 @@ use anyhow::Context;
 use prometheus_client::metrics::info::Info;
 use prometheus_client::registry::Registry;
 use tidemark_engine::Options;
-use tidemark_gateway::{AuditTrail, Dispatch, GatewayConfig, Handles, ServeConfig, Spool};
+use tidemark_gateway::{AuditTrail, Dispatch, GatewayConfig, ServeConfig, Spool};
 use tidemark_host::Environment;
 use tidemark_net::Listen;
 use tidemark_primary::{Join, Offsite, Primary, PrimaryConfig, Voter};
@@ -311,14 +311,12 @@ impl Setup<'_> {
             let audit = AuditTrail::open(&config.data.join(AUDIT));
             gateway.audit = Some(audit.context("open the audit trail")?);
         }
-        let handles = Handles {
-            random: Arc::clone(&environment.random),
-            clock: Arc::clone(&environment.clock),
-            connector: Arc::clone(&environment.connector),
-            metrics: tidemark_gateway::Metrics::register(&mut registry),
-            registry: Arc::new(registry),
-        };
-        Ok(tidemark_gateway::router(node, gateway, handles))
+        Ok(tidemark_gateway::router(
+            node,
+            gateway,
+            environment.clone(),
+            registry,
+        ))
     }
 
     /// Returns this node's URL in the list of voters, then the one that it advertises.

@@ -16,7 +16,7 @@ use crate::memory::bounded;
 /// Lines are the values of headers; all of it is a text of any other kind.
 pub fn check(bytes: &[u8]) {
     bounded(bytes.len(), 64, || {
-        fuzzing::ask(bytes.split(|byte| *byte == b'\n'));
+        fuzzing::request_options(bytes.split(|byte| *byte == b'\n'));
         if let Ok(text) = str::from_utf8(bytes) {
             texts(text);
         }

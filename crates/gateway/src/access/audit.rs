@@ -1,11 +1,11 @@
-//! The audit trail: who made, branched, changed, restored, exported, imported or deleted a database, revoked a token, or was refused
-//! something, as log lines of the target `audit`.
+//! Records audit events: who created, branched, changed, restored, exported, imported or deleted a database, revoked a
+//! token, or was refused. They are log lines with the target `audit`.
 //!
-//! A deed has one line, of the node that does it: when it has ended, or when nobody is left who would hear of the end. A request
-//! has one line at most for what it was refused, and all of them together [`REFUSALS_MAX`] a second; the next line says how many
-//! were left out. No line has a token, a link or SQL. What clients say of themselves is cut; the log quotes it.
+//! The node that performs an action logs one line when the action ends, or when its request is dropped. A request gets
+//! at most one line for a refusal, and all requests together at most [`REFUSALS_MAX`] a second; the next line says how
+//! many were left out. No line has a token, a link or SQL. Texts from clients are truncated, and the log quotes them.
 //!
-//! The same is kept in a table that administrators can ask: [`super::trail`].
+//! [`super::audit_trail`] keeps the same entries in files, which administrators can query.
 
 use std::fmt;
 use std::sync::Arc;
@@ -19,57 +19,51 @@ use tokio::time::Instant;
 use tracing::info;
 
 use super::Owner;
-use super::trail::{AuditEntry, AuditTrail, Wanted};
+use super::audit_trail::{AuditEntry, AuditFilter, AuditTrail};
 
-/// What a filter calls these lines.
+/// Log filters select these lines by this target.
 const TARGET: &str = "audit";
 /// Refusals that are logged in a second.
 const REFUSALS_MAX: u32 = 20;
 const SECOND: Duration = Duration::from_secs(1);
-/// Characters of a text of others.
+/// A text from a client is truncated to this many characters.
 const TEXT_CHARS_MAX: usize = 128;
 
-/// Whose request it is.
+/// Who sent a request.
 #[derive(Clone, Debug)]
-pub(crate) enum Who {
-    /// Whoever reaches a node that asks for no token.
-    Anybody,
-    /// Whoever has a link to a file.
+pub(crate) enum Principal {
+    /// Any client of a node that asks for no token.
+    Anonymous,
+    /// A client with an upload or download link.
     Link,
-    /// Whoever has this token.
-    Known(Arc<Subject>),
-    /// Whoever has no token that counts.
-    Stranger,
+    /// A client with this token.
+    Token(Arc<Subject>),
+    /// A client without a valid token.
+    Unauthenticated,
 }
 
-/// Whom a token is for.
+/// The holder of a token.
 #[derive(Debug)]
 pub(crate) struct Subject {
     name: String,
-    /// Its identifier, or its place in the file.
+    /// The token's identifier, or its place in the token file.
     token: String,
     /// Who owns the transactions that this token opens.
     pub(super) owner: Owner,
-    /// Requests that are going on by this token.
+    /// Counts this token's requests in progress.
     pub(super) busy: AtomicUsize,
-    /// Rows that were read for it lately, as `pace` counts them.
+    /// The token's account in the rate limit.
     pub(super) rows: AtomicU64,
 }
 
 impl Subject {
-    /// Whoever has the token at this place in the file, from 1 on.
+    /// Describes the token at this place in the token file, counted from 1.
     pub(crate) fn of_file(place: usize, owner: Owner) -> Self {
-        Self {
-            name: "token-file".to_owned(),
-            token: place.to_string(),
-            owner,
-            busy: AtomicUsize::new(0),
-            rows: AtomicU64::new(0),
-        }
+        Self::new(Some("token-file"), Some(&place.to_string()), owner)
     }
 
-    /// Whom a signed token names, and its identifier.
-    pub(crate) fn signed(name: Option<&str>, token: Option<&str>, owner: Owner) -> Self {
+    /// Describes a token by its subject and its identifier.
+    pub(crate) fn new(name: Option<&str>, token: Option<&str>, owner: Owner) -> Self {
         let cut = |text: Option<&str>| text.map_or_else(String::new, cut);
         Self {
             name: cut(name),
@@ -81,20 +75,20 @@ impl Subject {
     }
 }
 
-impl Who {
+impl Principal {
     fn name(&self) -> &str {
         match self {
-            Self::Anybody => "anybody",
+            Self::Anonymous => "anybody",
             Self::Link => "link",
-            Self::Known(subject) => &subject.name,
-            Self::Stranger => "stranger",
+            Self::Token(subject) => &subject.name,
+            Self::Unauthenticated => "stranger",
         }
     }
 
     fn token(&self) -> Option<&str> {
         match self {
-            Self::Known(subject) => Some(&subject.token),
-            Self::Anybody | Self::Link | Self::Stranger => None,
+            Self::Token(subject) => Some(&subject.token),
+            Self::Anonymous | Self::Link | Self::Unauthenticated => None,
         }
     }
 }
@@ -103,17 +97,16 @@ fn cut(text: &str) -> String {
     text.chars().take(TEXT_CHARS_MAX).collect()
 }
 
-/// What something was done to.
+/// The object of an action.
 #[derive(Clone, Debug)]
 pub(crate) struct Object {
     name: String,
     database: Option<DatabaseId>,
-    /// The database that it was made out of.
+    /// The database that it was created from.
     source: Option<String>,
 }
 
 impl Object {
-    /// A database.
     pub(crate) fn database(name: Option<String>, database: DatabaseId) -> Self {
         Self {
             name: name.unwrap_or_default(),
@@ -122,7 +115,7 @@ impl Object {
         }
     }
 
-    /// Anything else, or a database by what the request calls it.
+    /// Describes any other object, or a database by the name in the request.
     pub(crate) fn named(name: &str) -> Self {
         Self {
             name: cut(name),
@@ -131,52 +124,52 @@ impl Object {
         }
     }
 
-    /// Made out of another database.
+    /// Adds the database that this one is created from.
     pub(crate) fn out_of(self, source: Option<String>) -> Self {
         Self { source, ..self }
     }
 }
 
-/// Tells the log, and the table if there is one.
+/// Writes audit events to the log, and to the audit trail if there is one.
 #[derive(Clone)]
-pub(crate) struct Audit(Arc<Told>);
+pub(crate) struct Audit(Arc<Sinks>);
 
-struct Told {
+struct Sinks {
     refusals: Refusals,
     table: Option<AuditTrail>,
     clock: Arc<dyn Clock>,
 }
 
-/// Something that is being done.
-struct Deed {
+/// An action in progress. Dropping it writes its entry.
+struct AuditEvent {
     audit: Audit,
     action: &'static str,
-    who: Who,
+    who: Principal,
     object: Object,
     outcome: &'static str,
 }
 
 impl Audit {
     pub(crate) fn new(table: Option<AuditTrail>, clock: Arc<dyn Clock>) -> Self {
-        Self(Arc::new(Told {
+        Self(Arc::new(Sinks {
             refusals: Refusals::default(),
             table,
             clock,
         }))
     }
 
-    /// Does `work`, and has the trail tell of it.
+    /// Runs `work`, and records it as an audit event.
     ///
     /// Boxes it before anything is awaited: a node's future is large, and each frame around it would hold it once more.
-    pub(crate) fn deed<T>(
+    pub(crate) fn audited<T>(
         &self,
         action: &'static str,
-        who: Who,
+        who: Principal,
         object: Object,
         work: impl Future<Output = Result<T, Failure>>,
     ) -> impl Future<Output = Result<T, Failure>> {
         let work = Box::pin(work);
-        let mut deed = Deed {
+        let mut event = AuditEvent {
             audit: self.clone(),
             action,
             who,
@@ -185,14 +178,14 @@ impl Audit {
         };
         async move {
             let done = work.await;
-            deed.ends(done.as_ref().err());
+            event.set_outcome(done.as_ref().err());
             done
         }
     }
 
-    /// Tells what was refused.
-    pub(crate) fn refuse(&self, who: &Who, object: Option<&Object>, why: &impl fmt::Display) {
-        let Some(left_out) = self.0.refusals.turn() else {
+    /// Records a refusal.
+    pub(crate) fn refuse(&self, who: &Principal, object: Option<&Object>, why: &impl fmt::Display) {
+        let Some(left_out) = self.0.refusals.admit() else {
             return;
         };
         let database = object.and_then(|object| object.database);
@@ -207,7 +200,7 @@ impl Audit {
             why = %why,
             left_out,
         );
-        self.0.keep(|| AuditEntry {
+        self.0.append(|| AuditEntry {
             action: "refuse".to_owned(),
             who: who.name().to_owned(),
             token: who.token().map(str::to_owned),
@@ -219,22 +212,22 @@ impl Audit {
         });
     }
 
-    /// The newest entries of the table of those that are wanted, the newest first. None where there is no table.
-    pub(crate) async fn tell(&self, wanted: Wanted) -> Result<Vec<AuditEntry>, Failure> {
+    /// Returns the newest matching entries, newest first. Without an audit trail there are none.
+    pub(crate) async fn query(&self, filter: AuditFilter) -> Result<Vec<AuditEntry>, Failure> {
         match &self.0.table {
-            Some(table) => table.tell(wanted).await,
+            Some(table) => table.query(filter).await,
             None => Ok(Vec::new()),
         }
     }
 }
 
-impl Deed {
-    fn ends(&mut self, failure: Option<&Failure>) {
+impl AuditEvent {
+    fn set_outcome(&mut self, failure: Option<&Failure>) {
         self.outcome = failure.map_or("done", |failure| failure.kind.name());
     }
 }
 
-impl Drop for Deed {
+impl Drop for AuditEvent {
     fn drop(&mut self) {
         let Self {
             audit,
@@ -258,7 +251,7 @@ impl Drop for Deed {
             database = database.map(display),
             outcome,
         );
-        audit.0.keep(|| AuditEntry {
+        audit.0.append(|| AuditEntry {
             action: (*action).to_owned(),
             who: who.name().to_owned(),
             token: who.token().map(str::to_owned),
@@ -277,40 +270,39 @@ impl fmt::Debug for Audit {
     }
 }
 
-impl Told {
-    fn keep(&self, entry: impl FnOnce() -> AuditEntry) {
+impl Sinks {
+    fn append(&self, entry: impl FnOnce() -> AuditEntry) {
         if let Some(table) = &self.table {
-            table.keep(self.clock.unix_ms(), entry());
+            table.append(self.clock.unix_ms(), entry());
         }
     }
 }
 
-/// Bounds how many refusals are told.
+/// Bounds how many refusals are recorded.
 #[derive(Default)]
 struct Refusals(Mutex<Window>);
 
 #[derive(Default)]
 struct Window {
     began: Option<Instant>,
-    told: u32,
+    recorded: u32,
     left_out: u64,
 }
 
 impl Refusals {
-    /// How many lines were left out before this one. `None`: this one is.
-    fn turn(&self) -> Option<u64> {
-        // Every use leaves the counts whole.
+    /// Returns how many lines were left out before this one, or `None` if this one must be left out.
+    fn admit(&self) -> Option<u64> {
         let mut window = self.0.lock();
         let now = Instant::now();
         if window.began.is_none_or(|began| now - began >= SECOND) {
             window.began = Some(now);
-            window.told = 0;
+            window.recorded = 0;
         }
-        if window.told == REFUSALS_MAX {
+        if window.recorded == REFUSALS_MAX {
             window.left_out += 1;
             return None;
         }
-        window.told += 1;
+        window.recorded += 1;
         Some(std::mem::take(&mut window.left_out))
     }
 }
@@ -322,10 +314,10 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn flood_of_refusals_is_cut_and_counted() {
         let refusals = Refusals::default();
-        let told = (0..1000).filter_map(|_| refusals.turn());
-        assert_eq!(told.sum::<u64>(), 0);
+        let recorded = (0..1000).filter_map(|_| refusals.admit());
+        assert_eq!(recorded.sum::<u64>(), 0);
         tokio::time::advance(SECOND).await;
-        assert_eq!(refusals.turn(), Some(1000 - u64::from(REFUSALS_MAX)));
-        assert_eq!(refusals.turn(), Some(0));
+        assert_eq!(refusals.admit(), Some(1000 - u64::from(REFUSALS_MAX)));
+        assert_eq!(refusals.admit(), Some(0));
     }
 }

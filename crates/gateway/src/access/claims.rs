@@ -1,7 +1,7 @@
-//! What a signed token says, and what that allows.
+//! The claims of a signed token, and the rights that they grant.
 //!
-//! libSQL's own claims are understood, so that tokens made for its server open this one: `id` and `a`, or `p` in their
-//! place. The claim `tidemark` counts instead of them all; it has patterns, and more kinds of rights.
+//! libSQL's own claims are understood, so that tokens for its server work here: `id` and `a`, or `p` instead of both.
+//! The claim `tidemark` overrides them all; it has patterns, and more kinds of rights.
 
 use std::borrow::Cow;
 use std::collections::BTreeMap;
@@ -18,19 +18,19 @@ const UUID_DIGITS_MIN: usize = 8;
 #[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
 #[serde(default)]
 pub struct Claims {
-    /// Whom it is for.
+    /// The subject: whom the token is for.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub sub: Option<String>,
-    /// Its identifier, by which it can be called back.
+    /// The identifier by which the token can be revoked.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub jti: Option<String>,
-    /// When it was made, in seconds since 1970.
+    /// When the token was issued, in seconds since 1970.
     #[serde(skip_serializing_if = "Option::is_none", deserialize_with = "seconds")]
     pub iat: Option<u64>,
-    /// From when on it counts.
+    /// When the token becomes valid.
     #[serde(skip_serializing_if = "Option::is_none", deserialize_with = "seconds")]
     pub nbf: Option<u64>,
-    /// Until when.
+    /// When the token expires.
     #[serde(skip_serializing_if = "Option::is_none", deserialize_with = "seconds")]
     pub exp: Option<u64>,
     /// Databases by right: names, UUIDs, or patterns in which `*` stands for any text.
@@ -75,18 +75,18 @@ impl Audience {
 /// The claims of a token that a client presents.
 #[derive(Clone, PartialEq, Debug, Default, Deserialize)]
 #[serde(default)]
-pub(crate) struct Said {
+pub(crate) struct PresentedClaims {
     pub(crate) sub: Option<String>,
     pub(crate) jti: Option<String>,
     pub(crate) aud: Option<Audience>,
     pub(crate) nbf: Option<NumericDate>,
     pub(crate) exp: Option<NumericDate>,
     tidemark: Option<BTreeMap<Right, Vec<String>>>,
-    /// libSQL: the one database that it is for. None: all.
+    /// libSQL's claim for the token's only database. Without it, the token is for all.
     id: Option<String>,
-    /// libSQL: whether it may write.
+    /// libSQL's claim for whether the token may write.
     a: Option<Kind>,
-    /// libSQL: databases by what may be done with them.
+    /// libSQL's claim that lists databases by access.
     p: Option<Scopes>,
     /// All other claims. They only serve to tell tokens apart.
     #[serde(flatten)]
@@ -99,7 +99,7 @@ enum Kind {
     Read,
     #[serde(rename = "rw")]
     Write,
-    /// Reading, also by way of another database. There are no such ways here.
+    /// It may read, also through ATTACH, which Tidemark does not have.
     #[serde(rename = "roa")]
     AttachRead,
 }
@@ -128,11 +128,11 @@ pub(crate) struct Grants(Vec<(Databases, Rights)>);
 enum Databases {
     All,
     Named(String),
-    /// What their names have between the stars: begin with the first and end with the last.
+    /// The parts of a pattern between its stars.
     Like(Vec<String>),
 }
 
-impl Said {
+impl PresentedClaims {
     /// Returns what stays the same when the token is renewed: its issuer and subject. Without a subject, that is every
     /// claim but the times.
     pub(crate) fn owner(&self) -> Owner {
@@ -157,7 +157,7 @@ impl Said {
             });
             return Grants(grants.collect());
         }
-        // Who may write may also change the schema: libSQL makes no difference.
+        // libSQL lets a token that may write change the schema too.
         if let Some(scopes) = &self.p {
             let scopes = [
                 (&scopes.ro, Right::Read),
@@ -186,15 +186,15 @@ impl Said {
 }
 
 impl Grants {
-    /// What may be done with every database.
+    /// Returns the rights that apply to every database.
     pub(crate) fn everywhere(&self) -> Rights {
         let grants = self.0.iter();
         let meant = grants.filter(|(databases, _)| *databases == Databases::All);
         meant.fold(Rights::NONE, |rights, (_, more)| rights.and(*more))
     }
 
-    /// What may be done with a database, which goes by its name and by its UUID. Asked of every request, so nothing is looked
-    /// up or written out that no grant can mean.
+    /// Returns the rights on a database, by its name and by its UUID. Every request calls this, so it looks up the name
+    /// and formats the UUID only if a grant can match them.
     pub(crate) fn of<'a>(
         &self,
         database: DatabaseId,
@@ -211,7 +211,7 @@ impl Grants {
         }
     }
 
-    /// What may be done with a database that goes by these names.
+    /// Returns the rights on a database that has these names.
     pub(crate) fn on(&self, names: &[&str]) -> Rights {
         let grants = self.0.iter();
         let meant = grants.filter(|(databases, _)| names.iter().any(|name| databases.has(name)));
@@ -220,7 +220,7 @@ impl Grants {
 }
 
 impl Databases {
-    /// Whether a UUID can be meant.
+    /// Whether this can match a UUID.
     fn may_be_id(&self) -> bool {
         let is_part = |text: &String| text.bytes().all(|b| b.is_ascii_hexdigit() || b == b'-');
         match self {
@@ -255,8 +255,7 @@ impl Databases {
     }
 }
 
-/// Whether the parts, two at least, come one behind the other in the name, the first at its beginning and the last at
-/// its end.
+/// Whether the name has all parts in order, begins with the first and ends with the last. There are at least two parts.
 fn is_like(parts: &[String], name: &str) -> bool {
     let [first, between @ .., last] = parts else {
         return false;
@@ -265,7 +264,7 @@ fn is_like(parts: &[String], name: &str) -> bool {
     let Some(mut rest) = rest.and_then(|rest| rest.strip_suffix(last.as_str())) else {
         return false;
     };
-    // The first place that fits leaves most to the others.
+    // The first match leaves the most room for the later parts.
     for part in between {
         let Some(at) = rest.find(part.as_str()) else {
             return false;
@@ -282,8 +281,8 @@ mod tests {
     use super::*;
 
     fn rights(claims: &str, names: &[&str]) -> Rights {
-        let said: Said = serde_json::from_str(claims).unwrap();
-        said.grants().on(names)
+        let presented: PresentedClaims = serde_json::from_str(claims).unwrap();
+        presented.grants().on(names)
     }
 
     #[test]
@@ -321,9 +320,9 @@ mod tests {
         assert_eq!(rights("blog"), Right::Read.into());
         let write = Rights::from(Right::Write);
         assert_eq!(rights("shop"), write.and(Right::Administer.into()));
-        // A right that this version does not know is no reason to take the others for all there are.
+        // A token with a right that this version does not know is refused as a whole.
         let unknown = r#"{"tidemark":{"everything":["*"]}}"#;
-        assert!(serde_json::from_str::<Said>(unknown).is_err());
+        assert!(serde_json::from_str::<PresentedClaims>(unknown).is_err());
     }
 
     #[test]
@@ -342,17 +341,21 @@ mod tests {
             ("*bd*", false),
             ("*-*", false),
         ] {
-            let said: Said =
+            let presented: PresentedClaims =
                 serde_json::from_str(&format!(r#"{{"tidemark":{{"read":["{pattern}"]}}}}"#))
                     .unwrap();
-            let rights = said.grants().of(id, || Cow::Borrowed("shop"));
+            let rights = presented.grants().of(id, || Cow::Borrowed("shop"));
             assert_eq!(rights.has(Right::Read), has, "{pattern}");
         }
     }
 
     #[test]
     fn renewed_token_has_the_same_owner_and_no_other_token_has() {
-        let owner = |claims| serde_json::from_str::<Said>(claims).unwrap().owner();
+        let owner = |claims| {
+            serde_json::from_str::<PresentedClaims>(claims)
+                .unwrap()
+                .owner()
+        };
         for (one, other, is_same) in [
             (r#"{"sub":"a","jti":"1"}"#, r#"{"sub":"a","jti":"2"}"#, true),
             (r#"{"iat":1,"exp":2}"#, r#"{"iat":3,"exp":4.5}"#, true),

@@ -1,7 +1,7 @@
-//! The tokens and keys that open the API. They may change while it is served: what is new counts from the next request on,
-//! and what was taken out counts no more.
+//! The tokens and keys that open the API. They may change while the node runs, and a change applies from the next
+//! request on.
 //!
-//! A signed token is checked once, and what it says remembered by its text, together with the keys that it was checked with.
+//! A signed token is verified once. Its claims are then cached by its text, until the keys change.
 
 use std::collections::HashMap;
 use std::fmt;
@@ -14,22 +14,22 @@ use jiff::Timestamp;
 use parking_lot::RwLock;
 use tidemark_protocol::{Failure, FailureKind};
 
-use super::audit::{Subject, Who};
+use super::audit::{Principal, Subject};
 use super::claims::{Audience, NumericDate};
-use super::{Grants, Leave, Owner, Said, TokenKeys};
+use super::{Grants, Owner, Permissions, PresentedClaims, TokenKeys};
 
-/// Signed tokens whose check is remembered. When there are more, all are forgotten.
+/// The cache of verified tokens is emptied when it has this many.
 const CHECKED_MAX: usize = 4096;
-/// Bytes of such a token at most. A longer one is checked each time.
+/// A longer token is not cached, and is verified each time.
 const CHECKED_BYTES_MAX: usize = 2048;
 
-/// See the module. Clones are the same, and change together.
+/// The tokens and keys that open the API. Clones share them.
 #[derive(Clone, Default)]
 pub struct Keyring(Arc<Ring>);
 
 #[derive(Default)]
 struct Ring {
-    /// Those that open everything.
+    /// The tokens that allow everything.
     tokens: ArcSwap<Vec<(String, Arc<Subject>)>>,
     signatures: ArcSwap<Signatures>,
     /// The names by which a token's `aud` may mean this node.
@@ -38,13 +38,13 @@ struct Ring {
 
 #[derive(Default)]
 struct Signatures {
-    /// Those who sign others have them.
+    /// The public keys of those who sign tokens.
     keys: TokenKeys,
-    /// Signed tokens whose signature is good.
+    /// Caches the tokens whose signature is valid.
     checked: RwLock<HashMap<Box<[u8]>, Signed, RandomState>>,
 }
 
-/// What a signed token says.
+/// A signed token that was verified.
 #[derive(Clone)]
 pub(crate) struct Signed {
     id: Option<Arc<str>>,
@@ -57,7 +57,7 @@ pub(crate) struct Signed {
 }
 
 impl Keyring {
-    /// Has these tokens open everything from now on, and no others. Without any, and without keys, the API is open to all.
+    /// Replaces the tokens that allow everything. Without any, and without keys, the API is open to all.
     pub fn set_tokens(&self, tokens: Vec<String>) {
         let tokens = (1..).zip(tokens);
         let tokens = tokens.map(|(place, token)| {
@@ -67,7 +67,7 @@ impl Keyring {
         self.0.tokens.store(Arc::new(tokens.collect()));
     }
 
-    /// Has tokens count from now on that these keys have signed, and no others.
+    /// Replaces the keys whose signed tokens are accepted.
     pub fn set_keys(&self, keys: TokenKeys) {
         let checked = RwLock::default();
         self.0
@@ -97,29 +97,28 @@ impl Keyring {
         Err(Failure::new(FailureKind::Unauthenticated, text))
     }
 
-    /// Whether nothing is asked for.
+    /// Whether there are neither tokens nor keys.
     pub(crate) fn is_empty(&self) -> bool {
         self.0.tokens.load().is_empty() && self.0.signatures.load().keys.is_empty()
     }
 
-    /// Whose token this is, if it opens everything.
-    pub(crate) fn opens_everything(&self, given: &[u8]) -> Option<Who> {
-        // All of them, also after a match: the time taken must not tell which one it was.
+    /// Returns the principal of a token that allows everything.
+    pub(crate) fn file_token(&self, given: &[u8]) -> Option<Principal> {
+        // Compare with all tokens, even after a match, so that the time does not reveal which one it was.
         let tokens = self.0.tokens.load();
         let known = tokens.iter().fold(None, |known, (token, subject)| {
             known.or(equal(token.as_bytes(), given).then_some(subject))
         });
-        known.map(|subject| Who::Known(Arc::clone(subject)))
+        known.map(|subject| Principal::Token(Arc::clone(subject)))
     }
 
-    /// What a token says that was signed by one of the keys.
+    /// Returns the token if one of the keys has signed it.
     pub(crate) fn signed(&self, token: &[u8]) -> Option<Signed> {
         let signatures = self.0.signatures.load();
         let Signatures { keys, checked } = &**signatures;
         if keys.is_empty() {
             return None;
         }
-        // Every use leaves the map whole.
         let known = checked.read();
         if let Some(signed) = known.get(token) {
             return Some(signed.clone());
@@ -148,31 +147,31 @@ impl fmt::Debug for Keyring {
 }
 
 impl Signed {
-    fn new(said: &Said) -> Self {
+    fn new(presented: &PresentedClaims) -> Self {
         Self {
-            id: said.jti.as_deref().map(Arc::from),
-            subject: Arc::new(Subject::signed(
-                said.sub.as_deref(),
-                said.jti.as_deref(),
-                said.owner(),
+            id: presented.jti.as_deref().map(Arc::from),
+            subject: Arc::new(Subject::new(
+                presented.sub.as_deref(),
+                presented.jti.as_deref(),
+                presented.owner(),
             )),
-            grants: Arc::new(said.grants()),
-            audience: said.aud.clone().map(Arc::new),
-            from_ms: said.nbf.map_or(0, NumericDate::unix_ms),
-            until_ms: said.exp.map_or(u64::MAX, NumericDate::unix_ms),
+            grants: Arc::new(presented.grants()),
+            audience: presented.aud.clone().map(Arc::new),
+            from_ms: presented.nbf.map_or(0, NumericDate::unix_ms),
+            until_ms: presented.exp.map_or(u64::MAX, NumericDate::unix_ms),
         }
     }
 
-    pub(crate) fn who(&self) -> Who {
-        Who::Known(Arc::clone(&self.subject))
+    pub(crate) fn who(&self) -> Principal {
+        Principal::Token(Arc::clone(&self.subject))
     }
 
-    /// What it allows now, in milliseconds since 1970. `is_revoked` knows the identifiers of those that were called back.
-    pub(crate) fn leave(
+    /// Returns what the token allows at `now_ms`, in milliseconds since 1970. `is_revoked` looks up its identifier.
+    pub(crate) fn permissions(
         self,
         now_ms: u64,
         is_revoked: impl FnOnce(&str) -> bool,
-    ) -> Result<Leave, Failure> {
+    ) -> Result<Permissions, Failure> {
         let date = |unix_ms: u64| {
             let time = Timestamp::from_millisecond(i64::try_from(unix_ms).unwrap_or(i64::MAX));
             time.unwrap_or(Timestamp::MAX)
@@ -184,7 +183,7 @@ impl Signed {
         } else if self.id.is_some_and(|id| is_revoked(&id)) {
             "The token was revoked".to_owned()
         } else {
-            return Ok(Leave::Some(self.grants));
+            return Ok(Permissions::Granted(self.grants));
         };
         Err(Failure::new(FailureKind::Unauthenticated, text))
     }
@@ -219,7 +218,7 @@ mod tests {
         assert!(!opens(&former) && opens(&new));
 
         keyring.set_tokens(vec!["first".to_owned(), "second".to_owned()]);
-        let opens = |token: &[u8]| keyring.opens_everything(token).is_some();
+        let opens = |token: &[u8]| keyring.file_token(token).is_some();
         assert!(opens(b"second") && !opens(b"secon"));
         keyring.clone().set_tokens(vec!["first".to_owned()]);
         assert!(opens(b"first") && !opens(b"second"));

@@ -1,6 +1,6 @@
-//! Keys of signed tokens (EdDSA with Ed25519, RFC 8037): making them, and signing and checking with them.
+//! Generates and reads the keys of signed tokens (EdDSA with Ed25519, RFC 8037), and signs and verifies with them.
 //!
-//! jsonwebtoken brings no cryptography of ring's, which is in this program anyway: [`PROVIDER`] is that.
+//! jsonwebtoken has no backend for ring, which this program uses anyway. [`PROVIDER`] is that backend.
 
 use std::fmt;
 use std::path::{Path, PathBuf};
@@ -14,7 +14,7 @@ use jsonwebtoken::{Algorithm, DecodingKey, EncodingKey, Header, Validation, deco
 use ring::rand::SystemRandom;
 use ring::signature::{ED25519, Ed25519KeyPair, KeyPair as _, UnparsedPublicKey};
 
-use super::claims::{Claims, Said};
+use super::claims::{Claims, PresentedClaims};
 
 /// What a public key of this kind begins with in DER (RFC 8410): the rest is the key.
 const PUBLIC_HEAD: [u8; 12] = [
@@ -28,35 +28,36 @@ const PRIVATE: &str = "PRIVATE KEY";
 #[derive(Debug, thiserror::Error)]
 #[non_exhaustive]
 pub enum KeyError {
-    /// It cannot be read.
+    /// The file cannot be read.
     #[error("cannot read '{path}'")]
     Read {
-        /// The file.
+        /// The path of the file.
         path: PathBuf,
-        /// Why.
+        /// The error of the operating system.
         source: std::io::Error,
     },
-    /// What is in it is something else.
+    /// The file holds something else.
     #[error("'{path}' has no usable key: {reason}")]
     Unusable {
-        /// The file.
+        /// The path of the file.
         path: PathBuf,
-        /// Why.
+        /// What is wrong with the content.
         reason: String,
     },
 }
 
-/// The public keys by any of which a token may be signed.
+/// The public keys, any of which may have signed a token.
 #[derive(Clone, Default)]
 pub struct TokenKeys(Vec<DecodingKey>);
 
 impl TokenKeys {
-    /// Those in a file: as PEM, several if need be, or one as libSQL's server takes it, 32 bytes in URL-safe base64.
+    /// Reads a file with one or more keys in PEM, or with one key as libSQL's server takes it: 32 bytes in URL-safe
+    /// base64.
     pub fn read(path: &Path) -> Result<Self, KeyError> {
         Self::parse(path, &read(path)?)
     }
 
-    /// The same of a file that has this text.
+    /// Like [`Self::read`], for a file that has this text.
     pub fn parse(path: &Path, text: &str) -> Result<Self, KeyError> {
         let unusable = |reason: &str| KeyError::Unusable {
             path: path.to_owned(),
@@ -98,8 +99,8 @@ impl TokenKeys {
         self.0.is_empty()
     }
 
-    /// What a token says that one of them has signed. The caller checks its times and its audience.
-    pub(crate) fn check(&self, token: &[u8]) -> Option<Said> {
+    /// Returns the claims of a token that one of the keys has signed. The caller checks its times and its audience.
+    pub(crate) fn check(&self, token: &[u8]) -> Option<PresentedClaims> {
         install();
         let mut validation = Validation::new(Algorithm::EdDSA);
         validation.required_spec_claims.clear();
@@ -117,22 +118,22 @@ impl fmt::Debug for TokenKeys {
     }
 }
 
-/// A private key, which makes tokens.
+/// A private key, which signs tokens.
 pub struct SigningKey {
-    /// PKCS #8.
+    /// The key in PKCS #8.
     der: Vec<u8>,
     public: Vec<u8>,
 }
 
 impl SigningKey {
-    /// A new one, from the operating system's randomness.
+    /// Generates a key from the operating system's randomness.
     pub fn generate() -> Self {
         let der = Ed25519KeyPair::generate_pkcs8(&SystemRandom::new());
         let der = der.expect("the operating system has randomness");
         Self::of(der.as_ref()).expect("a key that was just made")
     }
 
-    /// That of a PEM file, as [`Self::private_pem`] or `openssl genpkey -algorithm ed25519` makes it.
+    /// Reads a PEM file, as [`Self::private_pem`] or `openssl genpkey -algorithm ed25519` writes it.
     pub fn read(path: &Path) -> Result<Self, KeyError> {
         let text = read(path)?;
         let unusable = |reason: String| KeyError::Unusable {
@@ -153,18 +154,18 @@ impl SigningKey {
         })
     }
 
-    /// As PEM. Whoever has it can do everything.
+    /// Returns the private key as PEM. Its holder can sign a token for anything.
     pub fn private_pem(&self) -> String {
         pem::encode(&pem::Pem::new(PRIVATE, self.der.clone()))
     }
 
-    /// The public key that belongs to it, as PEM: for nodes.
+    /// Returns the public key as PEM, for the nodes.
     pub fn public_pem(&self) -> String {
         let der = [&PUBLIC_HEAD[..], &self.public].concat();
         pem::encode(&pem::Pem::new(PUBLIC, der))
     }
 
-    /// A token that says this.
+    /// Signs a token with these claims.
     pub fn sign(&self, claims: &Claims) -> String {
         install();
         let key = EncodingKey::from_ed_der(&self.der);
@@ -189,16 +190,16 @@ fn read(path: &Path) -> Result<String, KeyError> {
     })
 }
 
-/// Ring's Ed25519, and nothing else.
+/// Offers only ring's Ed25519.
 static PROVIDER: CryptoProvider = CryptoProvider {
     signer_factory: signer,
     verifier_factory: verifier,
     key_utils: KeyUtils::new_unimplemented(),
 };
 
-/// jsonwebtoken has one for the process.
+/// Installs the provider, of which jsonwebtoken has one per process.
 fn install() {
-    // It was installed before, most likely.
+    // This fails if it is installed already.
     let _ = PROVIDER.install_default();
 }
 
@@ -259,7 +260,7 @@ mod tests {
     }
 
     #[test]
-    fn token_is_good_for_whoever_has_the_public_key_and_as_it_was_signed() {
+    fn token_is_accepted_only_unchanged_and_with_its_public_key() {
         let (key, other) = (SigningKey::generate(), SigningKey::generate());
         let claims = Claims {
             sub: Some("shop".to_owned()),
@@ -268,9 +269,9 @@ mod tests {
         };
         let token = key.sign(&claims);
         let both = keys(&(other.public_pem() + &key.public_pem())).unwrap();
-        let said = both.check(token.as_bytes()).unwrap();
-        assert_eq!(said.sub, claims.sub);
-        assert_eq!(said.exp.unwrap().unix_ms(), 1000);
+        let presented = both.check(token.as_bytes()).unwrap();
+        assert_eq!(presented.sub, claims.sub);
+        assert_eq!(presented.exp.unwrap().unix_ms(), 1000);
         let stranger = keys(&other.public_pem()).unwrap();
         assert_eq!(stranger.check(token.as_bytes()), None);
         let raw = keys(&BASE64_URL_SAFE.encode(&key.public)).unwrap();

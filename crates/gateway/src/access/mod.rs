@@ -1,43 +1,33 @@
-//! Who may do what.
+//! Decides who may do what.
 //!
-//! 1. [`crate::auth`] finds out what a request may do, by its token alone, without asking anybody.
-//! 2. [`mod@table`] says what each kind of request needs of the database that it names.
-//! 3. [`guarded`] stands before the node and lets through what is allowed; the statements of a request go on with its rights,
-//!    and where SQLite runs them, one that needs more is refused.
-//!    [`owners`] keeps each open transaction to the token that began it.
-//! 4. [`audit`] tells of what was done, and of what was refused; [`trail`] keeps it for who asks.
+//! 1. [`authenticator`] finds the principal and the permissions of a request, from its token alone.
+//! 2. [`mod@required_right`] says what each route needs on the database that it names. [`context`] holds both for the request.
+//! 3. [`authorized_node`] checks each call to the node. Statements carry their rights to SQLite, which refuses one that needs
+//!    more. [`owners`] ties each interactive transaction to the token that began it.
+//! 4. [`audit`] records what was done and refused, and [`audit_trail`] keeps the entries for administrators.
 
 pub(crate) mod audit;
+pub(crate) mod audit_trail;
+mod authenticator;
+mod authorized_node;
 mod claims;
-pub(crate) mod guarded;
+pub(crate) mod context;
 mod keyring;
 mod keys;
 mod owners;
-mod pace;
-mod share;
-mod table;
-pub(crate) mod trail;
+mod rate_limit;
+mod required_right;
+mod token_permit;
 
-use std::sync::Arc;
-
+pub use self::audit_trail::{AuditEntry, AuditTrail};
+pub(crate) use self::authenticator::Authenticator;
+pub(crate) use self::authorized_node::AuthorizedNode;
 pub use self::claims::Claims;
-pub(crate) use self::claims::{Grants, Said};
-pub(crate) use self::guarded::Guarded;
+pub(crate) use self::claims::{Grants, PresentedClaims};
+pub(crate) use self::context::Permissions;
 pub use self::keyring::Keyring;
 pub use self::keys::{KeyError, SigningKey, TokenKeys};
 pub(crate) use self::owners::Owner;
-pub(crate) use self::pace::Pace;
-pub(crate) use self::share::Share;
-pub(crate) use self::table::needed;
-pub use self::trail::{AuditEntry, AuditTrail};
-
-/// What a request may do.
-#[derive(Clone, Debug)]
-pub(crate) enum Leave {
-    /// Everything with everything: it has a token of the file, or needs none.
-    Everything,
-    /// What its signed token says.
-    Some(Arc<Grants>),
-    /// Nothing at all.
-    Nothing,
-}
+pub(crate) use self::rate_limit::RateLimit;
+pub(crate) use self::required_right::required_right;
+pub(crate) use self::token_permit::TokenPermit;

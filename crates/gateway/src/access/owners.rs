@@ -1,17 +1,17 @@
-//! Which token owns which open transaction.
+//! Records which token owns each interactive transaction.
 //!
-//! A baton names a transaction, but it is no credential: the client writes it, and logs and proxies see it. Only the token
-//! that began a transaction may continue or end it. A renewed token counts as the same if it has kept its rights.
+//! A baton names a transaction, but it is no credential: the client writes it, and logs and proxies see it. Only the
+//! token that began a transaction may continue or end it. A renewed token counts as the same if it has kept its rights.
 //!
-//! An open transaction lives in the leader's process, and every turn passes the leader's gateway with the client's token.
-//! So a table in that gateway is enough, and nothing is sent or stored.
+//! An open transaction lives in the leader's process, and every step passes the leader's gateway with the client's
+//! token. So a table in that gateway is enough, and nothing is sent or stored.
 //!
-//! Invariant: every transaction that is open at this node has an entry. A name without an entry is let through, because
+//! Invariant: every transaction that is open at this node has an entry. An id without an entry is let through, because
 //! a new leader must be able to report how a COMMIT ended at its predecessor.
 
 use std::collections::HashMap;
 
-use parking_lot::{Mutex, MutexGuard};
+use parking_lot::Mutex;
 use ring::digest::{SHA256, SHA256_OUTPUT_LEN, digest};
 use tidemark_protocol::{DatabaseId, Failure, FailureKind, RequestId, Right, Rights};
 
@@ -61,7 +61,7 @@ struct Generations {
 impl Owners {
     /// Refuses a holder if the transaction belongs to another. Otherwise returns whether it has an entry.
     pub(super) fn check(&self, transaction: Transaction, holder: Holder) -> Result<bool, Failure> {
-        self.lock().check(transaction, holder)
+        self.0.lock().check(transaction, holder)
     }
 
     /// Like [`Self::check`], but also records the holder. Calls `undo` for each transaction that is evicted.
@@ -71,7 +71,7 @@ impl Owners {
         holder: Holder,
         undo: impl FnMut(Transaction),
     ) -> Result<bool, Failure> {
-        let mut all = self.lock();
+        let mut all = self.0.lock();
         let was_known = all.check(transaction, holder)?;
         all.old.remove(&transaction);
         all.young.insert(transaction, holder);
@@ -86,13 +86,9 @@ impl Owners {
 
     /// Forgets a transaction that has ended.
     pub(super) fn release(&self, transaction: Transaction) {
-        let mut all = self.lock();
+        let mut all = self.0.lock();
         all.young.remove(&transaction);
         all.old.remove(&transaction);
-    }
-
-    fn lock(&self) -> MutexGuard<'_, Generations> {
-        self.0.lock()
     }
 }
 

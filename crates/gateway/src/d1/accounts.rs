@@ -1,5 +1,5 @@
-//! Who is asking, and for which account: what D1's tools want to know before they begin. Any node says so by
-//! itself, since every account is the same and every token opens everything.
+//! Answers the questions about users and accounts that D1's tools ask first. Every node answers them itself, since all
+//! accounts are the same.
 
 use std::sync::Arc;
 
@@ -11,10 +11,10 @@ use tidemark_protocol::Failure;
 use tidemark_protocol::d1::{ACCOUNT, Account, Membership, ResultInfo, TokenStatus, User};
 
 use crate::gateway::Gateway;
+use crate::http::{envelope, paths};
 use crate::metrics::Route;
-use crate::{envelope, names};
 
-/// As text: a page that is no number is one that has nothing on it.
+/// The page is read as text: one that is not a number is empty.
 #[derive(Deserialize)]
 pub(crate) struct PageQuery {
     page: Option<String>,
@@ -39,7 +39,7 @@ pub(crate) async fn account(
     request: Request,
 ) -> Response {
     answer(&gateway, request, async {
-        let account = names::account(path)?;
+        let account = paths::account(path)?;
         Ok(envelope::success(&Account::new(account), None))
     })
     .await
@@ -79,7 +79,7 @@ async fn answer(
     gateway.answer(Route::Account, &head, work).await
 }
 
-/// A list of one, on its first page. Clients go on until a page is empty.
+/// Returns a list with one item on its first page. Clients continue until a page is empty.
 fn only(page: &Page, item: &impl Serialize) -> Response {
     let page = match page {
         Ok(Query(PageQuery { page: Some(page) })) => page.parse().unwrap_or(u64::MAX),

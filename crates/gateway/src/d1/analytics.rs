@@ -1,9 +1,8 @@
-//! GraphQL as far as D1's tools speak it: lists of groups of figures, of one database or of each.
+//! Answers the GraphQL queries of D1's tools: lists of figures, for one database or for each.
 //!
-//! The query is parsed and its fields are answered that there are, with all their figures, whatever was selected
-//! of them: `d1StorageAdaptiveGroups` (sizes), `d1AnalyticsAdaptiveGroups` (per hour) and
-//! `d1QueriesAdaptiveGroups` (per query), with `limit`, `orderBy` and a `filter` of moments and `databaseId`. The figures are those
-//! of [`crate::statistics`].
+//! There are three fields: `d1StorageAdaptiveGroups` (sizes), `d1AnalyticsAdaptiveGroups` (per hour) and
+//! `d1QueriesAdaptiveGroups` (per query). They take `limit`, `orderBy`, and a `filter` on times and `databaseId`. Each
+//! answers with all its figures, whichever were selected. The figures come from [`crate::statistics`].
 
 use std::cmp::Ordering;
 use std::collections::BTreeMap;
@@ -23,12 +22,11 @@ use serde::Deserialize;
 use serde_json::{Map, Value, json};
 use tidemark_protocol::{DatabaseId, Failure, FailureKind, Right};
 
-use crate::ask::Ask;
-use crate::envelope;
 use crate::gateway::Gateway;
+use crate::http::envelope;
+use crate::http::options::RequestOptions;
+use crate::http::paths::{check_database, malformed};
 use crate::metrics::Route;
-use crate::names::check_database;
-use crate::primary::looked;
 use crate::statistics::{Hour, HourFigures, Query, milliseconds};
 
 const STORAGE: &str = "d1StorageAdaptiveGroups";
@@ -38,12 +36,12 @@ const QUERIES: &str = "d1QueriesAdaptiveGroups";
 const FIELDS_MAX: usize = 8;
 /// Fields to order a list by.
 const ORDER_MAX: usize = 4;
-/// Longest question, in bytes: what is said in it is copied for each list.
+/// The longest query, in bytes. Its arguments are copied for each list.
 const QUESTION_BYTES_MAX: usize = 16 << 10;
-/// Values and bytes of text that variables may bring, each as often as it is used: all that a question can say, in
-/// each list.
+/// Bounds the values and bytes that variables expand to, counting each use. It allows a whole query's worth in each
+/// list.
 const VARIABLES_MAX: usize = FIELDS_MAX * QUESTION_BYTES_MAX;
-/// Groups in a list that asks for no bound, and most that it may ask for. As D1's API has it.
+/// The default and the largest number of groups in a list, as in D1's API.
 const LIMIT_MAX: usize = 10_000;
 
 #[derive(Deserialize)]
@@ -64,8 +62,8 @@ struct Wanted {
 pub(crate) async fn graphql(State(gateway): State<Arc<Gateway>>, request: Request) -> Response {
     let (head, body) = request.into_parts();
     let work = async {
-        let ask = Ask::read(&head.headers)?;
-        let body = gateway.gate.read(&head.headers, body, ask.expires).await?;
+        let options = RequestOptions::read(&head.headers)?;
+        let body = gateway.read_body(&head, body, &options).await?;
         let question = Question::parse(&body.bytes)?;
         let fields = match fields(&question) {
             Ok(fields) => fields,
@@ -74,10 +72,10 @@ pub(crate) async fn graphql(State(gateway): State<Arc<Gateway>>, request: Reques
         let mut groups = Map::new();
         for (name, field, wanted) in fields {
             let list = match field.as_str() {
-                STORAGE => sizes(&gateway, &wanted, &ask).await?,
+                STORAGE => sizes(&gateway, &wanted, &options).await?,
                 ANALYTICS => by_hour(&gateway, &wanted),
                 QUERIES => by_query(&gateway, &wanted),
-                // What there is of other products is none of ours.
+                // The fields of Cloudflare's other products are empty.
                 _ => json!([]),
             };
             groups.insert(name, list);
@@ -94,22 +92,19 @@ impl Question {
             let text = format!("the question has {bytes} bytes, the limit is {QUESTION_BYTES_MAX}");
             return Err(Failure::new(FailureKind::TooLarge, text));
         }
-        serde_json::from_slice(body).map_err(|error| {
-            let text = format!("The request is malformed: {error}");
-            Failure::new(FailureKind::BadRequest, text)
-        })
+        serde_json::from_slice(body).map_err(|error| malformed(&error))
     }
 }
 
-/// Reads a question as if it were to be answered.
+/// Parses a query without answering it.
 #[cfg(feature = "fuzzing")]
-pub(crate) fn understood(body: &[u8]) {
+pub(crate) fn fuzz(body: &[u8]) {
     if let Ok(question) = Question::parse(body) {
         let _ = fields(&question);
     }
 }
 
-/// The fields of the account: the name of each in the answer, its own, and what it asks for.
+/// Returns the fields of the account: for each its alias, its name, and what it asks for.
 fn fields(question: &Question) -> Result<Vec<(String, String, Wanted)>, String> {
     let document = parse_query::<String>(&question.query).map_err(|error| error.to_string())?;
     let mut variables = Variables {
@@ -160,10 +155,10 @@ fn named<'s>(
     all(set).filter(move |field| field.name == name)
 }
 
-/// What was given for the variables of a question.
+/// The values of a query's variables.
 struct Variables<'q> {
     given: &'q Map<String, Value>,
-    /// What they may still bring: one that is long and used often would be copied as often.
+    /// How much they may still expand to. A long variable is copied at each use.
     left: usize,
 }
 
@@ -179,7 +174,7 @@ impl Variables<'_> {
     }
 }
 
-/// Values in it, and bytes of their text.
+/// Counts the values in `value`, and the bytes of their text.
 fn size(value: &Value) -> usize {
     1 + match value {
         Value::Null | Value::Bool(_) | Value::Number(_) => 0,
@@ -222,7 +217,7 @@ fn wanted(field: &Field<'_, String>, variables: &mut Variables<'_>) -> Result<Wa
     Ok(wanted)
 }
 
-/// An argument as JSON, its variables put in.
+/// Converts an argument to JSON, and substitutes its variables.
 fn plain(argument: &Argument<'_, String>, variables: &mut Variables<'_>) -> Result<Value, String> {
     Ok(match argument {
         Argument::Variable(name) => variables.get(name)?,
@@ -242,7 +237,7 @@ fn plain(argument: &Argument<'_, String>, variables: &mut Variables<'_>) -> Resu
     })
 }
 
-/// Takes the conditions of a filter, also those within `AND`. Moments count by the hour they are in.
+/// Applies the conditions of a filter, also those within `AND`. A moment counts as the hour that contains it.
 fn narrow(wanted: &mut Wanted, filter: &Value) -> Result<(), String> {
     if let Value::Array(all) = filter {
         return all.iter().try_for_each(|one| narrow(wanted, one));
@@ -286,7 +281,7 @@ fn narrow(wanted: &mut Wanted, filter: &Value) -> Result<(), String> {
 struct Span {
     first: Hour,
     last: Hour,
-    /// Nothing of the first hour is before it.
+    /// It begins exactly with its first hour.
     begins: bool,
 }
 
@@ -309,13 +304,19 @@ fn span(text: &str) -> Result<Span, String> {
     })
 }
 
-/// Bytes of the database that the filter names.
-async fn sizes(gateway: &Gateway, wanted: &Wanted, ask: &Ask) -> Result<Value, Failure> {
+/// Returns the size of the database that the filter names.
+async fn sizes(
+    gateway: &Gateway,
+    wanted: &Wanted,
+    options: &RequestOptions,
+) -> Result<Value, Failure> {
     let Some(database) = &wanted.database else {
         return Ok(json!([]));
     };
     check_database(database)?;
-    let found = looked(ask, gateway.node.database(database)).await?;
+    let found = options
+        .within_deadline(gateway.node.database(database))
+        .await?;
     Ok(found.map_or_else(
         || json!([]),
         |info| {
@@ -327,7 +328,7 @@ async fn sizes(gateway: &Gateway, wanted: &Wanted, ask: &Ask) -> Result<Value, F
     ))
 }
 
-/// Whether the figures of a database are wanted: `None` if it is unknown here, of all if none is named.
+/// Resolves the filter's database. Returns `None` if it is unknown here, and `Some(None)` if the filter names none.
 fn of_whom(gateway: &Gateway, wanted: &Wanted) -> Option<Option<DatabaseId>> {
     match &wanted.database {
         None => Some(None),
@@ -389,13 +390,13 @@ fn by_query(gateway: &Gateway, wanted: &Wanted) -> Value {
         };
         let given = wanted.order.iter().map(by);
         let given = given.fold(Ordering::Equal, Ordering::then);
-        // Always the same order, whatever the maps inside have.
+        // Break ties, so that the order does not depend on the hash maps.
         given.then_with(|| (&one.text, one.database).cmp(&(&other.text, other.database)))
     });
     queries.iter().take(wanted.limit).map(query_group).collect()
 }
 
-/// A figure by its name in `orderBy`. One that is not known orders nothing.
+/// Returns a figure by its name in `orderBy`. An unknown name does not affect the order.
 fn measure(figure: &str, query: &Query) -> f64 {
     let figures = &query.figures;
     let of = |name: &str| match name {
@@ -438,13 +439,13 @@ fn average(sum: f64, count: u64) -> f64 {
     sum / count.max(1) as f64
 }
 
-/// GraphQL's own envelope.
+/// Wraps the groups in GraphQL's envelope.
 fn answer(groups: &Value) -> Response {
     let body = json!({ "data": { "viewer": { "accounts": [groups] } }, "errors": null });
     envelope::json(StatusCode::OK, Body::from(body.to_string()))
 }
 
-/// The same for what is no query.
+/// Wraps the error of an invalid query in GraphQL's envelope.
 fn refused(error: &str) -> Response {
     let body = json!({ "data": null, "errors": [{ "message": error }] });
     envelope::json(StatusCode::OK, Body::from(body.to_string()))

@@ -1,17 +1,16 @@
-//! What a Worker's D1 binding speaks: `POST /query` and `POST /execute`.
+//! The protocol of a Worker's D1 binding: `POST /query` and `POST /execute`.
 //!
-//! The database is named by the header `x-d1-database-id`, which a Worker's configuration can add to what
-//! it sends to a service, or by a path before the binding's own: `/d1/{database}`, for a Worker or a proxy
-//! in between. `execute` differs from `query` in what the binding makes of the answer: of a failure it tells which
-//! line it was, so that is said.
+//! The header `x-d1-database-id` names the database; a Worker's configuration can add it to what it sends to a service.
+//! A Worker or a proxy in between can use the path prefix `/d1/{database}` instead. `execute` differs from `query` only
+//! in its failures: the binding reports the line that failed, so the answer has it.
 //!
 //! The session travels in `x-cf-d1-session-commit-token`:
 //!
-//! - Absent: the primary answers, and no token comes back.
-//! - `first-unconstrained`, `first-primary` or a bookmark: as `x-d1-bookmark` has it for the REST API.
-//! - Anything else must not fail the query, and the binding may send it for ever, since it keeps whichever
-//!   token sorts last: the primary answers each time, which is at or after every state there is. A bookmark
-//!   that the history of the database does not contain is refused all the same: what it promises is lost.
+//! - Without it, the leader answers, and no token comes back.
+//! - `first-unconstrained`, `first-primary` and a bookmark mean the same as in the REST API's `x-d1-bookmark`.
+//! - Any other value must not fail the query. The binding keeps whichever token sorts last, so it may send that value
+//!   for ever. The leader answers each time, since it has the newest state. A bookmark that is not in the database's
+//!   history is still refused, because what it promises is lost.
 
 use std::sync::Arc;
 
@@ -23,13 +22,13 @@ use axum::response::Response;
 use tidemark_protocol::render::{AnswerShape, Elements, RowShape};
 use tidemark_protocol::{Failure, FailureKind, ReadContract, d1, headers};
 
-use crate::ask::Ask;
-use crate::envelope;
-use crate::forward::Effect;
 use crate::gateway::Gateway;
+use crate::http::envelope;
+use crate::http::options::RequestOptions;
+use crate::http::paths::{bad_path, check_database};
 use crate::metrics::Route;
-use crate::names::{bad_path, check_database};
-use crate::query::{Job, Ran};
+use crate::route::forwarder::Effect;
+use crate::sql_request::{SqlOutcome, SqlRequest};
 
 const SESSION: HeaderName = HeaderName::from_static(headers::SESSION);
 
@@ -67,40 +66,37 @@ async fn run(gateway: &Gateway, database: Result<String, Failure>, request: Requ
         let database = database?;
         check_database(&database)?;
         let session = head.headers.contains_key(&SESSION);
-        let time = gateway.gate.limits().statements_deadline;
-        let mut ask = Ask::read_in(contract(&head.headers), time, &head.headers)?;
-        let body = gateway.gate.read(&head.headers, body, ask.expires).await?;
+        let time = gateway.admission.limits().statements_deadline;
+        let mut options = RequestOptions::read_in(contract(&head.headers), time, &head.headers)?;
+        let body = gateway.read_body(&head, body, &options).await?;
         let shape = AnswerShape {
             rows: rows(&head.uri),
             elements: Elements::Texts,
         };
-        let run = async |ask: &Ask| {
-            let job = Job {
-                head: &head,
-                body: &body.bytes,
-                ask,
-                database: &database,
-                effect: Effect::Unclear,
-                shape,
-                parse: d1::parse_binding,
-            };
-            job.run(gateway).await
+        let mut request = SqlRequest {
+            gateway,
+            head: &head,
+            body: &body.bytes,
+            database: &database,
+            effect: Effect::MayWrite,
+            shape,
+            parse: d1::parse_binding,
         };
-        let ran = match run(&ask).await {
+        let ran = match request.run(&options).await {
             Err(failure) if failure.kind == FailureKind::BadBookmark => {
-                ask.read = ReadContract::FirstPrimary;
-                run(&ask).await
+                options.read = ReadContract::FirstPrimary;
+                request.run(&options).await
             }
             ran => ran,
         };
         match ran? {
-            Ran::Elsewhere(response) => Ok(response),
-            Ran::Misshaped(failure, bookmark) => {
+            SqlOutcome::Forwarded(response) => Ok(response),
+            SqlOutcome::WrongShape(failure, bookmark) => {
                 let mut response = refuse(&failure);
                 envelope::note_repeated(&mut response, &bookmark);
                 Ok(response)
             }
-            Ran::Here(answer) => {
+            SqlOutcome::Here(answer) => {
                 let mut response = envelope::json(StatusCode::OK, Body::from(answer.results));
                 envelope::note_delivered(&mut response, answer.delivered);
                 if session {
@@ -115,7 +111,7 @@ async fn run(gateway: &Gateway, database: Result<String, Failure>, request: Requ
     gateway.answer_as(refuse, Route::Binding, &head, work).await
 }
 
-/// What the session asks for, if there is one.
+/// Returns the read contract of the session, if there is one.
 fn contract(from: &HeaderMap) -> Option<ReadContract> {
     let token = from.get(SESSION)?.to_str().ok();
     let understood = token.and_then(|token| token.trim().parse().ok());

@@ -1,7 +1,7 @@
-//! Making, finding, listing, changing and deleting databases.
+//! Creates, finds, lists, changes and deletes databases.
 //!
-//! All of it is the primary's business. Another node passes such a request on; what only looks is
-//! answered from this node's own catalogue when the primary cannot be reached.
+//! The leader answers all of these requests, and other nodes forward them. If the leader cannot be reached, a node
+//! answers reads from its own catalogue.
 
 use std::sync::Arc;
 
@@ -15,16 +15,15 @@ use tidemark_protocol::d1::{CreateBody, Database, DatabaseSummary, EditBody, Res
 use tidemark_protocol::node::{CreateDatabase, EditDatabase, ListDatabases};
 use tidemark_protocol::{DatabaseId, Failure, FailureKind};
 
-use crate::ask::Ask;
-use crate::call::Call;
-use crate::envelope;
+use crate::database_call::DatabaseCall;
 use crate::gateway::Gateway;
-use crate::handover::settled;
+use crate::http::envelope;
+use crate::http::options::RequestOptions;
+use crate::http::paths::{self, DatabasePath, malformed, no_database};
 use crate::metrics::Route;
-use crate::names::{self, DatabasePath, missing, no_database};
-use crate::primary::{Primary, ask_primary, at_primary, looked};
+use crate::route::outcome::await_outcome;
 
-/// D1's own figures.
+/// The page sizes are D1's.
 const PER_PAGE_DEFAULT: u64 = 1000;
 const PER_PAGE_MAX: u64 = 10_000;
 
@@ -35,18 +34,22 @@ pub(crate) async fn create(
 ) -> Response {
     let (head, body) = request.into_parts();
     let work = async {
-        names::account(account)?;
-        let ask = Ask::read(&head.headers)?;
-        let body = gateway.gate.read(&head.headers, body, ask.expires).await?;
+        paths::account(account)?;
+        let options = RequestOptions::read(&head.headers)?;
+        let body = gateway.read_body(&head, body, &options).await?;
         let create = CreateBody::parse(&body.bytes)?.validate()?;
-        if let Some(response) = at_primary(&gateway, &head, &body.bytes, &ask).await? {
+        if let Some(response) = gateway
+            .route(None)
+            .forward_write(&head, &body.bytes, &options)
+            .await?
+        {
             return Ok(response);
         }
         let create = CreateDatabase {
-            request: ask.request,
+            request: options.request,
             ..create
         };
-        let made = settled(ask.remaining()?, gateway.node.create(create)).await?;
+        let made = await_outcome(options.remaining()?, gateway.node.create(create)).await?;
         Ok(envelope::success(&Database::from(made), None))
     };
     gateway.answer(Route::Create, &head, work).await
@@ -59,25 +62,25 @@ pub(crate) async fn delete(
 ) -> Response {
     let (head, body) = request.into_parts();
     let work = async {
-        let call = Call::read(&gateway, path, &head, body).await?;
-        if let Some(response) = call.at_primary().await? {
+        let call = DatabaseCall::read(&gateway, path, &head, body).await?;
+        if let Some(response) = call.forward_write().await? {
             return Ok(response);
         }
         let known = gateway.node.resolve(&call.database);
-        // Perhaps an earlier try of this request deleted it: the node knows.
+        // An earlier try of this request may have deleted the database. The node knows by the request id.
         let gone = || {
             call.database
                 .parse()
                 .ok()
-                .filter(|_| call.ask.request.is_some())
+                .filter(|_| call.options.request.is_some())
         };
         match known.or_else(gone) {
             Some(DatabaseId::CATALOGUE) => Err(no_database(&call.database)),
-            None => Err(missing(&gateway.node, &call.database)),
+            None => Err(gateway.node.missing(&call.database)),
             Some(id) => {
-                settled(
-                    call.ask.remaining()?,
-                    gateway.node.delete(id, call.ask.request),
+                await_outcome(
+                    call.options.remaining()?,
+                    gateway.node.delete(id, call.options.request),
                 )
                 .await?;
                 Ok(envelope::success(&(), None))
@@ -87,7 +90,7 @@ pub(crate) async fn delete(
     gateway.answer(Route::Delete, &head, work).await
 }
 
-/// `PUT`: the body stands for all that can be changed of a database.
+/// Handles `PUT`, whose body has all properties that can be changed.
 pub(crate) async fn replace(
     State(gateway): State<Arc<Gateway>>,
     path: DatabasePath,
@@ -96,7 +99,7 @@ pub(crate) async fn replace(
     change(&gateway, path, request, true).await
 }
 
-/// `PATCH`.
+/// Handles `PATCH`.
 pub(crate) async fn edit(
     State(gateway): State<Arc<Gateway>>,
     path: DatabasePath,
@@ -108,30 +111,33 @@ pub(crate) async fn edit(
 async fn change(gateway: &Gateway, path: DatabasePath, request: Request, whole: bool) -> Response {
     let (head, body) = request.into_parts();
     let work = async {
-        let call = Call::read(gateway, path, &head, body).await?;
+        let call = DatabaseCall::read(gateway, path, &head, body).await?;
         let edit = EditBody::parse(call.body())?;
         let named = edit.clone();
         let edit = edit.validate(whole)?;
-        if let Some(response) = call.at_primary().await? {
+        if let Some(response) = call.forward_write().await? {
             return Ok(response);
         }
         let id = call.resolved()?;
         if named.name.is_some()
-            && let Some(info) = looked(&call.ask, gateway.node.database(&call.database)).await?
+            && let Some(info) = call
+                .options
+                .within_deadline(gateway.node.database(&call.database))
+                .await?
         {
             named.check_name(&info.name)?;
         }
         let edit = EditDatabase {
-            request: call.ask.request,
+            request: call.options.request,
             ..edit
         };
-        let edited = settled(call.ask.remaining()?, gateway.node.edit(id, edit)).await?;
+        let edited = await_outcome(call.options.remaining()?, gateway.node.edit(id, edit)).await?;
         Ok(envelope::success(&Database::from(edited), None))
     };
     gateway.answer(Route::Edit, &head, work).await
 }
 
-/// One database, or those of its properties that `fields` names: in one list, or one by one.
+/// Returns one database. `fields` selects properties, as one list or as repeated parameters.
 pub(crate) async fn get(
     State(gateway): State<Arc<Gateway>>,
     path: DatabasePath,
@@ -139,19 +145,23 @@ pub(crate) async fn get(
 ) -> Response {
     let (head, body) = request.into_parts();
     let work = async {
-        let call = Call::read(&gateway, path, &head, body).await?;
-        let gone = match ask_primary(&gateway, &head, &call.ask).await? {
-            Primary::Said(response) => return Ok(response),
-            Primary::Gone(failure) => Some(failure),
-            Primary::Here => None,
+        let call = DatabaseCall::read(&gateway, path, &head, body).await?;
+        let gone = match call.route().forward_read(&head, &call.options).await {
+            Ok(Some(response)) => return Ok(response),
+            Ok(None) => None,
+            Err(failure) => Some(failure),
         };
-        match looked(&call.ask, gateway.node.database(&call.database)).await? {
+        match call
+            .options
+            .within_deadline(gateway.node.database(&call.database))
+            .await?
+        {
             Some(info) => Ok(envelope::success(
                 &shown(&Database::from(info), &head.uri),
                 None,
             )),
-            // What is not in this copy of the catalogue may well be in the primary's.
-            None => Err(gone.unwrap_or_else(|| missing(&gateway.node, &call.database))),
+            // The leader's catalogue may have a database that this node's lacks.
+            None => Err(gone.unwrap_or_else(|| gateway.node.missing(&call.database))),
         }
     };
     gateway.answer(Route::Get, &head, work).await
@@ -175,7 +185,7 @@ fn shown(database: &impl Serialize, uri: &Uri) -> Value {
     whole
 }
 
-/// As text, so that a bad number is refused in our own words.
+/// The numbers are read as text, so that we word the refusal of a bad one.
 #[derive(Deserialize)]
 pub(crate) struct ListQuery {
     name: Option<String>,
@@ -191,15 +201,12 @@ pub(crate) async fn list(
 ) -> Response {
     let (head, _) = request.into_parts();
     let work = async {
-        names::account(account)?;
+        paths::account(account)?;
         let Query(ListQuery {
             name,
             page,
             per_page,
-        }) = query.map_err(|rejection| {
-            let text = format!("The request is malformed: {}", rejection.body_text());
-            Failure::new(FailureKind::BadRequest, text)
-        })?;
+        }) = query.map_err(|rejection| malformed(&rejection.body_text()))?;
         let page = number("page", page.as_deref(), 1, u64::MAX)?;
         let per_page = number(
             "per_page",
@@ -207,8 +214,8 @@ pub(crate) async fn list(
             PER_PAGE_DEFAULT,
             PER_PAGE_MAX,
         )?;
-        let ask = Ask::read(&head.headers)?;
-        if let Primary::Said(response) = ask_primary(&gateway, &head, &ask).await? {
+        let options = RequestOptions::read(&head.headers)?;
+        if let Ok(Some(response)) = gateway.route(None).forward_read(&head, &options).await {
             return Ok(response);
         }
         let offset = (page - 1).saturating_mul(per_page);
@@ -217,7 +224,9 @@ pub(crate) async fn list(
             offset,
             limit: per_page,
         };
-        let found = looked(&ask, gateway.node.databases(wanted)).await?;
+        let found = options
+            .within_deadline(gateway.node.databases(wanted))
+            .await?;
         let databases: Vec<_> = found
             .databases
             .into_iter()
@@ -235,7 +244,7 @@ pub(crate) async fn list(
     gateway.answer(Route::List, &head, work).await
 }
 
-/// A number from 1 to `max` of the query string.
+/// Reads a number from 1 to `max` from the query string.
 pub(crate) fn number(
     property: &str,
     text: Option<&str>,

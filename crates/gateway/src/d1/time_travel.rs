@@ -1,5 +1,5 @@
-//! Time travel: naming the state that a database was in at some time, going back to it, and making another database out
-//! of it. The leader knows; every node passes such a request on to it.
+//! Time travel: finds the bookmark of a past state, restores it, or creates a database from it. Only the leader can do
+//! this, and other nodes forward.
 
 use std::sync::Arc;
 
@@ -11,24 +11,22 @@ use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 use tidemark_protocol::d1::{BranchBody, Database, UndeleteBody};
 use tidemark_protocol::node::{Branch, Difference, Past, Restore, Undelete};
-use tidemark_protocol::render::RowShape;
 use tidemark_protocol::{Bookmark, Failure, FailureKind, ReadContract};
 
-use crate::ask::Ask;
-use crate::call::Call;
-use crate::envelope;
-use crate::forward::Effect;
+use crate::database_call::DatabaseCall;
 use crate::gateway::Gateway;
-use crate::handover::settled;
+use crate::http::envelope;
+use crate::http::options::RequestOptions;
+use crate::http::paths::{self, DatabasePath, malformed};
 use crate::metrics::Route;
-use crate::names::{self, DatabasePath, resolved};
-use crate::primary::{Primary, ask_primary};
-use crate::query::{Job, Ran, any_read};
+use crate::route::forwarder::Effect;
+use crate::route::outcome::await_outcome;
+use crate::sql_request::{Probed, probe};
 
-/// Digits of a time in seconds. With any other number of them it is in milliseconds: so does wrangler take it.
+/// A time with this many digits is in seconds, and any other in milliseconds, as in wrangler.
 const SECONDS_DIGITS: usize = 10;
 
-/// What names a state, in the query string or in a body. As text, so that what is wrong is refused in our own words.
+/// Names a state, in the query string or in a body. It is read as text, so that we word the refusals.
 #[derive(Deserialize)]
 struct Asked {
     timestamp: Option<String>,
@@ -40,7 +38,7 @@ struct Named {
     bookmark: String,
 }
 
-/// Fields as in D1.
+/// The fields are D1's.
 #[derive(Serialize)]
 struct Done {
     bookmark: String,
@@ -48,7 +46,7 @@ struct Done {
     message: String,
 }
 
-/// The newest state that was acknowledged, by the primary's word, or the newest at some time.
+/// Returns the leader's newest acknowledged state, or the newest state at a given time.
 pub(crate) async fn bookmark(
     State(gateway): State<Arc<Gateway>>,
     path: DatabasePath,
@@ -56,7 +54,7 @@ pub(crate) async fn bookmark(
 ) -> Response {
     let (head, _) = request.into_parts();
     let work = async {
-        let database = names::database(path)?;
+        let database = paths::database(path)?;
         match asked(&head.uri)?.timestamp {
             None => present(&gateway, &head, &database).await,
             Some(text) => past(&gateway, &head, &database, moment_ms("timestamp", &text)?).await,
@@ -66,23 +64,22 @@ pub(crate) async fn bookmark(
 }
 
 async fn present(gateway: &Gateway, head: &Parts, database: &str) -> Result<Response, Failure> {
-    let ask = Ask {
+    let options = RequestOptions {
         read: ReadContract::FirstPrimary,
-        ..Ask::read(&head.headers)?
+        ..RequestOptions::read(&head.headers)?
     };
-    let job = Job {
+    match probe(
+        gateway,
         head,
-        body: &Bytes::new(),
-        ask: &ask,
+        &Bytes::new(),
         database,
-        effect: Effect::Looks,
-        shape: RowShape::Arrays.into(),
-        parse: any_read,
-    };
-    match job.run(gateway).await? {
-        Ran::Elsewhere(response) => Ok(response),
-        Ran::Misshaped(failure, _) => Err(failure),
-        Ran::Here(answer) => Ok(named(&answer.bookmark)),
+        Effect::Reads,
+        &options,
+    )
+    .await?
+    {
+        Probed::Forwarded(response) => Ok(response),
+        Probed::Here(bookmark) => Ok(named(&bookmark)),
     }
 }
 
@@ -92,14 +89,16 @@ async fn past(
     database: &str,
     time_ms: u64,
 ) -> Result<Response, Failure> {
-    let ask = Ask::read(&head.headers)?;
-    match ask_primary(gateway, head, &ask).await? {
-        Primary::Said(response) => return Ok(response),
-        Primary::Gone(failure) => return Err(failure),
-        Primary::Here => {}
+    let options = RequestOptions::read(&head.headers)?;
+    if let Some(response) = gateway
+        .route(Some(database))
+        .forward_read(head, &options)
+        .await?
+    {
+        return Ok(response);
     }
-    let id = resolved(&gateway.node, database)?;
-    let found = gateway.node.bookmark_at(id, time_ms, ask.remaining()?);
+    let id = gateway.node.resolved(database)?;
+    let found = gateway.node.bookmark_at(id, time_ms, options.remaining()?);
     Ok(named(&found.await?))
 }
 
@@ -116,18 +115,19 @@ pub(crate) async fn restore(
 ) -> Response {
     let (head, body) = request.into_parts();
     let work = async {
-        let call = Call::read_long(&gateway, path, &head, body).await?;
+        let call = DatabaseCall::read_long(&gateway, path, &head, body).await?;
         let to = wanted(asked(&head.uri)?)?;
-        if let Some(response) = call.at_primary().await? {
+        if let Some(response) = call.forward_write().await? {
             return Ok(response);
         }
         let restore = Restore {
             database: call.resolved()?,
             to,
-            request: call.ask.request,
-            deadline: call.ask.remaining()?,
+            request: call.options.request,
+            deadline: call.options.remaining()?,
         };
-        let restored = settled(call.ask.remaining()?, gateway.node.restore(restore)).await?;
+        let restored =
+            await_outcome(call.options.remaining()?, gateway.node.restore(restore)).await?;
         let (past, previous) = (restored.past, restored.previous);
         let message = if restored.bookmark == previous {
             format!("The database is at bookmark {past} already: nothing was changed.")
@@ -154,7 +154,7 @@ struct Previewed {
     differences: Vec<Difference>,
 }
 
-/// Says what a restore would change, and changes nothing.
+/// Reports what a restore would change, and changes nothing.
 pub(crate) async fn preview(
     State(gateway): State<Arc<Gateway>>,
     path: DatabasePath,
@@ -162,15 +162,16 @@ pub(crate) async fn preview(
 ) -> Response {
     let (head, body) = request.into_parts();
     let work = async {
-        let call = Call::read_long(&gateway, path, &head, body).await?;
+        let call = DatabaseCall::read_long(&gateway, path, &head, body).await?;
         let to = wanted(asked(&head.uri)?)?;
-        match ask_primary(&gateway, &head, &call.ask).await? {
-            Primary::Said(response) => return Ok(response),
-            Primary::Gone(failure) => return Err(failure),
-            Primary::Here => {}
+        if let Some(response) = call.route().forward_read(&head, &call.options).await? {
+            return Ok(response);
         }
         let id = call.resolved()?;
-        let preview = gateway.node.preview(id, to, call.ask.remaining()?).await?;
+        let preview = gateway
+            .node
+            .preview(id, to, call.options.remaining()?)
+            .await?;
         let previewed = Previewed {
             bookmark: preview.past.to_string(),
             present_bookmark: preview.present.to_string(),
@@ -181,7 +182,7 @@ pub(crate) async fn preview(
     gateway.answer(Route::TimeTravel, &head, work).await
 }
 
-/// Makes a deleted database again, as it was in the end.
+/// Creates a deleted database again, with its last state.
 pub(crate) async fn undelete(
     State(gateway): State<Arc<Gateway>>,
     path: DatabasePath,
@@ -189,26 +190,27 @@ pub(crate) async fn undelete(
 ) -> Response {
     let (head, body) = request.into_parts();
     let work = async {
-        let call = Call::read_long(&gateway, path, &head, body).await?;
+        let call = DatabaseCall::read_long(&gateway, path, &head, body).await?;
         let UndeleteBody { new_name } = UndeleteBody::parse(call.body())?;
-        if let Some(response) = call.at_primary().await? {
+        if let Some(response) = call.forward_write().await? {
             return Ok(response);
         }
-        // The name of a deleted database may be another's by now.
+        // Another database may have the deleted one's name by now.
         let id = call.database.parse().or_else(|_| call.resolved())?;
         let undelete = Undelete {
             database: id,
             new_name,
-            request: call.ask.request,
-            deadline: call.ask.remaining()?,
+            request: call.options.request,
+            deadline: call.options.remaining()?,
         };
-        let made = settled(call.ask.remaining()?, gateway.node.undelete(undelete)).await?;
+        let made =
+            await_outcome(call.options.remaining()?, gateway.node.undelete(undelete)).await?;
         Ok(envelope::success(&Database::from(made), None))
     };
     gateway.answer(Route::Create, &head, work).await
 }
 
-/// Makes a database that begins with what another one holds, or held.
+/// Creates a database from a present or past state of another one.
 pub(crate) async fn branch(
     State(gateway): State<Arc<Gateway>>,
     path: DatabasePath,
@@ -216,7 +218,7 @@ pub(crate) async fn branch(
 ) -> Response {
     let (head, body) = request.into_parts();
     let work = async {
-        let call = Call::read_long(&gateway, path, &head, body).await?;
+        let call = DatabaseCall::read_long(&gateway, path, &head, body).await?;
         let asked = BranchBody::parse(call.body())?;
         let name = asked.name()?.to_owned();
         let BranchBody {
@@ -228,17 +230,17 @@ pub(crate) async fn branch(
             timestamp,
             bookmark,
         })?;
-        if let Some(response) = call.at_primary().await? {
+        if let Some(response) = call.forward_write().await? {
             return Ok(response);
         }
         let branch = Branch {
             source: call.resolved()?,
             at,
             name,
-            request: call.ask.request,
-            deadline: call.ask.remaining()?,
+            request: call.options.request,
+            deadline: call.options.remaining()?,
         };
-        let made = settled(call.ask.remaining()?, gateway.node.branch(branch)).await?;
+        let made = await_outcome(call.options.remaining()?, gateway.node.branch(branch)).await?;
         Ok(envelope::success(&Database::from(made), None))
     };
     gateway.answer(Route::TimeTravel, &head, work).await
@@ -246,13 +248,12 @@ pub(crate) async fn branch(
 
 fn asked(uri: &Uri) -> Result<Asked, Failure> {
     let query = Query::<Asked>::try_from_uri(uri);
-    query.map(|Query(asked)| asked).map_err(|rejection| {
-        let text = format!("The request is malformed: {}", rejection.body_text());
-        Failure::new(FailureKind::BadRequest, text)
-    })
+    query
+        .map(|Query(asked)| asked)
+        .map_err(|rejection| malformed(&rejection.body_text()))
 }
 
-/// The state to go back to: a restore names exactly one.
+/// Returns the state to restore. The request must name exactly one.
 fn wanted(asked: Asked) -> Result<Past, Failure> {
     past_state(asked)?.ok_or_else(|| {
         let text =
@@ -261,7 +262,7 @@ fn wanted(asked: Asked) -> Result<Past, Failure> {
     })
 }
 
-/// The state that is named, if one is.
+/// Returns the state that the request names, if any.
 fn past_state(asked: Asked) -> Result<Option<Past>, Failure> {
     match (asked.bookmark, asked.timestamp) {
         (Some(text), None) => {
@@ -281,7 +282,7 @@ fn past_state(asked: Asked) -> Result<Option<Past>, Failure> {
     }
 }
 
-/// A time in milliseconds since 1970: RFC 3339, or digits. `property`: what the request calls it.
+/// Parses RFC 3339 or digits into milliseconds since 1970. `property` names the value in errors.
 pub(crate) fn moment_ms(property: &str, text: &str) -> Result<u64, Failure> {
     let invalid = |reason: String| {
         let text = format!(

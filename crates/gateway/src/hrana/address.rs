@@ -1,4 +1,4 @@
-//! Which database a request is for.
+//! Finds the database that a request is for.
 
 use axum::http::HeaderName;
 use axum::http::header::HOST;
@@ -11,7 +11,7 @@ const NAMESPACE: HeaderName = HeaderName::from_static("x-namespace");
 /// Comes with requests to a database that its client believes to be encrypted.
 const ENCRYPTION_KEY: HeaderName = HeaderName::from_static("x-turso-encryption-key");
 
-/// The database of a request whose path has none.
+/// Returns the database of a request whose path names none.
 pub(super) fn database(head: &Parts) -> Result<String, Failure> {
     if let Some(named) = head.headers.get(&NAMESPACE) {
         let named = named.to_str().map(str::to_owned);
@@ -20,7 +20,7 @@ pub(super) fn database(head: &Parts) -> Result<String, Failure> {
     }
     let host = head.headers.get(HOST).and_then(|host| host.to_str().ok());
     let host = host.unwrap_or_default();
-    // The last label of a name has a letter, that of an address none.
+    // The last label of a host name has a letter, and that of an IP address has none.
     let (name, _) = host.rsplit_once(':').unwrap_or((host, ""));
     let is_address = name.ends_with(|end: char| end.is_ascii_digit() || end == ']');
     match name.split_once('.') {
@@ -33,12 +33,12 @@ pub(super) fn database(head: &Parts) -> Result<String, Failure> {
     }
 }
 
-/// The head of a request with its database in the path: the name of the host does not go along to another node.
+/// Returns the head with the database in its path, because the host name is not forwarded.
 pub(super) fn addressed(head: &Parts, name: &str) -> Parts {
     let mut head = head.clone();
     let path = head.uri.path();
     if !path.starts_with("/db/") {
-        // What names a database fits into a path.
+        // A valid database name always fits into a path.
         let target = head.uri.path_and_query().map_or(path, |all| all.as_str());
         if let Ok(uri) = format!("/db/{name}{target}").parse() {
             head.uri = uri;
@@ -47,7 +47,7 @@ pub(super) fn addressed(head: &Parts, name: &str) -> Parts {
     head
 }
 
-/// To ignore a key would promise encryption.
+/// Refuses a request with an encryption key. Ignoring the key would suggest that the database is encrypted.
 pub(super) fn refuse_key(head: &Parts) -> Result<(), Failure> {
     if head.headers.contains_key(&ENCRYPTION_KEY) {
         let text = "this database is not encrypted: the client sent a key for it";

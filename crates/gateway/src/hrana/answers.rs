@@ -12,7 +12,7 @@ use super::refusal::refusal;
 use super::stream::{Stop, Stream};
 use super::wire::{Batch, Refusal, Request};
 use super::{batch, baton, results};
-use crate::envelope;
+use crate::http::envelope;
 
 /// Room for the answer of a point read.
 const BODY_BYTES: usize = 1024;
@@ -23,7 +23,7 @@ pub(super) async fn pipeline_answer(
     stream: &mut Stream<'_>,
     requests: &[Request],
 ) -> Result<Response, Stop> {
-    // Written once, as it goes out: for a point read a copy counts.
+    // The body is written once, in its final form: a copy would show in the cost of a point read.
     let mut body = Vec::with_capacity(BODY_BYTES);
     body.extend_from_slice(br#"{"results":["#);
     let mut is_closed = false;
@@ -50,7 +50,7 @@ pub(super) async fn pipeline_answer(
         }
         body.push(b'}');
     }
-    let baton = (!is_closed).then(|| baton::write(stream.seen.as_ref(), &stream.kept));
+    let baton = (!is_closed).then(|| baton::write(stream.seen.as_ref(), &stream.state));
     body.extend_from_slice(br#"],"baton":"#);
     write(&mut body, &baton);
     body.extend_from_slice(br#","base_url":null}"#);
@@ -64,8 +64,8 @@ pub(super) async fn perform(
 ) -> Result<Result<Option<Bytes>, Refusal>, Stop> {
     Ok(match request {
         Request::Close => {
-            if stream.kept.open.is_some() {
-                // What had ended is ended.
+            if stream.state.open.is_some() {
+                // It does not matter if the transaction has ended already.
                 let _ = Box::pin(stream.roll_back()).await?;
             }
             Ok(None)
@@ -81,9 +81,9 @@ pub(super) async fn perform(
         }
         Request::Sequence { text } => Box::pin(stream.sequence(text)).await?.map(|()| None),
         Request::Describe { text } => Box::pin(stream.describe(text)).await?.map(Some),
-        Request::StoreSql { sql_id, sql } => stream.kept.store(*sql_id, sql).map(|()| None),
+        Request::StoreSql { sql_id, sql } => stream.state.store(*sql_id, sql).map(|()| None),
         Request::CloseSql { sql_id } => {
-            stream.kept.forget(*sql_id);
+            stream.state.forget(*sql_id);
             Ok(None)
         }
         Request::GetAutocommit => Ok(Some(stream.is_autocommit().to_string().into())),
@@ -141,7 +141,7 @@ pub(super) async fn cursor_answer(
     batch: &Batch,
 ) -> Result<Response, Stop> {
     let outcomes = batch::run(stream, batch).await?;
-    let baton = baton::write(stream.seen.as_ref(), &stream.kept);
+    let baton = baton::write(stream.seen.as_ref(), &stream.state);
     let mut body = br#"{"baton":"#.to_vec();
     write(&mut body, &baton);
     body.extend_from_slice(b",\"base_url\":null}\n");
@@ -157,7 +157,7 @@ pub(super) async fn cursor_answer(
             }
         }
     }
-    // By this a client knows that the answer is whole.
+    // This last line tells the client that the answer is complete.
     body.extend_from_slice(b"{\"type\":\"replication_index\",\"replication_index\":null}\n");
     let mut response = Response::new(Body::from(body));
     response.headers_mut().insert(CONTENT_TYPE, PLAIN);

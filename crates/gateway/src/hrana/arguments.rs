@@ -1,11 +1,11 @@
-//! Which value goes to which parameter.
+//! Binds a statement's arguments to its parameters.
 
 use tidemark_protocol::Value;
 
 use super::refusal::refusal;
 use super::wire::{Refusal, Stmt};
 
-/// The values of a statement with these parameters, by position.
+/// Returns the statement's values in the order of `parameters`.
 pub(super) fn bind(parameters: &[Option<&str>], stmt: &Stmt) -> Result<Vec<Value>, Refusal> {
     let args = stmt.args.as_deref().unwrap_or_default();
     let named = stmt.named_args.as_deref().unwrap_or_default();

@@ -1,14 +1,15 @@
-//! Batches: statements under conditions.
+//! Runs batches: statements with conditions.
 //!
-//! 1. Outside of a transaction each step is a request of its own to the node.
-//! 2. BEGIN begins a *closed program*: the steps up to its COMMIT that run if none fails. They go to the node together,
-//!    as one transaction, which happens as a whole or not at all, and takes no longer than any write.
-//! 3. If one fails, the conditions of the steps behind it are judged by that. Whatever would still run, but for ROLLBACK,
-//!    fails as well: the transaction is undone already. SQLite itself would go on and commit the rest.
-//! 4. The steps before the one that failed report nothing: no rows, nothing affected. They were undone.
+//! 1. Outside a transaction, each step is a request of its own to the node.
+//! 2. BEGIN starts a *program*: the steps up to its COMMIT that run if none fails. They go to the node together, as one
+//!    transaction, which is atomic and takes no longer than any other write.
+//! 3. If one of them fails, the conditions of the later steps see that failure. Every step that would still run fails
+//!    too, except ROLLBACK, because the transaction is rolled back already. SQLite itself would continue and commit the
+//!    rest.
+//! 4. The steps before the failed one report no rows and no changes, since they were rolled back.
 //!
-//! A transaction that does not end within its batch, or has savepoints, stays open at the node that leads
-//! ([`super::standing`]), and SQLite itself says what each step does.
+//! A transaction that does not end within its batch, or has savepoints, stays open at the leader
+//! ([`super::interactive`]). There SQLite itself decides what each step does.
 
 use bytes::Bytes;
 use tidemark_protocol::Statement;
@@ -16,8 +17,8 @@ use tidemark_protocol::interactive::Mode;
 use tidemark_protocol::render::RowShape;
 
 use super::baton::check_expanded;
+use super::classify::{Kind, certainly_reads};
 use super::stream::{Failed, JOURNAL_MODE, NOTHING, Ready, Stop, Stream, wanted};
-use super::text::{Kind, certainly_reads};
 use super::wire::{Batch, Condition, Refusal, Step};
 
 /// What became of a step.
@@ -40,15 +41,15 @@ impl From<Result<Bytes, Refusal>> for Outcome {
     }
 }
 
-/// A closed program, as far as it is known before it runs.
+/// A program, as far as it is known before it runs.
 struct Program {
     /// The steps that run if none fails, with what they run.
     runs: Vec<(usize, Statement)>,
-    /// Why the step behind them cannot run at all.
+    /// Why the next step cannot run at all.
     broken: Option<Refusal>,
 }
 
-/// Runs all steps. One outcome for each.
+/// Runs all steps, and returns an outcome for each.
 pub(super) async fn run(stream: &mut Stream<'_>, batch: &Batch) -> Result<Vec<Outcome>, Stop> {
     let mut outcomes = Vec::with_capacity(batch.steps.len());
     while let Some(step) = batch.steps.get(outcomes.len()) {
@@ -63,7 +64,7 @@ pub(super) async fn run(stream: &mut Stream<'_>, batch: &Batch) -> Result<Vec<Ou
             Err(_) => None,
         };
         if let Some(mode) = mode
-            && stream.kept.may_begin(mode)
+            && stream.state.may_begin(mode)
             && stream.is_autocommit()
             && !stream.is_interrupted()
             && let Some(program) = program(stream, batch, mode, &mut outcomes)
@@ -76,7 +77,7 @@ pub(super) async fn run(stream: &mut Stream<'_>, batch: &Batch) -> Result<Vec<Ou
     Ok(outcomes)
 }
 
-/// Whether a step runs after these.
+/// Whether a step runs after these outcomes.
 fn runs(step: &Step, outcomes: &[Outcome], is_autocommit: bool) -> bool {
     let condition = step.condition.as_ref();
     condition.is_none_or(|condition| holds(condition, outcomes, is_autocommit))
@@ -95,9 +96,9 @@ fn holds(condition: &Condition, outcomes: &[Outcome], is_autocommit: bool) -> bo
     }
 }
 
-/// The program that begins with the next step. Adds the outcomes that its steps have if none fails, up to its COMMIT or
-/// to the first that cannot run. `None`, and nothing added, if the batch does not end it with a COMMIT, or if it may write
-/// where it should not: the node that leads tells.
+/// Collects the program that begins with the next step. Adds the outcomes that its steps have if none fails, up to its
+/// COMMIT or the first step that cannot run. Returns `None` and adds nothing if the batch does not commit it, or if a
+/// read-only transaction may write: the leader decides those cases.
 fn program(
     stream: &Stream<'_>,
     batch: &Batch,
@@ -118,7 +119,7 @@ fn program(
         }
         let ready = stream.ready(&step.stmt).and_then(|ready| {
             bytes += ready.statement.sql.len();
-            check_expanded(bytes, stream.gateway.gate.limits()).map(|()| ready)
+            check_expanded(bytes, stream.gateway.admission.limits()).map(|()| ready)
         });
         let Ready { kind, statement } = match ready {
             Ok(ready) => ready,
@@ -148,7 +149,7 @@ fn program(
     None
 }
 
-/// Has the node run a program, and corrects the outcomes that were expected of it.
+/// Runs a program on the node, and corrects the outcomes that were expected.
 async fn transact(
     stream: &mut Stream<'_>,
     batch: &Batch,
@@ -157,7 +158,7 @@ async fn transact(
 ) -> Result<(), Stop> {
     if let Some(refusal) = program.broken {
         outcomes.push(Outcome::Failed(refusal));
-        stream.kept.undone = true;
+        stream.state.undone = true;
         return Ok(());
     }
     let (steps, statements): (Vec<usize>, Vec<Statement>) = program.runs.into_iter().unzip();
@@ -165,7 +166,7 @@ async fn transact(
         true => Ok(Vec::new()),
         false => stream.run(statements, RowShape::Typed).await?,
     };
-    stream.kept.end_transaction();
+    stream.state.end_transaction();
     match ran {
         Ok(results) => {
             for (step, result) in steps.into_iter().zip(results) {
@@ -177,13 +178,13 @@ async fn transact(
             statement,
             is_unknown,
         }) => {
-            // What is no statement's fault is the commit's.
+            // A failure that belongs to no statement belongs to the commit.
             let commit = outcomes.len() - 1;
             let failed = statement.and_then(|statement| steps.get(statement).copied());
             outcomes.truncate(failed.unwrap_or(commit));
             outcomes.push(Outcome::Failed(refusal));
-            // Of what may have happened nobody may hear that it was rolled back.
-            stream.kept.undone = !is_unknown;
+            // If the transaction may have committed, the client must not hear that it was rolled back.
+            stream.state.undone = !is_unknown;
         }
     }
     Ok(())

@@ -1,12 +1,13 @@
-//! Batons: what a stream is between two requests, in the hands of its client.
+//! The baton: the state of a stream between two requests, which the client holds.
 //!
 //! ```text
-//! tidemark1 ' ' <bookmark, or '-'> [' ' <JSON of what the stream keeps>]
+//! tidemark1 ' ' <bookmark, or '-'> [' ' <JSON of the stream's state>]
 //! ```
 //!
-//! The whole state of a stream is in there: the newest state of the database that it saw, the texts that it stored,
-//! its settings. So any node can go on with it, at any time, also after a restart, and there is nothing that could
-//! expire, but for a transaction that stays open: of that the node that leads has all but the name. The bookmark has the cluster's keyed check; what else there is a client could as well say anew.
+//! A baton has the newest state of the database that the stream saw, its stored texts and its settings. So any node can
+//! continue the stream at any time, even after a restart, and nothing expires. Of an interactive transaction the baton
+//! has only the id and the step number, and the leader has the rest. The bookmark has the cluster's keyed check. The
+//! other parts need none, since a client could set them by ordinary requests anyway.
 
 use std::collections::BTreeMap;
 
@@ -26,21 +27,21 @@ const MAGIC: &str = "tidemark1";
 const NOTHING_SEEN: &str = "-";
 /// Texts that one stream may store. Clients count on 30 over HTTP, 100 over a WebSocket.
 const TEXTS_MAX: usize = 100;
-/// Bytes of all of them: they travel with each request.
+/// The bytes of all stored texts together. They travel with each request.
 const TEXT_BYTES_MAX: usize = 256 << 10;
 
-/// Where a stream stands.
+/// A parsed baton.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub(super) struct Baton {
-    /// The newest state that it read or wrote.
+    /// The newest state that the stream read or wrote.
     pub(super) seen: Option<Bookmark>,
-    pub(super) kept: Kept,
+    pub(super) state: StreamState,
 }
 
-/// What a stream keeps, beside what it saw.
+/// What a stream keeps besides its bookmark.
 #[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
-pub(super) struct Kept {
-    /// By number.
+pub(super) struct StreamState {
+    /// The stored texts, by number.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     texts: BTreeMap<i32, String>,
     /// Foreign keys are not enforced.
@@ -53,18 +54,18 @@ pub(super) struct Kept {
     pub(super) counters: Counters,
     #[serde(default, skip_serializing_if = "Savepoints::is_empty")]
     pub(super) savepoints: Savepoints,
-    /// A transaction failed and was undone, and the client has not said yet that it knows.
+    /// A transaction failed and was rolled back, and the client has not acknowledged that yet.
     #[serde(default, skip_serializing_if = "is_false")]
     pub(super) undone: bool,
     /// The last statement has rolled its own transaction back. Clients answer its failure with a ROLLBACK, which succeeds.
     #[serde(default, skip_serializing_if = "is_false")]
     pub(super) rolled_back: bool,
-    /// The transaction that stays open.
+    /// The interactive transaction, if one is open.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(super) open: Option<Open>,
 }
 
-/// Its name, and how many turns it has had.
+/// The id of an interactive transaction, and the number of steps that it has taken.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub(super) struct Open(pub(super) RequestId, pub(super) u32);
 
@@ -77,7 +78,7 @@ fn is_zero(counters: &Counters) -> bool {
     *counters == Counters::default()
 }
 
-impl Kept {
+impl StreamState {
     /// The state of the stream's connection, for the node.
     pub(super) fn connection(&self) -> ConnectionState {
         let mut settings = self.settings.clone();
@@ -164,28 +165,28 @@ pub(super) fn check_expanded(bytes: usize, limits: &Limits) -> Result<(), Refusa
     Err(refusal("SQLITE_TOOBIG", text))
 }
 
-pub(super) fn write(seen: Option<&Bookmark>, kept: &Kept) -> String {
+pub(super) fn write(seen: Option<&Bookmark>, state: &StreamState) -> String {
     let seen = seen.map_or_else(|| NOTHING_SEEN.to_owned(), Bookmark::to_string);
-    if *kept == Kept::default() {
+    if *state == StreamState::default() {
         return format!("{MAGIC} {seen}");
     }
-    let kept = serde_json::to_string(kept).expect("plain data");
-    format!("{MAGIC} {seen} {kept}")
+    let state = serde_json::to_string(state).expect("plain data");
+    format!("{MAGIC} {seen} {state}")
 }
 
-/// What a baton says. One that this did not write is refused, as its client expects.
+/// Parses a baton. The refusal of a foreign one has the text that clients expect.
 pub(super) fn read(baton: &str) -> Result<Baton, Failure> {
     let parts = || {
         let rest = baton.strip_prefix(MAGIC)?.strip_prefix(' ')?;
-        let (seen, kept) = match rest.split_once(' ') {
-            Some((seen, kept)) => (seen, serde_json::from_str(kept).ok()?),
-            None => (rest, Kept::default()),
+        let (seen, state) = match rest.split_once(' ') {
+            Some((seen, state)) => (seen, serde_json::from_str(state).ok()?),
+            None => (rest, StreamState::default()),
         };
         let seen = match seen {
             NOTHING_SEEN => None,
             bookmark => Some(bookmark.parse().ok()?),
         };
-        Some(Baton { seen, kept })
+        Some(Baton { seen, state })
     };
     parts().ok_or_else(|| Failure::new(FailureKind::BadRequest, "Received an invalid baton"))
 }
@@ -200,14 +201,17 @@ mod tests {
     fn a_baton_says_what_was_written() {
         let seen = "00000001-00000000-00000007-0123456789abcdef0123456789abcdef01234567";
         let seen: Option<Bookmark> = seen.parse().ok();
-        let mut kept = Kept::default();
-        for (seen, kept) in [(None, kept.clone()), (seen, kept.clone())] {
-            assert_eq!(read(&write(seen.as_ref(), &kept)), Ok(Baton { seen, kept }));
+        let mut state = StreamState::default();
+        for (seen, state) in [(None, state.clone()), (seen, state.clone())] {
+            assert_eq!(
+                read(&write(seen.as_ref(), &state)),
+                Ok(Baton { seen, state })
+            );
         }
-        kept.store(7, "SELECT ' '").unwrap();
-        kept.keyless = true;
-        kept.open = Some(Open(RequestId::from_bytes([7; 16]), 3));
-        assert_eq!(read(&write(None, &kept)), Ok(Baton { seen: None, kept }));
+        state.store(7, "SELECT ' '").unwrap();
+        state.keyless = true;
+        state.open = Some(Open(RequestId::from_bytes([7; 16]), 3));
+        assert_eq!(read(&write(None, &state)), Ok(Baton { seen: None, state }));
     }
 
     #[test]
@@ -220,17 +224,17 @@ mod tests {
 
     #[test]
     fn stored_texts_have_bounds() {
-        let mut kept = Kept::default();
+        let mut state = StreamState::default();
         for number in 0..100 {
-            kept.store(number, "SELECT 1").unwrap();
+            state.store(number, "SELECT 1").unwrap();
         }
-        kept.store(0, "SELECT 2").unwrap();
-        assert_eq!(kept.text(0).unwrap(), "SELECT 2");
+        state.store(0, "SELECT 2").unwrap();
+        assert_eq!(state.text(0).unwrap(), "SELECT 2");
         let code = |refused: Result<(), Refusal>| refused.unwrap_err().code;
-        assert_eq!(code(kept.store(100, "SELECT 1")), "SQL_STORE_TOO_MANY");
+        assert_eq!(code(state.store(100, "SELECT 1")), "SQL_STORE_TOO_MANY");
         let long = " ".repeat(TEXT_BYTES_MAX);
-        assert_eq!(code(kept.store(0, &long)), "SQL_STORE_TOO_LARGE");
-        kept.forget(1);
-        assert_eq!(kept.text(1).unwrap_err().code, "SQL_NOT_FOUND");
+        assert_eq!(code(state.store(0, &long)), "SQL_STORE_TOO_LARGE");
+        state.forget(1);
+        assert_eq!(state.text(1).unwrap_err().code, "SQL_NOT_FOUND");
     }
 }

@@ -1,4 +1,4 @@
-//! `GET dump`: the database as SQL in one transaction, which Turso's shell asks for at `.dump`.
+//! `GET dump`: returns the database as SQL in one transaction. Turso's shell asks for it at `.dump`.
 //!
 //! 1. A read under the client's contract shows that this node is fresh enough. Otherwise the leader gets the request. If
 //!    no leader can be reached and the client named no contract, it gets this node's copy, and a comment near the top says so.
@@ -26,7 +26,6 @@ use futures_util::{StreamExt, stream};
 use parking_lot::Mutex;
 use tidemark_protocol::contract::DEADLINE_MAX;
 use tidemark_protocol::dump::{DumpOptions, DumpOutput, TRANSACTION_BEGIN, TRANSACTION_END};
-use tidemark_protocol::render::RowShape;
 use tidemark_protocol::{
     Bookmark, DatabaseId, Failure, FailureKind, Freshness, OnMiss, ReadContract, headers,
 };
@@ -38,16 +37,16 @@ use tracing::warn;
 
 use super::address::{addressed, database, refuse_key};
 use super::refusal;
-use crate::access::guarded::carry;
-use crate::ask::Ask;
-use crate::forward::{Effect, speaks_of_outage};
+use crate::access::context::inherit_context;
 use crate::gateway::Gateway;
-use crate::handover::settled;
+use crate::http::envelope;
+use crate::http::options::RequestOptions;
+use crate::http::paths::{bad_path, check_database};
 use crate::metrics::Route;
-use crate::names::{bad_path, check_database, resolved};
-use crate::primary::looked;
-use crate::query::{Job, Ran, any_read};
-use crate::transit::spool::{SpoolWriter, Spooled};
+use crate::route::forwarder::{Effect, is_outage};
+use crate::route::outcome::await_outcome;
+use crate::sql_request::{Probed, probe};
+use crate::transfer::spool::{SpoolFile, SpoolWriter};
 
 /// The answer begins when the export has ended or has written this much.
 const HELD_BYTES_MAX: u64 = 1 << 20;
@@ -68,7 +67,7 @@ struct Progress {
     /// How it ended.
     end: Option<Result<(), Failure>>,
     /// Keeps the file within the spool's bounds from the end of the export to the end of the answer.
-    _file: Option<Arc<Spooled>>,
+    _file: Option<Arc<SpoolFile>>,
 }
 
 pub(crate) async fn dump(
@@ -83,16 +82,16 @@ pub(crate) async fn dump(
         let name = name.map_or_else(|| database(&head), Ok)?;
         check_database(&name)?;
         refuse_key(&head)?;
-        let options = options(&head)?;
-        let ask = Ask::read_within(DEADLINE_MAX, &head.headers)?;
-        let (seen, may_be_stale) = match catch_up(&gateway, &head, &name, ask).await? {
-            Caught::Elsewhere(response) => return Ok(response),
-            Caught::Up(seen) => (seen, false),
-            Caught::Alone(seen) => (seen, true),
+        let dump_options = dump_options(&head)?;
+        let options = RequestOptions::read_within(DEADLINE_MAX, &head.headers)?;
+        let (seen, may_be_stale) = match catch_up(&gateway, &head, &name, options).await? {
+            DumpSource::Forwarded(response) => return Ok(response),
+            DumpSource::Fresh(seen) => (seen, false),
+            DumpSource::Stale(seen) => (seen, true),
         };
-        let database = resolved(&gateway.node, &name)?;
-        let mut reader = begin(&gateway, database, options).await?;
-        looked(&ask, reader.wait_for_beginning()).await?;
+        let database = gateway.node.resolved(&name)?;
+        let mut reader = begin(&gateway, database, dump_options).await?;
+        options.within_deadline(reader.wait_for_beginning()).await?;
         let notice = may_be_stale.then(|| {
             format!(
                 "-- No leader can be reached, so this dump may lack the newest writes. It has all up to position {}.\n",
@@ -100,11 +99,10 @@ pub(crate) async fn dump(
             )
         });
         let mut response = Response::new(reader.into_body(notice));
-        let headers = response.headers_mut();
         if may_be_stale {
-            let seen = HeaderValue::from_bytes(&seen.text()).expect("hex digits and dashes");
-            headers.insert(BOOKMARK, seen);
+            envelope::note_bookmark(&mut response, &seen);
         }
+        let headers = response.headers_mut();
         headers.insert(CONTENT_TYPE, SQL);
         headers.insert(CACHE_CONTROL, NEVER);
         Ok(response)
@@ -114,7 +112,7 @@ pub(crate) async fn dump(
 }
 
 /// Reads sqld's one parameter.
-fn options(head: &Parts) -> Result<DumpOptions, Failure> {
+fn dump_options(head: &Parts) -> Result<DumpOptions, Failure> {
     let mut pairs = head.uri.query().unwrap_or_default().split('&');
     let keeps_rowids = match pairs.find_map(|pair| pair.strip_prefix("preserve_row_ids=")) {
         None | Some("false") => false,
@@ -132,80 +130,72 @@ fn options(head: &Parts) -> Result<DumpOptions, Failure> {
     })
 }
 
-/// Who makes a dump.
-enum Caught {
-    /// This node, which has what the client asked for: this state or a later one.
-    Up(Bookmark),
-    /// This node, which has this state or a later one and reaches no leader.
-    Alone(Bookmark),
-    /// The leader, whose answer this is.
-    Elsewhere(Response),
+/// Which node makes a dump.
+enum DumpSource {
+    /// This node makes it, and has this state or a later one, as the client asked.
+    Fresh(Bookmark),
+    /// This node makes it, because it reaches no leader. It has this state or a later one.
+    Stale(Bookmark),
+    /// The leader has answered.
+    Forwarded(Response),
 }
 
-/// Waits until this node has what a read of this client would see, unless that read is the leader's.
+/// Waits until this node has what a read of this client would see, or forwards the request.
 async fn catch_up(
     gateway: &Gateway,
     head: &Parts,
     name: &str,
-    mut ask: Ask,
-) -> Result<Caught, Failure> {
-    if let Freshness::At(_) = ask.freshness {
+    mut options: RequestOptions,
+) -> Result<DumpSource, Failure> {
+    if let Freshness::At(_) = options.freshness {
         let text = "a dump shows the present state: for a past one, make a branch of it and dump the branch";
         return Err(Failure::new(FailureKind::BadRequest, text));
     }
-    let is_told =
-        head.headers.contains_key(&BOOKMARK) || matches!(ask.read, ReadContract::Bookmark(_));
-    if !is_told {
-        let database = gateway.node.resolve(name).filter(|_| !ask.forwarded);
-        let seen = &gateway.seen;
-        let noted = database.and_then(|database| seen.get(seen.pair(&head.headers, database)));
-        ask.read = match (noted, ask.freshness) {
+    let has_bookmark =
+        head.headers.contains_key(&BOOKMARK) || matches!(options.read, ReadContract::Bookmark(_));
+    if !has_bookmark {
+        let database = gateway.node.resolve(name).filter(|_| !options.forwarded);
+        let cache = &gateway.bookmarks;
+        let noted = database.and_then(|database| cache.get(cache.key(&head.headers, database)));
+        options.read = match (noted, options.freshness) {
             (Some(noted), _) => ReadContract::Bookmark(noted),
             (None, Freshness::MaxStaleness(_)) => ReadContract::FirstUnconstrained,
             (None, _) => ReadContract::FirstPrimary,
         };
     }
-    let takes_any = !is_told
-        && !ask.forwarded
+    let takes_any = !has_bookmark
+        && !options.forwarded
         && !head.headers.contains_key(headers::READ)
-        && ask.on_miss != OnMiss::Error;
+        && options.on_miss != OnMiss::Error;
     let mut is_alone = false;
     let head = addressed(head, name);
     loop {
-        let job = Job {
-            head: &head,
-            body: &Bytes::new(),
-            ask: &ask,
-            database: name,
-            effect: Effect::Looks,
-            shape: RowShape::Arrays.into(),
-            parse: any_read,
-        };
-        let failure = match job.run(gateway).await {
-            Ok(Ran::Here(answer)) if is_alone => return Ok(Caught::Alone(answer.bookmark)),
-            Ok(Ran::Here(answer)) => return Ok(Caught::Up(answer.bookmark)),
-            Ok(Ran::Elsewhere(response)) => return Ok(Caught::Elsewhere(response)),
-            Ok(Ran::Misshaped(failure, _)) | Err(failure) => failure,
-        };
+        let failure =
+            match probe(gateway, &head, &Bytes::new(), name, Effect::Reads, &options).await {
+                Ok(Probed::Here(bookmark)) if is_alone => return Ok(DumpSource::Stale(bookmark)),
+                Ok(Probed::Here(bookmark)) => return Ok(DumpSource::Fresh(bookmark)),
+                Ok(Probed::Forwarded(response)) => return Ok(DumpSource::Forwarded(response)),
+                Err(failure) => failure,
+            };
         if is_alone {
             return Err(failure);
         }
         // A client whose own write this node lacks has a bookmark here, and gets nothing older.
-        let is_outage = failure.kind == FailureKind::Unavailable && speaks_of_outage(&failure);
-        if takes_any && is_outage && ask.read == ReadContract::FirstPrimary {
-            (ask.read, ask.on_miss) = (ReadContract::FirstUnconstrained, OnMiss::Stale);
+        let no_leader = failure.kind == FailureKind::Unavailable && is_outage(&failure);
+        if takes_any && no_leader && options.read == ReadContract::FirstPrimary {
+            (options.read, options.on_miss) = (ReadContract::FirstUnconstrained, OnMiss::Stale);
             is_alone = true;
             continue;
         }
-        // The database was set back or made anew since this client saw it. The leader has all that there is.
+        // The database was restored or recreated since this client saw it. The leader has the newest state.
         let is_lost = matches!(
             failure.kind,
             FailureKind::BadBookmark | FailureKind::LostBookmark
         );
-        if is_told || !is_lost || ask.read == ReadContract::FirstPrimary {
+        if has_bookmark || !is_lost || options.read == ReadContract::FirstPrimary {
             return Err(failure);
         }
-        ask.read = ReadContract::FirstPrimary;
+        options.read = ReadContract::FirstPrimary;
     }
 }
 
@@ -213,10 +203,10 @@ async fn catch_up(
 async fn begin(
     gateway: &Arc<Gateway>,
     database: DatabaseId,
-    options: DumpOptions,
+    dump_options: DumpOptions,
 ) -> Result<Reader, Failure> {
     let spool = Arc::clone(gateway.transfers.spool()?);
-    let place = gateway.transfers.enter()?;
+    let permit = gateway.transfers.enter()?;
     let made = spawn_blocking(move || spool.create()).await;
     let file = made.expect("making a file does not panic")?;
     let (progress, watched) = watch::channel(Progress::default());
@@ -228,21 +218,23 @@ async fn begin(
     let output: DumpOutput = {
         let writer = Arc::clone(&writer);
         Box::new(move |piece| {
-            // The place is taken for as long as a SQL thread works.
-            let _ = &place;
+            // The permit is held for as long as a SQL thread works.
+            let _ = &permit;
             let mut writer = writer.lock();
             writer.write(&piece)
         })
     };
     let gateway = Arc::clone(gateway);
     let run = async move {
-        let export = gateway.node.export(database, options, EXPORT_MAX, output);
-        let exported = settled(EXPORT_MAX, export).await;
+        let export = gateway
+            .node
+            .export(database, dump_options, EXPORT_MAX, output);
+        let exported = await_outcome(EXPORT_MAX, export).await;
         let mut writer = writer.lock();
         writer.end(exported.map(drop));
     };
     // The reader notices if the task vanishes.
-    drop(tokio::spawn(carry(run)));
+    drop(tokio::spawn(inherit_context(run)));
     Ok(reader)
 }
 
@@ -338,7 +330,7 @@ impl Reader {
         }))
     }
 
-    /// `None`: all of the export was sent.
+    /// Returns `None` once all of the export was sent.
     async fn next_piece(&mut self) -> Result<Option<Bytes>, Failure> {
         let (bytes, end) = self.wait_for_more_than(self.sent_bytes).await?;
         if let Some(end) = end.filter(|_| bytes == self.sent_bytes) {

@@ -1,4 +1,4 @@
-//! Embedded replicas: clients of libSQL that keep a copy of the database in a file of their own, and ask for what is new.
+//! Serves embedded replicas: libSQL clients that keep the database in a file of their own, and pull what is new.
 //!
 //! | request | answer |
 //! |---|---|
@@ -6,13 +6,14 @@
 //! | `GET export/G` | the whole file, for a client that has none |
 //! | `GET sync/G/a/b` | frames from `a` on of generation G, one transaction; or 400 with the newest generation, if there are none |
 //!
-//! What a generation is, the node knows ([`tidemark_protocol::embedded`]). The one that leads answers; the others hand on.
-//! These clients write like remote ones, and ask for what is new behind each write.
+//! [`tidemark_protocol::embedded`] defines generations. The leader answers, and other nodes forward. These clients
+//! write as remote ones do, and pull after each write.
 //!
 //! Traps:
-//! - A 400 or 500 whose body has no `generation` is an error to the client, one that has is none.
-//! - `b` is what the client has room for in its plans, not in its memory: whole transactions are sent, also longer ones.
+//! - The client takes a 400 or 500 for an error only if its body has no `generation`.
+//! - `b` is only the client's plan, not a limit of its memory. The node sends whole transactions, even longer ones.
 
+use std::borrow::Cow;
 use std::collections::HashMap;
 use std::sync::Arc;
 
@@ -23,36 +24,37 @@ use axum::http::header::{CACHE_CONTROL, CONTENT_TYPE};
 use axum::http::request::Parts;
 use axum::http::{HeaderValue, StatusCode};
 use axum::response::Response;
+use bytes::Bytes;
 use parking_lot::Mutex;
 use tidemark_protocol::contract::DEADLINE_MAX;
 use tidemark_protocol::dump::DumpOutput;
 use tidemark_protocol::embedded::{Pull, Pulled, Wanted};
-use tidemark_protocol::{Failure, FailureKind};
+use tidemark_protocol::{Failure, FailureKind, RequestId};
 
 use super::address::{addressed, database, refuse_key};
 use super::refusal;
-use crate::ask::Ask;
-use crate::envelope;
-use crate::forward::{Search, speaks_of_outage};
 use crate::gateway::Gateway;
+use crate::http::envelope;
+use crate::http::options::RequestOptions;
+use crate::http::paths::{bad_path, check_database};
 use crate::metrics::Route;
-use crate::names::{bad_path, check_database, resolved};
-use crate::primary::{looked, told_by_primary};
-use crate::transit::Transfers;
-use crate::transit::spool::SpoolWriter;
+use crate::route::forwarder::{Effect, Outgoing};
+use crate::route::{Attempt, ExtraRetry, Routable};
+use crate::transfer::Transfers;
+use crate::transfer::spool::SpoolWriter;
 
-/// An answer is held in memory up to here, and in the spool beyond.
+/// An answer is held in memory up to this size, and in the spool beyond it.
 const HELD_BYTES_MAX: usize = 1 << 20;
 const PAGES: HeaderValue = HeaderValue::from_static("application/octet-stream");
-/// The same question has another answer a moment later.
+/// The same request has another answer a moment later.
 const NEVER: HeaderValue = HeaderValue::from_static("private, no-store");
 
 /// The parts of a path, by their names in the router.
-type Parted = Result<Path<HashMap<String, String>>, PathRejection>;
+type PathParts = Result<Path<HashMap<String, String>>, PathRejection>;
 
 pub(crate) async fn info(
     State(gateway): State<Arc<Gateway>>,
-    path: Parted,
+    path: PathParts,
     request: Request,
 ) -> Response {
     answer(&gateway, path, request, |_| Ok(Wanted::Generation)).await
@@ -60,7 +62,7 @@ pub(crate) async fn info(
 
 pub(crate) async fn export(
     State(gateway): State<Arc<Gateway>>,
-    path: Parted,
+    path: PathParts,
     request: Request,
 ) -> Response {
     let wanted = |parts: &_| {
@@ -72,7 +74,7 @@ pub(crate) async fn export(
 
 pub(crate) async fn sync(
     State(gateway): State<Arc<Gateway>>,
-    path: Parted,
+    path: PathParts,
     request: Request,
 ) -> Response {
     let wanted = |parts: &_| {
@@ -87,7 +89,7 @@ pub(crate) async fn sync(
     answer(&gateway, path, request, wanted).await
 }
 
-/// Pages that a client has written by itself. They would go past every check of SQL.
+/// Refuses pages that a client has written itself. They would bypass every check of SQL.
 pub(crate) async fn push(State(gateway): State<Arc<Gateway>>, request: Request) -> Response {
     let (head, _) = request.into_parts();
     let work = async {
@@ -101,7 +103,7 @@ pub(crate) async fn push(State(gateway): State<Arc<Gateway>>, request: Request) 
 
 async fn answer(
     gateway: &Gateway,
-    path: Parted,
+    path: PathParts,
     request: Request,
     wanted: impl FnOnce(&HashMap<String, String>) -> Result<Wanted, Failure>,
 ) -> Response {
@@ -115,13 +117,20 @@ async fn answer(
         check_database(&name)?;
         refuse_key(&head)?;
         let wanted = wanted(&parts)?;
-        pull(gateway, &head, &name, wanted).await
+        let options = RequestOptions::read_within(DEADLINE_MAX, &head.headers)?;
+        let mut request = PullRequest {
+            gateway,
+            head: &head,
+            name: &name,
+            wanted,
+        };
+        gateway.route(Some(&name)).run(&mut request, &options).await
     };
     let refuse = refusal::of_request;
     gateway.answer_as(refuse, Route::Hrana, &head, work).await
 }
 
-/// A number from 1 in a path.
+/// Reads a positive number from the path.
 fn number(parts: &HashMap<String, String>, name: &str) -> Result<u32, Failure> {
     let text = parts.get(name).map(String::as_str).unwrap_or_default();
     let number = text.parse().ok().filter(|number| *number > 0);
@@ -132,27 +141,38 @@ fn number(parts: &HashMap<String, String>, name: &str) -> Result<u32, Failure> {
     })
 }
 
-async fn pull(
-    gateway: &Gateway,
-    head: &Parts,
-    name: &str,
+struct PullRequest<'r> {
+    gateway: &'r Gateway,
+    head: &'r Parts,
+    name: &'r str,
     wanted: Wanted,
-) -> Result<Response, Failure> {
-    let ask = Ask::read_within(DEADLINE_MAX, &head.headers)?;
-    let addressed = addressed(head, name);
-    let mut search = Search::new(&ask);
-    loop {
-        if let Some(response) = told_by_primary(gateway, &addressed, &ask).await? {
-            return Ok(response);
+}
+
+impl Routable for PullRequest<'_> {
+    type Output = Response;
+
+    const NEEDS_LEADER: bool = true;
+
+    async fn run_here(&mut self, options: &RequestOptions) -> Result<Attempt<Response>, Failure> {
+        let pulled = pull_here(self.gateway, self.name, self.wanted, options).await;
+        pulled.map(Attempt::Done)
+    }
+
+    fn outgoing(&self, id: Option<RequestId>, _: &RequestOptions) -> Outgoing<'_> {
+        Outgoing {
+            head: Cow::Owned(addressed(self.head, self.name)),
+            body: Bytes::new(),
+            effect: Effect::Reads,
+            id,
         }
-        match pull_here(gateway, name, wanted, &ask).await {
-            // It led when it was asked, or was about to.
-            Err(failure)
-                if failure.kind == FailureKind::Unavailable
-                    && !speaks_of_outage(&failure)
-                    && search.goes_on(&gateway.node).await => {}
-            pulled => return pulled,
-        }
+    }
+
+    fn forwarded(&self, response: Response) -> Response {
+        response
+    }
+
+    fn extra_retry(&self) -> Option<ExtraRetry> {
+        Some(ExtraRetry::EvenIfForwarded)
     }
 }
 
@@ -160,28 +180,30 @@ async fn pull_here(
     gateway: &Gateway,
     name: &str,
     wanted: Wanted,
-    ask: &Ask,
+    options: &RequestOptions,
 ) -> Result<Response, Failure> {
-    let database = resolved(&gateway.node, name)?;
-    let held = Arc::new(Mutex::new(Held::default()));
+    let database = gateway.node.resolved(name)?;
+    let buffer = Arc::new(Mutex::new(OutputBuffer::default()));
     let output: DumpOutput = {
-        let (held, transfers) = (Arc::downgrade(&held), Arc::clone(&gateway.transfers));
+        let (buffer, transfers) = (Arc::downgrade(&buffer), Arc::clone(&gateway.transfers));
         Box::new(move |piece| {
-            // Gone with the request: the node stops copying then.
-            held.upgrade().is_some_and(|held| {
-                let mut held = held.lock();
-                held.take(&piece, &transfers)
+            // The buffer is dropped with the request, and the node then stops copying.
+            buffer.upgrade().is_some_and(|buffer| {
+                let mut buffer = buffer.lock();
+                buffer.take(&piece, &transfers)
             })
         })
     };
     let pull = Pull {
         database,
         wanted,
-        deadline: ask.remaining()?,
+        deadline: options.remaining()?,
     };
-    let pulled = looked(ask, gateway.node.pull(pull, output)).await;
-    let held = std::mem::take(&mut *held.lock());
-    if let Some(failure) = held.failure {
+    let pulled = options
+        .within_deadline(gateway.node.pull(pull, output))
+        .await;
+    let buffer = std::mem::take(&mut *buffer.lock());
+    if let Some(failure) = buffer.failure {
         return Err(failure);
     }
     let mut response = match pulled? {
@@ -194,9 +216,9 @@ async fn pull_here(
             envelope::json(StatusCode::BAD_REQUEST, Body::from(body))
         }
         Pulled::Written => {
-            let mut response = match held.file {
+            let mut response = match buffer.file {
                 Some(file) => file.finish().sent().await?,
-                None => Response::new(Body::from(held.bytes)),
+                None => Response::new(Body::from(buffer.bytes)),
             };
             response.headers_mut().insert(CONTENT_TYPE, PAGES);
             response
@@ -206,16 +228,16 @@ async fn pull_here(
     Ok(response)
 }
 
-/// What a node writes: in memory while it is little, then in the spool.
+/// Buffers the node's output: in memory while it is small, then in the spool.
 #[derive(Default)]
-struct Held {
+struct OutputBuffer {
     bytes: Vec<u8>,
     file: Option<SpoolWriter>,
     failure: Option<Failure>,
 }
 
-impl Held {
-    /// Whether it could be kept.
+impl OutputBuffer {
+    /// Returns whether the piece could be stored.
     fn take(&mut self, piece: &[u8], transfers: &Transfers) -> bool {
         if self.file.is_none() && self.bytes.len() + piece.len() <= HELD_BYTES_MAX {
             self.bytes.extend_from_slice(piece);

@@ -1,14 +1,14 @@
-//! Transactions that stay open: BEGIN in one request of a stream, COMMIT in another.
+//! Interactive transactions: BEGIN comes in one request of a stream, and COMMIT in another.
 //!
-//! The node that leads has them. The baton says which is the stream's and how many steps it has had, so a stream goes on at
-//! any node, which hands its requests on. A baton that was used does not work again: a step is taken once.
+//! The leader holds the transaction. The baton has its id and the number of its steps, so the stream can continue at
+//! any node, which forwards its requests. Each step is taken once, so a used baton does not work again.
 //!
-//! A transaction that the node ended is not taken for a new one. Whatever its client sends next fails, until it says
-//! ROLLBACK or COMMIT, which fails too. But for a COMMIT that was on its way: the node knows by the transaction's name
-//! whether it happened, at this node or at its successor.
+//! If the node ends a transaction, later statements must not run outside it. They fail until the client sends ROLLBACK,
+//! or a COMMIT, which fails too. A COMMIT that was already on its way is different: the leader, or its successor, knows
+//! by the transaction's id whether it took effect.
 //!
-//! What was done in a transaction and not committed binds nobody, so a request whose node leads no more is done anew as
-//! a whole where another leads, and fails there if its transaction was begun before.
+//! Uncommitted work has no effect. So if the node no longer leads, the whole request runs again at the new leader, and
+//! fails there if an earlier request began its transaction.
 
 use bytes::Bytes;
 use md5::{Digest, Md5};
@@ -21,15 +21,15 @@ use super::refusal::{of_statement, refusal};
 use super::results::elements;
 use super::stream::{Failed, NOTHING, Ran, Stop, Stream, no_transaction};
 use super::wire::Refusal;
-use crate::handover::settled;
+use crate::route::outcome::await_outcome;
 
-/// What the answer to a statement that has none consists of.
+/// The result of a statement that returns nothing.
 const DONE: Bytes = Bytes::from_static(NOTHING.as_bytes());
 
 impl Stream<'_> {
-    /// BEGIN.
+    /// Runs BEGIN.
     pub(super) async fn begin(&mut self, mode: Mode) -> Result<Result<Bytes, Refusal>, Stop> {
-        self.kept.open = Some(Open(self.transaction_name(), 0));
+        self.state.open = Some(Open(self.transaction_id(), 0));
         let came = self.step(Action::Begin { mode }).await?;
         let failure = match came {
             Ok(StepResult::Answer(answer)) => {
@@ -42,10 +42,10 @@ impl Stream<'_> {
                 Failure::new(FailureKind::Unavailable, text)
             }
         };
-        self.let_go();
+        self.abandon();
         self.not_begun = true;
         Ok(Err(if failure.kind == FailureKind::Deadline {
-            // As SQLite says when others write for too long.
+            // SQLite reports this code when other writers take too long.
             refusal("SQLITE_BUSY", failure.message)
         } else {
             of_statement(&failure)
@@ -53,7 +53,7 @@ impl Stream<'_> {
     }
 
     /// Runs statements in the open transaction.
-    pub(super) async fn within(
+    pub(super) async fn run_in_transaction(
         &mut self,
         statements: Vec<Statement>,
         shape: RowShape,
@@ -63,15 +63,12 @@ impl Stream<'_> {
         let action = Action::Run(Run {
             statements,
             shape: shape.into(),
-            form: self.ask.form,
-            connection: self.kept.connection(),
+            form: self.options.form,
+            connection: self.state.connection(),
         });
         let (failure, is_open) = match self.step(action).await? {
             Ok(StepResult::Answer(answer)) => {
-                let now_ms = self.gateway.handles.clock.unix_ms();
-                let (tally, bytes) = (&answer.tally, answer.results.len());
-                let statistics = &self.gateway.statistics;
-                statistics.count(self.database, &query, tally, bytes, now_ms);
+                self.gateway.count_query(self.database, &query, &answer);
                 self.note_read(&answer);
                 return Ok(Ok(elements(&answer.results, count)));
             }
@@ -81,7 +78,7 @@ impl Stream<'_> {
                 return Ok(Err(whole(refusal("TRANSACTION_COMMITTED", text))));
             }
             Ok(StepResult::Ended(over)) => {
-                self.is_undone();
+                self.mark_undone();
                 return Ok(Err(whole(of_the_end(over))));
             }
             Ok(StepResult::Refused { failure, is_open }) => (failure, is_open),
@@ -91,69 +88,70 @@ impl Stream<'_> {
         let failed = self.failed(&failure);
         if !is_open && failed.refusal.code == "SQLITE_CONSTRAINT" {
             // `OR ROLLBACK` or `RAISE(ROLLBACK)`: the client's own SQL has ended the transaction, as on any connection.
-            self.let_go();
-            self.kept.rolled_back = true;
+            self.abandon();
+            self.state.rolled_back = true;
         } else if !is_open {
-            self.is_undone();
+            self.mark_undone();
         }
         Ok(Err(failed))
     }
 
-    /// COMMIT.
+    /// Runs COMMIT.
     pub(super) async fn commit(&mut self) -> Result<Result<Bytes, Refusal>, Stop> {
         let (refused, is_open) = match self.step(Action::Commit).await? {
             Ok(StepResult::Answer(answer)) => {
-                self.kept.open = None;
+                self.state.open = None;
                 self.note(&answer);
                 self.wrote = true;
                 return Ok(Ok(DONE));
             }
-            // A foreign key that is violated, perhaps: the client can mend it.
+            // The client may be able to mend this, for example a violated foreign key.
             Ok(StepResult::Refused { failure, is_open }) => (of_statement(&failure), is_open),
             Ok(StepResult::Ended(over)) => (of_the_end(over), false),
             Ok(StepResult::OutOfOrder | StepResult::Forward(_)) => (of_statement(&used()), false),
             Err(failure) => {
-                // What may have happened must not be done again.
+                // The commit may have taken effect, so the request must not run again.
                 self.wrote |= failure.kind == FailureKind::Unknown;
                 (of_statement(&failure), false)
             }
         };
         if !is_open {
-            self.let_go();
+            self.abandon();
         }
         Ok(Err(refused))
     }
 
-    /// ROLLBACK, or the end of the stream.
+    /// Runs ROLLBACK, also at the end of a stream.
     pub(super) async fn roll_back(&mut self) -> Result<Result<Bytes, Refusal>, Stop> {
         let came = self.step(Action::RollBack).await?;
-        self.kept.open = None;
+        self.state.open = None;
         Ok(match came {
             Ok(StepResult::Ended(EndReason::Committed)) => Err(no_transaction("rollback")),
-            // Whatever else: nobody has it any more.
+            // After any other result the transaction no longer exists.
             Ok(_) | Err(_) => Ok(DONE),
         })
     }
 
-    /// The transaction is over before its client says so: what was meant for it fails from now on.
-    fn is_undone(&mut self) {
-        self.let_go();
-        self.kept.undone = true;
+    /// Records that the transaction ended before its client ended it. Statements that are meant for it fail from now
+    /// on.
+    fn mark_undone(&mut self) {
+        self.abandon();
+        self.state.undone = true;
     }
 
-    /// The stream has no transaction any more, nor has the node, should it have had it still.
-    fn let_go(&mut self) {
-        if let Some(Open(transaction, _)) = self.kept.open.take() {
+    /// Forgets the stream's transaction, and has the node roll it back if it is still open.
+    fn abandon(&mut self) {
+        if let Some(Open(transaction, _)) = self.state.open.take() {
             self.gateway.node.abandon(self.database, transaction);
         }
     }
 
     async fn step(&mut self, action: Action) -> Result<Result<StepResult, Failure>, Stop> {
-        let Some(Open(transaction, number)) = self.kept.open else {
+        let Some(Open(transaction, number)) = self.state.open else {
             let text = "no transaction is open";
             return Ok(Err(Failure::new(FailureKind::Internal, text)));
         };
-        let deadline = match self.ask.remaining() {
+        let deadline = match self.options.remaining() {
             Ok(deadline) => deadline,
             Err(failure) => return Ok(Err(failure)),
         };
@@ -162,25 +160,25 @@ impl Stream<'_> {
             transaction,
             number,
             action,
-            read: self.ask.read,
+            read: self.options.read,
             deadline,
             rights: Rights::NONE,
         };
-        let has_begun = std::mem::replace(&mut self.is_at_work, true);
+        let has_begun = std::mem::replace(&mut self.is_mid_step, true);
         let begins = matches!(step.action, Action::Begin { .. });
-        let came = settled(deadline, self.gateway.node.step(step)).await;
+        let came = await_outcome(deadline, self.gateway.node.step(step)).await;
         match came {
             Ok(StepResult::Forward(why)) if !self.wrote => {
-                self.is_at_work = has_begun;
-                Err(Stop::Elsewhere(why))
+                self.is_mid_step = has_begun;
+                Err(Stop::Forward(why))
             }
             Ok(StepResult::Forward(_)) => Ok(Ok(StepResult::Ended(EndReason::Lost))),
-            // Another request has this step, or had it, and goes on.
+            // Another request has taken this step, and continues the transaction.
             Ok(StepResult::OutOfOrder) => {
-                self.is_at_work = false;
+                self.is_mid_step = false;
                 Err(Stop::Failed(used()))
             }
-            // Nothing that counts has happened: another node may do it all.
+            // Nothing was committed, so another node may run the whole request.
             Err(failure) if failure.kind == FailureKind::Unavailable && !self.wrote => {
                 Err(Stop::Failed(failure))
             }
@@ -190,19 +188,19 @@ impl Stream<'_> {
                     Ok(StepResult::Answer(_) | StepResult::Refused { is_open: true, .. })
                 );
                 if was_taken && !begins {
-                    self.kept.open = Some(Open(transaction, number + 1));
+                    self.state.open = Some(Open(transaction, number + 1));
                 }
                 Ok(came)
             }
         }
     }
 
-    /// A name for the transaction that begins here. The same request has the same, however often it comes.
-    fn transaction_name(&self) -> RequestId {
-        let Some(request) = self.name() else {
-            return self.gateway.forwarder.made_up();
+    /// Returns the id for a transaction that begins here. Every try of the same request gets the same id.
+    fn transaction_id(&self) -> RequestId {
+        let Some(request) = self.statement_id() else {
+            return self.gateway.forwarder.new_request_id();
         };
-        // It is none of the names that writes have.
+        // The prefix keeps it apart from the ids of writes.
         let mut named = Md5::new();
         named.update(b"transaction");
         named.update(request.to_bytes());

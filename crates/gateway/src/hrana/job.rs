@@ -1,25 +1,27 @@
-//! One request of a client: done at this node, or forwarded to the leader.
+//! One Hrana request, which runs at this node or is forwarded to the leader.
+
+use std::borrow::Cow;
 
 use axum::http::request::Parts;
 use axum::http::{HeaderName, HeaderValue, StatusCode, Uri};
 use axum::response::Response;
 use bytes::Bytes;
 use serde::Serialize;
-use tidemark_protocol::{Failure, FailureKind, Freshness, ReadContract, Why, headers};
-use tokio::time::Instant;
+use tidemark_protocol::{Failure, FailureKind, Freshness, ReadContract, RequestId, headers};
 
 use super::address::addressed;
 use super::answers::{cursor_answer, perform, pipeline_answer, write};
 use super::baton::{self, Baton};
-use super::first::{self, Whole};
 use super::stream::{Stop, Stream};
+use super::v1::{self, V1Request};
 use super::wire::{self, Batch};
-use crate::ask::Ask;
-use crate::forward::{Effect, Outgoing, Passed, Search, speaks_of_outage};
 use crate::gateway::{Answer, Gateway};
-use crate::names::missing;
-use crate::seen::{Pair, newer};
-use crate::{envelope, trace};
+use crate::http::envelope;
+use crate::http::options::RequestOptions;
+use crate::route::bookmark_cache::{CacheKey, newer};
+use crate::route::forwarder::{Effect, Outgoing};
+use crate::route::{Attempt, ExtraRetry, Routable};
+use crate::trace;
 
 const BOOKMARK: HeaderName = HeaderName::from_static(headers::BOOKMARK);
 
@@ -27,16 +29,16 @@ const BOOKMARK: HeaderName = HeaderName::from_static(headers::BOOKMARK);
 pub(super) enum Work {
     Requests(Vec<wire::Request>),
     Cursor(Batch),
-    Whole(Whole),
+    V1(V1Request),
     /// One request over a WebSocket.
     Message(wire::Request),
 }
 
-/// What comes of it.
+/// The answer to a [`Job`].
 pub(super) enum Reply {
-    /// As over HTTP. What the leader answers always is.
+    /// An HTTP response. A forwarded request always gets one.
     Http(Response),
-    /// The result of a [`Work::Message`] that was done here, and where its stream stands now.
+    /// The result of a [`Work::Message`] that ran here, and the stream's next baton.
     Message(Result<Option<Bytes>, wire::Refusal>, Baton),
 }
 
@@ -49,11 +51,11 @@ impl Answer for Reply {
     }
 }
 
-/// A request, read.
+/// A parsed request.
 pub(super) struct Job<'r> {
     pub(super) gateway: &'r Gateway,
     pub(super) head: &'r Parts,
-    /// `None`: it came over a WebSocket.
+    /// It is `None` for a request that came over a WebSocket.
     pub(super) body: Option<&'r Bytes>,
     /// The name of the database.
     pub(super) name: &'r str,
@@ -61,114 +63,100 @@ pub(super) struct Job<'r> {
     pub(super) work: &'r Work,
 }
 
-impl Job<'_> {
-    /// Does it here, or has the node do it that leads, and looks again for that while an election goes on.
-    pub(super) async fn run(&self, mut ask: Ask) -> Result<Reply, Failure> {
-        self.check_size()?;
-        let gateway = self.gateway;
-        let node = &gateway.node;
-        // What the client says goes before what is known of it.
-        let is_told = self.head.headers.contains_key(&BOOKMARK)
-            || matches!(ask.read, ReadContract::Bookmark(_));
-        let mut is_known = true;
-        let begun = Instant::now();
-        let mut search = Search::new(&ask);
-        let mut first_why = None;
-        let mut request = ask.request;
+/// A job, with what it has learned in earlier tries.
+struct RoutedJob<'r> {
+    job: &'r Job<'r>,
+    /// It is false once the node has refused the bookmark from the cache or the baton.
+    trusts_bookmarks: bool,
+}
+
+impl Routable for RoutedJob<'_> {
+    type Output = Reply;
+
+    async fn run_here(&mut self, options: &RequestOptions) -> Result<Attempt<Reply>, Failure> {
+        let job = self.job;
+        let (gateway, cache) = (job.gateway, &job.gateway.bookmarks);
+        // A bookmark that the client sends takes precedence over the cached one.
+        let has_bookmark = job.head.headers.contains_key(&BOOKMARK)
+            || matches!(options.read, ReadContract::Bookmark(_));
         loop {
-            let stop = match node.resolve(self.name) {
-                Some(database) => {
-                    trace::database(database);
-                    let pair = gateway.seen.pair(&self.head.headers, database);
-                    if !is_told {
-                        ask.read = self.contract(&ask, pair, is_known);
+            let Some(database) = gateway.node.resolve(job.name) else {
+                return Ok(Attempt::UnknownDatabase);
+            };
+            trace::database(database);
+            let key = cache.key(&job.head.headers, database);
+            let seen = job.baton.seen.filter(|_| self.trusts_bookmarks);
+            let mut stream =
+                Stream::new(gateway, database, *options, job.baton.state.clone(), seen);
+            if !has_bookmark {
+                stream.options.read = job.contract(options, key, self.trusts_bookmarks);
+            }
+            match job.answer(&mut stream).await {
+                Ok(reply) => {
+                    stream.is_mid_step = false;
+                    if let Some(seen) = stream.seen
+                        && (stream.wrote || cache.get(key).is_none())
+                    {
+                        cache.note(key, seen);
                     }
-                    let seen = self.baton.seen.filter(|_| is_known);
-                    let mut stream =
-                        Stream::new(gateway, database, ask, self.baton.kept.clone(), seen);
-                    match self.answer(&mut stream).await {
-                        Ok(reply) => {
-                            stream.is_at_work = false;
-                            if let Some(seen) = stream.seen
-                                && (stream.wrote || gateway.seen.get(pair).is_none())
-                            {
-                                gateway.seen.note(pair, seen);
-                            }
-                            return Ok(reply);
-                        }
-                        // The database is another by now, or was set back: its client need not know of that.
-                        Err(Stop::Failed(failure))
-                            if !is_told && is_known && is_of_bookmark(failure.kind) =>
-                        {
-                            gateway.seen.forget(pair);
-                            is_known = false;
-                            continue;
-                        }
-                        Err(stop) => stop,
-                    }
+                    return Ok(Attempt::Done(reply));
                 }
-                // A database that was created a moment ago may not have reached this node.
-                None if node.upstream().is_some() => Stop::Elsewhere(Why::UnknownDatabase),
-                None if node.ready().is_err() && search.goes_on(node).await => continue,
-                None => return Err(missing(node, self.name)),
-            };
-            let why = match stop {
-                Stop::Elsewhere(why) => *first_why.get_or_insert(why),
-                Stop::Failed(failure) => {
-                    let another_may = failure.kind == FailureKind::Unavailable
-                        && !speaks_of_outage(&failure)
-                        && !ask.forwarded;
-                    if another_may && search.goes_on(node).await {
-                        continue;
-                    }
-                    return Err(failure);
-                }
-            };
-            trace::handed_on(why);
-            request.get_or_insert_with(|| gateway.forwarder.name(&ask));
-            let waited = begun.elapsed();
-            let (head, body) = self.over_http();
-            let outgoing = Outgoing {
-                head: &head,
-                body,
-                effect: Effect::Unclear,
-                name: request,
-            };
-            let forwarded = Box::pin(gateway.forwarder.forward(node, outgoing, &ask));
-            let passed = match forwarded.await {
-                // This node was elected meanwhile. It knows by the names of the parts, and of the transaction, what was
-                // done, and nothing more can come of the first try.
-                Err(failure)
-                    if failure.kind == FailureKind::Unknown
-                        && node.upstream().is_none()
-                        && node.ready().is_ok()
-                        && ask.request != request =>
+                // The database was recreated or restored. The client did not ask for this bookmark, and need not know.
+                Err(Stop::Failed(failure))
+                    if !has_bookmark && self.trusts_bookmarks && is_of_bookmark(failure.kind) =>
                 {
-                    ask.request = request;
-                    continue;
+                    cache.forget(key);
+                    self.trusts_bookmarks = false;
                 }
-                passed => passed?,
-            };
-            match passed {
-                Passed::Undone(_) if search.goes_on(node).await => {}
-                passed @ (Passed::Answered(_) | Passed::Undone(_)) => {
-                    let mut response = passed.last_word(node)?;
-                    envelope::note_forwarded(&mut response, why, waited);
-                    self.note(&response);
-                    return Ok(Reply::Http(response));
-                }
+                Err(Stop::Failed(failure)) => return Err(failure),
+                Err(Stop::Forward(why)) => return Ok(Attempt::Forward(why)),
             }
         }
+    }
+
+    fn outgoing(&self, id: Option<RequestId>, _: &RequestOptions) -> Outgoing<'_> {
+        let (head, body) = self.job.over_http();
+        Outgoing {
+            head: Cow::Owned(head),
+            body,
+            effect: Effect::MayWrite,
+            id,
+        }
+    }
+
+    fn forwarded(&self, response: Response) -> Reply {
+        self.job.note(&response);
+        Reply::Http(response)
+    }
+
+    /// Each statement and each transaction has an id that derives from the request's, so each counts once.
+    fn extra_retry(&self) -> Option<ExtraRetry> {
+        Some(ExtraRetry::HereIfElected)
+    }
+}
+
+impl Job<'_> {
+    /// Runs the job here or at the leader.
+    pub(super) async fn run(&self, options: &RequestOptions) -> Result<Reply, Failure> {
+        self.check_size()?;
+        let mut job = RoutedJob {
+            job: self,
+            trusts_bookmarks: true,
+        };
+        self.gateway
+            .route(Some(self.name))
+            .run(&mut job, options)
+            .await
     }
 
     fn check_size(&self) -> Result<(), Failure> {
         let statements = match self.work {
             Work::Requests(requests) => requests.iter().map(steps).sum(),
             Work::Message(request) => steps(request),
-            Work::Whole(Whole::Stmt(_)) => 1,
-            Work::Cursor(batch) | Work::Whole(Whole::Batch(batch)) => batch.steps.len(),
+            Work::V1(V1Request::Stmt(_)) => 1,
+            Work::Cursor(batch) | Work::V1(V1Request::Batch(batch)) => batch.steps.len(),
         };
-        let max = self.gateway.gate.limits().query.statements_max;
+        let max = self.gateway.admission.limits().query.statements_max;
         if statements > max {
             let text = format!(
                 "the request has {statements} statements, the limit is {max}: split it into several, inside of a transaction if they belong together"
@@ -178,46 +166,51 @@ impl Job<'_> {
         Ok(())
     }
 
-    /// The request for the leader.
+    /// Builds the HTTP request for the leader.
     fn over_http(&self) -> (Parts, Bytes) {
         if let Some(body) = self.body {
             return (addressed(self.head, self.name), body.clone());
         }
-        let baton = baton::write(self.baton.seen.as_ref(), &self.baton.kept);
+        let baton = baton::write(self.baton.seen.as_ref(), &self.baton.state);
         let (path, body) = match self.work {
             Work::Message(one) => ("/v3/pipeline", body_of(&baton, "requests", &[one])),
             Work::Requests(all) => ("/v3/pipeline", body_of(&baton, "requests", all)),
             Work::Cursor(batch) => ("/v3/cursor", body_of(&baton, "batch", batch)),
-            Work::Whole(_) => unreachable!("version 1 of HTTP has a body"),
+            Work::V1(_) => unreachable!("version 1 of HTTP has a body"),
         };
         let mut head = self.head.clone();
         head.uri = Uri::from_static(path);
         (addressed(&head, self.name), body)
     }
 
-    /// How fresh a read has to be whose client does not say.
-    fn contract(&self, ask: &Ask, pair: Pair, is_known: bool) -> ReadContract {
-        if ask.forwarded || !is_known {
+    /// Chooses the read contract for a client that sent no bookmark.
+    fn contract(
+        &self,
+        options: &RequestOptions,
+        key: CacheKey,
+        trusts_bookmarks: bool,
+    ) -> ReadContract {
+        if options.forwarded || !trusts_bookmarks {
             return ReadContract::FirstPrimary;
         }
-        let noted = self.gateway.seen.get(pair);
+        let noted = self.gateway.bookmarks.get(key);
         match (noted, self.baton.seen) {
             (Some(noted), Some(seen)) => ReadContract::Bookmark(newer(noted, seen)),
             (Some(known), None) | (None, Some(known)) => ReadContract::Bookmark(known),
-            (None, None) if matches!(ask.freshness, Freshness::MaxStaleness(_)) => {
+            (None, None) if matches!(options.freshness, Freshness::MaxStaleness(_)) => {
                 ReadContract::FirstUnconstrained
             }
             (None, None) => ReadContract::FirstPrimary,
         }
     }
 
-    /// Keeps what another node says that the client has seen.
+    /// Caches the bookmark in another node's answer.
     fn note(&self, response: &Response) {
         let bookmark = response.headers().get(&BOOKMARK);
         let bookmark = bookmark.and_then(|text| text.to_str().ok()?.parse().ok());
         if let (Some(bookmark), Some(database)) = (bookmark, self.gateway.node.resolve(self.name)) {
-            let seen = &self.gateway.seen;
-            seen.note(seen.pair(&self.head.headers, database), bookmark);
+            let cache = &self.gateway.bookmarks;
+            cache.note(cache.key(&self.head.headers, database), bookmark);
         }
     }
 
@@ -225,16 +218,15 @@ impl Job<'_> {
         let mut response = match self.work {
             Work::Message(request) => {
                 let result = perform(stream, request).await?;
-                let (seen, kept) = (stream.seen, stream.kept.clone());
-                return Ok(Reply::Message(result, Baton { seen, kept }));
+                let (seen, state) = (stream.seen, stream.state.clone());
+                return Ok(Reply::Message(result, Baton { seen, state }));
             }
             Work::Requests(requests) => pipeline_answer(stream, requests).await?,
             Work::Cursor(batch) => Box::pin(cursor_answer(stream, batch)).await?,
-            Work::Whole(whole) => Box::pin(first::answer(stream, whole)).await?,
+            Work::V1(whole) => Box::pin(v1::answer(stream, whole)).await?,
         };
         if let Some(seen) = stream.seen {
-            let bookmark = HeaderValue::from_bytes(&seen.text()).expect("hex digits and dashes");
-            response.headers_mut().insert(BOOKMARK, bookmark);
+            envelope::note_bookmark(&mut response, &seen);
         }
         if let Some(delivered) = stream.delivered {
             envelope::note_delivered(&mut response, delivered);

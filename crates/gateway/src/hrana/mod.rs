@@ -1,33 +1,34 @@
-//! Hrana over HTTP: what the remote clients of libSQL and Turso speak, at every node.
+//! Hrana, the protocol of libSQL's and Turso's remote clients. Every node serves it.
 //!
-//! 1. The database is named by the path, by `x-namespace`, or by the first label of the host.
-//! 2. [`mod@baton`] says where the stream stands; a new one begins without.
-//! 3. [`stream`] and [`mod@batch`] hand the statements to the node, or say that the leader should have them all ([`job`]).
-//! 4. [`results`] and [`mod@refusal`] are what the client reads.
+//! 1. The path, `x-namespace` or the first label of the host names the database ([`address`]).
+//! 2. The [`mod@baton`] has the state of the stream. A new stream begins without one.
+//! 3. [`stream`] and [`mod@batch`] submit the statements to the node, or the whole request goes to the leader
+//!    ([`job`]).
+//! 4. [`results`] and [`mod@refusal`] write what the client reads.
 //!
-//! Version 1 has no streams ([`first`]). A WebSocket ([`socket`]) goes the same way, message by message. Clients that keep a copy of the database write like this as
-//! well, and pull what is new by [`embedded`].
+//! Version 1 has no streams ([`v1`]). A WebSocket ([`socket`]) takes the same steps for each message. Embedded replicas
+//! write in this way too, and pull what is new through [`embedded`].
 //!
-//! A read sees what its client wrote before, without the client's help: see [`crate::seen`]. A client that goes from node to
-//! node has to bring along the baton, or the bookmark that each answer has in `x-d1-bookmark`.
+//! A read sees its client's earlier writes without the client's help: see [`crate::route::bookmark_cache`]. A client
+//! that moves between nodes must bring its baton, or the bookmark that each answer has in `x-d1-bookmark`.
 //!
-//! Nothing is kept for a stream between two requests, so none ever expires, and any node can go on with it. The one
-//! exception is a transaction that stays open, which the node that leads has ([`standing`]). One that begins and ends in
-//! the same batch is run as a whole.
+//! A node keeps nothing for a stream between two requests, so streams never expire, and any node can continue one. The
+//! exception is an interactive transaction, which the leader holds ([`interactive`]). A transaction that begins and
+//! ends in the same batch runs as one request.
 //!
 //! Invariants:
-//! - The status is 200 whatever SQL did. Any other says that none of the request was done, but for a write of unknown
-//!   outcome at another node.
-//! - What a statement of a transaction changed is never there without the rest of it.
+//! - The status is 200 whatever the SQL did. Any other status means that nothing of the request ran, except for a write
+//!   of unknown outcome at another node.
+//! - The changes of one statement of a transaction never exist without the rest of that transaction.
 
 mod address;
 mod answers;
 mod arguments;
 mod batch;
 mod baton;
+mod classify;
 pub(crate) mod dump;
 pub(crate) mod embedded;
-mod first;
 mod interactive;
 mod job;
 mod refusal;
@@ -35,7 +36,7 @@ mod results;
 mod savepoints;
 mod socket;
 mod stream;
-mod text;
+mod v1;
 pub(crate) mod wire;
 
 use std::sync::Arc;
@@ -52,89 +53,69 @@ use serde::de::DeserializeOwned;
 use tidemark_protocol::{Failure, FailureKind};
 
 use self::address::{database, refuse_key};
-use self::first::{Several, Single, Whole};
 use self::job::{Job, Reply, Work};
+use self::v1::{Several, Single, V1Request};
 use self::wire::{Cursor, Pipeline, is_too_large};
-use crate::ask::Ask;
-use crate::console;
+use crate::admin::console;
 use crate::gateway::Gateway;
+use crate::http::options::RequestOptions;
+use crate::http::paths::{bad_path, check_database, malformed};
 use crate::metrics::Route;
-use crate::names::{bad_path, check_database};
 
-/// The database of a path.
-pub(crate) type Named = Result<Path<String>, PathRejection>;
+/// The database in the path, if the route has one.
+pub(crate) type DatabaseInPath = Result<Option<Path<String>>, PathRejection>;
 
-/// Clients ask whether this version is spoken.
+/// Clients ask here whether the node speaks a version.
 pub(crate) async fn version() -> &'static str {
     "Hrana over HTTP"
 }
 
-/// The same below a database's path.
-pub(crate) async fn version_of(_: Named) -> &'static str {
-    version().await
-}
-
-pub(crate) async fn pipeline(State(gateway): State<Arc<Gateway>>, request: Request) -> Response {
-    run(&gateway, None, request, Form::Pipeline).await
-}
-
-pub(crate) async fn pipeline_of(
+pub(crate) async fn pipeline(
     State(gateway): State<Arc<Gateway>>,
-    named: Named,
+    path: DatabaseInPath,
     request: Request,
 ) -> Response {
-    run(&gateway, Some(named), request, Form::Pipeline).await
+    run(&gateway, path, request, Form::Pipeline).await
 }
 
-pub(crate) async fn cursor(State(gateway): State<Arc<Gateway>>, request: Request) -> Response {
-    run(&gateway, None, request, Form::Cursor).await
-}
-
-pub(crate) async fn cursor_of(
+pub(crate) async fn cursor(
     State(gateway): State<Arc<Gateway>>,
-    named: Named,
+    path: DatabaseInPath,
     request: Request,
 ) -> Response {
-    run(&gateway, Some(named), request, Form::Cursor).await
+    run(&gateway, path, request, Form::Cursor).await
 }
 
-/// A statement, by version 1.
-pub(crate) async fn execute(State(gateway): State<Arc<Gateway>>, request: Request) -> Response {
-    run(&gateway, None, request, Form::Execute).await
-}
-
-pub(crate) async fn execute_of(
+/// Runs a statement of version 1.
+pub(crate) async fn execute(
     State(gateway): State<Arc<Gateway>>,
-    named: Named,
+    path: DatabaseInPath,
     request: Request,
 ) -> Response {
-    run(&gateway, Some(named), request, Form::Execute).await
+    run(&gateway, path, request, Form::Execute).await
 }
 
-/// A batch, by version 1.
-pub(crate) async fn batch(State(gateway): State<Arc<Gateway>>, request: Request) -> Response {
-    run(&gateway, None, request, Form::Batch).await
-}
-
-pub(crate) async fn batch_of(
+/// Runs a batch of version 1.
+pub(crate) async fn batch(
     State(gateway): State<Arc<Gateway>>,
-    named: Named,
+    path: DatabaseInPath,
     request: Request,
 ) -> Response {
-    run(&gateway, Some(named), request, Form::Batch).await
+    run(&gateway, path, request, Form::Batch).await
 }
 
-/// The database, if this is the path of [`pipeline_of`] with nothing in it that is encoded.
-pub(crate) fn asked(method: &Method, path: &str) -> Option<Named> {
+/// Matches the path of [`pipeline`] below a database, unless it has percent-encoding, and returns its database.
+pub(crate) fn match_path(method: &Method, path: &str) -> Option<DatabaseInPath> {
     let (name, rest) = path.strip_prefix("/db/")?.split_once('/')?;
     let is_pipeline = method == Method::POST && matches!(rest, "v2/pipeline" | "v3/pipeline");
-    (is_pipeline && !name.is_empty() && !name.contains('%')).then(|| Ok(Path(name.to_owned())))
+    (is_pipeline && !name.is_empty() && !name.contains('%'))
+        .then(|| Ok(Some(Path(name.to_owned()))))
 }
 
 /// How a request asks for a WebSocket, or does not.
 type Upgrade = Result<WebSocketUpgrade, WebSocketUpgradeRejection>;
 
-/// The root: a WebSocket for clients, a page for people.
+/// Serves `/`: a WebSocket for clients, and the console for browsers.
 pub(crate) async fn root(
     State(gateway): State<Arc<Gateway>>,
     upgrade: Upgrade,
@@ -147,10 +128,10 @@ pub(crate) async fn root(
     }
 }
 
-/// The URL of a database, which is there for WebSockets.
+/// Serves the URL of a database, which only WebSockets use.
 pub(crate) async fn root_of(
     State(gateway): State<Arc<Gateway>>,
-    named: Named,
+    named: Result<Path<String>, PathRejection>,
     upgrade: Upgrade,
     request: Request,
 ) -> Response {
@@ -176,8 +157,8 @@ fn connect(
     }
 }
 
-/// What a client sends whose URL ends with the name of its database instead of a slash: it takes the name for a file
-/// beside which the others are.
+/// Refuses a client whose URL ends with the database's name instead of a slash. Such a client resolves its paths
+/// against the parent, and so drops the name.
 pub(crate) async fn nameless(State(gateway): State<Arc<Gateway>>, request: Request) -> Response {
     let (head, _) = request.into_parts();
     let text = "the name of the database is missing: the URL must end with a slash, as in http://host/db/NAME/";
@@ -186,12 +167,12 @@ pub(crate) async fn nameless(State(gateway): State<Arc<Gateway>>, request: Reque
     gateway.answer_as(refuse, Route::Hrana, &head, work).await
 }
 
-/// The same request with one slash where its path has several: some clients put one behind a URL that ends with one.
-pub(crate) fn tidied<B>(mut request: Request<B>) -> Request<B> {
+/// Collapses repeated slashes in the path. Some clients add a slash to a URL that ends with one.
+pub(crate) fn collapse_slashes<B>(mut request: Request<B>) -> Request<B> {
     let path = request.uri().path();
     if path.starts_with("/db/") && path.contains("//") {
         let parts: Vec<&str> = path.split('/').filter(|part| !part.is_empty()).collect();
-        // Parts of a path make a path.
+        // Joining the parts of a valid path gives a valid path.
         let query = request.uri().query().map(|query| format!("?{query}"));
         if let Ok(tidy) = format!("/{}{}", parts.join("/"), query.unwrap_or_default()).parse() {
             *request.uri_mut() = tidy;
@@ -200,28 +181,28 @@ pub(crate) fn tidied<B>(mut request: Request<B>) -> Request<B> {
     request
 }
 
-/// What is asked for, and in which form.
+/// The kind of an HTTP request's body.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Form {
     Pipeline,
     Cursor,
-    /// Of version 1.
+    /// A statement of version 1.
     Execute,
-    /// The same.
+    /// A batch of version 1.
     Batch,
 }
 
-async fn run(gateway: &Gateway, named: Option<Named>, request: Request, form: Form) -> Response {
+async fn run(gateway: &Gateway, path: DatabaseInPath, request: Request, form: Form) -> Response {
     let (head, body) = request.into_parts();
     let work = async {
-        let name = match named {
-            Some(named) => named.map_err(|rejection| bad_path(&rejection))?.0,
+        let name = match path.map_err(|rejection| bad_path(&rejection))? {
+            Some(Path(name)) => name,
             None => database(&head)?,
         };
         check_database(&name)?;
         refuse_key(&head)?;
-        let ask = Ask::read(&head.headers)?;
-        let body = gateway.gate.read(&head.headers, body, ask.expires).await?;
+        let options = RequestOptions::read(&head.headers)?;
+        let body = gateway.read_body(&head, body, &options).await?;
         let (baton, work) = match form {
             Form::Pipeline => {
                 let Pipeline { baton, requests } = read(&body.bytes)?;
@@ -233,11 +214,11 @@ async fn run(gateway: &Gateway, named: Option<Named>, request: Request, form: Fo
             }
             Form::Execute => {
                 let Single { stmt } = read(&body.bytes)?;
-                (None, Work::Whole(Whole::Stmt(stmt)))
+                (None, Work::V1(V1Request::Stmt(stmt)))
             }
             Form::Batch => {
                 let Several { batch } = read(&body.bytes)?;
-                (None, Work::Whole(Whole::Batch(batch)))
+                (None, Work::V1(V1Request::Batch(batch)))
             }
         };
         let baton = baton.as_deref().map(baton::read).transpose()?;
@@ -249,7 +230,7 @@ async fn run(gateway: &Gateway, named: Option<Named>, request: Request, form: Fo
             baton: &baton.unwrap_or_default(),
             work: &work,
         };
-        match job.run(ask).await? {
+        match job.run(&options).await? {
             Reply::Http(response) => Ok(response),
             Reply::Message(..) => unreachable!("only a WebSocket sends messages"),
         }
@@ -263,7 +244,6 @@ fn read<T: DeserializeOwned>(body: &Bytes) -> Result<T, Failure> {
         if is_too_large(&error) {
             return Failure::new(FailureKind::TooLarge, error.to_string());
         }
-        let text = format!("The request is malformed: {error}");
-        Failure::new(FailureKind::BadRequest, text)
+        malformed(&error)
     })
 }

@@ -5,11 +5,11 @@ use serde::Serialize;
 use tidemark_protocol::{Failure, FailureKind};
 
 use super::wire::Refusal;
-use crate::envelope;
+use crate::http::envelope;
 
-/// What the codes of SQLite begin with, in its messages too.
+/// The prefix of SQLite's codes, also in its messages.
 const CODES: &str = "SQLITE_";
-/// And what stands before the extended one.
+/// This text precedes the extended code.
 const EXTENDED: &str = " (extended: ";
 
 pub(super) fn refusal(code: &str, message: impl Into<String>) -> Refusal {
@@ -20,7 +20,7 @@ pub(super) fn refusal(code: &str, message: impl Into<String>) -> Refusal {
     }
 }
 
-/// The failure of a statement.
+/// Converts the failure of a statement.
 pub(super) fn of_statement(failure: &Failure) -> Refusal {
     let text = failure.message.as_str();
     if failure.kind == FailureKind::Sql {
@@ -35,7 +35,7 @@ pub(super) fn of_statement(failure: &Failure) -> Refusal {
     if busy.contains(&failure.kind) {
         refusal("SQLITE_BUSY", text)
     } else if failure.kind == FailureKind::Deadline {
-        // One that waited for its turn in vain is what SQLite calls busy.
+        // A write that waited in vain for the writer is what SQLite calls busy.
         let began = !text.starts_with("the write did not begin");
         refusal(
             if began {
@@ -54,9 +54,9 @@ pub(super) fn of_statement(failure: &Failure) -> Refusal {
     }
 }
 
-/// The same from a message in D1's form: `<message>[ at offset <byte>]: <CODE>[ (extended: <CODE>)]`.
+/// Converts a message in D1's form: `<message>[ at offset <byte>]: <CODE>[ (extended: <CODE>)]`.
 fn of_sqlite(text: &str) -> Refusal {
-    // The last one that is not the extended code.
+    // The primary code is the last one before the extended code.
     let before = text.rfind(EXTENDED).unwrap_or(text.len());
     let Some(at) = text[..before].rfind(&format!(": {CODES}")) else {
         return refusal("SQLITE_UNKNOWN", text);
@@ -112,7 +112,7 @@ pub(super) fn alone(refused: &Refusal) -> Response {
     envelope::refused(envelope::status(&failure), body, &failure)
 }
 
-/// Some clients read `error` alone, others the rest.
+/// Some clients read only `error`, and others the remaining fields.
 fn body(message: &str, code: &str) -> Vec<u8> {
     #[derive(Serialize)]
     struct Body<'a> {

@@ -1,4 +1,4 @@
-//! The node's results, taken apart: one for each statement, as [`tidemark_protocol::render`] wrote it.
+//! Splits the node's results into one for each statement. [`tidemark_protocol::render`] wrote them.
 
 use std::io::Write as _;
 
@@ -7,7 +7,7 @@ use serde::{Deserialize, Serialize};
 use serde_json::value::RawValue;
 use tidemark_protocol::connection::Counters;
 
-/// One result, its parts as they came.
+/// One result, with its parts unparsed.
 #[derive(Deserialize, Serialize)]
 pub(super) struct Parts<'r> {
     #[serde(borrow)]
@@ -28,10 +28,10 @@ pub(super) struct Parts<'r> {
     query_duration_ms: &'r RawValue,
 }
 
-/// The elements of an array that a node wrote for so many statements, none of them copied.
+/// Splits the node's array of `count` results, without copying.
 pub(super) fn elements(array: &Bytes, count: usize) -> Vec<Bytes> {
     if count == 1 && array.len() > 2 {
-        // What is within the brackets.
+        // The only element is everything between the brackets.
         return vec![array.slice(1..array.len() - 1)];
     }
     let elements: Vec<&RawValue> =
@@ -44,8 +44,8 @@ pub(super) fn parts(result: &Bytes) -> Parts<'_> {
     serde_json::from_slice(result).expect("a result has these parts")
 }
 
-/// Counts what the results of an earlier try say, in place of the state that came with them then. Changes by triggers and
-/// foreign keys are not in there.
+/// Updates the counters from a repeated answer, which lacks the connection's state. Changes by triggers and foreign
+/// keys are missing from it.
 pub(super) fn count_again(counters: &mut Counters, results: &Bytes) {
     /// A statement's result, or the sum of a text.
     #[derive(Deserialize)]
@@ -80,7 +80,7 @@ pub(super) fn count_again(counters: &mut Counters, results: &Bytes) {
     }
 }
 
-/// The same without its rows.
+/// Returns a result without its rows.
 pub(super) fn without_rows(result: &Bytes) -> Bytes {
     let parts = Parts {
         rows: Vec::new(),
@@ -89,7 +89,7 @@ pub(super) fn without_rows(result: &Bytes) -> Bytes {
     Bytes::from(serde_json::to_vec(&parts).expect("plain data"))
 }
 
-/// The lines of a cursor for a statement that ran.
+/// Writes the lines of a cursor for a statement that ran.
 pub(super) fn lines(out: &mut Vec<u8>, step: usize, result: &Bytes) {
     let Parts {
         cols,

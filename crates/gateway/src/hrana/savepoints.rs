@@ -9,25 +9,25 @@ use tidemark_protocol::Statement;
 use tidemark_protocol::interactive::Mode;
 use tidemark_protocol::sql::tokens;
 
+use super::classify::Kind;
 use super::refusal::refusal;
 use super::stream::{Stop, Stream};
-use super::text::Kind;
 use super::wire::Refusal;
 
-/// Bytes of all names: they travel with each request.
+/// The bytes of all names together. They travel with each request.
 const NAME_BYTES_MAX: usize = 64 << 10;
 
 impl Stream<'_> {
-    /// Takes a step outside of a transaction, or in one that a savepoint began.
+    /// Runs a savepoint statement outside a transaction, or in one that a savepoint began.
     pub(super) async fn savepoint(
         &mut self,
         step: Step,
         statement: Statement,
     ) -> Result<Result<Bytes, Refusal>, Stop> {
-        if self.kept.savepoints.commits(&step) {
+        if self.state.savepoints.commits(&step) {
             return self.dispatch(Kind::Commit, statement).await;
         }
-        if let Err(refused) = self.kept.savepoints.check_room(&step) {
+        if let Err(refused) = self.state.savepoints.check_room(&step) {
             return Ok(Err(refused));
         }
         let begins = self.is_autocommit() && !self.is_interrupted();
@@ -42,11 +42,11 @@ impl Stream<'_> {
         }
         let done = self.dispatch(Kind::Savepoint, statement).await?;
         if done.is_ok() {
-            self.kept.savepoints.note(step);
+            self.state.savepoints.note(step);
         } else if begins {
-            // What had ended is ended.
+            // It does not matter if the transaction has ended already.
             let _ = self.roll_back().await?;
-            self.kept.undone = false;
+            self.state.undone = false;
         }
         Ok(done)
     }
@@ -91,7 +91,7 @@ impl Savepoints {
         self.0.is_empty()
     }
 
-    /// Whether the step ends the transaction.
+    /// Whether the statement ends the transaction.
     fn commits(&self, step: &Step) -> bool {
         matches!(step, Step::Release(name) if self.find(name) == Some(0))
     }
@@ -112,7 +112,7 @@ impl Savepoints {
         Err(refusal("SQLITE_TOOBIG", text))
     }
 
-    /// Notes a step that has succeeded.
+    /// Records a statement that has succeeded.
     fn note(&mut self, step: Step) {
         let kept = match step {
             Step::Set(name) => return self.0.push(name),

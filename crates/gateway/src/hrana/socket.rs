@@ -1,11 +1,11 @@
 //! Hrana over a WebSocket: versions 1 to 3, as JSON.
 //!
-//! Each request is a [`Job`](super::job::Job), as over HTTP: it shows its token, counts among the requests, and finds its way to the
-//! leader. A socket adds that streams have numbers instead of batons, and that stored texts belong to the connection.
+//! Each request is a [`Job`](super::job::Job), as over HTTP: its token is checked, it counts against the limits, and it
+//! may be forwarded. On a socket, streams have numbers instead of batons, and stored texts belong to the connection.
 //!
-//! Within a stream requests are done in order, those of different streams at the same time. A client whose `hello` was
-//! accepted is never cut off for being idle: it is sent pings, and some clients do not connect again. Any other socket is
-//! closed after [`HELLO_WAIT`], so that strangers cannot keep the node's connections.
+//! The requests of one stream run in order, and those of different streams concurrently. A client whose `hello` was
+//! accepted is never cut off for being idle, since some clients do not reconnect; the node pings it. Any other socket
+//! is closed after [`HELLO_WAIT`], so that strangers cannot occupy the node's connections.
 
 mod connection;
 mod exchange;
@@ -31,9 +31,9 @@ use self::connection::{Connection, Violation};
 use self::exchange::Client;
 use crate::gateway::Gateway;
 
-/// The subprotocols, the one liked best first.
+/// The subprotocols, in order of preference.
 const PROTOCOLS: [&str; 3] = ["hrana3", "hrana2", "hrana1"];
-/// How often to make sure that ways through firewalls stay open.
+/// Pings keep the connection open through firewalls.
 const PING_EVERY: Duration = Duration::from_secs(20);
 /// How long a socket stays open without an accepted `hello`.
 const HELLO_WAIT: Duration = Duration::from_secs(75);
@@ -62,7 +62,7 @@ pub(super) fn upgrade(
         );
         return (StatusCode::BAD_REQUEST, text).into_response();
     }
-    let bytes_max = gateway.gate.limits().body_bytes_max;
+    let bytes_max = gateway.admission.limits().body_bytes_max;
     upgrade
         .protocols(PROTOCOLS)
         .max_message_size(bytes_max)
@@ -82,7 +82,7 @@ pub(super) fn upgrade(
         })
 }
 
-/// The head of each request, made from that of the upgrade.
+/// Turns the head of the upgrade into the head of each request.
 fn template(mut head: Parts) -> Parts {
     head.method = Method::POST;
     for name in [
@@ -95,7 +95,7 @@ fn template(mut head: Parts) -> Parts {
     ] {
         head.headers.remove(name);
     }
-    // It would name every write of the connection, and all but the first would count as retries.
+    // All writes of the connection would share this id, and all but the first would count as retries.
     head.headers.remove(headers::REQUEST_ID);
     head.extensions.clear();
     head

@@ -1,11 +1,11 @@
-//! A stream at work: one HTTP request's worth of statements, each handed to the node.
+//! Runs the statements of one request of a stream.
 //!
-//! A statement outside of a transaction is a request of its own to the node, which runs it here if it reads, and at the
-//! leader if it writes. What belongs together is handed over together ([`super::batch`], [`Stream::sequence`]).
+//! A statement outside a transaction is a request of its own to the node: a read may run here, and a write runs at the
+//! leader. Statements that belong together are submitted together ([`super::batch`], [`Stream::sequence`]).
 //!
-//! A node that does not lead writes nothing. So when one statement turns out to be for the leader, nothing has happened
-//! yet, and the whole request goes there as it came ([`Stop::Elsewhere`]). Once something was written here, whatever
-//! goes wrong is the failure of a statement: the others must not be done again.
+//! A node that does not lead writes nothing. So when one statement turns out to need the leader, nothing has happened
+//! yet, and the whole request is forwarded unchanged ([`Stop::Forward`]). Once something was written here, every later
+//! problem is reported as the failure of one statement, because the others must not run again.
 
 use bytes::Bytes;
 use md5::{Digest, Md5};
@@ -18,19 +18,19 @@ use tidemark_protocol::{
 };
 
 use super::arguments::bind;
-use super::baton::{Kept, Open};
+use super::baton::{Open, StreamState};
+use super::classify::{Kind, only_statement, statements};
 use super::refusal::{of_statement, refusal};
 use super::results::{count_again, elements, without_rows};
 use super::savepoints::Step;
-use super::text::{Kind, only_statement, statements};
 use super::wire::{Refusal, Stmt, Text};
-use crate::ask::Ask;
 use crate::gateway::Gateway;
-use crate::handover::settled;
-use crate::query::{has_shape, other_request};
-use crate::seen::newer;
+use crate::http::options::RequestOptions;
+use crate::route::bookmark_cache::newer;
+use crate::route::outcome::await_outcome;
+use crate::sql_request::{has_shape, other_request};
 
-/// The figures of a statement that costs nothing, behind its rows. Some clients want all of them.
+/// The counters that follow the rows of a statement that costs nothing. Some clients need all of them.
 macro_rules! no_figures {
     () => {
         concat!(
@@ -47,7 +47,7 @@ pub(super) const JOURNAL_MODE: &str = concat!(
     r#"{"cols":[{"name":"journal_mode","decltype":null}],"rows":[[{"type":"text","value":"wal"}]],"#,
     no_figures!(),
 );
-/// What a statement is that is known here.
+/// The description of a statement that the gateway handles itself.
 const COMMAND: &str = r#"{"params":[],"cols":[],"is_explain":false,"is_readonly":true}"#;
 const JOURNAL_MODE_DESCRIBED: &str = concat!(
     r#"{"params":[],"cols":[{"name":"journal_mode","decltype":null}],"#,
@@ -58,19 +58,19 @@ const ANSWER_BYTES_MAX: usize = 64 << 20;
 
 /// Why a request ends before its last statement.
 pub(super) enum Stop {
-    /// The leader should do all of it. Nothing happened.
-    Elsewhere(Why),
-    /// The same, and nobody should do it.
+    /// Nothing happened, and the leader must run the whole request.
+    Forward(Why),
+    /// Nothing happened, and the whole request fails.
     Failed(Failure),
 }
 
-/// What came of statements that were handed over together.
+/// The results of statements that were submitted together.
 pub(super) type Ran = Result<Vec<Bytes>, Failed>;
 
-/// Statements that were undone together.
+/// Statements that were rolled back together.
 pub(super) struct Failed {
     pub(super) refusal: Refusal,
-    /// Which of them failed; none if it was the commit.
+    /// The index of the statement that failed. It is `None` if the commit failed.
     pub(super) statement: Option<usize>,
     /// They may have taken effect after all.
     pub(super) is_unknown: bool,
@@ -82,22 +82,22 @@ pub(super) struct Ready {
     pub(super) statement: Statement,
 }
 
-/// A stream at work.
+/// A stream, while one of its requests runs.
 pub(super) struct Stream<'r> {
     pub(super) gateway: &'r Gateway,
     pub(super) database: DatabaseId,
-    pub(super) ask: Ask,
-    pub(super) kept: Kept,
+    pub(super) options: RequestOptions,
+    pub(super) state: StreamState,
     /// BEGIN was refused, and what follows in this request was meant for its transaction.
     pub(super) not_begun: bool,
-    /// This request has taken a turn in the open transaction, and its client has no baton for the next one yet.
-    pub(super) is_at_work: bool,
+    /// This request has taken a step in the open transaction, and its client has no baton for the next one yet.
+    pub(super) is_mid_step: bool,
     /// The newest state that was read or written.
     pub(super) seen: Option<Bookmark>,
     /// Something was written.
     pub(super) wrote: bool,
     pub(super) delivered: Option<Delivered>,
-    /// Which request of the client's is being worked on, and which step of its batch or its text.
+    /// The index of the current request in the pipeline, and of the current statement in its batch or text.
     pub(super) place: (usize, usize),
     bytes: usize,
 }
@@ -106,17 +106,17 @@ impl<'r> Stream<'r> {
     pub(super) fn new(
         gateway: &'r Gateway,
         database: DatabaseId,
-        ask: Ask,
-        kept: Kept,
+        options: RequestOptions,
+        state: StreamState,
         seen: Option<Bookmark>,
     ) -> Self {
         Self {
             gateway,
             database,
-            ask,
-            kept,
+            options,
+            state,
             not_begun: false,
-            is_at_work: false,
+            is_mid_step: false,
             seen,
             wrote: false,
             delivered: None,
@@ -141,7 +141,7 @@ impl<'r> Stream<'r> {
     fn sql<'t>(&'t self, text: &'t Text) -> Result<&'t str, Refusal> {
         match (&text.sql, text.sql_id) {
             (Some(sql), None) => Ok(sql),
-            (None, Some(number)) => self.kept.text(number),
+            (None, Some(number)) => self.state.text(number),
             _ => Err(refusal(
                 "SQL_NOT_GIVEN",
                 "a statement has either 'sql' or 'sql_id'",
@@ -149,7 +149,7 @@ impl<'r> Stream<'r> {
         }
     }
 
-    /// Runs a statement that is in no batch, or in none of its transactions. `ready`: what [`Stream::ready`] made of it.
+    /// Runs a statement that is not part of a batch's program. `ready` is the result of [`Stream::ready`].
     pub(super) async fn execute(
         &mut self,
         stmt: &Stmt,
@@ -169,14 +169,14 @@ impl<'r> Stream<'r> {
         statement: Statement,
     ) -> Result<Result<Bytes, Refusal>, Stop> {
         let was_autocommit = self.is_autocommit();
-        let is_outermost = was_autocommit || !self.kept.savepoints.is_empty();
+        let is_outermost = was_autocommit || !self.state.savepoints.is_empty();
         let step = (kind == Kind::Savepoint && is_outermost).then(|| Step::read(&statement.sql));
         let done = match step.flatten() {
             Some(step) => Box::pin(self.savepoint(step, statement)).await?,
             None => self.dispatch(kind, statement).await?,
         };
         if !was_autocommit && self.is_autocommit() {
-            self.kept.end_transaction();
+            self.state.end_transaction();
         }
         Ok(done)
     }
@@ -191,8 +191,8 @@ impl<'r> Stream<'r> {
         if let Some(refused) = self.interrupted(kind) {
             return Ok(refused.map(known));
         }
-        let is_open = self.kept.open.is_some();
-        let rolled_back = std::mem::take(&mut self.kept.rolled_back);
+        let is_open = self.state.open.is_some();
+        let rolled_back = std::mem::take(&mut self.state.rolled_back);
         Ok(match kind {
             Kind::Plain | Kind::Savepoint | Kind::Vacuum => {
                 let ran = self.run(vec![statement], RowShape::Typed).await?;
@@ -200,7 +200,7 @@ impl<'r> Stream<'r> {
                     .map_err(|failed| failed.refusal)
             }
             Kind::Begin(_) if is_open => Err(begun_before()),
-            Kind::Begin(mode) if !self.kept.may_begin(mode) => {
+            Kind::Begin(mode) if !self.state.may_begin(mode) => {
                 let text = "SQLite error: attempt to write a readonly database";
                 Err(refusal("SQLITE_READONLY", text))
             }
@@ -213,7 +213,7 @@ impl<'r> Stream<'r> {
             Kind::ForeignKeys(enforced) => {
                 // Within a transaction SQLite ignores it.
                 if !is_open {
-                    self.kept.keyless = !enforced;
+                    self.state.keyless = !enforced;
                 }
                 Ok(known(NOTHING))
             }
@@ -223,26 +223,26 @@ impl<'r> Stream<'r> {
 
     /// Whether no transaction is open, as far as the client knows.
     pub(super) fn is_autocommit(&self) -> bool {
-        self.kept.open.is_none() && !self.kept.undone
+        self.state.open.is_none() && !self.state.undone
     }
 
-    /// Whether what comes next was meant for a transaction that is not there any more.
+    /// Whether the next statement was meant for a transaction that no longer exists.
     pub(super) fn is_interrupted(&self) -> bool {
-        self.not_begun || self.kept.undone
+        self.not_begun || self.state.undone
     }
 
-    /// What becomes of a statement that was meant for a transaction which is not there any more.
+    /// Returns the result of a statement that was meant for a transaction which no longer exists.
     fn interrupted(&mut self, kind: Kind) -> Option<Result<&'static str, Refusal>> {
         let text = if self.not_begun {
             "the transaction did not begin"
-        } else if self.kept.undone {
+        } else if self.state.undone {
             "the transaction was undone, as an earlier answer said; it ends with ROLLBACK"
         } else {
             return None;
         };
         if matches!(kind, Kind::Commit | Kind::Rollback) {
             self.not_begun = false;
-            self.kept.undone = false;
+            self.state.undone = false;
         }
         Some(if kind == Kind::Rollback {
             Ok(NOTHING)
@@ -258,12 +258,12 @@ impl<'r> Stream<'r> {
             Err(refusal) => return Ok(Err(refusal)),
         };
         let sql = sql.to_owned();
-        if self.kept.open.is_some() || self.is_interrupted() {
+        if self.state.open.is_some() || self.is_interrupted() {
             return self.one_by_one(&sql).await;
         }
         let mut open = false;
         let mut has_work = false;
-        let mut keyless = self.kept.keyless;
+        let mut keyless = self.state.keyless;
         for one in statements(&sql) {
             match one.kind {
                 Kind::Plain => has_work = true,
@@ -291,19 +291,19 @@ impl<'r> Stream<'r> {
                 sql,
                 params: Vec::new(),
             };
-            let ran = self.hand_over(vec![statement], RowShape::Typed, Rules::Script);
+            let ran = self.submit(vec![statement], RowShape::Typed, Rules::Script);
             if let Err(failed) = ran.await? {
                 return Ok(Err(failed.refusal));
             }
         }
-        self.kept.keyless = keyless;
+        self.state.keyless = keyless;
         Ok(Ok(()))
     }
 
     /// Runs the statements of a text, up to the first that fails.
     async fn one_by_one(&mut self, sql: &str) -> Result<Result<(), Refusal>, Stop> {
         for (step, one) in statements(sql).enumerate() {
-            // Each write needs a name of its own, or the node takes it for a retry of the one before.
+            // Each write needs an id of its own, or the node takes it for a retry of the one before.
             self.place.1 = step;
             let statement = Statement {
                 sql: sql[one.start..one.end].to_owned(),
@@ -316,7 +316,7 @@ impl<'r> Stream<'r> {
         Ok(Ok(()))
     }
 
-    /// Says what a statement is.
+    /// Describes a statement's parameters and columns.
     pub(super) async fn describe(&mut self, text: &Text) -> Result<Result<Bytes, Refusal>, Stop> {
         let sql = match self.sql(text) {
             Ok(sql) => sql,
@@ -349,10 +349,10 @@ impl<'r> Stream<'r> {
         statements: Vec<Statement>,
         shape: RowShape,
     ) -> Result<Ran, Stop> {
-        self.hand_over(statements, shape, Rules::Request).await
+        self.submit(statements, shape, Rules::Request).await
     }
 
-    async fn hand_over(
+    async fn submit(
         &mut self,
         statements: Vec<Statement>,
         shape: RowShape,
@@ -363,13 +363,13 @@ impl<'r> Stream<'r> {
             let failure = Failure::new(FailureKind::TooLarge, text);
             return Ok(Err(self.failed(&failure)));
         }
-        if self.kept.open.is_some() {
-            return self.within(statements, shape).await;
+        if self.state.open.is_some() {
+            return self.run_in_transaction(statements, shape).await;
         }
         let count = statements.len();
         let gateway = self.gateway;
         let query = gateway.statistics.identify(&statements);
-        let deadline = self.ask.remaining().map_err(Stop::Failed);
+        let deadline = self.options.remaining().map_err(Stop::Failed);
         let deadline = match deadline {
             Err(Stop::Failed(failure)) if self.wrote => return Ok(Err(self.failed(&failure))),
             deadline => deadline?,
@@ -377,31 +377,28 @@ impl<'r> Stream<'r> {
         let execute = Execute {
             database: self.database,
             statements,
-            request: self.name(),
-            read: self.ask.read,
-            freshness: self.ask.freshness,
+            request: self.statement_id(),
+            read: self.options.read,
+            freshness: self.options.freshness,
             deadline,
-            on_miss: self.ask.on_miss,
+            on_miss: self.options.on_miss,
             shape: shape.into(),
-            form: self.ask.form,
+            form: self.options.form,
             rules,
             rights: Rights::NONE,
             run_max: None,
-            connection: Some(self.kept.connection()),
+            connection: Some(self.state.connection()),
         };
-        match settled(deadline, gateway.node.execute(execute)).await {
+        match await_outcome(deadline, gateway.node.execute(execute)).await {
             Ok(Executed::Answer(answer)) => {
-                let now_ms = gateway.handles.clock.unix_ms();
-                let (tally, bytes) = (&answer.tally, answer.results.len());
-                let statistics = &gateway.statistics;
-                statistics.count(self.database, &query, tally, bytes, now_ms);
+                gateway.count_query(self.database, &query, &answer);
                 self.note(&answer);
                 let is_script = rules == Rules::Script;
                 if answer.repeated && !is_script && !has_shape(&answer.results, shape) {
                     return Ok(Err(self.failed(&other_request())));
                 }
                 if answer.repeated {
-                    count_again(&mut self.kept.counters, &answer.results);
+                    count_again(&mut self.state.counters, &answer.results);
                 }
                 if is_script {
                     return Ok(Ok(Vec::new()));
@@ -413,14 +410,14 @@ impl<'r> Stream<'r> {
                 }
                 Ok(Ok(results))
             }
-            Ok(Executed::Forward(why)) if !self.wrote => Err(Stop::Elsewhere(why)),
+            Ok(Executed::Forward(why)) if !self.wrote => Err(Stop::Forward(why)),
             Ok(Executed::Forward(_)) => {
                 let text = "this node leads no more: the statement did not run";
                 let failure = Failure::new(FailureKind::Unavailable, text);
                 Ok(Err(self.failed(&failure)))
             }
             Err(failure) if self.wrote || is_of_a_statement(failure.kind) => {
-                // Perhaps it did: the whole must not be done again.
+                // The statements may have taken effect, so the request must not run again.
                 self.wrote |= failure.kind == FailureKind::Unknown;
                 Ok(Err(self.failed(&failure)))
             }
@@ -428,10 +425,10 @@ impl<'r> Stream<'r> {
         }
     }
 
-    /// The client's name for what is at this place of its request: a retry of the whole counts each part once, also
-    /// if other steps run than at the first try.
-    pub(super) fn name(&self) -> Option<RequestId> {
-        let request = self.ask.request?;
+    /// Derives the id of the current statement from the client's request id and its place in the request. So a retry
+    /// counts each part once, even if other steps run than at the first try.
+    pub(super) fn statement_id(&self) -> Option<RequestId> {
+        let request = self.options.request?;
         let (at, step) = self.place;
         if (at, step) == (0, 0) {
             return Some(request);
@@ -444,29 +441,29 @@ impl<'r> Stream<'r> {
         Some(RequestId::new(named.into_uuid()))
     }
 
-    /// What comes next sees at least this.
+    /// Records a committed answer. Later statements see at least its state.
     pub(super) fn note(&mut self, answer: &Answer) {
         self.note_read(answer);
         self.wrote |= answer.tally.wrote || answer.repeated;
     }
 
-    /// The same of what was not committed.
+    /// Like [`Self::note`], for an answer within a transaction, which has committed nothing.
     pub(super) fn note_read(&mut self, answer: &Answer) {
         let bookmark = answer.bookmark;
         let newest = self.seen.map_or(bookmark, |seen| newer(seen, bookmark));
         self.seen = Some(newest);
-        self.ask.read = ReadContract::Bookmark(newest);
+        self.options.read = ReadContract::Bookmark(newest);
         self.bytes += answer.results.len();
         self.delivered = Some(answer.delivered);
         if let Some(state) = &answer.connection {
-            self.kept.keep(state);
+            self.state.keep(state);
         }
     }
 
-    /// Statements have failed. They may have changed the state of the connection all the same.
+    /// Records a failure. The statements may still have changed the state of the connection.
     pub(super) fn failed(&mut self, failure: &Failure) -> Failed {
         if let Some(state) = &failure.connection {
-            self.kept.keep(state);
+            self.state.keep(state);
         }
         Failed {
             refusal: of_statement(failure),
@@ -477,10 +474,10 @@ impl<'r> Stream<'r> {
 }
 
 impl Drop for Stream<'_> {
-    /// A client that is gone before it was answered cannot go on with its transaction.
+    /// A client that left before its answer cannot continue its transaction.
     fn drop(&mut self) {
-        if let Some(Open(transaction, _)) = self.kept.open
-            && self.is_at_work
+        if let Some(Open(transaction, _)) = self.state.open
+            && self.is_mid_step
         {
             self.gateway.node.abandon(self.database, transaction);
         }
@@ -496,7 +493,7 @@ fn not_one(count: usize) -> Refusal {
     refusal("SQL_MANY_STATEMENTS", text)
 }
 
-/// A result with the rows that its statement wants.
+/// Drops the rows of a result unless its statement wants them.
 pub(super) fn wanted(stmt: &Stmt, result: Bytes) -> Bytes {
     match stmt.want_rows {
         Some(false) => without_rows(&result),
@@ -504,7 +501,7 @@ pub(super) fn wanted(stmt: &Stmt, result: Bytes) -> Bytes {
     }
 }
 
-/// Whether it says something of the statements, rather than of the node or the database.
+/// Whether a failure concerns the statements, rather than the node or the database.
 fn is_of_a_statement(kind: FailureKind) -> bool {
     matches!(
         kind,
@@ -512,13 +509,13 @@ fn is_of_a_statement(kind: FailureKind) -> bool {
     )
 }
 
-/// SQLite's own words.
+/// The message is SQLite's own.
 fn begun_before() -> Refusal {
     let text = "SQLite error: cannot start a transaction within a transaction";
     refusal("SQLITE_UNKNOWN", text)
 }
 
-/// SQLite's own words.
+/// The message is SQLite's own.
 pub(super) fn no_transaction(verb: &str) -> Refusal {
     let text = format!("SQLite error: cannot {verb} - no transaction is active");
     refusal("SQLITE_UNKNOWN", text)

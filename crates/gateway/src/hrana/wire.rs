@@ -1,7 +1,7 @@
-//! What libSQL's remote clients send: the requests of Hrana over HTTP and WebSockets, as JSON.
+//! The JSON messages that libSQL's remote clients send over HTTP and WebSockets.
 //!
-//! Integers come as strings or as numbers, blobs with padding or without, and a list may be missing or null: each of
-//! these is what some client sends. What is not known here is passed over.
+//! Clients differ: integers come as strings or numbers, blobs with or without padding, and a list may be missing or
+//! null. Unknown fields are ignored.
 
 mod bounded;
 mod fields;
@@ -16,9 +16,8 @@ use self::fields::{ConditionFields, Fields, MessageFields, StmtFields, ValueFiel
 /// The body of `pipeline`.
 #[derive(Clone, PartialEq, Debug, Deserialize, Serialize)]
 pub(crate) struct Pipeline {
-    /// Which stream goes on; none: a new one begins.
+    /// Names the stream to continue. Without it, a new stream begins.
     pub(crate) baton: Option<String>,
-    /// What to do, in order.
     #[serde(deserialize_with = "bounded::requests")]
     pub(crate) requests: Vec<Request>,
 }
@@ -26,9 +25,7 @@ pub(crate) struct Pipeline {
 /// The body of `cursor`.
 #[derive(Clone, PartialEq, Debug, Deserialize, Serialize)]
 pub(crate) struct Cursor {
-    /// As in [`Pipeline`].
     pub(crate) baton: Option<String>,
-    /// What to run.
     pub(crate) batch: Batch,
 }
 
@@ -39,45 +36,29 @@ pub(crate) enum Request {
     /// End the stream.
     Close,
     /// Run a statement.
-    Execute {
-        /// Which.
-        stmt: Stmt,
-    },
+    Execute { stmt: Stmt },
     /// Run statements, each under its condition.
-    Batch {
-        /// Which.
-        batch: Batch,
-    },
+    Batch { batch: Batch },
     /// Run a text of statements and return no rows.
     Sequence {
-        /// Which.
         #[serde(flatten)]
         text: Text,
     },
-    /// Say what a statement is.
+    /// Describe a statement's parameters and columns.
     Describe {
-        /// Which.
         #[serde(flatten)]
         text: Text,
     },
-    /// Keep a text under a number.
-    StoreSql {
-        /// The number.
-        sql_id: i32,
-        /// The text.
-        sql: String,
-    },
-    /// Forget it.
-    CloseSql {
-        /// Its number.
-        sql_id: i32,
-    },
-    /// Say whether no transaction is open.
+    /// Store a text under a number.
+    StoreSql { sql_id: i32, sql: String },
+    /// Forget a stored text.
+    CloseSql { sql_id: i32 },
+    /// Report whether no transaction is open.
     GetAutocommit,
 }
 
 impl Request {
-    /// Its `type`, which is also that of its response.
+    /// Returns its `type`, which is also that of its response.
     pub(crate) fn name(&self) -> &'static str {
         match self {
             Self::Close => "close",
@@ -115,11 +96,8 @@ pub(crate) enum SocketRequest {
     CloseSql(i32),
     /// Run a batch whose results are fetched in pieces.
     OpenCursor {
-        /// The stream to run it in.
         stream: i32,
-        /// The number of the new cursor.
         cursor: i32,
-        /// What to run.
         batch: Batch,
     },
     /// Fetch at most so many entries of a cursor.
@@ -131,10 +109,8 @@ pub(crate) enum SocketRequest {
 /// SQL, or the number under which the stream keeps it.
 #[derive(Clone, PartialEq, Eq, Debug, Default, Deserialize, Serialize)]
 pub(crate) struct Text {
-    /// The text itself.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(crate) sql: Option<String>,
-    /// Its number.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(crate) sql_id: Option<i32>,
 }
@@ -143,13 +119,10 @@ pub(crate) struct Text {
 #[derive(Clone, PartialEq, Debug, Default, Deserialize, Serialize)]
 #[serde(from = "StmtFields")]
 pub(crate) struct Stmt {
-    /// Its text.
     #[serde(flatten)]
     pub(crate) text: Text,
-    /// Values by position.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(crate) args: Option<Vec<Argument>>,
-    /// Values by name.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(crate) named_args: Option<Vec<NamedArgument>>,
     /// Whether rows are wanted; they are unless this says no.
@@ -160,57 +133,46 @@ pub(crate) struct Stmt {
 /// A value by name.
 #[derive(Clone, PartialEq, Debug, Deserialize, Serialize)]
 pub(crate) struct NamedArgument {
-    /// The name of the parameter, with the character before it or without.
+    /// The name of the parameter, with or without its prefix character.
     pub(crate) name: String,
-    /// The value.
     pub(crate) value: Argument,
 }
 
 /// Statements under conditions.
 #[derive(Clone, PartialEq, Debug, Default, Deserialize, Serialize)]
 pub(crate) struct Batch {
-    /// In order.
     #[serde(deserialize_with = "bounded::steps")]
     pub(crate) steps: Vec<Step>,
 }
 
-/// One of them.
+/// One statement of a batch.
 #[derive(Clone, PartialEq, Debug, Default, Deserialize, Serialize)]
 pub(crate) struct Step {
-    /// When to run it; always if there is none.
+    /// Without a condition the statement always runs.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(crate) condition: Option<Condition>,
-    /// What to run.
     pub(crate) stmt: Stmt,
 }
 
-/// What must be true of earlier steps.
+/// A condition on the earlier steps of a batch, which are numbered from 0.
 #[derive(Clone, PartialEq, Eq, Debug, Deserialize, Serialize)]
 #[serde(tag = "type", rename_all = "snake_case", try_from = "ConditionFields")]
 pub(crate) enum Condition {
-    /// This one ran and did not fail.
+    /// The step ran and did not fail.
     Ok {
-        /// Which, from 0.
         step: usize,
     },
-    /// This one failed.
+    /// The step failed.
     Error {
-        /// Which, from 0.
         step: usize,
     },
-    /// The opposite.
     Not {
-        /// Of this.
         cond: Box<Condition>,
     },
-    /// All of these.
     And {
-        /// Which.
         conds: Vec<Condition>,
     },
-    /// One of these.
     Or {
-        /// Which.
         conds: Vec<Condition>,
     },
     /// No transaction is open.
@@ -225,9 +187,8 @@ pub(crate) struct Argument(pub(crate) Value);
 /// Why a statement was not run, or failed: the error of a result.
 #[derive(Clone, PartialEq, Eq, Debug, Deserialize, Serialize)]
 pub(crate) struct Refusal {
-    /// For people.
     pub(crate) message: String,
-    /// For programs. Some clients take an error without one for a broken answer.
+    /// Some clients take an error without a code for a broken answer.
     pub(crate) code: String,
     /// SQLite's extended code by name, if there is one.
     #[serde(skip_serializing_if = "Option::is_none")]

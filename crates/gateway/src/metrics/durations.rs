@@ -1,6 +1,7 @@
-//! A histogram of durations that is counted into without a lock.
+//! A histogram of durations that needs no lock.
 //!
-//! Every request of every database is counted in one: prometheus-client's own has a lock that they would share.
+//! Every request of every database is counted in one. The histogram of prometheus-client has a lock, which they would
+//! all share.
 
 use std::fmt;
 use std::sync::Arc;
@@ -12,12 +13,12 @@ use prometheus_client::metrics::{MetricType, TypedMetric};
 
 /// Upper bound of the first bucket, in nanoseconds. Each of the others has twice that of the one before.
 const FIRST_NS: u64 = 50_000;
-/// The last of them ends at 26 s,
+/// The last of the bounded buckets ends at 26 s.
 const BOUNDED: usize = 20;
-/// and one more has all that is longer.
+/// One more bucket has all longer durations.
 const BUCKETS: usize = BOUNDED + 1;
 
-/// Durations by how long they are. Clones share it.
+/// A histogram of durations. Clones share it.
 #[derive(Clone, Debug, Default)]
 pub(super) struct Durations(Arc<Sums>);
 
@@ -35,7 +36,7 @@ impl Durations {
     }
 }
 
-/// The first bucket whose upper bound is not below.
+/// Returns the first bucket whose upper bound is at least `ns`.
 fn bucket(ns: u64) -> usize {
     let times = ns.saturating_sub(1) / FIRST_NS;
     let doublings = u64::BITS - times.leading_zeros();
@@ -72,7 +73,7 @@ mod tests {
 
     use super::*;
 
-    /// The bounds of the buckets are part of what operators' queries rest on.
+    /// Operators' queries depend on the bounds of the buckets.
     #[test]
     fn it_is_told_as_the_librarys_own_histogram_would_be() {
         let (ours, theirs) = (

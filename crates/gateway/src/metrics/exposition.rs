@@ -1,7 +1,7 @@
-//! Metrics in Prometheus' text format 0.0.4, for collectors that do not read OpenMetrics.
+//! Converts metrics to Prometheus' text format 0.0.4, for collectors that do not read OpenMetrics.
 //!
-//! The two differ little: here a counter's family has the name of its samples, there are no units, and no end
-//! is marked.
+//! The formats differ little: here a counter's family has the name of its samples, there are no units, and there is no
+//! end marker.
 
 use axum::http::HeaderMap;
 use axum::http::header::ACCEPT;
@@ -54,7 +54,7 @@ pub(crate) fn plain(openmetrics: &str) -> String {
     out
 }
 
-/// What a text of OpenMetrics has of one family. A `*` at its end stands for any rest of the name.
+/// Keeps one family of an OpenMetrics text. A trailing `*` matches any rest of the name.
 pub(crate) fn only(openmetrics: &str, family: &str) -> String {
     let matches = |name: &str| {
         family

@@ -5,9 +5,9 @@ use std::time::Duration;
 use hdrhistogram::Histogram;
 use tidemark_protocol::render::Tally;
 
-/// Longest duration that is told from longer ones, in microseconds.
+/// Longer durations count as this many microseconds.
 const DURATION_MAX_US: u64 = 600_000_000;
-/// Digits of a duration that count. One: within ten of a hundred.
+/// One significant digit keeps a duration within ten percent.
 const DIGITS: u8 = 1;
 
 /// All requests of a database in an hour.
@@ -23,12 +23,12 @@ pub(crate) struct HourFigures {
     pub(crate) answer_bytes: u64,
     /// Time in SQLite.
     pub(crate) duration: Duration,
-    /// Of the same, in microseconds; of recent hours.
+    /// The distribution of that time, in microseconds. Only recent hours have one.
     durations: Option<Histogram<u32>>,
 }
 
 impl HourFigures {
-    /// Whether this began a distribution of durations, for which there is room or not.
+    /// Counts a request. Returns whether that began a distribution, which it does only if `has_room`.
     pub(super) fn add(&mut self, tally: &Tally, answer_bytes: u64, has_room: bool) -> bool {
         match tally.wrote {
             true => self.write_queries += 1,
@@ -50,17 +50,17 @@ impl HourFigures {
         begins
     }
 
-    /// Whether there was one.
+    /// Returns whether there was a distribution.
     pub(super) fn drop_distribution(&mut self) -> bool {
         self.durations.take().is_some()
     }
 
-    /// Requests.
+    /// Returns the number of requests.
     pub(crate) fn count(&self) -> u64 {
         self.read_queries + self.write_queries
     }
 
-    /// What nine of ten requests stay under.
+    /// Returns the 90th percentile of the durations.
     pub(crate) fn duration_p90(&self) -> Option<Duration> {
         let durations = self.durations.as_ref()?;
         Some(Duration::from_micros(durations.value_at_quantile(0.9)))

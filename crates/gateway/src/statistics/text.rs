@@ -1,21 +1,21 @@
-//! The text of a query: its statements with literals replaced, so that one query with many values is one.
+//! Replaces the literals in a request's SQL, so that one query with many values counts as one.
 //!
-//! What SQLite itself decides only when it knows the columns is decided by place here: a word in double quotes is
-//! a name, or a string where no column has that name. It is taken for a string where values stand (after a
-//! comparison, within `VALUES` and `IN` lists) and where it does not look like a name; a qualifier on either side
-//! and the words that tables follow make it a name.
+//! A word in double quotes is a name, or a string if no column has that name. Only SQLite knows the columns, so the
+//! position decides here. The word counts as a string where values stand (after a comparison, in `VALUES` and `IN`
+//! lists), and if it does not look like a name. It counts as a name next to a dot, and after a keyword that a table
+//! follows.
 
 use tidemark_protocol::Statement;
 use tidemark_protocol::sql::{Token, TokenKind, tokens};
 
 /// Longest text that is kept, in bytes.
 const TEXT_BYTES_MAX: usize = 2048;
-/// What is looked at of all texts of a request.
+/// The number of bytes that are examined, over all texts of a request.
 pub(super) const LOOKED_AT_BYTES_MAX: usize = 16 << 10;
-/// In place of what is not shown.
+/// This marks text that was left out.
 const MORE: &str = " …";
 
-/// The statements of a request as one text. Neighbours that differ in literals alone are there once.
+/// Joins the statements of a request into one text. Neighbours that differ only in literals appear once.
 pub(crate) fn without_literals(statements: &[Statement]) -> String {
     let mut all = String::new();
     let mut before = None;
@@ -40,8 +40,8 @@ pub(crate) fn without_literals(statements: &[Statement]) -> String {
     all
 }
 
-/// One blank where there were several, or a comment; `?` for each literal. What is no SQL, or goes beyond
-/// the budget, is not kept: it may hold what nobody should read in statistics.
+/// Replaces each literal by `?`, and each comment or run of blanks by one blank. It drops what is not SQL or exceeds
+/// the budget, since that may hold private data.
 fn replaced(sql: &str, budget: &mut usize) -> String {
     let looked_at = &sql[..sql.floor_char_boundary(*budget)];
     *budget -= looked_at.len().min(*budget);
@@ -52,7 +52,7 @@ fn replaced(sql: &str, budget: &mut usize) -> String {
     let is_closed = tokens
         .last()
         .is_none_or(|last| last.kind != TokenKind::Unclosed);
-    // The last of a text that was cut may be a part of something else.
+    // The last token of a truncated text may be part of something else.
     let whole = is_closed && looked_at.len() == sql.len();
     let count = tokens.len().saturating_sub(usize::from(!whole));
     let mut text = write(&tokens[..count], looked_at.len());
@@ -80,12 +80,12 @@ fn write(tokens: &[Token<'_>], bytes: usize) -> String {
     text
 }
 
-/// Lists of values that are open: how deep in parentheses each began.
+/// Tracks the open lists of values, by the depth of parentheses at which each began.
 #[derive(Default)]
 struct Values {
     depth: usize,
     lists: Vec<usize>,
-    /// `VALUES` was read, and nothing that ends it.
+    /// A `VALUES` clause is open.
     rows: bool,
 }
 

@@ -6,15 +6,15 @@ use tidemark_protocol::render::{AnswerShape, Elements, RowShape};
 use tidemark_protocol::value::Value;
 use tidemark_protocol::{Failure, FailureKind, ReadContract, Statement};
 
-use crate::double::{Double, KNOWN, Turn, bookmark};
-use crate::server::{Got, Server};
+use crate::double::{Double, KNOWN, Reply, bookmark};
+use crate::server::{Server, TestResponse};
 
 const TOKEN: &str = "x-cf-d1-session-commit-token";
 const DATABASE: &str = "x-d1-database-id";
 const SELECT: &str = r#"{"sql":"select 1","params":[]}"#;
 const RESULTS: &str = r#"[{"results":[],"success":true,"meta":{"duration":0.1}}]"#;
 
-fn refused(got: &Got, status: u16, error: &str) {
+fn refused(got: &TestResponse, status: u16, error: &str) {
     assert_eq!(got.status.as_u16(), status, "{}", got.text());
     assert_eq!(got.json(), json!({ "success": false, "error": error }));
     assert_eq!(got.header("content-type"), Some("application/json"));
@@ -27,8 +27,8 @@ async fn header_or_path_names_the_database_and_the_body_goes_out_bare() {
     for path in ["/query", "/execute"] {
         for name in [KNOWN, "shop"] {
             server.node.script([
-                Turn::Answer(Bytes::from_static(RESULTS.as_bytes())),
-                Turn::Answer(Bytes::from_static(RESULTS.as_bytes())),
+                Reply::Answer(Bytes::from_static(RESULTS.as_bytes())),
+                Reply::Answer(Bytes::from_static(RESULTS.as_bytes())),
             ]);
             let by_header = server.post(path, SELECT).header(DATABASE, name);
             let by_path = server.post(&format!("/d1/{name}{path}"), SELECT);
@@ -118,7 +118,7 @@ async fn session_gets_its_bookmark_back() {
 #[tokio::test]
 async fn foreign_bookmark_is_answered_by_the_primary_and_a_lost_one_refused() {
     let server = Server::start(Double::leading()).await;
-    let fail = |kind| Turn::Fail(Failure::new(kind, "scripted"));
+    let fail = |kind| Reply::Fail(Failure::new(kind, "scripted"));
     let own = bookmark().to_string();
     let ask = || server.post("/d1/shop/query", SELECT).header(TOKEN, &own);
 
@@ -140,7 +140,7 @@ async fn failures_are_one_object_whatever_goes_wrong() {
     let sql = "no such table: nope: SQLITE_ERROR";
     server
         .node
-        .script([Turn::Fail(Failure::new(FailureKind::Sql, sql))]);
+        .script([Reply::Fail(Failure::new(FailureKind::Sql, sql))]);
     let body = r#"[{"sql":"select 1"},{"sql":"select * from nope"}]"#;
     let got = server.post("/d1/shop/query", body).send().await;
     refused(&got, 400, sql);
@@ -156,7 +156,7 @@ async fn failures_are_one_object_whatever_goes_wrong() {
     refused(&got, 400, "No SQL statements detected.");
     let got = server.post("/d1/shop/query", "{").send().await;
     assert_eq!(got.json()["success"], json!(false));
-    server.node.script([Turn::Panic]);
+    server.node.script([Reply::Panic]);
     let got = server.post("/d1/shop/query", SELECT).send().await;
     assert_eq!(got.status.as_u16(), 424);
     assert_eq!(got.header("x-should-retry"), Some("false"));
@@ -177,7 +177,7 @@ async fn failures_are_one_object_whatever_goes_wrong() {
 async fn request_that_only_the_primary_can_do_is_passed_on_with_its_session() {
     let primary = Server::start(Double::leading()).await;
     let replica = Server::start(Double::following(&primary.base)).await;
-    replica.node.script([Turn::Forward]);
+    replica.node.script([Reply::Forward]);
     let got = replica
         .post("/query?resultsFormat=ROWS_AND_COLUMNS", SELECT)
         .header(DATABASE, KNOWN)
@@ -192,7 +192,7 @@ async fn request_that_only_the_primary_can_do_is_passed_on_with_its_session() {
 
     // Nobody there to pass it on to: nothing happened, in words that programs know to repeat.
     let alone = Server::start(Double::following("http://127.0.0.1:9")).await;
-    alone.node.script([Turn::Forward]);
+    alone.node.script([Reply::Forward]);
     let got = alone.post("/d1/shop/query", SELECT).send().await;
     assert_eq!(got.status.as_u16(), 503);
     let error = got.json()["error"].as_str().unwrap_or_default().to_owned();

@@ -107,7 +107,7 @@ async fn file_that_the_browser_has_is_not_sent_again() {
     assert_eq!(server.get("/console/nothing.js").send().await.status, 404);
 }
 
-/// At stake: the page is there in seconds on a slow line, and whole for whoever does not unpack.
+/// The page must load in seconds on a slow line, and must also work for a client without gzip.
 #[tokio::test]
 async fn texts_are_sent_packed_to_those_who_unpack() {
     let server = Server::start(Double::leading()).await;

@@ -1,5 +1,4 @@
-//! A node of the tests' own: it keeps the contract of the trait and nothing else. What it answers is
-//! scripted, what it was asked is kept.
+//! A test double of a node. It gives scripted answers, and records what it was asked.
 
 use std::collections::VecDeque;
 use std::sync::{Arc, Mutex};
@@ -25,7 +24,7 @@ use tokio::sync::Semaphore;
 
 /// What the node does with the next statements.
 #[derive(Clone, Debug)]
-pub(crate) enum Turn {
+pub(crate) enum Reply {
     Answer(Bytes),
     Repeat(Bytes),
     /// An answer for which so many rows were read.
@@ -34,7 +33,7 @@ pub(crate) enum Turn {
     Forward,
     Panic,
     Hang,
-    /// It answers once this is permitted.
+    /// Answers once the semaphore has a permit.
     Held(Arc<Semaphore>, Bytes),
 }
 
@@ -57,15 +56,15 @@ impl std::fmt::Debug for Pulling {
 #[derive(Debug, Default)]
 struct State {
     databases: Vec<DatabaseInfo>,
-    turns: VecDeque<Turn>,
-    /// For files of SQL.
-    scripts: VecDeque<Turn>,
-    exports: VecDeque<Turn>,
+    replies: VecDeque<Reply>,
+    /// The replies to files of SQL.
+    scripts: VecDeque<Reply>,
+    exports: VecDeque<Reply>,
     exported: Vec<DumpOptions>,
-    hands_on: bool,
+    forwards_all: bool,
     executed: Vec<Execute>,
-    /// For transactions that stay open.
-    turned: VecDeque<Result<StepResult, Failure>>,
+    /// The results of the steps of interactive transactions.
+    step_results: VecDeque<Result<StepResult, Failure>>,
     taken: Vec<interactive::Step>,
     abandoned: Vec<RequestId>,
     created: Vec<CreateDatabase>,
@@ -74,7 +73,7 @@ struct State {
     branched: Vec<Branch>,
     deleted: Vec<RequestId>,
     upstream: Option<String>,
-    patience: Duration,
+    election_wait: Duration,
     not_ready: bool,
     panics_on_status: bool,
 }
@@ -100,40 +99,40 @@ impl Double {
         double
     }
 
-    pub(crate) fn script(&self, turns: impl IntoIterator<Item = Turn>) {
-        self.with(|state| state.turns.extend(turns));
+    pub(crate) fn script(&self, replies: impl IntoIterator<Item = Reply>) {
+        self.with(|state| state.replies.extend(replies));
     }
 
-    /// The same for files of SQL.
-    pub(crate) fn script_files(&self, turns: impl IntoIterator<Item = Turn>) {
-        self.with(|state| state.scripts.extend(turns));
+    /// Scripts the replies to files of SQL.
+    pub(crate) fn script_files(&self, replies: impl IntoIterator<Item = Reply>) {
+        self.with(|state| state.scripts.extend(replies));
     }
 
-    /// The same for exports: what is answered is the text.
-    pub(crate) fn script_exports(&self, turns: impl IntoIterator<Item = Turn>) {
-        self.with(|state| state.exports.extend(turns));
+    /// Scripts the replies to exports. An answer's bytes are the exported text.
+    pub(crate) fn script_exports(&self, replies: impl IntoIterator<Item = Reply>) {
+        self.with(|state| state.exports.extend(replies));
     }
 
     pub(crate) fn exported(&self) -> Vec<DumpOptions> {
         self.with(|state| state.exported.clone())
     }
 
-    /// The same for turns of transactions that stay open.
-    pub(crate) fn script_turns(
+    /// Scripts the results of the steps of interactive transactions.
+    pub(crate) fn script_steps(
         &self,
-        turned: impl IntoIterator<Item = Result<StepResult, Failure>>,
+        step_results: impl IntoIterator<Item = Result<StepResult, Failure>>,
     ) {
-        self.with(|state| state.turned.extend(turned));
+        self.with(|state| state.step_results.extend(step_results));
     }
 
-    /// The turns that it was asked to take, and the transactions that nobody wanted any more.
+    /// Returns the steps that it was asked to take, and the transactions that were abandoned.
     pub(crate) fn taken(&self) -> (Vec<interactive::Step>, Vec<RequestId>) {
         self.with(|state| (state.taken.clone(), state.abandoned.clone()))
     }
 
-    /// It runs nothing itself.
-    pub(crate) fn hand_on(&self) {
-        self.with(|state| state.hands_on = true);
+    /// Makes it forward every request.
+    pub(crate) fn forward_all(&self) {
+        self.with(|state| state.forwards_all = true);
     }
 
     pub(crate) fn forget_databases(&self) {
@@ -153,9 +152,9 @@ impl Double {
         self.with(|state| state.upstream = upstream);
     }
 
-    /// An election goes on, and is worth waiting for.
-    pub(crate) fn be_patient(&self, patience: Duration) {
-        self.with(|state| state.patience = patience);
+    /// Makes it report an election that is worth waiting for.
+    pub(crate) fn set_election_wait(&self, election_wait: Duration) {
+        self.with(|state| state.election_wait = election_wait);
     }
 
     pub(crate) fn not_ready(&self) {
@@ -202,7 +201,7 @@ pub(crate) fn bookmark() -> Bookmark {
     Bookmark::issue(&key, KNOWN.parse().unwrap(), position)
 }
 
-/// These results, of one statement.
+/// Returns an answer with these results of one statement.
 pub(crate) fn answer(results: Bytes) -> Answer {
     Answer {
         connection: None,
@@ -251,17 +250,17 @@ fn found<'s>(state: &'s State, name_or_id: &str) -> Option<&'s DatabaseInfo> {
 #[async_trait]
 impl Node for Double {
     async fn execute(&self, request: Execute) -> Result<Executed, Failure> {
-        let turn = self.with(|state| {
-            if state.hands_on {
-                return Some(Turn::Forward);
+        let reply = self.with(|state| {
+            if state.forwards_all {
+                return Some(Reply::Forward);
             }
-            let turns = match request.rules {
-                Rules::Request => &mut state.turns,
+            let replies = match request.rules {
+                Rules::Request => &mut state.replies,
                 Rules::Script => &mut state.scripts,
             };
-            let turn = turns.pop_front();
+            let reply = replies.pop_front();
             state.executed.push(request);
-            turn
+            reply
         });
         let answer = |results, repeated| {
             Ok(Executed::Answer(Answer {
@@ -269,19 +268,19 @@ impl Node for Double {
                 ..answer(results)
             }))
         };
-        match turn.unwrap_or(Turn::Answer(Bytes::from_static(b"[]"))) {
-            Turn::Answer(results) => answer(results, false),
-            Turn::Repeat(results) => answer(results, true),
-            Turn::Fail(failure) => Err(failure),
-            Turn::Read(rows_read) => {
+        match reply.unwrap_or(Reply::Answer(Bytes::from_static(b"[]"))) {
+            Reply::Answer(results) => answer(results, false),
+            Reply::Repeat(results) => answer(results, true),
+            Reply::Fail(failure) => Err(failure),
+            Reply::Read(rows_read) => {
                 let mut answer = self::answer(Bytes::from_static(b"[]"));
                 answer.tally.rows_read = rows_read;
                 Ok(Executed::Answer(answer))
             }
-            Turn::Forward => Ok(Executed::Forward(Why::Contract)),
-            Turn::Panic => panic!("scripted"),
-            Turn::Hang => std::future::pending().await,
-            Turn::Held(until, results) => {
+            Reply::Forward => Ok(Executed::Forward(Why::Contract)),
+            Reply::Panic => panic!("scripted"),
+            Reply::Hang => std::future::pending().await,
+            Reply::Held(until, results) => {
                 until.acquire().await.unwrap().forget();
                 answer(results, false)
             }
@@ -299,7 +298,7 @@ impl Node for Double {
         _: Duration,
         mut output: DumpOutput,
     ) -> Result<Exported, Failure> {
-        let turn = self.with(|state| {
+        let reply = self.with(|state| {
             state.exported.push(options);
             state.exports.pop_front()
         });
@@ -314,15 +313,15 @@ impl Node for Double {
                 false => Err(Failure::new(FailureKind::Deadline, "nobody wants it")),
             }
         };
-        match turn.expect("as many exports as were scripted") {
-            Turn::Answer(text) | Turn::Repeat(text) => write(&text),
-            Turn::Held(until, text) => {
+        match reply.expect("as many exports as were scripted") {
+            Reply::Answer(text) | Reply::Repeat(text) => write(&text),
+            Reply::Held(until, text) => {
                 until.acquire().await.unwrap().forget();
                 write(&text)
             }
-            Turn::Fail(failure) => Err(failure),
-            Turn::Panic | Turn::Forward | Turn::Read(_) => panic!("scripted"),
-            Turn::Hang => std::future::pending().await,
+            Reply::Fail(failure) => Err(failure),
+            Reply::Panic | Reply::Forward | Reply::Read(_) => panic!("scripted"),
+            Reply::Hang => std::future::pending().await,
         }
     }
 
@@ -403,7 +402,7 @@ impl Node for Double {
     }
 
     fn election_wait(&self) -> Duration {
-        self.with(|state| state.patience)
+        self.with(|state| state.election_wait)
     }
 
     fn ready(&self) -> Result<(), Failure> {
@@ -444,12 +443,12 @@ impl Leader for Double {
         }
     }
 
-    async fn step(&self, turn: interactive::Step) -> Result<StepResult, Failure> {
-        let turned = self.with(|state| {
-            state.taken.push(turn);
-            state.turned.pop_front()
+    async fn step(&self, step: interactive::Step) -> Result<StepResult, Failure> {
+        let step_results = self.with(|state| {
+            state.taken.push(step);
+            state.step_results.pop_front()
         });
-        turned.expect("as many turns as were scripted")
+        step_results.expect("as many steps as were scripted")
     }
 
     fn abandon(&self, _: DatabaseId, transaction: RequestId) {
@@ -508,7 +507,7 @@ impl Leader for Double {
         })
     }
 
-    /// Is late, and leaves its output to the test.
+    /// Fails as too late, and leaves its output to the test.
     async fn pull(&self, _: Pull, output: DumpOutput) -> Result<Pulled, Failure> {
         *self.pulling.0.lock().unwrap() = Some(output);
         Err(Failure::new(FailureKind::Deadline, "the copy is late"))

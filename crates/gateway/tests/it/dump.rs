@@ -4,8 +4,8 @@ use bytes::Bytes;
 use tidemark_gateway::{GatewayConfig, Spool, SpoolConfig};
 use tidemark_protocol::{Failure, FailureKind, ReadContract};
 
-use crate::double::{Double, Turn, bookmark};
-use crate::server::{PATIENCE, Server};
+use crate::double::{Double, Reply, bookmark};
+use crate::server::{Server, WAIT_MAX};
 
 const TABLE: Bytes = Bytes::from_static(b"CREATE TABLE t(a);\n");
 const WHOLE: &str = "PRAGMA foreign_keys=OFF;\nBEGIN TRANSACTION;\nCREATE TABLE t(a);\nCOMMIT;\n";
@@ -25,7 +25,7 @@ async fn start(node: Double, bytes_max: u64) -> (Server, tempfile::TempDir) {
 #[tokio::test]
 async fn a_dump_is_one_transaction_and_as_fresh_as_a_read_of_its_client() {
     let (server, _spool) = start(Double::leading(), 1 << 20).await;
-    server.node.script_exports(vec![Turn::Answer(TABLE); 3]);
+    server.node.script_exports(vec![Reply::Answer(TABLE); 3]);
     let got = server.get("/db/shop/dump").send().await;
     assert_eq!((got.status.as_u16(), got.text()), (200, WHOLE));
     let named = server.get("/dump?preserve_row_ids=true");
@@ -51,9 +51,9 @@ async fn a_dump_is_one_transaction_and_as_fresh_as_a_read_of_its_client() {
 #[tokio::test]
 async fn a_node_that_is_behind_sends_the_leaders_dump() {
     let (leader, _spool) = start(Double::leading(), 1 << 20).await;
-    leader.node.script_exports([Turn::Answer(TABLE)]);
+    leader.node.script_exports([Reply::Answer(TABLE)]);
     let behind = Double::following(&leader.base);
-    behind.hand_on();
+    behind.forward_all();
     // A node without tokens takes no other names of hosts than its own.
     let tokens = |config: &mut GatewayConfig| config.keyring.set_tokens(vec!["secret".to_owned()]);
     let behind = Server::start_with(behind, tokens).await;
@@ -68,7 +68,7 @@ async fn a_node_that_is_behind_sends_the_leaders_dump() {
 async fn an_early_failure_has_a_status() {
     let (server, _spool) = start(Double::leading(), 1 << 20).await;
     let busy = Failure::new(FailureKind::Overloaded, "4 exports are running");
-    server.node.script_exports([Turn::Fail(busy)]);
+    server.node.script_exports([Reply::Fail(busy)]);
     let got = server.get("/db/shop/dump").send().await;
     assert_eq!(got.status.as_u16(), 429);
     assert_eq!(got.json()["error"], "4 exports are running");
@@ -83,12 +83,12 @@ async fn an_early_failure_has_a_status() {
 async fn a_late_failure_breaks_the_connection_and_commits_nothing() {
     let (leader, _spool) = start(Double::leading(), 1100 << 10).await;
     let behind = Double::following(&leader.base);
-    behind.hand_on();
+    behind.forward_all();
     let behind = Server::start(behind).await;
     // The double writes seven bytes at a time.
     let text = Bytes::from("BEGIN;\n".repeat(200_000));
-    leader.node.script_exports(vec![Turn::Answer(text); 2]);
-    let client = reqwest::Client::builder().no_proxy().timeout(PATIENCE * 6);
+    leader.node.script_exports(vec![Reply::Answer(text); 2]);
+    let client = reqwest::Client::builder().no_proxy().timeout(WAIT_MAX * 6);
     let client = client.build().unwrap();
     for server in [&leader, &behind] {
         let ask = client.get(format!("{}/db/shop/dump", server.base));

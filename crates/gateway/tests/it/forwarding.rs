@@ -15,7 +15,7 @@ use tidemark_protocol::{Failure, FailureKind, OnMiss, ReadContract, RequestId};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::{TcpListener, TcpStream};
 
-use crate::double::{Double, KNOWN, Turn, bookmark};
+use crate::double::{Double, KNOWN, Reply, bookmark};
 use crate::server::{DATABASES, Server};
 
 const INSERT: &str = r#"{"sql":"insert into t values (?)","params":["ü"]}"#;
@@ -67,10 +67,10 @@ where
 async fn request_is_passed_on_as_it_came_and_the_answer_as_it_is() {
     let primary = Server::start(Double::leading()).await;
     let replica = replica_of(&format!("{}/", primary.base)).await;
-    replica.node.script([Turn::Forward]);
+    replica.node.script([Reply::Forward]);
     primary
         .node
-        .script([Turn::Repeat(Bytes::from(r#"[{"results":[]}]"#))]);
+        .script([Reply::Repeat(Bytes::from(r#"[{"results":[]}]"#))]);
     let request = "11111111-2222-4333-8444-555555555555";
     let got = replica
         .query(INSERT)
@@ -110,9 +110,9 @@ async fn request_is_passed_on_as_it_came_and_the_answer_as_it_is() {
 async fn failure_of_the_primary_is_passed_back_as_it_is() {
     let primary = Server::start(Double::leading()).await;
     let replica = replica_of(&primary.base).await;
-    replica.node.script([Turn::Forward]);
+    replica.node.script([Reply::Forward]);
     let failure = Failure::new(FailureKind::Overloaded, "too much").retry_after(Duration::ZERO);
-    primary.node.script([Turn::Fail(failure)]);
+    primary.node.script([Reply::Fail(failure)]);
     let got = replica.query(INSERT).send().await;
     assert_eq!(got.failure(429, 7500, "overloaded"), "too much");
     assert_eq!(got.header("retry-after"), Some("0"));
@@ -126,7 +126,7 @@ async fn failure_of_the_primary_is_passed_back_as_it_is() {
 async fn request_without_a_name_gets_one_on_the_way() {
     let primary = Server::start(Double::leading()).await;
     let replica = replica_of(&primary.base).await;
-    replica.node.script([Turn::Forward, Turn::Forward]);
+    replica.node.script([Reply::Forward, Reply::Forward]);
     replica.query(INSERT).send().await.result();
     replica.query(INSERT).send().await.result();
     let [first, second] = primary.node.executed().try_into().unwrap();
@@ -167,10 +167,10 @@ async fn answer_that_was_damaged_between_nodes_is_not_passed_back() {
         stream.write_all(answer.as_bytes()).await.unwrap();
     });
     let replica = replica_of(&damaged.await).await;
-    replica.node.script([Turn::Forward]);
+    replica.node.script([Reply::Forward]);
     let got = replica.query(INSERT).send().await;
     got.failure(424, 7904, "unknown");
-    replica.node.script([Turn::Forward]);
+    replica.node.script([Reply::Forward]);
     let path = format!("{DATABASES}/{KNOWN}/time_travel/bookmark");
     let got = replica.get(&path).send().await;
     got.failure(503, 7905, "unavailable");
@@ -183,7 +183,7 @@ async fn answer_that_was_damaged_between_nodes_is_not_passed_back() {
         stream.write_all(answer.as_bytes()).await.unwrap();
     });
     let replica = replica_of(&damaged.await).await;
-    replica.node.script([Turn::Forward]);
+    replica.node.script([Reply::Forward]);
     let client = reqwest::Client::builder().no_proxy().build().unwrap();
     let url = format!("{}{DATABASES}/shop/query", replica.base);
     let answer = client.post(url).body(INSERT).send().await;
@@ -195,11 +195,11 @@ async fn answer_that_was_damaged_between_nodes_is_not_passed_back() {
 async fn large_answer_is_passed_back_whole() {
     let primary = Server::start(Double::leading()).await;
     let replica = replica_of(&primary.base).await;
-    replica.node.script([Turn::Forward]);
+    replica.node.script([Reply::Forward]);
     let results = json!([{"results": vec!["a tide of text"; 100_000]}]);
     primary
         .node
-        .script([Turn::Answer(Bytes::from(results.to_string()))]);
+        .script([Reply::Answer(Bytes::from(results.to_string()))]);
     let got = replica.query(INSERT).send().await;
     assert_eq!(
         got.header("content-length"),
@@ -227,8 +227,8 @@ async fn database_unknown_here_is_asked_for_there() {
 async fn request_is_passed_on_once_only() {
     let primary = Server::start(Double::leading()).await;
     let replica = replica_of(&primary.base).await;
-    replica.node.script([Turn::Forward]);
-    let from = crate::server::Ask::passed_on;
+    replica.node.script([Reply::Forward]);
+    let from = crate::server::TestRequest::passed_on;
     from(replica.query(INSERT))
         .send()
         .await
@@ -249,8 +249,8 @@ async fn nodes_that_believe_in_each_other_stop_after_one_hop() {
     let one = replica_of("http://127.0.0.1:1").await;
     let other = replica_of(&one.base).await;
     one.node.follow(Some(other.base.clone()));
-    one.node.script([Turn::Forward]);
-    other.node.script([Turn::Forward]);
+    one.node.script([Reply::Forward]);
+    other.node.script([Reply::Forward]);
     let got = one.query(INSERT).send().await;
     got.failure(503, 7905, "unavailable");
     assert_eq!(
@@ -262,7 +262,7 @@ async fn nodes_that_believe_in_each_other_stop_after_one_hop() {
 #[tokio::test]
 async fn primary_that_cannot_be_reached_is_unavailable() {
     let replica = replica_of(&nobody().await).await;
-    replica.node.script([Turn::Forward]);
+    replica.node.script([Reply::Forward]);
     let got = replica.query(INSERT).send().await;
     got.failure(503, 7905, "unavailable");
     assert_eq!(got.header("retry-after"), Some("1"), "nobody is to follow");
@@ -277,20 +277,20 @@ async fn primary_that_cannot_be_reached_is_unavailable() {
     let follower = follower_of(&nobody().await).await;
     follower
         .node
-        .script(std::iter::repeat_n(Turn::Forward, 100));
+        .script(std::iter::repeat_n(Reply::Forward, 100));
     let ask = follower.query(INSERT).header("tidemark-deadline", "500ms");
     let got = ask.send().await;
     got.failure(503, 7905, "unavailable");
     assert_eq!(got.header("retry-after"), None, "a moment, not a second");
 }
 
-/// At stake: an outage must be told at once, also where the node last followed says nothing any more.
+/// A node must report an outage at once, even if its last leader is silent.
 #[tokio::test]
 async fn silent_node_is_not_waited_for_where_nobody_is_to_follow_it() {
     let silent = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let replica = replica_of(&format!("http://{}", silent.local_addr().unwrap())).await;
     let got = replica.get(&format!("{DATABASES}/{KNOWN}/time_travel/bookmark"));
-    replica.node.script([Turn::Forward]);
+    replica.node.script([Reply::Forward]);
     let got = got.header("tidemark-deadline", "60s").send().await;
     got.failure(503, 7905, "unavailable");
     assert_eq!(got.header("retry-after"), Some("1"));
@@ -320,8 +320,8 @@ async fn answer_of_a_leader_that_stops_is_waited_for() {
 async fn node_that_leads_no_more_passes_on_what_it_had_let_in() {
     let successor = Server::start(Double::leading()).await;
     let deposed = Server::start(Double::leading()).await;
-    deposed.node.be_patient(Duration::from_secs(2));
-    deposed.node.script([not_leading(), Turn::Forward]);
+    deposed.node.set_election_wait(Duration::from_secs(2));
+    deposed.node.script([not_leading(), Reply::Forward]);
     let asking = tokio::spawn(deposed.query(INSERT).send());
     learns(&deposed, Some(successor.base.clone())).await;
     asking.await.unwrap().result();
@@ -332,7 +332,7 @@ async fn node_that_leads_no_more_passes_on_what_it_had_let_in() {
     let passed = deposed.query(INSERT).passed_on();
     passed.send().await.failure(503, 7905, "unavailable");
     let outage = Failure::new(FailureKind::Unavailable, "no majority");
-    let outage = Turn::Fail(outage.retry_after(Duration::from_secs(1)));
+    let outage = Reply::Fail(outage.retry_after(Duration::from_secs(1)));
     deposed.node.script([outage]);
     let got = deposed.query(INSERT).send().await;
     assert_eq!(got.failure(503, 7905, "unavailable"), "no majority");
@@ -343,7 +343,7 @@ async fn node_that_leads_no_more_passes_on_what_it_had_let_in() {
 async fn bookmark_that_was_asked_for_in_vain_leaves_no_doubt() {
     let broken = upstream(|stream, _| async { drop(stream) }).await;
     let replica = replica_of(&broken).await;
-    replica.node.script([Turn::Forward]);
+    replica.node.script([Reply::Forward]);
     let path = format!("{DATABASES}/{KNOWN}/time_travel/bookmark");
     let got = replica.get(&path).send().await;
     got.failure(503, 7905, "unavailable");
@@ -352,7 +352,7 @@ async fn bookmark_that_was_asked_for_in_vain_leaves_no_doubt() {
 #[tokio::test]
 async fn no_known_primary_is_unavailable() {
     let server = Server::start(Double::leading()).await;
-    server.node.script([Turn::Forward]);
+    server.node.script([Reply::Forward]);
     server
         .query(INSERT)
         .send()
@@ -363,7 +363,7 @@ async fn no_known_primary_is_unavailable() {
 #[tokio::test]
 async fn connection_that_breaks_after_the_request_is_unknown() {
     let replica = replica_of(&upstream(|stream, _| async { drop(stream) }).await).await;
-    replica.node.script([Turn::Forward]);
+    replica.node.script([Reply::Forward]);
     let got = replica.query(INSERT).send().await;
     got.failure(424, 7904, "unknown");
     assert_eq!(got.header("x-should-retry"), Some("false"));
@@ -386,7 +386,7 @@ async fn primary_that_does_not_answer_in_time_is_unknown() {
         .await,
     )
     .await;
-    replica.node.script([Turn::Forward]);
+    replica.node.script([Reply::Forward]);
     let got = replica
         .query(INSERT)
         .header("tidemark-deadline", "50ms")
@@ -405,7 +405,7 @@ async fn answer_that_breaks_off_is_not_taken_for_a_whole_one() {
         stream.write_all(head.as_bytes()).await.unwrap();
     });
     let replica = replica_of(&broken.await).await;
-    replica.node.script([Turn::Forward]);
+    replica.node.script([Reply::Forward]);
     let client = reqwest::Client::builder().no_proxy().build().unwrap();
     let url = format!("{}{DATABASES}/shop/query", replica.base);
     let answer = client.post(url).body(INSERT).send().await.unwrap();
@@ -418,7 +418,7 @@ async fn what_is_not_http_in_return_is_unknown() {
         stream.write_all(b"SSH-2.0-OpenSSH\r\n\r\n").await.unwrap();
     });
     let replica = replica_of(&odd.await).await;
-    replica.node.script([Turn::Forward]);
+    replica.node.script([Reply::Forward]);
     replica
         .query(INSERT)
         .send()
@@ -487,7 +487,7 @@ async fn catalogue_is_looked_up_here_when_the_primary_is_gone() {
 async fn only_what_concerns_the_request_travels() {
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let replica = replica_of(&format!("http://{}", listener.local_addr().unwrap())).await;
-    replica.node.script([Turn::Forward]);
+    replica.node.script([Reply::Forward]);
     let seen = tokio::spawn(async move {
         let (mut stream, _) = listener.accept().await.unwrap();
         let mut seen = Vec::new();
@@ -530,15 +530,15 @@ async fn only_what_concerns_the_request_travels() {
 /// A node that goes on looking for the leader, and follows `upstream` so far.
 async fn follower_of(upstream: &str) -> Server {
     let server = replica_of(upstream).await;
-    server.node.be_patient(Duration::from_secs(2));
-    server.node.script([Turn::Forward, Turn::Forward]);
+    server.node.set_election_wait(Duration::from_secs(2));
+    server.node.script([Reply::Forward, Reply::Forward]);
     server
 }
 
 /// How a node says that it does not lead.
-fn not_leading() -> Turn {
+fn not_leading() -> Reply {
     let failure = Failure::new(FailureKind::Unavailable, "this node does not lead");
-    Turn::Fail(failure.retry_after(Duration::from_millis(200)))
+    Reply::Fail(failure.retry_after(Duration::from_millis(200)))
 }
 
 /// Has `follower` learn of `leader` once it has tried the one before.
@@ -556,7 +556,7 @@ async fn learns(follower: &Server, leader: Option<String>) {
 
 #[tokio::test]
 async fn what_a_dead_or_deposed_leader_did_not_do_is_done_by_its_successor() {
-    let done = || Turn::Answer(Bytes::from(r#"[{"results":[]}]"#));
+    let done = || Reply::Answer(Bytes::from(r#"[{"results":[]}]"#));
     let deposed = Server::start(Double::leading()).await;
     deposed.node.script([not_leading()]);
     for old in [nobody().await, deposed.base.clone()] {
@@ -578,9 +578,9 @@ async fn what_a_dead_or_deposed_leader_did_not_do_is_done_by_its_successor() {
 #[tokio::test]
 async fn follower_that_is_elected_does_itself_what_it_had_passed_on() {
     let follower = replica_of(&nobody().await).await;
-    follower.node.be_patient(Duration::from_secs(2));
-    let answer = Turn::Answer(Bytes::from(r#"[{"results":[]}]"#));
-    follower.node.script([Turn::Forward, answer]);
+    follower.node.set_election_wait(Duration::from_secs(2));
+    let answer = Reply::Answer(Bytes::from(r#"[{"results":[]}]"#));
+    follower.node.script([Reply::Forward, answer]);
     let asking = tokio::spawn(follower.query(INSERT).send());
     learns(&follower, None).await;
     assert_eq!(asking.await.unwrap().result(), json!([{"results": []}]));
@@ -591,9 +591,9 @@ async fn follower_that_is_elected_does_itself_what_it_had_passed_on() {
 async fn follower_that_is_elected_repeats_a_read_that_its_leader_did_not_answer() {
     let leader = upstream(|stream, _| async move { drop(stream) }).await;
     let follower = replica_of(&leader).await;
-    follower.node.be_patient(Duration::from_secs(2));
-    let answer = Turn::Answer(Bytes::from(r#"[{"results":[]}]"#));
-    follower.node.script([Turn::Forward, answer]);
+    follower.node.set_election_wait(Duration::from_secs(2));
+    let answer = Reply::Answer(Bytes::from(r#"[{"results":[]}]"#));
+    follower.node.script([Reply::Forward, answer]);
     let asking = tokio::spawn(follower.query(r#"{"sql":"select 1"}"#).send());
     learns(&follower, None).await;
     assert_eq!(asking.await.unwrap().result(), json!([{"results": []}]));
@@ -601,7 +601,7 @@ async fn follower_that_is_elected_repeats_a_read_that_its_leader_did_not_answer(
 }
 
 /// A follower whose leader takes a request and is gone before it answers, and the successor, who does `then`.
-async fn bereft(then: Turn) -> (Server, Server) {
+async fn without_leader(then: Reply) -> (Server, Server) {
     let leader = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let follower = follower_of(&format!("http://{}", leader.local_addr().unwrap())).await;
     let successor = Server::start(Double::leading()).await;
@@ -624,7 +624,7 @@ async fn what_may_have_been_done_is_asked_for_again_under_its_name() {
     let name = "11111111-2222-4333-8444-555555555555";
     for named in [true, false] {
         let rows = r#"[{"results":[{"id":1}],"success":true}]"#;
-        let (follower, successor) = bereft(Turn::Repeat(Bytes::from(rows))).await;
+        let (follower, successor) = without_leader(Reply::Repeat(Bytes::from(rows))).await;
         let ask = follower.query(INSERT);
         let ask = if named {
             ask.header("tidemark-request-id", name)
@@ -642,10 +642,10 @@ async fn what_may_have_been_done_is_asked_for_again_under_its_name() {
 /// At stake: a write is said not to have happened, and has.
 #[tokio::test]
 async fn only_a_success_settles_what_may_have_been_done() {
-    let refusal = Turn::Fail(Failure::new(FailureKind::Sql, "no such table: t"));
-    let forgotten = Turn::Repeat(Bytes::from_static(b"[]"));
+    let refusal = Reply::Fail(Failure::new(FailureKind::Sql, "no such table: t"));
+    let forgotten = Reply::Repeat(Bytes::from_static(b"[]"));
     for then in [refusal, forgotten] {
-        let (follower, successor) = bereft(then).await;
+        let (follower, successor) = without_leader(then).await;
         let got = follower.query(INSERT).send().await;
         got.failure(424, 7904, "unknown");
         assert_eq!(successor.node.executed().len(), 1);
@@ -702,7 +702,7 @@ async fn leader_that_speaks_of_an_outage_is_believed() {
     let outage = Failure::new(FailureKind::Unavailable, "no majority");
     leader
         .node
-        .script([Turn::Fail(outage.retry_after(Duration::from_secs(1)))]);
+        .script([Reply::Fail(outage.retry_after(Duration::from_secs(1)))]);
     let follower = follower_of(&leader.base).await;
     let got = follower.query(INSERT).send().await;
     assert_eq!(got.failure(503, 7905, "unavailable"), "no majority");
@@ -717,7 +717,7 @@ async fn search_for_a_leader_ends_and_never_goes_in_circles() {
     let other = follower_of(&one.base).await;
     one.node.follow(Some(other.base.clone()));
     for server in [&one, &other] {
-        server.node.script(std::iter::repeat_n(Turn::Forward, 100));
+        server.node.script(std::iter::repeat_n(Reply::Forward, 100));
     }
     let ask = one.query(INSERT).header("tidemark-deadline", "1s");
     ask.send().await.failure(503, 7905, "unavailable");

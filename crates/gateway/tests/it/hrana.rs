@@ -5,7 +5,7 @@ use serde_json::{Value, json};
 use tidemark_protocol::interactive::{Action, EndReason, StepResult};
 use tidemark_protocol::{Failure, FailureKind, ReadContract};
 
-use crate::double::{Double, Turn, answer, bookmark};
+use crate::double::{Double, Reply, answer, bookmark};
 use crate::server::Server;
 
 const RESULT: &str = concat!(
@@ -36,7 +36,7 @@ async fn pipeline(server: &Server, token: &str, requests: &Value) -> Value {
 #[tokio::test]
 async fn reads_are_as_fresh_as_what_their_token_has_seen() {
     let server = Server::start(Double::leading()).await;
-    server.node.script(vec![Turn::Answer(results(1)); 4]);
+    server.node.script(vec![Reply::Answer(results(1)); 4]);
     let one = json!([execute("SELECT 1")]);
     for token in ["Bearer a", "Bearer a", "Bearer b"] {
         pipeline(&server, token, &one).await;
@@ -53,10 +53,10 @@ async fn a_state_that_is_lost_is_forgotten_unless_the_client_named_it() {
     let server = Server::start(Double::leading()).await;
     let lost = Failure::new(FailureKind::LostBookmark, "not in this history");
     server.node.script([
-        Turn::Answer(results(1)),
-        Turn::Fail(lost.clone()),
-        Turn::Answer(results(1)),
-        Turn::Fail(lost),
+        Reply::Answer(results(1)),
+        Reply::Fail(lost.clone()),
+        Reply::Answer(results(1)),
+        Reply::Fail(lost),
     ]);
     let one = json!([execute("SELECT 1")]);
     pipeline(&server, "Bearer a", &one).await;
@@ -77,7 +77,7 @@ async fn a_program_is_one_request_to_the_node_and_other_steps_are_one_each() {
     let server = Server::start(Double::leading()).await;
     server
         .node
-        .script([Turn::Answer(results(1)), Turn::Answer(results(2))]);
+        .script([Reply::Answer(results(1)), Reply::Answer(results(2))]);
     let step = |sql: &str| json!({ "stmt": { "sql": sql } });
     let steps = [
         "PRAGMA foreign_keys=off",
@@ -115,8 +115,8 @@ async fn a_program_is_one_request_to_the_node_and_other_steps_are_one_each() {
 async fn a_commit_of_unknown_outcome_does_not_look_like_a_rollback() {
     let server = Server::start(Double::leading()).await;
     server.node.script([
-        Turn::Repeat(results(1)),
-        Turn::Fail(Failure::new(FailureKind::Unknown, "nobody knows")),
+        Reply::Repeat(results(1)),
+        Reply::Fail(Failure::new(FailureKind::Unknown, "nobody knows")),
     ]);
     let step = |sql: &str| json!({ "stmt": { "sql": sql } });
     let steps = [
@@ -135,11 +135,11 @@ async fn a_commit_of_unknown_outcome_does_not_look_like_a_rollback() {
     assert_eq!(server.node.executed().len(), 2);
 }
 
-/// A retry of a request counts each of its parts once, for each has a name of its own that stays the same.
+/// A retry of a request counts each of its parts once, because each part has a stable id of its own.
 #[tokio::test]
 async fn the_parts_of_a_request_have_names_that_follow_from_its_own() {
     let server = Server::start(Double::leading()).await;
-    server.node.script(vec![Turn::Answer(results(1)); 4]);
+    server.node.script(vec![Reply::Answer(results(1)); 4]);
     let id = "00000000-0000-4000-8000-000000000007";
     let requests = json!([execute("DELETE FROM t"), execute("DELETE FROM u")]);
     let body = json!({ "requests": requests }).to_string();
@@ -168,13 +168,13 @@ async fn go_on(server: &Server, baton: &Value, requests: &Value) -> (u16, Value)
 
 /// The baton names the transaction and counts its turns; nothing else goes on with it.
 #[tokio::test]
-async fn a_transaction_goes_on_under_its_name_turn_by_turn() {
+async fn a_transaction_continues_under_its_id_step_by_step() {
     let server = Server::start(Double::leading()).await;
     let done = || Ok(StepResult::Answer(answer(results(1))));
     let used = Ok(StepResult::OutOfOrder);
     server
         .node
-        .script_turns([done(), done(), done(), used, done()]);
+        .script_steps([done(), done(), done(), used, done()]);
     let begin = json!([execute("BEGIN"), execute("DELETE FROM t"), { "type": "get_autocommit" }]);
     let (_, begun) = go_on(&server, &Value::Null, &begin).await;
     assert_eq!(begun["results"][2]["response"]["is_autocommit"], false);
@@ -189,12 +189,12 @@ async fn a_transaction_goes_on_under_its_name_turn_by_turn() {
     let (_, closed) = go_on(&server, &went_on["baton"], &close).await;
     assert_eq!(closed["baton"], Value::Null);
     let (taken, abandoned) = server.node.taken();
-    let numbers: Vec<u32> = taken.iter().map(|turn| turn.number).collect();
+    let numbers: Vec<u32> = taken.iter().map(|reply| reply.number).collect();
     assert_eq!(numbers, [0, 0, 1, 1, 2]);
     assert!(
         taken
             .iter()
-            .all(|turn| turn.transaction == taken[0].transaction)
+            .all(|reply| reply.transaction == taken[0].transaction)
     );
     assert_eq!(taken[4].action, Action::RollBack);
     assert_eq!(abandoned, [], "the other request goes on with it");
@@ -205,7 +205,7 @@ async fn a_transaction_goes_on_under_its_name_turn_by_turn() {
 async fn a_transaction_that_was_taken_away_fails_until_its_client_ends_it() {
     let server = Server::start(Double::leading()).await;
     let after = std::time::Duration::from_secs(5);
-    server.node.script_turns([
+    server.node.script_steps([
         Ok(StepResult::Answer(answer(results(1)))),
         Ok(StepResult::Ended(EndReason::Idle { after })),
     ]);
@@ -229,7 +229,7 @@ async fn a_transaction_that_was_taken_away_fails_until_its_client_ends_it() {
 #[tokio::test]
 async fn an_open_transaction_whose_commit_is_unknown_is_not_said_to_be_undone() {
     let server = Server::start(Double::leading()).await;
-    server.node.script_turns([
+    server.node.script_steps([
         Ok(StepResult::Answer(answer(results(1)))),
         Err(Failure::new(FailureKind::Unknown, "nobody knows")),
     ]);

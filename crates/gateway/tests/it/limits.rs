@@ -7,8 +7,8 @@ use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
 use tokio::time::timeout;
 
-use crate::double::{Double, Turn};
-use crate::server::{PATIENCE, Server};
+use crate::double::{Double, Reply};
+use crate::server::{Server, WAIT_MAX};
 
 const SELECT: &str = r#"{"sql":"select 1"}"#;
 const OVERLOADED: &str = "D1 DB is overloaded. Too many requests queued.";
@@ -163,7 +163,7 @@ async fn batch_and_parameters_are_bounded() {
 async fn one_request_too_many_is_429_until_another_ends() {
     let server =
         Server::start_with(Double::leading(), |config| config.limits.requests_max = 1).await;
-    server.node.script([Turn::Hang]);
+    server.node.script([Reply::Hang]);
     let busy = tokio::spawn(
         server
             .query(SELECT)
@@ -183,7 +183,7 @@ async fn one_request_too_many_is_429_until_another_ends() {
             tokio::task::yield_now().await;
         }
     };
-    timeout(PATIENCE, again).await.unwrap();
+    timeout(WAIT_MAX, again).await.unwrap();
 }
 
 #[tokio::test]
@@ -198,7 +198,7 @@ async fn token_with_its_share_of_requests_waits_while_others_are_served() {
         let bearer = format!("Bearer {token}");
         server.query(SELECT).header("authorization", &bearer)
     };
-    server.node.script([Turn::Hang]);
+    server.node.script([Reply::Hang]);
     let busy = ask("of-the-shop").header("tidemark-deadline", "120s");
     let busy = tokio::spawn(busy.send());
     until(|| server.node.executed().len() == 1).await;
@@ -215,7 +215,7 @@ async fn token_with_its_share_of_requests_waits_while_others_are_served() {
             tokio::task::yield_now().await;
         }
     };
-    timeout(PATIENCE, again).await.unwrap();
+    timeout(WAIT_MAX, again).await.unwrap();
 }
 
 #[tokio::test]
@@ -231,7 +231,9 @@ async fn token_that_reads_too_much_waits_while_others_are_served() {
         let bearer = format!("Bearer {token}");
         server.query(SELECT).header("authorization", &bearer)
     };
-    server.node.script([Turn::Read(100), Turn::Read(1_000_000)]);
+    server
+        .node
+        .script([Reply::Read(100), Reply::Read(1_000_000)]);
     ask("of-the-shop").send().await.result();
     ask("of-the-shop").send().await.result();
     let got = ask("of-the-shop").send().await;
@@ -250,7 +252,7 @@ async fn bodies_held_at_once_are_bounded_together() {
         config.limits.bodies_bytes_max = 100_000;
     })
     .await;
-    server.node.script([Turn::Hang]);
+    server.node.script([Reply::Hang]);
     let held = server
         .query(body_of(60_000))
         .header("tidemark-deadline", "120s");
@@ -267,7 +269,7 @@ async fn bodies_held_at_once_are_bounded_together() {
             tokio::task::yield_now().await;
         }
     };
-    timeout(PATIENCE, again).await.unwrap();
+    timeout(WAIT_MAX, again).await.unwrap();
 }
 
 #[tokio::test]
@@ -278,7 +280,7 @@ async fn body_that_does_not_come_by_the_deadline_is_408() {
                 connection: close\r\ntidemark-deadline: 50ms\r\ncontent-length: 100\r\n\r\n{\"sql\"";
     stream.write_all(head.as_bytes()).await.unwrap();
     let mut answer = String::new();
-    timeout(PATIENCE, stream.read_to_string(&mut answer))
+    timeout(WAIT_MAX, stream.read_to_string(&mut answer))
         .await
         .unwrap()
         .unwrap();
@@ -333,7 +335,7 @@ async fn raw(server: &Server, request: &str) -> String {
     let mut stream = connect(server).await;
     stream.write_all(request.as_bytes()).await.unwrap();
     let mut answer = String::new();
-    timeout(PATIENCE, stream.read_to_string(&mut answer))
+    timeout(WAIT_MAX, stream.read_to_string(&mut answer))
         .await
         .unwrap()
         .unwrap();
@@ -346,5 +348,5 @@ async fn until(mut condition: impl FnMut() -> bool) {
             tokio::time::sleep(Duration::from_millis(1)).await;
         }
     };
-    timeout(PATIENCE, met).await.unwrap();
+    timeout(WAIT_MAX, met).await.unwrap();
 }

@@ -1,4 +1,4 @@
-//! The HTTP face over real sockets, before a node that does what the test says.
+//! Tests the gateway over real sockets, in front of a scripted node.
 
 #![allow(clippy::unwrap_used)]
 

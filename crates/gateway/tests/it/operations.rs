@@ -43,7 +43,7 @@ async fn readiness_follows_the_node_and_health_does_not() {
     let server = Server::start(Double::leading()).await;
     let got = server.get("/ready").send().await;
     assert_eq!(got.status, 200);
-    // Whoever was told of this address sees who is there before it sends a token.
+    // A client can check which node has this address before it sends a token.
     let signature = "WEUR/primary/00000000000000a1";
     assert_eq!(got.header("tidemark-served-by"), Some(signature));
     assert_eq!(got.header("tidemark-cluster"), Some("00000000000000c1"));

@@ -9,7 +9,7 @@ use tidemark_protocol::render::{RowShape, ValueForm};
 use tidemark_protocol::value::Value;
 use tidemark_protocol::{Failure, FailureKind, OnMiss, ReadContract, Statement};
 
-use crate::double::{Double, KNOWN, Turn, bookmark};
+use crate::double::{Double, KNOWN, Reply, bookmark};
 use crate::server::{DATABASES, Server};
 
 const SELECT: &str = r#"{"sql":"select 1"}"#;
@@ -94,8 +94,8 @@ async fn answer_has_the_nodes_bytes_and_the_bookmark() {
     let server = Server::start(Double::leading()).await;
     let results = r#"[{"results":[{"x":"ü🌊"}],"success":true,"meta":{}}]"#;
     server.node.script([
-        Turn::Answer(Bytes::from(results)),
-        Turn::Repeat(Bytes::from("[]")),
+        Reply::Answer(Bytes::from(results)),
+        Reply::Repeat(Bytes::from("[]")),
     ]);
     let got = server.query(SELECT).send().await;
     assert_eq!(
@@ -129,7 +129,7 @@ async fn request_id_of_a_request_for_another_shape_is_refused() {
     let raw = format!("{DATABASES}/{KNOWN}/raw");
     for (results, good, bad) in [(objects, "query", "raw"), (arrays, "raw", "query")] {
         for way in [good, bad] {
-            server.node.script([Turn::Repeat(Bytes::from(results))]);
+            server.node.script([Reply::Repeat(Bytes::from(results))]);
             let ask = match way {
                 "raw" => server.post(&raw, SELECT),
                 _ => server.query(SELECT),
@@ -156,7 +156,7 @@ async fn large_answer_arrives_whole_with_its_length() {
     let results = json!([{"results": vec!["a tide of text"; 100_000]}]);
     server
         .node
-        .script([Turn::Answer(Bytes::from(results.to_string()))]);
+        .script([Reply::Answer(Bytes::from(results.to_string()))]);
     let got = server.query(SELECT).send().await;
     assert_eq!(got.result(), results);
     assert_eq!(
@@ -200,7 +200,7 @@ async fn every_kind_of_failure_has_its_status_code_and_headers() {
     let server = Server::start(Double::leading()).await;
     for kind in FailureKind::ALL {
         let wait = Duration::from_millis(1200);
-        server.node.script([Turn::Fail(
+        server.node.script([Reply::Fail(
             Failure::new(kind, "because \"of\" this").retry_after(wait),
         )]);
         let got = server.query(SELECT).send().await;
@@ -229,7 +229,7 @@ async fn waits_below_a_second_are_kept_quiet_by_the_unavailable_alone() {
             retry_after: wait,
             ..Failure::new(kind, "wait")
         };
-        server.node.script([Turn::Fail(failure)]);
+        server.node.script([Reply::Fail(failure)]);
         let got = server.query(SELECT).send().await;
         assert_eq!(got.header("retry-after"), told, "{kind:?} {wait:?}");
     }
@@ -337,7 +337,7 @@ async fn unknown_database_is_404_however_it_is_spelt() {
 #[tokio::test]
 async fn panic_of_the_node_leaves_the_outcome_unknown_and_the_connection_open() {
     let server = Server::start(Double::leading()).await;
-    server.node.script([Turn::Panic]);
+    server.node.script([Reply::Panic]);
     server
         .query(SELECT)
         .send()
@@ -349,7 +349,7 @@ async fn panic_of_the_node_leaves_the_outcome_unknown_and_the_connection_open() 
 #[tokio::test]
 async fn node_that_does_not_answer_leaves_the_outcome_unknown() {
     let server = Server::start(Double::leading()).await;
-    server.node.script([Turn::Hang]);
+    server.node.script([Reply::Hang]);
     let got = server
         .query(SELECT)
         .header("tidemark-deadline", "10ms")

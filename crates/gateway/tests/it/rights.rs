@@ -8,12 +8,12 @@ use tidemark_gateway::{Claims, DESCRIPTION, GatewayConfig, SigningKey, TokenKeys
 use tidemark_protocol::{Right, Rights};
 
 use crate::double::{Double, KNOWN};
-use crate::server::{Ask, Server};
+use crate::server::{Server, TestRequest};
 
 /// What a request has to bring.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 enum Needs {
-    /// Nothing: whoever reaches the node is answered.
+    /// Needs no right: the node answers every client.
     Nothing,
     /// Any token that counts.
     Token,
@@ -254,7 +254,7 @@ async fn server(key: &SigningKey) -> Server {
     Server::start_with(Double::leading(), change).await
 }
 
-fn ask(server: &Server, token: Option<&str>, row: usize, database: &str) -> Ask {
+fn ask(server: &Server, token: Option<&str>, row: usize, database: &str) -> TestRequest {
     let (method, of, body, _) = TABLE[row];
     let path = path(of)
         .replace("{account}", "me")

@@ -1,4 +1,4 @@
-//! A served double, and a client that says what it got.
+//! Serves a double, and sends requests to it.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -8,8 +8,8 @@ use prometheus_client::registry::Registry;
 use reqwest::header::HeaderMap;
 use reqwest::{Method, StatusCode};
 use serde_json::Value;
-use tidemark_gateway::{GatewayConfig, Handles, Identity, Metrics, ServeConfig, router, serve};
-use tidemark_host::TcpConnector;
+use tidemark_gateway::{GatewayConfig, Identity, ServeConfig, router, serve};
+use tidemark_host::{Environment, Pool, TcpConnector};
 use tidemark_protocol::NodeId;
 use tidemark_protocol::crc::{MessageCrc, body_crc};
 use tidemark_protocol::env::{Clock, Random};
@@ -21,7 +21,7 @@ use tokio_util::sync::CancellationToken;
 use crate::double::Double;
 
 /// Longest wait for anything that must happen.
-pub(crate) const PATIENCE: Duration = Duration::from_secs(10);
+pub(crate) const WAIT_MAX: Duration = Duration::from_secs(10);
 
 pub(crate) const DATABASES: &str = "/client/v4/accounts/a1/d1/database";
 
@@ -81,18 +81,17 @@ impl Server {
         };
         let mut config = GatewayConfig::new(identity);
         change(&mut config);
-        let mut registry = Registry::default();
-        let handles = Handles {
-            random: Arc::new(Counting::default()),
+        let environment = Environment {
+            threads: Arc::new(Pool::new(1)),
             clock: Arc::new(StoppedClock),
+            random: Arc::new(Counting::default()),
             connector: Arc::new(TcpConnector),
-            metrics: Metrics::register(&mut registry),
-            registry: Arc::new(registry),
+            slow_disk: None,
         };
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let base = format!("http://{}", listener.local_addr().unwrap());
         let stop = CancellationToken::new();
-        let router = router(node.clone(), config, handles);
+        let router = router(node.clone(), config, environment, Registry::default());
         let ended = tokio::spawn(serve(listener, router, stop.clone(), serving));
         let client = reqwest::Client::builder().no_proxy().build().unwrap();
         Self {
@@ -104,11 +103,11 @@ impl Server {
         }
     }
 
-    pub(crate) fn ask(&self, method: Method, path: &str) -> Ask {
-        Ask(self.client.request(method, format!("{}{path}", self.base)))
+    pub(crate) fn ask(&self, method: Method, path: &str) -> TestRequest {
+        TestRequest(self.client.request(method, format!("{}{path}", self.base)))
     }
 
-    pub(crate) fn get(&self, path: &str) -> Ask {
+    pub(crate) fn get(&self, path: &str) -> TestRequest {
         self.ask(Method::GET, path)
     }
 
@@ -117,24 +116,24 @@ impl Server {
         method: Method,
         path: &str,
         body: impl Into<reqwest::Body>,
-    ) -> Ask {
-        let Ask(request) = self.ask(method, path);
-        Ask(request.body(body))
+    ) -> TestRequest {
+        let TestRequest(request) = self.ask(method, path);
+        TestRequest(request.body(body))
     }
 
-    pub(crate) fn post(&self, path: &str, body: impl Into<reqwest::Body>) -> Ask {
+    pub(crate) fn post(&self, path: &str, body: impl Into<reqwest::Body>) -> TestRequest {
         self.ask_with(Method::POST, path, body)
     }
 
     /// `POST …/database/shop/query`.
-    pub(crate) fn query(&self, body: impl Into<reqwest::Body>) -> Ask {
+    pub(crate) fn query(&self, body: impl Into<reqwest::Body>) -> TestRequest {
         self.post(&format!("{DATABASES}/shop/query"), body)
     }
 }
 
-pub(crate) struct Ask(reqwest::RequestBuilder);
+pub(crate) struct TestRequest(reqwest::RequestBuilder);
 
-impl Ask {
+impl TestRequest {
     pub(crate) fn header(self, name: &str, value: &str) -> Self {
         Self(self.0.header(name, value))
     }
@@ -147,7 +146,7 @@ impl Ask {
         Self(self.0.body(body))
     }
 
-    /// As another node passes it on.
+    /// Sends it as another node would forward it.
     pub(crate) fn passed_on(self) -> Self {
         let request = self.0.header("tidemark-forwarded-by", "00000000000000c3");
         let (client, request) = request.build_split();
@@ -163,17 +162,17 @@ impl Ask {
         Self(reqwest::RequestBuilder::from_parts(client, request))
     }
 
-    pub(crate) async fn send(self) -> Got {
-        let answer = tokio::time::timeout(PATIENCE, self.0.send())
+    pub(crate) async fn send(self) -> TestResponse {
+        let answer = tokio::time::timeout(WAIT_MAX, self.0.send())
             .await
             .unwrap()
             .unwrap();
         let (status, headers) = (answer.status(), answer.headers().clone());
-        let body = tokio::time::timeout(PATIENCE, answer.bytes())
+        let body = tokio::time::timeout(WAIT_MAX, answer.bytes())
             .await
             .unwrap()
             .unwrap();
-        Got {
+        TestResponse {
             status,
             headers,
             body: body.to_vec(),
@@ -183,13 +182,13 @@ impl Ask {
 
 /// An answer.
 #[derive(Debug)]
-pub(crate) struct Got {
+pub(crate) struct TestResponse {
     pub(crate) status: StatusCode,
     pub(crate) headers: HeaderMap,
     pub(crate) body: Vec<u8>,
 }
 
-impl Got {
+impl TestResponse {
     pub(crate) fn header(&self, name: &str) -> Option<&str> {
         self.headers.get(name).map(|value| value.to_str().unwrap())
     }

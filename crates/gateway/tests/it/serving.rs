@@ -8,8 +8,8 @@ use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
 use tokio::time::timeout;
 
-use crate::double::{Double, Turn};
-use crate::server::{PATIENCE, Server};
+use crate::double::{Double, Reply};
+use crate::server::{Server, WAIT_MAX};
 
 const HEALTH: &[u8] = b"GET /health HTTP/1.1\r\nhost: x\r\n\r\n";
 
@@ -28,7 +28,7 @@ async fn healthy(stream: &mut TcpStream) -> bool {
     let mut seen = Vec::new();
     while !seen.ends_with(b"\r\n\r\nok") {
         let mut chunk = [0; 1024];
-        match timeout(PATIENCE, stream.read(&mut chunk)).await.unwrap() {
+        match timeout(WAIT_MAX, stream.read(&mut chunk)).await.unwrap() {
             Ok(0) | Err(_) => return false,
             Ok(got) => seen.extend_from_slice(&chunk[..got]),
         }
@@ -43,7 +43,7 @@ async fn stop_closes_idle_connections_and_waits_for_busy_ones() {
     idle.write_all(HEALTH).await.unwrap();
     assert!(healthy(&mut idle).await);
 
-    server.node.script([Turn::Hang]);
+    server.node.script([Reply::Hang]);
     let ask = server
         .query(r#"{"sql":"x"}"#)
         .header("tidemark-deadline", "100ms");
@@ -53,18 +53,18 @@ async fn stop_closes_idle_connections_and_waits_for_busy_ones() {
             tokio::time::sleep(Duration::from_millis(1)).await;
         }
     };
-    timeout(PATIENCE, began).await.unwrap();
+    timeout(WAIT_MAX, began).await.unwrap();
     server.stop.cancel();
 
     assert_eq!(
-        timeout(PATIENCE, idle.read(&mut [0; 1]))
+        timeout(WAIT_MAX, idle.read(&mut [0; 1]))
             .await
             .unwrap()
             .unwrap(),
         0
     );
     busy.await.unwrap().failure(424, 7904, "unknown");
-    timeout(PATIENCE, server.ended).await.unwrap().unwrap();
+    timeout(WAIT_MAX, server.ended).await.unwrap().unwrap();
 }
 
 /// The head of one answer, to a request for this path.
@@ -74,7 +74,7 @@ async fn head(stream: &mut TcpStream, path: &str) -> String {
     let mut seen = Vec::new();
     while !seen.windows(4).any(|end| end == b"\r\n\r\n") {
         let mut chunk = [0; 1024];
-        let got = timeout(PATIENCE, stream.read(&mut chunk)).await.unwrap();
+        let got = timeout(WAIT_MAX, stream.read(&mut chunk)).await.unwrap();
         let got = got.unwrap();
         assert_ne!(got, 0, "closed after {:?}", String::from_utf8_lossy(&seen));
         seen.extend_from_slice(&chunk[..got]);
@@ -86,7 +86,7 @@ async fn head(stream: &mut TcpStream, path: &str) -> String {
 #[tokio::test]
 async fn stop_sends_everybody_elsewhere_before_it_closes() {
     let server = start(ServeConfig {
-        farewell: PATIENCE,
+        farewell: WAIT_MAX,
         ..ServeConfig::default()
     })
     .await;
@@ -99,7 +99,7 @@ async fn stop_sends_everybody_elsewhere_before_it_closes() {
     assert!(goodbye.starts_with("HTTP/1.1 200"), "{goodbye}");
     assert!(goodbye.contains("connection: close"), "{goodbye}");
     let mut rest = Vec::new();
-    let closed = timeout(PATIENCE, kept.read_to_end(&mut rest))
+    let closed = timeout(WAIT_MAX, kept.read_to_end(&mut rest))
         .await
         .unwrap();
     closed.unwrap();
@@ -117,7 +117,7 @@ async fn stop_cuts_what_does_not_finish() {
         ..ServeConfig::default()
     })
     .await;
-    server.node.script([Turn::Hang]);
+    server.node.script([Reply::Hang]);
     let mut busy = connect(&server).await;
     let request = "POST /client/v4/accounts/a/d1/database/shop/query HTTP/1.1\r\nhost: x\r\n\
                    tidemark-deadline: 120s\r\ncontent-length: 11\r\n\r\n{\"sql\":\"x\"}";
@@ -127,11 +127,11 @@ async fn stop_cuts_what_does_not_finish() {
             tokio::time::sleep(Duration::from_millis(1)).await;
         }
     };
-    timeout(PATIENCE, began).await.unwrap();
+    timeout(WAIT_MAX, began).await.unwrap();
     server.stop.cancel();
-    timeout(PATIENCE, server.ended).await.unwrap().unwrap();
+    timeout(WAIT_MAX, server.ended).await.unwrap().unwrap();
     let mut rest = Vec::new();
-    let _ = timeout(PATIENCE, busy.read_to_end(&mut rest))
+    let _ = timeout(WAIT_MAX, busy.read_to_end(&mut rest))
         .await
         .unwrap();
     assert!(rest.is_empty());
@@ -168,7 +168,7 @@ async fn connection_that_sends_no_request_is_closed() {
     slow.write_all(b"GET /health HT").await.unwrap();
     for stream in [&mut silent, &mut slow] {
         let mut rest = Vec::new();
-        let _ = timeout(PATIENCE, stream.read_to_end(&mut rest))
+        let _ = timeout(WAIT_MAX, stream.read_to_end(&mut rest))
             .await
             .unwrap();
         assert!(!rest.ends_with(b"ok"));
@@ -185,7 +185,7 @@ async fn client_that_takes_nothing_of_its_answer_is_cut_off() {
     .await;
     // More than the sockets hold.
     let results = bytes::Bytes::from(vec![b' '; 64 << 20]);
-    server.node.script([Turn::Answer(results)]);
+    server.node.script([Reply::Answer(results)]);
     let mut stream = connect(&server).await;
     let request = "POST /client/v4/accounts/a/d1/database/shop/query HTTP/1.1\r\nhost: x\r\n\
                    content-length: 11\r\n\r\n{\"sql\":\"x\"}";
@@ -196,7 +196,7 @@ async fn client_that_takes_nothing_of_its_answer_is_cut_off() {
             tokio::time::sleep(Duration::from_millis(5)).await;
         }
     };
-    timeout(PATIENCE, cut).await.unwrap();
+    timeout(WAIT_MAX, cut).await.unwrap();
 }
 
 #[tokio::test]
@@ -214,7 +214,7 @@ async fn pipelined_requests_are_answered_in_order() {
         .await
         .unwrap();
     let mut all = String::new();
-    timeout(PATIENCE, stream.read_to_string(&mut all))
+    timeout(WAIT_MAX, stream.read_to_string(&mut all))
         .await
         .unwrap()
         .unwrap();

@@ -13,7 +13,7 @@ use tokio_tungstenite::tungstenite::{Error, Message};
 use tokio_tungstenite::{MaybeTlsStream, WebSocketStream, connect_async};
 
 use crate::double::Double;
-use crate::server::{PATIENCE, Server};
+use crate::server::{Server, WAIT_MAX};
 
 type Socket = WebSocketStream<MaybeTlsStream<TcpStream>>;
 
@@ -30,14 +30,14 @@ async fn start(connections_max: usize) -> Server {
 
 async fn connect(server: &Server) -> Result<Socket, Error> {
     let url = format!("{}/db/shop/", server.base.replace("http", "ws"));
-    let connected = timeout(PATIENCE, connect_async(url)).await.unwrap();
+    let connected = timeout(WAIT_MAX, connect_async(url)).await.unwrap();
     connected.map(|(socket, _)| socket)
 }
 
 /// Returns the next message that is not a ping.
 async fn receive(socket: &mut Socket) -> Message {
     loop {
-        let message = timeout(PATIENCE, socket.next()).await.unwrap();
+        let message = timeout(WAIT_MAX, socket.next()).await.unwrap();
         let message = message.unwrap().unwrap();
         if !message.is_ping() {
             return message;
@@ -118,7 +118,7 @@ async fn message_above_the_limit_is_answered_with_1009_and_the_limit() {
                 Data::Continue
             };
             let frame = Frame::message(vec![b' '; bytes], OpCode::Data(data), number == frames);
-            let sent = timeout(PATIENCE, socket.send(Message::Frame(frame))).await;
+            let sent = timeout(WAIT_MAX, socket.send(Message::Frame(frame))).await;
             sent.unwrap().unwrap();
         }
         let (code, reason) = closed(&mut socket).await;

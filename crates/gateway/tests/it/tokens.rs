@@ -8,7 +8,7 @@ use ring::signature::{Ed25519KeyPair, KeyPair as _};
 use tidemark_gateway::{GatewayConfig, TokenKeys};
 
 use crate::double::Double;
-use crate::server::{Ask, Server};
+use crate::server::{Server, TestRequest};
 
 fn key() -> Ed25519KeyPair {
     Ed25519KeyPair::from_seed_unchecked(&[7; 32]).unwrap()
@@ -25,7 +25,7 @@ async fn start(audiences: &[&str]) -> Server {
     Server::start_with(Double::leading(), change).await
 }
 
-fn query(server: &Server, claims: &str) -> Ask {
+fn query(server: &Server, claims: &str) -> TestRequest {
     let parts = [r#"{"alg":"EdDSA"}"#, claims].map(|part| BASE64_URL_SAFE_NO_PAD.encode(part));
     let signed = parts.join(".");
     let signature = BASE64_URL_SAFE_NO_PAD.encode(key().sign(signed.as_bytes()));

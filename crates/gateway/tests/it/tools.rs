@@ -5,7 +5,7 @@ use serde_json::{Value, json};
 use tidemark_protocol::ReadContract;
 use tidemark_protocol::node::{EditDatabase, Past};
 
-use crate::double::{Double, KNOWN, THEN_MS, Turn, bookmark};
+use crate::double::{Double, KNOWN, Reply, THEN_MS, bookmark};
 use crate::server::{DATABASES, Server};
 
 #[tokio::test]
@@ -99,7 +99,7 @@ async fn present_has_a_bookmark() {
         assert_eq!(executed.read, ReadContract::FirstPrimary);
     }
     let replica = Server::start(Double::following(&server.base)).await;
-    replica.node.script([Turn::Forward]);
+    replica.node.script([Reply::Forward]);
     let got = replica.get(&format!("{path}/bookmark?")).send().await;
     assert_eq!(got.result()["bookmark"], json!(bookmark().to_string()));
 }
@@ -189,7 +189,7 @@ async fn branch_begins_with_the_state_that_is_named() {
 }
 
 #[tokio::test]
-async fn account_user_and_token_are_there_for_whoever_may_come_in() {
+async fn account_user_and_token_are_served_to_every_admitted_client() {
     let server = Server::start_with(Double::leading(), |config| {
         config.keyring.set_tokens(vec!["secret".to_owned()]);
     })

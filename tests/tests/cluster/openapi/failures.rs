@@ -6,8 +6,8 @@ use std::time::Duration;
 use async_trait::async_trait;
 use reqwest::Method;
 use serde_json::json;
-use tidemark_gateway::{GatewayConfig, Handles, Identity, Limits, Metrics, ServeConfig};
-use tidemark_host::TcpConnector;
+use tidemark_gateway::{GatewayConfig, Identity, Limits, ServeConfig};
+use tidemark_host::{Environment, Pool, TcpConnector};
 use tidemark_protocol::dump::{DumpOptions, DumpOutput};
 use tidemark_protocol::embedded::{Pull, Pulled};
 use tidemark_protocol::env::{Clock, Random};
@@ -203,17 +203,21 @@ async fn serve(kind: FailureKind) -> Api {
             ..config.limits
         };
     }
-    let mut registry = prometheus_client::registry::Registry::default();
-    let handles = Handles {
-        random: Arc::new(Still),
+    let environment = Environment {
+        threads: Arc::new(Pool::new(1)),
         clock: Arc::new(Still),
+        random: Arc::new(Still),
         connector: Arc::new(TcpConnector),
-        metrics: Metrics::register(&mut registry),
-        registry: Arc::new(registry),
+        slow_disk: None,
     };
     let listener = TcpListener::bind("127.0.0.1:0").await.expect("a port");
     let address = listener.local_addr().expect("an address");
-    let router = tidemark_gateway::router(Arc::new(Failing(kind)), config, handles);
+    let router = tidemark_gateway::router(
+        Arc::new(Failing(kind)),
+        config,
+        environment,
+        prometheus_client::registry::Registry::default(),
+    );
     let stop = CancellationToken::new();
     tokio::spawn(tidemark_gateway::serve(
         listener,

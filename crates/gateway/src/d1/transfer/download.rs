@@ -1,5 +1,6 @@
-//! `GET` under a link: the file that an export made.
+//! Serves the file of an export at its download link.
 
+use std::borrow::Cow;
 use std::sync::Arc;
 
 use axum::extract::{Request, State};
@@ -11,12 +12,12 @@ use tidemark_protocol::Failure;
 use tokio::time::Instant;
 
 use super::upload::{SecretPath, nowhere, parsed, unknown_link};
-use crate::ask::Ask;
-use crate::forward::{Effect, Outgoing};
 use crate::gateway::Gateway;
+use crate::http::options::RequestOptions;
 use crate::metrics::Route;
-use crate::transit::shelf::Download;
-use crate::transit::spool::Spooled;
+use crate::route::forwarder::{Effect, Outgoing};
+use crate::transfer::links::Download;
+use crate::transfer::spool::SpoolFile;
 
 pub(crate) async fn download(
     State(gateway): State<Arc<Gateway>>,
@@ -28,29 +29,30 @@ pub(crate) async fn download(
         let Some(secret) = parsed(secret) else {
             return Ok(unknown_link());
         };
-        let ask = Ask::read(&head.headers)?;
+        let options = RequestOptions::read(&head.headers)?;
         let now = Instant::now();
-        let download = gateway.transfers.state().shelf.download(secret, now);
+        let download = gateway.transfers.state().links.download(secret, now);
         if let Some(download) = download {
             return sent(download).await;
         }
         let node = &gateway.node;
-        if ask.forwarded || node.upstream().is_none() {
+        if options.forwarded || node.upstream().is_none() {
             return nowhere(node);
         }
         let outgoing = Outgoing {
-            head: &head,
+            head: Cow::Borrowed(&head),
             body: Bytes::new(),
-            effect: Effect::Looks,
-            name: ask.request,
+            effect: Effect::Reads,
+            id: options.request,
         };
-        let passed = gateway.forwarder.forward(node, outgoing, &ask).await?;
-        passed.last_word(node)
+        let route = gateway.route(None);
+        let forwarded = gateway.forwarder.forward(route, outgoing, &options).await?;
+        forwarded.into_answer(route)
     };
     gateway.answer_link(Route::Download, &head, work).await
 }
 
-async fn sent(download: Download<Arc<Spooled>>) -> Result<Response, Failure> {
+async fn sent(download: Download<Arc<SpoolFile>>) -> Result<Response, Failure> {
     let Download { file, name, .. } = download;
     let mut response = file.sent().await?;
     let headers = response.headers_mut();

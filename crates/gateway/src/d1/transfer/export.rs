@@ -1,7 +1,7 @@
-//! `export`: the database as a file of SQL, of one state, to be fetched under a link.
+//! `export`: writes one state of a database as a file of SQL, which the client downloads by a link.
 //!
-//! A request without `current_bookmark` begins one, later ones ask how it goes, as those of an import do. One
-//! that nobody asks about for [`UNASKED_MAX`] is broken off, as in D1.
+//! A request without `current_bookmark` begins an export, and later ones poll it. As in D1, an export is cancelled if
+//! no client polls it for [`UNPOLLED_MAX`].
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -18,40 +18,40 @@ use tokio::sync::OwnedSemaphorePermit;
 use tokio::time::Instant;
 use tracing::{info, warn};
 
-use super::link::{Link, Purpose};
-use super::opening::{Opened, open_export};
+use super::link_base::{LinkBase, Purpose};
 use super::report::{Kind, Outcome, Refused, Report};
+use super::routing::{Routed, route_export};
 use super::{BROKEN, OnDrop, RUN_MAX};
-use crate::access::guarded::carry;
-use crate::ask::Ask;
-use crate::call::Call;
-use crate::envelope;
-use crate::forward::Effect;
+use crate::access::context::inherit_context;
+use crate::database_call::DatabaseCall;
 use crate::gateway::Gateway;
-use crate::handover::settled;
+use crate::http::envelope;
+use crate::http::options::RequestOptions;
+use crate::http::paths::{DatabasePath, malformed};
 use crate::metrics::Route;
-use crate::names::DatabasePath;
-use crate::transit::jobs::{Busy, JobId, Told};
-use crate::transit::shelf::Download;
-use crate::transit::spool::{SpoolError, SpoolWriter, Spooled};
-use crate::transit::{ExportFile, HOLD, Known, Secret, Transfers};
+use crate::route::forwarder::Effect;
+use crate::route::outcome::await_outcome;
+use crate::transfer::jobs::{Busy, JobId, JobStatus};
+use crate::transfer::links::Download;
+use crate::transfer::spool::{SpoolError, SpoolFile, SpoolWriter};
+use crate::transfer::{ExportFile, HOLD, Secret, TransferState, Transfers};
 
-/// Longest that an export goes on without anybody asking about it. D1's own figure.
-const UNASKED_MAX: Duration = Duration::from_secs(15);
-/// Tables that may be named, each in up to [`TABLE_BYTES_MAX`].
+/// An export is cancelled after this long without a poll. The figure is D1's.
+const UNPOLLED_MAX: Duration = Duration::from_secs(15);
+/// The number of tables that a request may name, each in up to [`TABLE_BYTES_MAX`].
 const TABLES_MAX: usize = 1000;
 const TABLE_BYTES_MAX: usize = 1024;
 /// Longest request: all those names with every byte escaped. A list of short names takes twenty times its bytes in memory.
 const BODY_BYTES_MAX: usize = 8 * TABLES_MAX * TABLE_BYTES_MAX;
-/// A remark is made each time that the file has grown by this.
+/// The job gets a message each time that the file has grown by this much.
 const PART_BYTES: u64 = 8 << 20;
 
 const NOTHING: &str = "Not currently exporting anything.";
 /// D1's words for a second export.
 const BUSY: &str = "Currently processing a long-running export. Cannot start a new export until that completes or times out.";
-const UNASKED: &str = "Cancelled due to no poll() received in 15000ms.";
+const UNPOLLED: &str = "Cancelled due to no poll() received in 15000ms.";
 
-/// What an export came to, for a client.
+/// The result of an export, as the client gets it.
 #[derive(Serialize)]
 struct Exported {
     filename: String,
@@ -66,7 +66,7 @@ struct Body {
     file_format: Option<FileFormat>,
 }
 
-/// Which of the forms of text D1 knows is asked for does not matter: the one there is can be read by both.
+/// D1's option for the kind of SQL text is ignored: both kinds of reader accept ours.
 #[derive(Deserialize)]
 struct Options {
     no_schema: Option<bool>,
@@ -74,13 +74,13 @@ struct Options {
     tables: Option<Vec<String>>,
 }
 
-/// What is asked for.
-pub(super) enum Wish {
+/// What a request asks for.
+pub(super) enum Action {
     Begin(DumpOptions, FileFormat),
     Poll { at: String },
 }
 
-impl Wish {
+impl Action {
     pub(super) fn parse(body: &[u8]) -> Result<Self, Failure> {
         if body.len() > BODY_BYTES_MAX {
             let text =
@@ -93,8 +93,7 @@ impl Wish {
             current_bookmark,
             dump_options,
             file_format,
-        } = serde_json::from_slice(body)
-            .map_err(|error| invalid(format!("The request is malformed: {error}")))?;
+        } = serde_json::from_slice(body).map_err(|error| malformed(&error))?;
         match output_format.as_deref() {
             Some("polling") => {}
             Some(other) => {
@@ -147,7 +146,7 @@ impl Wish {
     fn effect(&self) -> Effect {
         match self {
             Self::Begin(..) => Effect::Writes,
-            Self::Poll { .. } => Effect::Looks,
+            Self::Poll { .. } => Effect::Reads,
         }
     }
 }
@@ -159,33 +158,34 @@ pub(crate) async fn export(
 ) -> Response {
     let (head, body) = request.into_parts();
     let work = async {
-        let call = Call::read(&gateway, path, &head, body).await?;
-        let wish = Wish::parse(call.body())?;
-        let (database, at) = match open_export(&call, wish.effect()).await? {
-            Opened::Elsewhere(response) => return Ok(response),
-            Opened::Here(database, at) => (database, at),
+        let call = DatabaseCall::read(&gateway, path, &head, body).await?;
+        let action = Action::parse(call.body())?;
+        let (database, at) = match route_export(&call, action.effect()).await? {
+            Routed::Forwarded(response) => return Ok(response),
+            Routed::Here(database, at) => (database, at),
         };
-        let link = Link::back(&head.headers)?;
-        let job = match wish {
-            Wish::Begin(options, format) => match begin(&gateway, database, options, format, at)? {
+        let link = LinkBase::back(&head.headers)?;
+        let job = match action {
+            Action::Begin(options, format) => match begin(&gateway, database, options, format, at)?
+            {
                 Ok(job) => Some(job),
                 Err(Busy) => {
                     let refused = Outcome::<Exported>::Refused(Refused::new(Kind::Export, BUSY));
                     return Ok(envelope::success(&refused, None));
                 }
             },
-            Wish::Poll { at } => {
+            Action::Poll { at } => {
                 let state = gateway.transfers.state();
                 state.exports.named(database, &at, Instant::now())
             }
         };
-        let answer = told(&gateway.transfers, job, &call.ask, &link).await?;
+        let answer = poll_job(&gateway.transfers, job, &call.options, &link).await?;
         Ok(envelope::success(&answer, None))
     };
     gateway.answer(Route::Export, &head, work).await
 }
 
-/// Begins one.
+/// Begins an export.
 fn begin(
     gateway: &Arc<Gateway>,
     database: DatabaseId,
@@ -199,12 +199,12 @@ fn begin(
     if state.exports.is_running(database) {
         return Ok(Err(Busy));
     }
-    let place = Arc::new(transfers.enter()?);
+    let permit = Arc::new(transfers.enter()?);
     let job = match state.exports.begin(database, (), at, Instant::now()) {
         Ok(job) => job,
         Err(Busy) => return Ok(Err(Busy)),
     };
-    state.exports.say(job, "Starting export...");
+    state.exports.add_message(job, "Starting export...");
     drop(state);
     let gateway = Arc::clone(gateway);
     let ended = {
@@ -212,15 +212,15 @@ fn begin(
         OnDrop(move || {
             let end = Err(BROKEN.to_owned());
             transfers.state().exports.end(job, end, Instant::now());
-            transfers.tell_end();
+            transfers.notify_end();
         })
     };
     let run = async move {
-        run(&gateway, database, options, format, job, place).await;
+        run(&gateway, database, options, format, job, permit).await;
         drop(ended);
     };
-    // Let go: what goes wrong in it, a panic of the node included, is its end.
-    drop(tokio::spawn(carry(run)));
+    // The task is detached. Any failure in it, even a panic of the node, ends the job.
+    drop(tokio::spawn(inherit_context(run)));
     Ok(Ok(job))
 }
 
@@ -230,32 +230,32 @@ async fn run(
     options: DumpOptions,
     format: FileFormat,
     job: JobId,
-    place: Arc<OwnedSemaphorePermit>,
+    permit: Arc<OwnedSemaphorePermit>,
 ) {
     let (no_schema, no_data) = (options.no_schema, options.no_data);
     let tables = options.tables.len();
     info!(%database, no_schema, no_data, tables, "export begins");
     let transfers = &gateway.transfers;
     let conversion = Conversion::FromSql(format, options.tables.clone());
-    let written = write(gateway, database, options, job, Arc::clone(&place));
+    let written = write(gateway, database, options, job, Arc::clone(&permit));
     let outcome = async {
         let (sql, bookmark) = written.await?;
         if format == FileFormat::Sql {
             return Ok((sql, bookmark));
         }
-        transfers.state().exports.say(job, "Converting...");
+        transfers.state().exports.add_message(job, "Converting...");
         let (converter, spool) = (&transfers.converter, transfers.spool()?);
         let (file, _) = converter.convert(spool, sql, conversion, RUN_MAX).await?;
         Ok::<_, Failure>((file, bookmark))
     };
     let outcome = outcome.await;
-    drop(place);
+    drop(permit);
     let now = Instant::now();
     let end = match outcome {
         Ok((file, bookmark)) => {
             info!(%database, bytes = file.bytes(), %bookmark, "export ended");
             let name = format!("{database}.{bookmark}.{}", format.ending());
-            let secret = Secret(gateway.handles.random.bytes16());
+            let secret = Secret(gateway.environment.random.bytes16());
             let age_max = transfers.spool().map(|spool| spool.config().age_max);
             let expires = now + age_max.unwrap_or_default();
             let download = Download {
@@ -263,7 +263,7 @@ async fn run(
                 name: name.clone(),
                 expires,
             };
-            transfers.state().shelf.offer(secret, download);
+            transfers.state().links.offer(secret, download);
             transfers.expire_later(expires);
             Ok(ExportFile { name, secret })
         }
@@ -273,20 +273,20 @@ async fn run(
         }
     };
     transfers.state().exports.end(job, end, now);
-    transfers.tell_end();
+    transfers.notify_end();
 }
 
-/// The file as it is being written, by a SQL thread.
+/// The file while a SQL thread writes it.
 #[derive(Default)]
 struct Sink {
-    /// None once it is taken away, or after an error.
+    /// It is `None` after an error, or once the file was taken.
     writer: Option<SpoolWriter>,
     error: Option<SpoolError>,
     parts: u64,
 }
 
 impl Sink {
-    /// Whether it could be written. Says so when one more part is full.
+    /// Returns `None` if the write failed, and otherwise whether one more part is full.
     fn write(&mut self, piece: &[u8]) -> Option<bool> {
         let writer = self.writer.as_mut()?;
         if let Err(error) = writer.write(piece) {
@@ -304,8 +304,8 @@ async fn write(
     database: DatabaseId,
     options: DumpOptions,
     job: JobId,
-    place: Arc<OwnedSemaphorePermit>,
-) -> Result<(Arc<Spooled>, Bookmark), Failure> {
+    permit: Arc<OwnedSemaphorePermit>,
+) -> Result<(Arc<SpoolFile>, Bookmark), Failure> {
     let transfers = Arc::clone(&gateway.transfers);
     let spool = Arc::clone(transfers.spool()?);
     let made = tokio::task::spawn_blocking(move || spool.create()).await;
@@ -313,15 +313,19 @@ async fn write(
         writer: Some(made.expect("making a file does not panic")?),
         ..Sink::default()
     }));
-    let unasked = Arc::new(AtomicBool::new(false));
+    let unpolled = Arc::new(AtomicBool::new(false));
     let output: DumpOutput = {
-        let (sink, unasked) = (Arc::clone(&sink), Arc::clone(&unasked));
+        let (sink, unpolled) = (Arc::clone(&sink), Arc::clone(&unpolled));
         Box::new(move |piece| {
-            // As long as a SQL thread has this, the export goes on, whoever waits for it.
-            let _ = &place;
+            // The permit is held while a SQL thread works, even if no task waits for it any more.
+            let _ = &permit;
             let now = Instant::now();
-            if transfers.state().exports.is_unasked(job, UNASKED_MAX, now) {
-                unasked.store(true, Ordering::Relaxed);
+            if transfers
+                .state()
+                .exports
+                .is_unpolled(job, UNPOLLED_MAX, now)
+            {
+                unpolled.store(true, Ordering::Relaxed);
                 return false;
             }
             let mut sink = sink.lock();
@@ -330,40 +334,40 @@ async fn write(
             };
             if part_is_full {
                 let message = format!("Uploaded part {}", sink.parts);
-                transfers.state().exports.say(job, message);
+                transfers.state().exports.add_message(job, message);
             }
             true
         })
     };
     let export = gateway.node.export(database, options, RUN_MAX, output);
-    let exported = settled(RUN_MAX, export).await;
+    let exported = await_outcome(RUN_MAX, export).await;
     let Sink { writer, error, .. } = std::mem::take(&mut *sink.lock());
     if let Some(error) = error {
         return Err(error.into());
     }
-    if unasked.load(Ordering::Relaxed) {
-        return Err(Failure::new(FailureKind::Deadline, UNASKED));
+    if unpolled.load(Ordering::Relaxed) {
+        return Err(Failure::new(FailureKind::Deadline, UNPOLLED));
     }
     let bookmark = exported?.bookmark;
     let writer = writer.expect("it is there unless there was an error");
     Ok((writer.finish(), bookmark))
 }
 
-/// How an export goes, in a while.
-async fn told(
+/// Waits briefly for the export to end, and reports its status.
+async fn poll_job(
     transfers: &Transfers,
     job: Option<JobId>,
-    ask: &Ask,
-    link: &Link,
+    options: &RequestOptions,
+    link: &LinkBase,
 ) -> Result<Outcome<Exported>, Failure> {
     let Some(job) = job else {
         return Ok(Outcome::Refused(Refused::new(Kind::Export, NOTHING)));
     };
-    let until = Instant::now() + HOLD.min(ask.remaining()? / 2);
-    let running = |state: &Known| state.exports.runs(job);
+    let until = Instant::now() + HOLD.min(options.remaining()? / 2);
+    let running = |state: &TransferState| state.exports.runs(job);
     transfers.while_running(until, running).await;
-    let told = transfers.state().exports.ask(job, Instant::now());
-    let Some(Told { at, messages, end }) = told else {
+    let status = transfers.state().exports.poll(job, Instant::now());
+    let Some(JobStatus { at, messages, end }) = status else {
         return Ok(Outcome::Refused(Refused::new(Kind::Export, NOTHING)));
     };
     let end = end.map(|end| {
@@ -372,6 +376,6 @@ async fn told(
             signed_url: link.url(Purpose::Download, secret),
         })
     });
-    let told = Told { at, messages, end };
-    Ok(Outcome::Told(Report::new(Kind::Export, told)))
+    let status = JobStatus { at, messages, end };
+    Ok(Outcome::Report(Report::new(Kind::Export, status)))
 }

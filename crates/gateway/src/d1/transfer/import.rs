@@ -1,14 +1,14 @@
-//! `import`: a file of SQL runs as one transaction.
+//! `import`: runs a file of SQL as one transaction.
 //!
-//! 1. `init` with the md5 of a file: a link to upload it under; or, if it is here already, as `ingest`.
-//! 2. `ingest`: the file begins to run, unless it does already, and the answer is that of a poll.
-//! 3. `poll`: what was said since the last one, after at most [`HOLD`], sooner at the end. The end of a job is told to
-//!    those who have its bookmark, once and again for half a minute: an answer may be lost. In D1 it is told once.
+//! 1. `init` with the md5 of a file returns an upload link. If the file is here already, it acts as `ingest`.
+//! 2. `ingest` begins to run the file, unless it is running already, and answers as a poll does.
+//! 3. `poll` waits at most [`HOLD`] for the job to end, and returns the messages since the last poll. A client can
+//!    fetch the result again for 30 s by the job's bookmark, since an answer may be lost. D1 returns it only once.
 //!
-//! An `ingest` that is sent again joins the run of its file, or is told its end, unless the file is there once more.
-//! An `init` joins a run, or an end that went well and that nobody knows; else it begins anew.
+//! A repeated `ingest` joins the running job of its file or gets its result, unless the file was uploaded again. An
+//! `init` joins a running job, or gets a success that no client has fetched yet. Otherwise it begins anew.
 //!
-//! D1 breaks an import off that nobody asks about; here it goes on, and its end is forgotten in time.
+//! D1 cancels an import that no client polls. Here it continues, and its result is forgotten after a while.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -24,24 +24,24 @@ use tokio::task::spawn_blocking;
 use tokio::time::Instant;
 use tracing::{info, warn};
 
-use super::link::{Link, Purpose};
-use super::opening::{Opened, open};
+use super::conversion::to_sql;
+use super::link_base::{LinkBase, Purpose};
 use super::report::{Kind, Outcome, Refused, Report};
-use super::source::to_sql;
-use super::{BROKEN, OnDrop, RUN_MAX, file_name, text};
-use crate::access::guarded::carry;
-use crate::ask::Ask;
-use crate::call::Call;
-use crate::envelope;
-use crate::forward::Effect;
+use super::routing::{Routed, route_to_leader};
+use super::{BROKEN, OnDrop, RUN_MAX, encoding, file_name};
+use crate::access::context::inherit_context;
+use crate::database_call::DatabaseCall;
 use crate::gateway::Gateway;
-use crate::handover::settled;
+use crate::http::envelope;
+use crate::http::options::RequestOptions;
+use crate::http::paths::{DatabasePath, malformed};
 use crate::metrics::Route;
-use crate::names::DatabasePath;
-use crate::transit::jobs::{Busy, JobId, Stage};
-use crate::transit::shelf::{Slot, Upload};
-use crate::transit::spool::Spooled;
-use crate::transit::{Etag, HOLD, Imported, Known, Secret, Transfers};
+use crate::route::forwarder::Effect;
+use crate::route::outcome::await_outcome;
+use crate::transfer::jobs::{Busy, JobId, Stage};
+use crate::transfer::links::{Upload, UploadLink};
+use crate::transfer::spool::SpoolFile;
+use crate::transfer::{Etag, HOLD, Imported, Secret, TransferState, Transfers};
 
 /// Characters of a file's name in a message.
 const NAME_SHOWN_MAX: usize = 100;
@@ -49,14 +49,14 @@ const NAME_SHOWN_MAX: usize = 100;
 const NOTHING: &str = "Not currently importing anything.";
 /// D1's words for a second import.
 const BUSY: &str = "Currently processing a long-running import.";
-/// For how long a node remembers at least that a request id took effect.
+/// A node remembers for at least this long that a request id took effect.
 const REMEMBERED_MIN: Duration = Duration::from_secs(14 * 60);
-/// The answer that is repeated where the first was too large to be kept.
+/// The node repeats this answer if the first one was too large to keep.
 const FORGOTTEN: &[u8] = b"[]";
-/// What is known then.
+/// The `meta` that is reported in that case.
 const META_FORGOTTEN: &str = r#"{"duration":0,"changes":0,"last_row_id":0,"changed_db":true,"size_after":0,"rows_read":0,"rows_written":0}"#;
 
-/// What is asked for.
+/// What a request asks for.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub(super) enum Action {
     Init(Etag),
@@ -64,7 +64,7 @@ pub(super) enum Action {
     Poll { at: String },
 }
 
-/// As text, so that what is wrong is said in our own words.
+/// The fields are read as text, so that we word the refusals.
 #[derive(Deserialize)]
 struct Body {
     action: Option<String>,
@@ -84,8 +84,7 @@ impl Action {
             filename,
             current_bookmark,
             source,
-        } = serde_json::from_slice(body)
-            .map_err(|error| invalid(format!("The request is malformed: {error}")))?;
+        } = serde_json::from_slice(body).map_err(|error| malformed(&error))?;
         let required = |name: &str| invalid(format!("Invalid property: {name} => Required"));
         let etag = || {
             let etag = etag.as_deref().ok_or_else(|| required("etag"))?;
@@ -112,14 +111,14 @@ impl Action {
     fn effect(&self) -> Effect {
         match self {
             Self::Init(_) | Self::Ingest { .. } => Effect::Writes,
-            Self::Poll { .. } => Effect::Looks,
+            Self::Poll { .. } => Effect::Reads,
         }
     }
 }
 
-/// Where to send a file.
+/// The answer that gives a client its upload link.
 #[derive(Serialize)]
-struct Invited {
+struct UploadOffer {
     success: bool,
     #[serde(rename = "type")]
     kind: Kind,
@@ -135,11 +134,11 @@ pub(crate) async fn import(
 ) -> Response {
     let (head, body) = request.into_parts();
     let work = async {
-        let call = Call::read(&gateway, path, &head, body).await?;
+        let call = DatabaseCall::read(&gateway, path, &head, body).await?;
         let (action, source) = Action::parse(call.body())?;
-        let (database, at) = match open(&call, action.effect()).await? {
-            Opened::Elsewhere(response) => return Ok(response),
-            Opened::Here(database, at) => (database, at),
+        let (database, at) = match route_to_leader(&call, action.effect()).await? {
+            Routed::Forwarded(response) => return Ok(response),
+            Routed::Here(database, at) => (database, at),
         };
         let now = Instant::now();
         let job = match action {
@@ -148,23 +147,23 @@ pub(crate) async fn import(
                 return Ok(refusal(missing(&filename)));
             }
             Action::Init(etag) | Action::Ingest { etag, .. } => {
-                let step = if matches!(action, Action::Init(_)) {
-                    Step::Init
+                let phase = if matches!(action, Action::Init(_)) {
+                    Phase::Init
                 } else {
-                    Step::Ingest
+                    Phase::Ingest
                 };
-                match begin(&gateway, database, etag, source, step, &call.ask, at)? {
+                match begin(&gateway, database, etag, source, phase, &call.options, at)? {
                     Begun::Job(job) => Some(job),
                     Begun::Busy => return Ok(refusal(Refused::new(Kind::Import, BUSY))),
-                    Begun::NoFile if step == Step::Init => {
-                        let link = Link::back(&head.headers)?;
-                        return invite(&gateway, &link, database, etag);
+                    Begun::NoFile if phase == Phase::Init => {
+                        let link = LinkBase::back(&head.headers)?;
+                        return offer_upload(&gateway, &link, database, etag);
                     }
                     Begun::NoFile => return Ok(refusal(missing(&file_name(database, etag)))),
                 }
             }
         };
-        let answer = told(&gateway.transfers, job, &call.ask).await?;
+        let answer = poll_job(&gateway.transfers, job, &call.options).await?;
         Ok(envelope::success(&answer, None))
     };
     gateway.answer(Route::Import, &head, work).await
@@ -174,65 +173,65 @@ fn refusal(refused: Refused) -> Response {
     envelope::success(&Outcome::<Imported>::Refused(refused), None)
 }
 
-/// Which request would have a file run.
+/// The action that asks to run a file.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-enum Step {
+enum Phase {
     Init,
     Ingest,
 }
 
-/// Whether a file runs.
+/// The outcome of trying to run a file.
 enum Begun {
     Job(JobId),
-    /// Another one of the database does.
+    /// Another import of the database is running.
     Busy,
-    /// It is not here.
+    /// The file is not here.
     NoFile,
 }
 
-fn invite(
+fn offer_upload(
     gateway: &Gateway,
-    link: &Link,
+    link: &LinkBase,
     database: DatabaseId,
     etag: Etag,
 ) -> Result<Response, Failure> {
     let transfers = &gateway.transfers;
-    let secret = Secret(gateway.handles.random.bytes16());
+    let secret = Secret(gateway.environment.random.bytes16());
     let now = Instant::now();
-    let slot = Slot {
+    let slot = UploadLink {
         database,
         etag,
         expires: now + transfers.spool()?.config().age_max,
     };
-    transfers.state().shelf.announce(secret, slot, now);
-    let invited = Invited {
+    transfers.state().links.announce(secret, slot, now);
+    let offer = UploadOffer {
         success: true,
         kind: Kind::Import,
         filename: file_name(database, etag),
         upload_url: link.url(Purpose::Upload, secret),
         messages: [],
     };
-    Ok(envelope::success(&invited, None))
+    Ok(envelope::success(&offer, None))
 }
 
-/// Has a file run, unless it does already, or has and that is what is asked about.
+/// Begins to run a file, unless the request concerns a job that is running or has ended.
 fn begin(
     gateway: &Arc<Gateway>,
     database: DatabaseId,
     etag: Etag,
     source: Option<SourceFile>,
-    step: Step,
-    ask: &Ask,
+    phase: Phase,
+    options: &RequestOptions,
     at: Bookmark,
 ) -> Result<Begun, Failure> {
     let transfers = &gateway.transfers;
     let now = Instant::now();
     let mut state = transfers.state();
-    let is_here = state.shelf.upload(database, etag, now).is_some();
+    let is_here = state.links.upload(database, etag, now).is_some();
     match state.imports.about(database, &etag, now) {
         Some((job, Stage::Running)) => return Ok(Begun::Job(job)),
-        // A file that is here came after what ended, or is to be tried again.
-        Some((job, stage)) if !is_here && (step == Step::Ingest || stage == Stage::Done) => {
+        // If the file is here, it arrived after that job ended, or is to be retried.
+        Some((job, stage)) if !is_here && (phase == Phase::Ingest || stage == Stage::Done) => {
             return Ok(Begun::Job(job));
         }
         _ => {}
@@ -243,15 +242,15 @@ fn begin(
     if state.imports.is_running(database) {
         return Ok(Begun::Busy);
     }
-    let place = transfers.enter()?;
-    let Some(upload) = state.shelf.begin(database, etag, ask.request, now) else {
+    let permit = transfers.enter()?;
+    let Some(upload) = state.links.begin(database, etag, options.request, now) else {
         return Ok(Begun::NoFile);
     };
     let job = match state.imports.begin(database, etag, at, now) {
         Ok(job) => job,
         Err(Busy) => return Ok(Begun::Busy),
     };
-    state.imports.say(job, "Starting import...");
+    state.imports.add_message(job, "Starting import...");
     drop(state);
     transfers.expire_later(upload.expires);
     let gateway = Arc::clone(gateway);
@@ -260,16 +259,16 @@ fn begin(
         OnDrop(move || {
             let end = Err(BROKEN.to_owned());
             transfers.state().imports.end(job, end, Instant::now());
-            transfers.tell_end();
+            transfers.notify_end();
         })
     };
     let run = async move {
         run(&gateway, database, etag, upload, source, job).await;
         drop(ended);
-        drop(place);
+        drop(permit);
     };
-    // Let go: what goes wrong in it, a panic of the node included, is its end.
-    drop(tokio::spawn(carry(run)));
+    // The task is detached. Any failure in it, even a panic of the node, ends the job.
+    drop(tokio::spawn(inherit_context(run)));
     Ok(Begun::Job(job))
 }
 
@@ -277,7 +276,7 @@ async fn run(
     gateway: &Gateway,
     database: DatabaseId,
     etag: Etag,
-    upload: Upload<Arc<Spooled>>,
+    upload: Upload<Arc<SpoolFile>>,
     source: Option<SourceFile>,
     job: JobId,
 ) {
@@ -287,7 +286,7 @@ async fn run(
         begun,
         ..
     } = upload;
-    // Should it wait for long, its first try must still be remembered when its turn comes.
+    // However long a retry waits for the writer, the node must still remember the first try when it runs.
     let until = begun.map_or(RUN_MAX, |begun| {
         (begun + REMEMBERED_MIN).saturating_duration_since(Instant::now())
     });
@@ -307,12 +306,12 @@ async fn run(
         }
     }
     let mut state = gateway.transfers.state();
-    // What may yet come to be by the same file is not uploaded again, and counts once.
+    // Keep the file after a retryable failure: the retry needs no upload, and counts once.
     if !outcome
         .as_ref()
         .is_err_and(|failure| failure.kind.retryable())
     {
-        state.shelf.remove(database, etag, request);
+        state.links.remove(database, etag, request);
     }
     if let Ok(imported) = &outcome {
         let message = if imported.is_forgotten {
@@ -320,19 +319,19 @@ async fn run(
         } else {
             format!("Processed {} queries.", imported.num_queries)
         };
-        state.imports.say(job, message);
+        state.imports.add_message(job, message);
     }
     let end = outcome.map_err(|failure| failure.message);
     state.imports.end(job, end, Instant::now());
     drop(state);
-    gateway.transfers.tell_end();
+    gateway.transfers.notify_end();
 }
 
 /// Imports a file that is not SQL. A failure names the place in that file.
 async fn convert_and_execute(
     gateway: &Gateway,
     database: DatabaseId,
-    (file, source): (Arc<Spooled>, SourceFile),
+    (file, source): (Arc<SpoolFile>, SourceFile),
     request: RequestId,
     deadline: Duration,
     job: JobId,
@@ -346,7 +345,7 @@ async fn convert_and_execute(
     let sql = to_sql(gateway, database, file, source, deadline).await;
     let (sql, converted) = sql.map_err(|failure| located(&Converted::default(), failure))?;
     for note in &converted.notes {
-        gateway.transfers.state().imports.say(job, note);
+        gateway.transfers.state().imports.add_message(job, note);
     }
     let left = deadline.saturating_sub(begun.elapsed());
     let imported = execute(gateway, database, sql, request, left).await;
@@ -356,12 +355,12 @@ async fn convert_and_execute(
 async fn execute(
     gateway: &Gateway,
     database: DatabaseId,
-    file: Arc<Spooled>,
+    file: Arc<SpoolFile>,
     request: RequestId,
     deadline: Duration,
 ) -> Result<Imported, Failure> {
     let spool = Arc::clone(gateway.transfers.spool()?);
-    let read = spawn_blocking(move || text::in_utf_8(file, &spool));
+    let read = spawn_blocking(move || encoding::in_utf_8(file, &spool));
     let (spooled, file) = read.await.expect("reading a file does not panic")?;
     let import = Import {
         database,
@@ -370,8 +369,8 @@ async fn execute(
         deadline,
         rights: Rights::NONE,
     };
-    let answer = settled(deadline, gateway.node.import(import)).await?;
-    // Until here it counts among the files in transit.
+    let answer = await_outcome(deadline, gateway.node.import(import)).await?;
+    // Until here the file counts against the spool's limits.
     drop(spooled);
     imported(&answer)
 }
@@ -396,7 +395,7 @@ fn imported(answer: &Answer) -> Result<Imported, Failure> {
     }
     let read: Result<[Element; 1], _> = serde_json::from_slice(&answer.results);
     let [Element { num_queries, meta }] = read.map_err(|error| {
-        // It is done all the same.
+        // The import has taken effect all the same.
         let text = format!("the import took effect, but its answer cannot be read: {error}");
         Failure::new(FailureKind::Internal, text)
     })?;
@@ -408,21 +407,21 @@ fn imported(answer: &Answer) -> Result<Imported, Failure> {
     })
 }
 
-/// How an import goes, in a while.
-async fn told(
+/// Waits briefly for the import to end, and reports its status.
+async fn poll_job(
     transfers: &Transfers,
     job: Option<JobId>,
-    ask: &Ask,
+    options: &RequestOptions,
 ) -> Result<Outcome<Imported>, Failure> {
     let Some(job) = job else {
         return Ok(Outcome::Refused(Refused::new(Kind::Import, NOTHING)));
     };
-    let until = Instant::now() + HOLD.min(ask.remaining()? / 2);
-    let running = |state: &Known| state.imports.runs(job);
+    let until = Instant::now() + HOLD.min(options.remaining()? / 2);
+    let running = |state: &TransferState| state.imports.runs(job);
     transfers.while_running(until, running).await;
-    let told = transfers.state().imports.ask(job, Instant::now());
-    Ok(match told {
-        Some(told) => Outcome::Told(Report::new(Kind::Import, told)),
+    let status = transfers.state().imports.poll(job, Instant::now());
+    Ok(match status {
+        Some(status) => Outcome::Report(Report::new(Kind::Import, status)),
         None => Outcome::Refused(Refused::new(Kind::Import, NOTHING)),
     })
 }

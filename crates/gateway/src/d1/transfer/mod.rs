@@ -1,60 +1,60 @@
-//! Import and export in D1's way: a database as a file of SQL, in and out, by polling.
+//! D1's import and export: a database goes in or out as a file of SQL, and the client polls.
 //!
-//! 1. `import` with `init` names a file by its md5 and gets a link; [`mod@upload`] takes the file under it, into
-//!    the [`Spool`]; `ingest` has it run, as one transaction; `poll` tells how it goes ([`mod@import`]).
-//! 2. `export` starts writing the database into the spool and tells how it goes; in the end it has a link, under
-//!    which [`mod@download`] gives the file ([`mod@export`]).
-//! 3. A [`Link`] leads back to the host that the client used, whichever node that is: one that does not know
-//!    its secret asks the node that leads.
+//! 1. `import` with `init` names a file by its md5 and returns a link. [`mod@upload`] receives the file there, into the
+//!    spool. `ingest` runs it as one transaction, and `poll` reports progress ([`mod@import`]).
+//! 2. `export` writes the database into the spool and reports progress ([`mod@export`]). In the end it returns a link,
+//!    at which [`mod@download`] serves the file.
+//! 3. A link leads back to the host that the client used, whichever node that is. A node that does not know the link's
+//!    secret forwards to the leader.
 //!
-//! All of it happens at the node that leads, in its memory and its spool: after a change of leader, or a start,
-//! nothing of it is known any more. That is safe, since an import is one transaction that is there or is not.
+//! The leader keeps all of this in its memory and its spool, so a restart or a change of leader loses it. That is safe,
+//! because an import is one transaction.
 //!
-//! An upload is good for one import, which runs under one request id: the client's `tidemark-request-id` if the
-//! request that begins it has one, else one that the upload got as it arrived. Thus:
+//! An upload serves one import, which runs under one request id. That is the client's `tidemark-request-id` if the
+//! request that begins the import has one, or else an id that the upload got on arrival. So:
 //!
-//! - A client that asks again at the same leader, having lost an answer, finds its import done or running; the end
-//!   is told again for a while, and a file whose outcome is unknown may be tried again for [`RETRIED_MAX`].
-//! - After a change of leader the upload is gone, and its request id with it. Only under a request id of the
-//!   client's own is the same file, uploaded again, sure to count once; without, whoever lost the answer has to look
-//!   whether the import took effect. So does a client that begins anew with `init` once an end was told.
+//! - A client that lost an answer and asks the same leader again finds its import done or running. It can fetch the
+//!   result again for a while, and can retry a file of unknown outcome for
+//!   [`RETRIED_MAX`](crate::transfer::RETRIED_MAX).
+//! - After a change of leader, the upload and its request id are gone. A file that is uploaded again counts once only
+//!   under the client's own id. Without one, a client that lost the answer must check whether the import took effect.
+//!   So must a client that sends `init` again after it has received a result.
 //!
-//! Once it is done, the file goes. D1 keeps it, and runs it again for a client that repeats a request.
+//! The node deletes the file after its import. D1 keeps it, and runs it again if a client repeats the request.
 //!
-//! Reads and other writes go on meanwhile. Bounds: [`SpoolConfig`](crate::SpoolConfig) on files, [`RUNNING_MAX`] on what runs,
-//! [`shelf`] on links.
+//! Reads and other writes continue meanwhile. [`crate::transfer`] bounds the files, jobs and links.
 
+mod conversion;
 pub(crate) mod download;
+mod encoding;
 pub(crate) mod export;
 pub(crate) mod import;
-mod link;
-mod opening;
+mod link_base;
 mod report;
-mod source;
+mod routing;
 #[cfg(test)]
 mod tests;
-mod text;
 pub(crate) mod upload;
 
 use std::time::Duration;
 
 use tidemark_protocol::DatabaseId;
 
-use crate::transit::Etag;
+use crate::transfer::Etag;
 
-/// Reads the bodies of `import` and `export` as if something were to be done.
+/// Parses a body as that of `import` and of `export`.
 #[cfg(feature = "fuzzing")]
-pub(crate) fn understood(body: &[u8]) {
+pub(crate) fn fuzz(body: &[u8]) {
     let _ = import::Action::parse(body);
-    let _ = export::Wish::parse(body);
+    let _ = export::Action::parse(body);
 }
 
-/// Longest that an import or an export may take.
+/// The longest time that an import or an export may take.
 const RUN_MAX: Duration = Duration::from_secs(600);
-/// A job whose work went away without a word.
+/// The error of a job whose task ended without a result.
 const BROKEN: &str = "the node failed during the work; whether it took effect is unknown";
 
-/// Does this when it is dropped, be it by a panic.
+/// Calls the function when it is dropped, even during a panic.
 struct OnDrop<F: FnMut()>(F);
 
 impl<F: FnMut()> Drop for OnDrop<F> {
@@ -63,7 +63,7 @@ impl<F: FnMut()> Drop for OnDrop<F> {
     }
 }
 
-/// D1's name of the file with this content.
+/// Returns D1's name for the file with this content.
 fn file_name(database: DatabaseId, etag: Etag) -> String {
     format!("{database}.{etag}.sql")
 }

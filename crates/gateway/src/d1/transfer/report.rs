@@ -1,10 +1,10 @@
-//! What D1 answers to whoever starts an import or an export, or asks how it goes.
+//! D1's answers to a client that begins or polls an import or an export.
 //!
-//! Failures of one are inside an answer that went well: `success` of the envelope is true.
+//! A failed job is reported inside a successful answer: `success` of the envelope is true.
 
 use serde::Serialize;
 
-use crate::transit::jobs::Told;
+use crate::transfer::jobs::JobStatus;
 
 /// Which kind of job it is.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize)]
@@ -14,7 +14,7 @@ pub(super) enum Kind {
     Export,
 }
 
-/// How it goes.
+/// The status of a job.
 #[derive(Serialize)]
 pub(super) struct Report<R> {
     success: bool,
@@ -41,8 +41,8 @@ enum Status {
 }
 
 impl<R> Report<R> {
-    pub(super) fn new(kind: Kind, told: Told<R>) -> Self {
-        let Told { at, messages, end } = told;
+    pub(super) fn new(kind: Kind, job: JobStatus<R>) -> Self {
+        let JobStatus { at, messages, end } = job;
         let (status, result, error) = match end {
             None => (Status::Active, None, None),
             Some(Ok(result)) => (Status::Complete, Some(result), None),
@@ -61,7 +61,7 @@ impl<R> Report<R> {
     }
 }
 
-/// There is nothing to tell of, or it cannot be begun.
+/// The answer if there is no such job, or it cannot begin.
 #[derive(Serialize)]
 pub(super) struct Refused {
     success: bool,
@@ -80,10 +80,9 @@ impl Refused {
     }
 }
 
-/// Either.
 #[derive(Serialize)]
 #[serde(untagged)]
 pub(super) enum Outcome<R> {
-    Told(Report<R>),
+    Report(Report<R>),
     Refused(Refused),
 }

@@ -12,10 +12,10 @@ use tidemark_protocol::{
 use tokio::time::Instant;
 
 use super::OnDrop;
-use super::link::{Link, Purpose};
-use crate::transit::jobs::{Busy, Jobs, KEPT, REPEATED, Stage};
-use crate::transit::shelf::{Download, Shelf, Slot, Upload};
-use crate::transit::{Etag, RETRIED_MAX, Secret};
+use super::link_base::{LinkBase, Purpose};
+use crate::transfer::jobs::{Busy, Jobs, KEPT, REPEATED, Stage};
+use crate::transfer::links::{Download, Links, Upload, UploadLink};
+use crate::transfer::{Etag, RETRIED_MAX, Secret};
 
 const SECOND: Duration = Duration::from_secs(1);
 
@@ -34,29 +34,29 @@ fn bookmark() -> Bookmark {
     Bookmark::issue(&BookmarkKey::new([7; 16]), database(0), position)
 }
 
-fn begun(jobs: &mut Jobs<u8, &'static str>, key: u8, now: Instant) -> crate::transit::jobs::JobId {
+fn begun(jobs: &mut Jobs<u8, &'static str>, key: u8, now: Instant) -> crate::transfer::jobs::JobId {
     jobs.begin(database(0), key, bookmark(), now).unwrap()
 }
 
 #[test]
-fn end_is_told_again_for_a_while_with_the_same_remarks() {
+fn result_is_repeated_for_a_while_with_the_same_messages() {
     let now = Instant::now();
     let mut jobs = Jobs::default();
     let job = begun(&mut jobs, 1, now);
-    jobs.say(job, "a");
-    let told = jobs.ask(job, now).unwrap();
-    assert_eq!((told.messages, told.end), (vec!["a".to_owned()], None));
-    jobs.say(job, "b");
+    jobs.add_message(job, "a");
+    let status = jobs.poll(job, now).unwrap();
+    assert_eq!((status.messages, status.end), (vec!["a".to_owned()], None));
+    jobs.add_message(job, "b");
     jobs.end(job, Ok("done"), now);
     jobs.end(job, Err("late".to_owned()), now);
     assert_eq!(jobs.about(database(0), &1, now), Some((job, Stage::Done)));
     for after in [Duration::ZERO, REPEATED - SECOND] {
-        let told = jobs.ask(job, now + after).unwrap();
-        assert_eq!(told.messages, ["b"]);
-        assert_eq!(told.end, Some(Ok("done")));
+        let status = jobs.poll(job, now + after).unwrap();
+        assert_eq!(status.messages, ["b"]);
+        assert_eq!(status.end, Some(Ok("done")));
     }
     assert_eq!(jobs.about(database(0), &1, now), Some((job, Stage::Over)));
-    assert_eq!(jobs.ask(job, now + REPEATED), None);
+    assert_eq!(jobs.poll(job, now + REPEATED), None);
     let at = bookmark().to_string();
     assert_eq!(jobs.named(database(0), &at, now), Some(job));
     assert_eq!(jobs.named(database(0), &at, now + REPEATED), None);
@@ -87,28 +87,28 @@ fn jobs_from_the_same_state_have_names_and_ends_of_their_own() {
     let second = begun(&mut jobs, 1, now);
     jobs.end(second, Ok("second"), now);
     for (job, end) in [(first, "first"), (second, "second")] {
-        let told = jobs.ask(job, now).unwrap();
-        assert_eq!(told.end, Some(Ok(end)));
-        assert_eq!(jobs.named(database(0), &told.at, now), Some(job));
-        assert_eq!(jobs.named(database(1), &told.at, now), None);
+        let status = jobs.poll(job, now).unwrap();
+        assert_eq!(status.end, Some(Ok(end)));
+        assert_eq!(jobs.named(database(0), &status.at, now), Some(job));
+        assert_eq!(jobs.named(database(1), &status.at, now), None);
     }
     assert_eq!(jobs.named(database(0), "elsewhere", now), None);
 }
 
 #[test]
-fn end_that_nobody_asks_for_is_forgotten() {
+fn unfetched_result_is_forgotten() {
     let now = Instant::now();
     let mut jobs = Jobs::default();
     let job = begun(&mut jobs, 1, now);
     jobs.end(job, Ok("done"), now);
     assert_eq!(jobs.about(database(0), &1, now + KEPT), None);
-    assert_eq!(jobs.ask(job, now + KEPT), None);
+    assert_eq!(jobs.poll(job, now + KEPT), None);
     jobs.begin(database(1), 1, bookmark(), now + KEPT).unwrap();
     assert_eq!(jobs.about(database(0), &1, now), None);
 }
 
 #[test]
-fn ends_that_nobody_asks_for_have_a_bound() {
+fn unfetched_results_are_bounded() {
     let now = Instant::now();
     let mut jobs = Jobs::default();
     let ids: Vec<_> = (0..17)
@@ -118,8 +118,8 @@ fn ends_that_nobody_asks_for_have_a_bound() {
             job
         })
         .collect();
-    assert_eq!(jobs.ask(ids[0], now), None);
-    assert!(jobs.ask(ids[1], now).is_some());
+    assert_eq!(jobs.poll(ids[0], now), None);
+    assert!(jobs.poll(ids[1], now).is_some());
 }
 
 #[test]
@@ -136,31 +136,31 @@ fn job_whose_work_panics_ends() {
 }
 
 #[test]
-fn job_that_nobody_asks_about_is_known() {
+fn unpolled_job_is_noticed() {
     let now = Instant::now();
     let mut jobs = Jobs::default();
     let job = begun(&mut jobs, 1, now);
-    assert!(!jobs.is_unasked(job, SECOND, now + SECOND));
-    assert!(jobs.is_unasked(job, SECOND, now + 2 * SECOND));
-    jobs.ask(job, now + 2 * SECOND);
-    assert!(!jobs.is_unasked(job, SECOND, now + 3 * SECOND));
+    assert!(!jobs.is_unpolled(job, SECOND, now + SECOND));
+    assert!(jobs.is_unpolled(job, SECOND, now + 2 * SECOND));
+    jobs.poll(job, now + 2 * SECOND);
+    assert!(!jobs.is_unpolled(job, SECOND, now + 3 * SECOND));
 }
 
 #[test]
-fn remarks_that_nobody_reads_have_a_bound() {
+fn unread_messages_are_bounded() {
     let now = Instant::now();
     let mut jobs = Jobs::default();
     let job = begun(&mut jobs, 1, now);
     for number in 0..500 {
-        jobs.say(job, number.to_string());
+        jobs.add_message(job, number.to_string());
     }
-    let told = jobs.ask(job, now).unwrap();
-    assert_eq!(told.messages.len(), 100);
-    assert_eq!(told.messages.last().unwrap(), "499");
+    let status = jobs.poll(job, now).unwrap();
+    assert_eq!(status.messages.len(), 100);
+    assert_eq!(status.messages.last().unwrap(), "499");
 }
 
-fn slot(etag: u8, expires: Instant) -> Slot {
-    Slot {
+fn slot(etag: u8, expires: Instant) -> UploadLink {
+    UploadLink {
         database: database(0),
         etag: Etag([etag; 16]),
         expires,
@@ -175,36 +175,36 @@ fn request(number: u8) -> RequestId {
 fn links_and_files_last_until_their_time() {
     let now = Instant::now();
     let (end, secret) = (now + SECOND, Secret([1; 16]));
-    let mut shelf = Shelf::default();
-    shelf.announce(secret, slot(1, end), now);
+    let mut links = Links::default();
+    links.announce(secret, slot(1, end), now);
     let upload = Upload {
         file: "up",
         request: request(1),
         begun: None,
         expires: end,
     };
-    assert!(shelf.put(slot(1, end), upload.clone()));
+    assert!(links.put(slot(1, end), upload.clone()));
     let download = Download {
         file: "down",
         name: "x.sql".to_owned(),
         expires: end,
     };
-    shelf.offer(secret, download.clone());
-    assert_eq!(shelf.slot(secret, now), Some(slot(1, end)));
+    links.offer(secret, download.clone());
+    assert_eq!(links.slot(secret, now), Some(slot(1, end)));
     let etag = Etag([1; 16]);
-    assert_eq!(shelf.upload(database(0), etag, now), Some(upload));
-    assert_eq!(shelf.upload(database(1), etag, now), None);
-    assert_eq!(shelf.download(secret, now), Some(download));
-    assert_eq!(shelf.slot(secret, end), None);
-    assert_eq!(shelf.upload(database(0), etag, end), None);
-    assert_eq!(shelf.download(secret, end), None);
+    assert_eq!(links.upload(database(0), etag, now), Some(upload));
+    assert_eq!(links.upload(database(1), etag, now), None);
+    assert_eq!(links.download(secret, now), Some(download));
+    assert_eq!(links.slot(secret, end), None);
+    assert_eq!(links.upload(database(0), etag, end), None);
+    assert_eq!(links.download(secret, end), None);
 }
 
 #[test]
 fn second_upload_of_a_file_leaves_the_first_with_its_request() {
     let now = Instant::now();
     let slot = slot(1, now + SECOND);
-    let mut shelf = Shelf::default();
+    let mut links = Links::default();
     for number in 1..=2 {
         let upload = Upload {
             file: number,
@@ -212,41 +212,41 @@ fn second_upload_of_a_file_leaves_the_first_with_its_request() {
             begun: None,
             expires: slot.expires,
         };
-        assert_eq!(shelf.put(slot, upload), number == 1);
+        assert_eq!(links.put(slot, upload), number == 1);
     }
-    let kept = shelf.upload(slot.database, slot.etag, now).unwrap();
+    let kept = links.upload(slot.database, slot.etag, now).unwrap();
     assert_eq!((kept.file, kept.request), (1, request(1)));
-    shelf.remove(slot.database, slot.etag, request(2));
-    assert!(shelf.upload(slot.database, slot.etag, now).is_some());
-    shelf.remove(slot.database, slot.etag, request(1));
-    assert!(shelf.upload(slot.database, slot.etag, now).is_none());
+    links.remove(slot.database, slot.etag, request(2));
+    assert!(links.upload(slot.database, slot.etag, now).is_some());
+    links.remove(slot.database, slot.etag, request(1));
+    assert!(links.upload(slot.database, slot.etag, now).is_none());
 }
 
 #[test]
 fn file_whose_import_began_keeps_its_request_and_goes_before_that_is_forgotten() {
     let now = Instant::now();
     let slot = slot(1, now + 10 * RETRIED_MAX);
-    let mut shelf = Shelf::default();
+    let mut links = Links::default();
     let upload = Upload {
         file: "up",
         request: request(1),
         begun: None,
         expires: slot.expires,
     };
-    assert!(shelf.put(slot, upload));
+    assert!(links.put(slot, upload));
     let (of, etag) = (slot.database, slot.etag);
     for (named, after) in [(Some(request(2)), SECOND), (Some(request(3)), RETRIED_MAX)] {
-        let begun = shelf.begin(of, etag, named, now + after).unwrap();
+        let begun = links.begin(of, etag, named, now + after).unwrap();
         assert_eq!(begun.request, request(2));
         assert_eq!(begun.begun, Some(now + SECOND));
     }
-    assert!(shelf.upload(of, etag, now + RETRIED_MAX + SECOND).is_none());
+    assert!(links.upload(of, etag, now + RETRIED_MAX + SECOND).is_none());
 }
 
 #[test]
 fn oldest_link_makes_room() {
     let now = Instant::now();
-    let mut shelf = Shelf::<()>::default();
+    let mut links = Links::<()>::default();
     let secret = |number: u16| {
         let mut bytes = [0; 16];
         bytes[..2].copy_from_slice(&number.to_be_bytes());
@@ -254,11 +254,11 @@ fn oldest_link_makes_room() {
     };
     for number in 0..1025 {
         let expires = now + SECOND * (u32::from(number) + 1);
-        shelf.announce(secret(number), slot(1, expires), now);
+        links.announce(secret(number), slot(1, expires), now);
     }
-    assert_eq!(shelf.slot(secret(0), now), None);
-    assert!(shelf.slot(secret(1), now).is_some());
-    assert!(shelf.slot(secret(1024), now).is_some());
+    assert_eq!(links.slot(secret(0), now), None);
+    assert!(links.slot(secret(1), now).is_some());
+    assert!(links.slot(secret(1024), now).is_some());
 }
 
 #[test]
@@ -276,9 +276,9 @@ fn secrets_and_hashes_are_hex_of_one_length() {
 #[test]
 fn link_needs_a_host() {
     let mut headers = HeaderMap::new();
-    assert!(Link::back(&headers).is_err());
+    assert!(LinkBase::back(&headers).is_err());
     headers.insert("host", "[::1]:8787".parse().unwrap());
-    let link = Link::back(&headers).unwrap();
+    let link = LinkBase::back(&headers).unwrap();
     assert_eq!(
         link.url(Purpose::Download, Secret([0xab; 16])),
         format!(

@@ -1,7 +1,7 @@
-//! `PUT` under a link: the file that an import announced.
+//! Receives the file of an import at its upload link.
 //!
-//! Its bytes go to the spool as they come, hashed on the way; what has another hash than was announced goes
-//! again. The link stays good: a client that lost the answer may send the file once more.
+//! The bytes are hashed and written to the spool as they arrive. A file with another hash than announced is deleted.
+//! The link stays valid, so a client that lost the answer may send the file again.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -17,30 +17,30 @@ use bytes::Bytes;
 use futures_util::StreamExt;
 use md5::{Digest, Md5};
 use tidemark_protocol::d1::ErrorItem;
-use tidemark_protocol::{Failure, FailureKind, RequestId};
+use tidemark_protocol::{Failure, FailureKind};
 use tokio::sync::SemaphorePermit;
 use tokio::task::spawn_blocking;
 use tokio::time::{Instant, timeout, timeout_at};
 
-use crate::access::Guarded;
-use crate::ask::Ask;
-use crate::envelope;
+use crate::access::AuthorizedNode;
 use crate::gateway::Gateway;
-use crate::limits::discard;
+use crate::http::admission::discard;
+use crate::http::envelope;
+use crate::http::options::RequestOptions;
 use crate::metrics::Route;
-use crate::transit::shelf::{Slot, Upload};
-use crate::transit::spool::{Spool, SpoolWriter, Spooled};
-use crate::transit::{Etag, Secret};
+use crate::transfer::links::{Upload, UploadLink};
+use crate::transfer::spool::{Spool, SpoolFile, SpoolWriter};
+use crate::transfer::{Etag, Secret};
 
-/// Longest that a sender may pause.
+/// The longest pause that a sender may make.
 const SILENCE_MAX: Duration = Duration::from_secs(30);
-/// How long what is left of a refused file is listened to.
+/// How long the rest of a refused file is read and discarded.
 const DISCARD_WAIT: Duration = Duration::from_secs(10);
-/// The same where nothing of it was read, whoever sends it.
+/// The shorter wait for a request that is refused before any of it was read, since anybody can send one.
 const REFUSED_WAIT: Duration = Duration::from_secs(2);
 /// Bytes that are written and hashed at a time.
 const BATCH_BYTES: usize = 1 << 20;
-/// Pieces of them, however small.
+/// The number of pieces in one batch, however small they are.
 const BATCH_PIECES_MAX: usize = 1024;
 
 /// The secret in a link.
@@ -53,14 +53,14 @@ pub(crate) async fn upload(
 ) -> Response {
     let (head, body) = request.into_parts();
     let work = async {
-        match way(&gateway, secret, &head) {
-            Ok(Way::Here(slot, held)) => take(&gateway, slot, held, &head, body).await,
-            Ok(Way::There) => {
-                let node = &gateway.node;
-                gateway.forwarder.forward_stream(node, &head, body).await
+        match destination(&gateway, secret, &head) {
+            Ok(Destination::Here(slot, held)) => take(&gateway, slot, held, &head, body).await,
+            Ok(Destination::There) => {
+                let route = gateway.route(None);
+                gateway.forwarder.forward_stream(route, &head, body).await
             }
             refused => {
-                // A sender that waits to be told to go on has not begun.
+                // A client that waits for `100 Continue` has not begun to send.
                 if !head.headers.contains_key(EXPECT) {
                     let _ = timeout(REFUSED_WAIT, discard(body.into_data_stream())).await;
                 }
@@ -72,37 +72,41 @@ pub(crate) async fn upload(
 }
 
 /// Where a file goes.
-enum Way<'g> {
-    Here(Slot, SemaphorePermit<'g>),
+enum Destination<'g> {
+    Here(UploadLink, SemaphorePermit<'g>),
     There,
     Nowhere,
 }
 
-fn way<'g>(gateway: &'g Gateway, secret: SecretPath, head: &Parts) -> Result<Way<'g>, Failure> {
+fn destination<'g>(
+    gateway: &'g Gateway,
+    secret: SecretPath,
+    head: &Parts,
+) -> Result<Destination<'g>, Failure> {
     let Some(secret) = parsed(secret) else {
-        return Ok(Way::Nowhere);
+        return Ok(Destination::Nowhere);
     };
-    let ask = Ask::read(&head.headers)?;
+    let options = RequestOptions::read(&head.headers)?;
     let node = &gateway.node;
     let transfers = &gateway.transfers;
-    let slot = transfers.state().shelf.slot(secret, Instant::now());
+    let slot = transfers.state().links.slot(secret, Instant::now());
     match slot {
-        Some(slot) => Ok(Way::Here(slot, transfers.receive()?)),
-        None if ask.forwarded || node.upstream().is_none() => {
+        Some(slot) => Ok(Destination::Here(slot, transfers.receive()?)),
+        None if options.forwarded || node.upstream().is_none() => {
             leads(node)?;
-            Ok(Way::Nowhere)
+            Ok(Destination::Nowhere)
         }
-        None => Ok(Way::There),
+        None => Ok(Destination::There),
     }
 }
 
-/// What to say of a link that this node does not know and that it asks no other about.
-pub(super) fn nowhere(node: &Guarded) -> Result<Response, Failure> {
+/// Answers for a link that this node does not know, and does not forward.
+pub(super) fn nowhere(node: &AuthorizedNode) -> Result<Response, Failure> {
     leads(node).map(|()| unknown_link())
 }
 
-/// Only the node that leads can tell that a link is good for nothing.
-fn leads(node: &Guarded) -> Result<(), Failure> {
+/// Only the leader can tell that a link is invalid.
+fn leads(node: &AuthorizedNode) -> Result<(), Failure> {
     node.ready()?;
     if node.upstream().is_some() {
         let text = "this node does not lead; the leader may know the link";
@@ -111,13 +115,13 @@ fn leads(node: &Guarded) -> Result<(), Failure> {
     Ok(())
 }
 
-/// The secret of a link, if the text can be one.
+/// Parses the secret of a link.
 pub(super) fn parsed(secret: SecretPath) -> Option<Secret> {
     let Path(text) = secret.ok()?;
     text.parse().ok()
 }
 
-/// There is nothing under it, here or anywhere.
+/// Returns the answer for a link that no node knows.
 pub(super) fn unknown_link() -> Response {
     let text = "The link is not valid: it is unknown or expired, or the leader has changed";
     let failure = Failure::new(FailureKind::BadRequest, text);
@@ -127,7 +131,7 @@ pub(super) fn unknown_link() -> Response {
 
 async fn take(
     gateway: &Gateway,
-    slot: Slot,
+    slot: UploadLink,
     _held: SemaphorePermit<'_>,
     head: &Parts,
     body: Body,
@@ -136,13 +140,11 @@ async fn take(
     let file = received(Arc::clone(transfers.spool()?), slot, head, body).await?;
     let upload = Upload {
         file,
-        request: RequestId::new(
-            uuid::Builder::from_random_bytes(gateway.handles.random.bytes16()).into_uuid(),
-        ),
+        request: gateway.forwarder.new_request_id(),
         begun: None,
         expires: slot.expires,
     };
-    if transfers.state().shelf.put(slot, upload) {
+    if transfers.state().links.put(slot, upload) {
         transfers.expire_later(slot.expires);
     }
     let mut response = envelope::success(&(), None);
@@ -153,10 +155,10 @@ async fn take(
 
 async fn received(
     spool: Arc<Spool>,
-    slot: Slot,
+    slot: UploadLink,
     head: &Parts,
     body: Body,
-) -> Result<Arc<Spooled>, Failure> {
+) -> Result<Arc<SpoolFile>, Failure> {
     let etag = slot.etag;
     let max = spool.config().import_bytes_max;
     let announced = head.headers.get(CONTENT_LENGTH);
@@ -193,7 +195,7 @@ async fn received(
     });
     let late = |failure: &Failure| failure.kind == FailureKind::Deadline;
     if read.as_ref().is_err_and(|failure| !late(failure)) {
-        // A sender that does not listen while it sends gets to read the refusal.
+        // A client that does not read while it sends would otherwise miss the refusal.
         let _ = timeout(DISCARD_WAIT, discard(body)).await;
     }
     read
@@ -219,7 +221,7 @@ fn too_large(got: u64, max: u64) -> Failure {
     Failure::new(FailureKind::TooLarge, text)
 }
 
-/// Runs what blocks where it may.
+/// Runs blocking work off the runtime's threads.
 async fn on_disk<T: Send + 'static>(
     work: impl FnOnce() -> Result<T, Failure> + Send + 'static,
 ) -> Result<T, Failure> {
@@ -228,7 +230,7 @@ async fn on_disk<T: Send + 'static>(
         .expect("writing a file does not panic")
 }
 
-/// A file on its way in.
+/// A file that is being received.
 struct Receiving {
     writer: SpoolWriter,
     hash: Md5,
@@ -250,7 +252,7 @@ impl Receiving {
         Ok(self)
     }
 
-    fn finish(self, announced: Etag) -> Result<Arc<Spooled>, Failure> {
+    fn finish(self, announced: Etag) -> Result<Arc<SpoolFile>, Failure> {
         let got = Etag(self.hash.finalize().into());
         if got != announced {
             let text = format!("the uploaded file has the md5 {got}, expected {announced}");

@@ -21,7 +21,7 @@ use crate::hrana::baton::{self, Baton};
 use crate::hrana::job::Work;
 use crate::hrana::refusal::{of_statement, refusal};
 use crate::hrana::wire::{Message, Refusal, Request, SocketRequest, Text, is_too_large};
-use crate::limits::Held;
+use crate::http::admission::BodyPermit;
 
 /// Requests of one connection that are not answered yet. Beyond that it is not read.
 const WAITING_MAX: usize = 128;
@@ -67,21 +67,21 @@ pub(super) struct Connection {
     answers: VecDeque<String>,
 }
 
-/// Names a stream for good. A client may use the number of one again while its last requests still wait.
+/// Identifies a stream, and is never reused. A client may reuse a stream's number while its last requests still wait.
 type Key = u64;
 
 #[derive(Default)]
 struct Stream {
     baton: Baton,
     is_busy: bool,
-    /// With the number of each request.
-    queue: VecDeque<(i32, Step)>,
+    /// Each operation has the id of its request.
+    queue: VecDeque<(i32, Operation)>,
     /// The entries of each cursor that were not fetched, one a line.
-    cursors: BTreeMap<i32, Result<(Bytes, Held), Refusal>>,
+    cursors: BTreeMap<i32, Result<(Bytes, BodyPermit), Refusal>>,
 }
 
-enum Step {
-    Run(Result<(Work, Held), Refusal>, Then),
+enum Operation {
+    Run(Result<(Work, BodyPermit), Refusal>, Then),
     Fetch(i32, usize),
     CloseCursor(i32),
 }
@@ -145,7 +145,7 @@ impl Connection {
         }
     }
 
-    /// Works until there is something to send. `None`: nothing is at work. Safe to drop.
+    /// Works until there is something to send. Returns `None` if no job is running. It is safe to cancel.
     pub(super) async fn next_answer(&mut self) -> Option<String> {
         if self.answers.is_empty() {
             let done = self.working.next().await?;
@@ -160,7 +160,7 @@ impl Connection {
         let close = Work::Message(Request::Close);
         let mut closing = Vec::new();
         for Stream { baton, .. } in self.streams.values_mut() {
-            if baton.kept.open.is_some() {
+            if baton.state.open.is_some() {
                 closing.push(self.client.exchange(baton, &close));
             }
         }
@@ -180,7 +180,7 @@ impl Connection {
             name: self.client.name.clone(),
             head,
         };
-        // Nothing is done: this asks whether it would be.
+        // An empty pipeline checks the token and runs nothing.
         let nothing = Work::Requests(Vec::new());
         let greeted = client.exchange(&mut Baton::default(), &nothing).await;
         let answer = match &greeted {
@@ -204,7 +204,7 @@ impl Connection {
         bytes: usize,
     ) -> Result<Option<Result<Bytes, Refusal>>, Violation> {
         let unknown = |what, number| violation(format!("{what} {number} is not open"));
-        let (key, step) = match request {
+        let (key, operation) = match request {
             SocketRequest::OpenStream(number) => return self.open_stream(number).map(Some),
             SocketRequest::StoreSql(number, sql) => return Ok(Some(self.store(number, sql))),
             SocketRequest::CloseSql(number) => {
@@ -224,7 +224,7 @@ impl Connection {
                 };
                 (
                     key,
-                    Step::Run(self.prepare(Work::Message(request), bytes), then),
+                    Operation::Run(self.prepare(Work::Message(request), bytes), then),
                 )
             }
             SocketRequest::OpenCursor {
@@ -242,31 +242,31 @@ impl Connection {
                     )));
                 }
                 let work = self.prepare(Work::Cursor(batch), bytes);
-                (key, Step::Run(work, Then::OpenCursor(cursor)))
+                (key, Operation::Run(work, Then::OpenCursor(cursor)))
             }
             SocketRequest::FetchCursor(cursor, count) => {
                 let key = *self
                     .cursors
                     .get(&cursor)
                     .ok_or_else(|| unknown("cursor", cursor))?;
-                (key, Step::Fetch(cursor, count))
+                (key, Operation::Fetch(cursor, count))
             }
             SocketRequest::CloseCursor(cursor) => (
                 self.cursors.remove(&cursor).flatten(),
-                Step::CloseCursor(cursor),
+                Operation::CloseCursor(cursor),
             ),
         };
         let Some((key, stream)) = key.and_then(|key| Some((key, self.streams.get_mut(&key)?)))
         else {
-            return Ok(Some(step.without_stream()));
+            return Ok(Some(operation.without_stream()));
         };
-        stream.queue.push_back((id, step));
-        self.go_on(key);
+        stream.queue.push_back((id, operation));
+        self.run_queue(key);
         Ok(None)
     }
 
     fn open_stream(&mut self, number: i32) -> Result<Result<Bytes, Refusal>, Violation> {
-        // One that failed to open has to be closed too.
+        // The client must also close a stream that failed to open.
         if self.numbers.len() >= 2 * STREAMS_MAX || self.numbers.insert(number, None).is_some() {
             return Err(violation(format!(
                 "stream {number} is open, or too many are"
@@ -287,14 +287,15 @@ impl Connection {
         Ok(plain("store_sql"))
     }
 
-    /// Puts the stored texts where their numbers are, since they may be gone at its turn, and counts its memory.
-    fn prepare(&self, mut work: Work, mut bytes: usize) -> Result<(Work, Held), Refusal> {
-        let gate = &self.client.gateway.gate;
+    /// Replaces the numbers of stored texts by the texts, which may be gone when the request runs. Counts the request's
+    /// memory.
+    fn prepare(&self, mut work: Work, mut bytes: usize) -> Result<(Work, BodyPermit), Refusal> {
+        let admission = &self.client.gateway.admission;
         let mut fill = |text: &mut Text| {
             if let Some(number) = text.sql_id.take() {
                 let sql = baton::stored(&self.texts, number)?;
                 bytes += sql.len();
-                baton::check_expanded(bytes, gate.limits())?;
+                baton::check_expanded(bytes, admission.limits())?;
                 text.sql = Some(sql.to_owned());
             }
             Ok(())
@@ -307,29 +308,29 @@ impl Connection {
                     fill(&mut step.stmt.text)?;
                 }
             }
-            Work::Message(_) | Work::Requests(_) | Work::Whole(_) => {}
+            Work::Message(_) | Work::Requests(_) | Work::V1(_) => {}
         }
         Ok((work, self.hold(bytes)?))
     }
 
-    fn hold(&self, bytes: usize) -> Result<Held, Refusal> {
-        let held = self.client.gateway.gate.hold(bytes);
+    fn hold(&self, bytes: usize) -> Result<BodyPermit, Refusal> {
+        let held = self.client.gateway.admission.hold(bytes);
         held.map_err(|failure| of_statement(&failure))
     }
 
-    /// Takes the steps of a stream, up to one that needs the node.
-    fn go_on(&mut self, key: Key) {
+    /// Runs the queued operations of a stream, up to one that needs the node.
+    fn run_queue(&mut self, key: Key) {
         while let Some(stream) = self.streams.get_mut(&key)
             && !stream.is_busy
-            && let Some((id, step)) = stream.queue.pop_front()
+            && let Some((id, operation)) = stream.queue.pop_front()
         {
-            let result = match step {
-                Step::Fetch(cursor, count) => stream.fetch(cursor, count),
-                Step::CloseCursor(cursor) => {
+            let result = match operation {
+                Operation::Fetch(cursor, count) => stream.fetch(cursor, count),
+                Operation::CloseCursor(cursor) => {
                     stream.cursors.remove(&cursor);
                     Ok(plain("close_cursor"))
                 }
-                Step::Run(work, then) => {
+                Operation::Run(work, then) => {
                     stream.is_busy = true;
                     let (client, mut baton) = (Arc::clone(&self.client), stream.baton.clone());
                     return self.working.push(Box::pin(async move {
@@ -369,17 +370,17 @@ impl Connection {
                 self.answer(done.id, opened.map_err(Refusal::clone));
                 stream.cursors.insert(cursor, entries);
             }
-            // Whatever the node says: the client has given the stream up.
+            // The client has given up the stream, whatever the node answered.
             Then::CloseStream => {
                 self.answer(done.id, Ok(plain("close_stream")));
-                for (id, step) in stream.queue {
-                    self.answer(id, step.without_stream());
+                for (id, operation) in stream.queue {
+                    self.answer(id, operation.without_stream());
                 }
                 return;
             }
         }
         self.streams.insert(done.key, stream);
-        self.go_on(done.key);
+        self.run_queue(done.key);
     }
 
     fn answer(&mut self, id: i32, result: Result<Bytes, Refusal>) {
@@ -418,8 +419,8 @@ impl Stream {
     }
 }
 
-impl Step {
-    /// Its result if its stream failed to open, or is closed.
+impl Operation {
+    /// Returns its result if its stream failed to open, or is closed.
     fn without_stream(self) -> Result<Bytes, Refusal> {
         match self {
             Self::Run(_, Then::CloseStream) => Ok(plain("close_stream")),

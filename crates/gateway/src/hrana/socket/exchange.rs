@@ -1,4 +1,4 @@
-//! One request of a WebSocket, done as a job. Where the answer is that of HTTP, it is taken apart.
+//! Runs one request of a WebSocket as a job. If the answer is an HTTP response, it extracts the result.
 
 use std::sync::Arc;
 
@@ -10,13 +10,13 @@ use bytes::Bytes;
 use serde::Deserialize;
 use serde_json::value::RawValue;
 
-use crate::ask::Ask;
 use crate::gateway::Gateway;
 use crate::hrana::answers::write_response;
 use crate::hrana::baton::{self, Baton};
 use crate::hrana::job::{Job, Reply, Work};
 use crate::hrana::refusal::{of_request, refusal};
 use crate::hrana::wire::Refusal;
+use crate::http::options::RequestOptions;
 use crate::metrics::Route;
 
 /// Longest answer, which holds results of at most 64 MiB and one more.
@@ -33,7 +33,7 @@ pub(super) struct Client {
 }
 
 impl Client {
-    /// Does the work and moves the baton on. Returns the response as JSON; of a cursor the entries, one a line.
+    /// Runs the work and advances the baton. Returns the response as JSON, or a cursor's entries, one per line.
     pub(super) async fn exchange(&self, baton: &mut Baton, work: &Work) -> Result<Bytes, Refusal> {
         let Self {
             gateway,
@@ -48,7 +48,7 @@ impl Client {
             baton,
             work,
         };
-        let run = async { job.run(Ask::read(&head.headers)?).await };
+        let run = async { job.run(&RequestOptions::read(&head.headers)?).await };
         let refuse = |failure: &_| Reply::Http(of_request(failure));
         match (
             gateway.answer_as(refuse, Route::Hrana, head, run).await,
@@ -110,7 +110,7 @@ fn only_response(body: &Bytes, baton: &mut Baton) -> Result<Bytes, Refusal> {
     response.ok_or_else(|| error.unwrap_or_else(broken))
 }
 
-/// The lines between the baton and the proof that the answer is whole.
+/// Returns the lines between the baton and the line that ends the answer.
 fn entries(body: &Bytes, baton: &mut Baton) -> Result<Bytes, Refusal> {
     let mut lines = body.split_inclusive(|byte| *byte == b'\n');
     let (first, last) = lines.next().zip(lines.next_back()).ok_or_else(broken)?;

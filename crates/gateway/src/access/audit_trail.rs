@@ -1,0 +1,396 @@
+//! Keeps the entries of [`super::audit`] in bounded files, which administrators can query.
+//!
+//! Actions and refusals have separate files, so that refusals cannot push out other entries. Each line is an
+//! [`AuditEntry`] in JSON. A file that reaches [`FILE_BYTES_MAX`] replaces its predecessor.
+//!
+//! One thread writes and reads in order, so a query finds every earlier entry. No request waits for a write. An entry
+//! that arrives while [`COMMANDS_MAX`] commands wait is only in the log. Nothing is synced: a crash of the machine may
+//! lose the last seconds, but the end of the process loses nothing.
+
+use std::collections::VecDeque;
+use std::fmt;
+use std::fs::{self, File, OpenOptions};
+use std::io::{self, Read as _, Seek as _, SeekFrom, Write as _};
+use std::os::unix::fs::OpenOptionsExt as _;
+use std::panic::{AssertUnwindSafe, catch_unwind};
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+use std::sync::mpsc::{Receiver, SyncSender, sync_channel};
+use std::thread::JoinHandle;
+use std::time::{Duration, SystemTime};
+
+use parking_lot::Mutex;
+use serde::{Deserialize, Serialize};
+use tidemark_host::panic_text;
+use tidemark_protocol::{DatabaseId, Failure, FailureKind};
+use tokio::sync::oneshot;
+use tracing::warn;
+
+/// The four files hold about 50,000 entries.
+const FILE_BYTES_MAX: u64 = 4 << 20;
+/// The number of entries and queries that may wait for the thread.
+const COMMANDS_MAX: usize = 1024;
+const ACTIONS: &str = "deeds";
+const REFUSALS: &str = "refusals";
+
+/// One line of the audit trail. Fields without a value are left out.
+#[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
+#[serde(default)]
+pub struct AuditEntry {
+    /// The time in RFC 3339, with milliseconds. No two entries of a node have the same.
+    pub time: String,
+    /// What was done, or `refuse`.
+    pub action: String,
+    /// The subject of the token, or a word that stands for it.
+    pub who: String,
+    /// The token's identifier, or its place in the file.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub token: Option<String>,
+    /// What it was done to: the name of a database, or a token.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub object: Option<String>,
+    /// The UUID of the database.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub database: Option<DatabaseId>,
+    /// The database that it was created from.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub source: Option<String>,
+    /// How the action ended: `done`, the kind of failure, or `unknown`. A refusal has none.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub outcome: Option<String>,
+    /// Why the request was refused.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub why: Option<String>,
+    /// The number of earlier refusals that have no entry.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub left_out: Option<u64>,
+}
+
+/// Selects entries.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub(crate) struct AuditFilter {
+    /// The first time that matches, in milliseconds since 1970.
+    pub(crate) since: u64,
+    /// The first time that no longer matches.
+    pub(crate) until: u64,
+    /// The name or UUID of a database.
+    pub(crate) database: Option<String>,
+    /// The number of newest entries to return.
+    pub(crate) count: usize,
+}
+
+/// The audit trail of a node. Clones share it.
+#[derive(Clone)]
+pub struct AuditTrail(Arc<WriterHandle>);
+
+struct WriterHandle {
+    /// It is `None` once the thread is to end.
+    commands: Mutex<Option<SyncSender<Command>>>,
+    thread: Mutex<Option<JoinHandle<()>>>,
+}
+
+enum Command {
+    /// Appends an entry with this time, in milliseconds since 1970.
+    Append(u64, Box<AuditEntry>),
+    Query(AuditFilter, oneshot::Sender<io::Result<Vec<AuditEntry>>>),
+}
+
+impl AuditTrail {
+    /// Opens the trail in this folder, and creates the folder if it is missing.
+    pub fn open(folder: &Path) -> io::Result<Self> {
+        fs::create_dir_all(folder)?;
+        let mut writer = Writer {
+            actions: RotatingFile::open(folder.join(ACTIONS))?,
+            refusals: RotatingFile::open(folder.join(REFUSALS))?,
+            last_ms: 0,
+            fails: false,
+        };
+        let (commands, incoming) = sync_channel(COMMANDS_MAX);
+        let thread = std::thread::Builder::new().name("audit".to_owned());
+        let thread = thread.spawn(move || {
+            // A panic costs one command, not the rest of the trail. The log has every entry too.
+            while let Err(panic) = catch_unwind(AssertUnwindSafe(|| writer.work(&incoming))) {
+                warn!(
+                    panic = panic_text(&*panic),
+                    "the audit trail panicked, and continues"
+                );
+            }
+        })?;
+        Ok(Self(Arc::new(WriterHandle {
+            commands: Mutex::new(Some(commands)),
+            thread: Mutex::new(Some(thread)),
+        })))
+    }
+
+    /// Appends an entry. It gets its time from `now`, in milliseconds since 1970.
+    pub(super) fn append(&self, now: u64, entry: AuditEntry) {
+        // If the queue is full, the log still has the entry.
+        let _ = self.0.send(Command::Append(now, Box::new(entry)));
+    }
+
+    /// Returns the newest matching entries, newest first.
+    pub(super) async fn query(&self, filter: AuditFilter) -> Result<Vec<AuditEntry>, Failure> {
+        let (answer, found) = oneshot::channel();
+        if !self.0.send(Command::Query(filter, answer)) {
+            let text = "the audit trail is busy";
+            let busy = Failure::new(FailureKind::Overloaded, text);
+            return Err(busy.retry_after(Duration::from_secs(1)));
+        }
+        let failed = |reason: &dyn fmt::Display| {
+            let text = format!("the audit trail cannot be read: {reason}");
+            Failure::new(FailureKind::Internal, text)
+        };
+        let found = found.await.map_err(|_| failed(&"the node ends"))?;
+        found.map_err(|error| failed(&error))
+    }
+}
+
+impl WriterHandle {
+    /// Returns false if the queue is full.
+    fn send(&self, command: Command) -> bool {
+        let commands = self.commands.lock();
+        let sent = commands.as_ref().map(|commands| commands.try_send(command));
+        matches!(sent, Some(Ok(())))
+    }
+}
+
+impl Drop for WriterHandle {
+    /// Waits until all queued entries are in the files.
+    fn drop(&mut self) {
+        let commands = self.commands.get_mut();
+        *commands = None;
+        let thread = self.thread.get_mut();
+        let thread = thread.take();
+        if let Some(Err(_)) = thread.map(JoinHandle::join) {
+            warn!("the thread of the audit trail panicked");
+        }
+    }
+}
+
+impl fmt::Debug for AuditTrail {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str("AuditTrail(..)")
+    }
+}
+
+/// The state of the thread.
+struct Writer {
+    actions: RotatingFile,
+    refusals: RotatingFile,
+    /// The time of the last entry.
+    last_ms: u64,
+    /// The last entry could not be written.
+    fails: bool,
+}
+
+impl Writer {
+    fn work(&mut self, commands: &Receiver<Command>) {
+        for command in commands {
+            match command {
+                Command::Append(now, mut entry) => {
+                    self.last_ms = now.max(self.last_ms + 1);
+                    entry.time = date(self.last_ms);
+                    let appended = self.append(&entry);
+                    if let (Err(error), false) = (&appended, self.fails) {
+                        warn!(%error, "the audit trail cannot be written: the log alone has what is done");
+                    }
+                    self.fails = appended.is_err();
+                }
+                // The caller may be gone.
+                Command::Query(filter, answer) => drop(answer.send(self.query(&filter))),
+            }
+        }
+    }
+
+    fn append(&mut self, entry: &AuditEntry) -> io::Result<()> {
+        let file = if entry.outcome.is_some() {
+            &mut self.actions
+        } else {
+            &mut self.refusals
+        };
+        let mut line = serde_json::to_vec(entry)?;
+        line.push(b'\n');
+        file.add(&line)
+    }
+
+    fn query(&self, filter: &AuditFilter) -> io::Result<Vec<AuditEntry>> {
+        let mut entries = Vec::from(self.actions.newest(filter)?);
+        entries.extend(self.refusals.newest(filter)?);
+        entries.sort_unstable_by(|one, other| other.time.cmp(&one.time));
+        entries.truncate(filter.count);
+        Ok(entries)
+    }
+}
+
+/// A file that grows, and its predecessor.
+struct RotatingFile {
+    path: PathBuf,
+    file: File,
+    bytes: u64,
+}
+
+impl RotatingFile {
+    fn open(path: PathBuf) -> io::Result<Self> {
+        let mut file = open_to_append(&path)?;
+        let mut bytes = file.seek(SeekFrom::End(0))?;
+        if bytes > 0 {
+            file.seek(SeekFrom::End(-1))?;
+            let mut last = [0];
+            file.read_exact(&mut last)?;
+            if last != *b"\n" {
+                // A line that was cut off must not spoil the next one.
+                file.write_all(b"\n")?;
+                bytes += 1;
+            }
+        }
+        Ok(Self { path, file, bytes })
+    }
+
+    fn former(&self) -> PathBuf {
+        self.path.with_extension("former")
+    }
+
+    fn add(&mut self, line: &[u8]) -> io::Result<()> {
+        if self.bytes >= FILE_BYTES_MAX {
+            fs::rename(&self.path, self.former())?;
+            self.file = open_to_append(&self.path)?;
+            self.bytes = 0;
+        }
+        self.file.write_all(line)?;
+        self.bytes += line.len() as u64;
+        Ok(())
+    }
+
+    /// Returns the newest matching entries, oldest first.
+    fn newest(&self, filter: &AuditFilter) -> io::Result<VecDeque<AuditEntry>> {
+        let (since, until) = (date(filter.since), date(filter.until));
+        let mut found = VecDeque::new();
+        for path in [&self.former(), &self.path] {
+            let text = match fs::read(path) {
+                Ok(text) => text,
+                Err(error) if error.kind() == io::ErrorKind::NotFound => continue,
+                Err(error) => return Err(error),
+            };
+            // A line that was cut off is skipped.
+            let lines = text.split(|byte| *byte == b'\n');
+            let entries = lines.filter_map(|line| serde_json::from_slice::<AuditEntry>(line).ok());
+            // All times have the same length, so their texts sort in time order.
+            let entries = entries.filter(|entry| since <= entry.time && entry.time < until);
+            for entry in entries.filter(|entry| entry.is_of(filter.database.as_deref())) {
+                if found.len() == filter.count {
+                    found.pop_front();
+                }
+                found.push_back(entry);
+            }
+        }
+        Ok(found)
+    }
+}
+
+impl AuditEntry {
+    /// Whether the entry concerns the database with this name or UUID.
+    fn is_of(&self, database: Option<&str>) -> bool {
+        let Some(wanted) = database else { return true };
+        let names = [&self.object, &self.source];
+        names.into_iter().flatten().any(|name| name == wanted)
+            || self.database.is_some_and(|id| id.to_string() == wanted)
+    }
+}
+
+fn open_to_append(path: &Path) -> io::Result<File> {
+    let mut options = OpenOptions::new();
+    options.read(true).append(true).create(true).mode(0o600);
+    options.open(path)
+}
+
+/// Formats a time in RFC 3339, always with the same length.
+fn date(ms: u64) -> String {
+    /// The last millisecond whose year has four digits.
+    const LAST_MS: u64 = 253_402_300_799_999;
+    let time = SystemTime::UNIX_EPOCH + Duration::from_millis(ms.min(LAST_MS));
+    humantime::format_rfc3339_millis(time).to_string()
+}
+
+#[cfg(test)]
+mod tests {
+    #![allow(clippy::unwrap_used)]
+
+    use super::*;
+
+    fn entry(object: &str, outcome: Option<&str>) -> AuditEntry {
+        AuditEntry {
+            action: "delete".to_owned(),
+            object: Some(object.to_owned()),
+            outcome: outcome.map(str::to_owned),
+            ..AuditEntry::default()
+        }
+    }
+
+    async fn objects(trail: &AuditTrail, filter: AuditFilter) -> Vec<String> {
+        let entries = trail.query(filter).await.unwrap().into_iter();
+        entries.map(|entry| entry.object.unwrap()).collect()
+    }
+
+    const ALL: AuditFilter = AuditFilter {
+        since: 0,
+        until: u64::MAX,
+        database: None,
+        count: 3,
+    };
+
+    #[tokio::test]
+    async fn newest_entries_are_found_after_a_restart_and_a_cut_line() {
+        let home = tempfile::tempdir().unwrap();
+        let trail = AuditTrail::open(home.path()).unwrap();
+        trail.append(1000, entry("a", Some("done")));
+        trail.append(1000, entry("b", None));
+        trail.append(5000, entry("c", Some("done")));
+        trail.append(6000, entry("d", Some("done")));
+        assert_eq!(objects(&trail, ALL).await, ["d", "c", "b"]);
+        let early = AuditFilter { until: 5000, ..ALL };
+        assert_eq!(objects(&trail, early).await, ["b", "a"]);
+        let of_one = AuditFilter {
+            database: Some("c".to_owned()),
+            ..ALL
+        };
+        assert_eq!(objects(&trail, of_one).await, ["c"]);
+
+        drop(trail);
+        let path = home.path().join(ACTIONS);
+        let mut text = fs::read(&path).unwrap();
+        text.truncate(text.len() - 5);
+        fs::write(&path, text).unwrap();
+        let trail = AuditTrail::open(home.path()).unwrap();
+        trail.append(7000, entry("e", Some("done")));
+        assert_eq!(objects(&trail, ALL).await, ["e", "c", "b"]);
+    }
+
+    #[tokio::test]
+    async fn files_are_bounded_and_refusals_push_out_no_action() {
+        let home = tempfile::tempdir().unwrap();
+        let mut writer = Writer {
+            actions: RotatingFile::open(home.path().join(ACTIONS)).unwrap(),
+            refusals: RotatingFile::open(home.path().join(REFUSALS)).unwrap(),
+            last_ms: 0,
+            fails: false,
+        };
+        let append = |writer: &mut Writer, number: u64, entry| {
+            let time = date(number);
+            writer.append(&AuditEntry { time, ..entry }).unwrap();
+        };
+        append(&mut writer, 0, entry("deed", Some("done")));
+        let long = "x".repeat(64 << 10);
+        for number in 1..=200 {
+            append(&mut writer, number, entry(&long, None));
+        }
+        let files = fs::read_dir(home.path()).unwrap();
+        let bytes = files.map(|file| file.unwrap().metadata().unwrap().len());
+        let bytes: u64 = bytes.sum();
+        assert!(bytes <= 2 * (FILE_BYTES_MAX + (65 << 10)), "{bytes}");
+        let all = AuditFilter { count: 1000, ..ALL };
+        let found = writer.query(&all).unwrap();
+        assert_eq!(found[0].time, date(200));
+        assert!(found.len() >= 64, "{}", found.len());
+        assert_eq!(found.last().unwrap().object.as_deref(), Some("deed"));
+    }
+}

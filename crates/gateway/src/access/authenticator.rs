@@ -1,0 +1,151 @@
+//! Decides who may use the API. With tokens configured, a request needs one. Without tokens, any program on this
+//! machine may use it, but web pages of other sites may not.
+//!
+//! A token from the token file allows everything. A signed token states its own rights.
+//!
+//! A browser sends the requests of any page to a loopback address, some of them without a preflight. But it marks them:
+//! all that may change something have `Origin`, and all have `Sec-Fetch-Site`.
+//!
+//! Trap (DNS rebinding): the owner of a name can point it at this machine after a page was loaded from it. That page's
+//! reads have no `Origin` and count as same-site, so only `Host` reveals them. Requests that may change something are
+//! accepted under any host name, because a Worker's binding uses the same name for every node.
+
+use std::net::{IpAddr, SocketAddr};
+
+use axum::http::header::{AUTHORIZATION, HOST, ORIGIN};
+use axum::http::request::Parts;
+use axum::http::uri::Authority;
+use axum::http::{HeaderMap, HeaderName, HeaderValue, Uri};
+use tidemark_protocol::{Failure, FailureKind};
+
+use crate::access::audit::Principal;
+use crate::access::{Keyring, Permissions};
+use crate::http::cors::SEC_FETCH_SITE;
+
+/// Cloudflare's older header for a token. Its companion `x-auth-email` is ignored.
+const AUTH_KEY: HeaderName = HeaderName::from_static("x-auth-key");
+
+/// Finds the principal and the permissions of a request.
+pub(crate) struct Authenticator {
+    /// If it is empty, the API is open.
+    keyring: Keyring,
+    /// The host names of this node, besides its loopback addresses.
+    names: Vec<String>,
+}
+
+impl Authenticator {
+    /// `urls` are those by which other nodes know this one.
+    pub(crate) fn new(keyring: Keyring, urls: &[String]) -> Self {
+        let names = urls.iter().filter_map(|url| url.parse::<Uri>().ok());
+        let names = names.filter_map(|url| url.host().map(str::to_owned));
+        Self {
+            keyring,
+            names: names.collect(),
+        }
+    }
+
+    /// Returns who sent the request, and what it may do. `now_ms` is in milliseconds since 1970. `is_revoked` looks up
+    /// a token's identifier.
+    pub(crate) fn check(
+        &self,
+        head: &Parts,
+        now_ms: u64,
+        is_revoked: impl FnOnce(&str) -> bool,
+    ) -> (Principal, Result<Permissions, Failure>) {
+        let headers = &head.headers;
+        if self.keyring.is_empty() {
+            let is_rebound = head.method.is_safe() && !self.is_own_host(headers);
+            let permissions = if is_rebound || is_foreign_page(headers) {
+                let text = "Without tokens, pages of other sites may not use this node";
+                Err(Failure::new(FailureKind::Forbidden, text))
+            } else {
+                Ok(Permissions::All)
+            };
+            return (Principal::Anonymous, permissions);
+        }
+        let given = headers
+            .get(AUTHORIZATION)
+            .and_then(|value| bearer(value.as_bytes()))
+            .or_else(|| headers.get(AUTH_KEY).map(HeaderValue::as_bytes));
+        if let Some(who) = given.and_then(|given| self.keyring.file_token(given)) {
+            return (who, Ok(Permissions::All));
+        }
+        match given.and_then(|given| self.keyring.signed(given)) {
+            Some(signed) => {
+                let (who, meant) = (signed.who(), self.keyring.check_audience(&signed));
+                (
+                    who,
+                    meant.and_then(|()| signed.permissions(now_ms, is_revoked)),
+                )
+            }
+            None => {
+                let refused = Failure::new(FailureKind::Unauthenticated, "Authentication error");
+                (Principal::Unauthenticated, Err(refused))
+            }
+        }
+    }
+
+    /// Whether `Host` names this node, or is absent.
+    fn is_own_host(&self, headers: &HeaderMap) -> bool {
+        headers.get_all(HOST).iter().all(|host| {
+            let host = host.to_str().unwrap_or_default();
+            let Ok(authority) = host.parse::<Authority>() else {
+                return false;
+            };
+            let is_own = |name: &String| name.eq_ignore_ascii_case(authority.host());
+            is_loopback_host(authority.host()) || self.names.iter().any(is_own)
+        })
+    }
+}
+
+/// Whether a browser reports that a page of another site sent the request. A page is the node's own only if its origin
+/// is the request's host and a loopback address: anybody can point a name at this machine.
+fn is_foreign_page(headers: &HeaderMap) -> bool {
+    // One pass over the few header names costs less than two lookups.
+    if !headers
+        .keys()
+        .any(|name| *name == ORIGIN || *name == SEC_FETCH_SITE)
+    {
+        return false;
+    }
+    if headers
+        .get(SEC_FETCH_SITE)
+        .is_some_and(|site| site == "cross-site")
+    {
+        return true;
+    }
+    let host = headers.get(HOST).and_then(|host| host.to_str().ok());
+    headers.get_all(ORIGIN).iter().any(|origin| {
+        let origin = origin.to_str().unwrap_or_default();
+        let plain = origin.strip_prefix("http://");
+        let origin = plain.or_else(|| origin.strip_prefix("https://"));
+        !origin.is_some_and(|origin| Some(origin) == host && is_loopback(origin))
+    })
+}
+
+/// Whether `authority`, of a URL, can only be this machine.
+fn is_loopback(authority: &str) -> bool {
+    if let Ok(address) = authority.parse::<SocketAddr>() {
+        return address.ip().is_loopback();
+    }
+    let (host, port) = authority.rsplit_once(':').unwrap_or((authority, "80"));
+    if port.parse::<u16>().is_err() {
+        return false;
+    }
+    is_loopback_host(host)
+}
+
+/// Whether `host` can only be this machine.
+fn is_loopback_host(host: &str) -> bool {
+    let address = host.trim_start_matches('[').trim_end_matches(']');
+    host.eq_ignore_ascii_case("localhost")
+        || address.parse::<IpAddr>().is_ok_and(|ip| ip.is_loopback())
+}
+
+/// Returns the token of `Bearer <token>`. The scheme is not case-sensitive.
+fn bearer(value: &[u8]) -> Option<&[u8]> {
+    let (scheme, token) = value.split_at_checked(7)?;
+    scheme
+        .eq_ignore_ascii_case(b"bearer ")
+        .then(|| token.trim_ascii())
+}

@@ -1,0 +1,105 @@
+//! The principal and the permissions of the current request, as a task-local value.
+//!
+//! Trap: outside [`with_context`] nothing is allowed. Work that continues in a task of its own takes the request's rights
+//! along by [`inherit_context`].
+
+use std::cell::{Cell, OnceCell};
+use std::sync::Arc;
+
+use tidemark_protocol::{DatabaseId, Failure, Right, Rights};
+
+use super::Grants;
+use super::audit::Principal;
+
+/// What the token of a request allows.
+#[derive(Clone, Debug)]
+pub(crate) enum Permissions {
+    /// The request has a token from the token file, or needs none.
+    All,
+    /// The request has a signed token with these grants.
+    Granted(Arc<Grants>),
+    None,
+}
+
+tokio::task_local! {
+    pub(super) static CONTEXT: RequestContext;
+}
+
+/// What the current request may do.
+pub(super) struct RequestContext {
+    pub(super) who: Principal,
+    pub(super) permissions: Permissions,
+    /// The least right that the request needs on any database that it names.
+    pub(super) need: Right,
+    /// Caches the rights on the database that the request named last, since each call needs them.
+    pub(super) cached: Cell<Option<(DatabaseId, Rights)>>,
+    pub(super) refused: OnceCell<Failure>,
+    /// The audit trail has recorded a refusal of this request.
+    pub(super) is_refusal_audited: Cell<bool>,
+}
+
+impl RequestContext {
+    fn new(who: Principal, permissions: Permissions, need: Right) -> Self {
+        Self {
+            who,
+            permissions,
+            need,
+            cached: Cell::new(None),
+            refused: OnceCell::new(),
+            is_refusal_audited: Cell::new(false),
+        }
+    }
+}
+
+/// Runs `work` as a request with these permissions. If the request names a database on which it lacks `need`, that
+/// refusal replaces the outcome of `work`.
+pub(crate) async fn with_context<T>(
+    who: Principal,
+    permissions: Permissions,
+    need: Right,
+    work: impl Future<Output = Result<T, Failure>>,
+) -> Result<T, Failure> {
+    let context = RequestContext::new(who, permissions, need);
+    let work = async {
+        let outcome = work.await;
+        let refused = CONTEXT.with(|context| context.refused.get().cloned());
+        refused.map_or(outcome, Err)
+    };
+    CONTEXT.scope(context, work).await
+}
+
+/// Gives the current request's rights to work that continues in another task.
+pub(crate) fn inherit_context<F: Future>(work: F) -> impl Future<Output = F::Output> {
+    let context = CONTEXT
+        .try_with(|context| {
+            RequestContext::new(
+                context.who.clone(),
+                context.permissions.clone(),
+                context.need,
+            )
+        })
+        .unwrap_or_else(|_| {
+            RequestContext::new(
+                Principal::Unauthenticated,
+                Permissions::None,
+                Right::Administer,
+            )
+        });
+    CONTEXT.scope(context, work)
+}
+
+/// Returns what the current request may do with a database of this name.
+pub(super) fn rights_on(name: &str) -> Rights {
+    let rights = CONTEXT.try_with(|context| match &context.permissions {
+        Permissions::All => Rights::ALL,
+        Permissions::None => Rights::NONE,
+        Permissions::Granted(grants) => grants.on(&[name]),
+    });
+    rights.unwrap_or(Rights::NONE)
+}
+
+/// Returns the principal of the current request.
+pub(super) fn who() -> Principal {
+    let who = CONTEXT.try_with(|context| context.who.clone());
+    who.unwrap_or(Principal::Unauthenticated)
+}

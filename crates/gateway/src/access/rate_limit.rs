@@ -1,0 +1,150 @@
+//! Limits the rows per second that a node reads for one token, and of one database.
+//!
+//! The rows of a statement are known only when it has ended, so they are counted then. A token or database that is over
+//! its rate must wait until it is within it again. The rows of one [`BURST`] may be read at once.
+//!
+//! Each account is a point in time up to which its allowance is used. Reading moves that point forward.
+
+use std::collections::HashMap;
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::time::Duration;
+
+use parking_lot::Mutex;
+use tidemark_protocol::{DatabaseId, Failure, FailureKind};
+use tokio::time::Instant;
+
+use super::audit::Principal;
+use crate::limits::Limits;
+
+/// The rows of this much time may be read at once.
+const BURST: Duration = Duration::from_secs(1);
+/// No client waits longer, however much it has read.
+const WAIT_MAX: Duration = Duration::from_secs(60);
+/// With this many accounts of databases, those that owe nothing are dropped.
+const DATABASES_KEPT: usize = 1024;
+
+/// The account of one token or database, in nanoseconds since [`RateLimit::began`].
+type Account = AtomicU64;
+
+/// The limits on rows per second, and the accounts of databases.
+#[derive(Debug)]
+pub(crate) struct RateLimit {
+    began: Instant,
+    token_rows_max: Option<u64>,
+    database_rows_max: Option<u64>,
+    databases: Mutex<HashMap<DatabaseId, Account>>,
+}
+
+impl RateLimit {
+    pub(crate) fn new(limits: &Limits) -> Self {
+        Self {
+            began: Instant::now(),
+            token_rows_max: limits.token_rows_max,
+            database_rows_max: limits.database_rows_max,
+            databases: Mutex::default(),
+        }
+    }
+
+    /// Fails if this token or this database is over its rate.
+    pub(crate) fn check(&self, who: &Principal, database: DatabaseId) -> Result<(), Failure> {
+        if let (Some(max), Principal::Token(subject)) = (self.token_rows_max, who) {
+            self.check_one(&subject.rows, max, "for this token")?;
+        }
+        if let Some(max) = self.database_rows_max {
+            let databases = self.databases.lock();
+            if let Some(used) = databases.get(&database) {
+                self.check_one(used, max, "of this database")?;
+            }
+        }
+        Ok(())
+    }
+
+    /// Counts what a request has read.
+    pub(crate) fn count(&self, who: &Principal, database: DatabaseId, rows: u64) {
+        if let (Some(max), Principal::Token(subject)) = (self.token_rows_max, who) {
+            self.count_one(&subject.rows, max, rows);
+        }
+        if let Some(max) = self.database_rows_max {
+            let mut databases = self.databases.lock();
+            if databases.len() >= DATABASES_KEPT {
+                let now = self.now();
+                databases.retain(|_, used| used.load(Ordering::Relaxed) > now);
+            }
+            self.count_one(databases.entry(database).or_default(), max, rows);
+        }
+    }
+
+    fn now(&self) -> u64 {
+        nanoseconds(self.began.elapsed())
+    }
+
+    fn check_one(&self, used: &Account, max: u64, whose: &str) -> Result<(), Failure> {
+        let ahead = used.load(Ordering::Relaxed).saturating_sub(self.now());
+        let wait = Duration::from_nanos(ahead).saturating_sub(BURST);
+        if wait.is_zero() {
+            return Ok(());
+        }
+        let text = format!("more rows were read {whose} than this node's limit of {max} a second");
+        Err(Failure::new(FailureKind::Overloaded, text).retry_after(wait))
+    }
+
+    fn count_one(&self, used: &Account, max: u64, rows: u64) {
+        let now = self.now();
+        let took = u128::from(rows) * BURST.as_nanos() / u128::from(max.max(1));
+        let took = u64::try_from(took).unwrap_or(u64::MAX);
+        let last = now.saturating_add(nanoseconds(BURST + WAIT_MAX));
+        let moved = |until: u64| Some(until.max(now).saturating_add(took).min(last));
+        // The closure never declines, so the update cannot fail.
+        let _ = used.fetch_update(Ordering::Relaxed, Ordering::Relaxed, moved);
+    }
+}
+
+fn nanoseconds(time: Duration) -> u64 {
+    u64::try_from(time.as_nanos()).unwrap_or(u64::MAX)
+}
+
+#[cfg(test)]
+mod tests {
+    #![allow(clippy::unwrap_used)]
+
+    use std::sync::Arc;
+
+    use super::*;
+    use crate::access::audit::Subject;
+
+    #[tokio::test(start_paused = true)]
+    async fn only_the_token_or_database_over_its_rate_waits() {
+        let rate_limit = RateLimit::new(&Limits {
+            token_rows_max: Some(1000),
+            database_rows_max: Some(10_000),
+            ..Limits::default()
+        });
+        let owner = crate::access::Owner::of("any");
+        let token = |place| Principal::Token(Arc::new(Subject::of_file(place, owner)));
+        let (shop, blog) = (token(1), token(2));
+        let (one, other) = (DatabaseId::CATALOGUE, DatabaseId::from_bytes([7; 16]));
+        // One second's allowance may be read at once, every second.
+        for _ in 0..3 {
+            assert!(rate_limit.check(&shop, one).is_ok());
+            rate_limit.count(&shop, one, 1000);
+            assert!(rate_limit.check(&shop, one).is_ok());
+            tokio::time::advance(BURST).await;
+        }
+
+        rate_limit.count(&shop, one, 4000);
+        let refused = rate_limit.check(&shop, one).unwrap_err();
+        assert_eq!(refused.kind, FailureKind::Overloaded);
+        assert_eq!(refused.retry_after, Some(Duration::from_secs(3)));
+        assert!(rate_limit.check(&blog, one).is_ok());
+        tokio::time::advance(Duration::from_secs(3)).await;
+        assert!(rate_limit.check(&shop, one).is_ok());
+
+        // A database's limit applies to all tokens, and the wait is bounded.
+        rate_limit.count(&Principal::Anonymous, one, u64::MAX);
+        let refused = rate_limit.check(&blog, one).unwrap_err();
+        assert_eq!(refused.retry_after, Some(WAIT_MAX));
+        assert!(rate_limit.check(&blog, other).is_ok());
+        tokio::time::advance(WAIT_MAX).await;
+        assert!(rate_limit.check(&blog, one).is_ok());
+    }
+}

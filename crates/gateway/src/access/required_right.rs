@@ -1,0 +1,33 @@
+//! The right that each route requires.
+
+use tidemark_protocol::Right;
+
+use crate::metrics::Route;
+
+/// Returns the least right that a request needs on the database that it names. SQLite finds out what its statements
+/// need beyond that. A request that names no database sees only those on which its token has some right.
+pub(crate) fn required_right(route: Route) -> Right {
+    match route {
+        Route::Query
+        | Route::Raw
+        | Route::Binding
+        | Route::Hrana
+        | Route::List
+        | Route::Get
+        | Route::TimeTravel
+        | Route::Export
+        | Route::Account
+        | Route::Analytics
+        | Route::Status => Right::Read,
+        Route::Import => Right::Write,
+        Route::Create
+        | Route::Delete
+        | Route::Edit
+        | Route::Verify
+        | Route::Tokens
+        | Route::Audit => Right::Administer,
+        // The link itself grants what it is for.
+        Route::Upload | Route::Download => Right::Read,
+        Route::Other => Right::Administer,
+    }
+}

@@ -1,0 +1,42 @@
+//! Limits the concurrent requests of one token, so that it cannot crowd out the others.
+
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+use std::time::Duration;
+
+use tidemark_protocol::{Failure, FailureKind};
+
+use super::audit::{Principal, Subject};
+
+/// How long a client should wait that has too many requests in progress.
+const RETRY_WAIT: Duration = Duration::from_secs(1);
+
+/// The permit for one request of a token.
+pub(crate) struct TokenPermit(Option<Arc<Subject>>);
+
+impl TokenPermit {
+    /// Takes a permit, which is released when it is dropped. It counts only requests with a token, and only if there is
+    /// a limit.
+    ///
+    /// Signed tokens that are too long to be remembered are not counted.
+    pub(crate) fn take(who: &Principal, max: Option<usize>) -> Result<Self, Failure> {
+        let (Principal::Token(subject), Some(max)) = (who, max) else {
+            return Ok(Self(None));
+        };
+        let before = subject.busy.fetch_add(1, Ordering::Relaxed);
+        let permit = Self(Some(Arc::clone(subject)));
+        if before >= max {
+            let text = format!("this token has {max} requests in progress, which is its limit");
+            return Err(Failure::new(FailureKind::Overloaded, text).retry_after(RETRY_WAIT));
+        }
+        Ok(permit)
+    }
+}
+
+impl Drop for TokenPermit {
+    fn drop(&mut self) {
+        if let Some(subject) = &self.0 {
+            subject.busy.fetch_sub(1, Ordering::Relaxed);
+        }
+    }
+}

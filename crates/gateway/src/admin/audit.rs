@@ -1,0 +1,61 @@
+//! Lists this node's audit trail, for administrators of all databases.
+
+use std::sync::Arc;
+
+use axum::extract::rejection::QueryRejection;
+use axum::extract::{Query, Request, State};
+use axum::response::Response;
+use serde::Deserialize;
+use tidemark_protocol::{Failure, Right};
+
+use crate::access::audit_trail::AuditFilter;
+use crate::d1::databases::number;
+use crate::d1::time_travel::moment_ms;
+use crate::gateway::Gateway;
+use crate::http::envelope;
+use crate::http::options::RequestOptions;
+use crate::http::paths::malformed;
+use crate::metrics::Route;
+
+const LIMIT_DEFAULT: u64 = 100;
+const LIMIT_MAX: u64 = 1000;
+
+#[derive(Deserialize)]
+pub(crate) struct Asked {
+    since: Option<String>,
+    until: Option<String>,
+    database: Option<String>,
+    limit: Option<String>,
+}
+
+/// Lists what this node has done and refused, newest first. The request is never forwarded.
+pub(crate) async fn list(
+    State(gateway): State<Arc<Gateway>>,
+    asked: Result<Query<Asked>, QueryRejection>,
+    request: Request,
+) -> Response {
+    let (head, _) = request.into_parts();
+    let work = async {
+        gateway.node.check_everywhere(Right::Administer)?;
+        let Query(asked) = asked.map_err(|rejection| malformed(&rejection.body_text()))?;
+        let options = RequestOptions::read(&head.headers)?;
+        let entries = options
+            .within_deadline(gateway.node.audit.query(asked.filter()?))
+            .await?;
+        Ok(envelope::success(&entries, None))
+    };
+    gateway.answer(Route::Audit, &head, work).await
+}
+
+impl Asked {
+    fn filter(self) -> Result<AuditFilter, Failure> {
+        let time = |name, text: Option<String>| text.map(|text| moment_ms(name, &text)).transpose();
+        let count = number("limit", self.limit.as_deref(), LIMIT_DEFAULT, LIMIT_MAX)?;
+        Ok(AuditFilter {
+            since: time("since", self.since)?.unwrap_or(0),
+            until: time("until", self.until)?.unwrap_or(u64::MAX),
+            database: self.database,
+            count: usize::try_from(count).unwrap_or(usize::MAX),
+        })
+    }
+}

@@ -1,0 +1,8 @@
+//! The handlers for operators and their tools.
+
+pub(crate) mod audit;
+pub(crate) mod console;
+pub(crate) mod monitoring;
+pub(crate) mod openapi;
+pub(crate) mod revocation;
+pub(crate) mod status;

@@ -1,0 +1,94 @@
+//! Answers health checks, readiness checks and metrics scrapes.
+
+use std::sync::Arc;
+
+use axum::extract::rejection::QueryRejection;
+use axum::extract::{Query, State};
+use axum::http::header::CONTENT_TYPE;
+use axum::http::{HeaderMap, HeaderName, HeaderValue, StatusCode};
+use axum::response::{IntoResponse, Response};
+use prometheus_client::encoding::text;
+use serde::Deserialize;
+use tidemark_protocol::{Failure, FailureKind, headers};
+
+use crate::gateway::Gateway;
+use crate::http::envelope;
+use crate::metrics::exposition;
+
+const CLUSTER: HeaderName = HeaderName::from_static(headers::CLUSTER);
+const OPENMETRICS: &str = "application/openmetrics-text; version=1.0.0; charset=utf-8";
+
+/// Answers as long as the process lives.
+pub(crate) async fn health() -> &'static str {
+    "ok"
+}
+
+/// What a node must have done to count as ready.
+#[derive(Deserialize)]
+pub(crate) struct ReadyQuery {
+    /// A voter must have caught up with its cell.
+    #[serde(default)]
+    caught_up: bool,
+}
+
+/// Answers whether the node can serve.
+pub(crate) async fn ready(
+    State(gateway): State<Arc<Gateway>>,
+    query: Result<Query<ReadyQuery>, QueryRejection>,
+) -> Response {
+    // Only `caught_up` can be malformed, and then the caller has asked for it.
+    let must_catch_up = query.map_or(true, |Query(query)| query.caught_up);
+    let ready = gateway.node.ready().and_then(|()| {
+        if must_catch_up && !gateway.node.has_caught_up() {
+            let why = "this voter has not caught up with its cell yet";
+            return Err(Failure::new(FailureKind::Unavailable, why));
+        }
+        Ok(())
+    });
+    match ready {
+        // The answer names the node, so that a client can check that it is the expected one before it sends a token.
+        Ok(()) => {
+            let mut response = gateway.signed("ready".into_response());
+            if let Some(cluster) = gateway.node.cluster() {
+                let value = HeaderValue::try_from(cluster.to_string()).expect("hex digits");
+                response.headers_mut().insert(CLUSTER, value);
+            }
+            response
+        }
+        Err(failure) => {
+            let mut response = envelope::failure(&failure);
+            // Load balancers look only for this status.
+            *response.status_mut() = StatusCode::SERVICE_UNAVAILABLE;
+            gateway.signed(response)
+        }
+    }
+}
+
+/// Which metrics are wanted.
+#[derive(Deserialize)]
+pub(crate) struct MetricsQuery {
+    /// Selects one family.
+    family: Option<String>,
+}
+
+/// The metrics of the process: as OpenMetrics, or in the older text format for clients that accept that alone.
+pub(crate) async fn metrics(
+    State(gateway): State<Arc<Gateway>>,
+    query: Result<Query<MetricsQuery>, QueryRejection>,
+    headers: HeaderMap,
+) -> Response {
+    let mut out = String::new();
+    text::encode(&mut out, &gateway.registry).expect("a String takes every write");
+    // A collector with any other query string gets all metrics.
+    if let Ok(Query(MetricsQuery {
+        family: Some(family),
+    })) = query
+    {
+        out = exposition::only(&out, &family);
+    }
+    if exposition::is_plain_wanted(&headers) {
+        let out = exposition::plain(&out);
+        return ([(CONTENT_TYPE, exposition::PLAIN)], out).into_response();
+    }
+    ([(CONTENT_TYPE, OPENMETRICS)], out).into_response()
+}

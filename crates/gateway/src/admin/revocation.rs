@@ -1,0 +1,47 @@
+//! Lists and revokes signed tokens. Both need the right to administer all databases.
+
+use std::sync::Arc;
+
+use axum::extract::{Request, State};
+use axum::response::Response;
+use tidemark_protocol::Right;
+use tidemark_protocol::node::RevokedToken;
+
+use crate::gateway::Gateway;
+use crate::http::envelope;
+use crate::http::options::RequestOptions;
+use crate::metrics::Route;
+use crate::route::outcome::await_outcome;
+
+/// Lists the revoked tokens that this node knows of. It learns of them a moment after the leader.
+pub(crate) async fn list(State(gateway): State<Arc<Gateway>>, request: Request) -> Response {
+    let (head, _) = request.into_parts();
+    let work = async {
+        gateway.node.check_everywhere(Right::Administer)?;
+        let now = gateway.environment.clock.unix_ms() / 1000;
+        let mut tokens = gateway.node.revoked();
+        tokens.retain(|token| token.expires.is_none_or(|expires| expires > now));
+        Ok(envelope::success(&tokens, None))
+    };
+    gateway.answer(Route::Tokens, &head, work).await
+}
+
+pub(crate) async fn revoke(State(gateway): State<Arc<Gateway>>, request: Request) -> Response {
+    let (head, body) = request.into_parts();
+    let work = async {
+        gateway.node.check_everywhere(Right::Administer)?;
+        let options = RequestOptions::read(&head.headers)?;
+        let body = gateway.read_body(&head, body, &options).await?;
+        let token = RevokedToken::parse(&body.bytes)?;
+        if let Some(response) = gateway
+            .route(None)
+            .forward_write(&head, &body.bytes, &options)
+            .await?
+        {
+            return Ok(response);
+        }
+        await_outcome(options.remaining()?, gateway.node.revoke(token.clone())).await?;
+        Ok(envelope::success(&token, None))
+    };
+    gateway.answer(Route::Tokens, &head, work).await
+}

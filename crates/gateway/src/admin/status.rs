@@ -1,0 +1,118 @@
+//! Reports the status of this node, the cluster and a database's replicas, and verifies a database.
+
+use std::sync::Arc;
+
+use axum::extract::rejection::PathRejection;
+use axum::extract::{Path, Request, State};
+use axum::response::Response;
+use serde::Serialize;
+use tidemark_protocol::DatabaseId;
+use tidemark_protocol::cluster::ClusterMap;
+use tidemark_protocol::node::{NodeStatus, RefusedSource};
+
+use crate::gateway::Gateway;
+use crate::http::envelope;
+use crate::http::options::RequestOptions;
+use crate::http::paths::{bad_path, check_database};
+use crate::metrics::Route;
+
+/// The name under which the catalogue can be verified.
+const CATALOGUE: &str = "catalogue";
+/// The answer of [`status`].
+#[derive(Serialize)]
+struct Status {
+    #[serde(flatten)]
+    status: NodeStatus,
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    refused: Vec<RefusedSource>,
+}
+
+/// Returns this node's status. The request is never forwarded.
+pub(crate) async fn status(State(gateway): State<Arc<Gateway>>, request: Request) -> Response {
+    let (head, _) = request.into_parts();
+    let work = async {
+        let options = RequestOptions::read(&head.headers)?;
+        let status = options
+            .within_deadline(async { Ok(gateway.node.status().await) })
+            .await?;
+        let refused = gateway.node.refused();
+        Ok(envelope::success(&Status { status, refused }, None))
+    };
+    gateway.answer(Route::Status, &head, work).await
+}
+
+/// Returns the leader's map of the cluster, or this node's if the leader does not answer.
+pub(crate) async fn cluster(State(gateway): State<Arc<Gateway>>, request: Request) -> Response {
+    let (head, _) = request.into_parts();
+    let work = async {
+        let options = RequestOptions::read(&head.headers)?;
+        // Whatever keeps the leader from answering, this node can still describe itself.
+        if !options.forwarded
+            && let Ok(Some(response)) = gateway.route(None).forward_read(&head, &options).await
+            && response.status().is_success()
+        {
+            return Ok(response);
+        }
+        let status = options
+            .within_deadline(async { Ok(gateway.node.status().await) })
+            .await?;
+        let map = ClusterMap::drawn(&status, gateway.node.cluster(), gateway.url.as_deref());
+        Ok(envelope::success(&map, None))
+    };
+    gateway.answer(Route::Status, &head, work).await
+}
+
+/// Verifies this node's copy of a database. The request is never forwarded.
+pub(crate) async fn verify(
+    State(gateway): State<Arc<Gateway>>,
+    path: Result<Path<String>, PathRejection>,
+    request: Request,
+) -> Response {
+    let (head, _) = request.into_parts();
+    let work = async {
+        let Path(name) = path.map_err(|rejection| bad_path(&rejection))?;
+        let options = RequestOptions::read(&head.headers)?;
+        let database = if name == CATALOGUE {
+            DatabaseId::CATALOGUE
+        } else {
+            check_database(&name)?;
+            gateway
+                .node
+                .resolve(&name)
+                .ok_or_else(|| gateway.node.missing(&name))?
+        };
+        let verification = options
+            .within_deadline(gateway.node.verify(database))
+            .await?;
+        Ok(envelope::success(&verification, None))
+    };
+    gateway.answer(Route::Verify, &head, work).await
+}
+
+/// Reports how far each replica has applied a database, as the leader sees it.
+pub(crate) async fn replicas(
+    State(gateway): State<Arc<Gateway>>,
+    path: Result<Path<String>, PathRejection>,
+    request: Request,
+) -> Response {
+    let (head, _) = request.into_parts();
+    let work = async {
+        let Path(name) = path.map_err(|rejection| bad_path(&rejection))?;
+        check_database(&name)?;
+        let options = RequestOptions::read(&head.headers)?;
+        if let Some(response) = gateway
+            .route(Some(&name))
+            .forward_read(&head, &options)
+            .await?
+        {
+            return Ok(response);
+        }
+        let found = gateway.node.resolve(&name);
+        let database = found.ok_or_else(|| gateway.node.missing(&name))?;
+        let replicas = options
+            .within_deadline(gateway.node.replicas(database))
+            .await?;
+        Ok(envelope::success(&replicas, None))
+    };
+    gateway.answer(Route::Status, &head, work).await
+}

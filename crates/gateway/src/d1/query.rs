@@ -1,0 +1,101 @@
+//! The handlers of `query` and `raw`: SQL in, rows out.
+
+use std::sync::Arc;
+
+use axum::extract::{Path, Request, State};
+use axum::http::Method;
+use axum::response::Response;
+use tidemark_protocol::d1;
+use tidemark_protocol::render::RowShape;
+
+use crate::gateway::Gateway;
+use crate::http::envelope;
+use crate::http::options::RequestOptions;
+use crate::http::paths::{self, DatabasePath};
+use crate::metrics::Route;
+use crate::route::forwarder::Effect;
+use crate::sql_request::{SqlOutcome, SqlRequest};
+
+pub(crate) async fn query(
+    State(gateway): State<Arc<Gateway>>,
+    path: DatabasePath,
+    request: Request,
+) -> Response {
+    let shape = RowShape::Objects;
+    run(&gateway, QueryPath { shape, path }, request).await
+}
+
+pub(crate) async fn raw(
+    State(gateway): State<Arc<Gateway>>,
+    path: DatabasePath,
+    request: Request,
+) -> Response {
+    let shape = RowShape::Arrays;
+    run(&gateway, QueryPath { shape, path }, request).await
+}
+
+/// The parts of a query's path.
+pub(crate) struct QueryPath {
+    shape: RowShape,
+    path: DatabasePath,
+}
+
+/// Matches the path of [`query`] or [`raw`], unless it has percent-encoding.
+pub(crate) fn match_path(method: &Method, path: &str) -> Option<QueryPath> {
+    let path = path.strip_prefix("/client/v4/accounts/")?;
+    let (path, shape) = if let Some(path) = path.strip_suffix("/query") {
+        (path, RowShape::Objects)
+    } else {
+        (path.strip_suffix("/raw")?, RowShape::Arrays)
+    };
+    let slash = path.bytes().position(|byte| byte == b'/')?;
+    let (account, rest) = path.split_at(slash);
+    let database = rest.strip_prefix("/d1/database/")?;
+    let plain = |name: &str| {
+        let mut bytes = name.bytes();
+        !name.is_empty() && bytes.all(|byte| byte != b'/' && byte != b'%')
+    };
+    (method == Method::POST && plain(account) && plain(database)).then(|| QueryPath {
+        shape,
+        path: Ok(Path((account.to_owned(), database.to_owned()))),
+    })
+}
+
+pub(crate) async fn run(
+    gateway: &Gateway,
+    QueryPath { shape, path }: QueryPath,
+    request: Request,
+) -> Response {
+    let route = if shape == RowShape::Arrays {
+        Route::Raw
+    } else {
+        Route::Query
+    };
+    let (head, body) = request.into_parts();
+    let work = async {
+        let database = paths::database(path)?;
+        let time = gateway.admission.limits().statements_deadline;
+        let options = RequestOptions::read_within(time, &head.headers)?;
+        let body = gateway.read_body(&head, body, &options).await?;
+        let mut request = SqlRequest {
+            gateway,
+            head: &head,
+            body: &body.bytes,
+
+            database: &database,
+            effect: Effect::MayWrite,
+            shape: shape.into(),
+            parse: d1::parse_query,
+        };
+        match request.run(&options).await? {
+            SqlOutcome::Here(answer) => Ok(envelope::answer(answer)),
+            SqlOutcome::Forwarded(response) => Ok(response),
+            SqlOutcome::WrongShape(failure, bookmark) => {
+                let mut response = envelope::failure(&failure);
+                envelope::note_repeated(&mut response, &bookmark);
+                Ok(response)
+            }
+        }
+    };
+    gateway.answer(route, &head, work).await
+}

@@ -1,0 +1,114 @@
+//! Converts an uploaded file that is not SQL, and checks who may ask for that.
+
+use std::path::Path;
+use std::sync::Arc;
+use std::time::Duration;
+
+use serde::Deserialize;
+use tidemark_protocol::contract::DEADLINE_DEFAULT;
+use tidemark_protocol::convert::{
+    COLUMNS, ColumnRow, Conversion, Converted, SQLITE_MAGIC, SourceFile, table_for,
+};
+use tidemark_protocol::render::{RowShape, ValueForm};
+use tidemark_protocol::{
+    DatabaseId, Execute, Executed, Failure, FailureKind, Freshness, OnMiss, ReadContract, Right,
+    Rights, Rules, Statement, Value,
+};
+use tokio::io::AsyncReadExt;
+
+use super::encoding::unreadable;
+use crate::gateway::Gateway;
+use crate::route::outcome::await_outcome;
+use crate::transfer::spool::SpoolFile;
+
+/// Largest text that is converted. The converter holds it in memory, beside the node.
+const TEXT_BYTES_MAX: u64 = 64 << 20;
+
+/// Converts the file to SQL for this database.
+pub(super) async fn to_sql(
+    gateway: &Gateway,
+    database: DatabaseId,
+    file: Arc<SpoolFile>,
+    source: SourceFile,
+    within: Duration,
+) -> Result<(Arc<SpoolFile>, Converted), Failure> {
+    let bytes = file.bytes();
+    if is_sqlite(&file).await.map_err(|error| unreadable(&error))? {
+        // SQLite is C, and the converter can read the node's files: a crafted database might reach all others.
+        let allowed = gateway.node.check_everywhere(Right::Administer);
+        allowed.map_err(|refusal| {
+            let text = format!("a node opens SQLite files for administrators of the cluster alone; use `tidemark import`: {refusal}");
+            Failure::new(refusal.kind, text)
+        })?;
+    } else if bytes > TEXT_BYTES_MAX {
+        let text = format!(
+            "the file has {bytes} bytes, a node converts at most {TEXT_BYTES_MAX}: use `tidemark import`"
+        );
+        return Err(Failure::new(FailureKind::TooLarge, text));
+    }
+    let table = table_for(Path::new(&source.name), source.table.as_deref());
+    let columns = match columns(gateway, database, table).await {
+        // A view that cannot run has the file's name. That matters only for rows, whose import then fails on the name.
+        Err(failure) if failure.kind == FailureKind::Sql => Vec::new(),
+        columns => columns?,
+    };
+    let conversion = Conversion::ToSql(source, columns);
+    let (converter, spool) = (&gateway.transfers.converter, gateway.transfers.spool()?);
+    converter.convert(spool, file, conversion, within).await
+}
+
+async fn is_sqlite(file: &SpoolFile) -> std::io::Result<bool> {
+    let mut head = Vec::new();
+    let file = tokio::fs::File::open(file.path()).await?;
+    file.take(SQLITE_MAGIC.len() as u64)
+        .read_to_end(&mut head)
+        .await?;
+    Ok(head == SQLITE_MAGIC)
+}
+
+/// The answer to [`COLUMNS`].
+#[derive(Deserialize)]
+struct Listed {
+    results: Rows,
+}
+
+#[derive(Deserialize)]
+struct Rows {
+    rows: Vec<ColumnRow>,
+}
+
+async fn columns(
+    gateway: &Gateway,
+    database: DatabaseId,
+    table: String,
+) -> Result<Vec<ColumnRow>, Failure> {
+    let read = gateway.node.execute(Execute {
+        database,
+        statements: vec![Statement {
+            sql: COLUMNS.to_owned(),
+            params: vec![Value::Text(table)],
+        }],
+        request: None,
+        read: ReadContract::Primary,
+        freshness: Freshness::Any,
+        deadline: DEADLINE_DEFAULT,
+        on_miss: OnMiss::Error,
+        shape: RowShape::Arrays.into(),
+        form: ValueForm::D1,
+        rules: Rules::Request,
+        rights: Rights::NONE,
+        run_max: None,
+        connection: None,
+    });
+    let Executed::Answer(answer) = await_outcome(DEADLINE_DEFAULT, read).await? else {
+        let text = "this node does not lead its cell any more; nothing was imported";
+        return Err(Failure::new(FailureKind::Unavailable, text));
+    };
+    let [listed]: [Listed; 1] = serde_json::from_slice(&answer.results).map_err(|error| {
+        Failure::new(
+            FailureKind::Internal,
+            format!("read the columns of the table: {error}"),
+        )
+    })?;
+    Ok(listed.results.rows)
+}

@@ -1,0 +1,75 @@
+//! Finds the node that answers a request about an import or an export.
+//!
+//! That is the node with the database's newest state. A trivial read at the leader finds it, and returns that state's
+//! bookmark. Only an export can ask for an older state: see [`route_export`].
+
+use axum::response::Response;
+use tidemark_protocol::{Bookmark, DatabaseId, Failure, Freshness, OnMiss, ReadContract};
+
+use crate::database_call::DatabaseCall;
+use crate::http::options::RequestOptions;
+use crate::route::forwarder::Effect;
+use crate::sql_request::{Probed, probe};
+
+/// Where a request is answered.
+pub(super) enum Routed {
+    /// This node answers, from this state.
+    Here(DatabaseId, Bookmark),
+    /// Another node has answered.
+    Forwarded(Response),
+}
+
+/// Forwards the request unless this node leads.
+pub(super) async fn route_to_leader(
+    call: &DatabaseCall<'_>,
+    effect: Effect,
+) -> Result<Routed, Failure> {
+    route_by(ReadContract::Primary, call, effect).await
+}
+
+/// Like [`route_to_leader`], but keeps the export here for a client that takes any state: `first-unconstrained`, and
+/// stale on a miss.
+pub(super) async fn route_export(
+    call: &DatabaseCall<'_>,
+    effect: Effect,
+) -> Result<Routed, Failure> {
+    let RequestOptions {
+        read,
+        freshness,
+        on_miss,
+        ..
+    } = call.options;
+    let takes_any = (
+        ReadContract::FirstUnconstrained,
+        Freshness::Any,
+        OnMiss::Stale,
+    );
+    if (read, freshness, on_miss) == takes_any {
+        return route_by(read, call, effect).await;
+    }
+    route_to_leader(call, effect).await
+}
+
+async fn route_by(
+    read: ReadContract,
+    call: &DatabaseCall<'_>,
+    effect: Effect,
+) -> Result<Routed, Failure> {
+    let options = RequestOptions {
+        read,
+        ..call.options
+    };
+    match probe(
+        call.gateway,
+        call.head,
+        call.body(),
+        &call.database,
+        effect,
+        &options,
+    )
+    .await?
+    {
+        Probed::Forwarded(response) => Ok(Routed::Forwarded(response)),
+        Probed::Here(bookmark) => Ok(Routed::Here(call.resolved()?, bookmark)),
+    }
+}

@@ -1,0 +1,87 @@
+//! A request about one database: its path, headers and body, read in one place.
+
+use std::time::Duration;
+
+use axum::body::Body;
+use axum::http::request::Parts;
+use axum::response::Response;
+use bytes::Bytes;
+use tidemark_protocol::contract::{DEADLINE_DEFAULT, DEADLINE_MAX};
+use tidemark_protocol::{DatabaseId, Failure};
+
+use crate::gateway::Gateway;
+use crate::http::admission::HeldBody;
+use crate::http::options::RequestOptions;
+use crate::http::paths::{self, DatabasePath};
+use crate::route::DatabaseRoute;
+
+/// A request whose path and headers are valid, and whose body has arrived.
+pub(crate) struct DatabaseCall<'r> {
+    pub(crate) gateway: &'r Gateway,
+    pub(crate) head: &'r Parts,
+    /// The name or id in the path.
+    pub(crate) database: String,
+    pub(crate) options: RequestOptions,
+    body: HeldBody,
+}
+
+impl<'r> DatabaseCall<'r> {
+    /// Reads a request that has just arrived.
+    pub(crate) async fn read(
+        gateway: &'r Gateway,
+        path: DatabasePath,
+        head: &'r Parts,
+        body: Body,
+    ) -> Result<Self, Failure> {
+        Self::read_within(DEADLINE_DEFAULT, gateway, path, head, body).await
+    }
+
+    /// Reads a request that goes through a whole database. Its default deadline is the longest there is.
+    pub(crate) async fn read_long(
+        gateway: &'r Gateway,
+        path: DatabasePath,
+        head: &'r Parts,
+        body: Body,
+    ) -> Result<Self, Failure> {
+        Self::read_within(DEADLINE_MAX, gateway, path, head, body).await
+    }
+
+    async fn read_within(
+        time: Duration,
+        gateway: &'r Gateway,
+        path: DatabasePath,
+        head: &'r Parts,
+        body: Body,
+    ) -> Result<Self, Failure> {
+        let database = paths::database(path)?;
+        let options = RequestOptions::read_within(time, &head.headers)?;
+        let body = gateway.read_body(head, body, &options).await?;
+        Ok(Self {
+            gateway,
+            head,
+            database,
+            options,
+            body,
+        })
+    }
+
+    pub(crate) fn body(&self) -> &Bytes {
+        &self.body.bytes
+    }
+
+    /// Looks up the database in this node's catalogue.
+    pub(crate) fn resolved(&self) -> Result<DatabaseId, Failure> {
+        self.gateway.node.resolved(&self.database)
+    }
+
+    /// Forwards a change to the leader, and returns its answer. Returns `None` if this node must make the change.
+    pub(crate) async fn forward_write(&self) -> Result<Option<Response>, Failure> {
+        self.route()
+            .forward_write(self.head, self.body(), &self.options)
+            .await
+    }
+
+    pub(crate) fn route(&self) -> DatabaseRoute<'_> {
+        self.gateway.route(Some(&self.database))
+    }
+}

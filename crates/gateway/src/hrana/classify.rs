@@ -1,0 +1,303 @@
+//! Finds out what a stream must know before SQLite sees the SQL: where statements end, which of them concern
+//! transactions or settings, and which parameters they have.
+
+use tidemark_protocol::connection::is_on;
+use tidemark_protocol::interactive::Mode;
+use tidemark_protocol::sql::{Token, TokenKind, tokens};
+
+/// SQLite's bound on the number of a parameter. One beyond it is refused when it is compiled.
+const PARAMETERS_MAX: usize = 32_766;
+/// Parameters that are noted of one statement. No request can bring values for more.
+const NOTED_MAX: usize = 1 << 21;
+/// Tokens at the beginning of a statement that tell what it is: `ROLLBACK TRANSACTION x TO SAVEPOINT y`.
+const HEAD_TOKENS: usize = 8;
+
+/// What a statement does, as far as a stream has to know.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(super) enum Kind {
+    /// The stream passes it to SQLite unexamined.
+    Plain,
+    Begin(Mode),
+    /// COMMIT or END.
+    Commit,
+    Rollback,
+    /// SAVEPOINT, RELEASE or ROLLBACK TO.
+    Savepoint,
+    /// `PRAGMA foreign_keys` with a value: whether they are enforced from now on.
+    ForeignKeys(bool),
+    /// `PRAGMA journal_mode`, with a value or without.
+    JournalMode,
+    /// VACUUM, which cannot be part of a transaction.
+    Vacuum,
+}
+
+impl Kind {
+    /// Returns the mode of the transaction that the statement begins, if any.
+    pub(super) fn begins(self) -> Option<Mode> {
+        match self {
+            Self::Begin(mode) => Some(mode),
+            Self::Plain
+            | Self::Commit
+            | Self::Rollback
+            | Self::Savepoint
+            | Self::ForeignKeys(_)
+            | Self::JournalMode
+            | Self::Vacuum => None,
+        }
+    }
+}
+
+/// One statement of a text.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub(super) struct Statement<'t> {
+    /// Where it is in the text, without the semicolon.
+    pub(super) start: usize,
+    pub(super) end: usize,
+    pub(super) kind: Kind,
+    /// The names of its parameters in SQLite's order, each with the character before it. `None` for `?`. Only the first
+    /// statement of a text has them: a text of several takes no values.
+    pub(super) parameters: Vec<Option<&'t str>>,
+}
+
+/// Returns the statements of `sql` one by one, without what is blank. A text can have millions.
+pub(super) fn statements(sql: &str) -> impl Iterator<Item = Statement<'_>> {
+    let mut tokens = tokens(sql);
+    let mut is_first = true;
+    std::iter::from_fn(move || {
+        let first = tokens.find(|token| !token.ends_statement)?;
+        let mut open = Open::new(first.start);
+        let rest = tokens.by_ref().take_while(|token| !token.ends_statement);
+        for token in std::iter::once(first).chain(rest) {
+            let parameters = &mut open.statement.parameters;
+            if is_first && token.kind == TokenKind::Parameter && parameters.len() < NOTED_MAX {
+                parameter(parameters, token.text);
+            }
+            open.take(&token);
+        }
+        is_first = false;
+        Some(open.close())
+    })
+}
+
+/// Returns the only statement of `sql`, or else how many it has.
+pub(super) fn only_statement(sql: &str) -> Result<Statement<'_>, usize> {
+    let mut found = statements(sql);
+    let first = found.next().ok_or(0_usize)?;
+    match found.count() {
+        0 => Ok(first),
+        more => Err(1 + more),
+    }
+}
+
+/// A statement whose end is not found yet.
+struct Open<'t> {
+    statement: Statement<'t>,
+    head: Vec<&'t str>,
+}
+
+impl<'t> Open<'t> {
+    fn new(start: usize) -> Self {
+        Self {
+            statement: Statement {
+                start,
+                end: start,
+                kind: Kind::Plain,
+                parameters: Vec::new(),
+            },
+            head: Vec::with_capacity(HEAD_TOKENS),
+        }
+    }
+
+    fn take(&mut self, token: &Token<'t>) {
+        self.statement.end = token.end();
+        if self.head.len() < HEAD_TOKENS {
+            self.head.push(token.text);
+        }
+    }
+
+    fn close(self) -> Statement<'t> {
+        Statement {
+            kind: kind(&self.head),
+            ..self.statement
+        }
+    }
+}
+
+fn is(token: &str, word: &str) -> bool {
+    token.eq_ignore_ascii_case(word)
+}
+
+fn kind(head: &[&str]) -> Kind {
+    let Some((&first, rest)) = head.split_first() else {
+        return Kind::Plain;
+    };
+    if is(first, "BEGIN") {
+        Kind::Begin(mode(rest))
+    } else if is(first, "COMMIT") || is(first, "END") {
+        Kind::Commit
+    } else if is(first, "ROLLBACK") {
+        match rest.iter().any(|word| is(word, "TO")) {
+            true => Kind::Savepoint,
+            false => Kind::Rollback,
+        }
+    } else if is(first, "SAVEPOINT") || is(first, "RELEASE") {
+        Kind::Savepoint
+    } else if is(first, "PRAGMA") {
+        pragma(rest)
+    } else if is(first, "VACUUM") {
+        Kind::Vacuum
+    } else {
+        Kind::Plain
+    }
+}
+
+/// Reads the words after BEGIN. `READONLY` is libSQL's extension.
+fn mode(rest: &[&str]) -> Mode {
+    let has = |word| rest.iter().any(|token| is(token, word));
+    if has("IMMEDIATE") || has("EXCLUSIVE") {
+        Mode::Write
+    } else if has("READONLY") {
+        Mode::Read
+    } else {
+        Mode::Deferred
+    }
+}
+
+/// Whether the words of a statement show that it cannot write. SQLite still checks when it runs the statement.
+pub(super) fn certainly_reads(sql: &str) -> bool {
+    let mut words = tokens(sql).map(|token| token.text);
+    let first = words.next().unwrap_or_default();
+    let writes = ["INSERT", "UPDATE", "DELETE", "REPLACE"];
+    is(first, "SELECT")
+        || is(first, "VALUES")
+        || is(first, "EXPLAIN")
+        || (is(first, "WITH") && !words.any(|word| writes.iter().any(|write| is(word, write))))
+}
+
+fn pragma(rest: &[&str]) -> Kind {
+    let rest = match rest {
+        [_, ".", rest @ ..] | rest => rest,
+    };
+    match rest {
+        [name, "=", value] | [name, "(", value, ")"] if is(name, "foreign_keys") => {
+            Kind::ForeignKeys(is_on(value.trim_matches(['\'', '"'])))
+        }
+        [name, ..] if is(name, "journal_mode") => Kind::JournalMode,
+        _ => Kind::Plain,
+    }
+}
+
+/// Gives a parameter its number, as SQLite does.
+fn parameter<'t>(parameters: &mut Vec<Option<&'t str>>, text: &'t str) {
+    let number = text.strip_prefix('?').map(str::parse::<usize>);
+    match number {
+        Some(Ok(number)) if number > PARAMETERS_MAX => {}
+        Some(Ok(number)) => {
+            if parameters.len() < number {
+                parameters.resize(number, None);
+            }
+            if let Some(named) = number.checked_sub(1) {
+                // A parameter that has a name keeps it.
+                parameters[named].get_or_insert(text);
+            }
+        }
+        Some(Err(_)) => parameters.push(None),
+        None if parameters.contains(&Some(text)) => {}
+        None => parameters.push(Some(text)),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn texts(sql: &str) -> Vec<&str> {
+        let found = statements(sql);
+        found.map(|one| &sql[one.start..one.end]).collect()
+    }
+
+    #[track_caller]
+    fn check_kind(sql: &str, want: Kind) {
+        assert_eq!(only_statement(sql).map(|one| one.kind), Ok(want), "{sql}");
+    }
+
+    #[test]
+    fn statements_end_at_semicolons_outside_of_quotes_and_comments() {
+        assert_eq!(texts(""), [""; 0]);
+        assert_eq!(texts(" ; -- nothing ;\n /* ; "), [""; 0]);
+        assert_eq!(
+            texts("SELECT ';' AS \"a;\"\"b\" ; -- c;\n SELECT [;], `;`;"),
+            ["SELECT ';' AS \"a;\"\"b\"", "SELECT [;], `;`"]
+        );
+        assert_eq!(texts("SELECT 'open; SELECT 2"), ["SELECT 'open; SELECT 2"]);
+        assert_eq!(texts("SELECT 1 -- é"), ["SELECT 1"]);
+    }
+
+    #[test]
+    fn triggers_have_semicolons_inside() {
+        let trigger = "CREATE TEMP TRIGGER t AFTER INSERT ON a BEGIN UPDATE b SET c = CASE 1 WHEN 1 THEN 2 END; \
+                       DELETE FROM d; END";
+        let sql = format!("{trigger}; SELECT 1");
+        assert_eq!(texts(&sql), [trigger, "SELECT 1"]);
+        assert_eq!(
+            texts("CREATE TABLE t (a); END"),
+            ["CREATE TABLE t (a)", "END"]
+        );
+    }
+
+    #[test]
+    fn kinds_are_known_in_any_spelling() {
+        check_kind("/* a */ begin immediate;", Kind::Begin(Mode::Write));
+        check_kind("BEGIN EXCLUSIVE TRANSACTION", Kind::Begin(Mode::Write));
+        check_kind("BEGIN TRANSACTION READONLY", Kind::Begin(Mode::Read));
+        check_kind("BEGIN", Kind::Begin(Mode::Deferred));
+        check_kind("begin deferred", Kind::Begin(Mode::Deferred));
+        check_kind("end transaction", Kind::Commit);
+        check_kind("COMMIT", Kind::Commit);
+        check_kind("ROLLBACK", Kind::Rollback);
+        check_kind("ROLLBACK TRANSACTION TO SAVEPOINT a", Kind::Savepoint);
+        check_kind("release a", Kind::Savepoint);
+        check_kind("PRAGMA foreign_keys=off", Kind::ForeignKeys(false));
+        check_kind("pragma main.foreign_keys ( 'ON' )", Kind::ForeignKeys(true));
+        check_kind("PRAGMA foreign_keys", Kind::Plain);
+        check_kind("PRAGMA journal_mode = WAL", Kind::JournalMode);
+        check_kind("EXPLAIN SELECT 1", Kind::Plain);
+        check_kind("SELECT 'BEGIN'", Kind::Plain);
+    }
+
+    #[test]
+    fn what_may_write_is_not_taken_for_a_read() {
+        for sql in [
+            "select 1",
+            "VALUES (1)",
+            "WITH a AS (SELECT 'delete') SELECT * FROM a",
+        ] {
+            assert!(certainly_reads(sql), "{sql}");
+        }
+        for sql in [
+            "INSERT INTO t VALUES (1)",
+            "WITH a AS (SELECT 1) DELETE FROM t",
+            "PRAGMA optimize",
+            "",
+        ] {
+            assert!(!certainly_reads(sql), "{sql}");
+        }
+    }
+
+    #[test]
+    fn parameters_are_numbered_as_sqlite_does() {
+        let names = |sql| only_statement(sql).expect("one").parameters;
+        assert_eq!(
+            names("SELECT ?, :a, '?', $b, :a, @a, ?"),
+            [None, Some(":a"), Some("$b"), Some("@a"), None]
+        );
+        assert_eq!(names("SELECT ?3, ?"), [None, None, Some("?3"), None]);
+        assert_eq!(
+            names("SELECT $a::b(c), a:b"),
+            [Some("$a::b(c)"), Some(":b")]
+        );
+        assert_eq!(names("SELECT :b, :a, ?1"), [Some(":b"), Some(":a")]);
+        assert_eq!(names("SELECT ?99999"), []);
+        assert_eq!(names("SELECT a$b, 1"), []);
+    }
+}

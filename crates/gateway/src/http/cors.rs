@@ -1,0 +1,91 @@
+//! Lets web pages of configured sites use this node (CORS).
+//!
+//! A page of an allowed origin is a client like any other: it needs a token where others do. Browsers send no cookies
+//! along, and nodes read none.
+
+use std::convert::Infallible;
+use std::str::FromStr;
+use std::time::Duration;
+
+use axum::Router;
+use axum::extract::Request;
+use axum::http::header::ORIGIN;
+use axum::http::{HeaderMap, HeaderName, Uri};
+use axum::response::Response;
+use serde::Deserialize;
+use tower::{Layer as _, ServiceExt as _};
+use tower_http::cors::{AllowHeaders, AllowOrigin, CorsLayer};
+
+pub(crate) const SEC_FETCH_SITE: HeaderName = HeaderName::from_static("sec-fetch-site");
+
+/// How long a browser may remember that a kind of request is allowed.
+const REMEMBERED: Duration = Duration::from_secs(3600);
+
+/// Where pages come from, such as `https://app.example`; or `*` for anywhere.
+#[derive(Clone, PartialEq, Eq, Debug, Deserialize)]
+#[serde(try_from = "String")]
+pub struct Origin(String);
+
+impl Origin {
+    pub fn is_any(&self) -> bool {
+        self.0 == "*"
+    }
+}
+
+impl FromStr for Origin {
+    type Err = String;
+
+    /// Normalizes the origin as browsers do: lower case, without a default port or a trailing slash.
+    fn from_str(text: &str) -> Result<Self, String> {
+        if text == "*" {
+            return Ok(Self(text.to_owned()));
+        }
+        let url = text.to_ascii_lowercase().parse::<Uri>().ok();
+        let url = url.filter(|url| url.path() == "/" && !text.contains(['*', '@', '?', '#']));
+        let origin = url.and_then(|url| {
+            let (scheme, host) = (url.scheme_str()?, url.host()?);
+            Some(match (scheme, url.port_u16()) {
+                (_, None) | ("http", Some(80)) | ("https", Some(443)) => {
+                    format!("{scheme}://{host}")
+                }
+                (_, Some(port)) => format!("{scheme}://{host}:{port}"),
+            })
+        });
+        origin.map(Self).ok_or_else(|| {
+            format!("'{text}' is no origin: expected one such as https://app.example, or *")
+        })
+    }
+}
+
+impl TryFrom<String> for Origin {
+    type Error = String;
+
+    fn try_from(text: String) -> Result<Self, String> {
+        text.parse()
+    }
+}
+
+/// Whether a request comes from a page of one of these origins.
+pub(crate) fn allow(origins: &[Origin], headers: &HeaderMap) -> bool {
+    origins.iter().any(|allowed| {
+        headers
+            .get(ORIGIN)
+            .is_some_and(|origin| allowed.is_any() || *origin == allowed.0)
+    })
+}
+
+/// Answers the request of an allowed page, or its preflight.
+pub(crate) async fn answer(router: Router, request: Request) -> Result<Response, Infallible> {
+    // From here on it does not count as a foreign page, not even at a node that it is forwarded to.
+    let router = router.map_request(|mut request: Request| {
+        request.headers_mut().remove(ORIGIN);
+        request.headers_mut().remove(SEC_FETCH_SITE);
+        request
+    });
+    // A wildcard would not cover `authorization`.
+    let cors = CorsLayer::permissive()
+        .allow_origin(AllowOrigin::mirror_request())
+        .allow_headers(AllowHeaders::mirror_request())
+        .max_age(REMEMBERED);
+    cors.layer(router).oneshot(request).await
+}

@@ -1,0 +1,9 @@
+//! The parts of HTTP that all handlers share: paths, headers, bodies and responses.
+
+pub(crate) mod admission;
+pub(crate) mod cors;
+pub(crate) mod crc;
+pub(crate) mod envelope;
+pub(crate) mod options;
+pub(crate) mod paths;
+pub(crate) mod proxy_headers;

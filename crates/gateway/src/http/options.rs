@@ -1,0 +1,222 @@
+//! Reads the options of a request from its headers.
+
+use std::str::FromStr;
+use std::time::Duration;
+
+use axum::http::{HeaderMap, HeaderName, HeaderValue};
+use tidemark_host::Deadline;
+use tidemark_protocol::contract::{DEADLINE_DEFAULT, DEADLINE_MAX, ReadWish, ReadWishError};
+use tidemark_protocol::render::ValueForm;
+use tidemark_protocol::{
+    Failure, FailureKind, Freshness, OnMiss, ReadContract, RequestId, headers,
+};
+
+/// All headers that are read here have this prefix, except the session's bookmark.
+const OWN: &str = "tidemark-";
+const BOOKMARK: HeaderName = HeaderName::from_static(headers::BOOKMARK);
+
+/// What the headers of one request ask for.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct RequestOptions {
+    pub(crate) deadline: Deadline,
+    pub(crate) read: ReadContract,
+    pub(crate) freshness: Freshness,
+    pub(crate) on_miss: OnMiss,
+    pub(crate) request: Option<RequestId>,
+    pub(crate) form: ValueForm,
+    /// Another node forwarded the request to this one.
+    pub(crate) forwarded: bool,
+}
+
+impl RequestOptions {
+    /// Reads the headers of a request that has just arrived.
+    pub(crate) fn read(from: &HeaderMap) -> Result<Self, Failure> {
+        Self::read_within(DEADLINE_DEFAULT, from)
+    }
+
+    /// Like [`Self::read`], with `time` as the deadline of a request that names none.
+    pub(crate) fn read_within(time: Duration, from: &HeaderMap) -> Result<Self, Failure> {
+        let session =
+            match plain(from.get(BOOKMARK), headers::BOOKMARK) {
+                Ok(None) => None,
+                Ok(Some(text)) => {
+                    let session = text.parse::<ReadContract>();
+                    Some(session.map_err(|error| {
+                        Failure::new(FailureKind::BadBookmark, error.to_string())
+                    })?)
+                }
+                Err(failure) => {
+                    return Err(Failure {
+                        kind: FailureKind::BadBookmark,
+                        ..failure
+                    });
+                }
+            };
+        Self::read_in(session, time, from)
+    }
+
+    /// Like [`Self::read_within`], for a request whose session is in another header.
+    pub(crate) fn read_in(
+        session: Option<ReadContract>,
+        time: Duration,
+        from: &HeaderMap,
+    ) -> Result<Self, Failure> {
+        // Most requests have none of these headers, and looking up each name costs as much as parsing their SQL.
+        if !from.keys().any(|name| name.as_str().starts_with(OWN)) {
+            return Ok(Self {
+                deadline: Deadline::after(time),
+                read: session.unwrap_or_default(),
+                freshness: Freshness::default(),
+                on_miss: OnMiss::default(),
+                request: None,
+                form: ValueForm::default(),
+                forwarded: false,
+            });
+        }
+        let (read, freshness) = contract(session, wish(from)?)?;
+        let deadline = match text(from, headers::DEADLINE)? {
+            Some(text) => deadline(text)?,
+            None => time,
+        };
+        let form = match text(from, headers::VALUES)? {
+            None | Some("d1") => ValueForm::D1,
+            Some("exact") => ValueForm::Exact,
+            Some(other) => {
+                let reason = format!("'{other}' is neither 'exact' nor 'd1'");
+                return Err(invalid(headers::VALUES, reason));
+            }
+        };
+        let request: Option<RequestId> = parsed(from, headers::REQUEST_ID)?;
+        if request.is_some_and(|request| request.to_bytes() == [0; 16]) {
+            // Records use the nil UUID for "no id", so a retry under it would not be recognised.
+            return Err(invalid(headers::REQUEST_ID, "the nil UUID names nothing"));
+        }
+        Ok(Self {
+            deadline: Deadline::after(deadline),
+            read,
+            freshness,
+            on_miss: parsed(from, headers::ON_MISS)?.unwrap_or_default(),
+            request,
+            form,
+            forwarded: from.contains_key(headers::FORWARDED_BY),
+        })
+    }
+
+    /// Returns the time that is left, and fails if there is none.
+    pub(crate) fn remaining(&self) -> Result<Duration, Failure> {
+        let remaining = self.deadline.remaining();
+        if remaining.is_zero() {
+            Err(deadline_passed())
+        } else {
+            Ok(remaining)
+        }
+    }
+
+    /// Waits for `work` until the deadline. It must change nothing, since a timeout claims that nothing ran.
+    pub(crate) async fn within_deadline<T>(
+        &self,
+        work: impl Future<Output = Result<T, Failure>>,
+    ) -> Result<T, Failure> {
+        self.remaining()?;
+        let done = self.deadline.timeout(work).await;
+        done.unwrap_or_else(|_| Err(deadline_passed()))
+    }
+}
+
+/// Reads `tidemark-read`, which may be spread over several lines.
+fn wish(from: &HeaderMap) -> Result<ReadWish, Failure> {
+    let lines = from.get_all(headers::READ).into_iter();
+    let lines: Option<Vec<_>> = lines.map(|line| line.to_str().ok()).collect();
+    let Some(lines) = lines else {
+        return Err(invalid(headers::READ, "not plain text"));
+    };
+    if lines.is_empty() {
+        return Ok(ReadWish::default());
+    }
+    let wish = lines.join(",").parse();
+    wish.map_err(|error| {
+        if let ReadWishError::Bookmark(error) = error {
+            Failure::new(FailureKind::BadBookmark, error.to_string())
+        } else {
+            invalid(headers::READ, error)
+        }
+    })
+}
+
+/// Combines the session's contract with what `tidemark-read` asks for.
+fn contract(
+    session: Option<ReadContract>,
+    wish: ReadWish,
+) -> Result<(ReadContract, Freshness), Failure> {
+    let ReadWish {
+        freshness,
+        bookmark,
+    } = wish;
+    let session = match (session, bookmark) {
+        (Some(_), Some(bookmark)) => {
+            let reason = format!("bookmark={bookmark} comes beside a session, which has its own");
+            return Err(invalid(headers::READ, reason));
+        }
+        (session, bookmark) => session.or(bookmark.map(ReadContract::Bookmark)),
+    };
+    // Without a session, any node that meets the bound may answer.
+    let read = session.unwrap_or(match freshness {
+        Freshness::MaxStaleness(_) => ReadContract::FirstUnconstrained,
+        Freshness::Any | Freshness::Linearizable | Freshness::At(_) => ReadContract::Primary,
+    });
+    Ok((read, freshness))
+}
+
+/// Returns the failure for a request whose time ended before anything ran.
+pub(crate) fn deadline_passed() -> Failure {
+    Failure::new(
+        FailureKind::Deadline,
+        "the deadline passed before the request was run",
+    )
+}
+
+fn deadline(text: &str) -> Result<Duration, Failure> {
+    let deadline = humantime::parse_duration(text).map_err(|error| {
+        invalid(
+            headers::DEADLINE,
+            format!("'{text}' is not a duration: {error}"),
+        )
+    })?;
+    if deadline > DEADLINE_MAX {
+        let max = humantime::format_duration(DEADLINE_MAX);
+        return Err(invalid(
+            headers::DEADLINE,
+            format!("{text} exceeds the limit of {max}"),
+        ));
+    }
+    Ok(deadline)
+}
+
+fn parsed<T: FromStr<Err: std::fmt::Display>>(
+    from: &HeaderMap,
+    name: &str,
+) -> Result<Option<T>, Failure> {
+    match text(from, name)? {
+        None => Ok(None),
+        Some(text) => text.parse().map(Some).map_err(|error| invalid(name, error)),
+    }
+}
+
+fn text<'h>(from: &'h HeaderMap, name: &str) -> Result<Option<&'h str>, Failure> {
+    plain(from.get(name), name)
+}
+
+fn plain<'h>(value: Option<&'h HeaderValue>, name: &str) -> Result<Option<&'h str>, Failure> {
+    match value.map(HeaderValue::to_str) {
+        None => Ok(None),
+        Some(Ok(text)) => Ok(Some(text.trim_ascii())),
+        Some(Err(_)) => Err(invalid(name, "not plain text")),
+    }
+}
+
+fn invalid(name: &str, reason: impl std::fmt::Display) -> Failure {
+    Failure::new(
+        FailureKind::BadRequest,
+        format!("Invalid header: {name} => {reason}"),
+    )
+}

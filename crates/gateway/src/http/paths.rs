@@ -1,0 +1,72 @@
+//! Reads the account and the database from a path, and names the paths that several modules need.
+
+use std::fmt::Display;
+
+use axum::extract::Path;
+use axum::extract::rejection::PathRejection;
+use tidemark_protocol::{DatabaseId, Failure, FailureKind, d1};
+
+/// Load balancers ask here whether to send requests to this node.
+pub(crate) const READY: &str = "/ready";
+/// A node answers here as long as it lives.
+pub(crate) const HEALTH: &str = "/health";
+
+/// The prefix of Tidemark's additions to D1's API.
+pub(crate) const OWN: &str = "/tidemark/v1/";
+
+pub(crate) type AccountPath = Result<Path<String>, PathRejection>;
+pub(crate) type DatabasePath = Result<Path<(String, String)>, PathRejection>;
+
+/// Returns the account of a path, after checking its text.
+pub(crate) fn account(path: AccountPath) -> Result<String, Failure> {
+    let Path(account) = path.map_err(|rejection| bad_path(&rejection))?;
+    check_account(&account)?;
+    Ok(account)
+}
+
+/// Returns the database's name or UUID from a path, after checking its text.
+pub(crate) fn database(path: DatabasePath) -> Result<String, Failure> {
+    let Path((account, database)) = path.map_err(|rejection| bad_path(&rejection))?;
+    check_account(&account)?;
+    check_database(&database)?;
+    Ok(database)
+}
+
+/// Returns the failure for a path whose parts are not text.
+pub(crate) fn bad_path(rejection: &PathRejection) -> Failure {
+    malformed(&rejection.body_text())
+}
+
+/// Returns the failure for a request that cannot be parsed.
+pub(crate) fn malformed(reason: &dyn Display) -> Failure {
+    let text = format!("The request is malformed: {reason}");
+    Failure::new(FailureKind::BadRequest, text)
+}
+
+/// Checks only the form of `account`. Tidemark has no accounts, so it accepts any.
+fn check_account(account: &str) -> Result<(), Failure> {
+    let plain = |b: u8| b.is_ascii_alphanumeric() || b == b'_' || b == b'-';
+    if !account.is_empty() && account.bytes().all(plain) {
+        return Ok(());
+    }
+    let text = "The request is malformed: the account is not of letters, digits, '-' and '_'";
+    Err(Failure::new(FailureKind::BadRequest, text))
+}
+
+/// Checks that a text is a database's UUID or name. It refuses the catalogue: a write to it breaks the cluster, and a
+/// read reveals its secrets.
+pub(crate) fn check_database(name_or_id: &str) -> Result<(), Failure> {
+    match name_or_id.parse::<DatabaseId>() {
+        Ok(DatabaseId::CATALOGUE) => Err(no_database(name_or_id)),
+        Ok(_) => Ok(()),
+        Err(_) => d1::check_name(name_or_id).map_err(|_| no_database(name_or_id)),
+    }
+}
+
+pub(crate) fn no_database(name_or_id: &str) -> Failure {
+    let shown: String = name_or_id.chars().take(d1::NAME_BYTES_MAX).collect();
+    Failure::new(
+        FailureKind::NoDatabase,
+        format!("The database {shown} could not be found"),
+    )
+}

@@ -1,0 +1,464 @@
+//! Sends a request to the leader, and returns its answer.
+//!
+//! 1. A request is forwarded only once, so that nodes which each take another for the leader cannot pass it in a
+//!    circle.
+//! 2. The request leaves unchanged, with a CRC, its id (`tidemark-request-id`), the ids of this node
+//!    (`tidemark-forwarded-by`) and its cluster, and the time that is left. It does not go to a source that this node
+//!    refuses, and a node of another cluster refuses it.
+//! 3. The answer is streamed back unchanged.
+//! 4. If no node was reached, or the node said that it does not lead, the request certainly did not run
+//!    ([`Forwarded::NotRun`]). The caller may look for the leader again.
+//! 5. If the other node no longer leads, or no leader is expected, the wait ends as soon as that node is silent. A node
+//!    that stops in order takes no new connections, but answers the requests that it has.
+//!
+//! What a broken connection means depends on whether the request had begun to leave ([`mod@withdrawable`]). A request
+//! that may have run is sent once more, under the same id ([`in_doubt`]).
+
+mod in_doubt;
+mod streaming;
+mod unreachable;
+mod withdrawable;
+
+use std::borrow::Cow;
+use std::io::ErrorKind;
+use std::sync::Arc;
+use std::time::Duration;
+
+use axum::body::Body;
+use axum::http::header::{
+    CONNECTION, CONTENT_LENGTH, EXPECT, HOST, ORIGIN, PROXY_AUTHENTICATE, PROXY_AUTHORIZATION,
+    RETRY_AFTER, TE, TRAILER, TRANSFER_ENCODING, UPGRADE,
+};
+use axum::http::request::Parts;
+use axum::http::{HeaderMap, HeaderName, HeaderValue, Method, Request, StatusCode};
+use axum::response::Response;
+use bytes::Bytes;
+use tidemark_host::Environment;
+use tidemark_net::{Answer, HttpClient, HttpError, HttpOptions};
+use tidemark_protocol::contract::DEADLINE_MAX;
+use tidemark_protocol::crc::CrcError;
+use tidemark_protocol::env::Random;
+use tidemark_protocol::{ClusterId, Failure, FailureKind, NodeId, RequestId, headers};
+use tokio::time::{sleep, timeout};
+use tower_http::timeout::TimeoutBody;
+use tracing::field::display;
+use tracing::{Instrument, Span, warn};
+
+use self::in_doubt::{ForwardError, InDoubt};
+use self::unreachable::UnreachableNodes;
+use self::withdrawable::withdrawable;
+use super::DatabaseRoute;
+use crate::access::AuthorizedNode;
+use crate::http::cors::SEC_FETCH_SITE;
+use crate::http::crc;
+use crate::http::envelope::FAULTS;
+use crate::http::options::{RequestOptions, deadline_passed};
+use crate::http::paths::HEALTH;
+use crate::http::proxy_headers::forwarded_host;
+use crate::metrics::Metrics;
+use crate::route::outcome::unknown;
+use crate::trace;
+
+const FORWARDED_BY: HeaderName = HeaderName::from_static(headers::FORWARDED_BY);
+const CLUSTER: HeaderName = HeaderName::from_static(headers::CLUSTER);
+const REQUEST_ID: HeaderName = HeaderName::from_static(headers::REQUEST_ID);
+const DEADLINE: HeaderName = HeaderName::from_static(headers::DEADLINE);
+const KEEP_ALIVE: HeaderName = HeaderName::from_static("keep-alive");
+
+/// Connecting may take a few round trips around the world.
+const CONNECT_WAIT_MAX: Duration = Duration::from_secs(2);
+/// Connections kept for the next request.
+const IDLE_CONNECTIONS_MAX: usize = 256;
+/// Shorter than any server keeps an idle connection, so that none is used that is about to be closed.
+const IDLE_MAX: Duration = Duration::from_secs(30);
+/// The other node answers by the deadline that it was given. Its answer may need this much longer to arrive.
+const LATENESS_MAX: Duration = Duration::from_secs(2);
+/// Longest silence within an answer.
+const SILENCE_MAX: Duration = DEADLINE_MAX.saturating_add(LATENESS_MAX);
+/// How often to check whether the node that works on a request still leads.
+const LEADER_CHECK_INTERVAL: Duration = Duration::from_millis(200);
+/// How long a former leader has to answer a health probe: a connection and a round trip around the world.
+const PROBE_WAIT: Duration = Duration::from_millis(800);
+/// The longest answer to a probe.
+const PROBE_BYTES_MAX: usize = 64 << 10;
+/// How long a client should wait when no node leads. An election takes about a second.
+const UNAVAILABLE_WAIT: Duration = Duration::from_millis(200);
+/// How long a client should wait when no leader is expected. A wait this long marks an outage ([`is_outage`]).
+const OUTAGE_WAIT: Duration = Duration::from_secs(1);
+
+/// Headers that concern one connection, not the request.
+const HOP_BY_HOP: [HeaderName; 9] = [
+    CONNECTION,
+    KEEP_ALIVE,
+    PROXY_AUTHENTICATE,
+    PROXY_AUTHORIZATION,
+    TE,
+    TRAILER,
+    TRANSFER_ENCODING,
+    UPGRADE,
+    EXPECT,
+];
+
+/// What a request does at the leader, as far as this node knows.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(crate) enum Effect {
+    /// It changes nothing.
+    Reads,
+    /// It changes something.
+    Writes,
+    /// It has SQL that this node has not examined.
+    MayWrite,
+}
+
+/// A request to forward.
+pub(crate) struct Outgoing<'r> {
+    pub(crate) head: Cow<'r, Parts>,
+    pub(crate) body: Bytes,
+    pub(crate) effect: Effect,
+    /// The client's request id, or one that this node generated and uses for all tries. It is `None` where an id would
+    /// identify an earlier request: a generated one would claim that this is a new one.
+    pub(crate) id: Option<RequestId>,
+}
+
+/// The outcome of forwarding a request.
+pub(crate) enum Forwarded {
+    /// The other node answered.
+    Answered(Response),
+    /// The request certainly did not run, and another node might run it. This is the answer if none does.
+    NotRun(Result<Response, Failure>),
+}
+
+impl Forwarded {
+    /// Returns the answer for the client, once the search for the leader has ended. If no leader is expected, it asks
+    /// the client to wait for longer than a search takes.
+    pub(crate) fn into_answer(self, route: DatabaseRoute<'_>) -> Result<Response, Failure> {
+        match self {
+            Self::Answered(response) => Ok(response),
+            Self::NotRun(outcome) if !route.election_wait().is_zero() => outcome,
+            Self::NotRun(Ok(mut response)) => {
+                let wait = HeaderValue::from(OUTAGE_WAIT.as_secs());
+                response.headers_mut().insert(RETRY_AFTER, wait);
+                Ok(response)
+            }
+            Self::NotRun(Err(failure)) => Err(failure.retry_after(OUTAGE_WAIT)),
+        }
+    }
+}
+
+/// The HTTP client that forwards requests.
+pub(crate) struct Forwarder {
+    client: HttpClient<Body>,
+    node: NodeId,
+    random: Arc<dyn Random>,
+    metrics: Metrics,
+    unreachable: UnreachableNodes,
+}
+
+impl Forwarder {
+    pub(crate) fn new(node: NodeId, environment: &Environment, metrics: Metrics) -> Self {
+        let options = HttpOptions {
+            connect_wait: CONNECT_WAIT_MAX,
+            idle_max: IDLE_MAX,
+            idle_count_max: IDLE_CONNECTIONS_MAX,
+        };
+        Self {
+            client: HttpClient::new(Arc::clone(&environment.connector), options),
+            node,
+            random: Arc::clone(&environment.random),
+            metrics,
+            unreachable: UnreachableNodes::default(),
+        }
+    }
+
+    /// Sends `outgoing` to the leader of `route`, and returns its answer, whatever the status.
+    pub(crate) async fn forward(
+        &self,
+        route: DatabaseRoute<'_>,
+        outgoing: Outgoing<'_>,
+        options: &RequestOptions,
+    ) -> Result<Forwarded, Failure> {
+        if options.forwarded {
+            return Err(unavailable(
+                "the request was forwarded once already, and this node cannot serve it either",
+            ));
+        }
+        let Some(upstream) = route.upstream() else {
+            return Ok(Forwarded::NotRun(Err(unavailable("no primary is known"))));
+        };
+        match self.try_at(&upstream, route, &outgoing, options).await {
+            Ok(forwarded) => Ok(forwarded),
+            Err(ForwardError::Failed(failure)) => Err(failure),
+            Err(ForwardError::InDoubt(doubt)) => {
+                self.retry_in_doubt(doubt, route, &outgoing, options).await
+            }
+        }
+    }
+
+    /// Sends `outgoing` to `upstream`, once.
+    async fn try_at(
+        &self,
+        upstream: &str,
+        route: DatabaseRoute<'_>,
+        outgoing: &Outgoing<'_>,
+        options: &RequestOptions,
+    ) -> Result<Forwarded, ForwardError> {
+        let remaining = options.remaining()?;
+        if let Err(refusal) = check_accepted(route.node, upstream) {
+            return Ok(Forwarded::NotRun(Err(refusal)));
+        }
+        let Outgoing {
+            head,
+            body,
+            effect,
+            id,
+        } = outgoing;
+        let (effect, id) = (*effect, *id);
+        let span = trace::forward(upstream, id);
+        let mut headers = self.outgoing_headers(route, &span, &head.headers, id, remaining);
+        crc::add_to_request(head, &mut headers, Some(body));
+        let (body, handle) = withdrawable(body.clone());
+        let request = addressed(upstream, head, headers, Body::new(body))?;
+        self.metrics.forwarded();
+        let sent = timeout(
+            remaining.saturating_add(LATENESS_MAX),
+            self.client.send(request),
+        );
+        // The logs of both nodes have the id, whether the client or this node chose it.
+        let request = id.map(display);
+        let sent = tokio::select! {
+            biased;
+            // An answer that has arrived takes precedence.
+            sent = sent.instrument(span.clone()) => sent,
+            () = self.lost(route, upstream) => {
+                return if handle.withdraw() || effect == Effect::Reads {
+                    self.unreachable.note(upstream, &"it led and is not heard of any more");
+                    let failure = unavailable(format!("{upstream} cannot be reached"));
+                    Ok(Forwarded::NotRun(Err(failure)))
+                } else {
+                    warn!(%upstream, request, "a node that led is not heard of any more");
+                    let failure = unknown(format!("{upstream} no longer leads and did not answer"));
+                    Err(InDoubt::unanswered(failure).silent(upstream).into())
+                };
+            }
+        };
+        if matches!(sent, Ok(Ok(_))) {
+            self.unreachable.answered(upstream);
+        }
+        match sent {
+            Ok(Ok(answer)) => match returned(answer) {
+                Ok(answer) if is_not_leader(&answer) => Ok(Forwarded::NotRun(Ok(answer))),
+                Ok(answer) => {
+                    trace::answered(&span, answer.status().as_u16());
+                    let fault = fault(&answer);
+                    if let Some(kind) = fault {
+                        warn!(%upstream, request, kind, "a request that was passed on failed there");
+                    }
+                    if fault == Some(FailureKind::Unknown.name()) {
+                        return Err(InDoubt::reported(answer).into());
+                    }
+                    Ok(Forwarded::Answered(answer))
+                }
+                Err(damaged) => {
+                    warn!(%upstream, %damaged, ?effect, "an answer is not what was sent");
+                    if effect == Effect::Reads {
+                        let failure = unavailable(format!("the answer of {upstream} was damaged"));
+                        Ok(Forwarded::NotRun(Err(failure)))
+                    } else {
+                        let text = format!("the answer of {upstream} was damaged: {damaged}");
+                        Err(InDoubt::unanswered(unknown(text)).into())
+                    }
+                }
+            },
+            Ok(Err(error)) => {
+                let unsent = error.is_connect() || handle.withdraw();
+                if unsent || effect == Effect::Reads {
+                    self.unreachable.note(upstream, &error);
+                    let failure = unavailable(format!("{upstream} cannot be reached"));
+                    Ok(Forwarded::NotRun(Err(failure)))
+                } else {
+                    let cause = error.io_kind();
+                    warn!(%upstream, request, %error, ?cause, "request was not passed on well");
+                    let text = format!("the connection to {upstream} broke");
+                    Err(InDoubt::unanswered(unknown(text)).into())
+                }
+            }
+            Err(_) if handle.withdraw() || effect == Effect::Reads => Err(deadline_passed().into()),
+            Err(_) => {
+                let text = format!("{upstream} did not answer by the deadline");
+                Err(unknown(text).into())
+            }
+        }
+    }
+
+    /// Resolves once `upstream` is silent, and either no longer leads or has no successor in sight.
+    async fn lost(&self, route: DatabaseRoute<'_>, upstream: &str) {
+        loop {
+            sleep(LEADER_CHECK_INTERVAL).await;
+            let leads = route.upstream().as_deref() == Some(upstream);
+            if leads && !route.election_wait().is_zero() {
+                continue;
+            }
+            match self.probe(upstream, HEALTH).await {
+                Some(Err(error)) if is_silence(&error) => return,
+                // `upstream` is no URL, so nothing can answer there.
+                None => return,
+                Some(_) => {}
+            }
+        }
+    }
+
+    /// Requests a path that needs no token, and returns the status. Returns `None` if `upstream` is not a base URL.
+    async fn probe(&self, upstream: &str, path: &str) -> Option<Result<StatusCode, HttpError>> {
+        let url = format!("{}{path}", upstream.trim_end_matches('/'));
+        let request = Request::builder().method(Method::GET).uri(&url);
+        let request = request.body(Body::empty()).ok()?;
+        let answer = self.client.exchange(request, PROBE_WAIT, PROBE_BYTES_MAX);
+        Some(answer.await.map(|answer| answer.status()))
+    }
+
+    fn outgoing_headers(
+        &self,
+        route: DatabaseRoute<'_>,
+        span: &Span,
+        came: &HeaderMap,
+        request: Option<RequestId>,
+        remaining: Duration,
+    ) -> HeaderMap {
+        let mut out = end_to_end(came);
+        out.remove(HOST);
+        out.remove(CONTENT_LENGTH);
+        // This node has admitted the browser's page. The other node would refuse it as a page of another site.
+        out.remove(ORIGIN);
+        out.remove(SEC_FETCH_SITE);
+        let plain = |text: String| HeaderValue::try_from(text).expect("plain ASCII");
+        if let Some(request) = request {
+            out.insert(REQUEST_ID, plain(request.to_string()));
+        }
+        out.insert(FORWARDED_BY, plain(self.node.to_string()));
+        out.remove(CLUSTER);
+        out.extend(
+            route
+                .node
+                .cluster()
+                .map(|cluster| (CLUSTER, plain(cluster.to_string()))),
+        );
+        // Round up, since zero would leave no time at all.
+        let remaining_ms = remaining.as_micros().div_ceil(1000);
+        out.insert(DEADLINE, plain(format!("{remaining_ms}ms")));
+        // Links in the answer must lead to the host that the client used, not to the other node.
+        out.extend(forwarded_host(came));
+        trace::propagate(span, &mut out);
+        out
+    }
+
+    /// Generates a request id.
+    pub(crate) fn new_request_id(&self) -> RequestId {
+        let random = self.random.bytes16();
+        RequestId::new(uuid::Builder::from_random_bytes(random).into_uuid())
+    }
+}
+
+/// Fails if `node` refuses to follow `upstream`: a write there would not belong to the data here.
+fn check_accepted(node: &AuthorizedNode, upstream: &str) -> Result<(), Failure> {
+    match node.refused().iter().find(|source| source.url == upstream) {
+        Some(source) => Err(unavailable(format!(
+            "this replica refuses {upstream}: {}",
+            source.reason
+        ))),
+        None => Ok(()),
+    }
+}
+
+/// Fails if a node of another cluster forwarded this request. That node then looks for its leader again.
+pub(crate) fn check_cluster(node: &AuthorizedNode, head: &HeaderMap) -> Result<(), Failure> {
+    if !head.contains_key(FORWARDED_BY) {
+        return Ok(());
+    }
+    let theirs = head.get(CLUSTER).and_then(|text| text.to_str().ok());
+    let theirs = theirs.and_then(|text| text.parse::<ClusterId>().ok());
+    match theirs.zip(node.cluster()) {
+        Some((theirs, ours)) if theirs != ours => Err(unavailable(format!(
+            "a node of cluster {theirs} forwarded this request to a node of cluster {ours}: the address is wrong, or the cell \
+             started on an empty disk. `tidemark recover` makes a cell of what is left (docs/run/recovery.md)"
+        ))),
+        Some(_) | None => Ok(()),
+    }
+}
+
+/// Whether nothing came back. A refused connection shows that the machine lives. If the process had ended, the
+/// connection that carried the request would have broken.
+fn is_silence(error: &HttpError) -> bool {
+    if error.is_connect() {
+        let refused = [ErrorKind::ConnectionRefused, ErrorKind::ConnectionReset];
+        !error.io_kind().is_some_and(|kind| refused.contains(&kind))
+    } else {
+        // With any other error something came back, or the connection was closed.
+        matches!(error, HttpError::Late { .. })
+    }
+}
+
+/// Whether a node answered that it did nothing because it does not lead, or not yet. An answer with `Retry-After`
+/// reports an outage instead.
+fn is_not_leader(answer: &Response) -> bool {
+    let kind = answer.headers().get(headers::FAILURE);
+    answer.status() == StatusCode::SERVICE_UNAVAILABLE
+        && kind.is_some_and(|kind| kind == FailureKind::Unavailable.name())
+        && !answer.headers().contains_key(RETRY_AFTER)
+}
+
+/// Returns the kind of another node's failure, unless the client caused it or it is a passing shortage.
+fn fault(answer: &Response) -> Option<&str> {
+    let kind = answer.headers().get(headers::FAILURE)?.to_str().ok()?;
+    let faults = FAULTS.map(FailureKind::name);
+    faults.contains(&kind).then_some(kind)
+}
+
+/// Whether a failure asks the client to wait for longer than an election takes.
+pub(crate) fn is_outage(failure: &Failure) -> bool {
+    failure.retry_after.is_some_and(|wait| wait >= OUTAGE_WAIT)
+}
+
+/// Builds the request for `upstream`.
+fn addressed(
+    upstream: &str,
+    head: &Parts,
+    headers: HeaderMap,
+    body: Body,
+) -> Result<Request<Body>, Failure> {
+    let path = crc::target(&head.uri);
+    let url = format!("{}{path}", upstream.trim_end_matches('/'));
+    let request = Request::builder().method(head.method.clone()).uri(url);
+    let mut request = request.body(body).map_err(|error| {
+        let reason = format!("cannot ask {upstream}: {error}");
+        unavailable(reason)
+    })?;
+    *request.headers_mut() = headers;
+    Ok(request)
+}
+
+fn returned(answer: Answer) -> Result<Response, CrcError> {
+    let (mut head, body) = answer.into_parts();
+    let body = Body::new(TimeoutBody::new(SILENCE_MAX, body));
+    let body = crc::check_response(head.status, &mut head.headers, body)?;
+    head.headers = end_to_end(&head.headers);
+    head.extensions.clear();
+    Ok(Response::from_parts(head, body))
+}
+
+/// Returns the headers without those that concern only one connection.
+fn end_to_end(headers: &HeaderMap) -> HeaderMap {
+    let mut kept = headers.clone();
+    for value in headers.get_all(CONNECTION) {
+        for name in value.to_str().unwrap_or_default().split(',') {
+            kept.remove(name.trim_ascii());
+        }
+    }
+    for name in HOP_BY_HOP {
+        kept.remove(name);
+    }
+    kept
+}
+
+fn unavailable(reason: impl Into<String>) -> Failure {
+    Failure::new(FailureKind::Unavailable, reason).retry_after(UNAVAILABLE_WAIT)
+}

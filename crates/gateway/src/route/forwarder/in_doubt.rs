@@ -1,0 +1,127 @@
+//! The in-doubt retry: a request that may have run at a node whose answer did not arrive is sent once more.
+//!
+//! It goes to the node that leads by then, under the same request id. The cell remembers the ids of what it committed,
+//! so it does not run the request twice, and repeats the first answer. So a client that sends each request once gets
+//! its answer, even if the leader was stopped, killed or cut off while it worked.
+//!
+//! - Only a success ends the doubt. A refusal says nothing about the first try, which may still be on its way.
+//! - There is one retry, so that a request which crashes its node does not visit all nodes.
+//! - The retry goes only to a node that reports that it is ready: a proxy may accept connections for a node that is
+//!   gone.
+//! - A node that was elected meanwhile does not send the request to itself. There the outcome stays unknown.
+
+use axum::http::header::CONTENT_LENGTH;
+use axum::response::Response;
+use tidemark_protocol::{Failure, headers};
+
+use super::{Forwarded, Forwarder, Outgoing};
+use crate::http::options::RequestOptions;
+use crate::http::paths::READY;
+use crate::route::DatabaseRoute;
+use crate::route::leader_search::LeaderSearch;
+
+/// Every answer to statements is longer than this, unless the first answer was too long to remember.
+const ANSWER_BYTES_MIN: u64 = 60;
+
+/// Why a try returned no answer.
+pub(super) enum ForwardError {
+    /// Another try would not help.
+    Failed(Failure),
+    /// The request may have run.
+    InDoubt(InDoubt),
+}
+
+/// A request that may have run, with the answer to give unless the retry succeeds.
+pub(super) struct InDoubt {
+    outcome: Result<Response, Failure>,
+    /// The node that did not answer, if it gives no sign of life.
+    silent: Option<String>,
+}
+
+impl From<Failure> for ForwardError {
+    fn from(failure: Failure) -> Self {
+        Self::Failed(failure)
+    }
+}
+
+impl From<InDoubt> for ForwardError {
+    fn from(doubt: InDoubt) -> Self {
+        Self::InDoubt(doubt)
+    }
+}
+
+impl InDoubt {
+    /// This node got no answer.
+    pub(super) fn unanswered(failure: Failure) -> Self {
+        Self {
+            outcome: Err(failure),
+            silent: None,
+        }
+    }
+
+    /// The other node answered that it does not know the outcome either.
+    pub(super) fn reported(answer: Response) -> Self {
+        Self {
+            outcome: Ok(answer),
+            silent: None,
+        }
+    }
+
+    /// Excludes `upstream` from the retry.
+    pub(super) fn silent(self, upstream: &str) -> Self {
+        Self {
+            silent: Some(upstream.to_owned()),
+            ..self
+        }
+    }
+}
+
+impl Forwarder {
+    /// Sends the request once more, as soon as a leader is ready.
+    pub(super) async fn retry_in_doubt(
+        &self,
+        doubt: InDoubt,
+        route: DatabaseRoute<'_>,
+        outgoing: &Outgoing<'_>,
+        options: &RequestOptions,
+    ) -> Result<Forwarded, Failure> {
+        let InDoubt { outcome, silent } = doubt;
+        let mut search = LeaderSearch::new(options.deadline);
+        while outgoing.id.is_some() && search.wait(route).await {
+            let Some(upstream) = route.upstream() else {
+                if route.node.ready().is_ok() {
+                    break;
+                }
+                continue;
+            };
+            if silent.as_ref() == Some(&upstream) || !self.is_ready(&upstream).await {
+                continue;
+            }
+            match self.try_at(&upstream, route, outgoing, options).await {
+                Ok(Forwarded::NotRun(_)) => {}
+                Ok(Forwarded::Answered(answer)) if ends_doubt(&answer, options) => {
+                    return Ok(Forwarded::Answered(answer));
+                }
+                Ok(Forwarded::Answered(_)) | Err(_) => break,
+            }
+        }
+        outcome.map(Forwarded::Answered)
+    }
+
+    async fn is_ready(&self, upstream: &str) -> bool {
+        let answer = self.probe(upstream, READY).await;
+        matches!(answer, Some(Ok(status)) if status.is_success())
+    }
+}
+
+/// Whether this answer to the retry can stand for the first one.
+fn ends_doubt(answer: &Response, options: &RequestOptions) -> bool {
+    let head = answer.headers();
+    let length = head.get(CONTENT_LENGTH).and_then(|text| text.to_str().ok());
+    let length = length.and_then(|text| text.parse::<u64>().ok());
+    let is_short = length.is_some_and(|bytes| bytes < ANSWER_BYTES_MIN);
+    // A client that sent an id knows that an answer may be forgotten. Any other client would miss its rows.
+    let is_forgotten =
+        head.contains_key(headers::REPEATED) && is_short && options.request.is_none();
+    answer.status().is_success() && !is_forgotten
+}

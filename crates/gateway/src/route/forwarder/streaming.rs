@@ -1,0 +1,127 @@
+//! Forwards a body that is too large to hold in memory, piece by piece.
+//!
+//! Such a body cannot be sent twice, so there is no search for another node. Sending continues while pieces leave, but
+//! for at most [`TOTAL_MAX`], because only the other node knows when the upload link expires.
+
+use std::pin::Pin;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::task::{Context, Poll};
+use std::time::Duration;
+
+use axum::body::Body;
+use axum::http::request::Parts;
+use axum::response::Response;
+use bytes::Bytes;
+use http_body::{Frame, SizeHint};
+use tidemark_protocol::contract::DEADLINE_MAX;
+use tidemark_protocol::{Failure, FailureKind};
+use tokio::time::sleep;
+use tracing::{Instrument, warn};
+
+use super::{Forwarder, addressed, returned, unavailable};
+use crate::http::crc;
+use crate::route::DatabaseRoute;
+use crate::trace;
+
+/// A stall is noticed after one to two such periods.
+const SILENCE_WAIT: Duration = Duration::from_secs(30);
+
+/// The longest transfer. It equals the default lifetime of a link.
+const TOTAL_MAX: Duration = Duration::from_secs(3600);
+
+impl Forwarder {
+    /// Sends a request to the leader of `route`, and returns its answer, whatever the status. The request must be
+    /// harmless if it runs twice.
+    pub(crate) async fn forward_stream(
+        &self,
+        route: DatabaseRoute<'_>,
+        head: &Parts,
+        body: Body,
+    ) -> Result<Response, Failure> {
+        let Some(upstream) = route.upstream() else {
+            return Err(unavailable("no primary is known"));
+        };
+        super::check_accepted(route.node, &upstream)?;
+        let moved = Arc::new(AtomicU64::new(0));
+        let body = CountedBody {
+            body,
+            moved: Arc::clone(&moved),
+        };
+        let id = self.new_request_id();
+        let span = trace::forward(&upstream, Some(id));
+        let mut headers =
+            self.outgoing_headers(route, &span, &head.headers, Some(id), DEADLINE_MAX);
+        crc::add_to_request(head, &mut headers, None);
+        let request = addressed(&upstream, head, headers, Body::new(body))?;
+        self.metrics.forwarded();
+        tokio::select! {
+            sent = self.client.send(request).instrument(span.clone()) => match sent {
+                Ok(answer) => {
+                    trace::answered(&span, answer.status().as_u16());
+                    returned(answer).map_err(|damaged| {
+                        warn!(%upstream, %damaged, "an answer is not what was sent");
+                        unavailable(format!("the answer of {upstream} was damaged"))
+                    })
+                }
+                Err(error) => {
+                    let cause = error.io_kind();
+                    warn!(%upstream, request = %id, %error, ?cause, "a body was not passed on well");
+                    Err(unavailable(format!("{upstream} cannot be reached")))
+                }
+            },
+            () = pause(&moved) => {
+                warn!(%upstream, request = %id, "a body is stuck on its way");
+                Err(unavailable(format!("sending to {upstream} has stalled")))
+            }
+            () = sleep(TOTAL_MAX) => {
+                warn!(%upstream, request = %id, "a body takes too long on its way");
+                let text = format!("the body did not reach {upstream} within {TOTAL_MAX:?}");
+                Err(Failure::new(FailureKind::Deadline, text))
+            }
+        }
+    }
+}
+
+async fn pause(moved: &AtomicU64) {
+    let mut before = moved.load(Ordering::Relaxed);
+    loop {
+        sleep(SILENCE_WAIT).await;
+        let now = moved.load(Ordering::Relaxed);
+        if now == before {
+            return;
+        }
+        before = now;
+    }
+}
+
+/// A body that counts its pieces as they leave.
+struct CountedBody {
+    body: Body,
+    moved: Arc<AtomicU64>,
+}
+
+impl http_body::Body for CountedBody {
+    type Data = Bytes;
+    type Error = axum::Error;
+
+    fn poll_frame(
+        mut self: Pin<&mut Self>,
+        context: &mut Context<'_>,
+    ) -> Poll<Option<Result<Frame<Bytes>, axum::Error>>> {
+        let Self { body, moved } = &mut *self;
+        let polled = Pin::new(body).poll_frame(context);
+        if polled.is_ready() {
+            moved.fetch_add(1, Ordering::Relaxed);
+        }
+        polled
+    }
+
+    fn is_end_stream(&self) -> bool {
+        self.body.is_end_stream()
+    }
+
+    fn size_hint(&self) -> SizeHint {
+        self.body.size_hint()
+    }
+}

@@ -1,0 +1,72 @@
+//! Checks from their text whether statements only read, so that running them twice does no harm.
+//!
+//! Only SQLite knows for sure what a statement does, and it needs the schema. But the first word identifies most reads.
+//! This check takes every other statement for a write.
+
+use tidemark_protocol::sql::{Token, TokenKind, tokens};
+
+const READS: &[&str] = &["SELECT", "VALUES"];
+const WRITES: &[&str] = &["INSERT", "REPLACE", "UPDATE", "DELETE"];
+
+/// Whether all statements of this text certainly only read.
+pub(crate) fn only_reads(sql: &str) -> bool {
+    let tokens: Vec<_> = tokens(sql).collect();
+    let is_closed = tokens
+        .last()
+        .is_none_or(|last| last.kind != TokenKind::Unclosed);
+    is_closed && tokens.split(|token| token.ends_statement).all(is_read)
+}
+
+/// Whether one statement only reads. An empty one does.
+fn is_read(statement: &[Token<'_>]) -> bool {
+    let Some(first) = statement.first() else {
+        return true;
+    };
+    if !first.is("WITH") {
+        return first.is_any(READS);
+    }
+    // The verb follows the parentheses of the common table expressions.
+    let mut depth = 0_usize;
+    let verb = statement.iter().find(|token| {
+        if token.is("(") {
+            depth += 1;
+        } else if token.is(")") {
+            depth = depth.saturating_sub(1);
+        }
+        depth == 0 && (token.is_any(READS) || token.is_any(WRITES))
+    });
+    verb.is_some_and(|verb| verb.is_any(READS))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn what_may_write_is_not_taken_for_a_read() {
+        for read in [
+            "SELECT 1",
+            " -- a comment\n select a from t; ;",
+            "VALUES (1), (2)",
+            "SELECT 'a; DELETE FROM t', \"b;\" FROM t /* ; DROP TABLE t */; SELECT 2",
+            "WITH RECURSIVE n(i) AS (SELECT 1 UNION ALL SELECT i + 1 FROM n) SELECT replace(i, 1, 2) FROM n",
+            "",
+        ] {
+            assert!(only_reads(read), "{read}");
+        }
+        for other in [
+            "INSERT INTO t SELECT 1",
+            "SELECT 1; DELETE FROM t",
+            "SELECT 1 /* /* */; DELETE FROM t -- */ */",
+            "SELECT '\\'; DELETE FROM t -- '",
+            "WITH a AS (SELECT 1) INSERT INTO t SELECT * FROM a",
+            "WITH a AS (SELECT 1), b AS (SELECT 2) DELETE FROM t WHERE a IN b",
+            "PRAGMA user_version = 5",
+            "EXPLAIN SELECT 1",
+            "\"SELECT\" 1",
+            "SELECT 'open",
+        ] {
+            assert!(!only_reads(other), "{other}");
+        }
+    }
+}

@@ -1,0 +1,221 @@
+//! A request with SQL statements, as D1's REST API and a Worker's binding send it.
+
+use std::borrow::Cow;
+
+use axum::http::request::Parts;
+use axum::response::Response;
+use bytes::Bytes;
+use tidemark_protocol::d1::{BadQuery, QueryBounds};
+use tidemark_protocol::node::{Answer, Execute, Executed, Rules};
+use tidemark_protocol::render::{AnswerShape, RowShape, ValueForm};
+use tidemark_protocol::{
+    Bookmark, DatabaseId, Failure, FailureKind, RequestId, Rights, Statement, headers,
+};
+use tokio::task::spawn_blocking;
+
+use crate::gateway::Gateway;
+use crate::http::options::RequestOptions;
+use crate::http::paths::no_database;
+use crate::route::forwarder::{Effect, Outgoing};
+use crate::route::outcome::await_outcome;
+use crate::route::read_only::only_reads;
+use crate::route::{Attempt, Routable};
+use crate::trace;
+
+/// A body up to this size is parsed in well under a millisecond.
+const PARSED_INLINE_BYTES_MAX: usize = 256 << 10;
+
+/// A body up to this size is examined before it is forwarded, to see whether it only reads.
+const EXAMINED_BYTES_MAX: usize = 16 << 10;
+
+/// Statements to run, and how to parse them.
+pub(crate) struct SqlRequest<'r> {
+    pub(crate) gateway: &'r Gateway,
+    pub(crate) head: &'r Parts,
+    pub(crate) body: &'r Bytes,
+    pub(crate) database: &'r str,
+    pub(crate) effect: Effect,
+    pub(crate) shape: AnswerShape,
+    pub(crate) parse: Parser,
+}
+
+/// Parses a body into statements.
+pub(crate) type Parser = fn(&[u8], ValueForm, &QueryBounds) -> Result<Vec<Statement>, BadQuery>;
+
+/// The outcome of a [`SqlRequest`] that did not fail.
+pub(crate) enum SqlOutcome {
+    Here(Answer),
+    /// Another node has answered.
+    Forwarded(Response),
+    /// An earlier try took effect, and asked for rows of another shape. This is the refusal, and that try's bookmark.
+    WrongShape(Failure, Bookmark),
+}
+
+/// The outcome of a [`probe`].
+pub(crate) enum Probed {
+    /// This node has a state that is fresh enough.
+    Here(Bookmark),
+    /// Another node has answered.
+    Forwarded(Response),
+}
+
+impl SqlRequest<'_> {
+    /// Runs the statements here or at the leader.
+    pub(crate) fn run(
+        &mut self,
+        options: &RequestOptions,
+    ) -> impl Future<Output = Result<SqlOutcome, Failure>> {
+        let (gateway, database) = (self.gateway, self.database);
+        gateway.route(Some(database)).run(self, options)
+    }
+
+    /// Whether the statements are the client's, and not those of a [`probe`].
+    fn is_query(&self) -> bool {
+        self.effect == Effect::MayWrite
+    }
+}
+
+impl Routable for SqlRequest<'_> {
+    type Output = SqlOutcome;
+
+    async fn run_here(&mut self, options: &RequestOptions) -> Result<Attempt<SqlOutcome>, Failure> {
+        let (gateway, is_query) = (self.gateway, self.is_query());
+        // Parse first, so that a malformed request is not forwarded.
+        let bounds = gateway.admission.limits().query;
+        let statements = parsed(self.body, self.parse, options.form, bounds).await?;
+        let database = match gateway.node.resolve(self.database) {
+            Some(DatabaseId::CATALOGUE) => return Err(no_database(self.database)),
+            Some(database) => database,
+            None => return Ok(Attempt::UnknownDatabase),
+        };
+        trace::database(database);
+        let query = is_query.then(|| gateway.statistics.identify(&statements));
+        let execute = Execute {
+            database,
+            statements,
+            // The id of a probe's request belongs to the work that follows the probe.
+            request: options.request.filter(|_| is_query),
+            read: options.read,
+            freshness: options.freshness,
+            deadline: options.remaining()?,
+            on_miss: options.on_miss,
+            shape: self.shape,
+            form: options.form,
+            rules: Rules::Request,
+            rights: Rights::NONE,
+            run_max: None,
+            connection: None,
+        };
+        let answer = match await_outcome(execute.deadline, gateway.node.execute(execute)).await? {
+            Executed::Answer(answer) => answer,
+            Executed::Forward(why) => return Ok(Attempt::Forward(why)),
+        };
+        if let Some(query) = &query {
+            gateway.count_query(database, query, &answer);
+        }
+        if is_query && answer.repeated && !has_shape(&answer.results, self.shape.rows) {
+            return Ok(Attempt::Done(SqlOutcome::WrongShape(
+                other_request(),
+                answer.bookmark,
+            )));
+        }
+        Ok(Attempt::Done(SqlOutcome::Here(answer)))
+    }
+
+    /// Marks statements that only read, since those can be forwarded again whatever became of them.
+    fn outgoing(&self, id: Option<RequestId>, options: &RequestOptions) -> Outgoing<'_> {
+        let bounds = self.gateway.admission.limits().query;
+        let only_read = |statements: Vec<Statement>| {
+            let mut texts = statements.iter().map(|statement| &statement.sql);
+            texts.all(|sql| only_reads(sql))
+        };
+        let reads = self.is_query()
+            && self.body.len() <= EXAMINED_BYTES_MAX
+            && (self.parse)(self.body, options.form, &bounds).is_ok_and(only_read);
+        Outgoing {
+            head: Cow::Borrowed(self.head),
+            body: self.body.clone(),
+            effect: if reads { Effect::Reads } else { self.effect },
+            id,
+        }
+    }
+
+    fn forwarded(&self, response: Response) -> SqlOutcome {
+        SqlOutcome::Forwarded(response)
+    }
+
+    fn needs_id(&self) -> bool {
+        self.is_query()
+    }
+}
+
+/// Runs a trivial read to find out whether this node is fresh enough for a request, and forwards the request if it is not.
+/// `effect` is what the request itself does.
+pub(crate) async fn probe(
+    gateway: &Gateway,
+    head: &Parts,
+    body: &Bytes,
+    database: &str,
+    effect: Effect,
+    options: &RequestOptions,
+) -> Result<Probed, Failure> {
+    debug_assert_ne!(effect, Effect::MayWrite, "a probe would count as a query");
+    let mut request = SqlRequest {
+        gateway,
+        head,
+        body,
+        database,
+        effect,
+        shape: RowShape::Arrays.into(),
+        parse: any_read,
+    };
+    match request.run(options).await? {
+        SqlOutcome::Here(answer) => Ok(Probed::Here(answer.bookmark)),
+        SqlOutcome::Forwarded(response) => Ok(Probed::Forwarded(response)),
+        SqlOutcome::WrongShape(failure, _) => Err(failure),
+    }
+}
+
+/// Whether the results have rows of this shape, or no rows.
+pub(crate) fn has_shape(results: &[u8], rows: RowShape) -> bool {
+    match results.strip_prefix(br#"[{"results":"#) {
+        Some([b'{', ..]) => rows == RowShape::Arrays,
+        Some([b'[', ..]) => rows == RowShape::Objects,
+        _ if results.starts_with(br#"[{"cols":"#) => rows == RowShape::Typed,
+        _ => true,
+    }
+}
+
+/// Returns the failure for a request whose id belongs to an earlier request with another shape of rows.
+pub(crate) fn other_request() -> Failure {
+    let text = format!(
+        "Invalid header: {} => names an earlier request, which took effect and is not done again; it asked for \
+         rows of another shape",
+        headers::REQUEST_ID
+    );
+    Failure::new(FailureKind::BadRequest, text)
+}
+
+/// Parses a body. A large one is parsed off the runtime's threads, which other requests wait for.
+async fn parsed(
+    body: &Bytes,
+    parse: Parser,
+    form: ValueForm,
+    bounds: QueryBounds,
+) -> Result<Vec<Statement>, Failure> {
+    if body.len() <= PARSED_INLINE_BYTES_MAX {
+        return Ok(parse(body, form, &bounds)?);
+    }
+    let body = body.clone();
+    let parsed = spawn_blocking(move || parse(&body, form, &bounds)).await;
+    // The node has not seen the request yet, so a panic here becomes an internal error.
+    Ok(parsed.expect("the parser does not panic")?)
+}
+
+/// Ignores the body and returns a trivial read. Every answer has the bookmark of its state, so any read serves.
+fn any_read(_: &[u8], _: ValueForm, _: &QueryBounds) -> Result<Vec<Statement>, BadQuery> {
+    Ok(vec![Statement {
+        sql: "SELECT 1".to_owned(),
+        params: Vec::new(),
+    }])
+}

@@ -1,0 +1,228 @@
+//! Tracks the jobs of imports or exports: their messages and their results. A database runs at most one job at a time.
+//!
+//! A client names its job by the bookmark that it was given, which is unique among the known jobs. An answer may be
+//! lost, so a client can fetch a result again for [`REPEATED`] after the first time. A result that no client fetches is
+//! forgotten after [`KEPT`]. The caller supplies the time.
+
+use std::collections::HashMap;
+use std::time::Duration;
+
+use tidemark_protocol::{Bookmark, DatabaseId};
+use tokio::time::Instant;
+
+/// How long a result is kept that no client fetches.
+pub(crate) const KEPT: Duration = Duration::from_secs(600);
+/// How long a result can be fetched again: as long as a client may wait for an answer that was lost.
+pub(crate) const REPEATED: Duration = Duration::from_secs(30);
+/// The number of unread messages that a job keeps. The oldest are dropped.
+const UNREAD_MAX: usize = 100;
+/// The number of results that are kept for one database. The oldest are dropped.
+const ENDS_MAX: usize = 16;
+
+/// The jobs of one kind. `K` identifies what a job works on, and `R` is its result.
+#[derive(Debug)]
+pub(crate) struct Jobs<K, R> {
+    /// Each database's jobs, oldest first.
+    of: HashMap<DatabaseId, Vec<Job<K, R>>>,
+    begun: u64,
+}
+
+/// Names a job.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(crate) struct JobId {
+    database: DatabaseId,
+    number: u64,
+}
+
+/// Another job of this database runs.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(crate) struct Busy;
+
+#[derive(Debug)]
+struct Job<K, R> {
+    number: u64,
+    key: K,
+    at: String,
+    unread: Vec<String>,
+    polled: Instant,
+    end: Option<End<R>>,
+}
+
+#[derive(Debug)]
+struct End<R> {
+    outcome: Result<R, String>,
+    ended: Instant,
+    /// When a client first fetched the result.
+    fetched: Option<Instant>,
+}
+
+/// How far a job is.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(crate) enum Stage {
+    Running,
+    /// It succeeded, and no client has fetched the result.
+    Done,
+    /// It failed, or a client has fetched the result.
+    Over,
+}
+
+/// What a poll returns.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub(crate) struct JobStatus<R> {
+    /// The bookmark that the job began with, by which a client names it.
+    pub(crate) at: String,
+    /// The messages since the last poll.
+    pub(crate) messages: Vec<String>,
+    /// The result, or why the job failed. It is `None` while the job runs.
+    pub(crate) end: Option<Result<R, String>>,
+}
+
+impl<K, R> Default for Jobs<K, R> {
+    fn default() -> Self {
+        Self {
+            of: HashMap::new(),
+            begun: 0,
+        }
+    }
+}
+
+impl<K, R> Job<K, R> {
+    fn is_known(&self, now: Instant) -> bool {
+        self.end.as_ref().is_none_or(|end| {
+            let repeated = end.fetched.is_none_or(|fetched| now < fetched + REPEATED);
+            now < end.ended + KEPT && repeated
+        })
+    }
+
+    fn stage(&self) -> Stage {
+        match &self.end {
+            None => Stage::Running,
+            Some(end) if end.outcome.is_ok() && end.fetched.is_none() => Stage::Done,
+            Some(_) => Stage::Over,
+        }
+    }
+}
+
+impl<K: PartialEq, R: Clone> Jobs<K, R> {
+    /// Begins a job at the state `at`.
+    pub(crate) fn begin(
+        &mut self,
+        database: DatabaseId,
+        key: K,
+        at: Bookmark,
+        now: Instant,
+    ) -> Result<JobId, Busy> {
+        if self.is_running(database) {
+            return Err(Busy);
+        }
+        self.of.retain(|_, jobs| {
+            jobs.retain(|job| job.is_known(now));
+            !jobs.is_empty()
+        });
+        self.begun += 1;
+        let number = self.begun;
+        let jobs = self.of.entry(database).or_default();
+        if jobs.len() == ENDS_MAX {
+            jobs.remove(0);
+        }
+        let mut at = at.to_string();
+        // A client that polls the other job must not get this one.
+        if jobs.iter().any(|job| job.at == at) {
+            at = format!("{at}-{number:x}");
+        }
+        jobs.push(Job {
+            number,
+            key,
+            at,
+            unread: Vec::new(),
+            polled: now,
+            end: None,
+        });
+        Ok(JobId { database, number })
+    }
+
+    /// Whether any job of the database runs.
+    pub(crate) fn is_running(&self, database: DatabaseId) -> bool {
+        let mut jobs = self.of.get(&database).into_iter().flatten();
+        jobs.any(|job| job.end.is_none())
+    }
+
+    /// Whether this job runs.
+    pub(crate) fn runs(&self, id: JobId) -> bool {
+        let mut jobs = self.of.get(&id.database).into_iter().flatten();
+        jobs.any(|job| job.number == id.number && job.end.is_none())
+    }
+
+    /// Returns the newest job with this key.
+    pub(crate) fn about(
+        &self,
+        database: DatabaseId,
+        key: &K,
+        now: Instant,
+    ) -> Option<(JobId, Stage)> {
+        let jobs = self.of.get(&database)?.iter().rev();
+        let mut jobs = jobs.filter(|job| job.key == *key && job.is_known(now));
+        jobs.next().map(|job| {
+            let number = job.number;
+            (JobId { database, number }, job.stage())
+        })
+    }
+
+    /// Returns the job for which a client was given this bookmark.
+    pub(crate) fn named(&self, database: DatabaseId, at: &str, now: Instant) -> Option<JobId> {
+        let mut jobs = self.of.get(&database)?.iter();
+        let job = jobs.find(|job| job.at == at && job.is_known(now))?;
+        let number = job.number;
+        Some(JobId { database, number })
+    }
+
+    pub(crate) fn add_message(&mut self, id: JobId, message: impl Into<String>) {
+        if let Some(job) = self.get(id) {
+            if job.unread.len() == UNREAD_MAX {
+                job.unread.remove(0);
+            }
+            job.unread.push(message.into());
+        }
+    }
+
+    /// Ends a job, unless it has ended already.
+    pub(crate) fn end(&mut self, id: JobId, outcome: Result<R, String>, now: Instant) {
+        if let Some(job) = self.get(id).filter(|job| job.end.is_none()) {
+            job.end = Some(End {
+                outcome,
+                ended: now,
+                fetched: None,
+            });
+        }
+    }
+
+    /// Whether no client has polled the job for this long.
+    pub(crate) fn is_unpolled(&mut self, id: JobId, since: Duration, now: Instant) -> bool {
+        self.get(id).is_none_or(|job| job.polled + since < now)
+    }
+
+    /// Returns the status of a job. Once it has ended, every poll gets the same messages.
+    pub(crate) fn poll(&mut self, id: JobId, now: Instant) -> Option<JobStatus<R>> {
+        let job = self.get(id).filter(|job| job.is_known(now))?;
+        job.polled = now;
+        let at = job.at.clone();
+        let Some(end) = &mut job.end else {
+            return Some(JobStatus {
+                at,
+                messages: std::mem::take(&mut job.unread),
+                end: None,
+            });
+        };
+        end.fetched.get_or_insert(now);
+        Some(JobStatus {
+            at,
+            messages: job.unread.clone(),
+            end: Some(end.outcome.clone()),
+        })
+    }
+
+    fn get(&mut self, id: JobId) -> Option<&mut Job<K, R>> {
+        let mut jobs = self.of.get_mut(&id.database)?.iter_mut();
+        jobs.find(|job| job.number == id.number)
+    }
+}

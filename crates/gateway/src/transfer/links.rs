@@ -1,0 +1,146 @@
+//! The upload and download links, and the files behind them. Each lasts an hour, or as long as the operator configures.
+//!
+//! The caller supplies the time. `F` is a file, which is deleted when its last holder drops it.
+
+use std::collections::HashMap;
+use std::collections::hash_map::Entry;
+
+use tidemark_protocol::{DatabaseId, RequestId};
+use tokio::time::Instant;
+
+use super::{Etag, RETRIED_MAX, Secret};
+
+/// The number of upload links. Beyond it, the oldest become invalid.
+const SLOTS_MAX: usize = 1024;
+
+/// The valid links and their files.
+#[derive(Debug)]
+pub(crate) struct Links<F> {
+    slots: HashMap<Secret, UploadLink>,
+    uploads: HashMap<(DatabaseId, Etag), Upload<F>>,
+    downloads: HashMap<Secret, Download<F>>,
+}
+
+/// Says which file may be uploaded at a link.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(crate) struct UploadLink {
+    pub(crate) database: DatabaseId,
+    pub(crate) etag: Etag,
+    pub(crate) expires: Instant,
+}
+
+/// A file that was uploaded and is not imported yet.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub(crate) struct Upload<F> {
+    pub(crate) file: F,
+    /// The request id of its import, so that it counts once.
+    pub(crate) request: RequestId,
+    /// When its import was first tried.
+    pub(crate) begun: Option<Instant>,
+    pub(crate) expires: Instant,
+}
+
+/// A file that may be fetched.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub(crate) struct Download<F> {
+    pub(crate) file: F,
+    pub(crate) name: String,
+    pub(crate) expires: Instant,
+}
+
+impl<F> Default for Links<F> {
+    fn default() -> Self {
+        Self {
+            slots: HashMap::new(),
+            uploads: HashMap::new(),
+            downloads: HashMap::new(),
+        }
+    }
+}
+
+impl<F: Clone> Links<F> {
+    /// Adds an upload link.
+    pub(crate) fn announce(&mut self, secret: Secret, slot: UploadLink, now: Instant) {
+        self.expire(now);
+        if self.slots.len() >= SLOTS_MAX {
+            let oldest = self.slots.iter().min_by_key(|(_, slot)| slot.expires);
+            if let Some(oldest) = oldest.map(|(secret, _)| *secret) {
+                self.slots.remove(&oldest);
+            }
+        }
+        self.slots.insert(secret, slot);
+    }
+
+    pub(crate) fn slot(&mut self, secret: Secret, now: Instant) -> Option<UploadLink> {
+        self.expire(now);
+        self.slots.get(&secret).copied()
+    }
+
+    /// Adds an uploaded file. Returns false if the file is there already; that one stays, since its import may be
+    /// running.
+    pub(crate) fn put(&mut self, slot: UploadLink, upload: Upload<F>) -> bool {
+        let Entry::Vacant(room) = self.uploads.entry((slot.database, slot.etag)) else {
+            return false;
+        };
+        room.insert(upload);
+        true
+    }
+
+    pub(crate) fn upload(
+        &mut self,
+        database: DatabaseId,
+        etag: Etag,
+        now: Instant,
+    ) -> Option<Upload<F>> {
+        self.expire(now);
+        self.uploads.get(&(database, etag)).cloned()
+    }
+
+    /// Marks that a file's import begins. The first try takes the request id `named`, if there is one. From then on the
+    /// file is kept for at most [`RETRIED_MAX`]: later the node may forget the id, and the import would count twice.
+    pub(crate) fn begin(
+        &mut self,
+        database: DatabaseId,
+        etag: Etag,
+        named: Option<RequestId>,
+        now: Instant,
+    ) -> Option<Upload<F>> {
+        self.expire(now);
+        let upload = self.uploads.get_mut(&(database, etag))?;
+        if upload.begun.is_none() {
+            upload.begun = Some(now);
+            upload.request = named.unwrap_or(upload.request);
+            upload.expires = upload.expires.min(now + RETRIED_MAX);
+        }
+        Some(upload.clone())
+    }
+
+    /// Forgets a file, if it is still the one of this import.
+    pub(crate) fn remove(&mut self, database: DatabaseId, etag: Etag, request: RequestId) {
+        let key = (database, etag);
+        if self
+            .uploads
+            .get(&key)
+            .is_some_and(|up| up.request == request)
+        {
+            self.uploads.remove(&key);
+        }
+    }
+
+    /// Adds a download link.
+    pub(crate) fn offer(&mut self, secret: Secret, download: Download<F>) {
+        self.downloads.insert(secret, download);
+    }
+
+    pub(crate) fn download(&mut self, secret: Secret, now: Instant) -> Option<Download<F>> {
+        self.expire(now);
+        self.downloads.get(&secret).cloned()
+    }
+
+    /// Forgets what is too old.
+    pub(crate) fn expire(&mut self, now: Instant) {
+        self.slots.retain(|_, slot| now < slot.expires);
+        self.uploads.retain(|_, upload| now < upload.expires);
+        self.downloads.retain(|_, download| now < download.expires);
+    }
+}

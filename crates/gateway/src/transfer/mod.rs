@@ -1,0 +1,147 @@
+//! The files, links and jobs of imports and exports. The handlers are in `d1::transfer`; Hrana's dumps and pulls use
+//! the spool too.
+
+mod converter;
+pub(crate) mod jobs;
+pub(crate) mod links;
+mod secret;
+pub(crate) mod spool;
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use parking_lot::{Mutex, MutexGuard};
+use serde::Serialize;
+use serde_json::value::RawValue;
+use tidemark_protocol::{Failure, FailureKind};
+use tokio::sync::{OwnedSemaphorePermit, Semaphore, SemaphorePermit, watch};
+use tokio::time::{Instant, sleep_until, timeout_at};
+
+use self::converter::Converter;
+use self::jobs::Jobs;
+use self::links::Links;
+pub(crate) use self::secret::{Etag, Secret};
+use self::spool::SpoolFile;
+pub use self::spool::{Spool, SpoolConfig};
+
+/// Imports and exports that run at a time, over all databases: each import has its whole file in memory.
+pub(crate) const RUNNING_MAX: usize = 4;
+/// Files that come in at a time: each has a megabyte in memory.
+const RECEIVED_MAX: usize = 64;
+/// How long a poll waits for its job to end. D1's clients poll again at once.
+pub(crate) const HOLD: Duration = Duration::from_secs(1);
+/// How long after its first try an import of unknown outcome may be retried. It is well below the 15 minutes for which
+/// a node remembers request ids.
+pub(crate) const RETRIED_MAX: Duration = Duration::from_secs(600);
+
+/// The result of an export.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub(crate) struct ExportFile {
+    pub(crate) name: String,
+    pub(crate) secret: Secret,
+}
+
+/// The result of an import.
+#[derive(Clone, Debug, Serialize)]
+pub(crate) struct Imported {
+    pub(crate) num_queries: u64,
+    pub(crate) meta: Box<RawValue>,
+    pub(crate) final_bookmark: String,
+    /// An earlier try ran the import, and its answer is forgotten.
+    #[serde(skip)]
+    pub(crate) is_forgotten: bool,
+}
+
+/// What a node knows of imports and exports.
+pub(crate) struct Transfers {
+    /// It is `None` if the node has no directory for files.
+    spool: Option<Arc<Spool>>,
+    pub(crate) converter: Converter,
+    running: Arc<Semaphore>,
+    received: Semaphore,
+    state: Mutex<TransferState>,
+    /// Signals that a job has ended.
+    ended: watch::Sender<()>,
+}
+
+/// The jobs and links, under one lock.
+#[derive(Default)]
+pub(crate) struct TransferState {
+    pub(crate) imports: Jobs<Etag, Imported>,
+    pub(crate) exports: Jobs<(), ExportFile>,
+    pub(crate) links: Links<Arc<SpoolFile>>,
+}
+
+impl Transfers {
+    pub(crate) fn new(spool: Option<Arc<Spool>>) -> Arc<Self> {
+        Arc::new(Self {
+            spool,
+            converter: Converter::default(),
+            running: Arc::new(Semaphore::new(RUNNING_MAX)),
+            received: Semaphore::new(RECEIVED_MAX),
+            state: Mutex::default(),
+            ended: watch::Sender::new(()),
+        })
+    }
+
+    pub(crate) fn state(&self) -> MutexGuard<'_, TransferState> {
+        self.state.lock()
+    }
+
+    pub(crate) fn spool(&self) -> Result<&Arc<Spool>, Failure> {
+        self.spool.as_ref().ok_or_else(|| {
+            let text = "this node has no spool directory, which imports and exports need";
+            Failure::new(FailureKind::BadRequest, text)
+        })
+    }
+
+    /// Takes a permit to run an import or an export.
+    pub(crate) fn enter(&self) -> Result<OwnedSemaphorePermit, Failure> {
+        let permit = Arc::clone(&self.running).try_acquire_owned();
+        permit.map_err(|_| {
+            let text = format!(
+                "{RUNNING_MAX} imports and exports are running on this node, which is the limit"
+            );
+            Failure::new(FailureKind::Overloaded, text).retry_after(HOLD)
+        })
+    }
+
+    /// Takes a permit to receive a file.
+    pub(crate) fn receive(&self) -> Result<SemaphorePermit<'_>, Failure> {
+        self.received.try_acquire().map_err(|_| {
+            let text =
+                format!("{RECEIVED_MAX} files are coming in to this node, which is the limit");
+            Failure::new(FailureKind::Overloaded, text).retry_after(HOLD)
+        })
+    }
+
+    /// Waits while `running` is true, but no longer than `until`.
+    pub(crate) async fn while_running(
+        &self,
+        until: Instant,
+        running: impl Fn(&TransferState) -> bool,
+    ) {
+        let mut ended = self.ended.subscribe();
+        while running(&self.state()) {
+            if timeout_at(until, ended.changed()).await.is_err() {
+                return;
+            }
+        }
+    }
+
+    pub(crate) fn notify_end(&self) {
+        self.ended.send_replace(());
+    }
+
+    /// Removes expired files at `at`, even if no further request comes.
+    pub(crate) fn expire_later(self: &Arc<Self>, at: Instant) {
+        let transfers = Arc::downgrade(self);
+        // The task is detached. It ends by itself, and every request does the same cleanup.
+        drop(tokio::spawn(async move {
+            sleep_until(at).await;
+            if let Some(transfers) = transfers.upgrade() {
+                transfers.state().links.expire(Instant::now());
+            }
+        }));
+    }
+}

@@ -1,0 +1,345 @@
+//! The spool: a directory for uploaded files, and for exports that wait to be downloaded.
+//!
+//! A file lasts as long as its [`SpoolFile`] is held, and [`Spool::open`] removes what a crash has left. The files have
+//! a total limit, and leave the last of the disk's space to the log, because a node that cannot write its log must
+//! stop.
+
+use std::fs::File;
+use std::io::{self, Write};
+use std::os::unix::fs::OpenOptionsExt;
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::time::Duration;
+
+use axum::body::Body;
+use axum::http::HeaderValue;
+use axum::http::header::{CACHE_CONTROL, CONTENT_LENGTH};
+use axum::response::Response;
+use futures_util::TryStreamExt;
+use tidemark_protocol::{Failure, FailureKind};
+use tokio::runtime::Handle;
+use tokio_util::io::ReaderStream;
+use tracing::warn;
+
+/// The free space is checked each time that a file has grown by this much.
+const LOOK_EVERY_BYTES: u64 = 4 << 20;
+/// Bytes that are read at a time.
+const CHUNK_BYTES: usize = 256 << 10;
+/// What a file takes on the disk, however small.
+const FILE_BYTES_MIN: u64 = 4096;
+/// How long a client should wait after the spool was full.
+const FULL_WAIT: Duration = Duration::from_secs(30);
+
+/// The prefix of the folders in which files are converted.
+pub(super) const CONVERSION_PREFIX: &str = "converting-";
+
+/// The place and the limits of the spool.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub struct SpoolConfig {
+    /// The directory. It is created if it is missing, and emptied.
+    pub directory: PathBuf,
+    /// Bytes of all files, each counted as at least 4 KiB. Over it: 429. 16 GiB.
+    pub bytes_max: u64,
+    /// The number of files. Over it: 429. 1,000.
+    pub files_max: u64,
+    /// Bytes of one file to import. Over it: 413. 5 GiB.
+    pub import_bytes_max: u64,
+    /// Bytes that are left free on the disk for the log. 256 MiB.
+    pub free_bytes_min: u64,
+    /// How long a file or an upload link lasts. 1 h.
+    pub age_max: Duration,
+    /// The program that converts files, see [`tidemark_protocol::convert`]. Without it, only SQL goes in and out.
+    pub converter: Option<PathBuf>,
+}
+
+impl SpoolConfig {
+    /// Returns the default limits.
+    pub fn new(directory: PathBuf) -> Self {
+        Self {
+            directory,
+            bytes_max: 16 << 30,
+            files_max: 1000,
+            import_bytes_max: 5 << 30,
+            free_bytes_min: 256 << 20,
+            age_max: Duration::from_secs(3600),
+            converter: None,
+        }
+    }
+}
+
+/// Why a file cannot be kept.
+#[derive(Debug, thiserror::Error)]
+#[non_exhaustive]
+pub(crate) enum SpoolError {
+    #[error("the files in transit on this node are {used} bytes already, the limit is {max} bytes")]
+    Full { used: u64, max: u64 },
+    #[error("{max} files are in transit on this node, which is the limit")]
+    Files { max: u64 },
+    #[error(
+        "the disk of this node has {free} bytes free, of which {min} are kept for its log: no room for a file"
+    )]
+    LowDisk { free: u64, min: u64 },
+    #[error("this node cannot {doing} a file in transit: {source}")]
+    Io {
+        doing: &'static str,
+        source: io::Error,
+    },
+}
+
+impl From<SpoolError> for Failure {
+    fn from(error: SpoolError) -> Self {
+        let text = error.to_string();
+        match error {
+            SpoolError::Full { .. } | SpoolError::Files { .. } => {
+                Failure::new(FailureKind::Overloaded, text).retry_after(FULL_WAIT)
+            }
+            SpoolError::LowDisk { .. } | SpoolError::Io { .. } => {
+                Failure::new(FailureKind::Internal, text)
+            }
+        }
+    }
+}
+
+/// The directory, and how much is in it.
+#[derive(Debug)]
+pub struct Spool {
+    config: SpoolConfig,
+    used: AtomicU64,
+    files: AtomicU64,
+    made: AtomicU64,
+}
+
+impl Spool {
+    /// Creates the directory, or removes the files that an earlier process left in it.
+    pub fn open(config: SpoolConfig) -> io::Result<Arc<Self>> {
+        std::fs::create_dir_all(&config.directory)?;
+        for entry in std::fs::read_dir(&config.directory)? {
+            let path = entry?.path();
+            if is_ours(&path) && path.is_file() {
+                std::fs::remove_file(path)?;
+            } else if is_conversion_folder(&path) {
+                // A converter that outlived its node may still write there: then the next start removes it.
+                let _ = std::fs::remove_dir_all(path);
+            }
+        }
+        Ok(Arc::new(Self {
+            config,
+            used: AtomicU64::new(0),
+            files: AtomicU64::new(0),
+            made: AtomicU64::new(0),
+        }))
+    }
+
+    pub(crate) fn config(&self) -> &SpoolConfig {
+        &self.config
+    }
+
+    /// Creates a file. It blocks, as do the other file operations here.
+    pub(crate) fn create(self: &Arc<Self>) -> Result<SpoolWriter, SpoolError> {
+        let counted = self.count()?;
+        let number = self.made.fetch_add(1, Ordering::Relaxed);
+        let path = self.config.directory.join(format!("{number}.sql"));
+        let mut options = File::options();
+        let options = options.write(true).create_new(true).mode(0o600);
+        let file = options.open(&path).map_err(io_at("make"))?;
+        Ok(SpoolWriter {
+            file,
+            looked_at: None,
+            spooled: SpoolFile {
+                path,
+                bytes: 0,
+                counted,
+            },
+        })
+    }
+
+    /// Takes room for a file.
+    fn count(self: &Arc<Self>) -> Result<Counted, SpoolError> {
+        let max = self.config.files_max;
+        let one_more = |files: u64| (files < max).then_some(files + 1);
+        let counted = self
+            .files
+            .fetch_update(Ordering::Relaxed, Ordering::Relaxed, one_more);
+        counted.map_err(|_| SpoolError::Files { max })?;
+        // From here on, dropping `counted` releases the room.
+        let mut counted = Counted {
+            spool: Arc::clone(self),
+            bytes: 0,
+        };
+        counted.grow_to(FILE_BYTES_MIN)?;
+        Ok(counted)
+    }
+
+    /// Takes room for more of a file.
+    fn grow(&self, bytes: u64) -> Result<(), SpoolError> {
+        let max = self.config.bytes_max;
+        let grown = |used: u64| used.checked_add(bytes).filter(|used| *used <= max);
+        let grow = self
+            .used
+            .fetch_update(Ordering::Relaxed, Ordering::Relaxed, grown);
+        match grow {
+            Ok(_) => Ok(()),
+            Err(used) => Err(SpoolError::Full { used, max }),
+        }
+    }
+
+    /// Takes over a file on the same disk.
+    pub(super) fn adopt(self: &Arc<Self>, path: &Path) -> Result<Arc<SpoolFile>, SpoolError> {
+        let mut spooled = self.create()?.spooled;
+        spooled.bytes = path.metadata().map_err(io_at("find"))?.len();
+        spooled.counted.grow_to(spooled.bytes)?;
+        std::fs::rename(path, &spooled.path).map_err(io_at("move"))?;
+        Ok(Arc::new(spooled))
+    }
+
+    /// Bytes that more files may take now.
+    pub(super) fn room_bytes(&self) -> Result<u64, SpoolError> {
+        let used = self.used.load(Ordering::Relaxed);
+        let on_disk = self
+            .free_bytes()?
+            .saturating_sub(self.config.free_bytes_min);
+        Ok(on_disk.min(self.config.bytes_max.saturating_sub(used)))
+    }
+
+    fn free_bytes(&self) -> Result<u64, SpoolError> {
+        let disk = rustix::fs::statvfs(&self.config.directory)
+            .map_err(|error| io_at("look for room for")(error.into()))?;
+        Ok(disk.f_bavail.saturating_mul(disk.f_frsize))
+    }
+
+    fn check_disk(&self) -> Result<(), SpoolError> {
+        let (free, min) = (self.free_bytes()?, self.config.free_bytes_min);
+        if free < min.saturating_add(LOOK_EVERY_BYTES) {
+            return Err(SpoolError::LowDisk { free, min });
+        }
+        Ok(())
+    }
+}
+
+fn is_conversion_folder(path: &Path) -> bool {
+    let name = path.file_name().unwrap_or_default();
+    name.to_string_lossy().starts_with(CONVERSION_PREFIX)
+}
+
+pub(super) fn io_at(doing: &'static str) -> impl Fn(io::Error) -> SpoolError {
+    move |source| SpoolError::Io { doing, source }
+}
+
+/// A file that is being written. Dropping it deletes the file.
+#[derive(Debug)]
+pub(crate) struct SpoolWriter {
+    file: File,
+    /// The size of the file when the free space was last checked.
+    looked_at: Option<u64>,
+    spooled: SpoolFile,
+}
+
+impl SpoolWriter {
+    pub(crate) fn write(&mut self, piece: &[u8]) -> Result<(), SpoolError> {
+        let spooled = &mut self.spooled;
+        let looked_at = self.looked_at;
+        if looked_at.is_none_or(|at| spooled.bytes - at >= LOOK_EVERY_BYTES) {
+            spooled.counted.spool.check_disk()?;
+            self.looked_at = Some(spooled.bytes);
+        }
+        let bytes = piece.len() as u64;
+        spooled.counted.grow_to(spooled.bytes + bytes)?;
+        spooled.bytes += bytes;
+        self.file.write_all(piece).map_err(io_at("write"))
+    }
+
+    pub(crate) fn bytes(&self) -> u64 {
+        self.spooled.bytes
+    }
+
+    pub(crate) fn path(&self) -> &Path {
+        &self.spooled.path
+    }
+
+    /// Returns the finished file.
+    pub(crate) fn finish(self) -> Arc<SpoolFile> {
+        Arc::new(self.spooled)
+    }
+}
+
+/// A finished file. Dropping it deletes the file.
+#[derive(Debug)]
+pub(crate) struct SpoolFile {
+    path: PathBuf,
+    bytes: u64,
+    counted: Counted,
+}
+
+/// A file's part of the bounds.
+#[derive(Debug)]
+struct Counted {
+    spool: Arc<Spool>,
+    bytes: u64,
+}
+
+impl Counted {
+    fn grow_to(&mut self, bytes: u64) -> Result<(), SpoolError> {
+        let more = bytes.saturating_sub(self.bytes);
+        self.spool.grow(more)?;
+        self.bytes += more;
+        Ok(())
+    }
+}
+
+impl Drop for Counted {
+    fn drop(&mut self) {
+        self.spool.used.fetch_sub(self.bytes, Ordering::Relaxed);
+        self.spool.files.fetch_sub(1, Ordering::Relaxed);
+    }
+}
+
+impl SpoolFile {
+    pub(crate) fn bytes(&self) -> u64 {
+        self.bytes
+    }
+
+    pub(crate) fn path(&self) -> &Path {
+        &self.path
+    }
+
+    /// Returns a response with the file, which counts against the limits until the download ends.
+    pub(crate) async fn sent(self: Arc<Self>) -> Result<Response, Failure> {
+        let opened = tokio::fs::File::open(&self.path).await.map_err(|error| {
+            let text = format!("this node cannot read the file: {error}");
+            Failure::new(FailureKind::Internal, text)
+        })?;
+        let bytes = self.bytes;
+        let held = ReaderStream::with_capacity(opened, CHUNK_BYTES).inspect_ok(move |_| {
+            let _ = &self;
+        });
+        let mut response = Response::new(Body::from_stream(held));
+        let headers = response.headers_mut();
+        headers.insert(CONTENT_LENGTH, HeaderValue::from(bytes));
+        headers.insert(CACHE_CONTROL, HeaderValue::from_static("private, no-store"));
+        Ok(response)
+    }
+}
+
+impl Drop for SpoolFile {
+    fn drop(&mut self) {
+        let path = std::mem::take(&mut self.path);
+        let remove = move || {
+            if let Err(error) = std::fs::remove_file(&path) {
+                warn!(path = %path.display(), %error, "a file in transit stays");
+            }
+        };
+        // Freeing a large file takes a while, which the runtime's threads must not spend.
+        match Handle::try_current() {
+            Ok(runtime) => drop(runtime.spawn_blocking(remove)),
+            Err(_) => remove(),
+        }
+    }
+}
+
+/// Whether a file is named as those made here.
+fn is_ours(path: &Path) -> bool {
+    let name = path.file_name().and_then(|name| name.to_str());
+    name.and_then(|name| name.strip_suffix(".sql"))
+        .is_some_and(|number| !number.is_empty() && number.bytes().all(|b| b.is_ascii_digit()))
+}
