@@ -28,6 +28,8 @@ use tokio_util::sync::CancellationToken;
 
 pub(crate) use self::catalogue::read_with;
 use tidemark_host::Environment;
+use tidemark_replication::embedded::EmbeddedReplicas;
+use tidemark_replication::{Feed, Shipper, ShipperConfig};
 
 use crate::archive::Archive;
 use crate::catching_up::CaughtUp;
@@ -36,7 +38,6 @@ use crate::config::PrimaryConfig;
 use crate::consensus::{Consensus, ConsensusConfig, Disk};
 use crate::contact::Contact;
 use crate::databases::{Databases, DatabasesError};
-use crate::embedded::Embedded;
 use crate::error::PrimaryError;
 use crate::failures::no_database;
 use crate::install::Installer;
@@ -46,12 +47,8 @@ use crate::metrics::{ConsensusCollector, Metrics};
 use crate::node::{Branches, EXPORTS_MAX, Makings};
 use crate::offsite::{self};
 use crate::pipeline::{Line, OpenTransactions, PipelineContext, Room};
-use crate::recent::Recent;
 use crate::restored;
-use crate::ship::descent::Descents;
-use crate::ship::listed::Listed;
-use crate::ship::session::ShipContext;
-use crate::ship::{Followers, ReplicaCollector};
+use crate::source::VoterSource;
 use crate::transport::HttpTransport;
 
 /// How often the growth of the log is looked at.
@@ -65,13 +62,12 @@ pub struct Primary {
     pub(crate) config: PrimaryConfig,
     pub(crate) environment: Environment,
     pub(crate) databases: Arc<Databases>,
-    pub(crate) followers: Arc<Followers>,
     pub(crate) context: Arc<PipelineContext>,
     pub(crate) consensus: Consensus,
     pub(crate) catalogue: RwLock<Option<Arc<Catalogue>>>,
     /// The term in which this node serves as leader.
     pub(crate) serving: watch::Sender<Option<Term>>,
-    pub(crate) ship: Arc<ShipContext>,
+    pub(crate) shipper: Arc<Shipper>,
     pub(crate) contact: Contact,
     pub(crate) caught_up: CaughtUp,
     pub(crate) members: Members,
@@ -84,7 +80,7 @@ pub struct Primary {
     /// Branches whose content is still to come.
     pub(crate) branches: Branches,
     /// Copies inside the programs of clients.
-    pub(crate) embedded: Embedded,
+    pub(crate) embedded: EmbeddedReplicas,
     /// Where the catalogue stood that is known. Held while it is read, so that an older state never takes the place
     /// of a newer one.
     refreshing: tokio::sync::Mutex<Option<Position>>,
@@ -110,13 +106,12 @@ impl Primary {
         registry: &mut Registry,
     ) -> Result<Arc<Self>, PrimaryError> {
         let metrics = Arc::new(Metrics::new(registry));
-        let recent = Arc::new(Recent::new(config.recent_bytes_max));
-        let followers = Arc::new(Followers::default());
+        let feed = Arc::new(Feed::new(config.recent_bytes_max));
         let context = Arc::new(PipelineContext {
             consensus: OnceLock::new(),
             catalogue_changed: Notify::new(),
             fatal: watch::Sender::new(None),
-            recent: Arc::clone(&recent),
+            feed: Arc::clone(&feed),
             environment: environment.clone(),
             served_by: ServedBy {
                 region: config.region.to_string(),
@@ -127,7 +122,7 @@ impl Primary {
             inline_steps_max: config.inline_steps_max,
             room: Room::new(config.committed_bytes_max),
             open: Arc::new(OpenTransactions::default()),
-            metrics: Arc::clone(&metrics),
+            metrics,
         });
         let databases = Databases::new(
             config.directory.join("databases"),
@@ -148,12 +143,7 @@ impl Primary {
         databases.open(DatabaseId::CATALOGUE).await?;
         let chain = ChainFile::load(&config.directory).map_err(PrimaryError::Chain)?;
         databases.recover(&chain.1.positions).await?;
-        let installer = Installer::new(
-            Arc::clone(&databases),
-            Arc::clone(&followers),
-            &config,
-            Arc::clone(&context),
-        );
+        let installer = Installer::new(Arc::clone(&databases), &config, Arc::clone(&context));
         let archive = if config.history.is_zero() {
             None
         } else {
@@ -167,8 +157,7 @@ impl Primary {
         let machine = CellMachine::new(
             chain,
             Arc::clone(&databases),
-            Arc::clone(&recent),
-            Arc::clone(&followers),
+            Arc::clone(&feed),
             archive.clone(),
             installer,
         );
@@ -177,40 +166,36 @@ impl Primary {
         let members = Members::new(&config, &environment.connector, transport.client());
         let consensus = Consensus::start(group, disk, Arc::new(transport), machine).await?;
         registry.register_collector(Box::new(ConsensusCollector(consensus.clone())));
-        registry.register_collector(Box::new(ReplicaCollector(Arc::clone(&followers))));
         context
             .consensus
             .set(consensus.clone())
             .expect("set once, here");
         let stop = CancellationToken::new();
         let serving = watch::Sender::new(None);
-        let ship = Arc::new(ShipContext {
-            node: config.node,
-            region: config.region.clone(),
-            databases: Arc::clone(&databases),
-            regions: config.regions.clone(),
-            listed: Listed::default(),
-            descents: Descents::default(),
-            archive: archive.clone(),
-            recent,
-            followers: Arc::clone(&followers),
+        let source = Box::new(VoterSource {
             serving: serving.subscribe(),
             consensus: consensus.clone(),
-            environment: environment.clone(),
-            heartbeat: config.heartbeat,
-            stop: stop.clone(),
-            metrics,
+            databases: Arc::clone(&databases),
+            archive: archive.clone(),
+            lookups: Arc::new(Semaphore::new(crate::source::LOOKUPS_MAX)),
         });
+        let shipping = ShipperConfig {
+            node: config.node,
+            region: config.region.clone(),
+            regions: config.regions.clone(),
+            heartbeat: config.heartbeat,
+        };
+        let threads = Arc::clone(&environment.threads);
+        let shipper = Shipper::new(shipping, source, feed, threads, stop.clone(), registry);
         let primary = Arc::new(Self {
             config,
             environment,
             databases,
-            followers,
             context,
             consensus,
             catalogue: RwLock::default(),
             serving,
-            ship,
+            shipper,
             contact: Contact::new(),
             caught_up: CaughtUp::default(),
             members,
@@ -218,7 +203,7 @@ impl Primary {
             exports: Arc::new(Semaphore::new(EXPORTS_MAX)),
             makings: Makings::default(),
             branches: Branches::default(),
-            embedded: Embedded::default(),
+            embedded: EmbeddedReplicas::default(),
             refreshing: tokio::sync::Mutex::default(),
             stop,
             tasks: Tasks::default(),

@@ -237,7 +237,7 @@ impl Databases {
     fn note(&self, database: DatabaseId, durable: Position) {
         let mut slots = self.slots_write();
         slots.entry(database).or_insert_with(|| {
-            self.context.recent.begin(database, durable);
+            self.context.feed.begin(database, durable);
             Slot::Asleep(Asleep {
                 durable,
                 was_open: false,

@@ -8,8 +8,7 @@
 //! - `install`: how a voter that the log no longer reaches takes over a peer's state;
 //! - `transport`, `append_socket`: how voters reach each other;
 //! - `members`: how the cell begins, who is in it, and how leadership is handed over;
-//! - `ship`: how replicas get what was committed;
-//! - `embedded`: what copies inside the programs of libSQL's clients lack;
+//! - `source`: what shipping to replicas needs from a voter;
 //! - `archive`: what was committed, kept so that past states can be had again;
 //! - `offsite`: a copy of that elsewhere;
 //! - `restored`: a cell that begins with such states;
@@ -25,7 +24,6 @@ mod config;
 mod consensus;
 mod contact;
 mod databases;
-mod embedded;
 mod error;
 mod failures;
 #[cfg(feature = "fuzzing")]
@@ -38,11 +36,10 @@ mod metrics;
 mod node;
 mod offsite;
 mod pipeline;
-mod recent;
 mod restored;
 mod routes;
 mod sabotage;
-mod ship;
+mod source;
 mod transport;
 
 pub use archive::{carry_history, history_is_of_deleted, history_is_whole};
@@ -59,5 +56,4 @@ pub use members::MembersError;
 pub use offsite::{Fetch, FoundCopy, Gap, Offsite, OffsiteError};
 pub use pipeline::RestoredRequests;
 pub use restored::{begin_restore, end_restore, restore_is_unfinished};
-pub use routes::STREAM_PATH;
 pub use transport::RAFT_PATH;

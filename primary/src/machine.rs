@@ -22,6 +22,7 @@ use futures_util::stream::FuturesUnordered;
 use tidemark_engine::genesis_position;
 use tidemark_host::{Threads, on_thread};
 use tidemark_protocol::{DatabaseId, Position, Transaction};
+use tidemark_replication::Feed;
 
 use crate::archive::Archive;
 use crate::chain::{Chain, ChainFile};
@@ -29,8 +30,6 @@ use crate::consensus::{Command, Committed, LogIndex, Machine, MachineError, Pers
 use crate::databases::{Databases, DatabasesError};
 use crate::install::Installer;
 use crate::pipeline::Line;
-use crate::recent::Recent;
-use crate::ship::Followers;
 
 /// Before the log is cut, databases take turns with their checkpoints: all at once would take the disk from the log, and each
 /// writer would wait for all of them. So many go together at least.
@@ -48,8 +47,7 @@ const PERSIST: &str = "persist a database";
 pub(crate) struct CellMachine {
     file: Arc<ChainFile>,
     databases: Arc<Databases>,
-    recent: Arc<Recent>,
-    followers: Arc<Followers>,
+    feed: Arc<Feed>,
     /// `None`: no past states are kept.
     archive: Option<Arc<Archive>>,
     installer: Installer,
@@ -80,8 +78,7 @@ impl CellMachine {
     pub(crate) fn new(
         (file, committed): (ChainFile, Chain),
         databases: Arc<Databases>,
-        recent: Arc<Recent>,
-        followers: Arc<Followers>,
+        feed: Arc<Feed>,
         archive: Option<Arc<Archive>>,
         installer: Installer,
     ) -> Self {
@@ -94,8 +91,7 @@ impl CellMachine {
         Self {
             file: Arc::new(file),
             databases,
-            recent,
-            followers,
+            feed,
             archive,
             installer,
             committed,
@@ -136,8 +132,7 @@ impl CellMachine {
         }
         // The writer first: whoever hears of the transaction from a replica finds that it knows.
         line.committed(transaction.clone()).await;
-        self.recent.push(transaction);
-        self.followers.committed(header.database);
+        self.feed.push(transaction);
         Ok(())
     }
 }

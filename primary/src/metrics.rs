@@ -70,11 +70,6 @@ pub(crate) struct Metrics {
     overlay_bytes: Gauge,
     damaged: Counter,
     pub(crate) open_databases: Gauge,
-    pub(crate) followers: Gauge,
-    pub(crate) shipped: Counter,
-    pub(crate) shipped_bytes: Counter,
-    pub(crate) sent_bytes: Counter,
-    pub(crate) images: Counter,
     taken_over: Counter,
     fetched_pages: Counter,
     kept_pages: Counter,
@@ -108,11 +103,6 @@ impl Metrics {
             overlay_bytes: Gauge::default(),
             damaged: Counter::default(),
             open_databases: Gauge::default(),
-            followers: Gauge::default(),
-            shipped: Counter::default(),
-            shipped_bytes: Counter::default(),
-            sent_bytes: Counter::default(),
-            images: Counter::default(),
             taken_over: Counter::default(),
             fetched_pages: Counter::default(),
             kept_pages: Counter::default(),
@@ -176,27 +166,6 @@ impl Metrics {
             "open_databases",
             "Databases whose files are open, as of the last look, once a second",
             metrics.open_databases.clone(),
-        );
-        registry.register("replicas", "Replicas connected", metrics.followers.clone());
-        registry.register(
-            "shipped_transactions",
-            "Transactions sent",
-            metrics.shipped.clone(),
-        );
-        registry.register(
-            "shipped_bytes",
-            "Bytes of records sent",
-            metrics.shipped_bytes.clone(),
-        );
-        registry.register(
-            "sent_bytes",
-            "Bytes of messages given to replicas' connections, packed as they go out",
-            metrics.sent_bytes.clone(),
-        );
-        registry.register(
-            "images",
-            "Whole states sent to replicas and voters, as far as theirs differed",
-            metrics.images.clone(),
         );
         registry.register(
             "taken_over_databases",

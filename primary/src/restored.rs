@@ -203,7 +203,7 @@ impl Primary {
             PrimaryError::Restored(io::Error::new(io::ErrorKind::InvalidData, text))
         })?;
         let unknown = || PrimaryError::Catalogue("its position is not known".to_owned());
-        let next = self.ship.recent.newest(DatabaseId::CATALOGUE);
+        let next = self.context.feed.newest(DatabaseId::CATALOGUE);
         let next = next.ok_or_else(unknown)?.epoch;
         let setting = |(database, position)| {
             let end = EpochEnd {

@@ -13,37 +13,27 @@ use axum::response::{IntoResponse, Response};
 use axum::routing::{get, post};
 use tidemark_host::eager::eager;
 use tidemark_net::unauthorized;
-use tidemark_protocol::headers::{ADVERTISED, HOLDS, LEADER, LEADER_NODE, SOURCE, STREAM};
-use tidemark_protocol::stream::{
-    ASKS, DESCENT_BYTES_MAX, DESCENT_SUFFIX, ENVELOPE_BYTES, Holds, Introduction, Lineage, PACKED,
-    PAYLOAD_BYTES_MAX, TOLD_VOTERS, says,
-};
-use tidemark_protocol::{DatabaseId, with_causes};
+use tidemark_protocol::headers::{LEADER, LEADER_NODE};
+use tidemark_protocol::with_causes;
+use tidemark_replication::stream::STREAM_PATH;
+use tidemark_replication::stream::ancestry::PATH_SUFFIX;
 use tokio::time::timeout;
 
 use crate::append_socket::{self, APPEND_PATH};
 use crate::cell::Primary;
 use crate::consensus::AnswerError;
-use crate::ship::{descent, session};
 use crate::transport::{INCARNATION, MESSAGE_BYTES_MAX, RAFT_PATH, VOTER};
 use crate::{archive, certified, install, members, node};
 
-/// Where replicas connect.
-pub const STREAM_PATH: &str = "/tidemark/v1/stream";
-/// Largest message of a follower: page hashes.
-const FOLLOWER_MESSAGE_BYTES_MAX: usize = 2 << 20;
 /// Time for a voter's message to come in whole.
 const MESSAGE_WAIT: Duration = Duration::from_secs(20);
-/// Time for looking up a replica's catalogue in the history: a part of what the replica waits for the handshake.
-const LINEAGE_WAIT: Duration = Duration::from_secs(2);
-const _: () = assert!(FOLLOWER_MESSAGE_BYTES_MAX < ENVELOPE_BYTES + PAYLOAD_BYTES_MAX);
 
 impl Primary {
     /// The routes of a primary beside the API: the replica stream, and the voters' messages.
     pub fn routes(self: &Arc<Self>) -> Router {
         let of_nodes = Router::new()
             .route(STREAM_PATH, get(stream))
-            .route(&format!("{STREAM_PATH}{DESCENT_SUFFIX}"), get(descents))
+            .route(&format!("{STREAM_PATH}{PATH_SUFFIX}"), get(ancestry))
             .route(RAFT_PATH, post(raft))
             .route(APPEND_PATH, get(appends))
             .merge(members::routes_of_nodes())
@@ -69,80 +59,26 @@ async fn stream(
     let Some(admitted) = primary.config.cluster_secret.admit(&headers) else {
         return unauthorized();
     };
-    let holds = headers.get(HOLDS);
-    let holds = holds.and_then(|holds| Holds::parse(holds.as_bytes()));
-    let Some(introduction) = introduce(&primary, holds).await else {
+    let Some(cluster) = primary.catalogue().map(|catalogue| catalogue.cluster()) else {
         return not_leading(&primary);
     };
-    match upgrade {
-        Ok(upgrade) => {
-            let ship = Arc::clone(&primary.ship);
-            let url = headers.get(ADVERTISED).and_then(|url| url.to_str().ok());
-            let knows = headers.get(STREAM).and_then(|words| words.to_str().ok());
-            let knows = knows.unwrap_or_default();
-            let request = session::Request {
-                admitted,
-                url: url.map(str::to_owned),
-                told_voters: says(knows, TOLD_VOTERS),
-                packed: says(knows, PACKED),
-            };
-            let mut response = upgrade
-                .max_message_size(FOLLOWER_MESSAGE_BYTES_MAX)
-                .max_frame_size(FOLLOWER_MESSAGE_BYTES_MAX)
-                .on_upgrade(move |socket| session::serve(ship, request, socket));
-            let understood = HeaderValue::from_static(ASKS);
-            let name = HeaderName::from_static(STREAM);
-            response.headers_mut().insert(name, understood);
-            let introduction = HeaderValue::try_from(introduction.text()).expect("plain ASCII");
-            let name = HeaderName::from_static(SOURCE);
-            response.headers_mut().insert(name, introduction);
-            response
-        }
-        Err(rejection) => rejection.into_response(),
-    }
+    let accepted = Arc::clone(&primary.shipper).accept_stream(cluster, admitted, &headers, upgrade);
+    accepted.await.unwrap_or_else(|| not_leading(&primary))
 }
 
 /// A replica's questions about its states from before a restore.
-async fn descents(
+async fn ancestry(
     State(primary): State<Arc<Primary>>,
     headers: HeaderMap,
     upgrade: Result<WebSocketUpgrade, WebSocketUpgradeRejection>,
 ) -> Response {
-    let Some(mut admitted) = primary.config.cluster_secret.admit(&headers) else {
+    let Some(admitted) = primary.config.cluster_secret.admit(&headers) else {
         return unauthorized();
     };
-    let ship = Arc::clone(&primary.ship);
     match upgrade {
-        Ok(upgrade) => upgrade
-            .max_message_size(DESCENT_BYTES_MAX)
-            .max_frame_size(DESCENT_BYTES_MAX)
-            .on_upgrade(move |socket| async move {
-                tokio::select! {
-                    () = descent::serve(ship, socket) => {}
-                    () = admitted.expelled() => {}
-                }
-            }),
+        Ok(upgrade) => Arc::clone(&primary.shipper).accept_ancestry(admitted, upgrade),
         Err(rejection) => rejection.into_response(),
     }
-}
-
-/// Tells a replica who this node is. `None`: it does not lead.
-async fn introduce(primary: &Primary, holds: Option<Holds>) -> Option<Introduction> {
-    let term = (*primary.serving.borrow())?;
-    let ship = &primary.ship;
-    let catalogue = match holds {
-        Some(holds) => {
-            let lineage = ship.lineage(DatabaseId::CATALOGUE, holds.catalogue);
-            timeout(LINEAGE_WAIT, lineage).await.ok()
-        }
-        None => None,
-    };
-    Some(Introduction {
-        cluster: primary.catalogue()?.cluster(),
-        term,
-        epoch: ship.recent.newest(DatabaseId::CATALOGUE)?.epoch,
-        catalogue: catalogue.unwrap_or(Lineage::Unknown),
-    })
 }
 
 /// Tells where the leader is, if that is known.

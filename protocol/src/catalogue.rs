@@ -14,7 +14,7 @@ use std::sync::Arc;
 use foldhash::fast::FixedState;
 
 use self::ends::Ends;
-pub use self::ends::{EpochEnd, Fate, lost_bookmark};
+pub use self::ends::{AncestryQuery, EpochEnd, Fate, lost_bookmark};
 pub use self::origin::Origin;
 pub use self::reader::{CatalogueReader, CatalogueReading};
 use crate::bookmark::BookmarkKey;
@@ -23,7 +23,6 @@ use crate::error::Failure;
 use crate::id::{ClusterId, DatabaseId, Incarnation, NodeId, Region};
 use crate::node::RevokedToken;
 use crate::position::Position;
-use crate::stream::Descent;
 
 /// Makes the catalogue's tables. Run once, on the empty database of a new cell.
 pub const SCHEMA: &str = "\
@@ -396,8 +395,8 @@ impl Catalogue {
     }
 
     /// Returns what the history must confirm before a state counts as kept. `None`: [`Self::fate`] says all that can be known.
-    pub fn descent(&self, database: DatabaseId, state: Position) -> Option<Descent> {
-        Descent::between(database, state, self.ends.end_for(database, state)?)
+    pub fn ancestry_query(&self, database: DatabaseId, state: Position) -> Option<AncestryQuery> {
+        AncestryQuery::between(database, state, self.ends.end_for(database, state)?)
     }
 
     /// Fails if a bookmark names a state beyond or beside the one that a restore of the cluster brought back. For a state before
@@ -406,14 +405,14 @@ impl Catalogue {
         &self,
         database: DatabaseId,
         wanted: Position,
-    ) -> Result<Option<Descent>, Failure> {
+    ) -> Result<Option<AncestryQuery>, Failure> {
         let Some(end) = self.ends.end_for(database, wanted) else {
             return Ok(None);
         };
         if wanted != end && wanted.reached(&end) {
             return Err(lost_bookmark(wanted, end));
         }
-        Ok(Descent::between(database, wanted, end))
+        Ok(AncestryQuery::between(database, wanted, end))
     }
 
     /// What is on record of a node of the cell.

@@ -33,9 +33,9 @@ pub const SERVED_BY: &str = "tidemark-served-by";
 pub const CLUSTER: &str = "tidemark-cluster";
 /// On the handshake of a replica's stream: the base URL under which it says that it is reached.
 pub const ADVERTISED: &str = "tidemark-advertised";
-/// On the handshake of a replica's stream: what the replica holds, as [`crate::stream::Holds`] has it.
+/// On the handshake of a replica's stream: what the replica holds, as `tidemark_replication::stream::Holds` has it.
 pub const HOLDS: &str = "tidemark-holds";
-/// On the answer to that handshake: who the source is, as [`crate::stream::Introduction`] has it.
+/// On the answer to that handshake: who the source is, as `tidemark_replication::stream::Introduction` has it.
 pub const SOURCE: &str = "tidemark-source";
 /// `false` keeps the retrying clients of D1's API from trying again.
 pub const SHOULD_RETRY: &str = "x-should-retry";
@@ -44,6 +44,6 @@ pub const LEADER: &str = "tidemark-leader";
 /// Beside [`LEADER`]: its node id. Who has another way to it than that URL knows by this which one.
 pub const LEADER_NODE: &str = "tidemark-leader-node";
 /// In the request for a source's stream, and in its answer: what the one who sends it understands beyond the first
-/// version, in words separated by commas. See [`crate::stream::TOLD_VOTERS`], [`crate::stream::PACKED`] and
-/// [`crate::stream::ASKS`].
+/// version, in words separated by commas. See `tidemark_replication::stream::TOLD_VOTERS`, `tidemark_replication::stream::PACKED` and
+/// `tidemark_replication::stream::ASKS`.
 pub const STREAM: &str = "tidemark-stream";

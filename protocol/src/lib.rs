@@ -28,7 +28,6 @@ pub mod regions;
 pub mod render;
 mod rights;
 pub mod sql;
-pub mod stream;
 pub mod trace;
 pub mod transaction;
 pub mod value;

@@ -23,8 +23,8 @@ use std::sync::{Arc, Weak};
 use parking_lot::{Mutex, MutexGuard, RwLock};
 use tidemark_engine::Database;
 use tidemark_host::Strand;
-use tidemark_protocol::stream::Pages;
 use tidemark_protocol::{Catalogue, DatabaseId, Position, Transaction};
+use tidemark_replication::stream::Pages;
 use tokio::sync::{OwnedSemaphorePermit, mpsc, oneshot, watch};
 use tokio::time::{Instant, timeout_at};
 

@@ -5,10 +5,9 @@ use std::time::Duration;
 
 use futures_util::{SinkExt, StreamExt};
 use tidemark_host::Connector;
-use tidemark_protocol::stream::{
-    DESCENT_BYTES_MAX, DESCENT_SUFFIX, DESCENTS_MAX, Descent, Lineage,
-};
+use tidemark_protocol::catalogue::AncestryQuery;
 use tidemark_protocol::{DatabaseId, with_causes};
+use tidemark_replication::stream::{Lineage, ancestry};
 use tokio::time::timeout;
 use tokio_tungstenite::tungstenite::Message;
 use tokio_tungstenite::tungstenite::client::IntoClientRequest;
@@ -30,7 +29,11 @@ pub(crate) struct Witness<'a> {
 
 impl Witness<'_> {
     /// Returns the databases whose states it confirms. A failure confirms no more of them.
-    pub(crate) async fn confirms(self, core: &Core, questions: &[Descent]) -> HashSet<DatabaseId> {
+    pub(crate) async fn confirms(
+        self,
+        core: &Core,
+        questions: &[AncestryQuery],
+    ) -> HashSet<DatabaseId> {
         let mut confirmed = HashSet::new();
         if !questions.is_empty()
             && let Err(error) = self.ask(core, questions, &mut confirmed).await
@@ -46,7 +49,7 @@ impl Witness<'_> {
     async fn ask(
         self,
         core: &Core,
-        questions: &[Descent],
+        questions: &[AncestryQuery],
         confirmed: &mut HashSet<DatabaseId>,
     ) -> Result<(), Lost> {
         let slow = |doing, wait| move |_| Lost::Slow { doing, wait };
@@ -54,23 +57,23 @@ impl Witness<'_> {
         let io = timeout(wait, self.connector.connect(&self.upstream.address)).await;
         let io = io.map_err(slow("connecting", wait))?;
         let io = io.map_err(Lost::Connect)?;
-        let url = format!("{}{DESCENT_SUFFIX}", self.upstream.stream_url);
+        let url = format!("{}{}", self.upstream.stream_url, ancestry::PATH_SUFFIX);
         let mut request = url.into_client_request()?;
         let secret = core.config.cluster_secret.shown();
         request.headers_mut().extend(secret);
         let limits = WebSocketConfig::default()
-            .max_message_size(Some(DESCENT_BYTES_MAX))
-            .max_frame_size(Some(DESCENT_BYTES_MAX));
+            .max_message_size(Some(ancestry::MESSAGE_BYTES_MAX))
+            .max_frame_size(Some(ancestry::MESSAGE_BYTES_MAX));
         let handshake = tokio_tungstenite::client_async_with_config(request, io, Some(limits));
         let opened = timeout(wait, handshake).await;
         let (mut socket, _) = opened.map_err(slow("the handshake", wait))??;
-        for questions in questions.chunks(DESCENTS_MAX) {
+        for questions in questions.chunks(ancestry::QUERIES_MAX) {
             let round = async {
-                let message = Message::Binary(Descent::encode(questions).into());
+                let message = Message::Binary(ancestry::encode_queries(questions).into());
                 socket.send(message).await?;
                 while let Some(message) = socket.next().await {
                     if let Message::Binary(bytes) = message? {
-                        return Ok(Descent::decode_answers(&bytes));
+                        return Ok(ancestry::decode_answers(&bytes));
                     }
                 }
                 Ok::<_, Lost>(None)

@@ -25,8 +25,8 @@ use std::time::Duration;
 
 use futures_util::stream::{SplitSink, SplitStream};
 use futures_util::{SinkExt, StreamExt};
-use tidemark_protocol::stream::{self, CLOSE_LACKS, SourceMessage};
 use tidemark_protocol::{DatabaseId, PAGE_SIZE, Term};
+use tidemark_replication::stream::{self, CLOSE_LACKS, SourceMessage};
 use tokio::sync::{OwnedSemaphorePermit, watch};
 use tokio::time::timeout;
 use tokio_tungstenite::WebSocketStream;

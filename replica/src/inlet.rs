@@ -6,7 +6,7 @@ use bytes::Bytes;
 use tidemark_host::{Threads, on_thread};
 use tidemark_net::{UnpackError, Unpacker};
 use tidemark_protocol::NodeId;
-use tidemark_protocol::stream::SourceMessage;
+use tidemark_replication::stream::SourceMessage;
 
 use crate::lost::Lost;
 

@@ -5,8 +5,8 @@ use std::time::Duration;
 
 use tidemark_net::UnpackError;
 use tidemark_protocol::headers::{LEADER, LEADER_NODE};
-use tidemark_protocol::stream::StreamError;
 use tidemark_protocol::{ClusterId, DatabaseId, NodeId, Term};
+use tidemark_replication::stream::StreamError;
 use tokio_tungstenite::tungstenite;
 use tokio_tungstenite::tungstenite::http::{HeaderMap, HeaderValue, StatusCode};
 

@@ -9,10 +9,10 @@ use std::collections::{HashMap, VecDeque};
 use std::sync::Arc;
 
 use parking_lot::{Mutex, MutexGuard};
-use tidemark_protocol::stream::{
-    CONFIRMATIONS_PER_MESSAGE_MAX, FollowerMessage, HASHES_PER_MESSAGE_MAX,
-};
 use tidemark_protocol::{DatabaseId, PageNo, Position};
+use tidemark_replication::stream::{
+    CONFIRMATIONS_PER_MESSAGE_MAX, HASHES_PER_MESSAGE_MAX, ReplicaMessage,
+};
 use tokio::sync::Notify;
 use tokio_util::sync::CancellationToken;
 
@@ -29,7 +29,7 @@ pub(crate) struct Outbox {
 #[derive(Debug, Default)]
 struct Waiting {
     echo: Option<u64>,
-    controls: VecDeque<FollowerMessage>,
+    controls: VecDeque<ReplicaMessage>,
     /// The newest question. Behind the controls, which it is about.
     ask: Option<u64>,
     hashes: VecDeque<HashList>,
@@ -66,9 +66,9 @@ impl Outbox {
     }
 
     /// Queues a message in order with the others of its kind.
-    pub(crate) fn control(&self, message: FollowerMessage) {
+    pub(crate) fn control(&self, message: ReplicaMessage) {
         self.put(|waiting| {
-            if let FollowerMessage::Unfollow { database } = message {
+            if let ReplicaMessage::Unfollow { database } = message {
                 waiting.hashes.retain(|list| list.database != database); // overtaken
             }
             waiting.controls.push_back(message);
@@ -142,16 +142,16 @@ impl Outbox {
     }
 
     /// The next message to send. Liveness first, then what the source waits for.
-    pub(crate) fn next(&self) -> Option<FollowerMessage> {
+    pub(crate) fn next(&self) -> Option<ReplicaMessage> {
         let mut waiting = self.lock();
         if let Some(stamp) = waiting.echo.take() {
-            return Some(FollowerMessage::Echo { stamp });
+            return Some(ReplicaMessage::Echo { stamp });
         }
         if let Some(message) = waiting.controls.pop_front() {
             return Some(message);
         }
         if let Some(stamp) = waiting.ask.take() {
-            return Some(FollowerMessage::Ask { stamp });
+            return Some(ReplicaMessage::Ask { stamp });
         }
         if let Some(list) = waiting.hashes.front_mut() {
             let message = list.next();
@@ -176,7 +176,7 @@ impl Outbox {
                 .filter_map(|key| waiting.confirmations.remove_entry(key))
                 .collect()
         };
-        Some(FollowerMessage::Applied { confirmations })
+        Some(ReplicaMessage::Applied { confirmations })
     }
 
     fn put<R>(&self, change: impl FnOnce(&mut Waiting) -> R) {
@@ -190,11 +190,11 @@ impl Outbox {
 }
 
 impl HashList {
-    fn next(&mut self) -> FollowerMessage {
+    fn next(&mut self) -> ReplicaMessage {
         let from = self.sent;
         let to = self.hashes.len().min(from + HASHES_PER_MESSAGE_MAX);
         self.sent = to;
-        FollowerMessage::Hashes {
+        ReplicaMessage::Hashes {
             database: self.database,
             first: PageNo(u32::try_from(from + 1).expect("SQLite has fewer than 2^32 pages")),
             last: to == self.hashes.len(),
@@ -233,7 +233,7 @@ mod tests {
         }
         let mut sizes = Vec::new();
         while let Some(message) = outbox.next() {
-            let FollowerMessage::Applied { confirmations } = message else {
+            let ReplicaMessage::Applied { confirmations } = message else {
                 panic!("{message:?}")
             };
             assert!(confirmations.iter().all(|(_, position)| *position == at(2)));
@@ -248,7 +248,7 @@ mod tests {
         outbox.hashes(database(1), Arc::new(vec![7; HASHES_PER_MESSAGE_MAX + 3]));
         outbox.hashes(database(2), Arc::new(Vec::new()));
         let mut seen = Vec::new();
-        while let Some(FollowerMessage::Hashes {
+        while let Some(ReplicaMessage::Hashes {
             first,
             last,
             hashes,

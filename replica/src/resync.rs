@@ -5,8 +5,8 @@
 use std::path::Path;
 
 use tidemark_engine::{Assembled, Assembly, AssemblyError, OldPages};
-use tidemark_protocol::stream::Pages;
 use tidemark_protocol::{DatabaseId, Position};
+use tidemark_replication::stream::Pages;
 use tokio::sync::OwnedSemaphorePermit;
 
 /// Why a resynchronisation failed.

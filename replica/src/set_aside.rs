@@ -20,8 +20,7 @@ use std::sync::Arc;
 
 use tidemark_engine::{Prepared, claimed_position};
 use tidemark_host::{replace_file, sync_directory};
-use tidemark_protocol::catalogue::Fate;
-use tidemark_protocol::stream::Descent;
+use tidemark_protocol::catalogue::{AncestryQuery, Fate};
 use tidemark_protocol::{Catalogue, DatabaseId, Epoch, Position, Seq};
 use tokio::sync::oneshot;
 
@@ -48,7 +47,7 @@ enum Outcome {
     /// The cell has all of it.
     Covered,
     /// Only the cell's history can tell.
-    Open(Descent),
+    Open(AncestryQuery),
     /// Its files are copied.
     SetAside,
 }
@@ -66,7 +65,7 @@ impl Restore {
         if !is_listed || self.catalogue.fate(database, position) != Fate::Kept {
             return Outcome::SetAside;
         }
-        let question = self.catalogue.descent(database, position);
+        let question = self.catalogue.ancestry_query(database, position);
         question.map_or(Outcome::Covered, Outcome::Open)
     }
 }
@@ -149,7 +148,7 @@ async fn copy_unproved(
         }
     }
     let confirmed = witness.confirms(core, &questions).await;
-    for Descent { database, .. } in questions {
+    for AncestryQuery { database, .. } in questions {
         if !confirmed.contains(&database) {
             copy(core, database, None).await?;
             copied.push(database);

@@ -1,7 +1,7 @@
 //! How old this replica's copies can be at most, and how long news from the source take: found by asking.
 //!
 //! Several times a second, and when a read wants to know, the replica asks the source over the stream whether
-//! it has everything ([`FollowerMessage::Ask`](tidemark_protocol::stream::FollowerMessage::Ask)). The source,
+//! it has everything ([`ReplicaMessage::Ask`](tidemark_replication::stream::ReplicaMessage::Ask)). The source,
 //! having received that, makes sure that it leads, sends what was committed by then, and answers behind it. So
 //! with the answer the replica has received everything that was committed, and all the more everything that was
 //! acknowledged, when it *asked*: before a moment on its own clock. A copy that has applied what it had received
@@ -352,8 +352,8 @@ impl Mark {
 
 #[cfg(test)]
 mod tests {
-    use tidemark_protocol::stream::FollowerMessage;
     use tidemark_protocol::{Epoch, Seq, StateChecksum};
+    use tidemark_replication::stream::ReplicaMessage;
 
     use super::*;
 
@@ -508,7 +508,7 @@ mod tests {
         };
         let max = UNANSWERED_MAX as u64;
         for stamp in 1..=max * 2 {
-            assert_eq!(ask(), Some(FollowerMessage::Ask { stamp }));
+            assert_eq!(ask(), Some(ReplicaMessage::Ask { stamp }));
         }
         assert_eq!(soundings.lock().unanswered.len(), UNANSWERED_MAX);
         let first = soundings.lock().unanswered[0];

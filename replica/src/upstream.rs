@@ -1,6 +1,7 @@
 //! The node that a replica follows.
 
 use tidemark_host::Address;
+use tidemark_replication::stream::STREAM_PATH;
 use tokio_tungstenite::tungstenite::http::Uri;
 
 /// The node that a replica follows.
@@ -21,8 +22,6 @@ pub struct UpstreamError {
     /// What is wrong with it.
     pub reason: String,
 }
-
-const STREAM_PATH: &str = "/tidemark/v1/stream";
 
 impl std::str::FromStr for Upstream {
     type Err = UpstreamError;

@@ -120,7 +120,7 @@ impl Primary {
         let mut held = self.catalogue.write();
         match (reading, &mut *held) {
             (CatalogueReading::Changes(changes), Some(held)) => {
-                self.ship.listed.change(&changes);
+                self.shipper.jurisdictions.change(&changes);
                 Arc::make_mut(held).apply(&changes);
                 let (listed, gone): (Vec<_>, Vec<_>) =
                     changes.databases().partition(|(_, entry)| entry.is_some());
@@ -133,7 +133,7 @@ impl Primary {
             }
             (CatalogueReading::Whole(new), held) => {
                 let new = Arc::new(new);
-                self.ship.listed.adopt(&new);
+                self.shipper.jurisdictions.adopt(&new);
                 let old = held.replace(Arc::clone(&new));
                 let before = old.iter().flat_map(|old| old.entries());
                 let gone = before.filter(|entry| new.get(entry.uuid).is_none());
@@ -154,7 +154,7 @@ impl Primary {
     /// Its files go when nobody uses them any more: see [`Databases::remove`].
     fn drop_database(&self, database: DatabaseId) {
         tracing::info!(%database, "database deleted");
-        self.followers.dropped(database);
+        self.context.feed.announce_deletion(database);
         self.databases.remove(database);
     }
 

@@ -94,4 +94,4 @@ pub(crate) use network::{Transport, TransportError};
 pub use replay::{Logged, Replay};
 pub use salvage::SalvagedLog;
 #[cfg(test)]
-pub(crate) use tests::{close_fence, depose, transaction, wait_until};
+pub(crate) use tests::{close_fence, depose, wait_until};

@@ -52,7 +52,7 @@ impl Databases {
             // Closing is file work, too.
             self.threads().run(Box::new(move || drop(line)));
         }
-        self.context.recent.forget(database);
+        self.context.feed.forget(database);
         let databases = Arc::clone(self);
         let is_first = self.removing().insert(database);
         tokio::spawn(async move {

@@ -11,7 +11,7 @@
 
 use bytes::{Buf, BufMut, Bytes, BytesMut};
 use tidemark_protocol::DatabaseId;
-use tidemark_protocol::stream::{
+use tidemark_replication::stream::{
     ENVELOPE_BYTES, PAGES_PER_MESSAGE_MAX, SourceMessage, message_bytes,
 };
 
@@ -127,8 +127,8 @@ impl Pieces {
 mod tests {
     #![allow(clippy::unwrap_used)]
 
-    use tidemark_protocol::stream::PagesBuilder;
     use tidemark_protocol::{Epoch, PAGE_SIZE, PageNo, Position, Seq, StateChecksum, Term};
+    use tidemark_replication::stream::PagesBuilder;
 
     use super::*;
 

@@ -4,8 +4,8 @@ use std::io;
 use std::time::Duration;
 
 use tidemark_engine::AssemblyError;
-use tidemark_protocol::stream::StreamError;
 use tidemark_protocol::{DatabaseId, Position};
+use tidemark_replication::stream::StreamError;
 
 use crate::databases::DatabasesError;
 

@@ -10,8 +10,8 @@ use http_body_util::BodyExt as _;
 use tidemark_engine::{Assembled, Assembly, OldPages};
 use tidemark_host::{Connector, Threads, wait_on};
 use tidemark_net::{Answer, ClusterSecret, PeerClient};
-use tidemark_protocol::stream::SourceMessage;
 use tidemark_protocol::{DatabaseId, with_causes};
+use tidemark_replication::stream::SourceMessage;
 use tokio::sync::mpsc;
 use tokio::time::timeout;
 

@@ -1,8 +1,8 @@
 //! See [`crate::fuzzing`].
 
 use bytes::Bytes;
-use tidemark_protocol::stream::{PagesBuilder, SourceMessage};
 use tidemark_protocol::{DatabaseId, Epoch, PAGE_SIZE, PageNo, Position, Seq, StateChecksum, Term};
+use tidemark_replication::stream::{PagesBuilder, SourceMessage};
 
 use super::body::{Piece, Pieces, table_length};
 

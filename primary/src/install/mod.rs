@@ -71,13 +71,11 @@ use crate::config::PrimaryConfig;
 use crate::consensus::Consensus;
 use crate::databases::{Databases, DatabasesError};
 use crate::pipeline::PipelineContext;
-use crate::ship::Followers;
 
 /// Takes over states of peers.
 #[derive(Debug)]
 pub(crate) struct Installer {
     databases: Arc<Databases>,
-    followers: Arc<Followers>,
     fetcher: fetch::Fetcher,
     /// Other ways to some peers than their addresses.
     via: HashMap<NodeId, String>,
@@ -88,13 +86,11 @@ impl Installer {
     /// For a node with these databases.
     pub(crate) fn new(
         databases: Arc<Databases>,
-        followers: Arc<Followers>,
         config: &PrimaryConfig,
         context: Arc<PipelineContext>,
     ) -> Self {
         Self {
             databases,
-            followers,
             fetcher: fetch::Fetcher::new(&config.cluster_secret, &context.environment.connector),
             via: config.via.clone(),
             context,
@@ -172,7 +168,7 @@ impl Installer {
 
     fn remove(&self, database: DatabaseId) {
         tracing::info!(%database, "database deleted");
-        self.followers.dropped(database);
+        self.context.feed.announce_deletion(database);
         self.databases.remove(database);
     }
 

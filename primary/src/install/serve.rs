@@ -23,15 +23,15 @@ use bytes::{Buf, Bytes};
 use futures_util::stream;
 use tidemark_host::wait_on;
 use tidemark_net::unauthorized;
-use tidemark_protocol::stream::SourceMessage;
 use tidemark_protocol::{DatabaseId, Term};
+use tidemark_replication::send_image;
+use tidemark_replication::stream::SourceMessage;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, mpsc, oneshot};
 use tokio::time::timeout;
 
 use super::body::table_length;
 use crate::cell::Primary;
 use crate::pipeline::Line;
-use crate::ship::image;
 
 /// Where a voter fetches the image of a database.
 const IMAGE_PATH: &str = "/tidemark/v1/cell/databases/{uuid}/image";
@@ -161,7 +161,7 @@ async fn send(
     turn: OwnedSemaphorePermit,
 ) {
     let database = line.id();
-    primary.ship.metrics.images.inc();
+    primary.shipper.count_image();
     if let Err(error) = send_pieces(&primary, line, &directory, term, hashes, &to).await {
         tracing::warn!(%database, %error, "an image for a voter is broken off");
         drop(timeout(PATIENCE, to.send(Err(error))).await);
@@ -231,7 +231,7 @@ fn read(
         let message = piece.unwrap_or(sign_of_life);
         deliver(message.encode())
     };
-    match image::send(line.database(), term, &theirs, deliver_piece) {
+    match send_image(line.database(), term, &theirs, deliver_piece) {
         Ok(position) => position.is_some(),
         Err(error) => {
             tracing::error!(database = %line.id(), %error, "cannot read a state to send");

@@ -17,6 +17,7 @@ use tidemark_host::{Environment, TcpConnector, Threads};
 use tidemark_protocol::env::{Clock, Random};
 use tidemark_protocol::render::ServedBy;
 use tidemark_protocol::{DatabaseId, Incarnation, NodeId, PAGE_SIZE, PageNo, Position, Seq};
+use tidemark_replication::Feed;
 use tokio::runtime::Handle;
 use tokio::sync::{Notify, watch};
 
@@ -28,8 +29,6 @@ use crate::consensus::LogIndex;
 use crate::databases::{Databases, DatabasesError};
 use crate::metrics::Metrics;
 use crate::pipeline::{OpenTransactions, PipelineContext, Room, keep_fetched};
-use crate::recent::Recent;
-use crate::ship::Followers;
 
 const DATABASE: DatabaseId = DatabaseId::from_bytes([7; 16]);
 const OTHER: DatabaseId = DatabaseId::from_bytes([8; 16]);
@@ -134,7 +133,7 @@ impl Receiver {
             consensus: OnceLock::new(),
             catalogue_changed: Notify::new(),
             fatal: watch::Sender::new(None),
-            recent: Arc::new(Recent::new(1 << 20)),
+            feed: Arc::new(Feed::new(1 << 20)),
             environment: Environment {
                 threads: Arc::clone(&gate) as Arc<dyn Threads>,
                 clock: Arc::new(Fixed),
@@ -155,8 +154,7 @@ impl Receiver {
         });
         let root = directory.join("databases");
         let databases = Databases::new(root, Options::default(), Arc::clone(&context)).unwrap();
-        let followers = Arc::new(Followers::default());
-        let installer = Installer::new(Arc::clone(&databases), followers, &config, context);
+        let installer = Installer::new(Arc::clone(&databases), &config, context);
         Self {
             databases,
             installer,

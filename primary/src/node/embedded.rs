@@ -2,7 +2,7 @@
 //!
 //! 1. The lease says that nobody else leads, and readers here see all that was committed: a client that has just written finds
 //!    its write in the answer.
-//! 2. One request per database at a time brings the [`Track`] to the newest state. Which pages were written since is known from the
+//! 2. One request per database at a time brings the [`PageLog`] to the newest state. Which pages were written since is known from the
 //!    transactions in memory that replicas are sent, or from the history. If neither has them, two generations begin.
 //! 3. Generations are in the catalogue before a client hears of them.
 //! 4. The pages are read from a snapshot of that state, while others go on.
@@ -21,14 +21,14 @@ use tidemark_protocol::{
     Catalogue, DatabaseId, Epoch, Failure, FailureKind, PAGE_SIZE, PageNo, Position, Statement,
     Term, Transaction, Value,
 };
+use tidemark_replication::After;
+use tidemark_replication::embedded::{PageLog, Reply, first_generation};
 use tokio::time::{Instant, timeout_at};
 
 use super::exporting::while_open;
 use crate::cell::Primary;
-use crate::embedded::{Due, Track, first_generation};
 use crate::failures::not_leading;
 use crate::pipeline::Line;
-use crate::recent::After;
 
 /// Bytes in front of a page in a frame: its number, the pages of the database if it is the last of its transaction, and sixteen that
 /// no client looks at.
@@ -51,14 +51,14 @@ struct Named {
 
 impl Named {
     /// The newest generation, if that is all there is to say.
-    fn nothing_new(&self, track: Option<&Track>, wanted: Wanted) -> Option<u32> {
+    fn nothing_new(&self, track: Option<&PageLog>, wanted: Wanted) -> Option<u32> {
         let track = track.filter(|track| track.term == self.term)?;
         if wanted != Wanted::Generation && Some(track.at) != self.line.database().position() {
             return None;
         }
-        match track.due(wanted, 1) {
-            Ok(Due::Newest(newest)) => Some(newest),
-            Ok(Due::File | Due::Frames { .. }) | Err(_) => None,
+        match track.reply(wanted, 1) {
+            Ok(Reply::Newest(newest)) => Some(newest),
+            Ok(Reply::File | Reply::Frames { .. }) | Err(_) => None,
         }
     }
 }
@@ -90,7 +90,7 @@ impl Primary {
         let name = catalogue.get(database).map(|entry| entry.name.clone());
         let name = name.unwrap_or_default();
         let listed = |database| catalogue.get(database).is_some();
-        let track = self.embedded.track(database, listed);
+        let track = self.embedded.page_log(database, listed);
         // Who holds it makes others copy the whole of it for each change.
         drop(catalogue);
         if self.has_peers() && !self.leads_by_lease(term, expires).await {
@@ -114,13 +114,16 @@ impl Primary {
         let snapshot = snapshot.map_err(|error| unreadable(&error))?;
         let state = (snapshot.position(), snapshot.page_count());
         self.follow(&named, &mut track, state).await?;
-        let due = track.as_ref().ok_or_else(not_leading)?.due(wanted, state.1);
+        let due = track
+            .as_ref()
+            .ok_or_else(not_leading)?
+            .reply(wanted, state.1);
         drop(track);
         let due = due.map_err(|nowhere| {
             let text = format!("database {database}: {nowhere}");
             Failure::new(FailureKind::BadRequest, text)
         })?;
-        if let Due::Newest(newest) = due {
+        if let Reply::Newest(newest) = due {
             return Ok(Pulled::Newest(newest));
         }
         let line = named.line;
@@ -142,7 +145,7 @@ impl Primary {
     async fn follow(
         &self,
         named: &Named,
-        held: &mut Option<Track>,
+        held: &mut Option<PageLog>,
         (at, pages): (Position, u32),
     ) -> Result<(), Failure> {
         let database = named.line.id();
@@ -189,7 +192,7 @@ impl Primary {
                 ((first, known), since)
             }
         };
-        let begun = Track::begin(range, database, named.term, (at, pages), since);
+        let begun = PageLog::begin(range, database, named.term, (at, pages), since);
         let begun = begun.ok_or_else(|| {
             let text = format!("no generation is left for the replicas of database {database}");
             Failure::new(FailureKind::Internal, text)
@@ -209,7 +212,7 @@ impl Primary {
         if from == to {
             return Some(BTreeSet::new());
         }
-        let recent = self.context.recent.after(database, from, usize::MAX);
+        let recent = self.context.feed.after(database, from, usize::MAX);
         if let After::Transactions(chain) = recent
             && let Some(last) = chain.iter().position(|one| one.header().next == to)
         {
@@ -263,7 +266,7 @@ fn first_of(catalogue: &Catalogue, name: &str, epoch: Epoch) -> Option<u32> {
 }
 
 /// Writes what is due, of this state. `false`: nobody wants it any more.
-fn write(mut from: Snapshot, due: &Due, output: DumpOutput) -> Result<bool, EngineError> {
+fn write(mut from: Snapshot, due: &Reply, output: DumpOutput) -> Result<bool, EngineError> {
     let pages = from.page_count();
     let mut pieces = Pieces {
         output,
@@ -271,8 +274,8 @@ fn write(mut from: Snapshot, due: &Due, output: DumpOutput) -> Result<bool, Engi
     };
     let mut image = [0; PAGE_SIZE];
     match due {
-        Due::Newest(_) => {}
-        Due::File => {
+        Reply::Newest(_) => {}
+        Reply::File => {
             for page in (1..=pages).map(PageNo) {
                 from.page(page, &mut image)?;
                 if !pieces.put(&[&image]) {
@@ -280,7 +283,7 @@ fn write(mut from: Snapshot, due: &Due, output: DumpOutput) -> Result<bool, Engi
                 }
             }
         }
-        Due::Frames { pages: due, count } => {
+        Reply::Frames { pages: due, count } => {
             let surplus = due.iter().take(1).cycle().take(count - due.len());
             for (before, page) in surplus.chain(due).enumerate() {
                 from.page(*page, &mut image)?;

@@ -6,11 +6,12 @@ use std::time::Duration;
 use tidemark_host::Deadline;
 use tidemark_protocol::catalogue::lost_bookmark;
 use tidemark_protocol::node::Answer;
-use tidemark_protocol::stream::Lineage;
 use tidemark_protocol::{
     Bookmark, Catalogue, Delivered, Execute, Failure, FailureKind, Freshness, Position,
     ReadContract, Right, Rules, Seq, Term,
 };
+use tidemark_replication::Shipper;
+use tidemark_replication::stream::Lineage;
 use tokio::time::{Instant, timeout_at};
 
 use super::reading::{Read, read_outcome};
@@ -19,7 +20,6 @@ use crate::cell::Primary;
 use crate::consensus::ConfirmError;
 use crate::failures::{deadline, no_database, not_leading, shut_down};
 use crate::pipeline::{Line, Written};
-use crate::ship::session::ShipContext;
 
 /// A request, and what was found out about it.
 struct Task {
@@ -107,13 +107,13 @@ impl Primary {
         term: Term,
         until: Deadline,
     ) -> Result<Option<Seq>, Failure> {
-        match check_bookmark(&self.ship, catalogue, line, read, until).await {
+        match check_bookmark(&self.shipper, catalogue, line, read, until).await {
             // It may be of a follower that applied the log sooner, or of a new leader that this one has not heard of.
             Err(failure) if failure.kind == FailureKind::LostBookmark => {
                 if !in_time(self.leads(term, until.expires).await, until)? {
                     return Ok(None);
                 }
-                let again = Box::pin(check_bookmark(&self.ship, catalogue, line, read, until));
+                let again = Box::pin(check_bookmark(&self.shipper, catalogue, line, read, until));
                 again.await.map(Some)
             }
             seen => seen.map(Some),
@@ -270,7 +270,7 @@ fn goes_to_writer(line: &Line, request: &Execute) -> bool {
 /// What a bookmark asks of the primary: nothing, for it has everything; but it must be one of this
 /// history. Gives the sequence number it names, which the next write must exceed (Lamport's rule).
 async fn check_bookmark(
-    ship: &ShipContext,
+    shipper: &Shipper,
     catalogue: &Catalogue,
     line: &Line,
     read: ReadContract,
@@ -284,7 +284,7 @@ async fn check_bookmark(
         .map_err(|error| Failure::new(FailureKind::BadBookmark, error.to_string()))?;
     if let Some(question) = catalogue.check_kept(line.id(), wanted)? {
         // Where the history has a gap nothing can be known, and most such bookmarks are sound.
-        let found = Box::pin(timeout_at(expires, ship.descent(question))).await;
+        let found = Box::pin(timeout_at(expires, shipper.ancestry(question))).await;
         if found.map_err(|_| deadline(limit))? == Lineage::Lacks {
             return Err(lost_bookmark(wanted, question.end));
         }

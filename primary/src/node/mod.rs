@@ -188,7 +188,7 @@ impl Node for Primary {
             term: leadership.term,
             primary_url: leadership.leader.map(|leader| leader.address),
             databases: databases.collect(),
-            replicas: self.followers.status(),
+            replicas: self.context.feed.replicas(),
             cell: Some(self.cell_status()),
         }
     }
@@ -323,7 +323,7 @@ impl tidemark_protocol::Leader for Primary {
         Ok(DatabaseReplicas {
             uuid: database,
             position,
-            replicas: self.followers.of(database, position),
+            replicas: self.context.feed.replicas_of(database, position),
         })
     }
 

@@ -5,13 +5,13 @@ use std::sync::{Arc, OnceLock};
 use tidemark_host::Environment;
 use tidemark_protocol::Term;
 use tidemark_protocol::render::{AnswerBounds, ServedBy};
+use tidemark_replication::Feed;
 use tokio::sync::{Notify, watch};
 
 use super::open::OpenTransactions;
 use super::room::Room;
 use crate::consensus::Consensus;
 use crate::metrics::Metrics;
-use crate::recent::Recent;
 
 /// What all writers of a node share.
 #[derive(Debug)]
@@ -22,7 +22,7 @@ pub(crate) struct PipelineContext {
     pub(crate) catalogue_changed: Notify,
     /// Why this node's process has to exit and recover from its files, once it has to.
     pub(crate) fatal: watch::Sender<Option<String>>,
-    pub(crate) recent: Arc<Recent>,
+    pub(crate) feed: Arc<Feed>,
     pub(crate) environment: Environment,
     pub(crate) served_by: ServedBy,
     pub(crate) answer: AnswerBounds,

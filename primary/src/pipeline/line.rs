@@ -164,7 +164,7 @@ impl Line {
         } = opened;
         let durable = owner.durable();
         context
-            .recent
+            .feed
             .begin(database.id(), database.position().unwrap_or(durable));
         let writes_in_flight_max = context.writes_in_flight_max;
         let shared = Arc::clone(&context);

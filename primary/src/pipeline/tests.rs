@@ -19,6 +19,7 @@ use tidemark_protocol::{
     NodeId, OnMiss, Position, ReadContract, RequestId, Rights, Rules, Seq, Statement, Term,
     Transaction,
 };
+use tidemark_replication::After;
 use tokio::runtime::{Handle, Runtime};
 use tokio::sync::oneshot;
 use tokio::task::JoinHandle;
@@ -30,7 +31,6 @@ use crate::config::{COMMITTED_BYTES_MAX, PrimaryConfig};
 use crate::consensus::{Command, Proposed, close_fence, depose, wait_until};
 use crate::error::PrimaryError;
 use crate::install::tests::Gate;
-use crate::recent::After;
 
 /// Longest that anything here may take.
 const DEADLINE: Duration = Duration::from_secs(20);
@@ -294,10 +294,10 @@ async fn chain_of_three(directory: &Path) -> (Vec<Transaction>, Vec<Position>) {
     for sql in [TABLE, INSERT, INSERT] {
         positions.push(write(&line, sql, term).await.unwrap());
     }
-    let recent = &primary.context.recent;
+    let feed = &primary.context.feed;
     // Whoever ships may hear of the last one a moment later than its writer.
-    wait_until(|| (recent.newest(line.id()) == positions.last().copied()).then_some(())).await;
-    let After::Transactions(chain) = recent.after(line.id(), base, usize::MAX) else {
+    wait_until(|| (feed.newest(line.id()) == positions.last().copied()).then_some(())).await;
+    let After::Transactions(chain) = feed.after(line.id(), base, usize::MAX) else {
         panic!("they have just been written");
     };
     drop(line);

@@ -8,10 +8,10 @@ use std::time::Duration;
 use bytes::Bytes;
 use futures_util::{SinkExt, StreamExt};
 use tidemark_net::Unpacker;
-use tidemark_primary::{Primary, STREAM_PATH};
+use tidemark_primary::Primary;
 use tidemark_protocol::headers::STREAM;
-use tidemark_protocol::stream::{FollowerMessage, PACKED, SourceMessage, says};
 use tidemark_protocol::{DatabaseId, NodeId, PageNo, Term, Value};
+use tidemark_replication::stream::{PACKED, ReplicaMessage, STREAM_PATH, SourceMessage, says};
 use tokio::net::{TcpListener, TcpStream};
 use tokio::task::JoinHandle;
 use tokio_tungstenite::WebSocketStream;
@@ -51,7 +51,7 @@ impl Follower {
             unpacker: Unpacker::new().unwrap(),
             received: 0,
         };
-        let hello = FollowerMessage::Hello {
+        let hello = ReplicaMessage::Hello {
             node: NodeId(node),
             term: Term(0),
             region: "OC".parse().unwrap(),
@@ -60,7 +60,7 @@ impl Follower {
         follower
     }
 
-    async fn say(&mut self, message: FollowerMessage) {
+    async fn say(&mut self, message: ReplicaMessage) {
         let message = Message::Binary(message.encode());
         self.socket.send(message).await.unwrap();
     }
@@ -68,13 +68,13 @@ impl Follower {
     /// Wants a database of which it can name no state.
     async fn follow_from_nothing(&mut self, database: DatabaseId) {
         let position = None;
-        self.say(FollowerMessage::Follow { database, position })
+        self.say(ReplicaMessage::Follow { database, position })
             .await;
     }
 
     /// Says that it has no page of it.
     async fn say_no_hashes(&mut self, database: DatabaseId) {
-        self.say(FollowerMessage::Hashes {
+        self.say(ReplicaMessage::Hashes {
             database,
             first: PageNo(1),
             last: true,
@@ -103,7 +103,7 @@ impl Follower {
             message = SourceMessage::decode(&unpacked.into()).unwrap();
         }
         if let SourceMessage::Heartbeat { stamp, .. } = message {
-            self.say(FollowerMessage::Echo { stamp }).await;
+            self.say(ReplicaMessage::Echo { stamp }).await;
         }
         message
     }
@@ -124,7 +124,7 @@ impl Follower {
 
     /// Asks, and gives what comes before the answer.
     async fn ask(&mut self, stamp: u64) -> Vec<SourceMessage> {
-        self.say(FollowerMessage::Ask { stamp }).await;
+        self.say(ReplicaMessage::Ask { stamp }).await;
         let answers = |message: &SourceMessage| matches!(message, SourceMessage::Current { stamp: of, .. } if *of == stamp);
         let mut before = self.until(answers).await;
         before.pop();
@@ -266,7 +266,7 @@ fn heartbeats_go_on_while_a_large_transaction_waits_for_a_thread() {
             tokio::task::spawn_blocking(move || released.recv());
             held
         });
-        let follow = FollowerMessage::Follow { database, position };
+        let follow = ReplicaMessage::Follow { database, position };
         follower.say(follow).await;
         for _ in 0..4 {
             let before = follower.until(is_heartbeat).await;
@@ -296,7 +296,7 @@ async fn ping_is_answered_and_a_message_that_became_one_ends_the_stream() {
     tokio::time::timeout(PATIENCE, answered).await.unwrap();
     follower.ask(1).await;
 
-    let message = FollowerMessage::Ask { stamp: 2 }.encode();
+    let message = ReplicaMessage::Ask { stamp: 2 }.encode();
     follower.socket.send(Message::Ping(message)).await.unwrap();
     let ended = async { while let Some(Ok(_)) = follower.socket.next().await {} };
     tokio::time::timeout(PATIENCE, ended).await.unwrap();

@@ -6,6 +6,7 @@
 use std::collections::{BTreeMap, HashMap};
 
 use foldhash::fast::FixedState;
+use serde::{Deserialize, Serialize};
 
 use crate::error::{Failure, FailureKind};
 use crate::id::DatabaseId;
@@ -58,7 +59,7 @@ impl EpochEnd {
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Fate {
     /// It is the state that a restore brought back, or has a lower sequence number. In the second case it may still be of another
-    /// line: see [`Catalogue::descent`](super::Catalogue::descent).
+    /// line: see [`Catalogue::ancestry_query`](super::Catalogue::ancestry_query).
     Kept,
     /// A restore did not bring it back.
     Lost {
@@ -67,6 +68,28 @@ pub enum Fate {
     },
     /// No restore after it is on record: there was none, or an earlier version made it.
     Unrecorded,
+}
+
+/// The question whether a database went through `state` on its way to `end`.
+#[derive(Clone, Copy, PartialEq, Eq, Hash, Debug, Serialize, Deserialize)]
+pub struct AncestryQuery {
+    /// The database.
+    pub database: DatabaseId,
+    /// A state of an epoch that has ended.
+    pub state: Position,
+    /// The later state of that epoch that a restore brought back.
+    pub end: Position,
+}
+
+impl AncestryQuery {
+    /// Returns the query, if `state` is before `end`. Every line begins with the empty database, so that needs none.
+    pub(super) fn between(database: DatabaseId, state: Position, end: Position) -> Option<Self> {
+        (state.seq != Seq::ZERO && !state.reached(&end)).then_some(Self {
+            database,
+            state,
+            end,
+        })
+    }
 }
 
 /// Returns the failure for a bookmark of `wanted`, which a restore to `end` did not bring back.

@@ -5,6 +5,5 @@
 
 mod bookmark;
 mod golden;
-mod stream;
 mod transaction;
 mod values;

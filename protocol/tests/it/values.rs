@@ -1,11 +1,13 @@
 //! One example of everything that is encoded, and strategies for the rest.
 
+use std::fs;
+use std::path::PathBuf;
+
 use bytes::Bytes;
 use proptest::prelude::*;
-use tidemark_protocol::stream::{FollowerMessage, Pages, PagesBuilder, SourceMessage};
 use tidemark_protocol::{
-    Bookmark, BookmarkKey, DatabaseId, Epoch, NodeId, PAGE_SIZE, PageNo, Position, Region,
-    RequestId, Seq, StateChecksum, Term, Transaction, TransactionBuilder, TransactionHeader,
+    Bookmark, BookmarkKey, DatabaseId, Epoch, PAGE_SIZE, PageNo, Position, RequestId, Seq,
+    StateChecksum, Transaction, TransactionBuilder, TransactionHeader,
 };
 
 pub(crate) fn key() -> BookmarkKey {
@@ -65,123 +67,6 @@ pub(crate) fn transaction() -> Transaction {
     builder.push(PageNo(3), &page(3));
     builder.push(PageNo(7), &page(7));
     builder.finish(header(), br#"[{"results":[]}]"#).unwrap()
-}
-
-pub(crate) fn pages() -> Pages {
-    let mut pages = PagesBuilder::default();
-    pages.push(PageNo(1), &page(1));
-    pages.push(PageNo(4), &page(4));
-    pages.take()
-}
-
-/// Every message of a follower, by the name of its file.
-pub(crate) fn follower_messages() -> Vec<(&'static str, FollowerMessage)> {
-    let database = database();
-    let region: Region = "WEUR".parse().unwrap();
-    vec![
-        (
-            "hello",
-            FollowerMessage::Hello {
-                node: NodeId(0xa1),
-                term: Term(5),
-                region,
-            },
-        ),
-        (
-            "follow",
-            FollowerMessage::Follow {
-                database,
-                position: Some(position()),
-            },
-        ),
-        (
-            "follow-nothing",
-            FollowerMessage::Follow {
-                database,
-                position: None,
-            },
-        ),
-        ("unfollow", FollowerMessage::Unfollow { database }),
-        (
-            "hashes",
-            FollowerMessage::Hashes {
-                database,
-                first: PageNo(9),
-                last: true,
-                hashes: vec![1, u64::MAX],
-            },
-        ),
-        (
-            "applied",
-            FollowerMessage::Applied {
-                confirmations: vec![(database, position())],
-            },
-        ),
-        ("echo", FollowerMessage::Echo { stamp: 77 }),
-        ("ask", FollowerMessage::Ask { stamp: 77 }),
-    ]
-}
-
-/// Every message of a source, by the name of its file.
-pub(crate) fn source_messages() -> Vec<(&'static str, SourceMessage)> {
-    let database = database();
-    let term = Term(5);
-    let region: Region = "ENAM".parse().unwrap();
-    vec![
-        (
-            "welcome",
-            SourceMessage::Welcome {
-                node: NodeId(0xb2),
-                term,
-                region,
-                heartbeat_ms: 250,
-            },
-        ),
-        (
-            "transaction",
-            SourceMessage::Transaction {
-                term,
-                transaction: transaction(),
-            },
-        ),
-        ("need-hashes", SourceMessage::NeedHashes { database }),
-        (
-            "image-begin",
-            SourceMessage::ImageBegin {
-                database,
-                term,
-                position: position(),
-                page_count: 9,
-            },
-        ),
-        (
-            "pages",
-            SourceMessage::Pages {
-                database,
-                pages: pages(),
-            },
-        ),
-        ("image-end", SourceMessage::ImageEnd { database }),
-        ("dropped", SourceMessage::Dropped { database }),
-        ("heartbeat", SourceMessage::Heartbeat { stamp: 77, term }),
-        ("current", SourceMessage::Current { stamp: 77, term }),
-        (
-            "voters",
-            SourceMessage::Voters {
-                voters: vec![
-                    (NodeId(1), "http://10.0.1.5:8787".to_owned()),
-                    (NodeId(16), String::new()),
-                ],
-            },
-        ),
-        (
-            "packed",
-            SourceMessage::Packed {
-                message_bytes: 4177,
-                packed: bytes::Bytes::from_static(&[0x28, 0xb5, 0x2f, 0xfd, 0x00, 0x50]),
-            },
-        ),
-    ]
 }
 
 pub(crate) fn any_database() -> impl Strategy<Value = DatabaseId> {
@@ -252,4 +137,18 @@ pub(crate) fn bit_flips(bytes: &Bytes, step: usize, mut check: impl FnMut(usize,
         check(bit, Bytes::copy_from_slice(&damaged));
         damaged[bit / 8] ^= 1 << (bit % 8);
     }
+}
+
+/// The bytes of `testdata/<name>`, which must be `encoded`.
+pub(crate) fn golden(name: &str, encoded: &[u8]) -> Bytes {
+    let path = PathBuf::from(env!("CARGO_MANIFEST_DIR"))
+        .join("testdata")
+        .join(name);
+    if !path.exists() && std::env::var_os("TIDEMARK_WRITE_TESTDATA").is_some() {
+        fs::create_dir_all(path.parent().unwrap()).unwrap();
+        fs::write(&path, encoded).unwrap();
+    }
+    let stored = fs::read(&path).unwrap_or_else(|error| panic!("{}: {error}", path.display()));
+    assert!(stored == encoded, "{name} is no longer written as it was");
+    Bytes::from(stored)
 }

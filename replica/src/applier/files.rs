@@ -1,16 +1,15 @@
 //! The files of a copy: opened, closed once the reads of them have ended, checkpointed, deleted.
 
 use std::error::Error;
-use std::fs;
-use std::io;
 use std::sync::{Arc, Weak};
 use std::time::Duration;
+use std::{fs, io};
 
 use tidemark_engine::{
     CheckpointMode, Database, EngineError, Installed, OpenError, Opened, claimed_position,
 };
-use tidemark_protocol::stream::FollowerMessage;
 use tidemark_protocol::{DatabaseId, PAGE_SIZE, Position, with_causes};
+use tidemark_replication::stream::ReplicaMessage;
 use tokio::sync::oneshot;
 
 use super::{
@@ -191,7 +190,7 @@ impl Applier {
         tracing::error!(db = %self.id, error, "the files of a database failed");
         self.site.metrics.storage_failures.inc();
         if let Some(outbox) = &self.outbox {
-            outbox.control(FollowerMessage::Unfollow { database: self.id });
+            outbox.control(ReplicaMessage::Unfollow { database: self.id });
         }
         self.failed = true;
         let pause = self.next_pause();
@@ -275,7 +274,7 @@ impl Applier {
 
     pub(super) fn on_delete(&mut self, copy: &Arc<Copy>) {
         if let Some(outbox) = self.outbox.take() {
-            outbox.control(FollowerMessage::Unfollow { database: self.id });
+            outbox.control(ReplicaMessage::Unfollow { database: self.id });
         }
         self.release(copy, AfterRelease::Delete, Duration::ZERO);
         copy.publish(None, Condition::Dropped);

@@ -4,11 +4,10 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use tidemark_engine::ApplyError;
-use tidemark_protocol::stream::FollowerMessage;
 use tidemark_protocol::trace::TARGET;
 use tidemark_protocol::{DatabaseId, Transaction};
-use tracing::field;
-use tracing::{Span, debug, debug_span};
+use tidemark_replication::stream::ReplicaMessage;
+use tracing::{Span, debug, debug_span, field};
 
 use super::{Applier, DROPPED_PAUSE, Feed, PAUSE_MIN};
 use crate::copy::{Copy, Item};
@@ -57,7 +56,7 @@ impl Applier {
         }
         let position = position.filter(|_| !is_superseded(&copy.directory()));
         copy.ask_to_follow(outbox, position.is_none(), || {
-            outbox.control(FollowerMessage::Follow {
+            outbox.control(ReplicaMessage::Follow {
                 database: self.id,
                 position,
             });

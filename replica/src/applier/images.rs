@@ -5,16 +5,15 @@ use std::time::Duration;
 
 use tidemark_engine::{Assembled, AssemblyError, OldPages};
 use tidemark_protocol::Position;
-use tidemark_protocol::stream::FollowerMessage;
+use tidemark_replication::stream::ReplicaMessage;
 use tokio::sync::OwnedSemaphorePermit;
 
 use super::files::Unopened;
 use super::{AfterRelease, Applier, Feed, PAUSE_MIN};
 use crate::copy::Copy;
-use crate::old_pages;
 use crate::resync::{Resync, ResyncError};
-use crate::set_aside;
 use crate::standing::Condition;
+use crate::{old_pages, set_aside};
 
 impl Applier {
     /// Makes the source start over with this database. What it has sent already is of no use.
@@ -22,8 +21,8 @@ impl Applier {
         let database = self.id;
         if let Some(outbox) = &self.outbox {
             copy.ask_to_follow(outbox, true, || {
-                outbox.control(FollowerMessage::Unfollow { database });
-                outbox.control(FollowerMessage::Follow {
+                outbox.control(ReplicaMessage::Unfollow { database });
+                outbox.control(ReplicaMessage::Follow {
                     database,
                     position: None,
                 });
@@ -156,7 +155,7 @@ impl Applier {
         } else if self.resyncs_failed == 1 {
             self.ask_for_resync(copy);
         } else {
-            outbox.control(FollowerMessage::Unfollow { database: self.id });
+            outbox.control(ReplicaMessage::Unfollow { database: self.id });
             self.publish(copy, Condition::Alone);
             let pause = self.next_pause();
             self.again_after(copy, pause);

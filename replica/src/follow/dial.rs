@@ -6,11 +6,11 @@ use std::time::Duration;
 use futures_util::SinkExt;
 use tidemark_host::Connector;
 use tidemark_protocol::headers::{self, ADVERTISED};
-use tidemark_protocol::stream::{
-    ASKS, ENVELOPE_BYTES, FollowerMessage, Holds, Introduction, PACKED, PAYLOAD_BYTES_MAX,
+use tidemark_protocol::{NodeId, Region, Term};
+use tidemark_replication::stream::{
+    ASKS, ENVELOPE_BYTES, Holds, Introduction, PACKED, PAYLOAD_BYTES_MAX, ReplicaMessage,
     SourceMessage, TOLD_VOTERS, says,
 };
-use tidemark_protocol::{NodeId, Region, Term};
 use tokio::time::timeout;
 use tokio_tungstenite::tungstenite::client::IntoClientRequest;
 use tokio_tungstenite::tungstenite::http::HeaderValue;
@@ -101,7 +101,7 @@ pub(super) async fn dial(
         check_cluster(core, introduction.cluster)?;
     }
 
-    let hello = FollowerMessage::Hello {
+    let hello = ReplicaMessage::Hello {
         node: core.config.node,
         // A source hangs up on a newer term, and one that has not introduced itself would never show who it is.
         term: introduction.map_or(Term(0), |_| core.terms.newest()),

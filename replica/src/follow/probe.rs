@@ -11,8 +11,8 @@ use std::{fs, io};
 use futures_util::SinkExt;
 use tidemark_engine::{Control, Database, Opened, Options, Rebuild};
 use tidemark_protocol::catalogue::CatalogueReading;
-use tidemark_protocol::stream::{FollowerMessage, Pages, SourceMessage};
 use tidemark_protocol::{Catalogue, CatalogueReader, DatabaseId, PageNo, Position};
+use tidemark_replication::stream::{Pages, ReplicaMessage, SourceMessage};
 use tokio::time::timeout;
 use tokio_tungstenite::tungstenite::Message;
 
@@ -83,7 +83,7 @@ async fn fetch(
     let disputed = disputed.map(|(database, position)| (database, Some(position)));
     let asked = || disputed.into_iter().chain([(CATALOGUE, None)]);
     for (database, position) in asked() {
-        say(socket, FollowerMessage::Follow { database, position }).await?;
+        say(socket, ReplicaMessage::Follow { database, position }).await?;
     }
     let (mut begun, mut all, mut count, mut continues) = (None, Vec::new(), 0, true);
     let (position, page_count) = loop {
@@ -93,7 +93,7 @@ async fn fetch(
         let message = message.map_err(|_| Lost::Slow { doing, wait })??;
         match inlet.unpacked(message, &*core.site.threads).await? {
             SourceMessage::NeedHashes { database } if database == CATALOGUE => {
-                let none = FollowerMessage::Hashes {
+                let none = ReplicaMessage::Hashes {
                     database,
                     first: PageNo(1),
                     last: true,
@@ -122,7 +122,7 @@ async fn fetch(
                 break begun.ok_or_else(|| broken("the image of its catalogue has no size"))?;
             }
             SourceMessage::Heartbeat { stamp, .. } => {
-                say(socket, FollowerMessage::Echo { stamp }).await?;
+                say(socket, ReplicaMessage::Echo { stamp }).await?;
             }
             SourceMessage::Voters { voters } => inlet.voters = Some(voters),
             SourceMessage::Transaction { .. } | SourceMessage::Current { .. } => {}
@@ -132,7 +132,7 @@ async fn fetch(
         }
     };
     for (database, _) in asked() {
-        say(socket, FollowerMessage::Unfollow { database }).await?;
+        say(socket, ReplicaMessage::Unfollow { database }).await?;
     }
     Ok(Fetched {
         position,
@@ -142,7 +142,7 @@ async fn fetch(
     })
 }
 
-async fn say(socket: &mut Socket, message: FollowerMessage) -> Result<(), Lost> {
+async fn say(socket: &mut Socket, message: ReplicaMessage) -> Result<(), Lost> {
     Ok(socket.send(Message::Binary(message.encode())).await?)
 }
 

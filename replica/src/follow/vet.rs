@@ -12,8 +12,8 @@ use std::collections::HashSet;
 use std::sync::Arc;
 
 use tidemark_protocol::catalogue::CatalogueReading;
-use tidemark_protocol::stream::{Introduction, Lineage};
 use tidemark_protocol::{Catalogue, ClusterId, DatabaseId, Epoch, Position, Term};
+use tidemark_replication::stream::{Introduction, Lineage};
 
 use super::probe::{Probed, probe};
 use super::{Socket, check_term};

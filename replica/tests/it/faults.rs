@@ -3,8 +3,8 @@
 
 use bytes::Bytes;
 use tidemark_protocol::node::Node;
-use tidemark_protocol::stream::{PagesBuilder, SourceMessage};
 use tidemark_protocol::{PAGE_SIZE, PageNo, Term};
+use tidemark_replication::stream::{PagesBuilder, SourceMessage};
 
 use crate::source::{Spoil, Tamper};
 use crate::world::{DB, World, unconstrained};

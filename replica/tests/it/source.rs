@@ -15,13 +15,13 @@ use tidemark_engine::{
 use tidemark_net::Packer;
 use tidemark_protocol::catalogue::{self, BOOKMARK_KEY, CatalogueReader, PRIMARY_REGION};
 use tidemark_protocol::headers::{HOLDS, SOURCE, STREAM};
-use tidemark_protocol::stream::{
-    ASKS, FollowerMessage, Holds, Introduction, Lineage, PACKED, PAGES_PER_MESSAGE_MAX,
-    PagesBuilder, SourceMessage, says,
-};
 use tidemark_protocol::{
     Bookmark, BookmarkKey, DatabaseId, NodeId, PAGE_SIZE, PageNo, Position, Seq, Statement, Term,
     Transaction, Value,
+};
+use tidemark_replication::stream::{
+    ASKS, Holds, Introduction, Lineage, PACKED, PAGES_PER_MESSAGE_MAX, PagesBuilder,
+    ReplicaMessage, SourceMessage, says,
 };
 use tokio::net::TcpListener;
 use tokio::sync::mpsc;
@@ -432,13 +432,13 @@ impl State {
         }
     }
 
-    fn handle(&mut self, number: u64, message: FollowerMessage) {
+    fn handle(&mut self, number: u64, message: ReplicaMessage) {
         let Some(connection) = self.connections.get_mut(&number) else {
             return;
         };
         match message {
-            FollowerMessage::Hello { node, term, .. } => self.seen.hellos.push((node, term)),
-            FollowerMessage::Follow { database, position } => {
+            ReplicaMessage::Hello { node, term, .. } => self.seen.hellos.push((node, term)),
+            ReplicaMessage::Follow { database, position } => {
                 self.seen.follows.push((database, position));
                 let Some(origin) = self.databases.get(&database) else {
                     connection.send(SourceMessage::Dropped { database }.encode());
@@ -454,11 +454,11 @@ impl State {
                 }
                 self.ship();
             }
-            FollowerMessage::Unfollow { database } => {
+            ReplicaMessage::Unfollow { database } => {
                 self.seen.unfollows.push(database);
                 connection.following.remove(&database);
             }
-            FollowerMessage::Hashes {
+            ReplicaMessage::Hashes {
                 database,
                 first,
                 last,
@@ -473,9 +473,9 @@ impl State {
                     self.send_image(number, database, &hashes);
                 }
             }
-            FollowerMessage::Applied { confirmations } => self.seen.applied.extend(confirmations),
-            FollowerMessage::Echo { .. } => self.seen.echoes += 1,
-            FollowerMessage::Ask { stamp } => {
+            ReplicaMessage::Applied { confirmations } => self.seen.applied.extend(confirmations),
+            ReplicaMessage::Echo { .. } => self.seen.echoes += 1,
+            ReplicaMessage::Ask { stamp } => {
                 assert!(self.asks, "asked without being told that it may");
                 connection.asked = Some(stamp);
                 self.ship();
@@ -652,7 +652,7 @@ async fn connection(stream: tokio::net::TcpStream, state: Arc<Mutex<State>>) {
     let Some(Ok(Message::Binary(hello))) = socket.next().await else {
         return;
     };
-    let hello = FollowerMessage::decode(&hello).unwrap();
+    let hello = ReplicaMessage::decode(&hello).unwrap();
     let (out, mut outgoing) = mpsc::unbounded_channel();
     let end = CancellationToken::new();
     let number = {
@@ -701,7 +701,7 @@ async fn connection(stream: tokio::net::TcpStream, state: Arc<Mutex<State>>) {
             }
             message = socket.next() => match message {
                 Some(Ok(Message::Binary(bytes))) => {
-                    let message = FollowerMessage::decode(&bytes).unwrap();
+                    let message = ReplicaMessage::decode(&bytes).unwrap();
                     state.lock().handle(number, message);
                 }
                 Some(Ok(Message::Pong(_))) => state.lock().seen.pongs += 1,

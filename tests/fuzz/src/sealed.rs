@@ -1,6 +1,6 @@
 //! Checksums and lengths made right.
 
-use tidemark_protocol::stream::{ENVELOPE_BYTES, STREAM_VERSION};
+use tidemark_replication::stream::{ENVELOPE_BYTES, STREAM_VERSION};
 
 /// Bytes before the first page of a transaction record.
 const RECORD_HEADER_BYTES: usize = 112;

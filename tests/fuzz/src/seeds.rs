@@ -1,7 +1,7 @@
 //! Where targets begin: what encoders and people write.
 
 use tidemark_primary::fuzzing;
-use tidemark_protocol::stream::ENVELOPE_BYTES;
+use tidemark_replication::stream::ENVELOPE_BYTES;
 
 use crate::{files, raft};
 
@@ -9,71 +9,71 @@ use crate::{files, raft};
 const STREAM: [(&str, &[u8]); 18] = [
     (
         "follower-applied",
-        include_bytes!("../../../protocol/testdata/v1/follower-applied.bin"),
+        include_bytes!("../../../crates/replication/testdata/v1/follower-applied.bin"),
     ),
     (
         "follower-ask",
-        include_bytes!("../../../protocol/testdata/v1/follower-ask.bin"),
+        include_bytes!("../../../crates/replication/testdata/v1/follower-ask.bin"),
     ),
     (
         "follower-echo",
-        include_bytes!("../../../protocol/testdata/v1/follower-echo.bin"),
+        include_bytes!("../../../crates/replication/testdata/v1/follower-echo.bin"),
     ),
     (
         "follower-follow",
-        include_bytes!("../../../protocol/testdata/v1/follower-follow.bin"),
+        include_bytes!("../../../crates/replication/testdata/v1/follower-follow.bin"),
     ),
     (
         "follower-follow-nothing",
-        include_bytes!("../../../protocol/testdata/v1/follower-follow-nothing.bin"),
+        include_bytes!("../../../crates/replication/testdata/v1/follower-follow-nothing.bin"),
     ),
     (
         "follower-hashes",
-        include_bytes!("../../../protocol/testdata/v1/follower-hashes.bin"),
+        include_bytes!("../../../crates/replication/testdata/v1/follower-hashes.bin"),
     ),
     (
         "follower-hello",
-        include_bytes!("../../../protocol/testdata/v1/follower-hello.bin"),
+        include_bytes!("../../../crates/replication/testdata/v1/follower-hello.bin"),
     ),
     (
         "follower-unfollow",
-        include_bytes!("../../../protocol/testdata/v1/follower-unfollow.bin"),
+        include_bytes!("../../../crates/replication/testdata/v1/follower-unfollow.bin"),
     ),
     (
         "source-current",
-        include_bytes!("../../../protocol/testdata/v1/source-current.bin"),
+        include_bytes!("../../../crates/replication/testdata/v1/source-current.bin"),
     ),
     (
         "source-dropped",
-        include_bytes!("../../../protocol/testdata/v1/source-dropped.bin"),
+        include_bytes!("../../../crates/replication/testdata/v1/source-dropped.bin"),
     ),
     (
         "source-heartbeat",
-        include_bytes!("../../../protocol/testdata/v1/source-heartbeat.bin"),
+        include_bytes!("../../../crates/replication/testdata/v1/source-heartbeat.bin"),
     ),
     (
         "source-image-begin",
-        include_bytes!("../../../protocol/testdata/v1/source-image-begin.bin"),
+        include_bytes!("../../../crates/replication/testdata/v1/source-image-begin.bin"),
     ),
     (
         "source-image-end",
-        include_bytes!("../../../protocol/testdata/v1/source-image-end.bin"),
+        include_bytes!("../../../crates/replication/testdata/v1/source-image-end.bin"),
     ),
     (
         "source-need-hashes",
-        include_bytes!("../../../protocol/testdata/v1/source-need-hashes.bin"),
+        include_bytes!("../../../crates/replication/testdata/v1/source-need-hashes.bin"),
     ),
     (
         "source-pages",
-        include_bytes!("../../../protocol/testdata/v1/source-pages.bin"),
+        include_bytes!("../../../crates/replication/testdata/v1/source-pages.bin"),
     ),
     (
         "source-transaction",
-        include_bytes!("../../../protocol/testdata/v1/source-transaction.bin"),
+        include_bytes!("../../../crates/replication/testdata/v1/source-transaction.bin"),
     ),
     (
         "source-welcome",
-        include_bytes!("../../../protocol/testdata/v1/source-welcome.bin"),
+        include_bytes!("../../../crates/replication/testdata/v1/source-welcome.bin"),
     ),
     (
         "transaction",

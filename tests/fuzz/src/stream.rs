@@ -3,7 +3,7 @@
 use bytes::Bytes;
 use tidemark_net::Unpacker;
 use tidemark_protocol::Transaction;
-use tidemark_protocol::stream::{FollowerMessage, SourceMessage, message_bytes};
+use tidemark_replication::stream::{ReplicaMessage, SourceMessage, message_bytes};
 
 use crate::memory::bounded;
 use crate::sealed;
@@ -43,7 +43,7 @@ fn unpack(bytes: &[u8]) {
 
 fn message(bytes: &Bytes) {
     let said = message_bytes(bytes);
-    let follower = FollowerMessage::decode(bytes);
+    let follower = ReplicaMessage::decode(bytes);
     let source = SourceMessage::decode(bytes);
     if follower.is_ok() || source.is_ok() {
         assert_eq!(
@@ -55,7 +55,7 @@ fn message(bytes: &Bytes) {
     assert!(follower.is_err() || source.is_err(), "it goes one way");
     // Not byte for byte: what is a flag may be told in several ways.
     if let Ok(message) = follower {
-        assert_eq!(FollowerMessage::decode(&message.encode()), Ok(message));
+        assert_eq!(ReplicaMessage::decode(&message.encode()), Ok(message));
     }
     if let Ok(message) = source {
         if let SourceMessage::Transaction { transaction, .. } = &message {

@@ -5,13 +5,13 @@
 //! magic, version, kind, length and CRC-32, then the payload. Little-endian; the byte tables are in
 //! `docs/internals/formats/stream.md`.
 //!
-//! 1. The follower says [`FollowerMessage::Hello`], the source [`SourceMessage::Welcome`].
-//! 2. Per database the follower says from where it wants to go on ([`FollowerMessage::Follow`]). The
+//! 1. The follower says [`ReplicaMessage::Hello`], the source [`SourceMessage::Welcome`].
+//! 2. Per database the follower says from where it wants to go on ([`ReplicaMessage::Follow`]). The
 //!    source either goes on from there ([`SourceMessage::Transaction`] and so forth) or asks for page
 //!    hashes ([`SourceMessage::NeedHashes`]): the copy is too old, unknown, or of another history.
 //! 3. After the hashes it sends an image: begin, the pages that differ, end. Then transactions again.
 //! 4. Both sides know the other is alive from heartbeats and their echoes.
-//! 5. The follower asks whether it has everything ([`FollowerMessage::Ask`]). The source makes sure that it
+//! 5. The follower asks whether it has everything ([`ReplicaMessage::Ask`]). The source makes sure that it
 //!    still leads, sends whatever was committed by then, and answers behind that ([`SourceMessage::Current`]).
 //! 6. The source tells who votes ([`SourceMessage::Voters`]), so that a follower finds the cell again when all that
 //!    it was set up with have been replaced.
@@ -21,7 +21,7 @@
 //! confirmed <= applied <= sent <= acknowledged        (per database and follower)
 //! ```
 
-mod descent;
+pub mod ancestry;
 mod error;
 mod handshake;
 mod pages;
@@ -29,25 +29,24 @@ mod pages;
 use std::ops::Range;
 
 use bytes::{Buf, BufMut, Bytes, BytesMut};
-
-use crate::id::{DatabaseId, NodeId, Region, Term};
-use crate::position::{PageNo, Position};
-use crate::transaction::{
+use tidemark_protocol::transaction::{
     POSITION_BYTES, TRANSACTION_BYTES_MAX, Transaction, get_position, put_position,
 };
+use tidemark_protocol::{DatabaseId, NodeId, PageNo, Position, Region, Term};
 
 use self::pages::ENTRY_BYTES;
 
-pub use self::descent::{DESCENT_BYTES_MAX, DESCENT_SUFFIX, DESCENTS_MAX, Descent};
 pub use self::error::StreamError;
 pub use self::handshake::{CLOSE_LACKS, Holds, Introduction, Lineage};
 pub use self::pages::{Pages, PagesBuilder};
 
+/// The path at which replicas connect.
+pub const STREAM_PATH: &str = "/tidemark/v1/stream";
 const MAGIC: [u8; 4] = *b"TMST";
 /// Version of the stream protocol spoken by this build.
 pub const STREAM_VERSION: u8 = 1;
 /// In the header `tidemark-stream` of a source's answer to the request for the stream: it knows
-/// [`FollowerMessage::Ask`]. One that does not say so would end the connection over it.
+/// [`ReplicaMessage::Ask`]. One that does not say so would end the connection over it.
 pub const ASKS: &str = "asks";
 /// In the same header of a follower's request for the stream: it knows [`SourceMessage::Voters`].
 pub const TOLD_VOTERS: &str = "voters";
@@ -68,16 +67,16 @@ pub const TRANSACTION_SENT_BYTES_MAX: usize = 64 << 20;
 /// cannot compress.
 pub const PAYLOAD_BYTES_MAX: usize = TRANSACTION_SENT_BYTES_MAX + (64 << 10);
 const _: () = assert!(TRANSACTION_SENT_BYTES_MAX <= TRANSACTION_BYTES_MAX);
-/// Most page hashes in one [`FollowerMessage::Hashes`].
+/// Most page hashes in one [`ReplicaMessage::Hashes`].
 pub const HASHES_PER_MESSAGE_MAX: usize = 128 * 1024;
 /// Most pages in one [`SourceMessage::Pages`].
 pub const PAGES_PER_MESSAGE_MAX: usize = 64;
-/// Most confirmations in one [`FollowerMessage::Applied`].
+/// Most confirmations in one [`ReplicaMessage::Applied`].
 pub const CONFIRMATIONS_PER_MESSAGE_MAX: usize = 4096;
 
 /// What a follower says.
 #[derive(Clone, PartialEq, Debug)]
-pub enum FollowerMessage {
+pub enum ReplicaMessage {
     /// Who I am; first on a connection.
     Hello {
         /// The follower.
@@ -213,7 +212,7 @@ pub enum SourceMessage {
     },
 }
 
-impl FollowerMessage {
+impl ReplicaMessage {
     const HELLO: u8 = 1;
     const FOLLOW: u8 = 2;
     const UNFOLLOW: u8 = 3;
@@ -714,7 +713,9 @@ fn get_region(from: &mut Bytes) -> Result<Region, StreamError> {
     }
     String::from_utf8_lossy(&text)
         .parse()
-        .map_err(|error: crate::id::RegionError| StreamError::Region {
-            reason: error.to_string(),
-        })
+        .map_err(
+            |error: tidemark_protocol::id::RegionError| StreamError::Region {
+                reason: error.to_string(),
+            },
+        )
 }

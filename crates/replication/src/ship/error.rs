@@ -2,17 +2,17 @@
 
 use std::time::Duration;
 
-use tidemark_protocol::stream::StreamError;
 use tidemark_protocol::{DatabaseId, Position, Term};
 
 use super::image::HashesError;
+use crate::stream::StreamError;
 
 /// Time for the first message to come, and for a small one to leave.
 pub(super) const PATIENCE: Duration = Duration::from_secs(60);
 
 /// Why a session ended.
 #[derive(Debug, thiserror::Error)]
-pub(crate) enum SessionError {
+pub(crate) enum ShipError {
     #[error("the connection broke: {0}")]
     Connection(String),
     #[error("the replica closed the connection")]

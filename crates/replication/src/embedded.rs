@@ -8,7 +8,7 @@
 //! |---|---|---|
 //! | `full` | from before it: what it lacks is not known any more | all pages |
 //! | the one before the newest | from `full` or later, by way of another leader's list perhaps | the pages written since `full` began |
-//! | the newest | at frame n of [`Track::written`] | the pages from there on |
+//! | the newest | at frame n of the [`PageLog`] | the pages from there on |
 //! | any other | | nothing: it goes on to the next |
 //!
 //! The list is in memory. A leader that has none, or too long a one, begins two new generations; a client pays for that with the
@@ -48,38 +48,38 @@ const COPIES_MAX: usize = 4;
 
 /// The embedded replicas of all databases.
 #[derive(Debug)]
-pub(crate) struct Embedded {
-    tracks: Mutex<HashMap<DatabaseId, Arc<tokio::sync::Mutex<Option<Track>>>>>,
+pub struct EmbeddedReplicas {
+    logs: Mutex<HashMap<DatabaseId, Arc<tokio::sync::Mutex<Option<PageLog>>>>>,
     /// Held by who may be given all pages.
-    pub(crate) copies: Semaphore,
+    pub copies: Semaphore,
 }
 
-impl Default for Embedded {
+impl Default for EmbeddedReplicas {
     fn default() -> Self {
         Self {
-            tracks: Mutex::default(),
+            logs: Mutex::default(),
             copies: Semaphore::new(COPIES_MAX),
         }
     }
 }
 
-impl Embedded {
+impl EmbeddedReplicas {
     /// The place of a database's track. Those of databases that are not `listed` any more go.
-    pub(crate) fn track(
+    pub fn page_log(
         &self,
         database: DatabaseId,
         listed: impl Fn(DatabaseId) -> bool,
-    ) -> Arc<tokio::sync::Mutex<Option<Track>>> {
-        let mut tracks = self.tracks.lock();
-        if !tracks.contains_key(&database) {
-            tracks.retain(|database, _| listed(*database));
+    ) -> Arc<tokio::sync::Mutex<Option<PageLog>>> {
+        let mut logs = self.logs.lock();
+        if !logs.contains_key(&database) {
+            logs.retain(|database, _| listed(*database));
         }
-        Arc::clone(tracks.entry(database).or_default())
+        Arc::clone(logs.entry(database).or_default())
     }
 }
 
 /// The number with which a new range of generations begins. `known`: the newest number of an earlier range of the same name.
-pub(crate) fn first_generation(known: Option<u32>, random: [u8; 16]) -> u32 {
+pub fn first_generation(known: Option<u32>, random: [u8; 16]) -> u32 {
     let within = |range: Range<u32>| {
         let offset = u128::from_le_bytes(random) % u128::from(range.end - range.start);
         range.start + u32::try_from(offset).expect("less than the length of the range")
@@ -91,7 +91,7 @@ pub(crate) fn first_generation(known: Option<u32>, random: [u8; 16]) -> u32 {
 
 /// What a client is due.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub(crate) enum Due {
+pub enum Reply {
     /// Nothing: this generation is the newest.
     Newest(u32),
     /// The whole file.
@@ -107,7 +107,7 @@ pub(crate) enum Due {
      files, and it begins anew. It asks for frame {frame} of generation {generation}; the database has generations {first} \
      to {newest}"
 )]
-pub(crate) struct Nowhere {
+pub struct UnknownPlace {
     first: u32,
     generation: u32,
     frame: u32,
@@ -116,24 +116,24 @@ pub(crate) struct Nowhere {
 
 /// See the module.
 #[derive(Clone, Debug)]
-pub(crate) struct Track {
+pub struct PageLog {
     /// Under which the generations were put on record: another leader begins its own.
-    pub(crate) term: Term,
+    pub term: Term,
     /// The number with which the range of the name begins.
-    pub(crate) first: u32,
-    pub(crate) generations: Generations,
+    pub first: u32,
+    pub generations: Generations,
     /// The state to which the lists lead.
-    pub(crate) at: Position,
+    pub at: Position,
     /// Frame n of the newest generation is of the page at n - 1.
     written: Vec<PageNo>,
     /// Pages written since `full` began.
-    pub(crate) since: BTreeSet<PageNo>,
+    pub since: BTreeSet<PageNo>,
 }
 
-impl Track {
+impl PageLog {
     /// Begins two generations at the state `at`, which has so many `pages`. `known`: the last ones of the range that begins at
     /// `first`. `since`: what was written since the state on record, if that is known. `None`: no numbers are left.
-    pub(crate) fn begin(
+    pub fn begin(
         (first, known): (u32, Option<Generations>),
         database: DatabaseId,
         term: Term,
@@ -165,22 +165,22 @@ impl Track {
     }
 
     /// Takes what was written on the way to the state `at`.
-    pub(crate) fn advance(&mut self, written: &BTreeSet<PageNo>, at: Position) {
+    pub fn advance(&mut self, written: &BTreeSet<PageNo>, at: Position) {
         self.written.extend(written);
         self.since.extend(written);
         self.at = at;
     }
 
     /// Whether two new generations should begin, at a state with so many pages.
-    pub(crate) fn is_long(&self, pages: u32) -> bool {
+    pub fn is_long(&self, pages: u32) -> bool {
         self.written.len() > FRAMES_MAX.max(pages as usize)
     }
 
     /// What a client is due that wants this, of a state with so many `pages`.
-    pub(crate) fn due(&self, wanted: Wanted, pages: u32) -> Result<Due, Nowhere> {
+    pub fn reply(&self, wanted: Wanted, pages: u32) -> Result<Reply, UnknownPlace> {
         let Generations { full, newest, .. } = self.generations;
         let (generation, frame) = match wanted {
-            Wanted::Generation => return Ok(Due::Newest(newest)),
+            Wanted::Generation => return Ok(Reply::Newest(newest)),
             Wanted::File { generation } => (generation, 1),
             Wanted::Frames { generation, from } => (generation, from),
         };
@@ -190,7 +190,7 @@ impl Track {
         let has_nothing = (generation, had) == (1, 0);
         let is_ours = has_nothing || (self.first..=newest).contains(&generation);
         if !is_ours || (generation == newest && missing.is_none()) {
-            return Err(Nowhere {
+            return Err(UnknownPlace {
                 first: self.first,
                 generation,
                 frame,
@@ -198,7 +198,7 @@ impl Track {
             });
         }
         if matches!(wanted, Wanted::File { .. }) {
-            return Ok(Due::File);
+            return Ok(Reply::File);
         }
         let there = |page: &PageNo| page.0 <= pages && *page != LOCK_PAGE;
         let (due, count): (BTreeSet<PageNo>, _) = match missing {
@@ -209,7 +209,7 @@ impl Track {
                 ((1..=pages).map(PageNo).collect(), 0)
             }
             _ if had == 0 && generation == newest - 1 => (self.since.clone(), 0),
-            _ => return Ok(Due::Newest(newest)),
+            _ => return Ok(Reply::Newest(newest)),
         };
         let mut due: Vec<_> = due.into_iter().filter(there).collect();
         if due.is_empty() {
@@ -217,7 +217,7 @@ impl Track {
             due.push(PageNo(1));
         }
         let count = count.max(due.len());
-        Ok(Due::Frames { pages: due, count })
+        Ok(Reply::Frames { pages: due, count })
     }
 }
 

@@ -9,11 +9,11 @@ use tidemark_protocol::{Catalogue, DatabaseId, Region, Regions};
 /// The databases of the newest catalogue, with their jurisdictions. What is not listed goes nowhere: it may have a
 /// jurisdiction that is not known here yet.
 #[derive(Debug, Default)]
-pub(crate) struct Listed(RwLock<HashMap<DatabaseId, Option<String>>>);
+pub struct Jurisdictions(RwLock<HashMap<DatabaseId, Option<String>>>);
 
-impl Listed {
+impl Jurisdictions {
     /// Takes a newer catalogue.
-    pub(crate) fn adopt(&self, catalogue: &Catalogue) {
+    pub fn adopt(&self, catalogue: &Catalogue) {
         let entries = catalogue.entries();
         let entries = entries.map(|entry| (entry.uuid, entry.jurisdiction.clone()));
         let entries = entries.collect();
@@ -21,7 +21,7 @@ impl Listed {
     }
 
     /// Takes what is new in a newer catalogue.
-    pub(crate) fn change(&self, changes: &CatalogueChanges) {
+    pub fn change(&self, changes: &CatalogueChanges) {
         let mut listed = self.0.write();
         for (database, entry) in changes.databases() {
             match entry {

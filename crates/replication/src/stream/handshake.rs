@@ -1,9 +1,7 @@
 //! What a replica and a source tell each other in the headers of the handshake, before the replica takes anything.
 
 use serde::{Deserialize, Serialize};
-
-use crate::id::{ClusterId, Term};
-use crate::position::{Epoch, Position};
+use tidemark_protocol::{ClusterId, Epoch, Position, Term};
 
 /// The code with which a source closes the stream when a replica holds a state that the source [lacks](Lineage::Lacks). The
 /// reason is the UUID of the database.
@@ -22,14 +20,24 @@ pub enum Lineage {
     Unknown,
 }
 
-/// What a replica holds: the header [`crate::headers::HOLDS`].
+impl From<Option<bool>> for Lineage {
+    fn from(went_through: Option<bool>) -> Self {
+        match went_through {
+            Some(true) => Self::Contains,
+            Some(false) => Self::Lacks,
+            None => Self::Unknown,
+        }
+    }
+}
+
+/// What a replica holds: the header [`tidemark_protocol::headers::HOLDS`].
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct Holds {
     /// The position of its catalogue.
     pub catalogue: Position,
 }
 
-/// Who a source is: the header [`crate::headers::SOURCE`].
+/// Who a source is: the header [`tidemark_protocol::headers::SOURCE`].
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct Introduction {
     /// Its cluster.

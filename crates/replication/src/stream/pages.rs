@@ -1,9 +1,9 @@
 //! Pages of an image, as they lie in a message.
 
 use bytes::{BufMut, Bytes, BytesMut};
+use tidemark_protocol::{PAGE_SIZE, PageNo};
 
 use super::StreamError;
-use crate::position::{PAGE_SIZE, PageNo};
 
 /// Some pages with their numbers, as they lie in a message.
 #[derive(Clone, PartialEq, Eq)]

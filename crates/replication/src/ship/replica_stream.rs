@@ -15,36 +15,29 @@
 
 use std::collections::{HashMap, HashSet, VecDeque};
 use std::convert::Infallible;
-use std::future::Future;
-use std::pin::{Pin, pin};
+use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
 
 use axum::extract::ws::{CloseFrame, Message, WebSocket};
 use futures_util::StreamExt;
+use futures_util::future::BoxFuture;
 use futures_util::stream::{SplitSink, SplitStream};
-use tidemark_host::{Environment, wait_on};
+use tidemark_host::wait_on;
 use tidemark_net::Admitted;
-use tidemark_protocol::stream::{
-    CLOSE_LACKS, FollowerMessage, Lineage, SourceMessage, VOTER_URL_BYTES_MAX,
+use tidemark_protocol::{DatabaseId, NodeId, Position, Term};
+use tokio::sync::mpsc;
+use tokio::time::timeout;
+
+use super::Shipper;
+use super::error::{PATIENCE, ShipError};
+use super::image::{HashesInProgress, send_image};
+use super::sender::{Heartbeats, Sender};
+use crate::feed::{After, Subscriber};
+use crate::stream::{
+    CLOSE_LACKS, Lineage, ReplicaMessage, SourceMessage, VOTER_URL_BYTES_MAX,
     VOTERS_PER_MESSAGE_MAX, begins_message,
 };
-use tidemark_protocol::{DatabaseId, NodeId, Position, Region, Regions, Term};
-use tokio::sync::{mpsc, watch};
-use tokio::time::timeout;
-use tokio_util::sync::CancellationToken;
-
-use super::descent::Descents;
-use super::error::{PATIENCE, SessionError};
-use super::followers::{Follower, Followers};
-use super::image::{self, HashesInProgress};
-use super::listed::Listed;
-use super::sender::{Heartbeats, Sender};
-use crate::archive::Archive;
-use crate::consensus::Consensus;
-use crate::databases::Databases;
-use crate::metrics::Metrics;
-use crate::recent::{After, Recent};
 
 /// Bytes sent of one database before another gets its turn.
 const TURN_BYTES_MAX: usize = 1 << 20;
@@ -60,28 +53,6 @@ const CLOSE_WAIT: Duration = Duration::from_secs(2);
 /// reads nothing, and goes on asking.
 const UNANSWERED_MAX: u32 = 20;
 
-/// What all sessions of a node share.
-#[derive(Debug)]
-pub(crate) struct ShipContext {
-    pub(crate) node: NodeId,
-    pub(crate) region: Region,
-    pub(crate) databases: Arc<Databases>,
-    pub(crate) regions: Regions,
-    /// The databases of the catalogue, with the jurisdictions that they must not leave.
-    pub(crate) listed: Listed,
-    pub(crate) recent: Arc<Recent>,
-    pub(crate) archive: Option<Arc<Archive>>,
-    pub(crate) descents: Descents,
-    pub(crate) followers: Arc<Followers>,
-    /// The term in which this node serves as leader.
-    pub(crate) serving: watch::Receiver<Option<Term>>,
-    pub(crate) consensus: Consensus,
-    pub(crate) environment: Environment,
-    pub(crate) heartbeat: Duration,
-    pub(crate) stop: CancellationToken,
-    pub(crate) metrics: Arc<Metrics>,
-}
-
 /// What a replica says about itself when it asks for the stream.
 #[derive(Debug)]
 pub(crate) struct Request {
@@ -90,49 +61,48 @@ pub(crate) struct Request {
     /// Where it says that it is reached.
     pub(crate) url: Option<String>,
     /// Whether it wants to know who votes.
-    pub(crate) told_voters: bool,
+    pub(crate) wants_voters: bool,
     /// Whether larger messages are to come packed.
     pub(crate) packed: bool,
 }
 
 /// Serves one replica until either side has enough.
-pub(crate) async fn serve(context: Arc<ShipContext>, request: Request, socket: WebSocket) {
+pub(crate) async fn serve(shipper: Arc<Shipper>, request: Request, socket: WebSocket) {
     let (sink, stream) = socket.split();
     let (messages, inbox) = mpsc::channel(MESSAGES_AHEAD);
     // Reading has a task of its own, so that a large send never keeps echoes from being read.
     let reading = tokio::spawn(read(stream, messages));
-    let result = Session::begin(&context, &request, sink, inbox).await;
+    let result = ReplicaStream::begin(&shipper, &request, sink, inbox).await;
     let (node, error) = match result {
         Ok(session) => {
-            let node = session.follower.node();
+            let node = session.subscriber.node();
             (Some(node), session.run(request.admitted).await)
         }
         Err(error) => (None, error),
     };
     reading.abort();
-    if !context.stop.is_cancelled() {
+    if !shipper.stop.is_cancelled() {
         tracing::info!(replica = ?node, %error, "replica stream ended");
     }
 }
 
 async fn read(
     mut stream: SplitStream<WebSocket>,
-    to: mpsc::Sender<Result<FollowerMessage, SessionError>>,
+    to: mpsc::Sender<Result<ReplicaMessage, ShipError>>,
 ) {
     while let Some(message) = stream.next().await {
         let result = match message {
-            Ok(Message::Binary(bytes)) => FollowerMessage::decode(&bytes).map_err(Into::into),
-            Ok(Message::Close(_)) => Err(SessionError::Closed),
+            Ok(Message::Binary(bytes)) => ReplicaMessage::decode(&bytes).map_err(Into::into),
+            Ok(Message::Close(_)) => Err(ShipError::Closed),
             // Of a proxy on the way. The socket answers pings.
             Ok(Message::Ping(bytes) | Message::Pong(bytes)) if !begins_message(&bytes) => continue,
             // No replica sends one: it may be a message whose kind was damaged.
-            Ok(Message::Text(_) | Message::Ping(_) | Message::Pong(_)) => Err(SessionError::Frame),
-            Err(error) => Err(SessionError::Connection(error.to_string())),
+            Ok(Message::Text(_) | Message::Ping(_) | Message::Pong(_)) => Err(ShipError::Frame),
+            Err(error) => Err(ShipError::Connection(error.to_string())),
         };
         // Questions come all the time, also while a large message leaves. They leave room for the rest, or the replica's way out
         // would be blocked.
-        if matches!(result, Ok(FollowerMessage::Ask { .. })) && to.capacity() <= MESSAGES_AHEAD / 2
-        {
+        if matches!(result, Ok(ReplicaMessage::Ask { .. })) && to.capacity() <= MESSAGES_AHEAD / 2 {
             continue;
         }
         let ended = result.is_err();
@@ -152,18 +122,18 @@ enum Sent {
 }
 
 /// How far the answer to a replica's question is.
-enum Question {
+enum Question<'a> {
     /// Consensus is asked whether this node leads.
-    Confirming(u64, Pin<Box<dyn Future<Output = bool> + Send>>),
+    Confirming(u64, BoxFuture<'a, bool>),
     /// These are to be sent up to here first.
     Sending(u64, HashMap<DatabaseId, Position>),
 }
 
-struct Session<'a> {
-    context: &'a Arc<ShipContext>,
+struct ReplicaStream<'a> {
+    shipper: &'a Arc<Shipper>,
     sender: Sender,
-    inbox: mpsc::Receiver<Result<FollowerMessage, SessionError>>,
-    follower: Arc<Follower>,
+    inbox: mpsc::Receiver<Result<ReplicaMessage, ShipError>>,
+    subscriber: Arc<Subscriber>,
     term: Term,
     sent: HashMap<DatabaseId, Sent>,
     hashes: HashesInProgress,
@@ -175,50 +145,50 @@ struct Session<'a> {
     image_position: Option<Position>,
     /// The newest question that is not looked at yet.
     asked: Option<u64>,
-    question: Option<Question>,
+    question: Option<Question<'a>>,
     /// The voters that the replica was told of, if it wants to know.
     told: Option<Vec<(NodeId, String)>>,
     /// Heartbeats sent since the replica's last message.
     unanswered: u32,
 }
 
-impl<'a> Session<'a> {
+impl<'a> ReplicaStream<'a> {
     async fn begin(
-        context: &'a Arc<ShipContext>,
+        shipper: &'a Arc<Shipper>,
         request: &Request,
         sink: SplitSink<WebSocket, Message>,
-        mut inbox: mpsc::Receiver<Result<FollowerMessage, SessionError>>,
-    ) -> Result<Self, SessionError> {
+        mut inbox: mpsc::Receiver<Result<ReplicaMessage, ShipError>>,
+    ) -> Result<Self, ShipError> {
         let hello = timeout(PATIENCE, inbox.recv())
             .await
-            .map_err(|_| SessionError::Silent {
+            .map_err(|_| ShipError::Silent {
                 what: "say hello",
                 limit: PATIENCE,
             })?
-            .ok_or(SessionError::Closed)??;
-        let FollowerMessage::Hello {
+            .ok_or(ShipError::Closed)??;
+        let ReplicaMessage::Hello {
             node,
             term: theirs,
             region,
         } = hello
         else {
-            return Err(SessionError::NoHello {
+            return Err(ShipError::NoHello {
                 got: format!("{hello:?}"),
             });
         };
-        let term = (*context.serving.borrow()).ok_or(SessionError::SteppedDown)?;
+        let term = (*shipper.source.term().borrow()).ok_or(ShipError::SteppedDown)?;
         if theirs > term {
-            return Err(SessionError::OldTerm { theirs, ours: term });
+            return Err(ShipError::OldTerm { theirs, ours: term });
         }
         tracing::info!(replica = %node, %region, packed = request.packed, "replica connected");
-        let threads = Arc::clone(&context.environment.threads);
-        let metrics = Arc::clone(&context.metrics);
-        let heartbeats = Heartbeats::new(term, context.heartbeat);
+        let threads = Arc::clone(&shipper.threads);
+        let metrics = shipper.metrics.clone();
+        let heartbeats = Heartbeats::new(term, shipper.config.heartbeat);
         let mut session = Self {
-            context,
+            shipper,
             sender: Sender::new(Box::pin(sink), request.packed, heartbeats, threads, metrics)?,
             inbox,
-            follower: context.followers.connect(node, region, request.url.clone()),
+            subscriber: shipper.feed.subscribe(node, region, request.url.clone()),
             term,
             sent: HashMap::new(),
             hashes: HashesInProgress::default(),
@@ -227,44 +197,44 @@ impl<'a> Session<'a> {
             image_position: None,
             asked: None,
             question: None,
-            told: request.told_voters.then(Vec::new),
+            told: request.wants_voters.then(Vec::new),
             unanswered: 0,
         };
-        let heartbeat_ms = u32::try_from(context.heartbeat.as_millis()).unwrap_or(u32::MAX);
+        let heartbeat_ms = u32::try_from(shipper.config.heartbeat.as_millis()).unwrap_or(u32::MAX);
         session
             .sender
             .send(SourceMessage::Welcome {
-                node: context.node,
+                node: shipper.config.node,
                 term,
-                region: context.region.clone(),
+                region: shipper.config.region.clone(),
                 heartbeat_ms,
             })
             .await?;
         Ok(session)
     }
 
-    async fn run(mut self, mut admitted: Admitted) -> SessionError {
-        let (context, term) = (self.context, self.term);
-        let mut serving = context.serving.clone();
-        context.metrics.followers.inc();
+    async fn run(mut self, mut admitted: Admitted) -> ShipError {
+        let (shipper, term) = (self.shipper, self.term);
+        let mut serving = shipper.source.term();
+        shipper.metrics.replicas.inc();
         // Also in the middle of a message: heartbeats must not go on for a term that is over.
         let error = tokio::select! {
             biased;
-            () = context.stop.cancelled() => SessionError::SteppedDown,
-            _ = serving.wait_for(|serving| *serving != Some(term)) => SessionError::SteppedDown,
-            () = admitted.expelled() => SessionError::Expelled,
+            () = shipper.stop.cancelled() => ShipError::SteppedDown,
+            _ = serving.wait_for(|serving| *serving != Some(term)) => ShipError::SteppedDown,
+            () = admitted.expelled() => ShipError::Expelled,
             Err(error) = self.work() => error,
         };
-        context.metrics.followers.dec();
+        shipper.metrics.replicas.dec();
         let mut why = None;
-        if let SessionError::Lacks { database, .. } = &error {
+        if let ShipError::Lacks { database, .. } = &error {
             why = Some(CloseFrame {
                 code: CLOSE_LACKS,
                 reason: database.to_string().into(),
             });
         }
         self.sender.close(why).await;
-        if matches!(error, SessionError::Lacks { .. }) {
+        if matches!(error, ShipError::Lacks { .. }) {
             tracing::error!(%error, "a replica has more than this cell");
             // A socket that is closed with unread bytes is reset, and the replica would not learn why.
             let drained = async { while self.inbox.recv().await.is_some() {} };
@@ -273,15 +243,15 @@ impl<'a> Session<'a> {
         error
     }
 
-    async fn work(&mut self) -> Result<Infallible, SessionError> {
-        let follower = Arc::clone(&self.follower);
+    async fn work(&mut self) -> Result<Infallible, ShipError> {
+        let subscriber = Arc::clone(&self.subscriber);
         loop {
             tokio::select! {
                 message = self.inbox.recv() => {
-                    self.on_message(message.ok_or(SessionError::Closed)??).await?;
+                    self.on_message(message.ok_or(ShipError::Closed)??).await?;
                 }
                 piece = next_piece(&mut self.image) => self.on_image_piece(piece).await?,
-                () = follower.news() => {}
+                () = subscriber.news() => {}
                 leads = confirmed(&mut self.question) => self.on_confirmed(leads),
                 () = self.sender.heartbeats.due() => {
                     self.sender.send_heartbeat().await?;
@@ -289,8 +259,8 @@ impl<'a> Session<'a> {
                     // Counted, not timed: while a large message leaves, none is sent and none missed.
                     self.unanswered += 1;
                     if self.unanswered > UNANSWERED_MAX {
-                        let limit = self.context.heartbeat * UNANSWERED_MAX;
-                        return Err(SessionError::Silent { what: "say anything", limit });
+                        let limit = self.shipper.config.heartbeat * UNANSWERED_MAX;
+                        return Err(ShipError::Silent { what: "say anything", limit });
                     }
                 }
             }
@@ -300,19 +270,14 @@ impl<'a> Session<'a> {
     }
 
     /// Says who votes, if the follower wants to know it and does not know it yet.
-    async fn tell_voters(&mut self) -> Result<(), SessionError> {
+    async fn tell_voters(&mut self) -> Result<(), ShipError> {
         let Some(told) = &mut self.told else {
             return Ok(());
         };
-        let members = self.context.consensus.members().members;
-        let voters = members.into_iter().filter(|member| member.voter);
-        // A node that began alone may have none.
-        let reached =
-            voters.filter(|voter| (1..=VOTER_URL_BYTES_MAX).contains(&voter.address.len()));
-        let voters: Vec<_> = reached
-            .map(|voter| (voter.node, voter.address))
-            .take(VOTERS_PER_MESSAGE_MAX)
-            .collect();
+        let voters = self.shipper.source.voters().into_iter();
+        // A node that began alone may have no URL.
+        let reached = voters.filter(|(_, url)| (1..=VOTER_URL_BYTES_MAX).contains(&url.len()));
+        let voters: Vec<_> = reached.take(VOTERS_PER_MESSAGE_MAX).collect();
         if voters != *told {
             told.clone_from(&voters);
             self.sender.send(SourceMessage::Voters { voters }).await?;
@@ -328,15 +293,15 @@ impl<'a> Session<'a> {
         if !leads {
             return; // the replica asks again
         }
-        let missing = self.follower.fresh().into_iter().filter_map(|database| {
-            let newest = self.context.recent.newest(database)?;
+        let missing = self.subscriber.fresh().into_iter().filter_map(|database| {
+            let newest = self.shipper.feed.newest(database)?;
             Some((database, newest))
         });
         self.question = Some(Question::Sending(stamp, missing.collect()));
     }
 
     /// Says that everything was sent, if it was, and looks at the next question.
-    async fn answer_question(&mut self) -> Result<(), SessionError> {
+    async fn answer_question(&mut self) -> Result<(), ShipError> {
         if let Some(Question::Sending(stamp, missing)) = &mut self.question {
             // Of what is sent as an image the answer says nothing, as the replica knows from the announcement.
             missing.retain(|database, newest| {
@@ -353,30 +318,26 @@ impl<'a> Session<'a> {
         if self.question.is_none()
             && let Some(stamp) = self.asked.take()
         {
-            let (consensus, term) = (self.context.consensus.clone(), self.term);
-            let confirm = async move {
-                let confirmed = consensus.confirm_by_lease(CONFIRM_WAIT).await;
-                confirmed.is_ok() && consensus.fence().holds(term)
-            };
-            self.question = Some(Question::Confirming(stamp, Box::pin(confirm)));
+            let confirm = self.shipper.source.confirm(self.term, CONFIRM_WAIT);
+            self.question = Some(Question::Confirming(stamp, confirm));
         }
         Ok(())
     }
 
-    async fn on_message(&mut self, message: FollowerMessage) -> Result<(), SessionError> {
+    async fn on_message(&mut self, message: ReplicaMessage) -> Result<(), ShipError> {
         self.unanswered = 0;
         match message {
-            FollowerMessage::Hello { .. } => {}
-            FollowerMessage::Follow { database, position } => {
+            ReplicaMessage::Hello { .. } => {}
+            ReplicaMessage::Follow { database, position } => {
                 self.on_follow(database, position).await?;
             }
-            FollowerMessage::Unfollow { database } => {
+            ReplicaMessage::Unfollow { database } => {
                 self.sent.remove(&database);
                 self.images.retain(|(waiting, _)| *waiting != database);
                 self.hashes.forget(database);
-                self.follower.unfollow(database);
+                self.subscriber.unfollow(database);
             }
-            FollowerMessage::Hashes {
+            ReplicaMessage::Hashes {
                 database,
                 first,
                 last,
@@ -387,15 +348,15 @@ impl<'a> Session<'a> {
                     self.next_image();
                 }
             }
-            FollowerMessage::Applied { confirmations } => {
+            ReplicaMessage::Applied { confirmations } => {
                 for (database, position) in confirmations {
-                    self.follower.confirmed(database, position);
+                    self.subscriber.confirmed(database, position);
                 }
             }
-            FollowerMessage::Ask { stamp } => self.asked = Some(stamp),
-            FollowerMessage::Echo { stamp } => {
+            ReplicaMessage::Ask { stamp } => self.asked = Some(stamp),
+            ReplicaMessage::Echo { stamp } => {
                 if let Some(round_trip) = self.sender.heartbeats.age_of(stamp) {
-                    self.follower.echoed(round_trip);
+                    self.subscriber.echoed(round_trip);
                 }
             }
         }
@@ -406,15 +367,16 @@ impl<'a> Session<'a> {
         &mut self,
         database: DatabaseId,
         position: Option<Position>,
-    ) -> Result<(), SessionError> {
-        let ShipContext {
-            databases,
-            regions,
-            listed,
+    ) -> Result<(), ShipError> {
+        let Shipper {
+            jurisdictions,
+            config,
+            source,
             ..
-        } = &**self.context;
-        let may_leave = listed.may_lie_in(database, self.follower.region(), regions);
-        if !databases.has(database) || !may_leave {
+        } = &**self.shipper;
+        let may_leave =
+            jurisdictions.may_lie_in(database, self.subscriber.region(), &config.regions);
+        if !source.has(database) || !may_leave {
             return self.sender.send(SourceMessage::Dropped { database }).await;
         }
         match position {
@@ -430,7 +392,7 @@ impl<'a> Session<'a> {
             }
         }
         // From here on commits mark it; what came before is found by the position.
-        self.follower.follow(database, position);
+        self.subscriber.follow(database, position);
         Ok(())
     }
 
@@ -439,14 +401,14 @@ impl<'a> Session<'a> {
         &mut self,
         database: DatabaseId,
         position: Position,
-    ) -> Result<(), SessionError> {
-        let context = self.context;
-        let mut lineage = pin!(context.lineage(database, position));
+    ) -> Result<(), ShipError> {
+        let shipper = self.shipper;
+        let mut lineage = pin!(shipper.lineage(database, position));
         loop {
             tokio::select! {
                 biased;
                 lineage = &mut lineage => return match lineage {
-                    Lineage::Lacks => Err(SessionError::Lacks { database, position }),
+                    Lineage::Lacks => Err(ShipError::Lacks { database, position }),
                     Lineage::Contains | Lineage::Unknown => Ok(()),
                 },
                 () = self.sender.heartbeats.due() => self.sender.send_heartbeat().await?,
@@ -455,8 +417,8 @@ impl<'a> Session<'a> {
     }
 
     /// Sends what the databases with news have to send, a turn each, until there is none.
-    async fn send_news(&mut self) -> Result<(), SessionError> {
-        let (fresh, dropped) = self.follower.take_news();
+    async fn send_news(&mut self) -> Result<(), ShipError> {
+        let (fresh, dropped) = self.subscriber.take_news();
         for database in dropped {
             self.sent.remove(&database);
             self.sender
@@ -470,21 +432,17 @@ impl<'a> Session<'a> {
             }
         }
         for database in again {
-            self.follower.mark(database);
+            self.subscriber.mark(database);
         }
         Ok(())
     }
 
     /// True if there is more.
-    async fn send_turn(&mut self, database: DatabaseId) -> Result<bool, SessionError> {
+    async fn send_turn(&mut self, database: DatabaseId) -> Result<bool, ShipError> {
         let Some(Sent::UpTo(position)) = self.sent.get(&database) else {
             return Ok(false);
         };
-        match self
-            .context
-            .recent
-            .after(database, *position, TURN_BYTES_MAX)
-        {
+        match self.shipper.feed.after(database, *position, TURN_BYTES_MAX) {
             After::UpToDate => Ok(false),
             After::Gap => {
                 self.sent.insert(database, Sent::Image);
@@ -500,10 +458,10 @@ impl<'a> Session<'a> {
                     let term = self.term;
                     let message = SourceMessage::Transaction { term, transaction };
                     self.sender.feed(message).await?;
-                    self.follower.sent(database, next);
+                    self.subscriber.sent(database, next);
                     self.sent.insert(database, Sent::UpTo(next));
-                    self.context.metrics.shipped.inc();
-                    self.context.metrics.shipped_bytes.inc_by(bytes);
+                    self.shipper.metrics.shipped.inc();
+                    self.shipper.metrics.shipped_bytes.inc_by(bytes);
                 }
                 self.sender.flush().await?;
                 Ok(true)
@@ -517,26 +475,26 @@ impl<'a> Session<'a> {
             let Some((database, hashes)) = self.images.pop_front() else {
                 return;
             };
-            if !self.context.databases.has(database) {
+            if !self.shipper.source.has(database) {
                 continue;
             }
             let (pieces, receiver) = mpsc::channel(IMAGE_MESSAGES_AHEAD);
             self.image = Some((database, receiver));
-            self.context.metrics.images.inc();
-            let (context, term) = (Arc::clone(self.context), self.term);
+            self.shipper.metrics.images.inc();
+            let (shipper, term) = (Arc::clone(self.shipper), self.term);
             // Opening it may take long: a task of its own. Heartbeats tell a replica that the work goes on.
             tokio::spawn(async move {
                 // Whatever it fails of, the stream of pieces ends without an end: the replica asks again.
-                let Some(line) = context.databases.wake(database).await else {
+                let Some(open) = shipper.source.open(database).await else {
                     return;
                 };
-                let threads = Arc::clone(&context.environment.threads);
-                context.environment.threads.run(Box::new(move || {
+                let threads = Arc::clone(&shipper.threads);
+                shipper.threads.run(Box::new(move || {
                     let deliver = |piece: Option<SourceMessage>| {
                         let sent = |piece| wait_on(&*threads, pieces.send(piece)).is_ok();
-                        !line.is_leaving() && piece.is_none_or(sent)
+                        !open.is_leaving() && piece.is_none_or(sent)
                     };
-                    if let Err(error) = image::send(line.database(), term, &hashes, deliver) {
+                    if let Err(error) = send_image(open.database(), term, &hashes, deliver) {
                         tracing::error!(%database, %error, "cannot read a state to send");
                     }
                 }));
@@ -544,7 +502,7 @@ impl<'a> Session<'a> {
         }
     }
 
-    async fn on_image_piece(&mut self, piece: Option<SourceMessage>) -> Result<(), SessionError> {
+    async fn on_image_piece(&mut self, piece: Option<SourceMessage>) -> Result<(), ShipError> {
         let Some(piece) = piece else {
             let made = self.image.take().map(|(database, _)| database);
             let unfinished = made.filter(|id| matches!(self.sent.get(id), Some(Sent::Image)));
@@ -552,7 +510,7 @@ impl<'a> Session<'a> {
                 // Others go on. The replica asks again for what its catalogue still lists.
                 tracing::warn!(%database, "no whole state could be read for a replica");
                 self.sent.remove(&database);
-                self.follower.unfollow(database);
+                self.subscriber.unfollow(database);
                 self.sender
                     .send(SourceMessage::Dropped { database })
                     .await?;
@@ -570,7 +528,7 @@ impl<'a> Session<'a> {
                 .expect("an image begins before it ends");
             if let Some(sent) = self.sent.get_mut(database) {
                 *sent = Sent::UpTo(position);
-                self.follower.mark(*database);
+                self.subscriber.mark(*database);
             }
         }
         self.sender.send(piece).await
@@ -578,7 +536,7 @@ impl<'a> Session<'a> {
 }
 
 /// What consensus says to the question that it was asked.
-async fn confirmed(question: &mut Option<Question>) -> bool {
+async fn confirmed(question: &mut Option<Question<'_>>) -> bool {
     match question {
         Some(Question::Confirming(_, confirm)) => confirm.await,
         Some(Question::Sending(..)) | None => std::future::pending().await,

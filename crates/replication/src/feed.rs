@@ -1,19 +1,26 @@
-//! Recent transactions in memory: the first source for a follower of the stream.
+//! The newest committed transactions in memory, and the subscribers that wait for more.
 //!
-//! Bounded by bytes over all databases; the oldest go first, whichever database they are of. A
-//! follower whose position is no longer here gets the pages that differ instead (see
-//! [`super::image`]), which for a copy that is far behind is the shorter way as well. So does every follower
-//! that has yet to pass a transaction above [`TRANSACTION_SENT_BYTES_MAX`], which is not held at all.
+//! One bound in bytes covers all databases. The oldest transactions go first, whatever their database. If a subscriber's position
+//! is no longer here, it needs an image instead, which is also the shorter way for a copy that is far behind. A transaction above
+//! [`TRANSACTION_SENT_BYTES_MAX`] is never kept, so every subscriber passes it by an image.
+
+mod subscriber;
 
 use std::collections::{HashMap, VecDeque};
+use std::sync::{Arc, Weak};
 
-use parking_lot::{Mutex, MutexGuard};
-use tidemark_protocol::stream::{Lineage, TRANSACTION_SENT_BYTES_MAX};
-use tidemark_protocol::{DatabaseId, Position, Transaction};
+use parking_lot::Mutex;
+use tidemark_protocol::node::{DatabaseReplica, ReplicaStatus};
+use tidemark_protocol::{DatabaseId, NodeId, Position, Region, Transaction};
+use tokio::time::Instant;
+
+use crate::stream::{Lineage, TRANSACTION_SENT_BYTES_MAX};
+
+pub(crate) use self::subscriber::Subscriber;
 
 /// What follows a position.
 #[derive(Debug, PartialEq, Eq)]
-pub(crate) enum After {
+pub enum After {
     /// These, in order, and perhaps more.
     Transactions(Vec<Transaction>),
     /// Nothing: it is the newest.
@@ -24,13 +31,14 @@ pub(crate) enum After {
 
 /// Recent transactions of all databases.
 #[derive(Debug)]
-pub(crate) struct Recent {
+pub struct Feed {
     bytes_max: usize,
-    inner: Mutex<Inner>,
+    recent: Mutex<Recent>,
+    subscribers: Mutex<Vec<Weak<Subscriber>>>,
 }
 
 #[derive(Debug, Default)]
-struct Inner {
+struct Recent {
     databases: HashMap<DatabaseId, Run>,
     /// The database of each transaction held, oldest first.
     order: VecDeque<DatabaseId>,
@@ -44,25 +52,26 @@ struct Run {
     newest: Position,
 }
 
-impl Recent {
+impl Feed {
     /// Holds at most `bytes_max`.
-    pub(crate) fn new(bytes_max: usize) -> Self {
+    pub fn new(bytes_max: usize) -> Self {
         Self {
             bytes_max,
-            inner: Mutex::default(),
+            recent: Mutex::default(),
+            subscribers: Mutex::default(),
         }
     }
 
     /// Says where a database stands that was just opened: it is known from here on.
-    pub(crate) fn begin(&self, database: DatabaseId, newest: Position) {
-        let mut inner = self.lock();
-        if inner
+    pub fn begin(&self, database: DatabaseId, newest: Position) {
+        let mut recent = self.recent.lock();
+        if recent
             .databases
             .get(&database)
             .is_none_or(|run| run.newest != newest)
         {
-            inner.forget(database);
-            inner.databases.insert(
+            recent.forget(database);
+            recent.databases.insert(
                 database,
                 Run {
                     transactions: VecDeque::new(),
@@ -72,21 +81,29 @@ impl Recent {
         }
     }
 
-    /// Adds a committed transaction, the next of its database.
-    pub(crate) fn push(&self, transaction: Transaction) {
+    /// Adds the next committed transaction of a database, and wakes its subscribers.
+    pub fn push(&self, transaction: Transaction) {
+        let database = transaction.header().database;
+        self.keep(transaction);
+        for subscriber in self.subscribers() {
+            subscriber.mark(database);
+        }
+    }
+
+    fn keep(&self, transaction: Transaction) {
         let header = *transaction.header();
         let bytes = transaction.encoded().len();
         if bytes > self.bytes_max.min(TRANSACTION_SENT_BYTES_MAX) {
             // It must not push out what followers of other databases are about to be sent.
             return self.begin(header.database, header.next);
         }
-        let mut inner = self.lock();
-        let known = inner.databases.get(&header.database);
+        let mut recent = self.recent.lock();
+        let known = recent.databases.get(&header.database);
         if known.is_some_and(|run| run.newest != header.base) {
             // After a restart the log begins before the files do: the run begins with it.
-            inner.forget(header.database);
+            recent.forget(header.database);
         }
-        let run = inner
+        let run = recent
             .databases
             .entry(header.database)
             .or_insert_with(|| Run {
@@ -95,22 +112,17 @@ impl Recent {
             });
         run.newest = header.next;
         run.transactions.push_back(transaction);
-        inner.order.push_back(header.database);
-        inner.bytes += bytes;
-        while inner.bytes > self.bytes_max {
-            inner.drop_oldest();
+        recent.order.push_back(header.database);
+        recent.bytes += bytes;
+        while recent.bytes > self.bytes_max {
+            recent.drop_oldest();
         }
     }
 
     /// What follows `position`, up to `bytes_max` bytes but at least one transaction.
-    pub(crate) fn after(
-        &self,
-        database: DatabaseId,
-        position: Position,
-        bytes_max: usize,
-    ) -> After {
-        let inner = self.lock();
-        let Some(run) = inner.databases.get(&database) else {
+    pub fn after(&self, database: DatabaseId, position: Position, bytes_max: usize) -> After {
+        let recent = self.recent.lock();
+        let Some(run) = recent.databases.get(&database) else {
             return After::Gap;
         };
         if run.newest == position {
@@ -136,8 +148,8 @@ impl Recent {
 
     /// Whether a database went through a state, as far as the transactions in memory tell.
     pub(crate) fn lineage(&self, database: DatabaseId, state: Position) -> Lineage {
-        let inner = self.lock();
-        let Some(run) = inner.databases.get(&database) else {
+        let recent = self.recent.lock();
+        let Some(run) = recent.databases.get(&database) else {
             return Lineage::Unknown;
         };
         let base = |transaction: &Transaction| transaction.header().base;
@@ -155,27 +167,72 @@ impl Recent {
     }
 
     /// Where a database stands, if it is known.
-    pub(crate) fn newest(&self, database: DatabaseId) -> Option<Position> {
-        self.lock().databases.get(&database).map(|run| run.newest)
+    pub fn newest(&self, database: DatabaseId) -> Option<Position> {
+        self.recent
+            .lock()
+            .databases
+            .get(&database)
+            .map(|run| run.newest)
     }
 
     /// Forgets a deleted database.
-    pub(crate) fn forget(&self, database: DatabaseId) {
-        self.lock().forget(database);
+    pub fn forget(&self, database: DatabaseId) {
+        self.recent.lock().forget(database);
     }
 
     /// Bytes held.
     #[cfg(test)]
     fn bytes(&self) -> usize {
-        self.lock().bytes
+        self.recent.lock().bytes
     }
 
-    fn lock(&self) -> MutexGuard<'_, Inner> {
-        self.inner.lock()
+    /// Adds a subscriber. It stays until the caller drops it.
+    pub(crate) fn subscribe(
+        &self,
+        node: NodeId,
+        region: Region,
+        url: Option<String>,
+    ) -> Arc<Subscriber> {
+        let subscriber = Arc::new(Subscriber::new(node, region, url));
+        let mut subscribers = self.subscribers.lock();
+        subscribers.retain(|known| known.strong_count() > 0);
+        subscribers.push(Arc::downgrade(&subscriber));
+        subscriber
+    }
+
+    /// Tells the subscribers of a database that it was deleted.
+    pub fn announce_deletion(&self, database: DatabaseId) {
+        for subscriber in self.subscribers() {
+            subscriber.mark_deleted(database);
+        }
+    }
+
+    /// Returns the status of each connected replica.
+    pub fn replicas(&self) -> Vec<ReplicaStatus> {
+        let now = Instant::now();
+        let all = self.subscribers();
+        all.iter().map(|one| one.status(now)).collect()
+    }
+
+    /// Returns the status of each replica that follows this database, which is at `newest`.
+    pub fn replicas_of(&self, database: DatabaseId, newest: Position) -> Vec<DatabaseReplica> {
+        let now = Instant::now();
+        let all = self.subscribers();
+        let replicas = all
+            .iter()
+            .filter_map(|one| one.status_of(database, newest, now));
+        let mut replicas: Vec<_> = replicas.collect();
+        replicas.sort_by(|a, b| (&a.region, a.node).cmp(&(&b.region, b.node)));
+        replicas
+    }
+
+    fn subscribers(&self) -> Vec<Arc<Subscriber>> {
+        let subscribers = self.subscribers.lock();
+        subscribers.iter().filter_map(Weak::upgrade).collect()
     }
 }
 
-impl Inner {
+impl Recent {
     fn drop_oldest(&mut self) {
         let Some(database) = self.order.pop_front() else {
             return;
@@ -196,7 +253,7 @@ impl Inner {
 }
 
 #[cfg(test)]
-mod tests {
+pub(crate) mod tests {
     use tidemark_protocol::{
         Epoch, PAGE_SIZE, PageNo, Seq, StateChecksum, TransactionBuilder, TransactionHeader,
     };
@@ -211,16 +268,18 @@ mod tests {
         }
     }
 
-    fn transaction(database: DatabaseId, base: u64) -> Transaction {
+    pub(crate) fn transaction(database: DatabaseId, base: u64, pages: u32) -> Transaction {
         let mut builder = TransactionBuilder::new();
-        builder.push(PageNo(1), &[0; PAGE_SIZE]);
+        for page in 1..=pages {
+            builder.push(PageNo(page), &[0; PAGE_SIZE]);
+        }
         let header = TransactionHeader {
             database,
             base: at(base),
             next: at(base + 1),
             request: None,
             proposed_at_ms: 0,
-            pages_after: 1,
+            pages_after: pages,
         };
         builder.finish(header, &[]).expect("a valid record")
     }
@@ -229,18 +288,18 @@ mod tests {
     fn position_inside_the_run_is_continued_and_outside_is_a_gap() {
         let a = DatabaseId::from_bytes([1; 16]);
         let b = DatabaseId::from_bytes([2; 16]);
-        let one = transaction(a, 0).encoded().len();
-        let recent = Recent::new(one * 4);
-        recent.begin(a, at(0));
+        let one = transaction(a, 0, 1).encoded().len();
+        let feed = Feed::new(one * 4);
+        feed.begin(a, at(0));
         for base in 0..3 {
-            recent.push(transaction(a, base));
+            feed.push(transaction(a, base, 1));
         }
-        assert_eq!(recent.after(a, at(3), 1 << 20), After::UpToDate);
-        let After::Transactions(found) = recent.after(a, at(1), 1 << 20) else {
+        assert_eq!(feed.after(a, at(3), 1 << 20), After::UpToDate);
+        let After::Transactions(found) = feed.after(a, at(1), 1 << 20) else {
             panic!("a gap")
         };
         assert_eq!(found.len(), 2);
-        let After::Transactions(found) = recent.after(a, at(0), one) else {
+        let After::Transactions(found) = feed.after(a, at(0), one) else {
             panic!("a gap")
         };
         assert_eq!(found.len(), 1, "bounded by bytes");
@@ -249,45 +308,37 @@ mod tests {
             ..at(1)
         };
         assert_eq!(
-            recent.after(a, other, 1 << 20),
+            feed.after(a, other, 1 << 20),
             After::Gap,
             "equal seq, other content"
         );
-        assert_eq!(recent.after(b, at(0), 1 << 20), After::Gap);
+        assert_eq!(feed.after(b, at(0), 1 << 20), After::Gap);
 
         // Two more of another database push out the two oldest.
-        recent.push(transaction(b, 0));
-        recent.push(transaction(b, 1));
-        assert_eq!(recent.after(a, at(0), 1 << 20), After::Gap);
-        let After::Transactions(found) = recent.after(a, at(1), 1 << 20) else {
+        feed.push(transaction(b, 0, 1));
+        feed.push(transaction(b, 1, 1));
+        assert_eq!(feed.after(a, at(0), 1 << 20), After::Gap);
+        let After::Transactions(found) = feed.after(a, at(1), 1 << 20) else {
             panic!("a gap")
         };
         assert_eq!(found.len(), 2);
-        assert!(recent.bytes() <= one * 4);
+        assert!(feed.bytes() <= one * 4);
 
-        recent.forget(a);
-        assert_eq!(recent.after(a, at(3), 1 << 20), After::Gap);
-        assert_eq!(recent.bytes(), one * 2);
+        feed.forget(a);
+        assert_eq!(feed.after(a, at(3), 1 << 20), After::Gap);
+        assert_eq!(feed.bytes(), one * 2);
     }
 
     #[test]
     fn a_transaction_beyond_the_bound_is_a_gap_and_pushes_nothing_out() {
         let a = DatabaseId::from_bytes([1; 16]);
         let b = DatabaseId::from_bytes([2; 16]);
-        let recent = Recent::new(transaction(a, 0).encoded().len());
-        recent.push(transaction(a, 0));
-        let mut pages = TransactionBuilder::new();
-        for page in 1..=2 {
-            pages.push(PageNo(page), &[0; PAGE_SIZE]);
-        }
-        let header = TransactionHeader {
-            pages_after: 2,
-            ..*transaction(b, 0).header()
-        };
-        recent.push(pages.finish(header, &[]).expect("a valid record"));
-        assert_eq!(recent.after(b, at(0), 1 << 20), After::Gap);
-        assert_eq!(recent.after(b, at(1), 1 << 20), After::UpToDate);
-        let kept = recent.after(a, at(0), 1 << 20);
+        let feed = Feed::new(transaction(a, 0, 1).encoded().len());
+        feed.push(transaction(a, 0, 1));
+        feed.push(transaction(b, 0, 2));
+        assert_eq!(feed.after(b, at(0), 1 << 20), After::Gap);
+        assert_eq!(feed.after(b, at(1), 1 << 20), After::UpToDate);
+        let kept = feed.after(a, at(0), 1 << 20);
         assert!(matches!(kept, After::Transactions(_)), "{kept:?}");
     }
 }

@@ -1,10 +1,9 @@
 //! The replicas that are connected, and what each has yet to be told.
 
 use std::collections::{HashMap, HashSet, VecDeque};
-use std::sync::{Arc, Weak};
 use std::time::Duration;
 
-use parking_lot::{Mutex, MutexGuard};
+use parking_lot::Mutex;
 use tidemark_protocol::node::{DatabaseReplica, ReplicaStatus};
 use tidemark_protocol::{DatabaseId, NodeId, Position, Region};
 use tokio::sync::Notify;
@@ -14,15 +13,9 @@ use tokio::time::Instant;
 /// this the count stays right and only the age is of a later one.
 const UNCONFIRMED_MAX: usize = 65_536;
 
-/// All connected replicas.
-#[derive(Debug, Default)]
-pub(crate) struct Followers {
-    connected: Mutex<Vec<Weak<Follower>>>,
-}
-
 /// One connected replica.
 #[derive(Debug)]
-pub(crate) struct Follower {
+pub(crate) struct Subscriber {
     node: NodeId,
     region: Region,
     /// Where it says that it is reached.
@@ -45,78 +38,28 @@ struct State {
     round_trip: Option<Duration>,
 }
 
-impl Followers {
-    /// Takes in a replica that connected. It stays while its session holds it.
-    pub(crate) fn connect(
-        &self,
-        node: NodeId,
-        region: Region,
-        url: Option<String>,
-    ) -> Arc<Follower> {
-        let follower = Arc::new(Follower {
+impl Subscriber {
+    pub(super) fn new(node: NodeId, region: Region, url: Option<String>) -> Self {
+        Self {
             node,
             region,
             url,
             news: Notify::new(),
             state: Mutex::default(),
-        });
-        let mut connected = self.lock();
-        connected.retain(|known| known.strong_count() > 0);
-        connected.push(Arc::downgrade(&follower));
-        follower
-    }
-
-    /// Something was committed.
-    pub(crate) fn committed(&self, database: DatabaseId) {
-        for follower in self.all() {
-            follower.mark(database);
         }
     }
 
-    /// A database was deleted.
-    pub(crate) fn dropped(&self, database: DatabaseId) {
-        for follower in self.all() {
-            let mut state = follower.lock();
-            if state.followed.remove(&database) {
-                state.forget(database);
-                state.dropped.push(database);
-                drop(state);
-                follower.news.notify_one();
-            }
+    /// Reports the deletion of a database, if the subscriber follows it.
+    pub(super) fn mark_deleted(&self, database: DatabaseId) {
+        let mut state = self.state.lock();
+        if state.followed.remove(&database) {
+            state.forget(database);
+            state.dropped.push(database);
+            drop(state);
+            self.news.notify_one();
         }
     }
 
-    /// An account of each.
-    pub(crate) fn status(&self) -> Vec<ReplicaStatus> {
-        let now = Instant::now();
-        self.all()
-            .iter()
-            .map(|follower| follower.status(now))
-            .collect()
-    }
-
-    /// An account of each that follows this database, which is at `newest`.
-    pub(crate) fn of(&self, database: DatabaseId, newest: Position) -> Vec<DatabaseReplica> {
-        let now = Instant::now();
-        let all = self.all();
-        let of = all
-            .iter()
-            .filter_map(|follower| follower.of(database, newest, now));
-        let mut of: Vec<_> = of.collect();
-        of.sort_by(|a, b| (&a.region, a.node).cmp(&(&b.region, b.node)));
-        of
-    }
-
-    fn all(&self) -> Vec<Arc<Follower>> {
-        self.lock().iter().filter_map(Weak::upgrade).collect()
-    }
-
-    fn lock(&self) -> MutexGuard<'_, Vec<Weak<Follower>>> {
-        self.connected.lock()
-    }
-}
-
-impl Follower {
     pub(crate) fn node(&self) -> NodeId {
         self.node
     }
@@ -132,7 +75,7 @@ impl Follower {
 
     /// From now on it wants this database, of which it has this.
     pub(crate) fn follow(&self, database: DatabaseId, applied: Option<Position>) {
-        let mut state = self.lock();
+        let mut state = self.state.lock();
         state.followed.insert(database);
         match applied {
             Some(position) => state.applied.insert(database, position),
@@ -144,14 +87,14 @@ impl Follower {
 
     /// It wants this database no more.
     pub(crate) fn unfollow(&self, database: DatabaseId) {
-        let mut state = self.lock();
+        let mut state = self.state.lock();
         state.followed.remove(&database);
         state.forget(database);
     }
 
     /// Takes the databases with news, and those that were deleted.
     pub(crate) fn take_news(&self) -> (HashSet<DatabaseId>, Vec<DatabaseId>) {
-        let mut state = self.lock();
+        let mut state = self.state.lock();
         (
             std::mem::take(&mut state.fresh),
             std::mem::take(&mut state.dropped),
@@ -160,12 +103,12 @@ impl Follower {
 
     /// The databases with news.
     pub(crate) fn fresh(&self) -> Vec<DatabaseId> {
-        self.lock().fresh.iter().copied().collect()
+        self.state.lock().fresh.iter().copied().collect()
     }
 
     /// Marks a database as having news.
     pub(crate) fn mark(&self, database: DatabaseId) {
-        let mut state = self.lock();
+        let mut state = self.state.lock();
         if state.followed.contains(&database) && state.fresh.insert(database) {
             drop(state);
             self.news.notify_one();
@@ -174,7 +117,7 @@ impl Follower {
 
     /// A transaction went out.
     pub(crate) fn sent(&self, database: DatabaseId, position: Position) {
-        let mut state = self.lock();
+        let mut state = self.state.lock();
         if state.unconfirmed_count < UNCONFIRMED_MAX {
             state.unconfirmed_count += 1;
             let queue = state.unconfirmed.entry(database).or_default();
@@ -184,7 +127,7 @@ impl Follower {
 
     /// Its readers see this state.
     pub(crate) fn confirmed(&self, database: DatabaseId, position: Position) {
-        let mut state = self.lock();
+        let mut state = self.state.lock();
         if !state.followed.contains(&database) {
             return;
         }
@@ -212,11 +155,16 @@ impl Follower {
 
     /// It echoed a heartbeat that was sent this long ago.
     pub(crate) fn echoed(&self, round_trip: Duration) {
-        self.lock().round_trip = Some(round_trip);
+        self.state.lock().round_trip = Some(round_trip);
     }
 
-    fn of(&self, database: DatabaseId, newest: Position, now: Instant) -> Option<DatabaseReplica> {
-        let state = self.lock();
+    pub(super) fn status_of(
+        &self,
+        database: DatabaseId,
+        newest: Position,
+        now: Instant,
+    ) -> Option<DatabaseReplica> {
+        let state = self.state.lock();
         if !state.followed.contains(&database) {
             return None;
         }
@@ -239,8 +187,8 @@ impl Follower {
         })
     }
 
-    fn status(&self, now: Instant) -> ReplicaStatus {
-        let state = self.lock();
+    pub(super) fn status(&self, now: Instant) -> ReplicaStatus {
+        let state = self.state.lock();
         let oldest = state
             .unconfirmed
             .values()
@@ -259,10 +207,6 @@ impl Follower {
                 .round_trip
                 .map(|time| u64::try_from(time.as_micros()).unwrap_or(u64::MAX)),
         }
-    }
-
-    fn lock(&self) -> MutexGuard<'_, State> {
-        self.state.lock()
     }
 }
 

@@ -1,28 +1,68 @@
-//! The lag of the connected replicas, as metrics.
+//! The metrics of shipping. Their names start with `tidemark_primary_`.
 
 use std::sync::Arc;
 use std::sync::atomic::AtomicU64;
 
 use prometheus_client::collector::Collector;
-use prometheus_client::encoding::DescriptorEncoder;
+use prometheus_client::encoding::{DescriptorEncoder, EncodeMetric};
+use prometheus_client::metrics::counter::Counter;
 use prometheus_client::metrics::family::Family;
 use prometheus_client::metrics::gauge::Gauge;
+use prometheus_client::registry::Registry;
 
-use crate::metrics::Encode;
-use crate::ship::followers::Followers;
+use crate::feed::Feed;
 
 /// Replicas with gauges of their own.
 const METERED_REPLICAS_MAX: usize = 256;
 
 type ReplicaLabels = [(&'static str, String); 2];
 
+/// What a shipper counts. Clones share the counters.
+#[derive(Clone, Debug, Default)]
+pub(super) struct Metrics {
+    pub(super) replicas: Gauge,
+    pub(super) shipped: Counter,
+    pub(super) shipped_bytes: Counter,
+    pub(super) sent_bytes: Counter,
+    pub(super) images: Counter,
+}
+
+impl Metrics {
+    pub(super) fn new(registry: &mut Registry) -> Self {
+        let metrics = Self::default();
+        let registry = registry.sub_registry_with_prefix("tidemark_primary");
+        registry.register("replicas", "Replicas connected", metrics.replicas.clone());
+        registry.register(
+            "shipped_transactions",
+            "Transactions sent",
+            metrics.shipped.clone(),
+        );
+        registry.register(
+            "shipped_bytes",
+            "Bytes of records sent",
+            metrics.shipped_bytes.clone(),
+        );
+        registry.register(
+            "sent_bytes",
+            "Bytes of messages given to replicas' connections, packed as they go out",
+            metrics.sent_bytes.clone(),
+        );
+        registry.register(
+            "images",
+            "Whole states sent to replicas and voters, as far as theirs differed",
+            metrics.images.clone(),
+        );
+        metrics
+    }
+}
+
 /// How far each connected replica is, asked for when somebody looks.
 #[derive(Debug)]
-pub(crate) struct ReplicaCollector(pub(crate) Arc<Followers>);
+pub(crate) struct ReplicaCollector(pub(crate) Arc<Feed>);
 
 impl Collector for ReplicaCollector {
     fn encode(&self, mut encoder: DescriptorEncoder<'_>) -> Result<(), std::fmt::Error> {
-        let replicas = self.0.status();
+        let replicas = self.0.replicas();
         let seconds = Family::<ReplicaLabels, Gauge<f64, AtomicU64>>::default;
         let (lag, round_trip) = (seconds(), seconds());
         let behind = Family::<ReplicaLabels, Gauge>::default();
@@ -40,9 +80,9 @@ impl Collector for ReplicaCollector {
                 round_trip.get_or_create(&labels).set(us as f64 / 1e6);
             }
         }
-        let mut put = |name: &str, help: &str, metric: &dyn Encode| {
+        let mut put = |name: &str, help: &str, metric: &dyn EncodeMetric| {
             let name = format!("tidemark_primary_replica_{name}");
-            metric.encode_into(&mut encoder, &name, help)
+            metric.encode(encoder.encode_descriptor(&name, help, None, metric.metric_type())?)
         };
         put(
             "confirm_lag_seconds",

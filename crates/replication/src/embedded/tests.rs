@@ -15,7 +15,7 @@ struct Model {
     seq: u64,
     /// What each transaction wrote.
     log: Vec<BTreeSet<PageNo>>,
-    track: Option<Track>,
+    track: Option<PageLog>,
     record: Option<Generations>,
 }
 
@@ -76,7 +76,7 @@ impl Model {
     }
 
     /// As the node does before each answer.
-    fn track(&mut self) -> &Track {
+    fn page_log(&mut self) -> &PageLog {
         let at = self.at();
         let (mut known, mut since) = (self.record, None);
         if let Some(track) = &self.track {
@@ -91,7 +91,7 @@ impl Model {
         } else if self.random.bool() {
             since = known.map(|known| self.written(known.since));
         }
-        let begun = Track::begin(
+        let begun = PageLog::begin(
             (FIRST.start, known),
             DATABASE,
             Term(1),
@@ -110,8 +110,8 @@ impl Model {
             from: copy.frames + 1,
         };
         let count = self.count();
-        match self.track().due(wanted, count).unwrap() {
-            Due::Newest(newest) => {
+        match self.page_log().reply(wanted, count).unwrap() {
+            Reply::Newest(newest) => {
                 assert!(newest >= copy.generation, "a client never goes back");
                 if newest == copy.generation {
                     return true;
@@ -119,7 +119,7 @@ impl Model {
                 copy.generation += 1;
                 copy.frames = 0;
             }
-            Due::Frames { pages, count } => {
+            Reply::Frames { pages, count } => {
                 assert!(count >= pages.len());
                 copy.frames += u32::try_from(count).unwrap();
                 copy.pages.resize(self.pages.len(), u64::MAX);
@@ -132,7 +132,7 @@ impl Model {
                     "each answer leads to the newest state"
                 );
             }
-            Due::File => panic!("no file was asked for"),
+            Reply::File => panic!("no file was asked for"),
         }
         false
     }
@@ -147,7 +147,7 @@ fn every_client_comes_to_the_newest_state_by_itself() {
             match model.random.u8(0..20) {
                 0 => model.track = None,
                 1 => {
-                    let newest = model.track().generations.newest;
+                    let newest = model.page_log().generations.newest;
                     copies.push(Copy {
                         pages: model.pages.clone(),
                         generation: newest,
@@ -176,27 +176,27 @@ fn every_client_comes_to_the_newest_state_by_itself() {
 #[test]
 fn a_place_that_there_never_was_is_refused() {
     let at = Model::new(0).at();
-    let mut track = Track::begin((1, None), DATABASE, Term(1), (at, 3), None).unwrap();
+    let mut track = PageLog::begin((1, None), DATABASE, Term(1), (at, 3), None).unwrap();
     track.advance(&BTreeSet::from([PageNo(2), PageNo(3)]), at);
     let frames = |generation, from| Wanted::Frames { generation, from };
-    assert_eq!(track.due(frames(2, 3), 3), Ok(Due::Newest(2)));
+    assert_eq!(track.reply(frames(2, 3), 3), Ok(Reply::Newest(2)));
     for wanted in [frames(2, 4), frames(3, 1), Wanted::File { generation: 3 }] {
-        assert!(track.due(wanted, 3).is_err(), "{wanted:?}");
+        assert!(track.reply(wanted, 3).is_err(), "{wanted:?}");
     }
     // As many frames as the client has to count, though the database has fewer pages now.
-    let due = Due::Frames {
+    let due = Reply::Frames {
         pages: vec![PageNo(2)],
         count: 2,
     };
-    assert_eq!(track.due(frames(2, 1), 2), Ok(due));
+    assert_eq!(track.reply(frames(2, 1), 2), Ok(due));
 }
 
 #[test]
 fn generation_below_the_range_is_refused() {
     let at = Model::new(0).at();
-    let track = Track::begin((500, None), DATABASE, Term(1), (at, 3), None).unwrap();
-    let due = |generation, from| track.due(Wanted::Frames { generation, from }, 3);
-    assert_eq!(due(501, 1), Ok(Due::Newest(501)));
+    let track = PageLog::begin((500, None), DATABASE, Term(1), (at, 3), None).unwrap();
+    let due = |generation, from| track.reply(Wanted::Frames { generation, from }, 3);
+    assert_eq!(due(501, 1), Ok(Reply::Newest(501)));
     for (generation, from) in [(1, 4), (2, 1), (499, 1), (499, 7)] {
         assert!(due(generation, from).is_err(), "{generation}, {from}");
     }
@@ -224,7 +224,7 @@ fn numbers_only_rise() {
     let at = Model::new(0).at();
     let begin = |known, database, at| {
         let since = Some(BTreeSet::new());
-        let begun = Track::begin((1, known), database, Term(1), (at, 3), since);
+        let begun = PageLog::begin((1, known), database, Term(1), (at, 3), since);
         begun.map(|track| track.generations)
     };
     let first = begin(None, DATABASE, at).unwrap();

@@ -18,12 +18,12 @@ use futures_util::{Sink, SinkExt};
 use tidemark_host::{Threads, on_thread};
 use tidemark_net::Packer;
 use tidemark_protocol::Term;
-use tidemark_protocol::stream::SourceMessage;
 use tokio::task::yield_now;
 use tokio::time::{Instant, Interval, MissedTickBehavior, interval, timeout};
 
-use super::error::{PATIENCE, SessionError};
-use crate::metrics::Metrics;
+use super::error::{PATIENCE, ShipError};
+use super::metrics::Metrics;
+use crate::stream::SourceMessage;
 
 /// Bytes of a message from which on this task lets others of its thread have their turn: a socket that takes
 /// everything at once would keep it for as long as there is something to send.
@@ -114,7 +114,7 @@ pub(crate) struct Sender {
     /// Bytes of messages since the connection had taken everything.
     fed_bytes: usize,
     threads: Arc<dyn Threads>,
-    metrics: Arc<Metrics>,
+    metrics: Metrics,
 }
 
 impl Sender {
@@ -124,13 +124,13 @@ impl Sender {
         packed: bool,
         heartbeats: Heartbeats,
         threads: Arc<dyn Threads>,
-        metrics: Arc<Metrics>,
-    ) -> Result<Self, SessionError> {
+        metrics: Metrics,
+    ) -> Result<Self, ShipError> {
         let packer = packed.then(Packer::new).transpose();
         Ok(Self {
             heartbeats,
             sink,
-            packer: packer.map_err(SessionError::Pack)?,
+            packer: packer.map_err(ShipError::Pack)?,
             pace: Pace::default(),
             fed_bytes: 0,
             threads,
@@ -139,13 +139,13 @@ impl Sender {
     }
 
     /// Sends a message, and waits until the connection has taken it.
-    pub(crate) async fn send(&mut self, message: SourceMessage) -> Result<(), SessionError> {
+    pub(crate) async fn send(&mut self, message: SourceMessage) -> Result<(), ShipError> {
         self.feed(message).await?;
         self.flush().await
     }
 
     /// The same, but it may stay here until the next [`Self::flush`].
-    pub(crate) async fn feed(&mut self, message: SourceMessage) -> Result<(), SessionError> {
+    pub(crate) async fn feed(&mut self, message: SourceMessage) -> Result<(), ShipError> {
         let bytes = weight(&message);
         let bulk = self.fed_bytes + bytes >= BULK_BYTES;
         let packer = self.packer.take_if(|_| !(bulk && self.pace.fast));
@@ -162,7 +162,7 @@ impl Sender {
         if packer.is_some() {
             self.packer = packer;
         }
-        let encoded = encoded.map_err(SessionError::Pack)?;
+        let encoded = encoded.map_err(ShipError::Pack)?;
         // Only now: a heartbeat meanwhile has flushed what came before.
         self.fed_bytes += bytes;
         let sent = encoded.len();
@@ -183,19 +183,19 @@ impl Sender {
     async fn on_thread<T: Send + 'static>(
         &mut self,
         work: impl FnOnce() -> T + Send + 'static,
-    ) -> Result<T, SessionError> {
+    ) -> Result<T, ShipError> {
         let threads = Arc::clone(&self.threads);
         let mut done = pin!(on_thread(&*threads, work));
         loop {
             tokio::select! {
-                done = &mut done => return done.ok_or(SessionError::Thread),
+                done = &mut done => return done.ok_or(ShipError::Thread),
                 () = self.heartbeats.due() => self.send_heartbeat().await?,
             }
         }
     }
 
     /// Sends a heartbeat, which is never packed.
-    pub(crate) async fn send_heartbeat(&mut self) -> Result<(), SessionError> {
+    pub(crate) async fn send_heartbeat(&mut self) -> Result<(), ShipError> {
         // By itself, so that its time counts for the pace.
         self.flush().await?;
         let encoded = self.heartbeats.message().encode();
@@ -204,7 +204,7 @@ impl Sender {
     }
 
     /// Waits until the connection has taken everything.
-    pub(crate) async fn flush(&mut self) -> Result<(), SessionError> {
+    pub(crate) async fn flush(&mut self) -> Result<(), ShipError> {
         let begun = Instant::now();
         let flushed = in_time(self.fed_bytes, self.sink.flush()).await;
         if self.fed_bytes >= BULK_BYTES {
@@ -264,22 +264,22 @@ fn pack(message: &Bytes, packer: &mut Packer) -> std::io::Result<Bytes> {
 async fn in_time(
     bytes: usize,
     taken: impl Future<Output = Result<(), axum::Error>>,
-) -> Result<(), SessionError> {
+) -> Result<(), ShipError> {
     let limit = PATIENCE + Duration::from_secs((bytes / SLOWEST_BYTES_PER_SECOND) as u64);
     let what = "take a message";
     let taken = timeout(limit, taken).await;
-    let taken = taken.map_err(|_| SessionError::Silent { what, limit })?;
-    taken.map_err(|error| SessionError::Connection(error.to_string()))
+    let taken = taken.map_err(|_| ShipError::Silent { what, limit })?;
+    taken.map_err(|error| ShipError::Connection(error.to_string()))
 }
 
 #[cfg(test)]
 mod tests {
     use futures_util::sink;
-    use prometheus_client::registry::Registry;
+    use tidemark_protocol::DatabaseId;
     use tokio::time::sleep;
 
     use super::*;
-    use crate::consensus::transaction;
+    use crate::feed::tests::transaction;
 
     /// No time passes while a message is made.
     struct AtOnce;
@@ -291,7 +291,7 @@ mod tests {
     }
 
     /// Sends 8 MiB over a link that takes so many bytes a second.
-    async fn send_at(bytes_per_second: usize) -> Result<(), SessionError> {
+    async fn send_at(bytes_per_second: usize) -> Result<(), ShipError> {
         let link = sink::unfold((), move |(), message: Message| async move {
             let seconds = message.into_data().len() / bytes_per_second;
             sleep(Duration::from_secs(seconds as u64)).await;
@@ -299,9 +299,9 @@ mod tests {
         });
         let heartbeats = Heartbeats::new(Term(1), PATIENCE);
         let threads = Arc::new(AtOnce);
-        let metrics = Arc::new(Metrics::new(&mut Registry::default()));
+        let metrics = Metrics::default();
         let mut sender = Sender::new(Box::pin(link), false, heartbeats, threads, metrics)?;
-        let (term, transaction) = (Term(1), transaction(1, 2048));
+        let (term, transaction) = (Term(1), transaction(DatabaseId::CATALOGUE, 1, 2048));
         sender
             .send(SourceMessage::Transaction { term, transaction })
             .await
@@ -314,6 +314,6 @@ mod tests {
         send_at(SLOWEST_BYTES_PER_SECOND).await.expect("it is sent");
         assert!(begun.elapsed() > PATIENCE);
         let late = send_at(SLOWEST_BYTES_PER_SECOND / 2).await;
-        assert!(matches!(late, Err(SessionError::Silent { .. })), "{late:?}");
+        assert!(matches!(late, Err(ShipError::Silent { .. })), "{late:?}");
     }
 }

@@ -8,8 +8,9 @@ use std::collections::HashMap;
 use std::sync::Arc;
 
 use tidemark_engine::{Database, EngineError, page_hash};
-use tidemark_protocol::stream::{PAGES_PER_MESSAGE_MAX, PagesBuilder, SourceMessage};
 use tidemark_protocol::{DatabaseId, PAGE_SIZE, PageNo, Position, Term};
+
+use crate::stream::{PAGES_PER_MESSAGE_MAX, PagesBuilder, SourceMessage};
 
 /// Page hashes of followers that are arriving, in pieces.
 #[derive(Debug, Default)]
@@ -59,7 +60,7 @@ const PAGES_PER_SIGN: u32 = 16 * 1024;
 /// Sends the newest state of `database` as far as it differs from `theirs`. Blocks: runs on a SQL
 /// thread. Ends early, with `None`, when `deliver` says that nobody wants it any more; `deliver` is also
 /// called with nothing, now and then, while no page differs.
-pub(crate) fn send(
+pub fn send_image(
     database: &Arc<Database>,
     term: Term,
     theirs: &[u64],

@@ -1,7 +1,8 @@
 //! Why bytes are not a message of the stream.
 
+use tidemark_protocol::transaction::TransactionError;
+
 use super::{MAGIC, STREAM_VERSION};
-use crate::transaction::TransactionError;
 
 /// Why bytes are not a message of the stream.
 #[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]

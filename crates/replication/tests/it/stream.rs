@@ -3,17 +3,17 @@
 
 use bytes::Bytes;
 use proptest::prelude::*;
-use tidemark_protocol::stream::{
-    CONFIRMATIONS_PER_MESSAGE_MAX, ENVELOPE_BYTES, FollowerMessage, HASHES_PER_MESSAGE_MAX,
-    PAGES_PER_MESSAGE_MAX, PagesBuilder, SourceMessage, StreamError, VOTER_URL_BYTES_MAX,
-    VOTERS_PER_MESSAGE_MAX,
-};
 use tidemark_protocol::transaction::TransactionError;
 use tidemark_protocol::{NodeId, PageNo, Region, Term};
+use tidemark_replication::stream::{
+    CONFIRMATIONS_PER_MESSAGE_MAX, ENVELOPE_BYTES, HASHES_PER_MESSAGE_MAX, PAGES_PER_MESSAGE_MAX,
+    PagesBuilder, ReplicaMessage, SourceMessage, StreamError, VOTER_URL_BYTES_MAX,
+    VOTERS_PER_MESSAGE_MAX,
+};
 
+use crate::golden::{replica_messages, source_messages};
 use crate::values::{
-    any_database, any_position, any_transaction, bit_flips, database, follower_messages, page,
-    position, source_messages, truncations,
+    any_database, any_position, any_transaction, bit_flips, database, page, position, truncations,
 };
 
 /// Sizes of the fields around which the edits below are made.
@@ -32,7 +32,7 @@ fn payload(message: &Bytes) -> &[u8] {
 }
 
 fn follower(bytes: &Bytes) -> StreamError {
-    FollowerMessage::decode(bytes).expect_err("a bad message was read")
+    ReplicaMessage::decode(bytes).expect_err("a bad message was read")
 }
 
 fn source(bytes: &Bytes) -> StreamError {
@@ -41,7 +41,7 @@ fn source(bytes: &Bytes) -> StreamError {
 
 #[test]
 fn every_truncation_is_refused() {
-    for (_, message) in follower_messages() {
+    for (_, message) in replica_messages() {
         truncations(&message.encode(), |_, bytes| {
             assert!(matches!(follower(&bytes), StreamError::Length { .. }));
         });
@@ -55,11 +55,11 @@ fn every_truncation_is_refused() {
 
 #[test]
 fn every_truncation_behind_a_right_envelope_is_read_or_refused() {
-    for (name, message) in follower_messages() {
+    for (name, message) in replica_messages() {
         let whole = message.encode();
         for length in 0..payload(&whole).len() {
             let cut = sealed(whole[5], &payload(&whole)[..length]);
-            if let Ok(read) = FollowerMessage::decode(&cut) {
+            if let Ok(read) = ReplicaMessage::decode(&cut) {
                 // A shorter list, or a shorter name, is a message of its own.
                 assert_ne!(read, message, "{name} cut to {length}");
             }
@@ -78,12 +78,9 @@ fn every_truncation_behind_a_right_envelope_is_read_or_refused() {
 
 #[test]
 fn every_turned_bit_is_noticed() {
-    for (name, message) in follower_messages() {
+    for (name, message) in replica_messages() {
         bit_flips(&message.encode(), 1, |bit, bytes| {
-            assert!(
-                FollowerMessage::decode(&bytes).is_err(),
-                "{name}: bit {bit}"
-            );
+            assert!(ReplicaMessage::decode(&bytes).is_err(), "{name}: bit {bit}");
         });
     }
     for (name, message) in source_messages() {
@@ -96,7 +93,7 @@ fn every_turned_bit_is_noticed() {
 
 #[test]
 fn bytes_after_the_message_are_refused() {
-    for (_, message) in follower_messages() {
+    for (_, message) in replica_messages() {
         let long = [&message.encode()[..], b"x"].concat();
         assert!(matches!(
             follower(&Bytes::from(long)),
@@ -115,7 +112,7 @@ fn bytes_after_the_message_are_refused() {
 
 #[test]
 fn each_kind_of_bad_message_has_its_own_error() {
-    let good = FollowerMessage::Echo { stamp: 1 }.encode();
+    let good = ReplicaMessage::Echo { stamp: 1 }.encode();
     let edited = |at: usize, byte: u8| {
         let mut bytes = good.to_vec();
         bytes[at] = byte;
@@ -148,7 +145,7 @@ fn each_kind_of_bad_message_has_its_own_error() {
 
 #[test]
 fn messages_of_the_other_direction_are_refused() {
-    for (_, message) in follower_messages() {
+    for (_, message) in replica_messages() {
         let bytes = message.encode();
         assert_eq!(source(&bytes), StreamError::Kind { got: bytes[5] });
     }
@@ -190,7 +187,7 @@ fn voters_url_that_is_none_is_refused() {
 fn lists_over_their_bounds_are_refused() {
     let database = database();
     let hashes = vec![0; HASHES_PER_MESSAGE_MAX + 1];
-    let message = FollowerMessage::Hashes {
+    let message = ReplicaMessage::Hashes {
         database,
         first: PageNo(1),
         last: false,
@@ -206,7 +203,7 @@ fn lists_over_their_bounds_are_refused() {
         CONFIRMATIONS_PER_MESSAGE_MAX + 1,
         CONFIRMATIONS_PER_MESSAGE_MAX,
     );
-    let message = FollowerMessage::Applied {
+    let message = ReplicaMessage::Applied {
         confirmations: vec![(database, position()); got],
     };
     assert_eq!(
@@ -247,7 +244,7 @@ fn page_numbers_that_do_not_ascend_are_refused() {
         assert_eq!(source(&message.encode()), error);
     }
     for first in [0, u32::MAX] {
-        let message = FollowerMessage::Hashes {
+        let message = ReplicaMessage::Hashes {
             database: database(),
             first: PageNo(first),
             last: true,
@@ -296,24 +293,24 @@ fn bad_transaction_inside_is_named() {
     );
 }
 
-fn any_follower_message() -> impl Strategy<Value = FollowerMessage> {
+fn any_replica_message() -> impl Strategy<Value = ReplicaMessage> {
     let hashes = prop::collection::vec(any::<u64>(), 0..50);
     let confirmations = prop::collection::vec((any_database(), any_position()), 0..50);
     prop_oneof![
         (any::<u64>(), any::<u64>(), "[A-Z][A-Z0-9-]{0,31}").prop_map(|(node, term, region)| {
             let region = region.parse().unwrap();
-            FollowerMessage::Hello {
+            ReplicaMessage::Hello {
                 node: NodeId(node),
                 term: Term(term),
                 region,
             }
         }),
         (any_database(), prop::option::of(any_position()))
-            .prop_map(|(database, position)| FollowerMessage::Follow { database, position }),
-        any_database().prop_map(|database| FollowerMessage::Unfollow { database }),
+            .prop_map(|(database, position)| ReplicaMessage::Follow { database, position }),
+        any_database().prop_map(|database| ReplicaMessage::Unfollow { database }),
         (any_database(), 1..u32::MAX / 2, any::<bool>(), hashes).prop_map(
             |(database, first, last, hashes)| {
-                FollowerMessage::Hashes {
+                ReplicaMessage::Hashes {
                     database,
                     first: PageNo(first),
                     last,
@@ -321,8 +318,8 @@ fn any_follower_message() -> impl Strategy<Value = FollowerMessage> {
                 }
             }
         ),
-        confirmations.prop_map(|confirmations| FollowerMessage::Applied { confirmations }),
-        any::<u64>().prop_map(|stamp| FollowerMessage::Echo { stamp }),
+        confirmations.prop_map(|confirmations| ReplicaMessage::Applied { confirmations }),
+        any::<u64>().prop_map(|stamp| ReplicaMessage::Echo { stamp }),
     ]
 }
 
@@ -381,8 +378,8 @@ proptest! {
     #![proptest_config(ProptestConfig::with_cases(128))]
 
     #[test]
-    fn decoding_a_followers_message_gives_it_back(message in any_follower_message()) {
-        prop_assert_eq!(FollowerMessage::decode(&message.encode()).unwrap(), message);
+    fn decoding_a_followers_message_gives_it_back(message in any_replica_message()) {
+        prop_assert_eq!(ReplicaMessage::decode(&message.encode()).unwrap(), message);
     }
 
     #[test]
@@ -398,6 +395,6 @@ proptest! {
     ) {
         let head = if with_database { DATABASE_BYTES } else { 0 };
         let bytes = sealed(kind, &[&database().to_bytes()[..head], &payload].concat());
-        let _ = (FollowerMessage::decode(&bytes), SourceMessage::decode(&bytes));
+        let _ = (ReplicaMessage::decode(&bytes), SourceMessage::decode(&bytes));
     }
 }

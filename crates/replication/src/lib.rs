@@ -1,0 +1,21 @@
+//! How committed transactions reach the copies of a database.
+//!
+//! | part | what it does |
+//! |---|---|
+//! | [`Feed`] | keeps the newest committed transactions in memory, and wakes its subscribers |
+//! | [`Shipper`] | sends them to replicas, over one WebSocket each |
+//! | [`Source`] | is what the shipper needs from its node |
+//! | [`stream`] | defines the messages on that WebSocket |
+//! | [`embedded`] | knows which pages an embedded replica of libSQL's clients lacks |
+//!
+//! This crate knows neither consensus nor history. It reaches both through [`Source`].
+
+pub mod embedded;
+mod feed;
+mod ship;
+mod source;
+pub mod stream;
+
+pub use feed::{After, Feed};
+pub use ship::{Jurisdictions, Shipper, ShipperConfig, send_image};
+pub use source::{OpenDatabase, Source};

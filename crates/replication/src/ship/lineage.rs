@@ -1,0 +1,44 @@
+//! Whether a database of this cell went through a state that a replica holds.
+//!
+//! A replica gets only what was committed, and a leader has all of that. So a leader lacks such a state only if the cell was
+//! started from an old copy of its disks. Positions alone do not always show it: the cell may have written more since than it
+//! had lost.
+
+use std::time::Duration;
+
+use tidemark_protocol::{DatabaseId, Position, Seq};
+use tokio::time::timeout;
+
+use super::Shipper;
+use crate::stream::Lineage;
+
+/// Time for opening a database or reading its history.
+const LOOK_WAIT: Duration = Duration::from_secs(30);
+
+impl Shipper {
+    /// Looks for the state among the recent transactions, and then in the history.
+    pub(super) async fn lineage(&self, database: DatabaseId, state: Position) -> Lineage {
+        // A state from before a restore is compared with the end that the catalogue records: see `ancestry`.
+        let newest = self.feed.newest(database);
+        if state.seq == Seq::ZERO || newest.is_none_or(|newest| state.epoch < newest.epoch) {
+            return Lineage::Unknown;
+        }
+        let found = match self.feed.lineage(database, state) {
+            Lineage::Contains => return Lineage::Contains,
+            Lineage::Lacks => timeout(LOOK_WAIT, self.in_open_files(database, state)).await,
+            Lineage::Unknown => {
+                let lookup = self.source.went_through(database, state, None);
+                timeout(LOOK_WAIT, lookup).await.map(Lineage::from)
+            }
+        };
+        found.unwrap_or(Lineage::Unknown)
+    }
+
+    /// Looks again with the database open. A damaged copy may be behind its own cell, and proves nothing.
+    async fn in_open_files(&self, database: DatabaseId, state: Position) -> Lineage {
+        match self.source.open(database).await {
+            Some(open) if !open.is_damaged() => self.feed.lineage(database, state),
+            Some(_) | None => Lineage::Unknown,
+        }
+    }
+}

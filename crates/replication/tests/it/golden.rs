@@ -1,0 +1,140 @@
+//! One message of each kind. Every build must read and write it as its file in `testdata/` has it.
+
+use bytes::Bytes;
+use tidemark_protocol::{NodeId, PageNo, Region, Term};
+use tidemark_replication::stream::{Pages, PagesBuilder, ReplicaMessage, SourceMessage};
+
+use crate::values::{database, golden, page, position, transaction};
+
+pub(crate) fn pages() -> Pages {
+    let mut pages = PagesBuilder::default();
+    pages.push(PageNo(1), &page(1));
+    pages.push(PageNo(4), &page(4));
+    pages.take()
+}
+
+/// Every message of a follower, by the name of its file.
+pub(crate) fn replica_messages() -> Vec<(&'static str, ReplicaMessage)> {
+    let database = database();
+    let region: Region = "WEUR".parse().unwrap();
+    vec![
+        (
+            "hello",
+            ReplicaMessage::Hello {
+                node: NodeId(0xa1),
+                term: Term(5),
+                region,
+            },
+        ),
+        (
+            "follow",
+            ReplicaMessage::Follow {
+                database,
+                position: Some(position()),
+            },
+        ),
+        (
+            "follow-nothing",
+            ReplicaMessage::Follow {
+                database,
+                position: None,
+            },
+        ),
+        ("unfollow", ReplicaMessage::Unfollow { database }),
+        (
+            "hashes",
+            ReplicaMessage::Hashes {
+                database,
+                first: PageNo(9),
+                last: true,
+                hashes: vec![1, u64::MAX],
+            },
+        ),
+        (
+            "applied",
+            ReplicaMessage::Applied {
+                confirmations: vec![(database, position())],
+            },
+        ),
+        ("echo", ReplicaMessage::Echo { stamp: 77 }),
+        ("ask", ReplicaMessage::Ask { stamp: 77 }),
+    ]
+}
+
+/// Every message of a source, by the name of its file.
+pub(crate) fn source_messages() -> Vec<(&'static str, SourceMessage)> {
+    let database = database();
+    let term = Term(5);
+    let region: Region = "ENAM".parse().unwrap();
+    vec![
+        (
+            "welcome",
+            SourceMessage::Welcome {
+                node: NodeId(0xb2),
+                term,
+                region,
+                heartbeat_ms: 250,
+            },
+        ),
+        (
+            "transaction",
+            SourceMessage::Transaction {
+                term,
+                transaction: transaction(),
+            },
+        ),
+        ("need-hashes", SourceMessage::NeedHashes { database }),
+        (
+            "image-begin",
+            SourceMessage::ImageBegin {
+                database,
+                term,
+                position: position(),
+                page_count: 9,
+            },
+        ),
+        (
+            "pages",
+            SourceMessage::Pages {
+                database,
+                pages: pages(),
+            },
+        ),
+        ("image-end", SourceMessage::ImageEnd { database }),
+        ("dropped", SourceMessage::Dropped { database }),
+        ("heartbeat", SourceMessage::Heartbeat { stamp: 77, term }),
+        ("current", SourceMessage::Current { stamp: 77, term }),
+        (
+            "voters",
+            SourceMessage::Voters {
+                voters: vec![
+                    (NodeId(1), "http://10.0.1.5:8787".to_owned()),
+                    (NodeId(16), String::new()),
+                ],
+            },
+        ),
+        (
+            "packed",
+            SourceMessage::Packed {
+                message_bytes: 4177,
+                packed: Bytes::from_static(&[0x28, 0xb5, 0x2f, 0xfd, 0x00, 0x50]),
+            },
+        ),
+    ]
+}
+
+#[test]
+fn follower_messages_are_written_and_read_as_ever() {
+    for (name, want) in replica_messages() {
+        let stored = golden(&format!("v1/follower-{name}.bin"), &want.encode());
+        assert_eq!(ReplicaMessage::decode(&stored).unwrap(), want, "{name}");
+    }
+}
+
+#[test]
+fn source_messages_are_written_and_read_as_ever() {
+    for (name, want) in source_messages() {
+        let stored = golden(&format!("v1/source-{name}.bin"), &want.encode());
+        assert_eq!(SourceMessage::decode(&stored).unwrap(), want, "{name}");
+    }
+}
