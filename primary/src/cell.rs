@@ -29,6 +29,7 @@ use tokio_util::sync::CancellationToken;
 pub(crate) use self::catalogue::read_with;
 use tidemark_host::Environment;
 use tidemark_replication::embedded::EmbeddedReplicas;
+use tidemark_replication::read::EXPORTS_MAX;
 use tidemark_replication::{Feed, Shipper, ShipperConfig};
 
 use crate::archive::Archive;
@@ -44,7 +45,7 @@ use crate::install::Installer;
 use crate::machine::CellMachine;
 use crate::members::Members;
 use crate::metrics::{ConsensusCollector, Metrics};
-use crate::node::{Branches, EXPORTS_MAX, Makings};
+use crate::node::{Branches, Makings};
 use crate::offsite::{self};
 use crate::pipeline::{Line, OpenTransactions, PipelineContext, Room};
 use crate::restored;

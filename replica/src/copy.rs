@@ -69,6 +69,12 @@ pub(crate) struct Open {
     _held: mpsc::Sender<Infallible>,
 }
 
+impl std::borrow::Borrow<Database> for Open {
+    fn borrow(&self) -> &Database {
+        &self.database
+    }
+}
+
 /// Resolves when nobody holds an [`Open`] any more.
 pub(crate) type Released = mpsc::Receiver<Infallible>;
 

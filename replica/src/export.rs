@@ -3,17 +3,15 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use tidemark_engine::{ExportError, ReadError};
+use tidemark_engine::ReadError;
 use tidemark_protocol::dump::{DumpOptions, DumpOutput};
 use tidemark_protocol::{Bookmark, DatabaseId, Exported, Failure, FailureKind};
+use tidemark_replication::read::{export_failure, export_permit};
 use tokio::time::{Instant, timeout_at};
 
 use crate::config::WAKE_WAIT;
 use crate::copy::{Copy, Open};
 use crate::core::Core;
-
-/// Exports at a time. Each keeps a thread, a connection, and the WAL of its database from starting over.
-pub(crate) const EXPORTS_MAX: usize = 4;
 
 /// Writes a database to `output`, as far as this replica has come.
 pub(crate) async fn export(
@@ -34,11 +32,7 @@ pub(crate) async fn export(
     if copy.lacks_first_state(&catalogue).is_some() {
         return Err(Failure::unfilled(database));
     }
-    let permit = Arc::clone(&core.site.exports).try_acquire_owned();
-    let permit = permit.map_err(|_| {
-        let text = format!("{EXPORTS_MAX} exports are running, which is this node's limit");
-        Failure::new(FailureKind::Overloaded, text).retry_after(Duration::from_secs(5))
-    })?;
+    let permit = export_permit(&core.site.exports, "exports")?;
     let awake = copy.awake(until.min(Instant::now() + WAKE_WAIT)).await;
     let Some(open) = awake else {
         let text = format!("the copy of database {database} cannot be read now");
@@ -59,16 +53,12 @@ pub(crate) async fn export(
     let exported = timeout_at(until, exporting).await.map_err(|_| late())?;
     let exported =
         exported.ok_or_else(|| Failure::new(FailureKind::Internal, "the export panicked"))?;
-    let position = exported.map_err(|error| match error {
-        ExportError::Plan(error) => Failure::new(FailureKind::BadRequest, error.to_string()),
-        ExportError::Unwanted => Failure::new(FailureKind::Unavailable, error.to_string()),
-        ExportError::Read(ReadError::Deadline) => late(),
-        ExportError::Read(error @ ReadError::Sql(_)) => {
-            Failure::new(FailureKind::Sql, error.to_string())
-        }
-        ExportError::Read(error) => Failure::new(FailureKind::Damaged, error.to_string()),
-        error => Failure::new(FailureKind::Internal, error.to_string()),
-    })?;
+    let of_read = |error| match error {
+        ReadError::Deadline => late(),
+        error @ ReadError::Sql(_) => Failure::new(FailureKind::Sql, error.to_string()),
+        error => Failure::new(FailureKind::Damaged, error.to_string()),
+    };
+    let position = exported.map_err(|error| export_failure(error, of_read))?;
     Ok(Exported {
         bookmark: Bookmark::issue(catalogue.bookmark_key(), database, position),
     })

@@ -4,7 +4,6 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use async_trait::async_trait;
-use tidemark_engine::{EngineError, VerifyError};
 use tidemark_protocol::catalogue::CatalogueEntry;
 use tidemark_protocol::dump::{DumpOptions, DumpOutput};
 use tidemark_protocol::node::{
@@ -15,6 +14,7 @@ use tidemark_protocol::{
     ClusterId, DatabaseId, Epoch, Execute, Executed, Exported, Failure, FailureKind, Node,
     Position, Region, Seq, StateChecksum,
 };
+use tidemark_replication::read::verify;
 use tokio::time::Instant;
 
 use crate::config::{SUCCESSOR_WAIT, WAKE_WAIT};
@@ -112,24 +112,13 @@ impl Node for Replica {
             return Err(Failure::new(FailureKind::Damaged, message));
         };
         let verified = self.core().on_thread(move || {
-            let verified = open.database.verify();
+            let verified = verify(&open.database);
             copy.report_damage(&open.database);
             verified
         });
-        let verified = verified.await;
-        let verified = verified.ok_or_else(|| internal("verifying panicked"))?;
-        verified.map_err(|error| {
-            let message = error.to_string();
-            match error {
-                VerifyError::Slow { .. } => Failure::new(FailureKind::Deadline, message),
-                VerifyError::Busy { .. } => Failure::new(FailureKind::Overloaded, message),
-                VerifyError::Large { .. } => Failure::new(FailureKind::TooLarge, message),
-                VerifyError::Engine(EngineError::Damaged { .. }) => {
-                    Failure::new(FailureKind::Damaged, message)
-                }
-                VerifyError::Engine(_) | _ => internal(&message),
-            }
-        })
+        verified
+            .await
+            .ok_or_else(|| internal("verifying panicked"))?
     }
 
     async fn export(

@@ -8,10 +8,10 @@
 //! transactions have become readable lately, and compared with the trip. A read that may not be forwarded has
 //! nothing better to do than to wait for as long as its deadline allows.
 
-use std::cmp::Ordering;
 use std::time::Duration;
 
 use tidemark_protocol::{OnMiss, Position};
+use tidemark_replication::read::{Comparison, compare};
 
 use crate::sabotage;
 use crate::standing::{Condition, Standing};
@@ -166,9 +166,7 @@ pub(crate) fn judge(standing: &Standing, wish: &Wish, outlook: Option<&Outlook>)
             let lacking = same_epoch.then(|| wanted.seq.0.saturating_sub(reached.seq.0));
             (Miss::Behind { reached }, forwards(lacking))
         }
-        (Some(reached), Some(wanted))
-            if reached.age(&wanted) == Ordering::Equal && reached != wanted =>
-        {
+        (Some(reached), Some(wanted)) if compare(reached, wanted) == Comparison::Diverged => {
             return Verdict::Miss(Miss::Lost { reached });
         }
         (Some(_), _) if !wish.is_fresh() => {

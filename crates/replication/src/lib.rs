@@ -1,4 +1,4 @@
-//! How committed transactions reach the copies of a database.
+//! How committed transactions reach the copies of a database, and how a copy answers a read.
 //!
 //! | part | what it does |
 //! |---|---|
@@ -6,12 +6,14 @@
 //! | [`Shipper`] | sends them to replicas, over one WebSocket each |
 //! | [`Source`] | is what the shipper needs from its node |
 //! | [`stream`] | defines the messages on that WebSocket |
+//! | [`read`] | answers a read by bookmark from a copy |
 //! | [`embedded`] | knows which pages an embedded replica of libSQL's clients lacks |
 //!
 //! This crate knows neither consensus nor history. It reaches both through [`Source`].
 
 pub mod embedded;
 mod feed;
+pub mod read;
 mod ship;
 mod source;
 pub mod stream;

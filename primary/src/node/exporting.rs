@@ -6,6 +6,7 @@ use std::time::{Duration, Instant};
 use tidemark_engine::ExportError;
 use tidemark_protocol::dump::{DumpOptions, DumpOutput};
 use tidemark_protocol::{Bookmark, DatabaseId, Exported, Failure, FailureKind};
+use tidemark_replication::read;
 use tokio::sync::OwnedSemaphorePermit;
 use tokio::time::timeout_at;
 
@@ -13,9 +14,6 @@ use super::reading::read_failure;
 use crate::cell::Primary;
 use crate::failures::{deadline, no_database, not_leading};
 use crate::pipeline::Line;
-
-/// Exports, and previews of restores, at a time. Each keeps a thread, a connection, and the WAL of its database from starting over.
-pub(crate) const EXPORTS_MAX: usize = 4;
 
 impl Primary {
     pub(super) async fn export_database(
@@ -48,13 +46,7 @@ impl Primary {
 
     /// Held by who reads all of a database at once.
     pub(super) fn begin_export(&self) -> Result<OwnedSemaphorePermit, Failure> {
-        let permit = Arc::clone(&self.exports).try_acquire_owned();
-        permit.map_err(|_| {
-            let text = format!(
-                "{EXPORTS_MAX} exports and previews are running, which is this node's limit"
-            );
-            Failure::new(FailureKind::Overloaded, text).retry_after(Duration::from_secs(5))
-        })
+        read::export_permit(&self.exports, "exports and previews")
     }
 }
 
@@ -67,12 +59,7 @@ fn export_failure(error: ExportError, line: &Line, limit: Duration) -> Failure {
     if line.is_leaving() {
         return leaving(line);
     }
-    match error {
-        ExportError::Plan(error) => Failure::new(FailureKind::BadRequest, error.to_string()),
-        ExportError::Read(error) => read_failure(error, limit),
-        ExportError::Unwanted => Failure::new(FailureKind::Unavailable, error.to_string()),
-        error => Failure::new(FailureKind::Internal, error.to_string()),
-    }
+    read::export_failure(error, |error| read_failure(error, limit))
 }
 
 /// The files are to be let go of.

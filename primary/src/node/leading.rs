@@ -11,6 +11,7 @@ use tidemark_protocol::{
     ReadContract, Right, Rules, Seq, Term,
 };
 use tidemark_replication::Shipper;
+use tidemark_replication::read::{Comparison, compare};
 use tidemark_replication::stream::Lineage;
 use tokio::time::{Instant, timeout_at};
 
@@ -204,8 +205,9 @@ impl Primary {
             expires,
         } = task;
         if !to_writer {
-            let served_by = &self.context.served_by;
-            let read = self.read(line, &mut request, expires, served_by).await;
+            let readers = self.readers(&self.context.served_by);
+            let read = readers.run(line.database(), &mut request, expires.into_std());
+            let read = read.await;
             match read_outcome(read.ok_or_else(shut_down)?, request.time_max()) {
                 Ok(Read::Done(rendered, position)) => {
                     return Ok(Some(Written {
@@ -300,8 +302,7 @@ async fn check_bookmark(
     let Some(current) = line.database().read_position() else {
         return Ok(wanted.seq);
     };
-    let same_age = current.age(&wanted).is_eq();
-    if behind(Some(current)) || (same_age && current != wanted) {
+    if compare(current, wanted) != Comparison::Reached {
         return Err(Failure::new(
             FailureKind::LostBookmark,
             format!(

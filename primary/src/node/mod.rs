@@ -43,7 +43,6 @@ use tidemark_protocol::{
 use tokio::time::Instant;
 
 pub(crate) use self::branch::{Branches, routes};
-pub(crate) use self::exporting::EXPORTS_MAX;
 pub(crate) use self::making::Makings;
 use crate::cell::Primary;
 use crate::consensus::Leader;
@@ -137,7 +136,8 @@ impl Node for Primary {
         }
         let line = self.line(database).await?;
         let source = Arc::clone(line.database());
-        self.on_sql_thread(move || reading::verify(&source)).await?
+        self.on_sql_thread(move || tidemark_replication::read::verify(&source))
+            .await?
     }
 
     async fn export(

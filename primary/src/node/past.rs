@@ -42,7 +42,7 @@ impl Primary {
             let control = Control::until(expires.into_std()).within(request.run_max);
             let source = Arc::clone(copy.database());
             let read = source.read(&request.statements, &control, &mut sink);
-            read.map(|position| Read::Done(sink.finish(), position))
+            read.map(|position| (sink.finish(), position))
         });
         let Read::Done(rendered, position) = read_outcome(read.await?, limit)? else {
             let text = "a past state is read-only";

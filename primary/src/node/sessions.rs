@@ -1,50 +1,53 @@
-//! Reads of a session on a voter that does not lead: from its own copy, as a replica does.
+//! A follower's part of a read by bookmark. [`tidemark_replication::read`] lists the steps.
 //!
-//! 1. The bookmark is verified, and the copy watched until it has reached it, within a part of the request's
-//!    deadline ([`OnMiss::patience`]).
-//! 2. The statements run on the readers that a leader's reads run on.
-//! 3. What this copy cannot answer goes to the leader: writes, bookmarks of a foreign or lost history, a
-//!    damaged copy. So does what SQLite refuses, which may be a write that it did not come to know as one; but
-//!    once nobody leads, a refusal by the state that was asked for, of a request without an id, is the answer.
+//! The leader gets what this copy cannot answer: writes, bookmarks of a foreign or lost history, and reads of a damaged copy. It
+//! also gets what SQLite refuses, which may be a write that SQLite did not recognise as one. While no node leads, such a refusal
+//! is the answer, if it came from the state that was asked for and the request has no id.
 //!
-//! Why nothing uncommitted can be seen here: readers open the real WAL alone. Into that goes what the state
-//! machine hands to the writer, which consensus calls for committed entries only, and on a leader what was
-//! acknowledged, which is committed too. What a deposed leader had executed beyond that is in its overlay,
-//! which no reader sees, and is discarded. Since positions only grow, a session that carries its bookmark
-//! never goes back, whichever voters it asks, an old leader without a majority among them.
+//! No reader sees anything uncommitted here, because readers open only the real WAL. The writer applies to it only what was
+//! committed. What a deposed leader executed beyond that is in its overlay, which no reader sees and which is discarded. Positions
+//! only grow, so a session that carries its bookmark never goes back, even at an old leader that has lost its majority.
 
-use std::cmp::Ordering;
+use std::sync::Arc;
 use std::time::Duration;
 
-use tidemark_engine::ReadError;
+use tidemark_engine::{Database, ReadError};
 use tidemark_protocol::node::Answer;
 use tidemark_protocol::render::ServedBy;
-use tidemark_protocol::trace::TARGET;
 use tidemark_protocol::{
-    Bookmark, DatabaseId, Delivered, Execute, Failure, FailureKind, OnMiss, Position, ReadContract,
-    Rules, Seq,
+    Bookmark, BookmarkError, Catalogue, DatabaseId, Delivered, Execute, Failure, FailureKind,
+    OnMiss, Position, ReadContract, Seq, Why,
 };
+use tidemark_replication::read::{self, Comparison, Declined, LocalCopy, Ready, Target};
 use tokio::time::{Instant, timeout_at};
-use tracing::field::{self, Empty};
-use tracing::{Instrument, debug_span};
+use tracing::Instrument;
 
-use super::reading::{Read, read_outcome};
+use super::reading::read_failure;
 use crate::cell::Primary;
 use crate::failures::shut_down;
+use crate::pipeline::Line;
 
-/// How often a read that waits makes sure that there is still something to wait for.
+/// How often a waiting read checks that there is still a leader to wait for.
 const LOOK_AGAIN: Duration = Duration::from_millis(500);
 
+/// A follower's copy of a database, during one read.
+struct FollowerCopy<'a> {
+    primary: &'a Primary,
+    catalogue: &'a Catalogue,
+    line: Arc<Line>,
+    /// The copy's position when the request came.
+    position: Option<Position>,
+    /// The oldest state that the read accepts.
+    wanted: Option<Position>,
+}
+
 impl Primary {
-    /// Answers a session's read from this node's copy. `None`: the leader should.
+    /// Answers a session's read from this node's copy. Returns `None` if the leader should answer it.
     pub(super) async fn read_copy(&self, request: &mut Execute) -> Result<Option<Answer>, Failure> {
         let Some(catalogue) = self.catalogue() else {
             return Ok(None);
         };
-        if request.rules == Rules::Script {
-            return Ok(None);
-        }
-        if catalogue.get(request.database).is_none() {
+        if read::needs_leader(request).is_some() || catalogue.get(request.database).is_none() {
             return Ok(None);
         }
         let Some(line) = self.databases.wake(request.database).await else {
@@ -53,166 +56,154 @@ impl Primary {
         if line.is_damaged() || line.known_to_write(&request.statements) {
             return Ok(None);
         }
-        let mut wanted = match request.read {
-            ReadContract::Bookmark(bookmark) => {
-                match bookmark.verify(catalogue.bookmark_key(), request.database) {
-                    Ok(wanted) => Some(wanted),
-                    // Perhaps of a newer database of the same name, which the catalogue here lacks.
-                    Err(_) => return Ok(None),
-                }
-            }
-            ReadContract::FirstUnconstrained
-            | ReadContract::Primary
-            | ReadContract::FirstPrimary => None,
-        };
-        let position = line.database().position();
-        if let Some(wanted) = wanted {
-            // The leader looks a state from before a restore up in its history.
-            if catalogue.check_kept(request.database, wanted)?.is_some()
-                && (request.on_miss != OnMiss::Stale || self.other_leader().is_some())
-            {
-                return Ok(None);
-            }
-            let is_of_old_epoch = position.is_some_and(|position| position.epoch > wanted.epoch);
-            if is_of_old_epoch && !self.is_member_in(&catalogue) {
-                // This catalogue may not say yet where that epoch ended.
-                return Ok(None);
-            }
-        }
-        // A branch has its name before its content is in these files: nobody may take it for empty.
-        let is_empty = position.is_some_and(|position| position.seq == Seq::ZERO);
-        let origin = catalogue.origin(request.database).filter(|_| is_empty);
-        if request.on_miss == OnMiss::Forward && is_empty && (wanted.is_none() || origin.is_some())
-        {
-            return Ok(None);
-        }
-        wanted = wanted.or(origin.map(|origin| origin.first()));
-        let begun = Instant::now();
-        if let Some(wanted) = wanted
-            && let Err(reached) = self.waits_for(request, wanted).await
-        {
-            match request.on_miss {
-                OnMiss::Forward => return Ok(None),
-                // A branch has no state before its first one.
-                OnMiss::Stale if origin.is_none() => {}
-                OnMiss::Error | OnMiss::Stale => {
-                    return Err(stale(request.database, reached, wanted));
-                }
-            }
-        }
-        let waited = begun.elapsed();
-        // It may be another one by now.
-        let Some(line) = self.databases.wake(request.database).await else {
-            return Ok(None);
+        let mut copy = FollowerCopy {
+            primary: self,
+            catalogue: &catalogue,
+            position: line.database().position(),
+            line,
+            wanted: None,
         };
         let served_by = ServedBy {
             primary: false,
             ..self.context.served_by.clone()
         };
-        let read = self.read(&line, request, begun + request.deadline, &served_by);
-        let read = read.await.ok_or_else(shut_down)?;
-        if matches!(&read, Err(ReadError::Sql(error)) if error.blames_the_file()) {
-            return Ok(None);
-        }
-        match read_outcome(read, request.time_max()) {
-            Ok(Read::Done(rendered, position)) => {
-                let behind = wanted.is_some_and(|wanted| !position.reached(&wanted));
-                let lost = wanted.is_some_and(|wanted| is_lost(position, wanted));
-                if lost || (behind && request.on_miss != OnMiss::Stale) {
-                    return Ok(None);
-                }
-                let key = catalogue.bookmark_key();
-                Ok(Some(Answer {
-                    results: rendered.results,
-                    bookmark: Bookmark::issue(key, request.database, position),
-                    repeated: false,
-                    tally: rendered.tally,
-                    connection: rendered.connection,
-                    delivered: Delivered {
-                        waited,
-                        ..Delivered::default()
-                    },
-                }))
-            }
-            Ok(Read::Writes) => {
-                line.note_write(&request.statements);
-                Ok(None)
-            }
-            Err(failure) if failure.kind == FailureKind::Sql => {
-                let may_ask = !self.contact.patience().is_zero();
-                if may_ask || may_be_the_states_fault(request, wanted) {
-                    return Ok(None);
-                }
-                Err(failure)
-            }
-            Err(failure)
-                if matches!(failure.kind, FailureKind::Damaged | FailureKind::Internal) =>
-            {
-                let database = request.database;
-                tracing::warn!(%database, %failure, "this node's copy cannot be read");
-                Ok(None)
-            }
-            Err(failure) => Err(failure),
+        match read::by_bookmark(&mut copy, &catalogue, self.readers(&served_by), request).await {
+            Ok(answer) => Ok(Some(answer)),
+            Err(Declined::Forward(_)) => Ok(None),
+            Err(Declined::Fail(failure)) => Err(failure),
         }
     }
+}
 
-    /// [`Self::reaches`], told of if there is anything to wait for.
-    async fn waits_for(&self, request: &Execute, wanted: Position) -> Result<(), Option<Position>> {
+impl LocalCopy for FollowerCopy<'_> {
+    type Open = Database;
+
+    fn bad_bookmark(_: &Execute, _: Bookmark, _: BookmarkError) -> Declined {
+        // It may be of a newer database with the same name, which this catalogue lacks.
+        Declined::Forward(Why::Bookmark)
+    }
+
+    fn has_leader(&self) -> bool {
+        self.primary.other_leader().is_some()
+    }
+
+    fn is_empty(&self) -> bool {
+        self.position.is_some_and(|at| at.seq == Seq::ZERO)
+    }
+
+    fn lacks_first_state(&self, catalogue: &Catalogue) -> Option<Position> {
+        let origin = catalogue.origin(self.line.id())?;
+        self.is_empty().then(|| origin.first())
+    }
+
+    async fn wait(
+        &mut self,
+        request: &mut Execute,
+        target: Target,
+    ) -> Result<Ready<Database>, Declined> {
+        self.wanted = target.wanted;
         let begun = Instant::now();
-        let line = self.databases.wake(request.database).await.ok_or(None)?;
-        let position = line.database().position();
-        drop(line);
-        if position.is_some_and(|position| position.reached(&wanted)) {
-            return Ok(());
+        if let Some(wanted) = target.wanted {
+            let is_of_old_epoch = matches!(request.read, ReadContract::Bookmark(_))
+                && self.position.is_some_and(|at| at.epoch > wanted.epoch);
+            if is_of_old_epoch && !self.primary.is_member_in(self.catalogue) {
+                // This catalogue may not say yet where that epoch ended.
+                return Err(Declined::Forward(Why::Bookmark));
+            }
+            if self.position.is_none_or(|at| !at.reached(&wanted)) {
+                let span = read::wait_span(request, Some(wanted));
+                let outcome = self.reach(request, wanted).instrument(span.clone()).await;
+                span.record("met", outcome.is_ok());
+                let metrics = &self.primary.context.metrics;
+                metrics.waited(outcome.is_ok(), begun.elapsed());
+                match (outcome, request.on_miss) {
+                    (Ok(()), _) => {}
+                    (Err(_), OnMiss::Forward) => return Err(Declined::Forward(Why::Behind)),
+                    (Err(_), OnMiss::Stale) if !target.is_pending_branch => {}
+                    (Err(reached), OnMiss::Error | OnMiss::Stale) => {
+                        return Err(stale(request.database, reached, wanted).into());
+                    }
+                }
+            }
         }
-        let span = debug_span!(
-            target: TARGET,
-            "wait",
-            db = %request.database,
-            request = request.request.map(field::display),
-            %wanted,
-            met = Empty,
-        );
-        let outcome = self.reaches(request, wanted);
-        let outcome = outcome.instrument(span.clone()).await;
-        span.record("met", outcome.is_ok());
-        let took = begun.elapsed();
-        self.context.metrics.waited(outcome.is_ok(), took);
-        outcome
+        let delivered = Delivered {
+            waited: begun.elapsed(),
+            ..Delivered::default()
+        };
+        // The copy may have been replaced during the wait.
+        let line = self.primary.databases.wake(request.database).await;
+        self.line = line.ok_or(Declined::Forward(Why::Unreadable))?;
+        Ok(Ready {
+            open: Arc::clone(self.line.database()),
+            expires: (begun + request.deadline).into_std(),
+            delivered,
+        })
     }
 
-    /// Waits until readers here see `wanted`. Otherwise says what they see.
-    async fn reaches(&self, request: &Execute, wanted: Position) -> Result<(), Option<Position>> {
+    fn failed(&self, request: &Execute, error: Option<ReadError>) -> Declined {
+        let failure = match error {
+            None => return shut_down().into(),
+            Some(ReadError::NotReadOnly { .. }) => {
+                self.line.note_write(&request.statements);
+                return Declined::Forward(Why::Write);
+            }
+            Some(ReadError::Sql(error)) if error.blames_the_file() => {
+                return Declined::Forward(Why::Unreadable);
+            }
+            Some(error) => read_failure(error, request.time_max()),
+        };
+        if matches!(failure.kind, FailureKind::Damaged | FailureKind::Internal) {
+            let database = request.database;
+            tracing::warn!(%database, %failure, "this node's copy cannot be read");
+            return Declined::Forward(Why::Unreadable);
+        }
+        let may_ask = !self.primary.contact.patience().is_zero();
+        if failure.kind == FailureKind::Sql && (may_ask || leader_may_accept(request, self.wanted))
+        {
+            return Declined::Forward(Why::Sql);
+        }
+        failure.into()
+    }
+
+    async fn check(&self, request: &Execute, position: Position) -> Result<(), Declined> {
+        match self.wanted.map(|wanted| read::compare(position, wanted)) {
+            None | Some(Comparison::Reached) => Ok(()),
+            Some(Comparison::Behind) if request.on_miss == OnMiss::Stale => Ok(()),
+            Some(Comparison::Behind) => Err(Declined::Forward(Why::Behind)),
+            Some(Comparison::Diverged) => Err(Declined::Forward(Why::Bookmark)),
+        }
+    }
+}
+
+impl FollowerCopy<'_> {
+    /// Waits until readers see `wanted`. Otherwise fails with the position that they see.
+    async fn reach(&self, request: &Execute, wanted: Position) -> Result<(), Option<Position>> {
+        let primary = self.primary;
         let until = Instant::now() + request.on_miss.patience(request.deadline);
         loop {
-            let line = self.databases.wake(request.database).await.ok_or(None)?;
+            let line = primary.databases.wake(request.database).await.ok_or(None)?;
             let mut advanced = std::pin::pin!(line.advanced());
-            // Before the look: what comes after it wakes.
+            // Registered before the position is read, so that no later change is missed.
             advanced.as_mut().enable();
             let position = line.database().position();
             if position.is_some_and(|position| position.reached(&wanted)) {
                 return Ok(());
             }
-            // Without a leader nothing comes, and it costs nothing to say so.
-            let hopeless = request.on_miss == OnMiss::Forward && !self.contact.is_fresh();
+            // Without a leader nothing arrives, so waiting is useless.
+            let hopeless = request.on_miss == OnMiss::Forward && !primary.contact.is_fresh();
             let now = Instant::now();
             if hopeless || now >= until {
                 return Err(position);
             }
-            // Late or not, the next look decides.
+            // The next round decides, whether this wait timed out or not.
             let _ = timeout_at(until.min(now + LOOK_AGAIN), advanced).await;
         }
     }
 }
 
-/// Whether the history of this copy has another state where `wanted` should be.
-fn is_lost(reached: Position, wanted: Position) -> bool {
-    reached.age(&wanted) == Ordering::Equal && reached != wanted
-}
-
-/// Whether the leader might not refuse what SQLite refuses here.
-fn may_be_the_states_fault(request: &Execute, wanted: Option<Position>) -> bool {
-    // A table that is made again is refused before it is known to be a write.
+/// Whether the leader might accept what SQLite refuses here.
+fn leader_may_accept(request: &Execute, wanted: Option<Position>) -> bool {
+    // SQLite refuses a repeated CREATE TABLE before it knows that the statement writes.
     let may_be_a_retry = request.request.is_some();
     let may_be_too_old = wanted.is_none() && request.on_miss == OnMiss::Forward;
     may_be_a_retry || may_be_too_old

@@ -9,11 +9,12 @@ use tidemark_host::Deadline;
 use tidemark_protocol::interactive::{Mode, Run};
 use tidemark_protocol::render::Rendered;
 use tidemark_protocol::{Failure, FailureKind, Position, RequestId, Right, Rights, Term};
+use tidemark_replication::read::INLINE_WAIT;
 use tokio::time::timeout_at;
 
 use crate::cell::Primary;
 use crate::failures::{deadline, not_leading, shut_down};
-use crate::node::reading::{INLINE_PATIENCE, read_failure};
+use crate::node::reading::read_failure;
 use crate::pipeline::{AtWork, Begun, Line, Outcome, Placed, Start, check_unchanged, lock};
 
 impl Primary {
@@ -164,7 +165,7 @@ impl Primary {
     ) -> Result<Result<(Rendered, Position), ReadError>, Failure> {
         let limit = until.expires.into_std();
         let inline = Control {
-            deadline: limit.min(Instant::now() + INLINE_PATIENCE),
+            deadline: limit.min(Instant::now() + INLINE_WAIT),
             steps_max: Some(self.config.inline_steps_max),
         };
         let (bounds, served_by) = (self.context.answer, self.context.served_by.clone());

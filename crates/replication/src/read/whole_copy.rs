@@ -1,0 +1,47 @@
+//! Reads of a whole copy, which every kind of node serves: exports and verification.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use tidemark_engine::{Database, EngineError, ExportError, ReadError, VerifyError};
+use tidemark_protocol::node::Verification;
+use tidemark_protocol::{Failure, FailureKind};
+use tokio::sync::{OwnedSemaphorePermit, Semaphore};
+
+/// The most exports that a node runs at one time. Each holds a thread and a connection, and keeps a WAL from starting over.
+pub const EXPORTS_MAX: usize = 4;
+
+/// Takes one of the node's [`EXPORTS_MAX`] permits. The failure calls their `holders` by that name.
+pub fn export_permit(
+    permits: &Arc<Semaphore>,
+    holders: &str,
+) -> Result<OwnedSemaphorePermit, Failure> {
+    Arc::clone(permits).try_acquire_owned().map_err(|_| {
+        let text = format!("{EXPORTS_MAX} {holders} are running, which is this node's limit");
+        Failure::new(FailureKind::Overloaded, text).retry_after(Duration::from_secs(5))
+    })
+}
+
+/// Returns the failure that the client of an export gets. `of_read` gives it for a failed read.
+pub fn export_failure(error: ExportError, of_read: impl FnOnce(ReadError) -> Failure) -> Failure {
+    match error {
+        ExportError::Plan(error) => Failure::new(FailureKind::BadRequest, error.to_string()),
+        ExportError::Read(error) => of_read(error),
+        ExportError::Unwanted => Failure::new(FailureKind::Unavailable, error.to_string()),
+        error => Failure::new(FailureKind::Internal, error.to_string()),
+    }
+}
+
+/// Recomputes the checksum of all pages. It blocks.
+pub fn verify(database: &Database) -> Result<Verification, Failure> {
+    database.verify().map_err(|error| {
+        let kind = match error {
+            VerifyError::Slow { .. } => FailureKind::Deadline,
+            VerifyError::Busy { .. } => FailureKind::Overloaded,
+            VerifyError::Large { .. } => FailureKind::TooLarge,
+            VerifyError::Engine(EngineError::Damaged { .. }) => FailureKind::Damaged,
+            VerifyError::Engine(_) | _ => FailureKind::Internal,
+        };
+        Failure::new(kind, error.to_string())
+    })
+}
