@@ -9,7 +9,7 @@
 //!   been committed for longer than that.
 //!
 //! No clocks of two machines are compared for either. How a replica proves the second is told where it does
-//! (`replica/src/soundings.rs`).
+//! (`replica/src/freshness.rs`).
 
 use std::fmt;
 use std::str::FromStr;

@@ -1,23 +1,19 @@
-//! The auditor: every copy is read again, page by page, and compared with what its position says.
+//! The auditor reads every copy again, page by page, and compares it with the checksum of its position.
 //!
-//! A position holds the checksum of the whole content, and what is applied is verified against it; but by the
-//! hashes of what was applied, kept in memory. A page that changes on disk afterwards is noticed only when
-//! something reads it. So one task goes round all copies, the one that was looked at longest ago first, and
-//! recomputes the checksum from the pages as the files hold them now.
+//! Each transaction is verified against that checksum, but with page hashes that are kept in memory. A page that changes on disk
+//! later is noticed only when something reads it. So one task visits all copies, the least recently audited first, and computes
+//! the checksum from the files.
 //!
-//! The alternative was to send a sampled read here and to the primary at the same position, and to compare the
-//! answers. That proves less: a sample sees the pages that it touches, the checksum all of them, those that
-//! no statement will read for a year too. And it costs the primary and the way there, while this works without a
-//! source and costs what it may: at most `audit_rate` bytes a second are read, in slices between which the
-//! thread is free, and [`COPIES_PER_SECOND_MAX`] copies. What it leaves unproven is the way from pages to answers, which is the
-//! same SQLite everywhere, and what the operating system still has in memory while the disk has something else.
+//! Comparing sampled reads with the primary would prove less, because a sample sees only the pages that it touches. It would also
+//! load the primary and the link, while the audit needs no source. The audit reads at most `audit_rate` bytes and
+//! [`COPIES_PER_SECOND_MAX`] copies a second, and frees its thread between slices. It does not test the way from pages to answers,
+//! which is the same SQLite everywhere. Nor does it see a damaged disk block while the operating system caches the good one.
 //!
-//! An open copy is read through a snapshot, which holds up the restart of its WAL: for [`SNAPSHOT_MAX`] at most, so a
-//! large one is read faster than the rate. The files of one that sleeps are read as they lie there. A copy whose files are being exchanged or closed is let go of at
-//! the next slice.
+//! An open copy is read through a snapshot, which keeps its WAL from starting over. That lasts at most [`SNAPSHOT_MAX`], so a
+//! large copy is read faster than the rate. The files of a closed copy are read directly. If a copy is replaced or closed
+//! meanwhile, its audit ends at the next slice.
 //!
-//! What differs is taken out of service at once and resynchronised: the pages that differ come from the source, and
-//! until then reads are forwarded or refused, as after any damage.
+//! A copy that differs stops serving at once and is resynchronised. Until then its reads are forwarded or refused.
 
 use std::collections::HashMap;
 use std::sync::Arc;
@@ -28,13 +24,12 @@ use tidemark_protocol::{DatabaseId, PAGE_SIZE, PageNo, Position, StateChecksum};
 use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 
-use crate::copy::{Copy, Item, Open};
-use crate::core::Core;
+use crate::copy::{Command, DatabaseCopy, OpenCopy, old_pages};
 use crate::metrics::AuditAge;
-use crate::old_pages;
-use crate::standing::Condition;
+use crate::state::ReplicaState;
+use crate::status::Condition;
 
-/// Pages that are read before the thread is given back.
+/// The pages that are read in one job.
 const SLICE_PAGES: u32 = 256;
 /// Longest that one snapshot is held for the sake of the rate.
 const SNAPSHOT_MAX: Duration = Duration::from_secs(30);
@@ -43,41 +38,44 @@ const COPIES_PER_SECOND_MAX: u32 = 50;
 /// Longest pause before the copies are listed again.
 const LIST_EVERY: Duration = Duration::from_secs(10);
 
-/// What a look at a copy came to.
+/// The result of auditing one copy.
 #[derive(Debug)]
-enum Look {
+enum Finding {
     /// The content is what its position says.
-    Sound,
-    /// It is not.
-    Unsound {
+    Intact,
+    /// The content has another checksum.
+    ChecksumMismatch {
         position: Position,
         computed: StateChecksum,
     },
-    /// It cannot be read at the moment, or was exchanged meanwhile.
+    /// The copy cannot be read now, or was replaced meanwhile.
     None,
 }
 
-/// Goes round until the node stops.
-pub(crate) async fn audit(core: Arc<Core>, age: Arc<AuditAge>, stop: CancellationToken) {
-    let mut rounds = Rounds::default();
-    while let Some(()) = stop.run_until_cancelled(rounds.go_on(&core, &age)).await {}
+/// Audits the copies until the node stops.
+pub(crate) async fn audit(state: Arc<ReplicaState>, age: Arc<AuditAge>, stop: CancellationToken) {
+    let mut auditor = Auditor::default();
+    while let Some(()) = stop
+        .run_until_cancelled(auditor.run_round(&state, &age))
+        .await
+    {}
 }
 
-/// When each copy was found sound last, or was first here.
+/// When each copy was last found intact, or else when it was first seen.
 #[derive(Debug, Default)]
-struct Rounds(HashMap<DatabaseId, Instant>);
+struct Auditor(HashMap<DatabaseId, Instant>);
 
-impl Rounds {
-    /// Looks at every copy that is due, oldest first, then pauses.
-    async fn go_on(&mut self, core: &Core, age: &AuditAge) {
+impl Auditor {
+    /// Audits every copy that is due, the oldest first, and then pauses.
+    async fn run_round(&mut self, state: &ReplicaState, age: &AuditAge) {
         let now = Instant::now();
-        let copies = core.copies();
+        let copies = state.copies();
         let known = std::mem::take(&mut self.0);
-        let since = |copy: &Arc<Copy>| *known.get(&copy.id()).unwrap_or(&now);
+        let since = |copy: &Arc<DatabaseCopy>| *known.get(&copy.id()).unwrap_or(&now);
         self.0 = copies.iter().map(|copy| (copy.id(), since(copy))).collect();
-        self.tell(age);
-        let every = core.config.audit_every;
-        // New ones have their first look when one is due: opening has read all of their pages.
+        self.report_age(age);
+        let every = state.config.audit_every;
+        // A new copy is not due at once, because opening it has read all its pages.
         let mut due: Vec<_> = copies
             .into_iter()
             .map(|copy| (self.0[&copy.id()], copy))
@@ -85,48 +83,48 @@ impl Rounds {
         due.retain(|(last, _)| now.duration_since(*last) >= every);
         due.sort_by_key(|(last, _)| *last);
         for (_, copy) in due {
-            self.look_at(core, &copy).await;
-            self.tell(age);
+            self.audit_copy(state, &copy).await;
+            self.report_age(age);
             tokio::time::sleep(Duration::from_secs(1) / COPIES_PER_SECOND_MAX).await;
         }
         tokio::time::sleep(LIST_EVERY.min(every / 4)).await;
     }
 
-    async fn look_at(&mut self, core: &Core, copy: &Arc<Copy>) {
+    async fn audit_copy(&mut self, state: &ReplicaState, copy: &Arc<DatabaseCopy>) {
         let begun = Instant::now();
-        let look = match copy.stands().condition {
-            Condition::Asleep { .. } => look_at_asleep(core, copy).await,
-            Condition::Following | Condition::Alone | Condition::Catching => {
-                look_at_open(core, copy).await
+        let finding = match copy.status().condition {
+            Condition::Asleep { .. } => audit_closed(state, copy).await,
+            Condition::Following | Condition::Detached | Condition::Resyncing => {
+                audit_open(state, copy).await
             }
             Condition::Opening | Condition::Damaged(_) | Condition::Dropped | Condition::Closed => {
-                Ok(Look::None)
+                Ok(Finding::None)
             }
         };
-        match look {
-            Ok(Look::Sound) => {
-                core.metrics().audits.inc();
+        match finding {
+            Ok(Finding::Intact) => {
+                state.metrics().audits.inc();
                 self.0.insert(copy.id(), begun);
             }
-            Ok(Look::Unsound { position, computed }) => {
-                core.metrics().audit_violations.inc();
+            Ok(Finding::ChecksumMismatch { position, computed }) => {
+                state.metrics().audit_violations.inc();
                 let db = copy.id();
                 tracing::error!(%db, %position, %computed, "pages of a copy are not what its position says");
             }
-            Ok(Look::None) => {}
+            Ok(Finding::None) => {}
             // The engine has logged the page.
             Err(AuditError::Engine(EngineError::Damaged { .. })) => {
-                core.metrics().audit_violations.inc();
-                copy.feed(Item::Suspect);
+                state.metrics().audit_violations.inc();
+                copy.send(Command::Verify);
             }
             Err(error) => {
                 tracing::warn!(db = %copy.id(), %error, "a copy cannot be audited");
-                copy.feed(Item::Suspect);
+                copy.send(Command::Verify);
             }
         }
     }
 
-    fn tell(&self, age: &AuditAge) {
+    fn report_age(&self, age: &AuditAge) {
         age.set(self.0.values().min().copied().unwrap_or_else(Instant::now));
     }
 }
@@ -141,55 +139,56 @@ enum AuditError {
 }
 
 /// Reads a snapshot of an open copy at the rate that is allowed.
-async fn look_at_open(core: &Core, copy: &Arc<Copy>) -> Result<Look, AuditError> {
+async fn audit_open(state: &ReplicaState, copy: &Arc<DatabaseCopy>) -> Result<Finding, AuditError> {
     let Some(open) = copy.peek() else {
-        return Ok(Look::None);
+        return Ok(Finding::None);
     };
     let database = Arc::clone(&open.database);
-    let taken = core.on_thread(move || database.snapshot()).await;
+    let taken = state.on_thread(move || database.snapshot()).await;
     let Some(snapshot) = taken else {
-        return Ok(Look::None);
+        return Ok(Finding::None);
     };
-    let mut reading = Some(Reading::of(snapshot?, open));
+    let mut scan = Some(Scan::of(snapshot?, open));
     let slice_wait = {
-        let pages = reading
-            .as_ref()
-            .map_or(0, |reading| reading.snapshot.page_count());
-        slice_wait(pages, core.config.audit_rate)
+        let pages = scan.as_ref().map_or(0, |scan| scan.snapshot.page_count());
+        slice_wait(pages, state.config.audit_rate)
     };
     let unsound = loop {
-        let Some(mut now) = reading.take() else {
-            return Ok(Look::None); // the thread panicked
+        let Some(mut now) = scan.take() else {
+            return Ok(Finding::None); // the thread panicked
         };
-        let read = core.on_thread(move || {
+        let read = state.on_thread(move || {
             let read = now.slice();
             (now, read)
         });
         let Some((now, read)) = read.await else {
-            return Ok(Look::None);
+            return Ok(Finding::None);
         };
         let pages = u64::from(read?);
-        core.metrics()
+        state
+            .metrics()
             .audited_bytes
             .inc_by(pages * PAGE_SIZE as u64);
         let is_there = copy
             .peek()
             .is_some_and(|open| Arc::ptr_eq(&open, &now.open));
         if !is_there {
-            return Ok(Look::None);
+            return Ok(Finding::None);
         }
         if pages == 0 {
             break now;
         }
-        reading = Some(now);
+        scan = Some(now);
         tokio::time::sleep(slice_wait).await;
     };
     let (position, computed) = (unsound.snapshot.position(), unsound.sum);
     if computed == position.checksum {
-        return Ok(Look::Sound);
+        return Ok(Finding::Intact);
     }
-    copy.feed(Item::Unsound(Arc::downgrade(&unsound.open.database)));
-    Ok(Look::Unsound { position, computed })
+    copy.send(Command::ChecksumMismatch(Arc::downgrade(
+        &unsound.open.database,
+    )));
+    Ok(Finding::ChecksumMismatch { position, computed })
 }
 
 /// The pause after each slice of a copy of so many pages.
@@ -201,16 +200,16 @@ fn slice_wait(pages: u32, bytes_per_second: u64) -> Duration {
 }
 
 /// A snapshot that is read little by little.
-struct Reading {
+struct Scan {
     snapshot: Box<Snapshot>,
-    open: Arc<Open>,
+    open: Arc<OpenCopy>,
     sum: StateChecksum,
     /// Pages read.
     done: u32,
 }
 
-impl Reading {
-    fn of(snapshot: Snapshot, open: Arc<Open>) -> Self {
+impl Scan {
+    fn of(snapshot: Snapshot, open: Arc<OpenCopy>) -> Self {
         Self {
             snapshot: Box::new(snapshot),
             open,
@@ -219,7 +218,7 @@ impl Reading {
         }
     }
 
-    /// Reads on. Returns how many pages; none: all were read. Blocks.
+    /// Reads the next slice, and returns its number of pages, which is zero at the end. It blocks.
     fn slice(&mut self) -> Result<u32, EngineError> {
         let end = self.snapshot.page_count().min(self.done + SLICE_PAGES);
         let mut image = [0; PAGE_SIZE];
@@ -232,34 +231,37 @@ impl Reading {
 }
 
 /// Reads the file of a copy that sleeps: it is small, and has no WAL.
-async fn look_at_asleep(core: &Core, copy: &Arc<Copy>) -> Result<Look, AuditError> {
-    let before = copy.stands();
+async fn audit_closed(
+    state: &ReplicaState,
+    copy: &Arc<DatabaseCopy>,
+) -> Result<Finding, AuditError> {
+    let before = copy.status();
     let Some(position) = before.position else {
-        return Ok(Look::None);
+        return Ok(Finding::None);
     };
     let directory = copy.directory();
-    let pages = core.on_thread(move || old_pages::of_file(&directory));
+    let pages = state.on_thread(move || old_pages::of_file(&directory));
     let Some(pages) = pages.await else {
-        return Ok(Look::None);
+        return Ok(Finding::None);
     };
-    // One that has awoken meanwhile had all of its pages read for that, and one that was deleted has no file.
-    if copy.stands() != before {
-        return Ok(Look::None);
+    // If it was opened meanwhile, that has read all its pages. If it was deleted, it has no file.
+    if copy.status() != before {
+        return Ok(Finding::None);
     }
     let hashes = Arc::clone(pages?.hashes());
     let bytes = hashes.len() as u64 * PAGE_SIZE as u64;
-    core.metrics().audited_bytes.inc_by(bytes);
-    let rate = core.config.audit_rate.max(1);
+    state.metrics().audited_bytes.inc_by(bytes);
+    let rate = state.config.audit_rate.max(1);
     tokio::time::sleep(Duration::from_millis(bytes * 1000 / rate)).await;
     let computed = StateChecksum(hashes.iter().fold(0, |sum, hash| sum ^ hash));
     // A database that was never written or read has no file yet.
     let is_unwritten = hashes.is_empty() && position == genesis_position();
     if computed == position.checksum || is_unwritten {
-        return Ok(Look::Sound);
+        return Ok(Finding::Intact);
     }
-    // To open it is to see the same, and to do what is to be done.
-    copy.feed(Item::Wake);
-    Ok(Look::Unsound { position, computed })
+    // Opening the copy finds the same damage, and starts the repair.
+    copy.send(Command::Wake);
+    Ok(Finding::ChecksumMismatch { position, computed })
 }
 
 #[cfg(test)]

@@ -1,12 +1,12 @@
 //! The cluster that this node belongs to, on disk: `data/cluster`, its identifier, a space, an epoch and a newline.
 //!
 //! The catalogue says the same, and counts wherever it can be read. The file is for the time in which it cannot: it is damaged,
-//! or a restore is about to replace it. The epoch is the newest one for which nothing is left to [set aside](crate::set_aside).
+//! or a restore is about to replace it. The epoch is the newest one for which nothing is left to set aside.
 
 use std::path::{Path, PathBuf};
 use std::{fs, io};
 
-use parking_lot::{Mutex, MutexGuard};
+use parking_lot::Mutex;
 use tidemark_host::replace_file;
 use tidemark_protocol::{ClusterId, Epoch};
 
@@ -43,19 +43,15 @@ impl ClusterFile {
 
     /// Returns what the file says.
     pub(crate) fn get(&self) -> Option<(ClusterId, Epoch)> {
-        *self.lock()
+        *self.saved.lock()
     }
 
     /// Makes the file say this, durably. Blocks.
     pub(crate) fn save(&self, cluster: ClusterId, epoch: Epoch) -> io::Result<()> {
         let _writing = self.writing.lock();
         replace_file(&self.path, format!("{cluster} {epoch}\n").as_bytes())?;
-        *self.lock() = Some((cluster, epoch));
+        *self.saved.lock() = Some((cluster, epoch));
         Ok(())
-    }
-
-    fn lock(&self) -> MutexGuard<'_, Option<(ClusterId, Epoch)>> {
-        self.saved.lock()
     }
 }
 

@@ -1,18 +1,15 @@
-//! What a replica is told at its start.
+//! The settings of a replica.
 
 use std::collections::HashMap;
 use std::path::PathBuf;
-use std::sync::Arc;
 use std::time::Duration;
 
 use tidemark_engine::Options;
-use tidemark_host::{Connector, Threads};
 use tidemark_net::ClusterSecret;
-use tidemark_protocol::env::Random;
 use tidemark_protocol::render::AnswerBounds;
 use tidemark_protocol::{NodeId, Region, Regions};
 
-/// Bytes received and not yet applied, over all databases, before the socket is read no further.
+/// When this many bytes are received and not yet applied, over all databases, the replica stops reading its socket.
 pub const QUEUE_BYTES_MAX: usize = 64 << 20;
 /// Databases that resynchronise at once.
 pub const RESYNCS_MAX: usize = 4;
@@ -28,19 +25,19 @@ pub const BACKOFF_MAX: Duration = Duration::from_secs(2);
 pub const SILENCE_SLACK: Duration = Duration::from_millis(500);
 /// Time for opening a database that sleeps.
 pub(crate) const WAKE_WAIT: Duration = Duration::from_secs(10);
-/// Time in which a cell that has lost its leader should have another, and this replica have found it.
+/// The time in which a cell should replace a lost leader, and this replica should find the new one.
 pub(crate) const SUCCESSOR_WAIT: Duration = Duration::from_secs(3);
 
 /// Time without use after which a small database closes its files.
 pub const IDLE_WAIT: Duration = Duration::from_secs(30);
-/// Databases that stay open though they are idle; beyond that the least recently used are closed first.
+/// The most idle databases that stay open. Beyond that, the least recently used are closed first.
 pub const OPEN_MAX: usize = 1024;
 /// How often each copy is read again, page by page, and compared with what its position says.
 pub const AUDIT_EVERY: Duration = Duration::from_secs(3600);
-/// Bytes a second that are read for that, at most; large copies are read faster, see `audit`.
+/// The most bytes a second that the audit reads. A large copy is read faster.
 pub const AUDIT_RATE: u64 = 16 << 20;
 
-/// What a replica is told at its start.
+/// The settings of a replica.
 #[derive(Clone)]
 pub struct ReplicaConfig {
     /// Root of the node's files.
@@ -51,14 +48,14 @@ pub struct ReplicaConfig {
     pub region: Region,
     /// What lies in which jurisdiction.
     pub regions: Regions,
-    /// Base URLs of the nodes that it looks at for one to follow and forward to: voters of the cell. One
-    /// that does not lead says who does, and one that leads who has joined since: they are looked at first.
+    /// The base URLs of voters, among which the replica looks for the leader. It first tries a leader that a voter names, and
+    /// voters that joined since it started.
     pub upstreams: Vec<String>,
-    /// Other ways to some voters than the addresses that the cell knows: tunnels, address translation.
+    /// URLs that replace the cell's own addresses of some voters, for tunnels or address translation.
     pub via: HashMap<NodeId, String>,
     /// Base URL under which clients reach it, for the map of the cluster.
     pub advertise: Option<String>,
-    /// What it must know to be let in.
+    /// The secret that the source requires.
     pub cluster_secret: ClusterSecret,
     /// How databases are opened.
     pub engine: Options,
@@ -130,22 +127,5 @@ impl std::fmt::Debug for ReplicaConfig {
             .field("region", &self.region)
             .field("upstreams", &self.upstreams)
             .finish_non_exhaustive()
-    }
-}
-
-/// What a replica takes from the world: threads, randomness and the network, as handles.
-#[derive(Clone)]
-pub struct Environment {
-    /// Run SQL and file operations.
-    pub threads: Arc<dyn Threads>,
-    /// Spreads the pauses between tries to connect.
-    pub random: Arc<dyn Random>,
-    /// Reaches the upstream.
-    pub connector: Arc<dyn Connector>,
-}
-
-impl std::fmt::Debug for Environment {
-    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.debug_struct("Environment").finish_non_exhaustive()
     }
 }

@@ -1,26 +1,30 @@
-//! One database of a replica: the half that everyone shares.
+//! A replica's copy of one database: the part that all threads share.
 //!
-//! 1. The connection puts what it receives into the inbox ([`Copy::feed`]), in order.
-//! 2. A strand takes it out in batches and applies it ([`crate::applier::Applier`]).
-//! 3. The strand publishes where the copy stands ([`Copy::publish`]); requests that wait for a bookmark
-//!    watch that.
-//! 4. Requests read from the open database in the slot ([`Copy::open`]). The slot is empty while nothing
-//!    may be read: a damaged copy is never in it.
+//! 1. The stream client puts what it receives into the inbox, in order ([`DatabaseCopy::send`]).
+//! 2. A strand takes it out in batches and applies it ([`Applier`]).
+//! 3. The strand publishes the copy's status ([`DatabaseCopy::publish`]). Requests that wait for a bookmark watch it.
+//! 4. Requests read from the open database in the slot ([`DatabaseCopy::open`]). The slot is empty while nothing may be read, so
+//!    it never holds a damaged copy.
 //!
 //! ```text
 //! confirmed <= published <= position of the database in the slot <= received
 //! ```
 //!
-//! An idle copy costs no thread and no timer. One that nobody uses for a while closes its files and
-//! costs its place in memory alone.
+//! An idle copy costs no thread and no timer. After a while without use it closes its files, and then costs only this struct.
 
+mod applier;
+pub(crate) mod old_pages;
+mod resync;
+pub(crate) mod set_aside;
+
+use std::borrow::Borrow;
 use std::collections::VecDeque;
 use std::convert::Infallible;
 use std::path::PathBuf;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Weak};
 
-use parking_lot::{Mutex, MutexGuard, RwLock};
+use parking_lot::{Mutex, RwLock};
 use tidemark_engine::Database;
 use tidemark_host::Strand;
 use tidemark_protocol::{Catalogue, DatabaseId, Position, Transaction};
@@ -28,34 +32,34 @@ use tidemark_replication::stream::Pages;
 use tokio::sync::{OwnedSemaphorePermit, mpsc, oneshot, watch};
 use tokio::time::{Instant, timeout_at};
 
-use crate::applier::{Appetite, Applier};
+use self::applier::{Applier, Intake};
+use self::set_aside::SetAsideJob;
+use crate::freshness::{CopyFreshness, FreshnessTracker};
 use crate::metrics::DatabaseMeter;
 use crate::outbox::Outbox;
-use crate::set_aside::Order;
-use crate::site::Site;
-use crate::soundings::{Mark, Sight};
-use crate::standing::{Condition, Standing};
+use crate::resources::Resources;
+use crate::status::{Condition, Status};
 
 /// Most transactions applied as one.
 const BATCH_TRANSACTIONS_MAX: usize = 1024;
 /// Bytes after which a batch takes no further transaction.
 const BATCH_BYTES_MAX: usize = 16 << 20;
 /// Batches of one database before the strand lets another have the thread.
-const BATCHES_PER_TURN_MAX: usize = 8;
+const BATCHES_PER_JOB_MAX: usize = 8;
 /// Jobs in a copy's strand: it posts one at a time.
 const STRAND_JOBS_MAX: usize = 4;
 
 /// One database of a replica.
 #[derive(Debug)]
-pub(crate) struct Copy {
+pub(crate) struct DatabaseCopy {
     id: DatabaseId,
-    site: Arc<Site>,
-    slot: RwLock<Option<Arc<Open>>>,
-    standing: watch::Sender<Standing>,
+    resources: Arc<Resources>,
+    slot: RwLock<Option<Arc<OpenCopy>>>,
+    status: watch::Sender<Status>,
     inbox: Mutex<Inbox>,
     strand: Strand<Applier>,
     meter: Option<DatabaseMeter>,
-    /// The look at idle copies before which it was used last.
+    /// The idle tick in which the copy was last used.
     used_at: AtomicU64,
     /// Bytes and tables when the files were last closed, if they were ever open.
     measured: Mutex<Option<(u64, u64)>>,
@@ -63,129 +67,127 @@ pub(crate) struct Copy {
 
 /// An open database, held by the slot and by every read in flight.
 #[derive(Debug)]
-pub(crate) struct Open {
-    /// The database. Before `_held`, so that it is gone when the holders are known to be.
+pub(crate) struct OpenCopy {
+    /// This field comes before `_held`, so the database is dropped before the release is signalled.
     pub(crate) database: Arc<Database>,
     _held: mpsc::Sender<Infallible>,
 }
 
-impl std::borrow::Borrow<Database> for Open {
+impl Borrow<Database> for OpenCopy {
     fn borrow(&self) -> &Database {
         &self.database
     }
 }
 
-/// Resolves when nobody holds an [`Open`] any more.
+/// Resolves when nobody holds an [`OpenCopy`] any more.
 pub(crate) type Released = mpsc::Receiver<Infallible>;
 
-/// What the strand is to do.
+/// A command for the applier.
 #[derive(Debug)]
-pub(crate) enum Item {
+pub(crate) enum Command {
     /// Open the files.
     Open,
     /// A connection is up.
     Connected(Arc<Outbox>),
-    /// Connection of this number is down.
+    /// The connection with this number is down.
     Disconnected(u64),
-    /// A transaction came, with the share of the queue that it takes.
+    /// Apply a transaction. The permit is its share of the queue's bytes.
     Transaction(Transaction, OwnedSemaphorePermit),
     /// The source wants page hashes, on this connection.
     NeedHashes(u64, OwnedSemaphorePermit),
     /// An image begins.
     ImageBegin(Position, u32),
-    /// Pages of it.
+    /// These are pages of the image.
     Pages(Pages, OwnedSemaphorePermit),
-    /// It is complete.
+    /// The image is complete.
     ImageEnd,
     /// The source no longer holds the database.
     Dropped,
-    /// What went wrong with the source on this connection may work now.
-    Again(u64),
-    /// Close the files if nobody needs them.
+    /// Ask the source again on this connection, after an earlier failure.
+    Retry(u64),
+    /// Close the files if they are idle.
     Sleep,
-    /// Open them again: somebody does.
+    /// Open the files of a copy that sleeps.
     Wake,
-    /// A read found something wrong with the files.
-    Suspect,
+    /// Check the files, because a read found something wrong.
+    Verify,
     /// The pages of this open database are not what its position says.
-    Unsound(Weak<Database>),
+    ChecksumMismatch(Weak<Database>),
     /// Copy the files elsewhere, if a restored cell may lack something of them.
-    SetAside(Box<Order>),
+    SetAside(Box<SetAsideJob>),
     /// Delete the files.
     Delete,
-    /// Close the files; says when they are.
+    /// Close the files, and report when they are closed.
     Close(oneshot::Sender<()>),
-    /// Nobody reads the closed database any more.
+    /// The last read of the closed database has ended.
     Released,
 }
 
-/// What the strand takes at once.
+/// What the applier handles in one go.
 #[derive(Debug)]
 pub(crate) enum Work {
-    /// Transactions that came one after the other.
+    /// These transactions arrived one after the other.
     Transactions(Vec<Transaction>, Vec<OwnedSemaphorePermit>),
-    /// Anything else.
-    Item(Item),
+    Command(Command),
 }
 
 #[derive(Debug, Default)]
 struct Inbox {
-    items: VecDeque<Item>,
-    /// Set apart: it is taken before all items, and alone while the strand waits for it.
+    commands: VecDeque<Command>,
+    /// Whether [`Command::Released`] waits. It goes before all other commands, and is taken even while they are held back.
     released: bool,
     /// Whether a job is posted or running.
     scheduled: bool,
-    /// What went through here.
-    mark: Mark,
+    tracker: FreshnessTracker,
 }
 
-impl Copy {
-    /// A copy whose files are about to be opened, and which then follows if there is a connection. Not
-    /// before its `former` ones, if there are any, are closed.
+impl DatabaseCopy {
+    /// Creates a copy, which opens its files and then follows the source if there is a connection. It first waits until the
+    /// `former` copies of the same database are closed.
     pub(crate) fn new(
         id: DatabaseId,
-        site: Arc<Site>,
+        resources: Arc<Resources>,
         outbox: Option<&Arc<Outbox>>,
-        former: Vec<watch::Receiver<Standing>>,
+        former: Vec<watch::Receiver<Status>>,
     ) -> Arc<Self> {
-        let applier = Applier::new(id, Arc::clone(&site), !former.is_empty());
-        let strand = Strand::new(applier, Arc::clone(&site.threads), STRAND_JOBS_MAX);
-        let standing = Standing {
+        let applier = Applier::new(id, Arc::clone(&resources), !former.is_empty());
+        let strand = Strand::new(applier, Arc::clone(&resources.threads), STRAND_JOBS_MAX);
+        let status = Status {
             position: None,
-            // Reads of a former one may take long: nobody should wait for them here.
+            // Reads of a former copy may take long, and new reads should not wait for them.
             condition: if former.is_empty() {
                 Condition::Opening
             } else {
-                Condition::Alone
+                Condition::Detached
             },
         };
         let copy = Arc::new(Self {
             id,
-            meter: site.metrics.meter(id),
-            used_at: AtomicU64::new(site.looks.load(Ordering::Relaxed)),
-            site,
+            meter: resources.metrics.meter(id),
+            used_at: AtomicU64::new(resources.idle_ticks.load(Ordering::Relaxed)),
+            resources,
             slot: RwLock::new(None),
-            standing: watch::Sender::new(standing),
+            status: watch::Sender::new(status),
             inbox: Mutex::default(),
             strand,
             measured: Mutex::default(),
         });
         if let Some(outbox) = outbox {
-            copy.feed(Item::Connected(Arc::clone(outbox)));
+            copy.send(Command::Connected(Arc::clone(outbox)));
         }
         if former.is_empty() {
-            copy.feed(Item::Open);
+            copy.send(Command::Open);
             return copy;
         }
         let waiting = Arc::clone(&copy);
-        copy.site.runtime.spawn(async move {
-            for mut standing in former {
-                // Without a deadline: two must not have the files, and all reads of the former have one. An error
-                // means that it is gone as well.
-                let closed = |standing: &Standing| standing.condition == Condition::Closed;
-                drop(standing.wait_for(closed).await);
+        copy.resources.runtime.spawn(async move {
+            for mut status in former {
+                // This wait has no deadline: two copies must not share the files, and every read of the former copy has one. An
+                // error means that the former copy is gone too.
+                let closed = |status: &Status| status.condition == Condition::Closed;
+                drop(status.wait_for(closed).await);
             }
-            waiting.feed(Item::Released);
+            waiting.send(Command::Released);
         });
         copy
     }
@@ -195,35 +197,35 @@ impl Copy {
     }
 
     pub(crate) fn directory(&self) -> PathBuf {
-        self.site.directory_of(self.id)
+        self.resources.directory_of(self.id)
     }
 
     /// The database to read from, if it may be read.
-    pub(crate) fn open(&self) -> Option<Arc<Open>> {
+    pub(crate) fn open(&self) -> Option<Arc<OpenCopy>> {
         self.touch();
         self.peek()
     }
 
-    /// As [`Copy::open`], without counting as a use.
-    pub(crate) fn peek(&self) -> Option<Arc<Open>> {
+    /// As [`DatabaseCopy::open`], without counting as a use.
+    pub(crate) fn peek(&self) -> Option<Arc<OpenCopy>> {
         self.slot.read().clone()
     }
 
     /// Notes that the copy is in use.
     pub(crate) fn touch(&self) {
-        let now = self.site.looks.load(Ordering::Relaxed);
-        // Mostly it is the same, and others' copies of the cache line stay valid.
+        let now = self.resources.idle_ticks.load(Ordering::Relaxed);
+        // The value seldom changes. Not writing it keeps the cache line valid on other cores.
         if self.used_at.load(Ordering::Relaxed) != now {
             self.used_at.store(now, Ordering::Relaxed);
         }
     }
 
-    /// The look at idle copies before which it was used last.
+    /// Returns the idle tick in which the copy was last used.
     pub(crate) fn used_at(&self) -> u64 {
         self.used_at.load(Ordering::Relaxed)
     }
 
-    /// Bytes and user tables, as of now if the files are open. `None`: they never were.
+    /// Returns the size in bytes and the number of user tables, or `None` if the files were never open.
     pub(crate) fn measure(&self) -> Option<(u64, u64)> {
         match self.peek() {
             Some(open) => Some((
@@ -234,86 +236,86 @@ impl Copy {
         }
     }
 
-    /// Whether [`Copy::measure`] has nothing to tell.
+    /// Whether [`DatabaseCopy::measure`] would return `None`.
     pub(crate) fn is_unmeasured(&self) -> bool {
         let closed = self.slot.read().is_none();
         let measured = self.measured.lock();
         closed && measured.is_none()
     }
 
-    /// Remembers what [`Copy::measure`] gives while the files are closed.
+    /// Remembers what [`DatabaseCopy::measure`] gives while the files are closed.
     pub(crate) fn remember_measures(&self) {
         let measured = self.measure();
         *self.measured.lock() = measured;
     }
 
     /// The open database, woken if it sleeps. `None` if it cannot be read by then.
-    pub(crate) async fn awake(self: &Arc<Self>, until: Instant) -> Option<Arc<Open>> {
-        let mut standing = self.standing();
+    pub(crate) async fn awake(self: &Arc<Self>, until: Instant) -> Option<Arc<OpenCopy>> {
+        let mut status = self.watch_status();
         loop {
-            match standing.borrow_and_update().condition {
-                Condition::Asleep { .. } => self.feed(Item::Wake),
+            match status.borrow_and_update().condition {
+                Condition::Asleep { .. } => self.send(Command::Wake),
                 Condition::Opening => {}
                 Condition::Following
-                | Condition::Alone
-                | Condition::Catching
+                | Condition::Detached
+                | Condition::Resyncing
                 | Condition::Damaged(_)
                 | Condition::Dropped
                 | Condition::Closed => return self.open(),
             }
-            timeout_at(until, standing.changed()).await.ok()?.ok()?;
+            timeout_at(until, status.changed()).await.ok()?.ok()?;
         }
     }
 
-    /// Where the copy stands, now and from now on.
-    pub(crate) fn standing(&self) -> watch::Receiver<Standing> {
-        self.standing.subscribe()
+    pub(crate) fn watch_status(&self) -> watch::Receiver<Status> {
+        self.status.subscribe()
     }
 
-    /// Where the copy stands now.
-    pub(crate) fn stands(&self) -> Standing {
-        self.standing.borrow().clone()
+    pub(crate) fn status(&self) -> Status {
+        self.status.borrow().clone()
     }
 
-    /// Whether `test` holds of where the copy stands now. Cheaper than [`Copy::stands`].
-    pub(crate) fn stands_so<R>(&self, test: impl FnOnce(&Standing) -> R) -> R {
-        test(&self.standing.borrow())
+    /// Calls `test` with the current status, without cloning it.
+    pub(crate) fn with_status<R>(&self, test: impl FnOnce(&Status) -> R) -> R {
+        test(&self.status.borrow())
     }
 
     /// The first state of a branch, if this copy is not known to have reached it: then it must not be read.
     pub(crate) fn lacks_first_state(&self, catalogue: &Catalogue) -> Option<Position> {
         let first = catalogue.origin(self.id())?.first();
-        let has_it = |standing: &Standing| standing.position.is_some_and(|at| at.reached(&first));
-        (!self.stands_so(has_it)).then_some(first)
+        let has_it = |status: &Status| status.position.is_some_and(|at| at.reached(&first));
+        (!self.with_status(has_it)).then_some(first)
     }
 
-    /// Hands something to the strand.
-    pub(crate) fn feed(self: &Arc<Self>, item: Item) {
-        let mut inbox = self.inbox();
-        match &item {
-            Item::Transaction(transaction, _) => inbox.mark.received(transaction.header().next),
-            Item::ImageBegin(position, _) => inbox.mark.image_begun(*position),
-            Item::ImageEnd => inbox.mark.image_ended(),
-            Item::NeedHashes(..) => inbox.mark.interrupted(),
-            Item::Dropped => inbox.mark.dropped(),
-            Item::Open
-            | Item::Connected(_)
-            | Item::Disconnected(_)
-            | Item::Pages(..)
-            | Item::Again(_)
-            | Item::Sleep
-            | Item::Wake
-            | Item::Suspect
-            | Item::Unsound(_)
-            | Item::SetAside(_)
-            | Item::Delete
-            | Item::Close(_)
-            | Item::Released => {}
+    /// Queues a command for the applier.
+    pub(crate) fn send(self: &Arc<Self>, command: Command) {
+        let mut inbox = self.inbox.lock();
+        match &command {
+            Command::Transaction(transaction, _) => {
+                inbox.tracker.received(transaction.header().next)
+            }
+            Command::ImageBegin(position, _) => inbox.tracker.image_begun(*position),
+            Command::ImageEnd => inbox.tracker.image_ended(),
+            Command::NeedHashes(..) => inbox.tracker.interrupted(),
+            Command::Dropped => inbox.tracker.dropped(),
+            Command::Open
+            | Command::Connected(_)
+            | Command::Disconnected(_)
+            | Command::Pages(..)
+            | Command::Retry(_)
+            | Command::Sleep
+            | Command::Wake
+            | Command::Verify
+            | Command::ChecksumMismatch(_)
+            | Command::SetAside(_)
+            | Command::Delete
+            | Command::Close(_)
+            | Command::Released => {}
         }
-        if matches!(item, Item::Released) {
+        if matches!(command, Command::Released) {
             inbox.released = true;
         } else {
-            inbox.items.push_back(item);
+            inbox.commands.push_back(command);
         }
         let idle = !std::mem::replace(&mut inbox.scheduled, true);
         drop(inbox);
@@ -325,54 +327,54 @@ impl Copy {
     /// Has the copy repaired if a read of these files has found a damaged page.
     pub(crate) fn report_damage(self: &Arc<Self>, database: &Database) {
         if database.damage().is_some() {
-            self.feed(Item::Suspect);
+            self.send(Command::Verify);
         }
     }
 
-    /// Says where the copy stands and wakes who waits for that.
+    /// Publishes a status, and wakes the requests that wait for it.
     pub(crate) fn publish(&self, position: Option<Position>, condition: Condition) {
         if let (Some(meter), Some(position)) = (&self.meter, position) {
             meter.set(position);
         }
         if let Some(position) = position {
-            self.inbox().mark.applied(position);
+            self.inbox.lock().tracker.applied(position);
         }
-        let next = Standing {
+        let next = Status {
             position,
             condition,
         };
-        self.standing.send_if_modified(|standing| {
-            let changed = *standing != next;
-            *standing = next;
+        self.status.send_if_modified(|status| {
+            let changed = *status != next;
+            *status = next;
             changed
         });
     }
 
-    /// Asks the source for this database, and notes when. `gap`: what it has lies behind an image.
+    /// Asks the source for this database by `ask`, and records when. With `gap`, an image must come before any transaction.
     pub(crate) fn ask_to_follow(&self, outbox: &Outbox, gap: bool, ask: impl FnOnce()) {
-        let proof = self.site.soundings.proof();
-        let standing = self.stands();
-        self.inbox().mark.restart(&standing, proof, gap);
+        let proof = self.resources.probes.proof();
+        let status = self.status();
+        self.inbox.lock().tracker.restart(&status, proof, gap);
         ask();
-        self.inbox().mark.followed(outbox.number());
+        self.inbox.lock().tracker.followed(outbox.number());
     }
 
-    /// The source is to send an image, which may have to wait before it is fed.
+    /// Records that an image is to come, even if the command for it still waits for a permit.
     pub(crate) fn interrupted(&self) {
-        self.inbox().mark.interrupted();
+        self.inbox.lock().tracker.interrupted();
     }
 
-    /// What is known of how old the copy is.
-    pub(crate) fn sight(&self) -> Sight {
-        let proof = self.site.soundings.proof(); // before anything else: see there
-        let mut inbox = self.inbox();
-        self.stands_so(|standing| inbox.mark.sight(standing, proof))
+    /// Returns what is proved about the copy's freshness.
+    pub(crate) fn freshness(&self) -> CopyFreshness {
+        let proof = self.resources.probes.proof(); // before the inbox: see `freshness::tracker`
+        let mut inbox = self.inbox.lock();
+        self.with_status(|status| inbox.tracker.freshness(status, proof))
     }
 
     /// Lets reads have the database.
     pub(crate) fn fill(&self, database: Arc<Database>) -> Released {
         let (held, released) = mpsc::channel(1);
-        *self.slot.write() = Some(Arc::new(Open {
+        *self.slot.write() = Some(Arc::new(OpenCopy {
             database,
             _held: held,
         }));
@@ -389,16 +391,16 @@ impl Copy {
         let copy = Arc::clone(self);
         let posted = self.strand.post(move |applier| {
             let _guard = PanicGuard(&copy);
-            copy.turn(applier);
+            copy.run_batches(applier);
         });
         if posted.is_err() {
             self.poisoned();
         }
     }
 
-    fn turn(self: &Arc<Self>, applier: &mut Applier) {
-        for _ in 0..BATCHES_PER_TURN_MAX {
-            match self.take(applier.appetite()) {
+    fn run_batches(self: &Arc<Self>, applier: &mut Applier) {
+        for _ in 0..BATCHES_PER_JOB_MAX {
+            match self.take(applier.intake()) {
                 Some(work) => applier.handle(self, work),
                 None => return,
             }
@@ -407,58 +409,54 @@ impl Copy {
         self.schedule(); // still marked as scheduled
     }
 
-    /// The next work, or the end of the turn.
-    fn take(&self, appetite: Appetite) -> Option<Work> {
-        let mut inbox = self.inbox();
+    /// Takes the next work from the inbox. Returns `None`, and marks the strand as idle, if there is none.
+    fn take(&self, intake: Intake) -> Option<Work> {
+        let mut inbox = self.inbox.lock();
         if std::mem::take(&mut inbox.released) {
-            return Some(Work::Item(Item::Released));
+            return Some(Work::Command(Command::Released));
         }
-        if appetite == Appetite::Discarding {
-            inbox
-                .items
-                .retain(|item| !matches!(item, Item::Transaction(..) | Item::Pages(..)));
+        if intake == Intake::Discarding {
+            inbox.commands.retain(|command| {
+                !matches!(command, Command::Transaction(..) | Command::Pages(..))
+            });
         }
-        if appetite != Appetite::All || inbox.items.is_empty() {
+        if intake != Intake::All || inbox.commands.is_empty() {
             inbox.scheduled = false;
             return None;
         }
         let mut transactions = Vec::new();
-        let mut shares = Vec::new();
+        let mut permits = Vec::new();
         let mut bytes = 0;
         while transactions.len() < BATCH_TRANSACTIONS_MAX && bytes < BATCH_BYTES_MAX {
-            match inbox.items.pop_front() {
-                Some(Item::Transaction(transaction, share)) => {
+            match inbox.commands.pop_front() {
+                Some(Command::Transaction(transaction, permit)) => {
                     bytes += transaction.encoded().len();
                     transactions.push(transaction);
-                    shares.push(share);
+                    permits.push(permit);
                 }
-                Some(item) if transactions.is_empty() => return Some(Work::Item(item)),
-                Some(item) => {
-                    inbox.items.push_front(item);
+                Some(command) if transactions.is_empty() => return Some(Work::Command(command)),
+                Some(command) => {
+                    inbox.commands.push_front(command);
                     break;
                 }
                 None => break,
             }
         }
-        Some(Work::Transactions(transactions, shares))
+        Some(Work::Transactions(transactions, permits))
     }
 
-    /// The strand is gone for good: nothing of this copy may be trusted.
+    /// Takes the copy out of service and fails the node, because the applier has panicked.
     fn poisoned(&self) {
         self.empty();
-        self.inbox().items.clear();
+        self.inbox.lock().commands.clear();
         self.publish(None, Condition::Damaged("its applier failed".into()));
         let cause = format!("panicked at database {}", self.id);
-        self.site.tasks.fail("apply transactions", cause);
-    }
-
-    fn inbox(&self) -> MutexGuard<'_, Inbox> {
-        self.inbox.lock()
+        self.resources.tasks.fail("apply transactions", cause);
     }
 }
 
 /// Notices a panic of the applier.
-struct PanicGuard<'a>(&'a Copy);
+struct PanicGuard<'a>(&'a DatabaseCopy);
 
 impl Drop for PanicGuard<'_> {
     fn drop(&mut self) {

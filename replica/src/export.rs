@@ -10,29 +10,29 @@ use tidemark_replication::read::{export_failure, export_permit};
 use tokio::time::{Instant, timeout_at};
 
 use crate::config::WAKE_WAIT;
-use crate::copy::{Copy, Open};
-use crate::core::Core;
+use crate::copy::{DatabaseCopy, OpenCopy};
+use crate::state::ReplicaState;
 
 /// Writes a database to `output`, as far as this replica has come.
 pub(crate) async fn export(
-    core: &Core,
+    state: &ReplicaState,
     database: DatabaseId,
     options: DumpOptions,
     limit: Duration,
     output: DumpOutput,
 ) -> Result<Exported, Failure> {
     let until = Instant::now() + limit;
-    let copy = core
+    let copy = state
         .copy(database)
         .filter(|copy| copy.id() != DatabaseId::CATALOGUE);
-    let (Some(copy), Some(catalogue)) = (copy, core.catalogue()) else {
+    let (Some(copy), Some(catalogue)) = (copy, state.catalogue()) else {
         let text = format!("database {database} is not on this replica");
         return Err(Failure::new(FailureKind::NoDatabase, text));
     };
     if copy.lacks_first_state(&catalogue).is_some() {
         return Err(Failure::unfilled(database));
     }
-    let permit = export_permit(&core.site.exports, "exports")?;
+    let permit = export_permit(&state.resources.exports, "exports")?;
     let awake = copy.awake(until.min(Instant::now() + WAKE_WAIT)).await;
     let Some(open) = awake else {
         let text = format!("the copy of database {database} cannot be read now");
@@ -42,14 +42,14 @@ pub(crate) async fn export(
         let text = format!("the export did not end within the deadline of {limit:?}");
         Failure::new(FailureKind::Deadline, text)
     };
-    let exporting = core.on_thread(move || {
+    let exporting = state.on_thread(move || {
         let _held = permit;
         let output = while_open(Arc::clone(&copy), Arc::clone(&open), output);
         let exported = open.database.export(&options, until.into_std(), output);
         copy.report_damage(&open.database);
         exported
     });
-    // The thread notices by itself: what it writes then goes nowhere.
+    // After the deadline the thread stops by itself, and its output is discarded.
     let exported = timeout_at(until, exporting).await.map_err(|_| late())?;
     let exported =
         exported.ok_or_else(|| Failure::new(FailureKind::Internal, "the export panicked"))?;
@@ -64,8 +64,9 @@ pub(crate) async fn export(
     })
 }
 
-/// Takes nothing more once the copy is to let go of these files: reads wait for that. Keeps it awake meanwhile.
-fn while_open(copy: Arc<Copy>, open: Arc<Open>, mut output: DumpOutput) -> DumpOutput {
+/// Wraps `output` so that the export stops when these files are to be closed, because reads wait for that. It also keeps the copy
+/// awake.
+fn while_open(copy: Arc<DatabaseCopy>, open: Arc<OpenCopy>, mut output: DumpOutput) -> DumpOutput {
     let is_current = move || copy.open().is_some_and(|now| Arc::ptr_eq(&now, &open));
     Box::new(move |piece| is_current() && output(piece))
 }

@@ -4,14 +4,13 @@
 //! [`METERED_DATABASES_MAX`] databases that are here get a gauge of their own.
 
 mod audit_age;
-mod survival;
 
 use std::collections::HashMap;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 
-use parking_lot::{Mutex, MutexGuard};
+use parking_lot::Mutex;
 use prometheus_client::collector::Collector;
 use prometheus_client::encoding::{DescriptorEncoder, EncodeMetric};
 use prometheus_client::metrics::counter::Counter;
@@ -23,7 +22,6 @@ use tidemark_protocol::{DatabaseId, Position};
 use tokio::sync::Semaphore;
 
 pub(crate) use self::audit_age::AuditAge;
-pub(crate) use self::survival::Survival;
 
 /// Databases with an `applied_seq` gauge of their own.
 pub(crate) const METERED_DATABASES_MAX: usize = 64;
@@ -84,14 +82,8 @@ pub(crate) struct Metrics {
 #[derive(Debug, Default)]
 struct Metered {
     applied_seq: Family<DatabaseLabel, Gauge>,
-    /// And how many meters each has: a copy may still be closing when the next begins.
+    /// The number of meters of each database. A copy may still be closing when the next one begins.
     meters: Mutex<HashMap<DatabaseId, u32>>,
-}
-
-impl Metered {
-    fn lock(&self) -> MutexGuard<'_, HashMap<DatabaseId, u32>> {
-        self.meters.lock()
-    }
 }
 
 impl Metrics {
@@ -238,7 +230,7 @@ impl Metrics {
 
     /// The gauge of one more database, while there is room.
     pub(crate) fn meter(&self, database: DatabaseId) -> Option<DatabaseMeter> {
-        let mut meters = self.metered.lock();
+        let mut meters = self.metered.meters.lock();
         if !meters.contains_key(&database) && meters.len() >= METERED_DATABASES_MAX {
             return None;
         }
@@ -269,7 +261,7 @@ impl DatabaseMeter {
 
 impl Drop for DatabaseMeter {
     fn drop(&mut self) {
-        let mut meters = self.metered.lock();
+        let mut meters = self.metered.meters.lock();
         let Some(count) = meters.get_mut(&self.database) else {
             return;
         };
@@ -282,7 +274,7 @@ impl Drop for DatabaseMeter {
     }
 }
 
-/// When the source was last heard of; read at each scrape.
+/// When the source's last heartbeat came.
 #[derive(Debug)]
 pub(crate) struct HeartbeatAge {
     started: Instant,
@@ -314,9 +306,9 @@ impl HeartbeatAge {
     }
 }
 
-/// What is measured when it is asked for.
+/// Collects the gauges that are measured at a scrape.
 #[derive(Debug)]
-pub(crate) struct AtScrape {
+pub(crate) struct ScrapeCollector {
     pub(crate) heartbeat: Arc<HeartbeatAge>,
     pub(crate) audit: Arc<AuditAge>,
     /// Its permits are the bytes that may still queue.
@@ -324,7 +316,7 @@ pub(crate) struct AtScrape {
     pub(crate) queue_bytes_max: usize,
 }
 
-impl Collector for AtScrape {
+impl Collector for ScrapeCollector {
     fn encode(&self, mut encoder: DescriptorEncoder<'_>) -> Result<(), std::fmt::Error> {
         let mut gauge = |name: &str, help: &str, value: f64| {
             let gauge = ConstGauge::new(value);

@@ -1,4 +1,4 @@
-//! What the HTTP face asks of a replica.
+//! What the gateway asks of a replica.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -18,13 +18,13 @@ use tidemark_replication::read::verify;
 use tokio::time::Instant;
 
 use crate::config::{SUCCESSOR_WAIT, WAKE_WAIT};
-use crate::copy::Copy;
-use crate::core::Core;
+use crate::copy::DatabaseCopy;
 use crate::replica::Replica;
+use crate::state::ReplicaState;
 use crate::{export, read};
 
 /// The position of a copy that has none.
-const NOWHERE: Position = Position {
+const NO_POSITION: Position = Position {
     epoch: Epoch(0),
     seq: Seq::ZERO,
     checksum: StateChecksum(0),
@@ -33,7 +33,7 @@ const NOWHERE: Position = Position {
 #[async_trait]
 impl Node for Replica {
     async fn execute(&self, request: Execute) -> Result<Executed, Failure> {
-        read::execute(self.core(), request).await
+        read::execute(self.state(), request).await
     }
 
     fn leader(&self) -> Option<&dyn Leader> {
@@ -41,7 +41,7 @@ impl Node for Replica {
     }
 
     async fn database(&self, name_or_id: &str) -> Result<Option<DatabaseInfo>, Failure> {
-        let catalogue = self.core().catalogue();
+        let catalogue = self.state().catalogue();
         let entry = catalogue.as_ref().and_then(|catalogue| {
             catalogue
                 .resolve(name_or_id)
@@ -51,7 +51,7 @@ impl Node for Replica {
         let (Some(entry), Some(catalogue)) = (entry, catalogue) else {
             return Ok(None);
         };
-        if let Some(copy) = self.core().copy(entry.uuid) {
+        if let Some(copy) = self.state().copy(entry.uuid) {
             if copy.is_unmeasured() {
                 // One that cannot be opened counts as empty.
                 copy.awake(Instant::now() + WAKE_WAIT).await;
@@ -60,16 +60,16 @@ impl Node for Replica {
                 return Err(Failure::unfilled(entry.uuid));
             }
         }
-        let infos = infos(self.core(), vec![entry]).await?;
+        let infos = infos(self.state(), vec![entry]).await?;
         Ok(infos.into_iter().next())
     }
 
     fn resolve(&self, name_or_id: &str) -> Option<DatabaseId> {
-        self.core().catalogue()?.resolve(name_or_id)
+        self.state().catalogue()?.resolve(name_or_id)
     }
 
     fn name(&self, database: DatabaseId) -> Option<String> {
-        let catalogue = self.core().catalogue()?;
+        let catalogue = self.state().catalogue()?;
         catalogue.get(database).map(|entry| entry.name.clone())
     }
 
@@ -79,8 +79,8 @@ impl Node for Replica {
             offset,
             limit,
         } = list;
-        let Some(catalogue) = self.core().catalogue() else {
-            return Err(no_catalogue(self.core()));
+        let Some(catalogue) = self.state().catalogue() else {
+            return Err(no_catalogue(self.state()));
         };
         let matching = || {
             let named = |entry: &&CatalogueEntry| {
@@ -97,13 +97,13 @@ impl Node for Replica {
             .cloned()
             .collect();
         Ok(DatabaseList {
-            databases: infos(self.core(), page).await?,
+            databases: infos(self.state(), page).await?,
             total,
         })
     }
 
     async fn verify(&self, database: DatabaseId) -> Result<Verification, Failure> {
-        let Some(copy) = self.core().copy(database) else {
+        let Some(copy) = self.state().copy(database) else {
             let message = format!("database {database} is not on this replica");
             return Err(Failure::new(FailureKind::NoDatabase, message));
         };
@@ -111,7 +111,7 @@ impl Node for Replica {
             let message = format!("the copy of database {database} cannot be read now");
             return Err(Failure::new(FailureKind::Damaged, message));
         };
-        let verified = self.core().on_thread(move || {
+        let verified = self.state().on_thread(move || {
             let verified = verify(&open.database);
             copy.report_damage(&open.database);
             verified
@@ -128,26 +128,26 @@ impl Node for Replica {
         deadline: Duration,
         output: DumpOutput,
     ) -> Result<Exported, Failure> {
-        export::export(self.core(), database, options, deadline, output).await
+        export::export(self.state(), database, options, deadline, output).await
     }
 
     fn is_revoked(&self, token: &str) -> bool {
-        let catalogue = self.core().catalogue();
+        let catalogue = self.state().catalogue();
         catalogue.is_some_and(|catalogue| catalogue.is_revoked(token))
     }
 
     fn revoked(&self) -> Vec<RevokedToken> {
-        let catalogue = self.core().catalogue();
+        let catalogue = self.state().catalogue();
         catalogue.map_or_else(Vec::new, |catalogue| catalogue.revoked().collect())
     }
 
     async fn status(&self) -> NodeStatus {
-        let core = self.core();
-        let catalogue = core.catalogue();
+        let state = self.state();
+        let catalogue = state.catalogue();
         let entry = |id| catalogue.as_ref()?.get(id);
         let name_of = |id| entry(id).map(|entry| entry.name.clone());
         let is_unfinished = |id| entry(id).is_some_and(CatalogueEntry::is_unfinished);
-        let mut databases: Vec<_> = core
+        let mut databases: Vec<_> = state
             .copies()
             .iter()
             .filter(|copy| !is_unfinished(copy.id()))
@@ -156,22 +156,22 @@ impl Node for Replica {
                 let found = copy
                     .peek()
                     .and_then(|open| open.database.damage().map(str::to_owned));
-                let standing = copy.stands();
+                let status = copy.status();
                 DatabaseStatus {
                     uuid: copy.id(),
                     name: name_of(copy.id()).unwrap_or_default(),
-                    position: standing.position.unwrap_or(NOWHERE),
-                    damaged: found.or_else(|| standing.damage().map(str::to_owned)),
+                    position: status.position.unwrap_or(NO_POSITION),
+                    damaged: found.or_else(|| status.damage().map(str::to_owned)),
                 }
             })
             .collect();
         databases.sort_by_key(|status| status.uuid);
         NodeStatus {
-            node: core.config.node,
+            node: state.config.node,
             role: Role::Replica,
-            region: core.config.region.clone(),
+            region: state.config.region.clone(),
             leading: false,
-            term: core.terms.newest(),
+            term: state.terms.newest(),
             primary_url: self.upstream(),
             databases,
             replicas: Vec::new(),
@@ -180,34 +180,43 @@ impl Node for Replica {
     }
 
     fn cluster(&self) -> Option<ClusterId> {
-        self.core().cluster()
+        self.state().cluster()
     }
 
     fn upstream(&self) -> Option<String> {
-        Some(self.core().sources.now().url)
+        Some(self.state().sources.current().url)
     }
 
     fn refused(&self) -> Vec<RefusedSource> {
-        self.core().refused()
+        self.state().refused()
     }
 
     fn election_wait(&self) -> Duration {
-        SUCCESSOR_WAIT.saturating_sub(self.core().alone_for())
+        SUCCESSOR_WAIT.saturating_sub(self.state().disconnected_for())
     }
 
     fn ready(&self) -> Result<(), Failure> {
-        let core = self.core();
-        core.catalogue().map(drop).ok_or_else(|| no_catalogue(core))
+        let state = self.state();
+        state
+            .catalogue()
+            .map(drop)
+            .ok_or_else(|| no_catalogue(state))
     }
 }
 
 /// What the catalogue and the copies say of databases. Those that were never open here count as empty.
-async fn infos(core: &Core, entries: Vec<CatalogueEntry>) -> Result<Vec<DatabaseInfo>, Failure> {
-    let first_region = first_region(core);
-    let primary_region = core.source_region().unwrap_or_else(|| first_region.clone());
-    let copies: Vec<_> = entries.iter().map(|entry| core.copy(entry.uuid)).collect();
-    let sizes = core.on_thread(move || {
-        let measure = |copy: &Option<Arc<Copy>>| copy.as_ref().and_then(|copy| copy.measure());
+async fn infos(
+    state: &ReplicaState,
+    entries: Vec<CatalogueEntry>,
+) -> Result<Vec<DatabaseInfo>, Failure> {
+    let first_region = first_region(state);
+    let primary_region = state
+        .source_region()
+        .unwrap_or_else(|| first_region.clone());
+    let copies: Vec<_> = entries.iter().map(|entry| state.copy(entry.uuid)).collect();
+    let sizes = state.on_thread(move || {
+        let measure =
+            |copy: &Option<Arc<DatabaseCopy>>| copy.as_ref().and_then(|copy| copy.measure());
         copies
             .iter()
             .map(|copy| measure(copy).unwrap_or_default())
@@ -241,15 +250,16 @@ async fn infos(core: &Core, entries: Vec<CatalogueEntry>) -> Result<Vec<Database
     Ok(entries.into_iter().zip(sizes).map(info).collect())
 }
 
-fn first_region(core: &Core) -> Region {
-    core.catalogue()
+fn first_region(state: &ReplicaState) -> Region {
+    state
+        .catalogue()
         .map(|catalogue| catalogue.primary_region().clone())
-        .or_else(|| core.source_region())
-        .unwrap_or_else(|| core.config.region.clone())
+        .or_else(|| state.source_region())
+        .unwrap_or_else(|| state.config.region.clone())
 }
 
-fn no_catalogue(core: &Core) -> Failure {
-    let message = match core.refused().first() {
+fn no_catalogue(state: &ReplicaState) -> Failure {
+    let message = match state.refused().first() {
         Some(RefusedSource { url, reason }) => {
             format!("this replica has no catalogue, and refuses {url}: {reason}")
         }

@@ -1,14 +1,12 @@
-//! What the databases want to tell the source on one connection.
+//! The messages that wait to be sent to the source on one connection.
 //!
-//! Strands put messages in without waiting, the connection's writer takes them out. Every part is
-//! bounded by what it describes: confirmations by the number of databases (a newer one replaces an
-//! older), echoes and questions by one, controls by a few per database, hash lists by the number of databases that
-//! may resynchronise at once.
+//! Appliers add messages without waiting, and the connection's writer takes them out. Every part is bounded: one confirmation and
+//! a few control messages per database, one echo, one probe, and one list of hashes per running resynchronisation.
 
 use std::collections::{HashMap, VecDeque};
 use std::sync::Arc;
 
-use parking_lot::{Mutex, MutexGuard};
+use parking_lot::Mutex;
 use tidemark_protocol::{DatabaseId, PageNo, Position};
 use tidemark_replication::stream::{
     CONFIRMATIONS_PER_MESSAGE_MAX, HASHES_PER_MESSAGE_MAX, ReplicaMessage,
@@ -30,11 +28,11 @@ pub(crate) struct Outbox {
 struct Waiting {
     echo: Option<u64>,
     controls: VecDeque<ReplicaMessage>,
-    /// The newest question. Behind the controls, which it is about.
+    /// The newest probe. It is sent after the control messages, because it covers them.
     ask: Option<u64>,
     hashes: VecDeque<HashList>,
     confirmations: HashMap<DatabaseId, Position>,
-    /// The first complaint: why the connection must end.
+    /// The first protocol error, for which the connection must end.
     complaint: Option<String>,
     /// A database of which the source lacks the state here.
     lacking: Option<DatabaseId>,
@@ -96,14 +94,15 @@ impl Outbox {
         self.put(|waiting| waiting.echo = Some(stamp));
     }
 
-    /// Asks whether everything is here, of the databases that the source was asked for before.
+    /// Queues a freshness probe, which covers the databases that were requested before.
     pub(crate) fn ask(&self, stamp: u64) {
         self.put(|waiting| waiting.ask = Some(stamp));
     }
 
     /// The source broke the protocol: the connection must end.
-    pub(crate) fn complain(&self, complaint: impl Into<String>) {
-        self.lock()
+    pub(crate) fn protocol_error(&self, complaint: impl Into<String>) {
+        self.waiting
+            .lock()
             .complaint
             .get_or_insert_with(|| complaint.into());
         self.broken.cancel();
@@ -111,19 +110,19 @@ impl Outbox {
 
     /// The source lacks the state of this database here: the connection must end.
     pub(crate) fn lacks(&self, database: DatabaseId) {
-        self.lock().lacking = Some(database);
+        self.waiting.lock().lacking = Some(database);
         self.broken.cancel();
     }
 
     /// The database that [`Outbox::lacks`] named.
     pub(crate) fn lacking(&self) -> Option<DatabaseId> {
-        self.lock().lacking
+        self.waiting.lock().lacking
     }
 
-    /// Resolves with the first complaint.
+    /// Resolves with the first protocol error.
     pub(crate) async fn broken(&self) -> String {
         self.broken.cancelled().await;
-        self.lock().complaint.clone().unwrap_or_default()
+        self.waiting.lock().complaint.clone().unwrap_or_default()
     }
 
     /// The connection is over.
@@ -136,14 +135,14 @@ impl Outbox {
         self.ended.cancelled().await;
     }
 
-    /// Resolves when something waits, perhaps already taken.
+    /// Resolves when there may be a message to send.
     pub(crate) async fn filled(&self) {
         self.filled.notified().await;
     }
 
-    /// The next message to send. Liveness first, then what the source waits for.
+    /// Takes the next message to send: an echo first, then what the source waits for.
     pub(crate) fn next(&self) -> Option<ReplicaMessage> {
-        let mut waiting = self.lock();
+        let mut waiting = self.waiting.lock();
         if let Some(stamp) = waiting.echo.take() {
             return Some(ReplicaMessage::Echo { stamp });
         }
@@ -180,12 +179,8 @@ impl Outbox {
     }
 
     fn put<R>(&self, change: impl FnOnce(&mut Waiting) -> R) {
-        change(&mut self.lock());
+        change(&mut self.waiting.lock());
         self.filled.notify_one();
-    }
-
-    fn lock(&self) -> MutexGuard<'_, Waiting> {
-        self.waiting.lock()
     }
 }
 

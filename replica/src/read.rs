@@ -1,10 +1,12 @@
 //! A replica's part of a read by bookmark. [`tidemark_replication::read`] lists the steps.
 //!
 //! A replica also answers reads with a bound on staleness: it waits until its copy is proved to be that fresh. It waits only as long
-//! as that is expected to be faster than forwarding. [`judge`] decides both.
+//! as that is expected to be faster than forwarding. [`decide`] decides both.
 //!
 //! SQLite may refuse a write before it knows that the statement writes. So a replica forwards what SQLite cannot compile while
 //! there is a primary to ask. It also forwards every refused request that has an id, which may be the retry of a write.
+
+mod decision;
 
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -19,19 +21,20 @@ use tidemark_replication::read::{self, Declined, LocalCopy, Readers, Ready, Targ
 use tokio::time::{sleep_until, timeout_at};
 use tracing::Instrument;
 
+use self::decision::{Decision, Miss, Requirement, decide, shortfall};
 use crate::config::SUCCESSOR_WAIT;
-use crate::copy::{Copy, Item, Open};
-use crate::core::Core;
+use crate::copy::{Command, DatabaseCopy, OpenCopy};
+use crate::freshness::Forecast;
 use crate::sabotage;
-use crate::wait::{Miss, Outlook, Verdict, Wish, judge, shortfall};
+use crate::state::ReplicaState;
 
 /// How often a waiting read checks whether waiting is still worth it.
-const LOOK_AGAIN: Duration = Duration::from_millis(10);
+const RECHECK_EVERY: Duration = Duration::from_millis(10);
 
 /// A replica's copy of a database, during one read.
-struct Read<'a> {
-    core: &'a Core,
-    copy: Arc<Copy>,
+struct ReplicaCopy<'a> {
+    state: &'a ReplicaState,
+    copy: Arc<DatabaseCopy>,
     /// The oldest state that the read accepts.
     wanted: Option<Position>,
     begun: Instant,
@@ -40,49 +43,52 @@ struct Read<'a> {
 }
 
 /// Answers a request, or says that the primary should.
-pub(crate) async fn execute(core: &Core, mut request: Execute) -> Result<Executed, Failure> {
-    match answer(core, &mut request).await {
+pub(crate) async fn execute(
+    state: &ReplicaState,
+    mut request: Execute,
+) -> Result<Executed, Failure> {
+    match answer(state, &mut request).await {
         Ok(answer) => {
-            core.metrics().reads.inc();
+            state.metrics().reads.inc();
             Ok(Executed::Answer(answer))
         }
         Err(Declined::Forward(why)) => {
-            core.metrics().forward(why.name());
+            state.metrics().forward(why.name());
             Ok(Executed::Forward(why))
         }
         Err(Declined::Fail(failure)) => Err(failure),
     }
 }
 
-async fn answer(core: &Core, request: &mut Execute) -> Result<Answer, Declined> {
+async fn answer(state: &ReplicaState, request: &mut Execute) -> Result<Answer, Declined> {
     let begun = Instant::now();
     if let Some(why) = read::needs_leader(request) {
         return Err(Declined::Forward(why));
     }
-    let copy = core
+    let copy = state
         .copy(request.database)
         .filter(|copy| copy.id() != DatabaseId::CATALOGUE);
-    let (Some(copy), Some(catalogue)) = (copy, core.catalogue()) else {
+    let (Some(copy), Some(catalogue)) = (copy, state.catalogue()) else {
         return Err(Declined::Forward(Why::UnknownDatabase));
     };
-    let mut copy = Read {
-        core,
+    let mut copy = ReplicaCopy {
+        state,
         copy,
         wanted: None,
         begun,
         staleness: None,
     };
     let readers = Readers {
-        threads: &*core.site.threads,
-        inline_steps_max: core.config.inline_steps_max,
-        bounds: core.config.answer,
-        served_by: &core.served_by,
+        threads: &*state.resources.threads,
+        inline_steps_max: state.config.inline_steps_max,
+        bounds: state.config.answer,
+        served_by: &state.served_by,
     };
     read::by_bookmark(&mut copy, &catalogue, readers, request).await
 }
 
-impl LocalCopy for Read<'_> {
-    type Open = Open;
+impl LocalCopy for ReplicaCopy<'_> {
+    type Open = OpenCopy;
 
     fn bad_bookmark(request: &Execute, bookmark: Bookmark, error: BookmarkError) -> Declined {
         // It may be of a newer database with the same name, which this catalogue lacks.
@@ -95,11 +101,11 @@ impl LocalCopy for Read<'_> {
     }
 
     fn has_leader(&self) -> bool {
-        self.core.alone_for() < SUCCESSOR_WAIT
+        self.state.disconnected_for() < SUCCESSOR_WAIT
     }
 
     fn is_empty(&self) -> bool {
-        let position = self.copy.stands_so(|standing| standing.position);
+        let position = self.copy.with_status(|status| status.position);
         position.is_some_and(|at| at.seq == Seq::ZERO)
     }
 
@@ -111,24 +117,24 @@ impl LocalCopy for Read<'_> {
         &mut self,
         request: &mut Execute,
         target: Target,
-    ) -> Result<Ready<Open>, Declined> {
+    ) -> Result<Ready<OpenCopy>, Declined> {
         if target.is_pending_branch {
             request.on_miss = OnMiss::Error;
         }
         self.wanted = target.wanted.filter(|_| !sabotage::loses_bookmark());
         let expires = self.begun + request.deadline;
-        let mut verdict = self.judge(request, true);
+        let mut decision = self.decide(request, true);
         let open = loop {
-            verdict = match verdict {
-                Verdict::Read => match self.copy.open() {
+            decision = match decision {
+                Decision::Read => match self.copy.open() {
                     Some(open) => break open,
                     // The copy is being closed right now, and will publish a new status.
                     None => {
                         tokio::task::yield_now().await;
-                        Verdict::Wait
+                        Decision::Wait
                     }
                 },
-                Verdict::Miss(miss) => {
+                Decision::Miss(miss) => {
                     if miss != Miss::Gone
                         && request.on_miss == OnMiss::Stale
                         && let Some(open) = self.copy.awake(expires.into()).await
@@ -138,15 +144,15 @@ impl LocalCopy for Read<'_> {
                     }
                     return Err(self.refused(request, miss));
                 }
-                Verdict::Hopeless(_) => {
-                    self.core.metrics().wait("hopeless", self.begun.elapsed());
+                Decision::Forward(_) => {
+                    self.state.metrics().wait("hopeless", self.begun.elapsed());
                     return Err(Declined::Forward(Why::Predicted));
                 }
-                Verdict::Wait | Verdict::Wake => {
+                Decision::Wait | Decision::Wake => {
                     let span = read::wait_span(request, self.wanted);
-                    let verdict = self.wait_for_copy(request).instrument(span.clone()).await;
-                    span.record("met", verdict == Verdict::Read);
-                    verdict
+                    let decision = self.wait_for_copy(request).instrument(span.clone()).await;
+                    span.record("met", decision == Decision::Read);
+                    decision
                 }
             };
         };
@@ -170,7 +176,7 @@ impl LocalCopy for Read<'_> {
             ReadError::NotReadOnly { .. } => return Declined::Forward(Why::Write),
             ReadError::Sql(error) => {
                 if error.blames_the_file() {
-                    self.copy.feed(Item::Suspect);
+                    self.copy.send(Command::Verify);
                     return self.damaged(request, &error.message);
                 }
                 // Only the primary knows whether an earlier try took effect. The on-miss rule is about reads, and does not count.
@@ -188,14 +194,14 @@ impl LocalCopy for Read<'_> {
             }
             ReadError::Busy { .. } => FailureKind::Overloaded,
             ReadError::Damaged { .. } => {
-                self.copy.feed(Item::Suspect);
+                self.copy.send(Command::Verify);
                 let open = self.copy.peek();
                 let cause = open.as_ref().and_then(|open| open.database.damage());
                 let cause = cause.unwrap_or("its content is not what its position says");
                 return self.damaged(request, cause);
             }
             ReadError::Storage(cause) => {
-                self.copy.feed(Item::Suspect);
+                self.copy.send(Command::Verify);
                 return self.damaged(request, &cause.to_string());
             }
             _ => FailureKind::Internal,
@@ -221,13 +227,13 @@ impl LocalCopy for Read<'_> {
     }
 }
 
-impl Read<'_> {
-    /// What to do now, and how old what could be read now is at most. `patient`: there is time to wait.
-    fn judge(&mut self, request: &Execute, patient: bool) -> Verdict {
-        let soundings = &self.core.site.soundings;
-        let sight = self.copy.sight();
-        self.staleness = sight.complete.map(|at| at.elapsed());
-        let wish = Wish {
+impl ReplicaCopy<'_> {
+    /// Decides what the read does now, and records the copy's staleness.
+    fn decide(&mut self, request: &Execute, may_wait: bool) -> Decision {
+        let probes = &self.state.resources.probes;
+        let freshness = self.copy.freshness();
+        self.staleness = freshness.complete.map(|at| at.elapsed());
+        let requirement = Requirement {
             wanted: self.wanted,
             bound: match request.freshness {
                 Freshness::MaxStaleness(bound) => Some(bound),
@@ -236,77 +242,77 @@ impl Read<'_> {
             staleness: self.staleness,
             on_miss: request.on_miss,
         };
-        // Most reads need none.
-        let verdict = |outlook: Option<&Outlook>| {
+        // Most reads need no forecast.
+        let decision = |forecast: Option<&Forecast>| {
             self.copy
-                .stands_so(|standing| judge(standing, &wish, outlook))
+                .with_status(|status| decide(status, &requirement, forecast))
         };
-        let at_once = verdict(patient.then(Outlook::default).as_ref());
-        if !patient || matches!(at_once, Verdict::Read) {
+        let at_once = decision(may_wait.then(Forecast::default).as_ref());
+        if !may_wait || matches!(at_once, Decision::Read) {
             return at_once;
         }
-        let outlook = Outlook {
-            pace: sight.pace,
-            work: sight.work,
-            backlog: sight.backlog,
-            ..soundings.outlook()
+        let forecast = Forecast {
+            pace: freshness.pace,
+            work: freshness.work,
+            backlog: freshness.backlog,
+            ..probes.forecast()
         };
-        verdict(Some(&outlook))
+        decision(Some(&forecast))
     }
 
-    /// Waits until the copy meets the contract, or time is up, or what it lacks is not about to come.
-    async fn wait_for_copy(&mut self, request: &Execute) -> Verdict {
+    /// Waits until the copy meets the contract, or time is up, or forwarding looks faster.
+    async fn wait_for_copy(&mut self, request: &Execute) -> Decision {
         let on_miss = request.on_miss;
         let until = self.begun + on_miss.patience(request.deadline);
         let bounded = request.freshness != Freshness::Any;
-        let soundings = &self.core.site.soundings;
-        let mut answers = soundings.answers();
-        let mut standing = self.copy.standing();
+        let probes = &self.state.resources.probes;
+        let mut answers = probes.answers();
+        let mut status = self.copy.watch_status();
         loop {
-            let is_asleep = standing.borrow_and_update().asleep();
+            let is_asleep = status.borrow_and_update().asleep();
             answers.borrow_and_update();
-            // It will be read whatever comes, and at the end there is little time to open it.
+            // The copy will be read in any case, and little time is left to open it after the wait.
             if on_miss == OnMiss::Stale {
                 self.copy.touch();
                 if is_asleep {
-                    self.copy.feed(Item::Wake);
+                    self.copy.send(Command::Wake);
                 }
             }
-            let verdict = self.judge(request, true);
-            match verdict {
-                Verdict::Wait => {}
-                Verdict::Wake => self.copy.feed(Item::Wake),
-                Verdict::Hopeless(_) => return verdict,
-                Verdict::Read | Verdict::Miss(_) => {
-                    let met = verdict == Verdict::Read;
+            let decision = self.decide(request, true);
+            match decision {
+                Decision::Wait => {}
+                Decision::Wake => self.copy.send(Command::Wake),
+                Decision::Forward(_) => return decision,
+                Decision::Read | Decision::Miss(_) => {
+                    let met = decision == Decision::Read;
                     let outcome = if met { "met" } else { "hopeless" };
-                    self.core.metrics().wait(outcome, self.begun.elapsed());
-                    return verdict;
+                    self.state.metrics().wait(outcome, self.begun.elapsed());
+                    return decision;
                 }
             }
             if bounded {
-                soundings.ask_if_none_is_due();
+                probes.ask_if_none_is_due();
             }
             let now = Instant::now();
             if now >= until {
                 break;
             }
-            // While nothing happens the outlook gets worse.
-            let look = until.min(now + LOOK_AGAIN);
+            // While nothing happens the forecast gets worse.
+            let look = until.min(now + RECHECK_EVERY);
             tokio::select! {
-                changed = standing.changed() => if changed.is_err() { break },
+                changed = status.changed() => if changed.is_err() { break },
                 _ = answers.changed() => {}
                 () = sleep_until(look.into()) => {}
             }
         }
-        let verdict = self.judge(request, false);
-        let met = verdict == Verdict::Read;
+        let decision = self.decide(request, false);
+        let met = decision == Decision::Read;
         let outcome = if met { "met" } else { "missed" };
-        self.core.metrics().wait(outcome, self.begun.elapsed());
-        verdict
+        self.state.metrics().wait(outcome, self.begun.elapsed());
+        decision
     }
 
-    /// The contract is missed, and nothing else can be read instead.
+    /// Forwards or fails a read that missed its contract.
     fn refused(&self, request: &Execute, miss: Miss) -> Declined {
         let database = request.database;
         if miss == Miss::Gone {
@@ -357,11 +363,11 @@ impl Read<'_> {
     /// Waits for a catalogue that records the restore which led to `read`. It may arrive later than this copy did.
     async fn catalogue_for(&self, request: &Execute, read: Position) -> Option<Arc<Catalogue>> {
         let patience = request.on_miss.patience(request.deadline);
-        let mut read_at = self.core.catalogue_read_at.subscribe();
+        let mut read_at = self.state.catalogue_read_at.subscribe();
         let is_new = |at: &Option<Position>| at.is_some_and(|at| at.epoch >= read.epoch);
         let came = async { read_at.wait_for(is_new).await.is_ok() };
         let came = timeout_at((self.begun + patience).into(), came).await;
-        self.core.catalogue().filter(|_| came == Ok(true))
+        self.state.catalogue().filter(|_| came == Ok(true))
     }
 
     /// Whether a newer state might accept the statement, for example because it has a new table. SQLite's code for that is generic.

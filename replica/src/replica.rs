@@ -9,7 +9,7 @@ use std::{fs, io};
 use futures_util::future::BoxFuture;
 use prometheus_client::registry::Registry;
 use tidemark_engine::{IdleRule, open_files};
-use tidemark_host::{TaskFailure, Tasks, on_thread};
+use tidemark_host::{Environment, TaskFailure, Tasks, on_thread};
 use tidemark_protocol::DatabaseId;
 use tidemark_replication::read::EXPORTS_MAX;
 use tokio::runtime::Handle;
@@ -20,27 +20,28 @@ use tokio_util::sync::CancellationToken;
 use crate::audit::audit;
 use crate::catalogue_reader::{keep_catalogue, read_catalogue_once};
 use crate::cluster_file::ClusterFile;
-use crate::config::{Environment, ReplicaConfig};
-use crate::copy::Item;
-use crate::core::Core;
-use crate::follow::{Follower, SCRATCH};
-use crate::metrics::{AtScrape, AuditAge, HeartbeatAge, Metrics, Survival};
-use crate::site::Site;
-use crate::soundings::Soundings;
+use crate::config::ReplicaConfig;
+use crate::copy::Command;
+use crate::freshness::FreshnessProbes;
+use crate::metrics::{AuditAge, HeartbeatAge, Metrics, ScrapeCollector};
+use crate::recovery_metrics::RecoveryCollector;
+use crate::resources::Resources;
 use crate::sources::Sources;
-use crate::standing::{Condition, Standing};
+use crate::state::ReplicaState;
+use crate::status::{Condition, Status};
+use crate::stream_client::{SCRATCH, StreamClient};
 use crate::term_file::TermFile;
 use crate::upstream::UpstreamError;
 
-/// How often it is looked which databases are idle.
-const LOOK: Duration = Duration::from_secs(1);
+/// The time between two checks for idle databases.
+const IDLE_TICK: Duration = Duration::from_secs(1);
 /// Time that databases get for closing when the node stops.
 const STOP_WAIT: Duration = Duration::from_secs(10);
 
 /// A regional read replica. Implements [`tidemark_protocol::Node`].
 #[derive(Debug)]
 pub struct Replica {
-    core: Arc<Core>,
+    state: Arc<ReplicaState>,
     stop: CancellationToken,
 }
 
@@ -66,9 +67,10 @@ pub enum StartError {
 }
 
 impl Replica {
-    /// Opens what is on disk and begins to follow, with or without a source in reach. Returns once the
-    /// catalogue was looked at: with a usable one the node is ready; all other databases open in the
-    /// background, and reads of them wait.
+    /// Opens what is on disk and starts to follow, even if no source can be reached.
+    ///
+    /// Returns once the catalogue was read. With a usable catalogue the node is ready. The other databases open in the background,
+    /// and their reads wait.
     // Boxed: an `async fn`, with all tasks that it spawns, would be compiled again in each crate that awaits it.
     #[inline(never)]
     pub fn start(
@@ -107,63 +109,63 @@ impl Replica {
 
         let heartbeat = Arc::new(HeartbeatAge::new());
         let age = Arc::new(AuditAge::new());
-        let site = Arc::new(Site {
+        let resources = Arc::new(Resources {
             directory: databases,
             options: config.engine.clone(),
             threads: Arc::clone(&environment.threads),
             runtime: Handle::current(),
             metrics: Metrics::default(),
-            soundings: Soundings::new(),
+            probes: FreshnessProbes::new(),
             queue_bytes: Arc::new(Semaphore::new(config.queue_bytes_max)),
-            looks: AtomicU64::new(0),
+            idle_ticks: AtomicU64::new(0),
             exports: Arc::new(Semaphore::new(EXPORTS_MAX)),
             resyncs: Arc::new(Semaphore::new(config.resyncs_max)),
             tasks: Tasks::default(),
         });
-        site.metrics.register(registry);
-        registry.register_collector(Box::new(AtScrape {
+        resources.metrics.register(registry);
+        registry.register_collector(Box::new(ScrapeCollector {
             heartbeat: Arc::clone(&heartbeat),
             audit: Arc::clone(&age),
-            queue: Arc::clone(&site.queue_bytes),
+            queue: Arc::clone(&resources.queue_bytes),
             queue_bytes_max: config.queue_bytes_max,
         }));
 
-        let core = Arc::new(Core::new(
+        let state = Arc::new(ReplicaState::new(
             config,
             sources,
-            site,
+            resources,
             cluster_file,
             terms,
             heartbeat,
         ));
-        registry.register_collector(Box::new(Survival(Arc::downgrade(&core))));
-        let mut standing = core.catalogue_copy.standing();
-        let opened = standing
-            .wait_for(|standing| standing.condition != Condition::Opening)
+        registry.register_collector(Box::new(RecoveryCollector(Arc::downgrade(&state))));
+        let mut status = state.catalogue_copy.watch_status();
+        let opened = status
+            .wait_for(|status| status.condition != Condition::Opening)
             .await;
         drop(opened);
-        read_catalogue_once(&core).await;
+        read_catalogue_once(&state).await;
 
         let replica = Arc::new(Self {
-            core: Arc::clone(&core),
+            state: Arc::clone(&state),
             stop: CancellationToken::new(),
         });
         let stop = replica.stop.clone();
         replica.spawn(
             "follow the catalogue",
-            keep_catalogue(Arc::clone(&core), stop.clone()),
+            keep_catalogue(Arc::clone(&state), stop.clone()),
         );
         replica.spawn(
             "close idle databases",
-            close_idle(Arc::clone(&core), stop.clone()),
+            close_idle(Arc::clone(&state), stop.clone()),
         );
         replica.spawn(
             "check the copies",
-            audit(Arc::clone(&core), age, stop.clone()),
+            audit(Arc::clone(&state), age, stop.clone()),
         );
         replica.spawn(
             "follow the leader",
-            Follower::new(core, environment).run(stop),
+            StreamClient::new(state, environment).run(stop),
         );
         Ok(replica)
     }
@@ -171,15 +173,15 @@ impl Replica {
     /// Stops following and closes every database, cleanly if reads of it end in time.
     pub async fn stop(&self) {
         self.stop.cancel();
-        self.core.site.tasks.join().await;
+        self.state.resources.tasks.join().await;
         let until = Instant::now() + STOP_WAIT;
         let closing: Vec<_> = self
-            .core
+            .state
             .copies()
             .iter()
             .map(|copy| {
                 let (done, closed) = oneshot::channel();
-                copy.feed(Item::Close(done));
+                copy.send(Command::Close(done));
                 closed
             })
             .collect();
@@ -191,18 +193,18 @@ impl Replica {
         }
     }
 
-    /// Resolves with the cause when a part of the node has failed for good. The process must then end.
+    /// Resolves with the cause when a part of the node has failed beyond repair. The process must then end.
     pub async fn failed(&self) -> TaskFailure {
-        self.core.site.tasks.failed().await
+        self.state.resources.tasks.failed().await
     }
 
-    pub(crate) fn core(&self) -> &Core {
-        &self.core
+    pub(crate) fn state(&self) -> &ReplicaState {
+        &self.state
     }
 
     /// Runs a task whose end before [`Replica::stop`], by panic or not, is the node's failure.
     fn spawn(&self, name: &'static str, task: impl Future<Output = ()> + Send + 'static) {
-        let (tasks, stop) = (self.core.site.tasks.clone(), self.stop.clone());
+        let (tasks, stop) = (self.state.resources.tasks.clone(), self.stop.clone());
         tasks.clone().spawn(name, async move {
             task.await;
             if !stop.is_cancelled() {
@@ -212,40 +214,39 @@ impl Replica {
     }
 }
 
-/// Lets databases close their files that nobody uses, or that are used least recently while too many are open. One
-/// timer for all of them.
-async fn close_idle(core: Arc<Core>, stop: CancellationToken) {
+/// Closes the files of idle databases, and of the least recently used ones while too many are open. One timer serves all.
+async fn close_idle(state: Arc<ReplicaState>, stop: CancellationToken) {
     let ReplicaConfig {
         idle_wait,
         open_max,
         engine,
         ..
-    } = &core.config;
-    let look = LOOK.min(*idle_wait);
+    } = &state.config;
+    let tick = IDLE_TICK.min(*idle_wait);
     let rule = IdleRule {
-        looks_max: u64::try_from(idle_wait.as_millis() / look.as_millis().max(1))
+        looks_max: u64::try_from(idle_wait.as_millis() / tick.as_millis().max(1))
             .unwrap_or(u64::MAX),
         open_max: *open_max,
         files_max: engine.files_max,
     };
     loop {
         tokio::select! {
-            () = tokio::time::sleep(look) => {}
+            () = tokio::time::sleep(tick) => {}
             () = stop.cancelled() => return,
         }
-        let now = core.site.looks.fetch_add(1, Ordering::Relaxed) + 1;
-        let copies = core.copies().into_iter();
+        let now = state.resources.idle_ticks.fetch_add(1, Ordering::Relaxed) + 1;
+        let copies = state.copies().into_iter();
         let awake = copies.filter(|copy| {
-            copy.id() != DatabaseId::CATALOGUE && copy.stands_so(Standing::readable)
+            copy.id() != DatabaseId::CATALOGUE && copy.with_status(Status::readable)
         });
         let awake: Vec<_> = awake.map(|copy| (copy.used_at(), copy)).collect();
         for copy in rule.pick(now, awake, open_files()) {
-            copy.feed(Item::Sleep);
+            copy.send(Command::Sleep);
         }
     }
 }
 
-/// A replica that is dropped and not stopped is a crash to its files: it only stops following.
+/// Dropping a replica only stops its tasks. For its files that is like a crash.
 impl Drop for Replica {
     fn drop(&mut self) {
         self.stop.cancel();

@@ -1,28 +1,27 @@
-//! What a leader knows of the embedded replicas of a database: not who they are, only what a copy lacks by the place that its
-//! client names, a generation and a frame in it ([`tidemark_protocol::embedded`]).
+//! Which pages an embedded replica of libSQL's clients lacks.
 //!
-//! Whatever is asked, the answer is one transaction that leads to the newest state: its pages are read from that, each once. So
-//! a client never sees half of anything, and all that is kept are the numbers of pages.
+//! The leader keeps no state per client. A client names its place, a generation and a frame in it
+//! ([`tidemark_protocol::embedded`]). The reply is always one transaction that leads to the newest state, with each page once. So
+//! a client never sees half a transaction, and the leader keeps only page numbers.
 //!
-//! | generation | who comes there | what it is given |
+//! | generation | who asks for it | reply |
 //! |---|---|---|
-//! | `full` | from before it: what it lacks is not known any more | all pages |
-//! | the one before the newest | from `full` or later, by way of another leader's list perhaps | the pages written since `full` began |
-//! | the newest | at frame n of the [`PageLog`] | the pages from there on |
-//! | any other | | nothing: it goes on to the next |
+//! | `full` | a client from before it, for which the missing pages are no longer known | all pages |
+//! | the one before the newest | a client from `full` or later, perhaps from another leader's log | the pages written since `full` began |
+//! | the newest | a client at frame n of the [`PageLog`] | the pages from there on |
+//! | any other | | nothing: the client goes on to the next generation |
 //!
-//! The list is in memory. A leader that has none, or too long a one, begins two new generations; a client pays for that with the
-//! second row.
+//! The log is in memory. A leader that has none, or one that is too long, begins two new generations. Clients then get the second
+//! row.
 //!
-//! The number of its generation is all that a client says about its copy. So the generations of each name lie in a range of their
-//! own, which begins at a random number ([`first_generation`]), and a restored cell begins new ranges. A copy with a number outside
-//! the range is refused. It cannot be led there instead: a client goes through the generations one by one.
+//! A client identifies its copy only by the number of its generation. So each database name has its own range of numbers, which
+//! begins at random ([`first_generation`]), and a restored cell begins new ranges. A copy with a number outside the range is
+//! refused. It cannot be redirected, because a client steps through the generations one by one.
 //!
 //! Traps:
-//! - A client counts frames. In the newest generation it must come to the end of the list, so it is given as many as there are
-//!   from its place on. Those that are too many are the first page again; SQLite's WAL takes a page that comes again in
-//!   the same transaction for the one that it has.
-//! - A page that is written and then has its old content again counts as written: a client may have come in between.
+//! - A client counts frames. In the newest generation it must reach the end of the log, so it gets as many frames as the log has
+//!   after its place. The surplus frames repeat the first page, which SQLite's WAL overwrites in place within one transaction.
+//! - A page that was written and then got its old content back counts as written, because a client may have pulled in between.
 
 use std::collections::{BTreeSet, HashMap};
 use std::ops::Range;
@@ -34,23 +33,23 @@ use tidemark_protocol::embedded::{Generations, Wanted};
 use tidemark_protocol::{DatabaseId, PageNo, Position, Term};
 use tokio::sync::Semaphore;
 
-/// A generation ends when it has more frames than this, and than the database has pages. That is about when SQLite itself would
-/// checkpoint; clients do it between generations alone. And a client that begins is sent the list behind its file.
+/// A generation ends when it has more frames than this and more than the database has pages. SQLite would checkpoint at about this
+/// size, but clients checkpoint only between generations. Also, a new client is sent the whole log after its file.
 const FRAMES_MAX: usize = 1024;
-/// Where the generations of a name begin: above those of versions that counted from 1, and far below the end of 32 bits.
+/// The generations of a name begin in this range. It lies above the numbers of versions that counted from 1, and far below 2^32.
 const FIRST: Range<u32> = 1 << 24..1 << 30;
 /// How many numbers a restored cell leaves out. The lost cell may have used some of them after the backup was made.
 const LEFT_OUT: Range<u32> = 1 << 22..1 << 26;
-/// Numbers that a new range has before it, at least.
+/// A new range has room for at least this many numbers.
 const ROOM_MIN: u32 = 1 << 28;
-/// Copies written at a time that may be as large as the database. Others wait.
+/// The most replies of a database's full size that are written at one time. Others wait.
 const COPIES_MAX: usize = 4;
 
-/// The embedded replicas of all databases.
+/// The page logs of all databases.
 #[derive(Debug)]
 pub struct EmbeddedReplicas {
     logs: Mutex<HashMap<DatabaseId, Arc<tokio::sync::Mutex<Option<PageLog>>>>>,
-    /// Held by who may be given all pages.
+    /// A request that may get all pages holds a permit.
     pub copies: Semaphore,
 }
 
@@ -64,7 +63,7 @@ impl Default for EmbeddedReplicas {
 }
 
 impl EmbeddedReplicas {
-    /// The place of a database's track. Those of databases that are not `listed` any more go.
+    /// Returns the slot for a database's log. Drops the logs of databases that are no longer `listed`.
     pub fn page_log(
         &self,
         database: DatabaseId,
@@ -78,7 +77,7 @@ impl EmbeddedReplicas {
     }
 }
 
-/// The number with which a new range of generations begins. `known`: the newest number of an earlier range of the same name.
+/// Returns the first number of a new range of generations. `known` is the newest number of an earlier range of the same name.
 pub fn first_generation(known: Option<u32>, random: [u8; 16]) -> u32 {
     let within = |range: Range<u32>| {
         let offset = u128::from_le_bytes(random) % u128::from(range.end - range.start);
@@ -89,18 +88,18 @@ pub fn first_generation(known: Option<u32>, random: [u8; 16]) -> u32 {
     later.unwrap_or_else(|| within(FIRST))
 }
 
-/// What a client is due.
+/// What a client gets for its request.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum Reply {
-    /// Nothing: this generation is the newest.
+    /// The client gets no pages, only the number of the newest generation.
     Newest(u32),
-    /// The whole file.
+    /// The client gets the whole file.
     File,
-    /// These pages, in so many frames.
+    /// The client gets these pages in `count` frames.
     Frames { pages: Vec<PageNo>, count: usize },
 }
 
-/// No client of this cell can have come to this place.
+/// A client names a place that this cell never gave out.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, thiserror::Error)]
 #[error(
     "this replica is a copy of another database, or of this one from before its cluster was restored: delete the replica's \
@@ -114,12 +113,12 @@ pub struct UnknownPlace {
     newest: u32,
 }
 
-/// See the module.
+/// The pages of one database that were written lately, by generation.
 #[derive(Clone, Debug)]
 pub struct PageLog {
-    /// Under which the generations were put on record: another leader begins its own.
+    /// The term in which the generations were recorded. Another leader begins its own.
     pub term: Term,
-    /// The number with which the range of the name begins.
+    /// The first number in the range of the database's name.
     pub first: u32,
     pub generations: Generations,
     /// The state to which the lists lead.
@@ -131,8 +130,10 @@ pub struct PageLog {
 }
 
 impl PageLog {
-    /// Begins two generations at the state `at`, which has so many `pages`. `known`: the last ones of the range that begins at
-    /// `first`. `since`: what was written since the state on record, if that is known. `None`: no numbers are left.
+    /// Begins two generations at the state `at`, which has `pages` pages. Returns `None` if no numbers are left.
+    ///
+    /// `known` are the last generations of the range that begins at `first`. `since` are the pages written since the recorded
+    /// state, if they are known.
     pub fn begin(
         (first, known): (u32, Option<Generations>),
         database: DatabaseId,
@@ -143,7 +144,7 @@ impl PageLog {
         let of_this = known.filter(|known| known.database == database);
         let before = known.map_or(first - 1, |known| known.newest);
         let newest = before.checked_add(2)?;
-        // Beyond half of the pages the list of them is worth little, and only grows.
+        // A list of more than half of the pages saves little, and only grows.
         let worth = |since: &BTreeSet<PageNo>| since.len() * 2 <= pages as usize;
         let (full, from, since) = match (of_this, since.filter(worth)) {
             (Some(known), Some(since)) => (known.full, known.since, since),
@@ -164,7 +165,7 @@ impl PageLog {
         })
     }
 
-    /// Takes what was written on the way to the state `at`.
+    /// Adds the pages that were written on the way to the state `at`.
     pub fn advance(&mut self, written: &BTreeSet<PageNo>, at: Position) {
         self.written.extend(written);
         self.since.extend(written);
@@ -176,7 +177,7 @@ impl PageLog {
         self.written.len() > FRAMES_MAX.max(pages as usize)
     }
 
-    /// What a client is due that wants this, of a state with so many `pages`.
+    /// Returns the reply to a request, for a state with `pages` pages.
     pub fn reply(&self, wanted: Wanted, pages: u32) -> Result<Reply, UnknownPlace> {
         let Generations { full, newest, .. } = self.generations;
         let (generation, frame) = match wanted {
@@ -186,7 +187,7 @@ impl PageLog {
         };
         let had = usize::try_from(frame).unwrap_or(usize::MAX).max(1) - 1;
         let missing = self.written.get(had..);
-        // No copy rests in generation 1, so nothing depends on what the client has.
+        // No copy stays in generation 1, so the reply does not depend on what the client has.
         let has_nothing = (generation, had) == (1, 0);
         let is_ours = has_nothing || (self.first..=newest).contains(&generation);
         if !is_ours || (generation == newest && missing.is_none()) {
@@ -201,7 +202,7 @@ impl PageLog {
             return Ok(Reply::File);
         }
         let there = |page: &PageNo| page.0 <= pages && *page != LOCK_PAGE;
-        let (due, count): (BTreeSet<PageNo>, _) = match missing {
+        let (wanted_pages, count): (BTreeSet<PageNo>, _) = match missing {
             Some(missing) if generation == newest && !missing.is_empty() => {
                 (missing.iter().copied().collect(), missing.len())
             }
@@ -211,13 +212,16 @@ impl PageLog {
             _ if had == 0 && generation == newest - 1 => (self.since.clone(), 0),
             _ => return Ok(Reply::Newest(newest)),
         };
-        let mut due: Vec<_> = due.into_iter().filter(there).collect();
-        if due.is_empty() {
-            // An answer has one frame at least, and a database has this page.
-            due.push(PageNo(1));
+        let mut wanted_pages: Vec<_> = wanted_pages.into_iter().filter(there).collect();
+        if wanted_pages.is_empty() {
+            // A reply needs at least one frame, and every database has this page.
+            wanted_pages.push(PageNo(1));
         }
-        let count = count.max(due.len());
-        Ok(Reply::Frames { pages: due, count })
+        let count = count.max(wanted_pages.len());
+        Ok(Reply::Frames {
+            pages: wanted_pages,
+            count,
+        })
     }
 }
 

@@ -21,15 +21,15 @@ pub(crate) use self::subscriber::Subscriber;
 /// What follows a position.
 #[derive(Debug, PartialEq, Eq)]
 pub enum After {
-    /// These, in order, and perhaps more.
+    /// These transactions follow, in this order. There may be more.
     Transactions(Vec<Transaction>),
-    /// Nothing: it is the newest.
+    /// The position is the newest.
     UpToDate,
-    /// Not here: too old, or not of this history.
+    /// The feed does not have the position: it is too old, or of another history.
     Gap,
 }
 
-/// Recent transactions of all databases.
+/// The newest committed transactions of all databases, and their subscribers.
 #[derive(Debug)]
 pub struct Feed {
     bytes_max: usize,
@@ -39,21 +39,21 @@ pub struct Feed {
 
 #[derive(Debug, Default)]
 struct Recent {
-    databases: HashMap<DatabaseId, Run>,
+    databases: HashMap<DatabaseId, Tail>,
     /// The database of each transaction held, oldest first.
     order: VecDeque<DatabaseId>,
     bytes: usize,
 }
 
-/// A chain of transactions of one database that ends in its newest position.
+/// The last transactions of one database, which lead to its newest position.
 #[derive(Debug)]
-struct Run {
+struct Tail {
     transactions: VecDeque<Transaction>,
     newest: Position,
 }
 
 impl Feed {
-    /// Holds at most `bytes_max`.
+    /// Creates a feed that holds at most `bytes_max` of transactions.
     pub fn new(bytes_max: usize) -> Self {
         Self {
             bytes_max,
@@ -62,18 +62,18 @@ impl Feed {
         }
     }
 
-    /// Says where a database stands that was just opened: it is known from here on.
+    /// Records the position of a database that was just opened.
     pub fn begin(&self, database: DatabaseId, newest: Position) {
         let mut recent = self.recent.lock();
         if recent
             .databases
             .get(&database)
-            .is_none_or(|run| run.newest != newest)
+            .is_none_or(|tail| tail.newest != newest)
         {
             recent.forget(database);
             recent.databases.insert(
                 database,
-                Run {
+                Tail {
                     transactions: VecDeque::new(),
                     newest,
                 },
@@ -94,24 +94,24 @@ impl Feed {
         let header = *transaction.header();
         let bytes = transaction.encoded().len();
         if bytes > self.bytes_max.min(TRANSACTION_SENT_BYTES_MAX) {
-            // It must not push out what followers of other databases are about to be sent.
+            // It must not evict what subscribers of other databases are about to be sent.
             return self.begin(header.database, header.next);
         }
         let mut recent = self.recent.lock();
         let known = recent.databases.get(&header.database);
-        if known.is_some_and(|run| run.newest != header.base) {
-            // After a restart the log begins before the files do: the run begins with it.
+        if known.is_some_and(|tail| tail.newest != header.base) {
+            // After a restart the log is replayed from before the files' position. The tail begins there.
             recent.forget(header.database);
         }
-        let run = recent
+        let tail = recent
             .databases
             .entry(header.database)
-            .or_insert_with(|| Run {
+            .or_insert_with(|| Tail {
                 transactions: VecDeque::new(),
                 newest: header.base,
             });
-        run.newest = header.next;
-        run.transactions.push_back(transaction);
+        tail.newest = header.next;
+        tail.transactions.push_back(transaction);
         recent.order.push_back(header.database);
         recent.bytes += bytes;
         while recent.bytes > self.bytes_max {
@@ -119,26 +119,26 @@ impl Feed {
         }
     }
 
-    /// What follows `position`, up to `bytes_max` bytes but at least one transaction.
+    /// Returns what follows `position`: at least one transaction, and otherwise at most `bytes_max`.
     pub fn after(&self, database: DatabaseId, position: Position, bytes_max: usize) -> After {
         let recent = self.recent.lock();
-        let Some(run) = recent.databases.get(&database) else {
+        let Some(tail) = recent.databases.get(&database) else {
             return After::Gap;
         };
-        if run.newest == position {
+        if tail.newest == position {
             return After::UpToDate;
         }
         let key = (position.epoch, position.seq);
-        let start = run.transactions.partition_point(|transaction| {
+        let start = tail.transactions.partition_point(|transaction| {
             let base = transaction.header().base;
             (base.epoch, base.seq) < key
         });
-        match run.transactions.get(start) {
+        match tail.transactions.get(start) {
             Some(first) if first.header().base == position => {}
             _ => return After::Gap,
         }
         let mut bytes = 0;
-        let transactions = run.transactions.range(start..).take_while(|transaction| {
+        let transactions = tail.transactions.range(start..).take_while(|transaction| {
             let before = bytes;
             bytes += transaction.encoded().len();
             before == 0 || bytes <= bytes_max
@@ -149,15 +149,15 @@ impl Feed {
     /// Whether a database went through a state, as far as the transactions in memory tell.
     pub(crate) fn lineage(&self, database: DatabaseId, state: Position) -> Lineage {
         let recent = self.recent.lock();
-        let Some(run) = recent.databases.get(&database) else {
+        let Some(tail) = recent.databases.get(&database) else {
             return Lineage::Unknown;
         };
         let base = |transaction: &Transaction| transaction.header().base;
-        let oldest = run.transactions.front().map_or(run.newest, base);
-        let found = run
+        let oldest = tail.transactions.front().map_or(tail.newest, base);
+        let found = tail
             .transactions
             .binary_search_by(|one| base(one).age(&state));
-        if state == run.newest || found.is_ok_and(|at| base(&run.transactions[at]) == state) {
+        if state == tail.newest || found.is_ok_and(|at| base(&tail.transactions[at]) == state) {
             Lineage::Contains
         } else if state.reached(&oldest) {
             Lineage::Lacks
@@ -166,13 +166,13 @@ impl Feed {
         }
     }
 
-    /// Where a database stands, if it is known.
+    /// Returns the newest position of a database, if it is known.
     pub fn newest(&self, database: DatabaseId) -> Option<Position> {
         self.recent
             .lock()
             .databases
             .get(&database)
-            .map(|run| run.newest)
+            .map(|tail| tail.newest)
     }
 
     /// Forgets a deleted database.
@@ -180,7 +180,6 @@ impl Feed {
         self.recent.lock().forget(database);
     }
 
-    /// Bytes held.
     #[cfg(test)]
     fn bytes(&self) -> usize {
         self.recent.lock().bytes
@@ -237,15 +236,15 @@ impl Recent {
         let Some(database) = self.order.pop_front() else {
             return;
         };
-        let run = self.databases.get_mut(&database);
-        if let Some(transaction) = run.and_then(|run| run.transactions.pop_front()) {
+        let tail = self.databases.get_mut(&database);
+        if let Some(transaction) = tail.and_then(|tail| tail.transactions.pop_front()) {
             self.bytes -= transaction.encoded().len();
         }
     }
 
     fn forget(&mut self, database: DatabaseId) {
-        if let Some(run) = self.databases.remove(&database) {
-            let bytes: usize = run.transactions.iter().map(|t| t.encoded().len()).sum();
+        if let Some(tail) = self.databases.remove(&database) {
+            let bytes: usize = tail.transactions.iter().map(|t| t.encoded().len()).sum();
             self.bytes -= bytes;
             self.order.retain(|id| *id != database);
         }

@@ -1,24 +1,23 @@
-//! Messages of the replica stream: how committed transactions reach the copies in other regions.
+//! The messages of the stream, by which committed transactions reach a replica.
 //!
-//! One connection between a follower (a replica) and its source (the primary, or a replica nearer to
-//! it); all databases share it. Every message is one binary WebSocket message: a fixed envelope with
-//! magic, version, kind, length and CRC-32, then the payload. Little-endian; the byte tables are in
+//! A replica has one connection to its source, for all databases. Every message is one binary WebSocket message: an envelope with
+//! magic, version, kind, length and CRC-32, then the payload. Numbers are little-endian. The byte tables are in
 //! `docs/internals/formats/stream.md`.
 //!
-//! 1. The follower says [`ReplicaMessage::Hello`], the source [`SourceMessage::Welcome`].
-//! 2. Per database the follower says from where it wants to go on ([`ReplicaMessage::Follow`]). The
-//!    source either goes on from there ([`SourceMessage::Transaction`] and so forth) or asks for page
-//!    hashes ([`SourceMessage::NeedHashes`]): the copy is too old, unknown, or of another history.
-//! 3. After the hashes it sends an image: begin, the pages that differ, end. Then transactions again.
-//! 4. Both sides know the other is alive from heartbeats and their echoes.
-//! 5. The follower asks whether it has everything ([`ReplicaMessage::Ask`]). The source makes sure that it
-//!    still leads, sends whatever was committed by then, and answers behind that ([`SourceMessage::Current`]).
-//! 6. The source tells who votes ([`SourceMessage::Voters`]), so that a follower finds the cell again when all that
-//!    it was set up with have been replaced.
-//! 7. A source packs its larger messages for a follower that wants it ([`SourceMessage::Packed`]).
+//! 1. The replica sends [`ReplicaMessage::Hello`], and the source answers [`SourceMessage::Welcome`].
+//! 2. The replica names its position in each database ([`ReplicaMessage::Follow`]). The source continues from there
+//!    ([`SourceMessage::Transaction`]). If the copy is too old, unknown or of another history, the source asks for its page hashes
+//!    ([`SourceMessage::NeedHashes`]).
+//! 3. After the hashes the source sends an image: a beginning, the pages that differ, and an end. Then transactions follow again.
+//! 4. Heartbeats and their echoes show each side that the other is alive.
+//! 5. The replica sends freshness probes ([`ReplicaMessage::Ask`]). The source confirms that it leads, sends what was committed by
+//!    then, and answers last ([`SourceMessage::Current`]).
+//! 6. The source names the voters ([`SourceMessage::Voters`]), so that the replica finds the cell even after all voters of its
+//!    configuration were replaced.
+//! 7. The source compresses large messages if the replica wants that ([`SourceMessage::Packed`]).
 //!
 //! ```text
-//! confirmed <= applied <= sent <= acknowledged        (per database and follower)
+//! confirmed <= applied <= sent <= acknowledged        (per database and replica)
 //! ```
 
 pub mod ancestry;
@@ -45,23 +44,23 @@ pub const STREAM_PATH: &str = "/tidemark/v1/stream";
 const MAGIC: [u8; 4] = *b"TMST";
 /// Version of the stream protocol spoken by this build.
 pub const STREAM_VERSION: u8 = 1;
-/// In the header `tidemark-stream` of a source's answer to the request for the stream: it knows
-/// [`ReplicaMessage::Ask`]. One that does not say so would end the connection over it.
+/// With this word in the header `tidemark-stream`, a source says that it understands [`ReplicaMessage::Ask`]. Any other source
+/// would end the connection on that message.
 pub const ASKS: &str = "asks";
-/// In the same header of a follower's request for the stream: it knows [`SourceMessage::Voters`].
+/// With this word in the header `tidemark-stream`, a replica says that it understands [`SourceMessage::Voters`].
 pub const TOLD_VOTERS: &str = "voters";
-/// In the same place: it knows [`SourceMessage::Packed`], and wants large messages to come so.
+/// With this word in the header `tidemark-stream`, a replica asks for large messages as [`SourceMessage::Packed`].
 pub const PACKED: &str = "zstd";
 /// Most voters in one [`SourceMessage::Voters`].
 pub const VOTERS_PER_MESSAGE_MAX: usize = 64;
-/// Longest URL in one, in bytes.
+/// The longest URL of a voter, in bytes.
 pub const VOTER_URL_BYTES_MAX: usize = 1024;
 /// Bytes before the payload.
 pub const ENVELOPE_BYTES: usize = 16;
 /// Where the CRC lies.
 const CRC_AT: Range<usize> = 12..ENVELOPE_BYTES;
-/// Largest transaction that is sent as one. Of a larger one a follower is sent the pages, as of a state that
-/// it is too far behind of: in pieces, between which others have their turn, and which need no memory.
+/// The largest transaction that is sent as one message. A replica passes a larger one by an image, whose pieces need little memory
+/// and let other databases go between them.
 pub const TRANSACTION_SENT_BYTES_MAX: usize = 64 << 20;
 /// Largest payload: a transaction and its term, packed without getting smaller. zstd adds 3 bytes to each 128 KiB that it
 /// cannot compress.
@@ -74,138 +73,106 @@ pub const PAGES_PER_MESSAGE_MAX: usize = 64;
 /// Most confirmations in one [`ReplicaMessage::Applied`].
 pub const CONFIRMATIONS_PER_MESSAGE_MAX: usize = 4096;
 
-/// What a follower says.
+/// A message from a replica to its source.
 #[derive(Clone, PartialEq, Debug)]
 pub enum ReplicaMessage {
-    /// Who I am; first on a connection.
+    /// The replica introduces itself. This is the first message of a connection.
     Hello {
-        /// The follower.
         node: NodeId,
-        /// Newest term it has seen: a source of an older one must refuse.
+        /// The newest term that it has seen. A source of an older term must refuse it.
         term: Term,
-        /// Where it is.
         region: Region,
     },
-    /// Send me this database from here on. `None`: I have nothing that I can name.
+    /// The replica asks for the transactions of a database.
     Follow {
-        /// Which.
         database: DatabaseId,
-        /// My state.
+        /// The state of its copy. With `None` it needs an image.
         position: Option<Position>,
     },
-    /// Send me no more of this database.
-    Unfollow {
-        /// Which.
-        database: DatabaseId,
-    },
-    /// The hashes of my pages, in order from page `first`. Several messages for a large database.
+    /// The replica wants no more of this database.
+    Unfollow { database: DatabaseId },
+    /// The replica sends the hashes of its pages, in order. A large database takes several messages.
     Hashes {
-        /// Which.
         database: DatabaseId,
         /// Page number of the first hash.
         first: PageNo,
         /// Whether these are the last.
         last: bool,
-        /// XXH3-64 keyed by page number.
+        /// Each is an XXH3-64, keyed by the page number.
         hashes: Vec<u64>,
     },
-    /// My readers see these states.
+    /// The replica reports the states that its readers see.
     Applied {
-        /// One per database that moved.
+        /// There is one for each database that has changed.
         confirmations: Vec<(DatabaseId, Position)>,
     },
-    /// A heartbeat came back.
-    Echo {
-        /// The heartbeat's stamp.
-        stamp: u64,
-    },
-    /// Send me everything that is committed when you get this, of the databases that I asked to follow before,
-    /// and then say so.
+    /// The replica answers a heartbeat.
+    Echo { stamp: u64 },
+    /// The replica sends a freshness probe. The source must send everything that is committed when it gets this, of the databases
+    /// that the replica followed before, and then answer with [`SourceMessage::Current`].
     Ask {
-        /// Opaque to the source. Rises.
+        /// It rises with each probe, and is opaque to the source.
         stamp: u64,
     },
 }
 
-/// What a source says.
+/// A message from a source to a replica.
 #[derive(Clone, PartialEq, Debug)]
 pub enum SourceMessage {
-    /// Accepted.
+    /// The source accepts the replica.
     Welcome {
-        /// The source.
         node: NodeId,
-        /// The leadership under which it ships.
         term: Term,
-        /// Where it is.
         region: Region,
         /// Milliseconds between heartbeats.
         heartbeat_ms: u32,
     },
-    /// A committed transaction, the next of its database.
+    /// The source sends the next committed transaction of a database.
     Transaction {
-        /// The leadership under which it is shipped.
         term: Term,
-        /// The record.
         transaction: Transaction,
     },
-    /// Your copy cannot be continued from here: send the hashes of its pages.
-    NeedHashes {
-        /// Which.
-        database: DatabaseId,
-    },
-    /// A whole state follows.
+    /// The source cannot continue the replica's copy, and asks for the hashes of its pages.
+    NeedHashes { database: DatabaseId },
+    /// An image begins.
     ImageBegin {
-        /// Which.
         database: DatabaseId,
-        /// The leadership under which it is shipped.
         term: Term,
-        /// The state.
         position: Position,
-        /// Its pages in all.
+        /// The number of pages that the state has.
         page_count: u32,
     },
-    /// Pages of the image that differ from the hashes sent, ascending.
-    Pages {
-        /// Which.
-        database: DatabaseId,
-        /// Pages with their numbers.
-        pages: Pages,
-    },
-    /// The image is complete: pages that were not sent are as the follower has them.
-    ImageEnd {
-        /// Which.
-        database: DatabaseId,
-    },
+    /// The source sends pages of the image that differ from the replica's hashes, in ascending order.
+    Pages { database: DatabaseId, pages: Pages },
+    /// The image is complete. The pages that were not sent are those of the replica's copy.
+    ImageEnd { database: DatabaseId },
     /// The database was deleted.
-    Dropped {
-        /// Which.
-        database: DatabaseId,
-    },
-    /// Alive.
+    Dropped { database: DatabaseId },
+    /// The source is alive.
     Heartbeat {
-        /// The source's own clock, opaque to the follower.
+        /// It is the source's own clock, and is opaque to the replica.
         stamp: u64,
-        /// The leadership.
         term: Term,
     },
-    /// I led at a moment after you asked this, and whatever was committed until then was sent before this
-    /// message: as transactions, or by [`SourceMessage::NeedHashes`] or [`SourceMessage::Dropped`] in their stead.
-    /// Nothing is said of a database that an image is awaited of, until its [`SourceMessage::ImageEnd`]: what was
-    /// committed after the image began is sent behind that.
+    /// The source answers a probe: it led at a moment after the probe was sent, and has sent everything that was committed by
+    /// then.
+    ///
+    /// A [`SourceMessage::NeedHashes`] or [`SourceMessage::Dropped`] may stand for the transactions of a database. The answer does
+    /// not cover a database that awaits an image, because what was committed after the image began follows its
+    /// [`SourceMessage::ImageEnd`].
     Current {
-        /// Of the question. Earlier ones that were not answered are answered with it.
+        /// The stamp of the probe. This also answers all earlier probes.
         stamp: u64,
-        /// The leadership.
         term: Term,
     },
-    /// These vote in my cell, any of whom may lead it next.
+    /// The source names the voters of its cell. Any of them may lead next.
     Voters {
-        /// Who, and the base URL at which the others of the cell reach it.
+        /// Each has the base URL at which the other voters reach it.
         voters: Vec<(NodeId, String)>,
     },
-    /// Another message, compressed. All of a connection are one zstd frame that never ends, flushed behind each.
+    /// This holds another message, compressed. All of one connection form one endless zstd frame, which is flushed after each.
     Packed {
-        /// Bytes of the message.
+        /// The size of the message before compression.
         message_bytes: u32,
         /// The next bytes of the frame.
         packed: Bytes,
@@ -221,7 +188,6 @@ impl ReplicaMessage {
     const ECHO: u8 = 6;
     const ASK: u8 = 7;
 
-    /// The bytes of the message.
     pub fn encode(&self) -> Bytes {
         let mut to = start(64);
         let kind = match self {
@@ -361,7 +327,6 @@ impl SourceMessage {
     const VOTERS: u8 = 74;
     const PACKED: u8 = 75;
 
-    /// The bytes of the message.
     pub fn encode(&self) -> Bytes {
         let mut to = start(64);
         let kind = match self {
@@ -529,19 +494,18 @@ impl SourceMessage {
     }
 }
 
-/// Whether a header `tidemark-stream` has this word: they are separated by commas.
+/// Whether the header `tidemark-stream`, a list with commas, has this word.
 pub fn says(header: &str, word: &str) -> bool {
     header.split(',').any(|said| said.trim() == word)
 }
 
-/// Whether `bytes` begin as a message does. Proxies put frames of their own between messages, and a frame whose kind was
-/// damaged looks like one of those: it begins like this.
+/// Whether `bytes` begin as a message does. This tells a proxy's ping from a message whose frame type was damaged.
 pub fn begins_message(bytes: &[u8]) -> bool {
     bytes.starts_with(&MAGIC)
 }
 
-/// Bytes of the message that begins with `start`, envelope included, or `None` if that is not to be seen
-/// yet: for a carrier that keeps no borders between messages.
+/// Returns the size of the message that begins with `start`, including its envelope, or `None` if more bytes are needed to tell.
+/// It is for transports that do not delimit messages.
 pub fn message_bytes(start: &[u8]) -> Result<Option<usize>, StreamError> {
     let Some(mut envelope) = start.get(..ENVELOPE_BYTES) else {
         return Ok(None);
@@ -619,8 +583,8 @@ fn open(message: &Bytes) -> Result<(u8, Bytes), StreamError> {
     Ok((kind, payload))
 }
 
-/// The CRC of all that is around it but the magic. The kind is in: one bit turns the end of an image
-/// into the end of its database.
+/// Returns the CRC of the message without its magic and its CRC field. It covers the kind, because one bit turns `ImageEnd` into
+/// `Dropped`.
 fn crc(message: &[u8]) -> u32 {
     let mut hasher = crc32fast::Hasher::new();
     hasher.update(&message[MAGIC.len()..CRC_AT.start]);

@@ -85,11 +85,6 @@ impl Server {
                     (RunningNode::Primary(primary), router)
                 }
                 Role::Replica => {
-                    let environment = tidemark_replica::Environment {
-                        threads: environment.threads,
-                        random: environment.random,
-                        connector: environment.connector,
-                    };
                     let replica =
                         Replica::start(setup.replica_config()?, environment, &mut registry);
                     let replica = replica.await.context("start the replica")?;

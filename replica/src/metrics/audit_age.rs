@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use tokio::time::Instant;
 
-/// How long ago the copy was looked at that was looked at longest ago; read at each scrape.
+/// How long ago the least recently audited copy was audited.
 #[derive(Debug)]
 pub(crate) struct AuditAge {
     started: Instant,

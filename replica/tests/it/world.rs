@@ -6,7 +6,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 
 use prometheus_client::registry::Registry;
-use tidemark_host::{TcpConnector, Threads};
+use tidemark_host::{Environment, SystemClock, TcpConnector, Threads};
 use tidemark_net::ClusterSecret;
 use tidemark_protocol::env::Random;
 use tidemark_protocol::node::{Answer, Node};
@@ -15,7 +15,7 @@ use tidemark_protocol::{
     Bookmark, DatabaseId, Execute, Executed, Failure, Freshness, NodeId, OnMiss, Position,
     ReadContract, Rights, Rules, Statement,
 };
-use tidemark_replica::{Environment, Replica, ReplicaConfig};
+use tidemark_replica::{Replica, ReplicaConfig};
 
 use crate::source::{SECRET, Source};
 
@@ -101,6 +101,8 @@ impl World {
             threads: Arc::new(SpawnedThreads),
             random: Arc::new(Counter(AtomicU64::new(1))),
             connector: Arc::new(TcpConnector),
+            clock: Arc::new(SystemClock),
+            slow_disk: None,
         };
         self.registry = Registry::default();
         let replica = Replica::start(config, environment, &mut self.registry)

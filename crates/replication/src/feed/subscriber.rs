@@ -1,4 +1,4 @@
-//! The replicas that are connected, and what each has yet to be told.
+//! One connected replica: the databases that it follows, which of them changed, and how far it is behind.
 
 use std::collections::{HashMap, HashSet, VecDeque};
 use std::time::Duration;
@@ -9,8 +9,8 @@ use tidemark_protocol::{DatabaseId, NodeId, Position, Region};
 use tokio::sync::Notify;
 use tokio::time::Instant;
 
-/// Sent transactions whose confirmation is awaited, per replica, for the account of its lag. Beyond
-/// this the count stays right and only the age is of a later one.
+/// The most unconfirmed transactions that are recorded per replica, for its lag. Beyond this, the reported age is that of a later
+/// one.
 const UNCONFIRMED_MAX: usize = 65_536;
 
 /// One connected replica.
@@ -18,23 +18,23 @@ const UNCONFIRMED_MAX: usize = 65_536;
 pub(crate) struct Subscriber {
     node: NodeId,
     region: Region,
-    /// Where it says that it is reached.
+    /// The URL that the replica advertises.
     url: Option<String>,
-    news: Notify,
+    wake: Notify,
     state: Mutex<State>,
 }
 
 #[derive(Debug, Default)]
 struct State {
     followed: HashSet<DatabaseId>,
-    /// Databases with something new for this replica.
-    fresh: HashSet<DatabaseId>,
+    /// The databases that changed since the stream last looked.
+    changed: HashSet<DatabaseId>,
     dropped: Vec<DatabaseId>,
     unconfirmed: HashMap<DatabaseId, VecDeque<(Position, Instant)>>,
     unconfirmed_count: usize,
-    /// What its readers see, as it said.
+    /// The positions that its readers see, as it reported them.
     applied: HashMap<DatabaseId, Position>,
-    /// Of the newest message that it answered.
+    /// The round trip of the newest message that it answered.
     round_trip: Option<Duration>,
 }
 
@@ -44,7 +44,7 @@ impl Subscriber {
             node,
             region,
             url,
-            news: Notify::new(),
+            wake: Notify::new(),
             state: Mutex::default(),
         }
     }
@@ -56,7 +56,7 @@ impl Subscriber {
             state.forget(database);
             state.dropped.push(database);
             drop(state);
-            self.news.notify_one();
+            self.wake.notify_one();
         }
     }
 
@@ -69,11 +69,11 @@ impl Subscriber {
     }
 
     /// Resolves when there may be something to send.
-    pub(crate) async fn news(&self) {
-        self.news.notified().await;
+    pub(crate) async fn wait_for_changes(&self) {
+        self.wake.notified().await;
     }
 
-    /// From now on it wants this database, of which it has this.
+    /// Subscribes to a database, of which the replica has the state `applied`.
     pub(crate) fn follow(&self, database: DatabaseId, applied: Option<Position>) {
         let mut state = self.state.lock();
         state.followed.insert(database);
@@ -85,37 +85,36 @@ impl Subscriber {
         self.mark(database);
     }
 
-    /// It wants this database no more.
     pub(crate) fn unfollow(&self, database: DatabaseId) {
         let mut state = self.state.lock();
         state.followed.remove(&database);
         state.forget(database);
     }
 
-    /// Takes the databases with news, and those that were deleted.
-    pub(crate) fn take_news(&self) -> (HashSet<DatabaseId>, Vec<DatabaseId>) {
+    /// Takes the databases that changed, and those that were deleted.
+    pub(crate) fn take_changes(&self) -> (HashSet<DatabaseId>, Vec<DatabaseId>) {
         let mut state = self.state.lock();
         (
-            std::mem::take(&mut state.fresh),
+            std::mem::take(&mut state.changed),
             std::mem::take(&mut state.dropped),
         )
     }
 
-    /// The databases with news.
-    pub(crate) fn fresh(&self) -> Vec<DatabaseId> {
-        self.state.lock().fresh.iter().copied().collect()
+    /// Returns the databases that changed.
+    pub(crate) fn changed(&self) -> Vec<DatabaseId> {
+        self.state.lock().changed.iter().copied().collect()
     }
 
-    /// Marks a database as having news.
+    /// Marks a database as changed, if the replica follows it.
     pub(crate) fn mark(&self, database: DatabaseId) {
         let mut state = self.state.lock();
-        if state.followed.contains(&database) && state.fresh.insert(database) {
+        if state.followed.contains(&database) && state.changed.insert(database) {
             drop(state);
-            self.news.notify_one();
+            self.wake.notify_one();
         }
     }
 
-    /// A transaction went out.
+    /// Records that a transaction was sent.
     pub(crate) fn sent(&self, database: DatabaseId, position: Position) {
         let mut state = self.state.lock();
         if state.unconfirmed_count < UNCONFIRMED_MAX {
@@ -125,7 +124,7 @@ impl Subscriber {
         }
     }
 
-    /// Its readers see this state.
+    /// Records that the replica's readers see this state.
     pub(crate) fn confirmed(&self, database: DatabaseId, position: Position) {
         let mut state = self.state.lock();
         if !state.followed.contains(&database) {
@@ -153,7 +152,7 @@ impl Subscriber {
         }
     }
 
-    /// It echoed a heartbeat that was sent this long ago.
+    /// Records the round trip of a heartbeat.
     pub(crate) fn echoed(&self, round_trip: Duration) {
         self.state.lock().round_trip = Some(round_trip);
     }
@@ -169,7 +168,7 @@ impl Subscriber {
             return None;
         }
         let applied = state.applied.get(&database).copied();
-        // Of an earlier epoch, its number says nothing of how much is lacking.
+        // A sequence number of an earlier epoch does not say how much is missing.
         let from = applied.filter(|at| at.epoch == newest.epoch);
         let from = from.map_or(0, |at| at.seq.0);
         let queue = state.unconfirmed.get(&database);
@@ -212,7 +211,7 @@ impl Subscriber {
 
 impl State {
     fn forget(&mut self, database: DatabaseId) {
-        self.fresh.remove(&database);
+        self.changed.remove(&database);
         self.applied.remove(&database);
         let forgotten = self
             .unconfirmed

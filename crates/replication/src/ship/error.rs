@@ -1,4 +1,4 @@
-//! Why a replica's session ends.
+//! Why the stream to a replica ends.
 
 use std::time::Duration;
 
@@ -7,10 +7,10 @@ use tidemark_protocol::{DatabaseId, Position, Term};
 use super::image::HashesError;
 use crate::stream::StreamError;
 
-/// Time for the first message to come, and for a small one to leave.
-pub(super) const PATIENCE: Duration = Duration::from_secs(60);
+/// The time for the first message to arrive, and for a small one to be sent.
+pub(super) const REPLICA_WAIT: Duration = Duration::from_secs(60);
 
-/// Why a session ended.
+/// Why the stream to a replica ended.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum ShipError {
     #[error("the connection broke: {0}")]

@@ -1,8 +1,7 @@
-//! A whole state for a follower whose copy cannot be continued: the pages that differ from its own.
+//! An image for a copy that transactions cannot continue: the pages that differ from the newest state.
 //!
-//! The follower's page hashes say what it has; a snapshot of the database says what it should have.
-//! For a copy that is merely old this costs the pages changed since then, each once; for a damaged one
-//! the damaged pages; for an empty one everything.
+//! The receiver's page hashes say what it has, and a snapshot says what it should have. An old copy gets each changed page once, a
+//! damaged copy gets the damaged pages, and an empty one gets all pages.
 
 use std::collections::HashMap;
 use std::sync::Arc;
@@ -12,11 +11,11 @@ use tidemark_protocol::{DatabaseId, PAGE_SIZE, PageNo, Position, Term};
 
 use crate::stream::{PAGES_PER_MESSAGE_MAX, PagesBuilder, SourceMessage};
 
-/// Page hashes of followers that are arriving, in pieces.
+/// The page hashes that a replica has sent so far, by database.
 #[derive(Debug, Default)]
 pub(crate) struct HashesInProgress(HashMap<DatabaseId, Vec<u64>>);
 
-/// A follower sends hashes out of order.
+/// A replica sent its hashes out of order.
 #[derive(Debug, thiserror::Error)]
 #[error("page hashes of database {database} start at page {first}, expected {expected}")]
 pub(crate) struct HashesError {
@@ -26,12 +25,12 @@ pub(crate) struct HashesError {
 }
 
 impl HashesInProgress {
-    /// What was sent of this database counts no more.
+    /// Discards the hashes received for this database.
     pub(crate) fn forget(&mut self, database: DatabaseId) {
         self.0.remove(&database);
     }
 
-    /// Adds a piece. Gives all of them once they are complete.
+    /// Adds a piece. Returns all hashes once they are complete.
     pub(crate) fn add(
         &mut self,
         database: DatabaseId,
@@ -54,12 +53,12 @@ impl HashesInProgress {
     }
 }
 
-/// Pages looked at after which whoever waits is told that the work goes on.
-const PAGES_PER_SIGN: u32 = 16 * 1024;
+/// After this many pages the receiver gets a sign that the work goes on.
+const PAGES_PER_KEEPALIVE: u32 = 16 * 1024;
 
-/// Sends the newest state of `database` as far as it differs from `theirs`. Blocks: runs on a SQL
-/// thread. Ends early, with `None`, when `deliver` says that nobody wants it any more; `deliver` is also
-/// called with nothing, now and then, while no page differs.
+/// Sends the pages of the newest state whose hashes differ from `theirs`. It blocks, so it runs on a SQL thread.
+///
+/// If `deliver` returns false, this stops and returns `None`. `deliver` is also called with `None` at intervals, as a keepalive.
 pub fn send_image(
     database: &Arc<Database>,
     term: Term,
@@ -81,7 +80,7 @@ pub fn send_image(
     let mut batch = PagesBuilder::default();
     let mut image = [0; PAGE_SIZE];
     for number in 1..=page_count {
-        if number % PAGES_PER_SIGN == 0 && !deliver(None) {
+        if number % PAGES_PER_KEEPALIVE == 0 && !deliver(None) {
             return Ok(None);
         }
         let page = PageNo(number);

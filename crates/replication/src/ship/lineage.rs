@@ -13,7 +13,7 @@ use super::Shipper;
 use crate::stream::Lineage;
 
 /// Time for opening a database or reading its history.
-const LOOK_WAIT: Duration = Duration::from_secs(30);
+const LOOKUP_WAIT: Duration = Duration::from_secs(30);
 
 impl Shipper {
     /// Looks for the state among the recent transactions, and then in the history.
@@ -25,10 +25,10 @@ impl Shipper {
         }
         let found = match self.feed.lineage(database, state) {
             Lineage::Contains => return Lineage::Contains,
-            Lineage::Lacks => timeout(LOOK_WAIT, self.in_open_files(database, state)).await,
+            Lineage::Lacks => timeout(LOOKUP_WAIT, self.in_open_files(database, state)).await,
             Lineage::Unknown => {
                 let lookup = self.source.went_through(database, state, None);
-                timeout(LOOK_WAIT, lookup).await.map(Lineage::from)
+                timeout(LOOKUP_WAIT, lookup).await.map(Lineage::from)
             }
         };
         found.unwrap_or(Lineage::Unknown)

@@ -56,7 +56,7 @@ impl Metrics {
     }
 }
 
-/// How far each connected replica is, asked for when somebody looks.
+/// Collects the lag of each connected replica at a scrape.
 #[derive(Debug)]
 pub(crate) struct ReplicaCollector(pub(crate) Arc<Feed>);
 

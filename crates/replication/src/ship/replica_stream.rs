@@ -1,17 +1,20 @@
-//! One replica's connection: its requests in, what it is behind of out.
+//! The stream to one replica: it handles the replica's requests, and sends what the replica lacks.
 //!
-//! A single task owns the connection. It loops: take what the replica says, or news of a commit, or a
-//! heartbeat's turn, or a piece of an image; then send what each database with news has to send.
+//! One task owns the connection. It waits for a message, a commit, the next heartbeat or a piece of an image. After each of these
+//! it sends the new transactions of every database that changed.
 //!
 //! ```text
-//! confirmed <= sent <= newest in memory             (per database)
+//! confirmed <= sent <= newest in the feed             (per database)
 //! ```
 //!
-//! A replica that asks whether it has everything is answered in three steps ([`Question`]): consensus confirms by
-//! the lease that this node leads, after which whatever was committed before is in memory and marked as news;
-//! what of that is not sent yet is sent; then the answer goes out. One question at a time: the next one that is
-//! looked at is the newest. Databases of which an image is awaited are left out: the replica takes no answer for
-//! them to a question that it put before the image had ended.
+//! A replica's freshness [`Probe`] is answered in three steps:
+//!
+//! 1. The source confirms that it leads. Everything that was committed before is then in the feed and marked as changed.
+//! 2. The stream sends whatever of that it has not sent yet.
+//! 3. The stream sends the answer.
+//!
+//! One probe is handled at a time, and the next one is the newest. Databases that await an image are left out, because the replica
+//! counts only probes that it sent after the image ended.
 
 use std::collections::{HashMap, HashSet, VecDeque};
 use std::convert::Infallible;
@@ -30,7 +33,7 @@ use tokio::sync::mpsc;
 use tokio::time::timeout;
 
 use super::Shipper;
-use super::error::{PATIENCE, ShipError};
+use super::error::{REPLICA_WAIT, ShipError};
 use super::image::{HashesInProgress, send_image};
 use super::sender::{Heartbeats, Sender};
 use crate::feed::{After, Subscriber};
@@ -39,34 +42,34 @@ use crate::stream::{
     VOTERS_PER_MESSAGE_MAX, begins_message,
 };
 
-/// Bytes sent of one database before another gets its turn.
-const TURN_BYTES_MAX: usize = 1 << 20;
-/// Messages of an image made ahead of the connection.
+/// The bytes that are sent of one database before the next one is served.
+const BATCH_BYTES_MAX: usize = 1 << 20;
+/// The most messages of an image that wait for the connection.
 const IMAGE_MESSAGES_AHEAD: usize = 4;
-/// Messages of a replica read ahead of being handled.
+/// The most messages of a replica that wait to be handled.
 const MESSAGES_AHEAD: usize = 64;
-/// Time for consensus to confirm the lease.
+/// The time for the source to confirm that it leads.
 const CONFIRM_WAIT: Duration = Duration::from_secs(1);
 /// Time for a replica to close its side of a stream.
 const CLOSE_WAIT: Duration = Duration::from_secs(2);
-/// Heartbeats without a word from the replica after which it is taken for gone. Not only echoes count: one whose disk is busy
-/// reads nothing, and goes on asking.
+/// After this many heartbeats without a message, the replica counts as gone. Any message counts, not only echoes: a replica with a
+/// busy disk reads nothing but still sends probes.
 const UNANSWERED_MAX: u32 = 20;
 
-/// What a replica says about itself when it asks for the stream.
+/// What a replica said in its request for the stream.
 #[derive(Debug)]
 pub(crate) struct Request {
-    /// By the cluster secret.
+    /// The proof that it knows the cluster secret.
     pub(crate) admitted: Admitted,
-    /// Where it says that it is reached.
+    /// The URL that it advertises.
     pub(crate) url: Option<String>,
     /// Whether it wants to know who votes.
     pub(crate) wants_voters: bool,
-    /// Whether larger messages are to come packed.
+    /// Whether it wants large messages compressed.
     pub(crate) packed: bool,
 }
 
-/// Serves one replica until either side has enough.
+/// Serves one replica until either side ends the stream.
 pub(crate) async fn serve(shipper: Arc<Shipper>, request: Request, socket: WebSocket) {
     let (sink, stream) = socket.split();
     let (messages, inbox) = mpsc::channel(MESSAGES_AHEAD);
@@ -74,9 +77,9 @@ pub(crate) async fn serve(shipper: Arc<Shipper>, request: Request, socket: WebSo
     let reading = tokio::spawn(read(stream, messages));
     let result = ReplicaStream::begin(&shipper, &request, sink, inbox).await;
     let (node, error) = match result {
-        Ok(session) => {
-            let node = session.subscriber.node();
-            (Some(node), session.run(request.admitted).await)
+        Ok(stream) => {
+            let node = stream.subscriber.node();
+            (Some(node), stream.run(request.admitted).await)
         }
         Err(error) => (None, error),
     };
@@ -94,14 +97,14 @@ async fn read(
         let result = match message {
             Ok(Message::Binary(bytes)) => ReplicaMessage::decode(&bytes).map_err(Into::into),
             Ok(Message::Close(_)) => Err(ShipError::Closed),
-            // Of a proxy on the way. The socket answers pings.
+            // A proxy on the way sent it. The socket answers pings.
             Ok(Message::Ping(bytes) | Message::Pong(bytes)) if !begins_message(&bytes) => continue,
             // No replica sends one: it may be a message whose kind was damaged.
             Ok(Message::Text(_) | Message::Ping(_) | Message::Pong(_)) => Err(ShipError::Frame),
             Err(error) => Err(ShipError::Connection(error.to_string())),
         };
-        // Questions come all the time, also while a large message leaves. They leave room for the rest, or the replica's way out
-        // would be blocked.
+        // Probes keep coming while a large message is sent. They must leave room in the queue, or they would block the replica's
+        // other messages.
         if matches!(result, Ok(ReplicaMessage::Ask { .. })) && to.capacity() <= MESSAGES_AHEAD / 2 {
             continue;
         }
@@ -115,17 +118,17 @@ async fn read(
 /// How far one database has been sent.
 #[derive(Debug)]
 enum Sent {
-    /// Everything up to here.
+    /// Everything up to this position was sent.
     UpTo(Position),
-    /// Nothing that counts: the replica's page hashes are awaited, or its image is on the way.
+    /// The replica's page hashes are awaited, or its image is being sent.
     Image,
 }
 
-/// How far the answer to a replica's question is.
-enum Question<'a> {
-    /// Consensus is asked whether this node leads.
+/// The progress of the answer to a freshness probe, with the probe's stamp.
+enum Probe<'a> {
+    /// The source is confirming that it leads.
     Confirming(u64, BoxFuture<'a, bool>),
-    /// These are to be sent up to here first.
+    /// These databases must be sent up to these positions first.
     Sending(u64, HashMap<DatabaseId, Position>),
 }
 
@@ -137,17 +140,17 @@ struct ReplicaStream<'a> {
     term: Term,
     sent: HashMap<DatabaseId, Sent>,
     hashes: HashesInProgress,
-    /// Images to be made, one at a time.
+    /// The images that wait to be made, one at a time.
     images: VecDeque<(DatabaseId, Vec<u64>)>,
-    /// The image being made, in pieces.
+    /// The pieces of the image that is being made.
     image: Option<(DatabaseId, mpsc::Receiver<SourceMessage>)>,
-    /// Where the image on the way leads.
+    /// The position of the image that is being sent.
     image_position: Option<Position>,
-    /// The newest question that is not looked at yet.
-    asked: Option<u64>,
-    question: Option<Question<'a>>,
-    /// The voters that the replica was told of, if it wants to know.
-    told: Option<Vec<(NodeId, String)>>,
+    /// The stamp of the newest probe that waits to be handled.
+    next_probe: Option<u64>,
+    probe: Option<Probe<'a>>,
+    /// The voters that were last sent. It is `None` if the replica does not want them.
+    voters_sent: Option<Vec<(NodeId, String)>>,
     /// Heartbeats sent since the replica's last message.
     unanswered: u32,
 }
@@ -159,11 +162,11 @@ impl<'a> ReplicaStream<'a> {
         sink: SplitSink<WebSocket, Message>,
         mut inbox: mpsc::Receiver<Result<ReplicaMessage, ShipError>>,
     ) -> Result<Self, ShipError> {
-        let hello = timeout(PATIENCE, inbox.recv())
+        let hello = timeout(REPLICA_WAIT, inbox.recv())
             .await
             .map_err(|_| ShipError::Silent {
                 what: "say hello",
-                limit: PATIENCE,
+                limit: REPLICA_WAIT,
             })?
             .ok_or(ShipError::Closed)??;
         let ReplicaMessage::Hello {
@@ -184,7 +187,7 @@ impl<'a> ReplicaStream<'a> {
         let threads = Arc::clone(&shipper.threads);
         let metrics = shipper.metrics.clone();
         let heartbeats = Heartbeats::new(term, shipper.config.heartbeat);
-        let mut session = Self {
+        let mut stream = Self {
             shipper,
             sender: Sender::new(Box::pin(sink), request.packed, heartbeats, threads, metrics)?,
             inbox,
@@ -195,13 +198,13 @@ impl<'a> ReplicaStream<'a> {
             images: VecDeque::new(),
             image: None,
             image_position: None,
-            asked: None,
-            question: None,
-            told: request.wants_voters.then(Vec::new),
+            next_probe: None,
+            probe: None,
+            voters_sent: request.wants_voters.then(Vec::new),
             unanswered: 0,
         };
         let heartbeat_ms = u32::try_from(shipper.config.heartbeat.as_millis()).unwrap_or(u32::MAX);
-        session
+        stream
             .sender
             .send(SourceMessage::Welcome {
                 node: shipper.config.node,
@@ -210,14 +213,14 @@ impl<'a> ReplicaStream<'a> {
                 heartbeat_ms,
             })
             .await?;
-        Ok(session)
+        Ok(stream)
     }
 
     async fn run(mut self, mut admitted: Admitted) -> ShipError {
         let (shipper, term) = (self.shipper, self.term);
         let mut serving = shipper.source.term();
         shipper.metrics.replicas.inc();
-        // Also in the middle of a message: heartbeats must not go on for a term that is over.
+        // These end the stream even in the middle of a message, because heartbeats must not go on for a term that is over.
         let error = tokio::select! {
             biased;
             () = shipper.stop.cancelled() => ShipError::SteppedDown,
@@ -251,12 +254,12 @@ impl<'a> ReplicaStream<'a> {
                     self.on_message(message.ok_or(ShipError::Closed)??).await?;
                 }
                 piece = next_piece(&mut self.image) => self.on_image_piece(piece).await?,
-                () = subscriber.news() => {}
-                leads = confirmed(&mut self.question) => self.on_confirmed(leads),
+                () = subscriber.wait_for_changes() => {}
+                leads = confirmed(&mut self.probe) => self.on_confirmed(leads),
                 () = self.sender.heartbeats.due() => {
                     self.sender.send_heartbeat().await?;
-                    self.tell_voters().await?;
-                    // Counted, not timed: while a large message leaves, none is sent and none missed.
+                    self.send_voters().await?;
+                    // Heartbeats are counted instead of time, because none is sent while a large message leaves.
                     self.unanswered += 1;
                     if self.unanswered > UNANSWERED_MAX {
                         let limit = self.shipper.config.heartbeat * UNANSWERED_MAX;
@@ -264,62 +267,66 @@ impl<'a> ReplicaStream<'a> {
                     }
                 }
             }
-            self.send_news().await?;
-            self.answer_question().await?;
+            self.send_changes().await?;
+            self.answer_probe().await?;
         }
     }
 
-    /// Says who votes, if the follower wants to know it and does not know it yet.
-    async fn tell_voters(&mut self) -> Result<(), ShipError> {
-        let Some(told) = &mut self.told else {
+    /// Sends the list of voters, if the replica wants it and it has changed.
+    async fn send_voters(&mut self) -> Result<(), ShipError> {
+        let Some(voters_sent) = &mut self.voters_sent else {
             return Ok(());
         };
         let voters = self.shipper.source.voters().into_iter();
         // A node that began alone may have no URL.
         let reached = voters.filter(|(_, url)| (1..=VOTER_URL_BYTES_MAX).contains(&url.len()));
         let voters: Vec<_> = reached.take(VOTERS_PER_MESSAGE_MAX).collect();
-        if voters != *told {
-            told.clone_from(&voters);
+        if voters != *voters_sent {
+            voters_sent.clone_from(&voters);
             self.sender.send(SourceMessage::Voters { voters }).await?;
         }
         Ok(())
     }
 
-    /// It is known whether this node led when it looked.
+    /// Continues a probe, now that the source has said whether it leads.
     fn on_confirmed(&mut self, leads: bool) {
-        let Some(Question::Confirming(stamp, _)) = self.question.take() else {
+        let Some(Probe::Confirming(stamp, _)) = self.probe.take() else {
             return;
         };
         if !leads {
             return; // the replica asks again
         }
-        let missing = self.subscriber.fresh().into_iter().filter_map(|database| {
-            let newest = self.shipper.feed.newest(database)?;
-            Some((database, newest))
-        });
-        self.question = Some(Question::Sending(stamp, missing.collect()));
+        let missing = self
+            .subscriber
+            .changed()
+            .into_iter()
+            .filter_map(|database| {
+                let newest = self.shipper.feed.newest(database)?;
+                Some((database, newest))
+            });
+        self.probe = Some(Probe::Sending(stamp, missing.collect()));
     }
 
-    /// Says that everything was sent, if it was, and looks at the next question.
-    async fn answer_question(&mut self) -> Result<(), ShipError> {
-        if let Some(Question::Sending(stamp, missing)) = &mut self.question {
-            // Of what is sent as an image the answer says nothing, as the replica knows from the announcement.
+    /// Answers the current probe if everything was sent, and starts on the next one.
+    async fn answer_probe(&mut self) -> Result<(), ShipError> {
+        if let Some(Probe::Sending(stamp, missing)) = &mut self.probe {
+            // The answer does not cover a database that awaits an image. The replica knows which those are.
             missing.retain(|database, newest| {
                 matches!(self.sent.get(database), Some(Sent::UpTo(at)) if !at.reached(newest))
             });
             if missing.is_empty() {
                 let (stamp, term) = (*stamp, self.term);
-                self.question = None;
+                self.probe = None;
                 self.sender
                     .send(SourceMessage::Current { stamp, term })
                     .await?;
             }
         }
-        if self.question.is_none()
-            && let Some(stamp) = self.asked.take()
+        if self.probe.is_none()
+            && let Some(stamp) = self.next_probe.take()
         {
             let confirm = self.shipper.source.confirm(self.term, CONFIRM_WAIT);
-            self.question = Some(Question::Confirming(stamp, confirm));
+            self.probe = Some(Probe::Confirming(stamp, confirm));
         }
         Ok(())
     }
@@ -353,7 +360,7 @@ impl<'a> ReplicaStream<'a> {
                     self.subscriber.confirmed(database, position);
                 }
             }
-            ReplicaMessage::Ask { stamp } => self.asked = Some(stamp),
+            ReplicaMessage::Ask { stamp } => self.next_probe = Some(stamp),
             ReplicaMessage::Echo { stamp } => {
                 if let Some(round_trip) = self.sender.heartbeats.age_of(stamp) {
                     self.subscriber.echoed(round_trip);
@@ -391,12 +398,12 @@ impl<'a> ReplicaStream<'a> {
                     .await?;
             }
         }
-        // From here on commits mark it; what came before is found by the position.
+        // From now on commits mark the database. Earlier ones are found by the position.
         self.subscriber.follow(database, position);
         Ok(())
     }
 
-    /// Ends the session if the replica holds a state that this cell lacks. An image would overwrite the only copy of it.
+    /// Ends the stream if the replica holds a state that this cell lacks. An image would overwrite the only copy of it.
     async fn check_lineage(
         &mut self,
         database: DatabaseId,
@@ -416,9 +423,9 @@ impl<'a> ReplicaStream<'a> {
         }
     }
 
-    /// Sends what the databases with news have to send, a turn each, until there is none.
-    async fn send_news(&mut self) -> Result<(), ShipError> {
-        let (fresh, dropped) = self.subscriber.take_news();
+    /// Reports deleted databases, and sends one batch of each changed database.
+    async fn send_changes(&mut self) -> Result<(), ShipError> {
+        let (changed, dropped) = self.subscriber.take_changes();
         for database in dropped {
             self.sent.remove(&database);
             self.sender
@@ -426,8 +433,8 @@ impl<'a> ReplicaStream<'a> {
                 .await?;
         }
         let mut again = HashSet::new();
-        for database in fresh {
-            if self.send_turn(database).await? {
+        for database in changed {
+            if self.send_batch(database).await? {
                 again.insert(database);
             }
         }
@@ -437,12 +444,16 @@ impl<'a> ReplicaStream<'a> {
         Ok(())
     }
 
-    /// True if there is more.
-    async fn send_turn(&mut self, database: DatabaseId) -> Result<bool, ShipError> {
+    /// Sends the next transactions of a database. Returns whether there may be more.
+    async fn send_batch(&mut self, database: DatabaseId) -> Result<bool, ShipError> {
         let Some(Sent::UpTo(position)) = self.sent.get(&database) else {
             return Ok(false);
         };
-        match self.shipper.feed.after(database, *position, TURN_BYTES_MAX) {
+        match self
+            .shipper
+            .feed
+            .after(database, *position, BATCH_BYTES_MAX)
+        {
             After::UpToDate => Ok(false),
             After::Gap => {
                 self.sent.insert(database, Sent::Image);
@@ -482,9 +493,9 @@ impl<'a> ReplicaStream<'a> {
             self.image = Some((database, receiver));
             self.shipper.metrics.images.inc();
             let (shipper, term) = (Arc::clone(self.shipper), self.term);
-            // Opening it may take long: a task of its own. Heartbeats tell a replica that the work goes on.
+            // Opening the database may take long, so it has its own task. Heartbeats go on meanwhile.
             tokio::spawn(async move {
-                // Whatever it fails of, the stream of pieces ends without an end: the replica asks again.
+                // After any failure the pieces stop without an `ImageEnd`, and the replica asks again.
                 let Some(open) = shipper.source.open(database).await else {
                     return;
                 };
@@ -507,7 +518,7 @@ impl<'a> ReplicaStream<'a> {
             let made = self.image.take().map(|(database, _)| database);
             let unfinished = made.filter(|id| matches!(self.sent.get(id), Some(Sent::Image)));
             if let Some(database) = unfinished {
-                // Others go on. The replica asks again for what its catalogue still lists.
+                // Other databases go on. The replica asks again if its catalogue still lists this one.
                 tracing::warn!(%database, "no whole state could be read for a replica");
                 self.sent.remove(&database);
                 self.subscriber.unfollow(database);
@@ -518,7 +529,7 @@ impl<'a> ReplicaStream<'a> {
             self.next_image();
             return Ok(());
         };
-        // Before it is sent, which takes it: if that fails, the session ends.
+        // Sending consumes the piece, so it is recorded first. If sending fails, the stream ends.
         if let SourceMessage::ImageBegin { position, .. } = &piece {
             self.image_position = Some(*position);
         } else if let SourceMessage::ImageEnd { database } = &piece {
@@ -535,11 +546,11 @@ impl<'a> ReplicaStream<'a> {
     }
 }
 
-/// What consensus says to the question that it was asked.
-async fn confirmed(question: &mut Option<Question<'_>>) -> bool {
-    match question {
-        Some(Question::Confirming(_, confirm)) => confirm.await,
-        Some(Question::Sending(..)) | None => std::future::pending().await,
+/// Resolves with the source's confirmation, if a probe waits for one.
+async fn confirmed(probe: &mut Option<Probe<'_>>) -> bool {
+    match probe {
+        Some(Probe::Confirming(_, confirm)) => confirm.await,
+        Some(Probe::Sending(..)) | None => std::future::pending().await,
     }
 }
 

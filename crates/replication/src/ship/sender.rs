@@ -1,12 +1,11 @@
-//! What goes out to one replica: encoded, packed if it wants that and it pays, and given to the connection.
+//! Encodes the messages for one replica, compresses them where that pays, and writes them to the connection.
 //!
-//! Packing is for the link: where that is fast it would be slower than sending. What comes by the way, a few
-//! transactions at a time, is always packed, for bytes between regions are paid for. What comes in bulk, images and the
-//! transactions that a replica has missed, is packed as long as the link is found to take less than
+//! On a fast link, compressing is slower than sending. Single transactions are always compressed, because traffic between regions
+//! costs money. Bulk, which is images and missed transactions, is compressed only while the link is slower than
 //! [`FAST_BYTES_PER_SECOND`].
 //!
-//! A large message is made on a SQL thread, which may take long. Heartbeats go on meanwhile: the replica would leave a silent
-//! source, and the message would be made again.
+//! A large message is encoded on a SQL thread, which may take long. Heartbeats go on meanwhile. Otherwise the replica would leave
+//! the silent source, and the message would be encoded again.
 
 use std::pin::{Pin, pin};
 use std::sync::Arc;
@@ -21,46 +20,45 @@ use tidemark_protocol::Term;
 use tokio::task::yield_now;
 use tokio::time::{Instant, Interval, MissedTickBehavior, interval, timeout};
 
-use super::error::{PATIENCE, ShipError};
+use super::error::{REPLICA_WAIT, ShipError};
 use super::metrics::Metrics;
 use crate::stream::SourceMessage;
 
-/// Bytes of a message from which on this task lets others of its thread have their turn: a socket that takes
-/// everything at once would keep it for as long as there is something to send.
+/// After a message of this size the task yields. With a socket that never blocks it would otherwise keep its thread.
 const YIELD_BYTES: usize = 64 << 10;
-/// Bytes of a message from which on it is made on another thread.
+/// A message of this size is encoded on another thread.
 const LARGE_BYTES: usize = 1 << 20;
-/// The same where it is packed, which takes some ten times as long.
+/// A message of this size is encoded on another thread if it is compressed, which takes about ten times as long.
 const LARGE_PACKED_BYTES: usize = 64 << 10;
-/// Bytes of a message from which on it is packed: a page is large, a heartbeat is not.
+/// Smaller messages, such as heartbeats, are not compressed.
 const PACKED_BYTES_MIN: usize = 256;
 
-/// Bytes given to the connection in one go from which on it counts as bulk.
+/// From this size on, what is written between two flushes counts as bulk.
 const BULK_BYTES: usize = 64 << 10;
-/// Bytes of bulk after which it is looked anew how fast the link is.
-const LOOK_BYTES: usize = 1 << 20;
-/// What a link must take to get bulk unpacked: about what packing gives.
+/// The speed of the link is measured over this many bytes of bulk.
+const SAMPLE_BYTES: usize = 1 << 20;
+/// A faster link gets bulk uncompressed. This is about the speed of compression.
 const FAST_BYTES_PER_SECOND: f64 = 200e6;
-/// What the slowest link takes that a large message is to get through.
+/// A large message gets the time that a link of this speed needs.
 const SLOWEST_BYTES_PER_SECOND: usize = 32 << 10;
 
 type Connection = Pin<Box<dyn Sink<Message, Error = axum::Error> + Send>>;
 
-/// How fast the link takes what is given to it.
+/// The measured speed of the link.
 #[derive(Debug, Default)]
-struct Pace {
+struct LinkSpeed {
     fast: bool,
-    /// Bytes of bulk since it was last looked.
+    /// The bytes of bulk in the current sample.
     bytes: usize,
     /// Time that the connection took for them.
     waited: Duration,
 }
 
-impl Pace {
+impl LinkSpeed {
     fn took(&mut self, bytes: usize, waited: Duration) {
         self.bytes += bytes;
         self.waited += waited;
-        if self.bytes >= LOOK_BYTES {
+        if self.bytes >= SAMPLE_BYTES {
             self.fast = self.bytes as f64 > FAST_BYTES_PER_SECOND * self.waited.as_secs_f64();
             (self.bytes, self.waited) = (0, Duration::ZERO);
         }
@@ -70,28 +68,28 @@ impl Pace {
 /// The heartbeats of one connection.
 pub(crate) struct Heartbeats {
     term: Term,
-    /// What their stamps count from.
+    /// Stamps count from this moment.
     started: Instant,
-    turns: Interval,
+    ticks: Interval,
 }
 
 impl Heartbeats {
     pub(crate) fn new(term: Term, every: Duration) -> Self {
-        let mut turns = interval(every);
-        turns.set_missed_tick_behavior(MissedTickBehavior::Delay);
+        let mut ticks = interval(every);
+        ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
         Self {
             term,
             started: Instant::now(),
-            turns,
+            ticks,
         }
     }
 
     /// Resolves when the next one is to be sent.
     pub(crate) async fn due(&mut self) {
-        self.turns.tick().await;
+        self.ticks.tick().await;
     }
 
-    /// How long ago the one with this stamp was sent. `None`: the stamp was never given.
+    /// Returns how long ago the heartbeat with this stamp was sent, or `None` if the stamp lies in the future.
     pub(crate) fn age_of(&self, stamp: u64) -> Option<Duration> {
         let sent = Duration::from_micros(stamp);
         self.started.elapsed().checked_sub(sent)
@@ -104,14 +102,14 @@ impl Heartbeats {
     }
 }
 
-/// The way out.
+/// The sending half of the stream to one replica.
 pub(crate) struct Sender {
     pub(crate) heartbeats: Heartbeats,
     sink: Connection,
-    /// Not there while a thread has it, or if the replica wants none.
+    /// It is `None` while a thread has it, and if the replica wants no compression.
     packer: Option<Packer>,
-    pace: Pace,
-    /// Bytes of messages since the connection had taken everything.
+    link: LinkSpeed,
+    /// The bytes of messages since the last flush.
     fed_bytes: usize,
     threads: Arc<dyn Threads>,
     metrics: Metrics,
@@ -131,7 +129,7 @@ impl Sender {
             heartbeats,
             sink,
             packer: packer.map_err(ShipError::Pack)?,
-            pace: Pace::default(),
+            link: LinkSpeed::default(),
             fed_bytes: 0,
             threads,
             metrics,
@@ -144,11 +142,11 @@ impl Sender {
         self.flush().await
     }
 
-    /// The same, but it may stay here until the next [`Self::flush`].
+    /// Queues a message, which may stay in the buffer until the next [`Self::flush`].
     pub(crate) async fn feed(&mut self, message: SourceMessage) -> Result<(), ShipError> {
-        let bytes = weight(&message);
+        let bytes = approximate_bytes(&message);
         let bulk = self.fed_bytes + bytes >= BULK_BYTES;
-        let packer = self.packer.take_if(|_| !(bulk && self.pace.fast));
+        let packer = self.packer.take_if(|_| !(bulk && self.link.fast));
         let large = if packer.is_some() {
             LARGE_PACKED_BYTES
         } else {
@@ -163,7 +161,7 @@ impl Sender {
             self.packer = packer;
         }
         let encoded = encoded.map_err(ShipError::Pack)?;
-        // Only now: a heartbeat meanwhile has flushed what came before.
+        // The bytes are counted only now, because a heartbeat may have flushed the earlier ones meanwhile.
         self.fed_bytes += bytes;
         let sent = encoded.len();
         self.metrics.sent_bytes.inc_by(sent as u64);
@@ -171,7 +169,7 @@ impl Sender {
         let sending = self.sink.feed(Message::Binary(encoded));
         in_time(self.fed_bytes, sending).await?;
         if bulk {
-            self.pace.took(sent, begun.elapsed());
+            self.link.took(sent, begun.elapsed());
         }
         if bytes >= YIELD_BYTES {
             yield_now().await;
@@ -196,7 +194,7 @@ impl Sender {
 
     /// Sends a heartbeat, which is never packed.
     pub(crate) async fn send_heartbeat(&mut self) -> Result<(), ShipError> {
-        // By itself, so that its time counts for the pace.
+        // The flush is separate, so that its time counts for the speed of the link.
         self.flush().await?;
         let encoded = self.heartbeats.message().encode();
         self.metrics.sent_bytes.inc_by(encoded.len() as u64);
@@ -208,13 +206,13 @@ impl Sender {
         let begun = Instant::now();
         let flushed = in_time(self.fed_bytes, self.sink.flush()).await;
         if self.fed_bytes >= BULK_BYTES {
-            self.pace.took(0, begun.elapsed());
+            self.link.took(0, begun.elapsed());
         }
         self.fed_bytes = 0;
         flushed
     }
 
-    /// Says that nothing more comes, and perhaps why, if the other side still listens.
+    /// Closes the connection, and sends the reason if there is one.
     pub(crate) async fn close(&mut self, why: Option<CloseFrame>) {
         let closing = async {
             if why.is_some() {
@@ -226,8 +224,8 @@ impl Sender {
     }
 }
 
-/// Bytes of a message, about: of those that may have many.
-fn weight(message: &SourceMessage) -> usize {
+/// Returns the approximate size of a message that may be large, and zero for the others.
+fn approximate_bytes(message: &SourceMessage) -> usize {
     if let SourceMessage::Transaction { transaction, .. } = message {
         transaction.encoded().len()
     } else if let SourceMessage::Pages { pages, .. } = message {
@@ -237,7 +235,7 @@ fn weight(message: &SourceMessage) -> usize {
     }
 }
 
-/// The bytes that go out, and the packer back.
+/// Returns the bytes to send, and gives the packer back.
 fn encode(
     message: &SourceMessage,
     mut packer: Option<Packer>,
@@ -260,12 +258,12 @@ fn pack(message: &Bytes, packer: &mut Packer) -> std::io::Result<Bytes> {
     Ok(packed.encode())
 }
 
-/// Waits for the connection, which may have so many bytes to take. One that stands still is ended sooner, by the server.
+/// Waits for the connection to take `bytes`. The HTTP server ends a connection that stands still before this deadline.
 async fn in_time(
     bytes: usize,
     taken: impl Future<Output = Result<(), axum::Error>>,
 ) -> Result<(), ShipError> {
-    let limit = PATIENCE + Duration::from_secs((bytes / SLOWEST_BYTES_PER_SECOND) as u64);
+    let limit = REPLICA_WAIT + Duration::from_secs((bytes / SLOWEST_BYTES_PER_SECOND) as u64);
     let what = "take a message";
     let taken = timeout(limit, taken).await;
     let taken = taken.map_err(|_| ShipError::Silent { what, limit })?;
@@ -281,7 +279,7 @@ mod tests {
     use super::*;
     use crate::feed::tests::transaction;
 
-    /// No time passes while a message is made.
+    /// Runs jobs on the calling thread, so that no time passes while a message is encoded.
     struct AtOnce;
 
     impl Threads for AtOnce {
@@ -297,7 +295,7 @@ mod tests {
             sleep(Duration::from_secs(seconds as u64)).await;
             Ok(())
         });
-        let heartbeats = Heartbeats::new(Term(1), PATIENCE);
+        let heartbeats = Heartbeats::new(Term(1), REPLICA_WAIT);
         let threads = Arc::new(AtOnce);
         let metrics = Metrics::default();
         let mut sender = Sender::new(Box::pin(link), false, heartbeats, threads, metrics)?;
@@ -312,7 +310,7 @@ mod tests {
     async fn a_large_message_has_the_time_that_a_slow_link_needs_and_no_more() {
         let begun = Instant::now();
         send_at(SLOWEST_BYTES_PER_SECOND).await.expect("it is sent");
-        assert!(begun.elapsed() > PATIENCE);
+        assert!(begun.elapsed() > REPLICA_WAIT);
         let late = send_at(SLOWEST_BYTES_PER_SECOND / 2).await;
         assert!(matches!(late, Err(ShipError::Silent { .. })), "{late:?}");
     }

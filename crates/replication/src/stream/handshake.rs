@@ -1,4 +1,4 @@
-//! What a replica and a source tell each other in the headers of the handshake, before the replica takes anything.
+//! What a replica and a source say in the headers of the handshake.
 
 use serde::{Deserialize, Serialize};
 use tidemark_protocol::{ClusterId, Epoch, Position, Term};
@@ -40,7 +40,6 @@ pub struct Holds {
 /// Who a source is: the header [`tidemark_protocol::headers::SOURCE`].
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct Introduction {
-    /// Its cluster.
     pub cluster: ClusterId,
     /// The term in which it leads.
     pub term: Term,

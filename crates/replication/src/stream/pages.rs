@@ -1,11 +1,11 @@
-//! Pages of an image, as they lie in a message.
+//! The pages of an image, in the encoding of a message.
 
 use bytes::{BufMut, Bytes, BytesMut};
 use tidemark_protocol::{PAGE_SIZE, PageNo};
 
 use super::StreamError;
 
-/// Some pages with their numbers, as they lie in a message.
+/// Some pages with their numbers, in the encoding of a message.
 #[derive(Clone, PartialEq, Eq)]
 pub struct Pages(pub(super) Bytes);
 
@@ -16,18 +16,15 @@ pub struct PagesBuilder(BytesMut);
 pub(super) const ENTRY_BYTES: usize = 4 + PAGE_SIZE;
 
 impl PagesBuilder {
-    /// Adds one.
     pub fn push(&mut self, page: PageNo, image: &[u8; PAGE_SIZE]) {
         self.0.put_u32_le(page.0);
         self.0.put_slice(image);
     }
 
-    /// How many there are.
     pub fn len(&self) -> usize {
         self.0.len() / ENTRY_BYTES
     }
 
-    /// Whether there are none.
     pub fn is_empty(&self) -> bool {
         self.0.is_empty()
     }

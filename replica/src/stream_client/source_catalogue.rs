@@ -16,21 +16,21 @@ use tidemark_replication::stream::{Pages, ReplicaMessage, SourceMessage};
 use tokio::time::timeout;
 use tokio_tungstenite::tungstenite::Message;
 
+use super::decoder::Decoder;
+use super::error::ConnectionError;
 use super::{Socket, receive};
-use crate::core::Core;
-use crate::inlet::Inlet;
-use crate::lost::Lost;
+use crate::state::ReplicaState;
 
 /// The scratch folder in the data directory. It is emptied at every start.
 pub(crate) const SCRATCH: &str = "probe";
 /// Time for fetching the catalogue, and again for reading it.
-const PROBE_WAIT: Duration = Duration::from_secs(120);
+const FETCH_WAIT: Duration = Duration::from_secs(120);
 /// Pages of the largest catalogue that is fetched, 256 MiB: they are held in memory.
 const PAGES_MAX: u32 = 1 << 16;
 const CATALOGUE: DatabaseId = DatabaseId::CATALOGUE;
 
-/// What a source showed.
-pub(super) struct Probed {
+/// A source's catalogue, and what else the source showed while it sent it.
+pub(super) struct SourceCatalogue {
     pub(super) catalogue: Catalogue,
     /// The position of that catalogue.
     pub(super) position: Position,
@@ -47,51 +47,51 @@ struct Fetched {
     continues: bool,
 }
 
-pub(super) async fn probe(
-    core: &Arc<Core>,
+pub(super) async fn fetch_catalogue(
+    state: &Arc<ReplicaState>,
     socket: &mut Socket,
-    inlet: &mut Inlet,
+    decoder: &mut Decoder,
     since: Option<u64>,
     disputed: Option<(DatabaseId, Position)>,
-) -> Result<Probed, Lost> {
-    static PROBES: AtomicU64 = AtomicU64::new(0);
+) -> Result<SourceCatalogue, ConnectionError> {
+    static FETCHES: AtomicU64 = AtomicU64::new(0);
 
-    let fetched = timeout(PROBE_WAIT, fetch(core, socket, inlet, disputed)).await;
-    let fetched = fetched.map_err(|_| Lost::Slow {
+    let fetched = timeout(FETCH_WAIT, fetch(state, socket, decoder, disputed)).await;
+    let fetched = fetched.map_err(|_| ConnectionError::Slow {
         doing: "fetching the catalogue",
-        wait: PROBE_WAIT,
+        wait: FETCH_WAIT,
     })??;
-    let number = PROBES.fetch_add(1, Ordering::Relaxed).to_string();
-    let directory: PathBuf = core.config.directory.join(SCRATCH).join(number);
-    let options = core.site.options.clone();
-    let read = core.on_disk_thread(move || {
+    let number = FETCHES.fetch_add(1, Ordering::Relaxed).to_string();
+    let directory: PathBuf = state.config.directory.join(SCRATCH).join(number);
+    let options = state.resources.options.clone();
+    let read = state.on_disk_thread(move || {
         fs::create_dir_all(&directory)?;
         let read = read(&directory, &options, &fetched, since);
         fs::remove_dir_all(&directory)?;
         read.map_err(io::Error::other)
     });
-    read.await.map_err(Lost::Probe)
+    read.await.map_err(ConnectionError::Catalogue)
 }
 
 async fn fetch(
-    core: &Core,
+    state: &ReplicaState,
     socket: &mut Socket,
-    inlet: &mut Inlet,
+    decoder: &mut Decoder,
     disputed: Option<(DatabaseId, Position)>,
-) -> Result<Fetched, Lost> {
-    // The source answers in order: it has asked for the hashes of the first before the image of the second ends.
+) -> Result<Fetched, ConnectionError> {
+    // The source answers in order. So if it needs hashes for the disputed database, it asks before the catalogue's image ends.
     let disputed = disputed.map(|(database, position)| (database, Some(position)));
     let asked = || disputed.into_iter().chain([(CATALOGUE, None)]);
     for (database, position) in asked() {
-        say(socket, ReplicaMessage::Follow { database, position }).await?;
+        send(socket, ReplicaMessage::Follow { database, position }).await?;
     }
     let (mut begun, mut all, mut count, mut continues) = (None, Vec::new(), 0, true);
     let (position, page_count) = loop {
-        let wait = core.config.connect_wait.max(PROBE_WAIT / 8);
+        let wait = state.config.connect_wait.max(FETCH_WAIT / 8);
         let doing = "the next message";
         let message = timeout(wait, receive(socket)).await;
-        let message = message.map_err(|_| Lost::Slow { doing, wait })??;
-        match inlet.unpacked(message, &*core.site.threads).await? {
+        let message = message.map_err(|_| ConnectionError::Slow { doing, wait })??;
+        match decoder.unpacked(message, &*state.resources.threads).await? {
             SourceMessage::NeedHashes { database } if database == CATALOGUE => {
                 let none = ReplicaMessage::Hashes {
                     database,
@@ -99,7 +99,7 @@ async fn fetch(
                     last: true,
                     hashes: Vec::new(),
                 };
-                say(socket, none).await?;
+                send(socket, none).await?;
             }
             SourceMessage::Dropped { database } if database == CATALOGUE => {
                 return Err(broken("it does not send its catalogue"));
@@ -122,9 +122,9 @@ async fn fetch(
                 break begun.ok_or_else(|| broken("the image of its catalogue has no size"))?;
             }
             SourceMessage::Heartbeat { stamp, .. } => {
-                say(socket, ReplicaMessage::Echo { stamp }).await?;
+                send(socket, ReplicaMessage::Echo { stamp }).await?;
             }
-            SourceMessage::Voters { voters } => inlet.voters = Some(voters),
+            SourceMessage::Voters { voters } => decoder.voters = Some(voters),
             SourceMessage::Transaction { .. } | SourceMessage::Current { .. } => {}
             SourceMessage::Welcome { .. } | SourceMessage::Packed { .. } => {
                 return Err(broken("a message came out of turn"));
@@ -132,7 +132,7 @@ async fn fetch(
         }
     };
     for (database, _) in asked() {
-        say(socket, ReplicaMessage::Unfollow { database }).await?;
+        send(socket, ReplicaMessage::Unfollow { database }).await?;
     }
     Ok(Fetched {
         position,
@@ -142,12 +142,12 @@ async fn fetch(
     })
 }
 
-async fn say(socket: &mut Socket, message: ReplicaMessage) -> Result<(), Lost> {
+async fn send(socket: &mut Socket, message: ReplicaMessage) -> Result<(), ConnectionError> {
     Ok(socket.send(Message::Binary(message.encode())).await?)
 }
 
-fn broken(complaint: &str) -> Lost {
-    Lost::Protocol {
+fn broken(complaint: &str) -> ConnectionError {
+    ConnectionError::Protocol {
         complaint: complaint.to_owned(),
     }
 }
@@ -160,7 +160,7 @@ fn read(
     options: &Options,
     fetched: &Fetched,
     since: Option<u64>,
-) -> Result<Probed, AnyError> {
+) -> Result<SourceCatalogue, AnyError> {
     let mut file = Rebuild::begin(directory, CATALOGUE, fetched.position, fetched.page_count)?;
     for (page, image) in fetched.pages.iter().flat_map(Pages::iter) {
         file.write(page, image)?;
@@ -169,7 +169,7 @@ fn read(
     let Opened { database, owner } =
         Database::open_installed(directory, CATALOGUE, options, installed)?;
     let with = |mut reader: CatalogueReader| -> Result<_, AnyError> {
-        let control = Control::until(Instant::now() + PROBE_WAIT);
+        let control = Control::until(Instant::now() + FETCH_WAIT);
         database.read(&reader.statements(), &control, &mut reader)?;
         Ok(reader.finish()?)
     };
@@ -178,7 +178,7 @@ fn read(
             unreachable!("the whole catalogue was asked for");
         };
         let since = since.filter(|_| catalogue.changes().is_some());
-        Ok(Probed {
+        Ok(SourceCatalogue {
             catalogue,
             position: fetched.position,
             changes: since.map(CatalogueReader::since).map(with).transpose()?,

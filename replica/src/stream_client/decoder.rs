@@ -1,4 +1,4 @@
-//! What comes packed from the source, unpacked.
+//! Decompresses the source's messages.
 
 use std::io;
 
@@ -8,28 +8,28 @@ use tidemark_net::{UnpackError, Unpacker};
 use tidemark_protocol::NodeId;
 use tidemark_replication::stream::SourceMessage;
 
-use crate::lost::Lost;
+use super::error::ConnectionError;
 
-/// Bytes of a message from which on it is unpacked on another thread.
+/// A message of this size is decompressed on another thread.
 const LARGE_BYTES: usize = 256 << 10;
 
-/// The unpacked side of one connection.
+/// The decompression state of one connection.
 #[derive(Debug, Default)]
-pub(crate) struct Inlet {
-    /// Made for the first packed message; not there while a thread has it.
+pub(crate) struct Decoder {
+    /// It is created for the first packed message, and is `None` while a thread has it.
     unpacker: Option<Unpacker>,
     unpacked_bytes: u64,
     /// The voters that the source named before it was accepted.
     pub(crate) voters: Option<Vec<(NodeId, String)>>,
 }
 
-impl Inlet {
-    /// The message itself, if this is one that came packed; else as it came.
+impl Decoder {
+    /// Returns the message inside a packed one, and any other message unchanged.
     pub(crate) async fn unpacked(
         &mut self,
         message: SourceMessage,
         threads: &dyn Threads,
-    ) -> Result<SourceMessage, Lost> {
+    ) -> Result<SourceMessage, ConnectionError> {
         let SourceMessage::Packed {
             message_bytes,
             packed,
@@ -57,7 +57,7 @@ impl Inlet {
         Ok(SourceMessage::decode(&Bytes::from(message?))?)
     }
 
-    /// Bytes of all messages that came packed, as they were before.
+    /// Returns the decompressed size of all packed messages so far.
     pub(crate) fn unpacked_bytes(&self) -> u64 {
         self.unpacked_bytes
     }

@@ -16,13 +16,13 @@ use tokio::time::sleep;
 
 /// Bytes that went through a connection so far.
 #[derive(Clone, Debug, Default)]
-pub(crate) struct Progress(Arc<AtomicU64>);
+pub(crate) struct ByteCounter(Arc<AtomicU64>);
 
 /// Nothing moved for too long.
 #[derive(Debug)]
 pub(crate) struct Stalled;
 
-impl Progress {
+impl ByteCounter {
     /// Waits for `future` as long as no `limit` passes without a byte.
     pub(crate) async fn wait<F: Future>(
         &self,
@@ -46,7 +46,6 @@ impl Progress {
         }
     }
 
-    /// How many.
     pub(crate) fn moved(&self) -> u64 {
         self.0.load(Ordering::Relaxed)
     }
@@ -57,43 +56,42 @@ impl Progress {
 }
 
 /// A connection whose bytes are counted, each direction for itself.
-pub(crate) struct Counted {
+pub(crate) struct CountingIo {
     io: Box<dyn Io>,
-    read: Progress,
-    written: Progress,
+    read: ByteCounter,
+    written: ByteCounter,
 }
 
-impl Counted {
-    /// Counts from zero.
+impl CountingIo {
     pub(crate) fn new(io: Box<dyn Io>) -> Self {
         Self {
             io,
-            read: Progress::default(),
-            written: Progress::default(),
+            read: ByteCounter::default(),
+            written: ByteCounter::default(),
         }
     }
 
     /// What came in.
-    pub(crate) fn read(&self) -> Progress {
+    pub(crate) fn read(&self) -> ByteCounter {
         self.read.clone()
     }
 
     /// What went out.
-    pub(crate) fn written(&self) -> Progress {
+    pub(crate) fn written(&self) -> ByteCounter {
         self.written.clone()
     }
 }
 
-impl std::fmt::Debug for Counted {
+impl std::fmt::Debug for CountingIo {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.debug_struct("Counted")
+        f.debug_struct("CountingIo")
             .field("read", &self.read)
             .field("written", &self.written)
             .finish_non_exhaustive()
     }
 }
 
-impl AsyncRead for Counted {
+impl AsyncRead for CountingIo {
     fn poll_read(
         mut self: Pin<&mut Self>,
         context: &mut Context<'_>,
@@ -106,7 +104,7 @@ impl AsyncRead for Counted {
     }
 }
 
-impl AsyncWrite for Counted {
+impl AsyncWrite for CountingIo {
     fn poll_write(
         mut self: Pin<&mut Self>,
         context: &mut Context<'_>,
@@ -147,7 +145,7 @@ mod tests {
     #[tokio::test]
     async fn slow_bytes_are_waited_for_and_silence_is_not() {
         let (mut far, near) = duplex(64);
-        let mut near = Counted::new(Box::new(near));
+        let mut near = CountingIo::new(Box::new(near));
         let progress = near.read();
         let sending = tokio::spawn(async move {
             for _ in 0..10 {

@@ -1,13 +1,13 @@
-//! What the parts of a replica share: its databases, the catalogue in memory, the connection's outbox.
+//! What the tasks of a replica share: its copies, the catalogue in memory, and the state of the connection.
 //!
-//! Lock order: `outbox`, then `leaving`, then `roster`, then a copy's own.
+//! Lock order: `outbox`, then `leaving`, then `copies`, then a copy's own locks.
 
 use std::collections::HashMap;
 use std::io;
 use std::sync::Arc;
 use std::time::Duration;
 
-use parking_lot::{Mutex, MutexGuard, RwLock, RwLockWriteGuard};
+use parking_lot::{Mutex, RwLock};
 use tidemark_host::on_thread;
 use tidemark_protocol::catalogue::{Catalogue, CatalogueEntry, CatalogueReading};
 use tidemark_protocol::node::RefusedSource;
@@ -18,55 +18,60 @@ use tokio::time::Instant;
 
 use crate::cluster_file::ClusterFile;
 use crate::config::ReplicaConfig;
-use crate::copy::{Copy, Item};
+use crate::copy::{Command, DatabaseCopy};
 use crate::metrics::{HeartbeatAge, Metrics};
 use crate::outbox::Outbox;
-use crate::site::Site;
+use crate::resources::Resources;
 use crate::sources::Sources;
-use crate::standing::Condition;
+use crate::status::Condition;
 use crate::term_file::TermFile;
 
 /// The copies that are held.
-type Roster = HashMap<DatabaseId, Arc<Copy>>;
+type Copies = HashMap<DatabaseId, Arc<DatabaseCopy>>;
 
 /// What the parts of a replica share.
 #[derive(Debug)]
-pub(crate) struct Core {
+pub(crate) struct ReplicaState {
     pub(crate) config: ReplicaConfig,
     pub(crate) sources: Sources,
     pub(crate) served_by: ServedBy,
-    pub(crate) site: Arc<Site>,
+    pub(crate) resources: Arc<Resources>,
     pub(crate) cluster_file: ClusterFile,
     pub(crate) terms: TermFile,
     pub(crate) heartbeat: Arc<HeartbeatAge>,
     /// The database that lists all others.
-    pub(crate) catalogue_copy: Arc<Copy>,
-    roster: RwLock<Roster>,
-    /// Copies that were let go of, until their files are gone.
-    leaving: Mutex<Vec<Arc<Copy>>>,
+    pub(crate) catalogue_copy: Arc<DatabaseCopy>,
+    copies: RwLock<Copies>,
+    /// Copies that were removed, until their files are gone.
+    leaving: Mutex<Vec<Arc<DatabaseCopy>>>,
     catalogue: RwLock<Option<Arc<Catalogue>>>,
     /// The position at which `catalogue` was read. It changes after `catalogue` does.
     pub(crate) catalogue_read_at: watch::Sender<Option<Position>>,
     /// A database of which a source lacked the state here. No source is followed until one has that state.
     disputed: Mutex<Option<DatabaseId>>,
-    /// Of the connection that is up.
+    /// The outbox of the current connection.
     outbox: Mutex<Option<Arc<Outbox>>>,
     source_region: Mutex<Option<Region>>,
-    /// Since when there is no connection, while there is none.
-    alone_since: Mutex<Option<Instant>>,
+    /// When the last connection ended. It is `None` while there is one.
+    disconnected_since: Mutex<Option<Instant>>,
 }
 
-impl Core {
+impl ReplicaState {
     pub(crate) fn new(
         config: ReplicaConfig,
         sources: Sources,
-        site: Arc<Site>,
+        resources: Arc<Resources>,
         cluster_file: ClusterFile,
         terms: TermFile,
         heartbeat: Arc<HeartbeatAge>,
     ) -> Self {
-        let catalogue_copy = Copy::new(DatabaseId::CATALOGUE, Arc::clone(&site), None, Vec::new());
-        let roster = HashMap::from([(DatabaseId::CATALOGUE, Arc::clone(&catalogue_copy))]);
+        let catalogue_copy = DatabaseCopy::new(
+            DatabaseId::CATALOGUE,
+            Arc::clone(&resources),
+            None,
+            Vec::new(),
+        );
+        let copies = HashMap::from([(DatabaseId::CATALOGUE, Arc::clone(&catalogue_copy))]);
         let served_by = ServedBy {
             region: config.region.to_string(),
             primary: false,
@@ -75,34 +80,34 @@ impl Core {
             config,
             served_by,
             sources,
-            site,
+            resources,
             cluster_file,
             terms,
             heartbeat,
             catalogue_copy,
-            roster: RwLock::new(roster),
+            copies: RwLock::new(copies),
             leaving: Mutex::default(),
             catalogue: RwLock::new(None),
             catalogue_read_at: watch::Sender::new(None),
             disputed: Mutex::new(None),
             outbox: Mutex::new(None),
             source_region: Mutex::new(None),
-            alone_since: Mutex::new(Some(Instant::now())),
+            disconnected_since: Mutex::new(Some(Instant::now())),
         }
     }
 
     pub(crate) fn metrics(&self) -> &Metrics {
-        &self.site.metrics
+        &self.resources.metrics
     }
 
     /// The copy of a database.
-    pub(crate) fn copy(&self, database: DatabaseId) -> Option<Arc<Copy>> {
-        self.roster.read().get(&database).cloned()
+    pub(crate) fn copy(&self, database: DatabaseId) -> Option<Arc<DatabaseCopy>> {
+        self.copies.read().get(&database).cloned()
     }
 
     /// All copies.
-    pub(crate) fn copies(&self) -> Vec<Arc<Copy>> {
-        self.roster.read().values().cloned().collect()
+    pub(crate) fn copies(&self) -> Vec<Arc<DatabaseCopy>> {
+        self.copies.read().values().cloned().collect()
     }
 
     /// The catalogue as of the newest state read from its copy.
@@ -113,7 +118,7 @@ impl Core {
     /// The newest state of the catalogue that this node knows it had.
     pub(crate) fn catalogue_position(&self) -> Option<Position> {
         let read_at = (*self.catalogue_read_at.borrow())?;
-        let applied = self.catalogue_copy.stands_so(|standing| standing.position);
+        let applied = self.catalogue_copy.with_status(|status| status.position);
         applied.filter(|at| at.reached(&read_at)).or(Some(read_at))
     }
 
@@ -126,7 +131,7 @@ impl Core {
     /// The database of which a source lacked the state here, and that state.
     pub(crate) fn disputed(&self) -> Option<(DatabaseId, Position)> {
         let database = (*self.disputed.lock())?;
-        let position = self.copy(database)?.stands_so(|standing| standing.position);
+        let position = self.copy(database)?.with_status(|status| status.position);
         Some((database, position?))
     }
 
@@ -137,37 +142,39 @@ impl Core {
 
     /// The sources that are refused, while none is followed.
     pub(crate) fn refused(&self) -> Vec<RefusedSource> {
-        if self.lock_alone_since().is_none() {
+        if self.disconnected_since.lock().is_none() {
             return Vec::new();
         }
         self.sources.refused()
     }
 
-    /// Takes a newer catalogue: holds what it lists and what may lie in this region, and nothing else. What is listed
-    /// again while the files of its former copy are still in use begins anew when those are gone: both have one
-    /// name. `false`: it was not to be had.
+    /// Adopts a newer catalogue, and holds exactly the databases that it lists and that may lie in this region. Returns false if
+    /// the caller must read the whole catalogue.
+    ///
+    /// If a database is listed again while its former copy is still in use, the new copy waits until those files are gone, because
+    /// both have the same directory.
     pub(crate) fn adopt(&self, reading: CatalogueReading) -> bool {
         match reading {
             CatalogueReading::Whole(catalogue) => {
-                self.hold(|roster, place| {
-                    let others = roster.keys().copied();
+                self.hold(|copies, place| {
+                    let others = copies.keys().copied();
                     let others = others.filter(|id| *id != DatabaseId::CATALOGUE);
                     for id in others.collect::<Vec<_>>() {
-                        place(roster, id, catalogue.get(id));
+                        place(copies, id, catalogue.get(id));
                     }
                     for entry in catalogue.entries() {
-                        place(roster, entry.uuid, Some(entry));
+                        place(copies, entry.uuid, Some(entry));
                     }
                 });
-                *self.catalogue_write() = Some(Arc::new(catalogue));
+                *self.catalogue.write() = Some(Arc::new(catalogue));
             }
             CatalogueReading::Changes(changes) => {
-                self.hold(|roster, place| {
+                self.hold(|copies, place| {
                     for (id, entry) in changes.databases() {
-                        place(roster, id, entry);
+                        place(copies, id, entry);
                     }
                 });
-                match &mut *self.catalogue_write() {
+                match &mut *self.catalogue.write() {
                     Some(catalogue) => Arc::make_mut(catalogue).apply(&changes),
                     None => return false,
                 }
@@ -177,10 +184,10 @@ impl Core {
         true
     }
 
-    /// Has `work` place databases: held here if they are listed so, let go of if not.
+    /// Calls `work` with a function that adds or removes one copy, according to its entry in the catalogue.
     fn hold(
         &self,
-        work: impl FnOnce(&mut Roster, &mut dyn FnMut(&mut Roster, DatabaseId, Option<&CatalogueEntry>)),
+        work: impl FnOnce(&mut Copies, &mut dyn FnMut(&mut Copies, DatabaseId, Option<&CatalogueEntry>)),
     ) {
         let may_hold = |entry: &&CatalogueEntry| {
             let ReplicaConfig {
@@ -188,65 +195,64 @@ impl Core {
             } = &self.config;
             entry.replicated && regions.allow(entry.jurisdiction.as_deref(), region)
         };
-        let outbox = self.lock_outbox();
+        let outbox = self.outbox.lock();
         let mut gone = Vec::new();
         let mut leaving = self.leaving.lock();
-        leaving.retain(|copy| !copy.stands_so(|standing| standing.condition == Condition::Closed));
+        leaving.retain(|copy| !copy.with_status(|status| status.condition == Condition::Closed));
         {
-            let mut roster = self.roster.write();
-            let mut place = |roster: &mut Roster, id, entry: Option<&CatalogueEntry>| {
+            let mut copies = self.copies.write();
+            let mut place = |copies: &mut Copies, id, entry: Option<&CatalogueEntry>| {
                 if entry.filter(may_hold).is_none() {
-                    gone.extend(roster.remove(&id));
+                    gone.extend(copies.remove(&id));
                     return;
                 }
-                roster.entry(id).or_insert_with(|| {
+                copies.entry(id).or_insert_with(|| {
                     let former = leaving.iter().chain(&gone).filter(|copy| copy.id() == id);
-                    let former = former.map(|copy| copy.standing()).collect();
-                    Copy::new(id, Arc::clone(&self.site), outbox.as_ref(), former)
+                    let former = former.map(|copy| copy.watch_status()).collect();
+                    DatabaseCopy::new(id, Arc::clone(&self.resources), outbox.as_ref(), former)
                 });
             };
-            work(&mut roster, &mut place);
+            work(&mut copies, &mut place);
             self.metrics()
                 .databases
-                .set(i64::try_from(roster.len()).unwrap_or(i64::MAX));
+                .set(i64::try_from(copies.len()).unwrap_or(i64::MAX));
         }
         for copy in &gone {
-            copy.feed(Item::Delete);
+            copy.send(Command::Delete);
         }
         leaving.extend(gone);
     }
 
-    fn catalogue_write(&self) -> RwLockWriteGuard<'_, Option<Arc<Catalogue>>> {
-        self.catalogue.write()
-    }
-
-    /// A connection is up.
+    /// Tells all copies of a new connection.
     pub(crate) fn connected(&self, outbox: &Arc<Outbox>, region: Region) {
         *self.source_region.lock() = Some(region);
-        *self.lock_alone_since() = None;
-        let mut current = self.lock_outbox();
+        *self.disconnected_since.lock() = None;
+        let mut current = self.outbox.lock();
         *current = Some(Arc::clone(outbox));
-        // The catalogue first: what it brings is needed to answer anything at all.
+        // The catalogue goes first, because no request can be answered without it.
         self.catalogue_copy
-            .feed(Item::Connected(Arc::clone(outbox)));
+            .send(Command::Connected(Arc::clone(outbox)));
         for copy in self.copies() {
-            copy.feed(Item::Connected(Arc::clone(outbox)));
+            copy.send(Command::Connected(Arc::clone(outbox)));
         }
     }
 
-    /// It is down.
+    /// Tells all copies that the connection has ended.
     pub(crate) fn disconnected(&self, outbox: &Outbox) {
-        let mut current = self.lock_outbox();
+        let mut current = self.outbox.lock();
         *current = None;
-        self.lock_alone_since().get_or_insert_with(Instant::now);
+        self.disconnected_since
+            .lock()
+            .get_or_insert_with(Instant::now);
         for copy in self.copies() {
-            copy.feed(Item::Disconnected(outbox.number()));
+            copy.send(Command::Disconnected(outbox.number()));
         }
     }
 
     /// For how long there has been no connection.
-    pub(crate) fn alone_for(&self) -> Duration {
-        self.lock_alone_since()
+    pub(crate) fn disconnected_for(&self) -> Duration {
+        self.disconnected_since
+            .lock()
             .map_or(Duration::ZERO, |since| since.elapsed())
     }
 
@@ -255,28 +261,20 @@ impl Core {
         self.source_region.lock().clone()
     }
 
-    /// Runs something that blocks on the threads for that. `None` if it panicked.
+    /// Runs a job that blocks on a SQL thread. Returns `None` if it panicked.
     pub(crate) async fn on_thread<R: Send + 'static>(
         &self,
         job: impl FnOnce() -> R + Send + 'static,
     ) -> Option<R> {
-        on_thread(&*self.site.threads, job).await
+        on_thread(&*self.resources.threads, job).await
     }
 
-    /// Like [`Core::on_thread`], for work on files. A panic is an error of it.
+    /// Like [`ReplicaState::on_thread`], for work on files. A panic is an error of it.
     pub(crate) async fn on_disk_thread<R: Send + 'static>(
         &self,
         job: impl FnOnce() -> io::Result<R> + Send + 'static,
     ) -> io::Result<R> {
         let panicked = || Err(io::Error::other("the thread that did it panicked"));
         self.on_thread(job).await.unwrap_or_else(panicked)
-    }
-
-    fn lock_alone_since(&self) -> MutexGuard<'_, Option<Instant>> {
-        self.alone_since.lock()
-    }
-
-    fn lock_outbox(&self) -> MutexGuard<'_, Option<Arc<Outbox>>> {
-        self.outbox.lock()
     }
 }

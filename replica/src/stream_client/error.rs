@@ -1,4 +1,4 @@
-//! Why a connection to the source was not made or has ended. Always followed by another try.
+//! Why a connection to the source failed or ended. The client always tries again.
 
 use std::io;
 use std::time::Duration;
@@ -19,90 +19,45 @@ const ADVICE: &str = "This replica keeps its data and answers the reads that it 
 
 /// Why a connection to the source was not made or has ended.
 #[derive(Debug, thiserror::Error)]
-pub(crate) enum Lost {
-    /// Nobody answers there.
+pub(crate) enum ConnectionError {
     #[error("connecting failed")]
     Connect(#[source] io::Error),
-    /// It took too long.
     #[error("{doing} took longer than {wait:?}")]
-    Slow {
-        /// What took so long.
-        doing: &'static str,
-        /// The bound.
-        wait: Duration,
-    },
-    /// The WebSocket broke, or was never one.
+    Slow { doing: &'static str, wait: Duration },
     #[error("the stream broke")]
     Socket(#[from] Box<tungstenite::Error>),
-    /// The source does not let this node follow it.
     #[error("the source refuses with {status}: {text}")]
-    Refused {
-        /// What it answered.
-        status: StatusCode,
-        /// In its words.
-        text: String,
-    },
-    /// The source ended it.
+    Refused { status: StatusCode, text: String },
     #[error("the source closed the stream")]
     Closed,
-    /// It does not lead, and said who does.
     #[error("the node does not lead, but {} does", .leader.url)]
-    NotLeading {
-        /// As it said.
-        leader: Leader,
-    },
-    /// Nothing came for too long.
+    NotLeading { leader: Leader },
     #[error("nothing came for {silence:?}")]
-    Silent {
-        /// How long.
-        silence: Duration,
-    },
-    /// What came is no message.
+    Silent { silence: Duration },
     #[error("the source sent a bad message")]
     Message(#[from] StreamError),
-    /// What came packed is nothing that the source packed.
     #[error("the source sent a bad packed message")]
     Unpack(#[from] UnpackError),
-    /// A message that does not belong there.
     #[error("the source broke the protocol: {complaint}")]
-    Protocol {
-        /// What it did.
-        complaint: String,
-    },
+    Protocol { complaint: String },
     /// The source's leadership has ended.
     #[error("the source has term {got}, newest seen is {newest}")]
-    OldTerm {
-        /// The source's.
-        got: Term,
-        /// The newest seen.
-        newest: Term,
-    },
-    /// The source is of another cluster.
+    OldTerm { got: Term, newest: Term },
     #[error(
         "the source is of another cluster, {cluster}: it started on an empty disk, or the address is wrong"
     )]
-    OtherCluster {
-        /// The source's.
-        cluster: ClusterId,
-    },
-    /// The source lacks a state that was committed.
+    OtherCluster { cluster: ClusterId },
     #[error("the source lacks the state of {} that this replica has: it started from an old copy of its disk", name(*.database))]
-    Lacks {
-        /// Of which database.
-        database: DatabaseId,
-    },
-    /// The source's catalogue could not be compared with what is here.
+    Lacks { database: DatabaseId },
     #[error("looking at the source's catalogue failed")]
-    Probe(#[source] io::Error),
-    /// Copies that a restored cell would overwrite could not be kept.
+    Catalogue(#[source] io::Error),
     #[error("the cluster was restored, and setting the newer copies of this replica aside failed")]
     SetAside(#[source] io::Error),
-    /// A new term could not be written down.
     #[error("writing the term failed")]
     Term(#[source] io::Error),
 }
 
-impl Lost {
+impl ConnectionError {
     /// The reason in one word, for metrics.
     pub(crate) fn reason(&self) -> &'static str {
         match self {
@@ -117,11 +72,11 @@ impl Lost {
             Self::OldTerm { .. } => "term",
             Self::OtherCluster { .. } => "cluster",
             Self::Lacks { .. } => "lacks",
-            Self::Probe(_) | Self::SetAside(_) | Self::Term(_) => "storage",
+            Self::Catalogue(_) | Self::SetAside(_) | Self::Term(_) => "storage",
         }
     }
 
-    /// If the source leads and must get no requests: why, and what the operator can do.
+    /// Returns the reason and advice for the operator, if the source leads but must get no requests.
     pub(crate) fn refusal(&self) -> Option<String> {
         if let Self::OldTerm { .. } = self {
             return Some(format!(
@@ -133,7 +88,7 @@ impl Lost {
     }
 
     /// Whether no node leads at that address.
-    pub(crate) fn is_vacant(&self) -> bool {
+    pub(crate) fn has_no_leader(&self) -> bool {
         matches!(
             self,
             Self::Connect(_) | Self::NotLeading { .. } | Self::Refused { .. }
@@ -141,8 +96,8 @@ impl Lost {
     }
 }
 
-impl Lost {
-    /// Where it is said to be worth looking next.
+impl ConnectionError {
+    /// Returns the leader that the node named, if it did.
     pub(crate) fn leader(&self) -> Option<&Leader> {
         if let Self::NotLeading { leader } = self {
             Some(leader)
@@ -152,7 +107,7 @@ impl Lost {
     }
 }
 
-impl From<tungstenite::Error> for Lost {
+impl From<tungstenite::Error> for ConnectionError {
     fn from(error: tungstenite::Error) -> Self {
         use tungstenite::Error::{AlreadyClosed, ConnectionClosed};
 

@@ -1,4 +1,4 @@
-//! What all databases of a node share.
+//! The directory, threads, bounds and metrics that all copies share.
 
 use std::io;
 use std::path::PathBuf;
@@ -11,31 +11,31 @@ use tidemark_protocol::DatabaseId;
 use tokio::runtime::Handle;
 use tokio::sync::Semaphore;
 
+use crate::freshness::FreshnessProbes;
 use crate::metrics::Metrics;
-use crate::soundings::Soundings;
 
-/// What all databases of a node share.
-pub(crate) struct Site {
+/// What all copies of a replica share.
+pub(crate) struct Resources {
     /// `data/databases`.
     pub(crate) directory: PathBuf,
     pub(crate) options: Options,
     pub(crate) threads: Arc<dyn Threads>,
     pub(crate) runtime: Handle,
     pub(crate) metrics: Metrics,
-    pub(crate) soundings: Soundings,
+    pub(crate) probes: FreshnessProbes,
     /// Bytes that may still be received before something is applied.
     pub(crate) queue_bytes: Arc<Semaphore>,
-    /// Places for databases that resynchronise at once.
+    /// Each running resynchronisation holds a permit.
     pub(crate) resyncs: Arc<Semaphore>,
-    /// Looks at which copies are idle, counted: the time that copies note their uses by.
-    pub(crate) looks: AtomicU64,
+    /// The number of checks for idle copies so far. Copies record their last use by this clock.
+    pub(crate) idle_ticks: AtomicU64,
     /// Held by each export.
     pub(crate) exports: Arc<Semaphore>,
-    /// Learns when a part of the node has failed for good.
+    /// The background tasks, and the first failure among them.
     pub(crate) tasks: Tasks,
 }
 
-impl Site {
+impl Resources {
     /// The files of one database.
     pub(crate) fn directory_of(&self, database: DatabaseId) -> PathBuf {
         self.directory.join(database.to_string())
@@ -53,9 +53,9 @@ impl Site {
     }
 }
 
-impl std::fmt::Debug for Site {
+impl std::fmt::Debug for Resources {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.debug_struct("Site")
+        f.debug_struct("Resources")
             .field("directory", &self.directory)
             .finish_non_exhaustive()
     }

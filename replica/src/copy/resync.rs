@@ -12,7 +12,7 @@ use tokio::sync::OwnedSemaphorePermit;
 /// Why a resynchronisation failed.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum ResyncError {
-    /// The source sent a part of an image out of turn.
+    /// The source sent a part of an image out of order.
     #[error("unexpected {0} of an image")]
     Unexpected(&'static str),
     #[error(transparent)]
@@ -33,20 +33,20 @@ impl ResyncError {
 #[derive(Debug)]
 pub(crate) struct Resync {
     database: DatabaseId,
-    /// Go to the assembly when the image begins.
+    /// The assembly takes these when the image begins.
     old: OldPages,
     assembly: Option<Assembly>,
-    /// One of the places for databases that resynchronise at once.
-    _place: OwnedSemaphorePermit,
+    /// This bounds how many databases resynchronise at once.
+    _permit: OwnedSemaphorePermit,
 }
 
 impl Resync {
-    pub(crate) fn new(database: DatabaseId, old: OldPages, place: OwnedSemaphorePermit) -> Self {
+    pub(crate) fn new(database: DatabaseId, old: OldPages, permit: OwnedSemaphorePermit) -> Self {
         Self {
             database,
             old,
             assembly: None,
-            _place: place,
+            _permit: permit,
         }
     }
 

@@ -1,4 +1,4 @@
-//! Being let in by a source: TCP, WebSocket handshake, `Hello`, `Welcome`. Then the source is [vetted](mod@super::vet).
+//! Opens a stream: TCP, the WebSocket handshake, `Hello` and `Welcome`. Then the source is [checked](mod@super::check_source).
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -17,20 +17,20 @@ use tokio_tungstenite::tungstenite::http::HeaderValue;
 use tokio_tungstenite::tungstenite::protocol::WebSocketConfig;
 use tokio_tungstenite::tungstenite::{self, Message};
 
-use super::vet::{check_cluster, vet};
+use super::byte_counter::{ByteCounter, CountingIo};
+use super::check_source::{check_cluster, check_source};
+use super::decoder::Decoder;
+use super::error::ConnectionError;
 use super::{Socket, check_term, receive};
-use crate::core::Core;
-use crate::inlet::Inlet;
-use crate::lost::Lost;
-use crate::progress::{Counted, Progress};
-use crate::set_aside::Restore;
+use crate::copy::set_aside::Restore;
 use crate::sources::Source;
+use crate::state::ReplicaState;
 
 /// Shortest and longest time between heartbeats that a source may announce.
 const HEARTBEAT_BOUNDS: (Duration, Duration) = (Duration::from_millis(10), Duration::from_secs(60));
 
-/// A source that let this node in.
-pub(super) struct Welcomed {
+/// A stream that a source has accepted.
+pub(super) struct OpenStream {
     pub(super) source: Source,
     pub(super) node: NodeId,
     pub(super) region: Region,
@@ -38,47 +38,47 @@ pub(super) struct Welcomed {
     /// What its cell began with, if this replica has yet to compare its copies with that.
     pub(super) restore: Option<Restore>,
     pub(super) socket: Socket,
-    pub(super) inlet: Inlet,
+    pub(super) decoder: Decoder,
     /// Time between its heartbeats.
     pub(super) heartbeat: Duration,
-    /// Whether it understands questions.
+    /// Whether it understands freshness probes.
     pub(super) asks: bool,
-    pub(super) read: Progress,
-    pub(super) written: Progress,
+    pub(super) read: ByteCounter,
+    pub(super) written: ByteCounter,
 }
 
 /// Connects to `source`. Changes nothing here.
-pub(super) async fn dial(
-    core: &Arc<Core>,
+pub(super) async fn open_stream(
+    state: &Arc<ReplicaState>,
     connector: &dyn Connector,
     source: Source,
-) -> Result<Welcomed, Lost> {
-    let wait = core.config.connect_wait;
-    let slow = |doing| move |_| Lost::Slow { doing, wait };
+) -> Result<OpenStream, ConnectionError> {
+    let wait = state.config.connect_wait;
+    let slow = |doing| move |_| ConnectionError::Slow { doing, wait };
 
     let connecting = connector.connect(&source.upstream.address);
     let io = timeout(wait, connecting)
         .await
         .map_err(slow("connecting"))?;
-    let io = Counted::new(io.map_err(Lost::Connect)?);
+    let io = CountingIo::new(io.map_err(ConnectionError::Connect)?);
     let (read, written) = (io.read(), io.written());
 
     let mut request = source.upstream.stream_url.as_str().into_client_request()?;
-    let secret = core.config.cluster_secret.shown();
+    let secret = state.config.cluster_secret.shown();
     request.headers_mut().extend(secret);
-    if let Some(url) = &core.config.advertise {
+    if let Some(url) = &state.config.advertise {
         let url = HeaderValue::from_str(url).map_err(tungstenite::http::Error::from);
         let url = url.map_err(tungstenite::Error::from)?;
         request.headers_mut().insert(ADVERTISED, url);
     }
-    let words: &[&str] = if core.config.compress {
+    let words: &[&str] = if state.config.compress {
         &[TOLD_VOTERS, PACKED]
     } else {
         &[TOLD_VOTERS]
     };
     let words = HeaderValue::try_from(words.join(", ")).expect("words are ASCII");
     request.headers_mut().insert(headers::STREAM, words);
-    if let Some(catalogue) = core.catalogue_position() {
+    if let Some(catalogue) = state.catalogue_position() {
         let holds = HeaderValue::try_from(Holds { catalogue }.text()).expect("plain ASCII");
         request.headers_mut().insert(headers::HOLDS, holds);
     }
@@ -98,18 +98,18 @@ pub(super) async fn dial(
     let introduction = answer.headers().get(headers::SOURCE);
     let introduction = introduction.and_then(|text| Introduction::parse(text.as_bytes()));
     if let Some(introduction) = introduction {
-        check_cluster(core, introduction.cluster)?;
+        check_cluster(state, introduction.cluster)?;
     }
 
     let hello = ReplicaMessage::Hello {
-        node: core.config.node,
-        // A source hangs up on a newer term, and one that has not introduced itself would never show who it is.
-        term: introduction.map_or(Term(0), |_| core.terms.newest()),
-        region: core.config.region.clone(),
+        node: state.config.node,
+        // A source hangs up on a newer term. One that has not introduced itself would then never show who it is.
+        term: introduction.map_or(Term(0), |_| state.terms.newest()),
+        region: state.config.region.clone(),
     };
     socket.send(Message::Binary(hello.encode())).await?;
     if let Some(introduction) = introduction {
-        check_term(core, introduction.term)?;
+        check_term(state, introduction.term)?;
     }
     let first = timeout(wait, receive(&mut socket))
         .await
@@ -121,24 +121,24 @@ pub(super) async fn dial(
         heartbeat_ms,
     } = first
     else {
-        return Err(Lost::Protocol {
+        return Err(ConnectionError::Protocol {
             complaint: "no welcome came first".to_owned(),
         });
     };
-    let mut inlet = Inlet::default();
-    let restore = vet(core, (&mut socket, &mut inlet), introduction, term).await?;
+    let mut decoder = Decoder::default();
+    let restore = check_source(state, (&mut socket, &mut decoder), introduction, term).await?;
 
     let heartbeat = Duration::from_millis(u64::from(heartbeat_ms));
     let heartbeat = heartbeat.clamp(HEARTBEAT_BOUNDS.0, HEARTBEAT_BOUNDS.1);
     tracing::info!(source = %node, %term, %region, ?heartbeat, "the stream is up");
-    Ok(Welcomed {
+    Ok(OpenStream {
         source,
         node,
         region,
         term,
         restore,
         socket,
-        inlet,
+        decoder,
         heartbeat,
         asks,
         read,

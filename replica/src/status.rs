@@ -1,12 +1,12 @@
-//! Where a copy stands, as far as a request needs to know: what readers see, and whether it moves.
+//! The status of a copy: which state its readers see, and whether it advances.
 
 use std::sync::Arc;
 
 use tidemark_protocol::Position;
 
-/// Where a copy stands.
+/// The status of a copy.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub(crate) struct Standing {
+pub(crate) struct Status {
     /// What readers see; `None` while nothing can be read.
     pub(crate) position: Option<Position>,
     /// What it is doing.
@@ -16,33 +16,32 @@ pub(crate) struct Standing {
 /// What a copy is doing.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub(crate) enum Condition {
-    /// Its files are being opened, checked or exchanged.
+    /// Its files are being opened, checked or replaced.
     Opening,
     /// The source sends what is committed.
     Following,
-    /// Nobody sends anything: no connection, or the source does not hold it.
-    Alone,
-    /// The source sends the pages that differ. What is here is intact but too old or of a history that
-    /// ended.
-    Catching,
-    /// Its files are closed for want of use. A wish to read opens them again.
+    /// Nothing arrives: there is no connection, or the source does not hold the database.
+    Detached,
+    /// The source sends an image. The copy is intact, but too old or of a history that has ended.
+    Resyncing,
+    /// Its files are closed because it is idle. A read opens them again.
     Asleep {
         /// Whether the source sends what is committed.
         following: bool,
     },
-    /// What is here must not be read. Says why.
+    /// The copy must not be read, for this reason.
     Damaged(Arc<str>),
     /// The database was deleted, or is no longer replicated.
     Dropped,
-    /// Its files are closed for good: the node stops, or they are gone.
+    /// Its files stay closed: the node stops, or they are gone.
     Closed,
 }
 
-impl Standing {
+impl Status {
     /// Whether readers get an answer.
     pub(crate) fn readable(&self) -> bool {
         match self.condition {
-            Condition::Following | Condition::Alone | Condition::Catching => {
+            Condition::Following | Condition::Detached | Condition::Resyncing => {
                 self.position.is_some()
             }
             Condition::Opening
@@ -53,12 +52,12 @@ impl Standing {
         }
     }
 
-    /// Whether its files are closed for want of use.
+    /// Whether its files are closed because it is idle.
     pub(crate) fn asleep(&self) -> bool {
         matches!(self.condition, Condition::Asleep { .. })
     }
 
-    /// Why nothing may be read, if it is for damage.
+    /// Returns the reason if the copy is damaged.
     pub(crate) fn damage(&self) -> Option<&str> {
         if let Condition::Damaged(reason) = &self.condition {
             Some(reason)
@@ -68,7 +67,7 @@ impl Standing {
     }
 
     /// Whether the next state is near: waiting here is likely shorter than a trip to the primary.
-    pub(crate) fn promising(&self) -> bool {
+    pub(crate) fn expects_progress(&self) -> bool {
         matches!(
             self.condition,
             Condition::Opening | Condition::Asleep { following: true } | Condition::Following

@@ -1,12 +1,12 @@
 //! Decides whether a node that leads may be followed, before anything of it is taken.
 //!
-//! It must be of this replica's cluster, of no older term than was seen, and have what this replica has. Mostly its
-//! [`Introduction`] settles that. Otherwise the replica [looks at its catalogue](super::probe) first:
+//! It must be of this replica's cluster, of no older term than was seen, and have what this replica has. Usually its
+//! [`Introduction`] settles that. Otherwise the replica [looks at its catalogue](super::source_catalogue) first:
 //!
 //! - the source is of a version that does not introduce itself, or cannot tell whether it has this replica's catalogue;
 //! - this replica has databases and cannot tell which cluster they are of;
 //! - a source lacked a state of a database, and none has shown since that it has that state;
-//! - the cluster was restored. Then the source may lack anything, and the replica [sets that aside](crate::set_aside).
+//! - the cluster was restored. Then the source may lack anything, and the replica [sets that aside](super::after_restore).
 
 use std::collections::HashSet;
 use std::sync::Arc;
@@ -15,57 +15,57 @@ use tidemark_protocol::catalogue::CatalogueReading;
 use tidemark_protocol::{Catalogue, ClusterId, DatabaseId, Epoch, Position, Term};
 use tidemark_replication::stream::{Introduction, Lineage};
 
-use super::probe::{Probed, probe};
+use super::decoder::Decoder;
+use super::error::ConnectionError;
+use super::source_catalogue::{SourceCatalogue, fetch_catalogue};
 use super::{Socket, check_term};
-use crate::core::Core;
-use crate::inlet::Inlet;
-use crate::lost::Lost;
-use crate::set_aside::Restore;
+use crate::copy::set_aside::Restore;
+use crate::state::ReplicaState;
 
 /// Fails if the source is not to be followed. Returns what its cell began with, if that was restored since this replica last
 /// followed it.
-pub(super) async fn vet(
-    core: &Arc<Core>,
-    (socket, inlet): (&mut Socket, &mut Inlet),
+pub(super) async fn check_source(
+    state: &Arc<ReplicaState>,
+    (socket, decoder): (&mut Socket, &mut Decoder),
     introduction: Option<Introduction>,
     term: Term,
-) -> Result<Option<Restore>, Lost> {
+) -> Result<Option<Restore>, ConnectionError> {
     let mut unlisted = Vec::new();
-    if core.cluster().is_none() {
-        let site = Arc::clone(&core.site);
-        let on_disk = core.on_disk_thread(move || site.on_disk()).await;
-        unlisted = on_disk.map_err(Lost::Probe)?;
+    if state.cluster().is_none() {
+        let resources = Arc::clone(&state.resources);
+        let on_disk = state.on_disk_thread(move || resources.on_disk()).await;
+        unlisted = on_disk.map_err(ConnectionError::Catalogue)?;
         if unlisted.is_empty() {
-            return check_term(core, term).map(|()| None);
+            return check_term(state, term).map(|()| None);
         }
     }
-    let disputed = core.disputed();
+    let disputed = state.disputed();
     let lineage = introduction.map_or(Lineage::Unknown, |source| source.catalogue);
     if lineage == Lineage::Lacks {
         return Err(lacks(DatabaseId::CATALOGUE));
     }
     let is_settled = introduction.is_some_and(|source| {
-        let is_comparable = core
+        let is_comparable = state
             .catalogue_position()
             .is_some_and(|at| at.epoch == source.epoch);
-        !is_restored(core, source.epoch) && (lineage == Lineage::Contains || !is_comparable)
+        !is_restored(state, source.epoch) && (lineage == Lineage::Contains || !is_comparable)
     });
     if is_settled && disputed.is_none() && unlisted.is_empty() {
-        return check_term(core, term).map(|()| None);
+        return check_term(state, term).map(|()| None);
     }
 
-    let (ours, position) = (core.catalogue(), core.catalogue_position());
+    let (ours, position) = (state.catalogue(), state.catalogue_position());
     let since = ours.as_ref().and_then(|ours| ours.changes());
-    let theirs = probe(core, socket, inlet, since, disputed).await?;
+    let theirs = fetch_catalogue(state, socket, decoder, since, disputed).await?;
     let cluster = theirs.catalogue.cluster();
-    check_cluster(core, cluster)?;
+    check_cluster(state, cluster)?;
     let is_listed = |database: &DatabaseId| theirs.catalogue.get(*database).is_some();
     if !unlisted.is_empty() && !unlisted.iter().any(is_listed) {
-        return Err(Lost::OtherCluster { cluster });
+        return Err(ConnectionError::OtherCluster { cluster });
     }
-    check_term(core, term)?;
+    check_term(state, term)?;
     let epoch = theirs.position.epoch;
-    if is_restored(core, epoch) {
+    if is_restored(state, epoch) {
         let catalogue = theirs.catalogue;
         return Ok(Some(Restore { catalogue, epoch }));
     }
@@ -82,28 +82,31 @@ pub(super) async fn vet(
 }
 
 /// Fails unless this is the cluster of this replica, as far as it knows its own.
-pub(super) fn check_cluster(core: &Core, cluster: ClusterId) -> Result<(), Lost> {
-    if core.cluster().is_some_and(|ours| ours != cluster) {
-        return Err(Lost::OtherCluster { cluster });
+pub(super) fn check_cluster(
+    state: &ReplicaState,
+    cluster: ClusterId,
+) -> Result<(), ConnectionError> {
+    if state.cluster().is_some_and(|ours| ours != cluster) {
+        return Err(ConnectionError::OtherCluster { cluster });
     }
     Ok(())
 }
 
-fn lacks(database: DatabaseId) -> Lost {
-    Lost::Lacks { database }
+fn lacks(database: DatabaseId) -> ConnectionError {
+    ConnectionError::Lacks { database }
 }
 
 /// Whether a restore began this epoch, and this replica has not compared its copies with it yet.
-fn is_restored(core: &Core, epoch: Epoch) -> bool {
-    let followed = core
+fn is_restored(state: &ReplicaState, epoch: Epoch) -> bool {
+    let followed = state
         .catalogue_position()
         .map_or(Epoch::FIRST, |at| at.epoch);
-    let compared = core.cluster_file.get().map(|(_, epoch)| epoch);
+    let compared = state.cluster_file.get().map(|(_, epoch)| epoch);
     followed < epoch && compared != Some(epoch)
 }
 
 /// Whether the source's catalogue is older than ours at `position`, or lacks a database that it has not deleted.
-fn went_back(ours: &Catalogue, position: Position, theirs: &Probed) -> bool {
+fn went_back(ours: &Catalogue, position: Position, theirs: &SourceCatalogue) -> bool {
     if theirs.position.epoch > position.epoch || theirs.position == position {
         return false;
     }

@@ -12,14 +12,14 @@
 
 use std::sync::Arc;
 
-use super::{Applier, Feed};
-use crate::copy::Copy;
+use super::{Applier, Phase};
+use crate::copy::DatabaseCopy;
 
 impl Applier {
-    /// Panics if that does not hold. The copy is then read no more.
-    pub(crate) fn check(&self, copy: &Copy) {
+    /// Panics if an invariant does not hold. The copy is then no longer read.
+    pub(crate) fn check(&self, copy: &DatabaseCopy) {
         let id = self.id;
-        let published = copy.stands_so(|standing| standing.position);
+        let published = copy.with_status(|status| status.position);
         let slot = copy.peek();
         if self.damaged.is_some() {
             assert!(slot.is_none(), "damaged database {id} can be read");
@@ -30,7 +30,7 @@ impl Applier {
             return;
         };
         assert_eq!(self.asleep, None, "database {id} sleeps with open files");
-        let is_releasing = matches!(self.feed, Feed::Releasing(_));
+        let is_releasing = matches!(self.phase, Phase::Releasing(_));
         assert!(!is_releasing, "database {id} is released with open files");
         if let Some(slot) = slot {
             let is_same = Arc::ptr_eq(&slot.database, database);

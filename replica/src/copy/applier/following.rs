@@ -1,4 +1,4 @@
-//! Following the stream: where the copy stands is told, what comes is applied.
+//! Following the stream: the applier reports the copy's position and applies the transactions that come.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -9,28 +9,28 @@ use tidemark_protocol::{DatabaseId, Transaction};
 use tidemark_replication::stream::ReplicaMessage;
 use tracing::{Span, debug, debug_span, field};
 
-use super::{Applier, DROPPED_PAUSE, Feed, PAUSE_MIN};
-use crate::copy::{Copy, Item};
+use super::{Applier, DROPPED_PAUSE, Phase};
+use crate::copy::set_aside::is_superseded;
+use crate::copy::{Command, DatabaseCopy};
 use crate::outbox::Outbox;
-use crate::set_aside::is_superseded;
-use crate::standing::Condition;
+use crate::status::Condition;
 
 impl Applier {
-    pub(super) fn on_connected(&mut self, copy: &Arc<Copy>, outbox: Arc<Outbox>) {
+    pub(super) fn on_connected(&mut self, copy: &Arc<DatabaseCopy>, outbox: Arc<Outbox>) {
         if self
             .outbox
             .as_ref()
             .is_some_and(|known| known.number() >= outbox.number())
         {
-            return; // told twice, or late
+            return; // a repeated or late command
         }
         self.outbox = Some(outbox);
         self.continued = false;
-        self.feed = Feed::Idle;
+        self.phase = Phase::Idle;
         self.follow(copy);
     }
 
-    pub(super) fn on_disconnected(&mut self, copy: &Arc<Copy>, number: u64) {
+    pub(super) fn on_disconnected(&mut self, copy: &Arc<DatabaseCopy>, number: u64) {
         if self
             .outbox
             .as_ref()
@@ -39,12 +39,12 @@ impl Applier {
             return;
         }
         self.outbox = None;
-        self.feed = Feed::Idle; // an image that was under way is gone, the old file is untouched
-        self.publish(copy, Condition::Alone);
+        self.phase = Phase::Idle; // an image that was under way is gone, the old file is untouched
+        self.publish(copy, Condition::Detached);
     }
 
-    /// Tells the source where the copy stands, if there is a source and something to tell.
-    pub(super) fn follow(&mut self, copy: &Arc<Copy>) {
+    /// Sends the copy's position to the source, if there is a connection and the position is known.
+    pub(super) fn follow(&mut self, copy: &Arc<DatabaseCopy>) {
         let Some(outbox) = &self.outbox else { return };
         let position = if self.damaged.is_some() {
             None
@@ -61,21 +61,25 @@ impl Applier {
                 position,
             });
         });
-        let (feed, condition) = match position {
-            Some(_) => (Feed::Following, Condition::Following),
-            None => (Feed::Asked, Condition::Catching),
+        let (phase, condition) = match position {
+            Some(_) => (Phase::Following, Condition::Following),
+            None => (Phase::Asked, Condition::Resyncing),
         };
-        self.feed = feed;
+        self.phase = phase;
         self.publish(copy, condition);
     }
 
-    pub(super) fn on_transactions(&mut self, copy: &Arc<Copy>, transactions: &[Transaction]) {
+    pub(super) fn on_transactions(
+        &mut self,
+        copy: &Arc<DatabaseCopy>,
+        transactions: &[Transaction],
+    ) {
         copy.touch();
         if !self.wake(copy) {
             return;
         }
-        let (Feed::Following, Some((owner, _))) = (&self.feed, &mut self.files) else {
-            return; // sent before the source knew that it is of no use here
+        let (Phase::Following, Some((owner, _))) = (&self.phase, &mut self.files) else {
+            return; // sent before the source got the request for an image
         };
         fail::fail_point!("replica::before_apply");
         let span = apply_span(self.id, transactions);
@@ -83,60 +87,60 @@ impl Applier {
             Ok(position) => {
                 drop(span);
                 fail::fail_point!("replica::after_apply");
-                self.pause = PAUSE_MIN;
+                self.backoff.reset();
                 self.continued = true;
                 self.publish(copy, Condition::Following);
                 if let Some(outbox) = &self.outbox {
                     outbox.confirm(self.id, position);
                 }
-                self.site
+                self.resources
                     .metrics
                     .applied_transactions
                     .inc_by(transactions.len() as u64);
-                self.site.metrics.applied_batches.inc();
+                self.resources.metrics.applied_batches.inc();
                 self.checkpoint_if_due(copy);
             }
             Err(ApplyError::Storage(error)) => self.storage_failed(copy, error),
             Err(error @ ApplyError::Checksum { .. }) => {
                 tracing::error!(db = %self.id, %error, "a copy has diverged");
-                self.site.metrics.resync("diverged");
+                self.resources.metrics.resync("diverged");
                 self.set_damaged(copy, &error.to_string());
                 self.ask_for_resync(copy);
             }
             Err(error) => {
                 tracing::warn!(db = %self.id, %error, "a copy cannot be continued");
-                self.site.metrics.resync("base");
+                self.resources.metrics.resync("base");
                 self.ask_for_resync(copy);
             }
         }
     }
 
-    pub(super) fn on_dropped(&mut self, copy: &Arc<Copy>) {
-        // The catalogue says when its files go. Until then nothing new comes; or the source is slower
-        // than its own catalogue and gets it a little later.
-        self.feed = Feed::Idle;
-        self.publish(copy, Condition::Alone);
-        self.again_after(copy, DROPPED_PAUSE);
+    pub(super) fn on_dropped(&mut self, copy: &Arc<DatabaseCopy>) {
+        // Only the catalogue decides when the files go. The source may also get the database a little after its own catalogue
+        // lists it.
+        self.phase = Phase::Idle;
+        self.publish(copy, Condition::Detached);
+        self.retry_after(copy, DROPPED_PAUSE);
     }
 
     /// Tries once more on this connection, after a pause.
-    pub(super) fn again_after(&self, copy: &Arc<Copy>, pause: Duration) {
+    pub(super) fn retry_after(&self, copy: &Arc<DatabaseCopy>, pause: Duration) {
         let Some(number) = self.outbox.as_ref().map(|outbox| outbox.number()) else {
             return;
         };
         let copy = Arc::clone(copy);
-        self.site.runtime.spawn(async move {
+        self.resources.runtime.spawn(async move {
             tokio::time::sleep(pause).await;
-            copy.feed(Item::Again(number));
+            copy.send(Command::Retry(number));
         });
     }
 
-    pub(super) fn on_again(&mut self, copy: &Arc<Copy>, number: u64) {
+    pub(super) fn on_retry(&mut self, copy: &Arc<DatabaseCopy>, number: u64) {
         let same = self
             .outbox
             .as_ref()
             .is_some_and(|outbox| outbox.number() == number);
-        if !same || !matches!(self.feed, Feed::Idle) {
+        if !same || !matches!(self.phase, Phase::Idle) {
             return;
         }
         if self.resyncs_failed > 0 {
@@ -147,8 +151,7 @@ impl Applier {
     }
 }
 
-/// The span around applying, for whom it may concern: a trace of its own, as many requests may be in it. It names
-/// those that have a name.
+/// Returns the span around applying. It is a trace of its own, because a batch may hold many requests. It logs their ids.
 fn apply_span(database: DatabaseId, transactions: &[Transaction]) -> Span {
     let span = debug_span!(
         target: TARGET,

@@ -12,16 +12,14 @@ use tidemark_protocol::{DatabaseId, PAGE_SIZE, Position, with_causes};
 use tidemark_replication::stream::ReplicaMessage;
 use tokio::sync::oneshot;
 
-use super::{
-    AfterRelease, Applier, CHECKPOINT_FRAMES, Feed, PAUSE_MAX, RESTART_FRAMES, WAL_BYTES_MAX,
-};
-use crate::copy::{Copy, Item};
-use crate::standing::Condition;
+use super::{AfterRelease, Applier, CHECKPOINT_FRAMES, Phase, RESTART_FRAMES, WAL_BYTES_MAX};
+use crate::copy::{Command, DatabaseCopy};
+use crate::status::Condition;
 
-/// Why a copy is not read any more whose files do not hold what was written to them.
+/// The reason for not reading a copy whose files differ from what was written.
 const CHANGED: &str = "pages changed on disk";
 
-pub(super) enum Unopened {
+pub(super) enum OpenFailure {
     /// The content is not usable: resynchronise.
     Damaged(String),
     /// The machine failed: try again later.
@@ -29,45 +27,44 @@ pub(super) enum Unopened {
 }
 
 impl Applier {
-    /// Says where the files are, if that can be had without opening them, or opens them.
-    pub(super) fn on_begin(&mut self, copy: &Arc<Copy>) {
+    /// Reports the copy's position to the source. Opens the files only if they do not record it.
+    pub(super) fn on_begin(&mut self, copy: &Arc<DatabaseCopy>) {
         let claimed = (self.id != DatabaseId::CATALOGUE)
             .then(|| claimed_position(&copy.directory(), self.id))
             .flatten();
         let Some(position) = claimed else {
             return self.on_open(copy);
         };
-        // As if it had gone to sleep. Opened, it is looked whether that is so, before anything is read of it.
+        // The copy starts asleep. Opening it verifies the position before anything is read.
         self.asleep = Some(position);
-        self.publish(copy, Condition::Alone);
+        self.publish(copy, Condition::Detached);
         self.follow(copy);
     }
 
-    /// Opens the files and says where they are.
-    pub(super) fn on_open(&mut self, copy: &Arc<Copy>) {
+    /// Opens the files and reports their position to the source.
+    pub(super) fn on_open(&mut self, copy: &Arc<DatabaseCopy>) {
         let failed_before = std::mem::take(&mut self.failed);
         if !self.reopen(copy) {
             return;
         }
         if failed_before {
-            // Transactions may be on their way that came too late for these files: they are only
-            // told from the ones that are wanted if everything starts over.
+            // Transactions that these files missed may still be on their way. Only starting over tells them from the wanted ones.
             self.ask_for_resync(copy);
         } else {
             self.follow(copy);
         }
     }
 
-    /// Opens the files, or notes that what they hold is of no use. `false` if they failed.
-    pub(super) fn reopen(&mut self, copy: &Arc<Copy>) -> bool {
-        self.feed = Feed::Idle;
+    /// Opens the files, or records that they are damaged. Returns false if the storage failed.
+    pub(super) fn reopen(&mut self, copy: &Arc<DatabaseCopy>) -> bool {
+        self.phase = Phase::Idle;
         match self.open(copy, None) {
             Ok(Some(position)) => {
                 // Perhaps an older position than before: a failed install may have taken the WAL.
                 let condition = match self.outbox {
-                    // The caller goes on to follow, and says so.
+                    // The caller follows the source next, and publishes that.
                     Some(_) => Condition::Opening,
-                    None => Condition::Alone,
+                    None => Condition::Detached,
                 };
                 copy.publish(Some(position), condition);
             }
@@ -75,11 +72,11 @@ impl Applier {
                 tracing::warn!(db = %self.id, "the content of a database is at no known position");
                 self.set_damaged(copy, "its content is at no known position");
             }
-            Err(Unopened::Damaged(reason)) => {
+            Err(OpenFailure::Damaged(reason)) => {
                 tracing::warn!(db = %self.id, reason, "a database cannot be opened");
                 self.set_damaged(copy, &reason);
             }
-            Err(Unopened::Storage(reason)) => {
+            Err(OpenFailure::Storage(reason)) => {
                 self.storage_failed(copy, reason);
                 return false;
             }
@@ -89,12 +86,12 @@ impl Applier {
 
     pub(super) fn open(
         &mut self,
-        copy: &Arc<Copy>,
+        copy: &Arc<DatabaseCopy>,
         installed: Option<Installed>,
-    ) -> Result<Option<Position>, Unopened> {
+    ) -> Result<Option<Position>, OpenFailure> {
         let directory = copy.directory();
-        fs::create_dir_all(&directory).map_err(|error| Unopened::Storage(error.to_string()))?;
-        let options = &self.site.options;
+        fs::create_dir_all(&directory).map_err(|error| OpenFailure::Storage(error.to_string()))?;
+        let options = &self.resources.options;
         let opened = match installed {
             Some(installed) => Database::open_installed(&directory, self.id, options, installed),
             None => Database::open(&directory, self.id, options),
@@ -102,9 +99,9 @@ impl Applier {
         let Opened { database, owner } = opened.map_err(|error| {
             let reason = with_causes(&error);
             if matches!(error, OpenError::NotADatabase { .. }) {
-                Unopened::Damaged(reason)
+                OpenFailure::Damaged(reason)
             } else {
-                Unopened::Storage(reason)
+                OpenFailure::Storage(reason)
             }
         })?;
         let position = owner.position();
@@ -121,9 +118,14 @@ impl Applier {
         Ok(position)
     }
 
-    /// Closes the files and goes on when the reads of them have ended, which they do: each has a
-    /// deadline. And not before a pause.
-    pub(super) fn release(&mut self, copy: &Arc<Copy>, after: AfterRelease, pause: Duration) {
+    /// Closes the files. The applier continues with `after` once their reads have ended and `pause` has passed. Every read has a
+    /// deadline.
+    pub(super) fn release(
+        &mut self,
+        copy: &Arc<DatabaseCopy>,
+        after: AfterRelease,
+        pause: Duration,
+    ) {
         copy.publish(self.readable_position(), Condition::Opening);
         copy.empty();
         if let Some((owner, database)) = self.files.take() {
@@ -131,81 +133,73 @@ impl Applier {
             owner.close();
         }
         self.frames_checkpointed = 0;
-        self.feed = Feed::Releasing(after);
+        self.phase = Phase::Releasing(after);
         let released = self.released.take();
         if released.is_none() && pause.is_zero() {
-            copy.feed(Item::Released);
+            copy.send(Command::Released);
             return;
         }
         let copy = Arc::clone(copy);
-        self.site.runtime.spawn(async move {
+        self.resources.runtime.spawn(async move {
             if let Some(mut released) = released {
                 while released.recv().await.is_some() {}
             }
             tokio::time::sleep(pause).await;
-            copy.feed(Item::Released);
+            copy.send(Command::Released);
         });
     }
 
-    pub(super) fn on_released(&mut self, copy: &Arc<Copy>) {
-        match std::mem::replace(&mut self.feed, Feed::Idle) {
-            Feed::Releasing(AfterRelease::Install(complete)) => self.install(copy, complete),
-            Feed::Releasing(AfterRelease::Open) => self.on_open(copy),
-            Feed::Releasing(AfterRelease::Sleep { following }) => {
-                self.feed = if following {
-                    Feed::Following
+    pub(super) fn on_released(&mut self, copy: &Arc<DatabaseCopy>) {
+        match std::mem::replace(&mut self.phase, Phase::Idle) {
+            Phase::Releasing(AfterRelease::Install(complete)) => self.install(copy, complete),
+            Phase::Releasing(AfterRelease::Open) => self.on_open(copy),
+            Phase::Releasing(AfterRelease::Sleep { following }) => {
+                self.phase = if following {
+                    Phase::Following
                 } else {
-                    Feed::Idle
+                    Phase::Idle
                 };
-                self.site.metrics.sleeps.inc();
+                self.resources.metrics.sleeps.inc();
                 self.publish(
                     copy,
                     if following {
                         Condition::Following
                     } else {
-                        Condition::Alone
+                        Condition::Detached
                     },
                 );
             }
-            Feed::Releasing(AfterRelease::Delete) => self.delete_files(copy),
-            Feed::Releasing(AfterRelease::Close(done)) => {
+            Phase::Releasing(AfterRelease::Delete) => self.delete_files(copy),
+            Phase::Releasing(AfterRelease::Close(done)) => {
                 copy.publish(None, Condition::Closed);
                 self.ended = true;
-                let _ = done.send(()); // nobody need wait for it
+                let _ = done.send(()); // the caller may have stopped waiting
             }
-            feed @ (Feed::Idle | Feed::Following | Feed::Asked | Feed::Resync(_)) => {
-                self.feed = feed;
+            phase @ (Phase::Idle | Phase::Following | Phase::Asked | Phase::Resync(_)) => {
+                self.phase = phase;
             }
         }
     }
 
-    /// The files failed: close them, and open them again after a pause. What they hold then is found
-    /// out from their content.
+    /// Closes files that failed, and opens them again after a pause. Their content then decides which state they hold.
     pub(super) fn storage_failed(
         &mut self,
-        copy: &Arc<Copy>,
+        copy: &Arc<DatabaseCopy>,
         error: impl Into<Box<dyn Error + Send + Sync>>,
     ) {
         let error = with_causes(&*error.into());
         tracing::error!(db = %self.id, error, "the files of a database failed");
-        self.site.metrics.storage_failures.inc();
+        self.resources.metrics.storage_failures.inc();
         if let Some(outbox) = &self.outbox {
             outbox.control(ReplicaMessage::Unfollow { database: self.id });
         }
         self.failed = true;
-        let pause = self.next_pause();
+        let pause = self.backoff.pause();
         self.release(copy, AfterRelease::Open, pause);
         copy.publish(None, Condition::Damaged(error.into()));
     }
 
-    /// The next of the pauses after failures of our own.
-    pub(super) fn next_pause(&mut self) -> Duration {
-        let pause = self.pause;
-        self.pause = (pause * 2).min(PAUSE_MAX);
-        pause
-    }
-
-    pub(super) fn checkpoint_if_due(&mut self, copy: &Arc<Copy>) {
+    pub(super) fn checkpoint_if_due(&mut self, copy: &Arc<DatabaseCopy>) {
         let Some((owner, _)) = &mut self.files else {
             return;
         };
@@ -224,21 +218,21 @@ impl Applier {
         }
         match owner.checkpoint(mode) {
             Ok(_) => self.frames_checkpointed = frames,
-            Err(EngineError::Damaged { .. }) => self.on_suspect(copy),
+            Err(EngineError::Damaged { .. }) => self.on_verify(copy),
             Err(error) => self.storage_failed(copy, error),
         }
     }
 
-    /// A read failed in a way that content as it should be does not explain: look at every page.
-    pub(super) fn on_suspect(&mut self, copy: &Arc<Copy>) {
+    /// Checks every page, because a read failed in a way that intact content does not explain.
+    pub(super) fn on_verify(&mut self, copy: &Arc<DatabaseCopy>) {
         let Some((_, database)) = &self.files else {
             return;
         };
         if database.damage().is_some() {
             let database = Arc::downgrade(database);
-            return self.on_unsound(copy, &database);
+            return self.on_checksum_mismatch(copy, &database);
         }
-        if !matches!(self.feed, Feed::Idle | Feed::Following) || self.damaged.is_some() {
+        if !matches!(self.phase, Phase::Idle | Phase::Following) || self.damaged.is_some() {
             return;
         }
         let intact = database
@@ -252,27 +246,31 @@ impl Applier {
     }
 
     /// The pages of these files are not what their position says.
-    pub(super) fn on_unsound(&mut self, copy: &Arc<Copy>, database: &Weak<Database>) {
+    pub(super) fn on_checksum_mismatch(
+        &mut self,
+        copy: &Arc<DatabaseCopy>,
+        database: &Weak<Database>,
+    ) {
         let open = self.files.as_ref().map(|(_, open)| Arc::downgrade(open));
         if open.is_none_or(|open| !open.ptr_eq(database)) || self.damaged.is_some() {
             return; // they were exchanged meanwhile, or it is known
         }
-        match self.feed {
-            Feed::Idle | Feed::Following => self.pages_changed(copy),
-            // The image that comes takes no page over that it has not looked at.
-            Feed::Asked | Feed::Resync(_) => self.set_damaged(copy, CHANGED),
-            Feed::Releasing(_) => {}
+        match self.phase {
+            Phase::Idle | Phase::Following => self.pages_changed(copy),
+            // The coming image keeps no page without checking its hash.
+            Phase::Asked | Phase::Resync(_) => self.set_damaged(copy, CHANGED),
+            Phase::Releasing(_) => {}
         }
     }
 
-    fn pages_changed(&mut self, copy: &Arc<Copy>) {
+    fn pages_changed(&mut self, copy: &Arc<DatabaseCopy>) {
         tracing::error!(db = %self.id, "pages of a database changed on disk");
-        self.site.metrics.resync("damaged");
+        self.resources.metrics.resync("damaged");
         self.set_damaged(copy, CHANGED);
         self.ask_for_resync(copy);
     }
 
-    pub(super) fn on_delete(&mut self, copy: &Arc<Copy>) {
+    pub(super) fn on_delete(&mut self, copy: &Arc<DatabaseCopy>) {
         if let Some(outbox) = self.outbox.take() {
             outbox.control(ReplicaMessage::Unfollow { database: self.id });
         }
@@ -280,9 +278,9 @@ impl Applier {
         copy.publish(None, Condition::Dropped);
     }
 
-    pub(super) fn delete_files(&mut self, copy: &Arc<Copy>) {
+    pub(super) fn delete_files(&mut self, copy: &Arc<DatabaseCopy>) {
         self.ended = true;
-        // Out of the way at once: a crash in between must not leave half a copy.
+        // The directory is renamed first, so that a crash cannot leave half a copy.
         let deleted = copy.directory().with_extension("deleted");
         let rest = match fs::remove_dir_all(&deleted) {
             Err(error) if error.kind() != io::ErrorKind::NotFound => Err(error),
@@ -298,8 +296,8 @@ impl Applier {
         copy.publish(None, Condition::Closed); // a later copy may have the directory
     }
 
-    /// Closes for good: a clean file makes the next start quick.
-    pub(super) fn on_close(&mut self, copy: &Arc<Copy>, done: oneshot::Sender<()>) {
+    /// Closes the files when the node stops. The last checkpoint makes the next start quick.
+    pub(super) fn on_close(&mut self, copy: &Arc<DatabaseCopy>, done: oneshot::Sender<()>) {
         if let (Some((owner, _)), None) = (&mut self.files, &self.damaged)
             && let Err(error) = owner.checkpoint(CheckpointMode::Truncate)
         {

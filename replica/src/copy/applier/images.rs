@@ -8,16 +8,15 @@ use tidemark_protocol::Position;
 use tidemark_replication::stream::ReplicaMessage;
 use tokio::sync::OwnedSemaphorePermit;
 
-use super::files::Unopened;
-use super::{AfterRelease, Applier, Feed, PAUSE_MIN};
-use crate::copy::Copy;
-use crate::resync::{Resync, ResyncError};
-use crate::standing::Condition;
-use crate::{old_pages, set_aside};
+use super::files::OpenFailure;
+use super::{AfterRelease, Applier, Phase};
+use crate::copy::resync::{Resync, ResyncError};
+use crate::copy::{DatabaseCopy, old_pages, set_aside};
+use crate::status::Condition;
 
 impl Applier {
     /// Makes the source start over with this database. What it has sent already is of no use.
-    pub(super) fn ask_for_resync(&mut self, copy: &Arc<Copy>) {
+    pub(super) fn ask_for_resync(&mut self, copy: &Arc<DatabaseCopy>) {
         let database = self.id;
         if let Some(outbox) = &self.outbox {
             copy.ask_to_follow(outbox, true, || {
@@ -27,19 +26,19 @@ impl Applier {
                     position: None,
                 });
             });
-            self.feed = Feed::Asked;
-            self.publish(copy, Condition::Catching);
+            self.phase = Phase::Asked;
+            self.publish(copy, Condition::Resyncing);
         } else {
-            self.feed = Feed::Idle;
-            self.publish(copy, Condition::Alone);
+            self.phase = Phase::Idle;
+            self.publish(copy, Condition::Detached);
         }
     }
 
     pub(super) fn on_need_hashes(
         &mut self,
-        copy: &Arc<Copy>,
+        copy: &Arc<DatabaseCopy>,
         number: u64,
-        place: OwnedSemaphorePermit,
+        permit: OwnedSemaphorePermit,
     ) {
         copy.touch();
         if !self.wake(copy) {
@@ -52,31 +51,31 @@ impl Applier {
         else {
             return; // of a connection that is gone
         };
-        match self.feed {
-            Feed::Following => self.site.metrics.resync("source"),
-            Feed::Asked => {}
-            Feed::Idle => return, // given up, and the source did not know yet
-            Feed::Resync(_) | Feed::Releasing(_) => {
-                outbox.complain(format!("database {}: unexpected wish for hashes", self.id));
+        match self.phase {
+            Phase::Following => self.resources.metrics.resync("source"),
+            Phase::Asked => {}
+            Phase::Idle => return, // given up, and the source did not know yet
+            Phase::Resync(_) | Phase::Releasing(_) => {
+                outbox.protocol_error(format!("database {}: unexpected wish for hashes", self.id));
                 return;
             }
         }
         tracing::info!(db = %self.id, position = ?self.position(), "a database resynchronises");
-        self.publish(copy, Condition::Catching);
+        self.publish(copy, Condition::Resyncing);
         let old = self.old_pages(copy);
         outbox.hashes(self.id, Arc::clone(old.hashes()));
-        self.feed = Feed::Resync(Resync::new(self.id, old, place));
+        self.phase = Phase::Resync(Resync::new(self.id, old, permit));
     }
 
-    /// What need not be sent: the pages of the copy as it is, whatever they are.
-    pub(super) fn old_pages(&mut self, copy: &Arc<Copy>) -> OldPages {
+    /// Returns the pages that the copy has, intact or not. The source need not send those that match.
+    pub(super) fn old_pages(&mut self, copy: &Arc<DatabaseCopy>) -> OldPages {
         if self.resyncs_failed > 0 {
             return OldPages::default();
         }
         let snapshot = self.files.as_ref().map(|(_, database)| database.snapshot());
         let old = match snapshot {
             Some(Ok(snapshot)) => OldPages::of(snapshot).map_err(Into::into),
-            // The engine does not answer for the content: take the file as it lies there.
+            // The engine cannot give a snapshot, so the file is read directly.
             Some(Err(_)) | None => old_pages::of_file(&copy.directory()),
         };
         old.unwrap_or_else(|error| {
@@ -85,19 +84,24 @@ impl Applier {
         })
     }
 
-    /// Begins the file, unless the image shows that the source lacks the state here. A source of this version says so by itself.
-    pub(super) fn on_image_begin(&mut self, copy: &Arc<Copy>, image: Position, page_count: u32) {
+    /// Begins the new file, unless the image shows that the source lacks this copy's state. A current source reports that itself.
+    pub(super) fn on_image_begin(
+        &mut self,
+        copy: &Arc<DatabaseCopy>,
+        image: Position,
+        page_count: u32,
+    ) {
         let directory = copy.directory();
         // The readers of a source may be a moment behind what it has sent on this connection.
         let here = self.readable_position().filter(|_| !self.continued);
         let goes_back = here.is_some_and(|here| here.reached(&image) && here != image);
-        if let (Feed::Resync(_), Some(outbox)) = (&self.feed, &self.outbox)
+        if let (Phase::Resync(_), Some(outbox)) = (&self.phase, &self.outbox)
             && goes_back
             && !set_aside::is_superseded(&directory)
         {
             outbox.lacks(self.id);
-            self.feed = Feed::Idle;
-            return self.publish(copy, Condition::Alone);
+            self.phase = Phase::Idle;
+            return self.publish(copy, Condition::Detached);
         }
         self.on_resync(copy, "begin", |resync| {
             resync.image(&directory, image, page_count)
@@ -106,63 +110,63 @@ impl Applier {
 
     pub(super) fn on_resync(
         &mut self,
-        copy: &Arc<Copy>,
+        copy: &Arc<DatabaseCopy>,
         part: &'static str,
         step: impl FnOnce(&mut Resync) -> Result<(), ResyncError>,
     ) {
-        match &mut self.feed {
-            Feed::Resync(resync) => {
+        match &mut self.phase {
+            Phase::Resync(resync) => {
                 if let Err(error) = step(resync) {
                     self.resync_failed(copy, &error);
                 }
             }
-            Feed::Idle | Feed::Asked => {} // of an image that was given up
-            Feed::Following | Feed::Releasing(_) => self.complain_of(part),
+            Phase::Idle | Phase::Asked => {} // of an image that was given up
+            Phase::Following | Phase::Releasing(_) => self.reject_image_part(part),
         }
     }
 
-    pub(super) fn on_image_end(&mut self, copy: &Arc<Copy>) {
-        match std::mem::replace(&mut self.feed, Feed::Idle) {
-            Feed::Resync(resync) if !resync.has_begun() => self.feed = Feed::Resync(resync),
-            Feed::Resync(resync) => match resync.finish() {
+    pub(super) fn on_image_end(&mut self, copy: &Arc<DatabaseCopy>) {
+        match std::mem::replace(&mut self.phase, Phase::Idle) {
+            Phase::Resync(resync) if !resync.has_begun() => self.phase = Phase::Resync(resync),
+            Phase::Resync(resync) => match resync.finish() {
                 Ok(complete) => self.release(copy, AfterRelease::Install(complete), Duration::ZERO),
                 Err(error) => self.resync_failed(copy, &error),
             },
-            feed @ (Feed::Idle | Feed::Asked) => self.feed = feed,
-            feed @ (Feed::Following | Feed::Releasing(_)) => {
-                self.feed = feed;
-                self.complain_of("end");
+            phase @ (Phase::Idle | Phase::Asked) => self.phase = phase,
+            phase @ (Phase::Following | Phase::Releasing(_)) => {
+                self.phase = phase;
+                self.reject_image_part("end");
             }
         }
     }
 
-    pub(super) fn complain_of(&self, part: &str) {
+    pub(super) fn reject_image_part(&self, part: &str) {
         if let Some(outbox) = &self.outbox {
-            outbox.complain(format!("image of database {}: unexpected {part}", self.id));
+            outbox.protocol_error(format!("image of database {}: unexpected {part}", self.id));
         }
     }
 
-    /// An image did not work out. A source that broke the protocol is left. Else once more, without
-    /// relying on what is here; and when that fails as well, after pauses: most likely the disk is full.
-    pub(super) fn resync_failed(&mut self, copy: &Arc<Copy>, error: &ResyncError) {
+    /// Handles a failed image. A source that broke the protocol is left. Otherwise the applier tries again without the old pages,
+    /// and after a second failure with pauses, because the disk is probably full.
+    pub(super) fn resync_failed(&mut self, copy: &Arc<DatabaseCopy>, error: &ResyncError) {
         tracing::warn!(db = %self.id, %error, "resynchronising a database failed");
         self.resyncs_failed += 1;
-        self.feed = Feed::Idle;
-        self.site.metrics.resync("failed");
+        self.phase = Phase::Idle;
+        self.resources.metrics.resync("failed");
         let Some(outbox) = &self.outbox else { return };
         if error.is_of_source() {
-            outbox.complain(format!("database {}: {error}", self.id));
+            outbox.protocol_error(format!("database {}: {error}", self.id));
         } else if self.resyncs_failed == 1 {
             self.ask_for_resync(copy);
         } else {
             outbox.control(ReplicaMessage::Unfollow { database: self.id });
-            self.publish(copy, Condition::Alone);
-            let pause = self.next_pause();
-            self.again_after(copy, pause);
+            self.publish(copy, Condition::Detached);
+            let pause = self.backoff.pause();
+            self.retry_after(copy, pause);
         }
     }
 
-    pub(super) fn install(&mut self, copy: &Arc<Copy>, complete: Assembled) {
+    pub(super) fn install(&mut self, copy: &Arc<DatabaseCopy>, complete: Assembled) {
         let Assembled {
             prepared,
             received,
@@ -187,25 +191,28 @@ impl Applier {
         match self.open(copy, Some(installed)) {
             Ok(Some(opened)) if opened == position => {
                 tracing::info!(db = %self.id, %position, received, kept, "a database is in sync");
-                self.site.metrics.resync_pages_received.inc_by(received);
-                self.site.metrics.resync_pages_kept.inc_by(kept);
+                self.resources
+                    .metrics
+                    .resync_pages_received
+                    .inc_by(received);
+                self.resources.metrics.resync_pages_kept.inc_by(kept);
                 self.resyncs_failed = 0;
                 self.continued = true;
-                self.pause = PAUSE_MIN;
+                self.backoff.reset();
                 if let Some(outbox) = &self.outbox {
                     outbox.confirm(self.id, position);
-                    self.feed = Feed::Following;
+                    self.phase = Phase::Following;
                     self.publish(copy, Condition::Following);
                 } else {
-                    self.publish(copy, Condition::Alone);
+                    self.publish(copy, Condition::Detached);
                 }
             }
             Ok(opened) => {
                 let reason = format!("installed {position}, found {opened:?}");
                 self.storage_failed(copy, reason);
             }
-            Err(Unopened::Damaged(reason)) => self.storage_failed(copy, reason),
-            Err(Unopened::Storage(error)) => self.storage_failed(copy, error),
+            Err(OpenFailure::Damaged(reason)) => self.storage_failed(copy, reason),
+            Err(OpenFailure::Storage(error)) => self.storage_failed(copy, error),
         }
     }
 }

@@ -13,8 +13,8 @@ use tokio_tungstenite::tungstenite::Message;
 use tokio_tungstenite::tungstenite::client::IntoClientRequest;
 use tokio_tungstenite::tungstenite::protocol::WebSocketConfig;
 
-use crate::core::Core;
-use crate::lost::Lost;
+use super::error::ConnectionError;
+use crate::state::ReplicaState;
 use crate::upstream::Upstream;
 
 /// Time for the answer to one message.
@@ -22,21 +22,21 @@ const ANSWER_WAIT: Duration = Duration::from_secs(60);
 
 /// The node that is asked, and the way to it.
 #[derive(Clone, Copy)]
-pub(crate) struct Witness<'a> {
+pub(crate) struct AncestryClient<'a> {
     pub(crate) connector: &'a dyn Connector,
     pub(crate) upstream: &'a Upstream,
 }
 
-impl Witness<'_> {
+impl AncestryClient<'_> {
     /// Returns the databases whose states it confirms. A failure confirms no more of them.
     pub(crate) async fn confirms(
         self,
-        core: &Core,
-        questions: &[AncestryQuery],
+        state: &ReplicaState,
+        queries: &[AncestryQuery],
     ) -> HashSet<DatabaseId> {
         let mut confirmed = HashSet::new();
-        if !questions.is_empty()
-            && let Err(error) = self.ask(core, questions, &mut confirmed).await
+        if !queries.is_empty()
+            && let Err(error) = self.ask(state, queries, &mut confirmed).await
         {
             tracing::warn!(
                 error = with_causes(&error),
@@ -48,18 +48,18 @@ impl Witness<'_> {
 
     async fn ask(
         self,
-        core: &Core,
-        questions: &[AncestryQuery],
+        state: &ReplicaState,
+        queries: &[AncestryQuery],
         confirmed: &mut HashSet<DatabaseId>,
-    ) -> Result<(), Lost> {
-        let slow = |doing, wait| move |_| Lost::Slow { doing, wait };
-        let wait = core.config.connect_wait;
+    ) -> Result<(), ConnectionError> {
+        let slow = |doing, wait| move |_| ConnectionError::Slow { doing, wait };
+        let wait = state.config.connect_wait;
         let io = timeout(wait, self.connector.connect(&self.upstream.address)).await;
         let io = io.map_err(slow("connecting", wait))?;
-        let io = io.map_err(Lost::Connect)?;
+        let io = io.map_err(ConnectionError::Connect)?;
         let url = format!("{}{}", self.upstream.stream_url, ancestry::PATH_SUFFIX);
         let mut request = url.into_client_request()?;
-        let secret = core.config.cluster_secret.shown();
+        let secret = state.config.cluster_secret.shown();
         request.headers_mut().extend(secret);
         let limits = WebSocketConfig::default()
             .max_message_size(Some(ancestry::MESSAGE_BYTES_MAX))
@@ -67,26 +67,26 @@ impl Witness<'_> {
         let handshake = tokio_tungstenite::client_async_with_config(request, io, Some(limits));
         let opened = timeout(wait, handshake).await;
         let (mut socket, _) = opened.map_err(slow("the handshake", wait))??;
-        for questions in questions.chunks(ancestry::QUERIES_MAX) {
+        for queries in queries.chunks(ancestry::QUERIES_MAX) {
             let round = async {
-                let message = Message::Binary(ancestry::encode_queries(questions).into());
+                let message = Message::Binary(ancestry::encode_queries(queries).into());
                 socket.send(message).await?;
                 while let Some(message) = socket.next().await {
                     if let Message::Binary(bytes) = message? {
                         return Ok(ancestry::decode_answers(&bytes));
                     }
                 }
-                Ok::<_, Lost>(None)
+                Ok::<_, ConnectionError>(None)
             };
             let answers = timeout(ANSWER_WAIT, round).await;
             let answers = answers.map_err(slow("the lookup", ANSWER_WAIT))??;
-            let Some(answers) = answers.filter(|all| all.len() == questions.len()) else {
+            let Some(answers) = answers.filter(|all| all.len() == queries.len()) else {
                 let complaint = "it did not answer every question".to_owned();
-                return Err(Lost::Protocol { complaint });
+                return Err(ConnectionError::Protocol { complaint });
             };
-            for (question, answer) in questions.iter().zip(answers) {
+            for (query, answer) in queries.iter().zip(answers) {
                 if answer == Lineage::Contains {
-                    confirmed.insert(question.database);
+                    confirmed.insert(query.database);
                 }
             }
         }

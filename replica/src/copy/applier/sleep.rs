@@ -1,4 +1,4 @@
-//! A copy that nobody uses closes its files, and opens them for the next read or transaction.
+//! An idle copy closes its files, and opens them for the next read or transaction.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -6,24 +6,24 @@ use std::time::Duration;
 
 use tidemark_engine::{CheckpointMode, EngineError, SMALL_BYTES_MAX};
 
-use super::files::Unopened;
-use super::{AfterRelease, Applier, Feed};
-use crate::copy::Copy;
-use crate::standing::Condition;
+use super::files::OpenFailure;
+use super::{AfterRelease, Applier, Phase};
+use crate::copy::DatabaseCopy;
+use crate::status::Condition;
 
 impl Applier {
-    /// Closes the files if that is worth it: opening hashes all pages, so only of a small database.
-    pub(super) fn on_sleep(&mut self, copy: &Arc<Copy>) {
+    /// Closes the files of a small database. A large one stays open, because opening hashes all pages.
+    pub(super) fn on_sleep(&mut self, copy: &Arc<DatabaseCopy>) {
         let Some((owner, database)) = &mut self.files else {
             return;
         };
         if database.damage().is_some() {
-            return self.on_suspect(copy);
+            return self.on_verify(copy);
         }
-        let quiet = matches!(self.feed, Feed::Idle | Feed::Following);
+        let quiet = matches!(self.phase, Phase::Idle | Phase::Following);
         if !quiet
             || self.damaged.is_some()
-            || copy.used_at() == self.site.looks.load(Ordering::Relaxed)
+            || copy.used_at() == self.resources.idle_ticks.load(Ordering::Relaxed)
         {
             return;
         }
@@ -36,45 +36,44 @@ impl Applier {
         if owner.wal_frames() > 0 {
             match owner.checkpoint(CheckpointMode::Truncate) {
                 Ok(report) if report.durable.is_some() => {}
-                // Somebody reads from it, and keeps it from being emptied: another time.
+                // A reader keeps the WAL from being emptied. A later tick tries again.
                 Ok(_) => return,
-                Err(EngineError::Damaged { .. }) => return self.on_suspect(copy),
+                Err(EngineError::Damaged { .. }) => return self.on_verify(copy),
                 Err(error) => return self.storage_failed(copy, error),
             }
         }
-        let following = matches!(self.feed, Feed::Following);
+        let following = matches!(self.phase, Phase::Following);
         let position = owner.position();
         copy.remember_measures();
         self.release(copy, AfterRelease::Sleep { following }, Duration::ZERO);
         self.asleep = position;
     }
 
-    /// Opens the files if they sleep. `false`: they are not as they were, and what is to be done about
-    /// that has begun.
-    pub(super) fn wake(&mut self, copy: &Arc<Copy>) -> bool {
+    /// Opens the files of a copy that sleeps. Returns false if they changed or failed; their repair has then begun.
+    pub(super) fn wake(&mut self, copy: &Arc<DatabaseCopy>) -> bool {
         let Some(position) = self.asleep.take() else {
             return true;
         };
-        self.site.metrics.wakes.inc();
+        self.resources.metrics.wakes.inc();
         match self.open(copy, None) {
             Ok(Some(opened)) if opened == position => {
-                let following = matches!(self.feed, Feed::Following);
+                let following = matches!(self.phase, Phase::Following);
                 let condition = if following {
                     Condition::Following
                 } else {
-                    Condition::Alone
+                    Condition::Detached
                 };
                 self.publish(copy, condition);
                 true
             }
-            Ok(_) | Err(Unopened::Damaged(_)) => {
+            Ok(_) | Err(OpenFailure::Damaged(_)) => {
                 tracing::error!(db = %self.id, %position, "the files of a closed database changed");
-                self.site.metrics.resync("damaged");
+                self.resources.metrics.resync("damaged");
                 self.set_damaged(copy, "its files changed while they were closed");
                 self.ask_for_resync(copy);
                 false
             }
-            Err(Unopened::Storage(reason)) => {
+            Err(OpenFailure::Storage(reason)) => {
                 self.storage_failed(copy, reason);
                 false
             }

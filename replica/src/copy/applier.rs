@@ -1,0 +1,233 @@
+//! Applies the stream to one copy. One thread at a time owns it.
+//!
+//! The applier makes every decision about a copy, in the order of its inbox:
+//!
+//! - When a connection comes up, it sends the copy's position to the source.
+//! - It verifies and applies transactions in batches, publishes and confirms the position, and checkpoints when that is due.
+//! - When the source asks for hashes and sends an image, [`Resync`] builds a new file. That file replaces the old one after the last
+//!   read of the old one has ended.
+//! - If a transaction does not fit, or gives another checksum than it says, the applier asks for an image. Diverged content is never
+//!   read again. Content that is only old may still be read.
+//! - It closes the files of an idle copy ([`Condition::Asleep`]), and opens them for the next read or transaction.
+//! - If the files fail, it closes them and opens them again after a pause.
+//!
+//! ```text
+//! Idle -> Following <-> Asked -> Resync -> Releasing -> Following
+//! ```
+
+mod files;
+mod following;
+mod images;
+mod invariants;
+mod sleep;
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use tidemark_engine::{Assembled, Database, Owner};
+use tidemark_host::Backoff;
+use tidemark_protocol::{DatabaseId, Position};
+use tokio::sync::oneshot;
+
+use crate::copy::resync::Resync;
+use crate::copy::{Command, DatabaseCopy, Released, Work};
+use crate::outbox::Outbox;
+use crate::resources::Resources;
+use crate::status::Condition;
+
+/// Frames after which the WAL is copied into the file as far as readers allow.
+const CHECKPOINT_FRAMES: u32 = 2000;
+/// Bytes of WAL after which the checkpoint waits for readers, so that the WAL can start over.
+const WAL_BYTES_MAX: u64 = 32 << 20;
+/// The frames between two tries to make the WAL start over.
+const RESTART_FRAMES: u32 = 1000;
+/// First pause after files failed, before they are tried again; doubles up to [`PAUSE_MAX`].
+const PAUSE_MIN: Duration = Duration::from_millis(500);
+/// The longest pause after the files failed.
+const PAUSE_MAX: Duration = Duration::from_secs(30);
+/// Pause before the source is asked again for a database that it says it does not hold.
+const DROPPED_PAUSE: Duration = Duration::from_secs(1);
+
+/// The part of a copy that changes its files.
+#[derive(Debug)]
+pub(crate) struct Applier {
+    id: DatabaseId,
+    resources: Arc<Resources>,
+    /// The open files.
+    files: Option<(Owner, Arc<Database>)>,
+    released: Option<Released>,
+    outbox: Option<Arc<Outbox>>,
+    phase: Phase,
+    /// Frames of the WAL when it was last checkpointed.
+    frames_checkpointed: u32,
+    /// The resynchronisations that failed in a row. After the first failure, no hashes are sent.
+    resyncs_failed: u32,
+    /// The pauses after the files failed.
+    backoff: Backoff,
+    /// Why the copy must not be read, while it must not.
+    damaged: Option<Arc<str>>,
+    /// The copy's position while it sleeps.
+    asleep: Option<Position>,
+    /// Whether the files failed and were not opened again yet.
+    failed: bool,
+    /// Whether the source of this connection has sent something that the copy now holds.
+    continued: bool,
+    /// Whether the copy was deleted or finally closed.
+    ended: bool,
+}
+
+/// Which commands an applier takes from its inbox.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(crate) enum Intake {
+    /// It takes all, in order.
+    All,
+    /// It takes only [`Command::Released`]. The others stay.
+    Holding,
+    /// It takes only [`Command::Released`]. Transactions and pages are discarded, and the others stay.
+    Discarding,
+}
+
+/// What the applier expects next.
+#[derive(Debug)]
+enum Phase {
+    /// It expects nothing.
+    Idle,
+    /// It expects transactions.
+    Following,
+    /// It expects the source to ask for hashes. Anything before that was sent before the source got the request for an image.
+    Asked,
+    /// It expects an image.
+    Resync(Resync),
+    /// It waits until the reads of the closed files have ended.
+    Releasing(AfterRelease),
+}
+
+#[derive(Debug)]
+enum AfterRelease {
+    Install(Assembled),
+    Open,
+    /// `following` says whether the source sends transactions.
+    Sleep {
+        following: bool,
+    },
+    Delete,
+    Close(oneshot::Sender<()>),
+}
+
+impl Applier {
+    /// Creates an applier. If a former copy `is_read`, it opens the files once that is released, and otherwise on
+    /// [`Command::Open`].
+    pub(crate) fn new(id: DatabaseId, resources: Arc<Resources>, is_read: bool) -> Self {
+        Self {
+            id,
+            resources,
+            files: None,
+            released: None,
+            outbox: None,
+            phase: if is_read {
+                Phase::Releasing(AfterRelease::Open)
+            } else {
+                Phase::Idle
+            },
+            frames_checkpointed: 0,
+            resyncs_failed: 0,
+            backoff: Backoff::new(PAUSE_MIN, PAUSE_MAX),
+            damaged: None,
+            asleep: None,
+            failed: false,
+            continued: false,
+            ended: false,
+        }
+    }
+
+    /// What the inbox may hand over now.
+    pub(crate) fn intake(&self) -> Intake {
+        match self.phase {
+            Phase::Releasing(AfterRelease::Install(_) | AfterRelease::Sleep { .. }) => {
+                Intake::Holding
+            }
+            Phase::Releasing(_) => Intake::Discarding,
+            Phase::Idle | Phase::Following | Phase::Asked | Phase::Resync(_) => Intake::All,
+        }
+    }
+
+    /// Does one piece of work.
+    pub(crate) fn handle(&mut self, copy: &Arc<DatabaseCopy>, work: Work) {
+        if self.ended {
+            return;
+        }
+        match work {
+            Work::Transactions(transactions, permits) => {
+                self.on_transactions(copy, &transactions);
+                drop(permits); // only now may as much be received again
+            }
+            Work::Command(Command::Open) => self.on_begin(copy),
+            Work::Command(Command::Connected(outbox)) => self.on_connected(copy, outbox),
+            Work::Command(Command::Disconnected(number)) => self.on_disconnected(copy, number),
+            Work::Command(Command::Transaction(transaction, permit)) => {
+                self.on_transactions(copy, &[transaction]);
+                drop(permit);
+            }
+            Work::Command(Command::NeedHashes(number, permit)) => {
+                self.on_need_hashes(copy, number, permit);
+            }
+            Work::Command(Command::ImageBegin(position, page_count)) => {
+                self.on_image_begin(copy, position, page_count);
+            }
+            Work::Command(Command::Pages(pages, permit)) => {
+                self.on_resync(copy, "pages", |resync| resync.pages(&pages));
+                drop(permit);
+            }
+            Work::Command(Command::ImageEnd) => self.on_image_end(copy),
+            Work::Command(Command::Dropped) => self.on_dropped(copy),
+            Work::Command(Command::Retry(number)) => self.on_retry(copy, number),
+            Work::Command(Command::Sleep) => self.on_sleep(copy),
+            Work::Command(Command::Wake) => {
+                self.wake(copy);
+            }
+            Work::Command(Command::Verify) => self.on_verify(copy),
+            Work::Command(Command::ChecksumMismatch(database)) => {
+                self.on_checksum_mismatch(copy, &database)
+            }
+            Work::Command(Command::SetAside(job)) => job.run(self.readable_position()),
+            Work::Command(Command::Delete) => self.on_delete(copy),
+            Work::Command(Command::Close(done)) => self.on_close(copy, done),
+            Work::Command(Command::Released) => self.on_released(copy),
+        }
+    }
+
+    fn position(&self) -> Option<Position> {
+        match &self.files {
+            Some((owner, _)) => owner.position(),
+            None => self.asleep,
+        }
+    }
+
+    /// The position as readers may know it.
+    fn readable_position(&self) -> Option<Position> {
+        if self.damaged.is_some() {
+            None
+        } else {
+            self.position()
+        }
+    }
+
+    fn set_damaged(&mut self, copy: &Arc<DatabaseCopy>, reason: &str) {
+        let reason: Arc<str> = reason.into();
+        copy.publish(None, Condition::Damaged(Arc::clone(&reason)));
+        copy.empty();
+        self.damaged = Some(reason);
+    }
+
+    /// Publishes a condition. Damage and sleep take precedence over it.
+    fn publish(&self, copy: &DatabaseCopy, condition: Condition) {
+        match &self.damaged {
+            Some(reason) => copy.publish(None, Condition::Damaged(Arc::clone(reason))),
+            None if self.asleep.is_some() => {
+                let following = condition == Condition::Following;
+                copy.publish(self.asleep, Condition::Asleep { following });
+            }
+            None => copy.publish(self.position(), condition),
+        }
+    }
+}

@@ -1,0 +1,111 @@
+//! Saves the files of one copy, if a restored cell may lack some of its writes.
+//!
+//! The stream client runs this for every copy before it follows such a cell: see `stream_client::after_restore`.
+
+use std::fs::{self, File};
+use std::io;
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+
+use tidemark_engine::Prepared;
+use tidemark_host::{replace_file, sync_directory};
+use tidemark_protocol::catalogue::{AncestryQuery, Fate};
+use tidemark_protocol::{Catalogue, DatabaseId, Epoch, Position, Seq};
+use tokio::sync::oneshot;
+
+const SUPERSEDED: &str = "superseded";
+
+/// What a restored cell began with.
+#[derive(Debug)]
+pub(crate) struct Restore {
+    /// The cell's catalogue.
+    pub(crate) catalogue: Catalogue,
+    /// Its epoch.
+    pub(crate) epoch: Epoch,
+}
+
+/// What becomes of a copy.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(crate) enum Outcome {
+    /// The cell has all of it.
+    Covered,
+    /// Only the cell's history can tell.
+    Unproved(AncestryQuery),
+    /// Its files are copied.
+    SetAside,
+}
+
+impl Restore {
+    /// Decides on a copy at this position, which is `None` if the copy is damaged.
+    fn decide(&self, database: DatabaseId, position: Option<Position>) -> Outcome {
+        let Some(position) = position else {
+            return Outcome::SetAside;
+        };
+        if position.seq == Seq::ZERO || position.epoch >= self.epoch {
+            return Outcome::Covered;
+        }
+        let is_listed = database == DatabaseId::CATALOGUE || self.catalogue.get(database).is_some();
+        if !is_listed || self.catalogue.fate(database, position) != Fate::Kept {
+            return Outcome::SetAside;
+        }
+        let question = self.catalogue.ancestry_query(database, position);
+        question.map_or(Outcome::Covered, Outcome::Unproved)
+    }
+}
+
+/// A job that saves the files of one database, if the restored cell may lack some of its writes.
+#[derive(Debug)]
+pub(crate) struct SetAsideJob {
+    /// With `None`, the files are saved in any case.
+    pub(crate) restore: Option<Arc<Restore>>,
+    pub(crate) database: DatabaseId,
+    pub(crate) from: PathBuf,
+    pub(crate) to: PathBuf,
+    /// This receives the outcome.
+    pub(crate) done: oneshot::Sender<io::Result<Outcome>>,
+}
+
+impl SetAsideJob {
+    /// Runs the job on files at this position, which must not change meanwhile. It blocks.
+    pub(crate) fn run(self, position: Option<Position>) {
+        let restore = self.restore.as_ref();
+        let outcome = restore.map_or(Outcome::SetAside, |it| it.decide(self.database, position));
+        let done = match outcome {
+            Outcome::SetAside => copy_files(&self.from, &self.to),
+            Outcome::Covered | Outcome::Unproved(_) => Ok(()),
+        };
+        let _ = self.done.send(done.map(|()| outcome)); // the node may have stopped
+    }
+}
+
+fn copy_files(from: &Path, to: &Path) -> io::Result<()> {
+    fs::create_dir_all(to)?;
+    for entry in fs::read_dir(from)? {
+        let entry = entry?;
+        let is_content = entry.path() != Prepared::path_in(from) && entry.file_name() != SUPERSEDED;
+        if is_content && entry.file_type()?.is_file() {
+            let copy = to.join(entry.file_name());
+            fs::copy(entry.path(), &copy)?;
+            File::open(copy)?.sync_all()?;
+        }
+    }
+    sync_directory(to)
+}
+
+/// Records durably that the copy in this directory was set aside, so that any state of the new cell may replace it.
+pub(crate) fn supersede(directory: &Path) -> io::Result<()> {
+    replace_file(&directory.join(SUPERSEDED), b"")
+}
+
+/// Whether the copy in this directory was set aside and is not replaced yet.
+pub(crate) fn is_superseded(directory: &Path) -> bool {
+    directory.join(SUPERSEDED).exists()
+}
+
+/// Notes that the copy in this directory has a state of its source again.
+pub(crate) fn replaced(directory: &Path) -> io::Result<()> {
+    match fs::remove_file(directory.join(SUPERSEDED)) {
+        Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(()),
+        removed => removed.and_then(|()| sync_directory(directory)),
+    }
+}

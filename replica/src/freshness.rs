@@ -1,0 +1,258 @@
+//! Freshness probes: how stale this replica's copies can be at most, and how late the stream is.
+//!
+//! Several times a second, and whenever a read needs it, the replica sends a probe over the stream
+//! ([`ReplicaMessage::Ask`](tidemark_replication::stream::ReplicaMessage::Ask)). The source confirms that it leads, sends
+//! everything that was committed by then, and answers last. So when the answer arrives, the replica has received everything that
+//! was committed before it *sent* the probe. For a copy that has applied all it received ([`FreshnessTracker`]):
+//!
+//! ```text
+//! staleness <= now - the time at which the probe was sent
+//! ```
+//!
+//! The whole round trip counts, because the probe may have taken no time and the answer all of it. No two clocks are compared. The
+//! source's lease assumes that the voters' clocks run at about the same speed, as every read at a leader does. If the source is
+//! paused, the answer is late and the bound is large. If the replica is paused, its own clock has advanced. That clock is the
+//! monotonic one, which stops while the whole machine is suspended: such a machine must not be read from until the bound has passed.
+//!
+//! After the connection is lost, the last proof stays valid and the bound grows with time.
+//!
+//! The shortest time that an answer takes is the round trip. Any longer time shows how late the stream is: see [`Forecast`].
+
+mod forecast;
+mod tracker;
+
+use std::collections::VecDeque;
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use parking_lot::Mutex;
+use tokio::sync::watch;
+
+pub(crate) use self::forecast::Forecast;
+pub(crate) use self::tracker::{CopyFreshness, FreshnessTracker};
+use crate::outbox::Outbox;
+
+/// The time between two probes while no read waits for one.
+pub(crate) const PROBE_EVERY: Duration = Duration::from_millis(100);
+/// The shortest time between two probes.
+const PROBE_INTERVAL_MIN: Duration = Duration::from_millis(5);
+/// The most unanswered probes that are remembered.
+const UNANSWERED_MAX: usize = 64;
+/// With each answer the estimated round trip grows by one part in this many, so a longer route is noticed within about a minute.
+const TRIP_GROWTH: u32 = 512;
+
+/// The probes that were sent to the source, and what their answers proved.
+#[derive(Debug)]
+pub(crate) struct FreshnessProbes {
+    state: Mutex<State>,
+    answers: watch::Sender<u64>,
+}
+
+#[derive(Debug, Default)]
+struct State {
+    /// The outbox of the current connection, if its source understands probes.
+    outbox: Option<Arc<Outbox>>,
+    next: u64,
+    /// The stamps and times of unanswered probes: the oldest one, followed by the newest ones.
+    unanswered: VecDeque<(u64, Instant)>,
+    asked_at: Option<Instant>,
+    proof: Option<Proof>,
+    round_trip: Option<Duration>,
+    latest: Duration,
+}
+
+/// Everything that was committed before `at` was received on this connection.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(crate) struct Proof {
+    connection: u64,
+    at: Instant,
+}
+
+impl FreshnessProbes {
+    pub(crate) fn new() -> Self {
+        Self {
+            state: Mutex::default(),
+            answers: watch::Sender::new(0),
+        }
+    }
+
+    /// Starts probing on a new connection.
+    pub(crate) fn begin(&self, outbox: &Arc<Outbox>) {
+        let mut state = self.state.lock();
+        state.unanswered.clear();
+        state.outbox = Some(Arc::clone(outbox));
+    }
+
+    /// The connection is down.
+    pub(crate) fn end(&self) {
+        let mut state = self.state.lock();
+        state.unanswered.clear();
+        state.outbox = None;
+    }
+
+    /// Sends a probe, unless one was sent a moment ago.
+    pub(crate) fn ask(&self) {
+        let mut state = self.state.lock();
+        let now = Instant::now();
+        let lately = state
+            .asked_at
+            .is_some_and(|at| now - at < PROBE_INTERVAL_MIN);
+        let Some(outbox) = state.outbox.clone() else {
+            return;
+        };
+        if lately {
+            return;
+        }
+        if state.unanswered.len() >= UNANSWERED_MAX {
+            // The source drops probes that it could not confirm. If this one is answered after all, the answer counts from the
+            // probe before it. The first one stays, because it shows how long there has been no answer.
+            state.unanswered.remove(1);
+        }
+        state.next += 1;
+        let stamp = state.next;
+        state.asked_at = Some(now);
+        state.unanswered.push_back((stamp, now));
+        // This is under the lock, so whatever entered the outbox before `now` is sent before the probe.
+        outbox.ask(stamp);
+    }
+
+    /// Sends a probe, unless the answer to an earlier one is about to arrive.
+    pub(crate) fn ask_if_none_is_due(&self) {
+        let state = self.state.lock();
+        let round_trip = state.round_trip.unwrap_or(PROBE_EVERY);
+        let newest = state.unanswered.back();
+        let due = newest.is_some_and(|(_, at)| at.elapsed() <= round_trip);
+        drop(state);
+        if !due {
+            self.ask();
+        }
+    }
+
+    /// Records an answer. Every message before it must already be in its inbox.
+    pub(crate) fn answered(&self, stamp: u64) {
+        let mut state = self.state.lock();
+        let mut at = None;
+        while let Some((_, asked)) = state
+            .unanswered
+            .front()
+            .filter(|(asked, _)| *asked <= stamp)
+        {
+            at = Some(*asked);
+            state.unanswered.pop_front();
+        }
+        let (Some(at), Some(outbox)) = (at, &state.outbox) else {
+            return;
+        };
+        let connection = outbox.number();
+        let took = at.elapsed();
+        state.proof = Some(Proof { connection, at });
+        state.latest = took;
+        let believed = state
+            .round_trip
+            .map(|round_trip| round_trip + round_trip / TRIP_GROWTH);
+        state.round_trip = Some(believed.map_or(took, |round_trip| round_trip.min(took)));
+        drop(state);
+        self.answers.send_modify(|count| *count += 1);
+    }
+
+    /// Returns the newest proof.
+    pub(crate) fn proof(&self) -> Option<Proof> {
+        self.state.lock().proof
+    }
+
+    /// Returns a receiver that changes with each answer.
+    pub(crate) fn answers(&self) -> watch::Receiver<u64> {
+        self.answers.subscribe()
+    }
+
+    /// Returns the round trip and the current delay of the stream.
+    pub(crate) fn forecast(&self) -> Forecast {
+        let state = self.state.lock();
+        let oldest = state.unanswered.front();
+        let waiting = oldest.map_or(Duration::ZERO, |(_, at)| at.elapsed());
+        Forecast {
+            round_trip: state.outbox.as_ref().and(state.round_trip),
+            delay: state.latest.max(waiting),
+            ..Forecast::default()
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use tidemark_replication::stream::ReplicaMessage;
+
+    use super::*;
+
+    #[test]
+    fn round_trip_is_the_shortest_and_late_answers_tell_of_a_late_stream() {
+        let probes = FreshnessProbes::new();
+        let outbox = Arc::new(Outbox::new(1));
+        probes.begin(&outbox);
+        let ask = || {
+            probes.state.lock().asked_at = None;
+            probes.ask();
+        };
+        ask();
+        probes.answered(1);
+        let round_trip = probes.forecast().round_trip.expect("an answer came");
+        ask();
+        probes.state.lock().unanswered[0].1 -= Duration::from_millis(30);
+        let waiting = probes.forecast();
+        assert!(waiting.delay >= Duration::from_millis(30), "{waiting:?}");
+        probes.answered(2);
+        let forecast = probes.forecast();
+        assert!(forecast.delay >= Duration::from_millis(30), "{forecast:?}");
+        assert!(
+            forecast.round_trip < Some(round_trip * 2),
+            "{forecast:?}, {round_trip:?}"
+        );
+        probes.end();
+        assert_eq!(probes.forecast().round_trip, None, "nothing comes at all");
+        assert!(probes.proof().is_some(), "what was proved stays so");
+    }
+
+    #[test]
+    fn source_that_dropped_many_probes_is_probed_on_and_believed_again() {
+        let probes = FreshnessProbes::new();
+        let outbox = Arc::new(Outbox::new(1));
+        probes.begin(&outbox);
+        let ask = || {
+            probes.state.lock().asked_at = None;
+            probes.ask();
+            outbox.next()
+        };
+        let max = UNANSWERED_MAX as u64;
+        for stamp in 1..=max * 2 {
+            assert_eq!(ask(), Some(ReplicaMessage::Ask { stamp }));
+        }
+        assert_eq!(probes.state.lock().unanswered.len(), UNANSWERED_MAX);
+        let first = probes.state.lock().unanswered[0];
+        assert_eq!(first.0, 1, "it says since when there was no answer");
+        // One that is not remembered counts as the one before it, which was put earlier.
+        probes.answered(max / 2);
+        assert!(probes.proof().is_some_and(|proof| proof.at == first.1));
+        let asked = Instant::now();
+        ask();
+        probes.answered(max * 2 + 1);
+        assert!(probes.proof().is_some_and(|proof| proof.at >= asked));
+        assert!(probes.state.lock().unanswered.is_empty());
+    }
+
+    #[test]
+    fn one_answer_is_for_all_probes_before_it_and_counts_from_the_last() {
+        let probes = FreshnessProbes::new();
+        probes.begin(&Arc::new(Outbox::new(1)));
+        let mut asked = Instant::now();
+        for _ in 0..3 {
+            probes.state.lock().asked_at = None;
+            asked = Instant::now();
+            probes.ask();
+        }
+        probes.answered(3);
+        assert!(probes.proof().is_some_and(|proof| proof.at >= asked));
+        let before = probes.proof();
+        probes.answered(2);
+        assert_eq!(probes.proof(), before, "answered already");
+    }
+}

@@ -1,0 +1,295 @@
+//! How fresh one copy is proved to be.
+//!
+//! A copy is *complete* as of a probe ([`FreshnessTracker::freshness`]) if all of this holds:
+//!
+//! 1. The probe was sent after the request to follow the database, on the same connection, and after the end of its last image.
+//! 2. No image is awaited, and the source has not dropped the database.
+//! 3. Readers see the last transaction that was received.
+//!
+//! An image has what was committed when it began. What was committed later arrives after its end, and the source answers probes
+//! meanwhile. So a probe from before that end proves nothing about this database.
+//!
+//! Messages reach a copy's inbox in the order of their arrival, and an answer counts only once all earlier messages are there. So
+//! a caller that reads the proof first and the inbox second sees everything that the proof covers.
+
+use std::time::{Duration, Instant};
+
+use tidemark_protocol::Position;
+
+use super::Proof;
+use crate::status::{Condition, Status};
+
+/// A longer pause between two transactions says nothing about their pace.
+const PACE_MAX: Duration = Duration::from_secs(1);
+
+/// What the stream has brought of one database, and what that proves about its copy.
+#[derive(Debug, Default)]
+pub(crate) struct FreshnessTracker {
+    /// The connection on which the database was requested, and the time from which probes count: the request was in the outbox,
+    /// and the last image had ended.
+    followed: Option<(u64, Instant)>,
+    gap: Gap,
+    /// The position of the last transaction or image that was received.
+    received: Option<Position>,
+    /// The copy has everything that was committed before this time.
+    complete: Option<Instant>,
+    /// When readers last saw a new position, that position, and whether more had been received by then.
+    advanced: Option<(Instant, Position, bool)>,
+    /// See [`super::Forecast::pace`].
+    pace: Option<Duration>,
+    /// See [`super::Forecast::work`].
+    work: Option<Duration>,
+}
+
+/// What must arrive before transactions continue the copy.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
+enum Gap {
+    #[default]
+    None,
+    /// The source must ask for hashes, or be asked again. Parts of an image that still arrive were sent earlier.
+    Start,
+    /// An image must begin.
+    Image,
+    /// The image must end.
+    Rest,
+}
+
+/// What is known about the freshness of a copy.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
+pub(crate) struct CopyFreshness {
+    /// The copy has everything that was committed before this time.
+    pub(crate) complete: Option<Instant>,
+    /// See [`super::Forecast::backlog`].
+    pub(crate) backlog: bool,
+    /// See [`super::Forecast::pace`].
+    pub(crate) pace: Option<Duration>,
+    /// See [`super::Forecast::work`].
+    pub(crate) work: Option<Duration>,
+}
+
+impl FreshnessTracker {
+    /// Starts over, just before the source is asked for the database.
+    pub(crate) fn restart(&mut self, status: &Status, proof: Option<Proof>, gap: bool) {
+        self.look(status, proof); // the last proof of the previous connection
+        self.followed = None;
+        self.gap = if gap { Gap::Start } else { Gap::None };
+        self.received = None;
+    }
+
+    /// Records that the request is in the outbox.
+    pub(crate) fn followed(&mut self, connection: u64) {
+        self.followed = Some((connection, Instant::now()));
+    }
+
+    pub(crate) fn received(&mut self, position: Position) {
+        self.received = Some(position);
+    }
+
+    pub(crate) fn image_begun(&mut self, position: Position) {
+        if self.gap != Gap::Start {
+            self.received = Some(position);
+            self.gap = Gap::Rest;
+        }
+    }
+
+    /// Records the end of an image. Transactions continue from where it began, so earlier probes prove nothing.
+    pub(crate) fn image_ended(&mut self) {
+        if self.gap == Gap::Rest {
+            self.gap = Gap::None;
+            let now = Instant::now();
+            self.followed = self.followed.map(|(connection, _)| (connection, now));
+        }
+    }
+
+    /// An image is to come.
+    pub(crate) fn interrupted(&mut self) {
+        self.gap = Gap::Image;
+    }
+
+    /// Nothing comes until the source is asked again.
+    pub(crate) fn dropped(&mut self) {
+        self.gap = Gap::Start;
+    }
+
+    /// Readers see `position`.
+    pub(crate) fn applied(&mut self, position: Position) {
+        let now = Instant::now();
+        let more = self
+            .received
+            .is_some_and(|received| !position.reached(&received));
+        let last = self.advanced;
+        if last.is_some_and(|(_, at, _)| at == position) {
+            return;
+        }
+        self.advanced = Some((now, position, more));
+        let Some((before, from, busy)) = last.filter(|(_, at, _)| at.epoch == position.epoch)
+        else {
+            return;
+        };
+        let steps = position.seq.0.saturating_sub(from.seq.0).max(1);
+        let each = (now - before) / u32::try_from(steps).unwrap_or(u32::MAX);
+        let mean = |of: Option<Duration>| Some(of.map_or(each, |mean| (mean * 3 + each) / 4));
+        if now - before < PACE_MAX {
+            self.pace = mean(self.pace);
+        }
+        if busy {
+            self.work = mean(self.work);
+        }
+    }
+
+    /// Returns the freshness of a copy with this status. The caller must have read `proof` first.
+    pub(crate) fn freshness(&mut self, status: &Status, proof: Option<Proof>) -> CopyFreshness {
+        self.look(status, proof);
+        CopyFreshness {
+            complete: self.complete,
+            backlog: !self.is_applied(status),
+            pace: self.pace,
+            work: self.work,
+        }
+    }
+
+    fn look(&mut self, status: &Status, proof: Option<Proof>) {
+        let vouches = |proof: &Proof| {
+            self.followed
+                .is_some_and(|(on, at)| on == proof.connection && at <= proof.at)
+        };
+        let intact = matches!(
+            status.condition,
+            Condition::Following | Condition::Detached | Condition::Asleep { .. }
+        );
+        if let Some(proof) = proof.filter(vouches)
+            && intact
+            && self.gap == Gap::None
+            && self.is_applied(status)
+        {
+            self.complete = self.complete.max(Some(proof.at));
+        }
+    }
+
+    fn is_applied(&self, status: &Status) -> bool {
+        status
+            .position
+            .is_some_and(|at| self.received.is_none_or(|received| at.reached(&received)))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use tidemark_protocol::{Epoch, Seq, StateChecksum};
+
+    use super::*;
+
+    fn at(seq: u64) -> Position {
+        Position {
+            epoch: Epoch::FIRST,
+            seq: Seq(seq),
+            checksum: StateChecksum(seq),
+        }
+    }
+
+    fn status(seq: u64, condition: Condition) -> Status {
+        Status {
+            position: Some(at(seq)),
+            condition,
+        }
+    }
+
+    fn proof(connection: u64) -> Proof {
+        Proof {
+            connection,
+            at: Instant::now(),
+        }
+    }
+
+    /// A copy at 5 that asked for what follows on connection 1.
+    fn following() -> FreshnessTracker {
+        let mut tracker = FreshnessTracker::default();
+        tracker.restart(&status(5, Condition::Detached), None, false);
+        tracker.followed(1);
+        tracker
+    }
+
+    fn complete(tracker: &mut FreshnessTracker, status: &Status, proof: Proof) -> Option<Instant> {
+        tracker.freshness(status, Some(proof)).complete
+    }
+
+    #[test]
+    fn copy_is_complete_once_what_came_before_the_answer_is_applied() {
+        let mut tracker = following();
+        let answer = proof(1);
+        tracker.received(at(6));
+        let behind = status(5, Condition::Following);
+        assert_eq!(complete(&mut tracker, &behind, answer), None);
+        let there = status(6, Condition::Following);
+        assert_eq!(complete(&mut tracker, &there, answer), Some(answer.at));
+        // What comes later takes nothing of that back.
+        tracker.received(at(7));
+        assert_eq!(complete(&mut tracker, &there, proof(1)), Some(answer.at));
+    }
+
+    #[test]
+    fn probe_from_before_the_request_to_follow_or_of_another_connection_proves_nothing() {
+        let early = proof(1);
+        let mut tracker = following();
+        let here = status(5, Condition::Following);
+        assert_eq!(complete(&mut tracker, &here, early), None);
+        assert_eq!(complete(&mut tracker, &here, proof(2)), None);
+        let answer = proof(1);
+        assert_eq!(complete(&mut tracker, &here, answer), Some(answer.at));
+    }
+
+    #[test]
+    fn image_lets_only_probes_from_after_its_end_prove_anything() {
+        let mut tracker = following();
+        tracker.interrupted();
+        let announced = proof(1);
+        tracker.image_begun(at(9));
+        let begun = proof(1);
+        let catching = status(9, Condition::Resyncing);
+        let there = status(9, Condition::Following);
+        for status in [&catching, &there] {
+            assert_eq!(complete(&mut tracker, status, announced), None);
+            assert_eq!(complete(&mut tracker, status, begun), None);
+        }
+        tracker.image_ended();
+        // What was committed while it was on its way comes only now.
+        assert_eq!(complete(&mut tracker, &there, begun), None);
+        let ended = proof(1);
+        assert_eq!(complete(&mut tracker, &catching, ended), None);
+        assert_eq!(complete(&mut tracker, &there, ended), Some(ended.at));
+    }
+
+    #[test]
+    fn rest_of_an_image_that_was_given_up_closes_no_gap() {
+        let mut tracker = following();
+        tracker.interrupted();
+        tracker.image_begun(at(9));
+        let here = status(9, Condition::Following);
+        tracker.restart(&here, None, true);
+        tracker.followed(1);
+        tracker.image_ended();
+        assert_eq!(complete(&mut tracker, &here, proof(1)), None);
+        tracker.image_begun(at(9));
+        tracker.interrupted();
+        tracker.image_ended();
+        assert_eq!(complete(&mut tracker, &here, proof(1)), None);
+        tracker.image_begun(at(9));
+        tracker.image_ended();
+        let answer = proof(1);
+        assert_eq!(complete(&mut tracker, &here, answer), Some(answer.at));
+    }
+
+    #[test]
+    fn proof_outlives_its_connection_and_the_next_one_begins_anew() {
+        let mut tracker = following();
+        let answer = proof(1);
+        let alone = status(5, Condition::Detached);
+        assert_eq!(complete(&mut tracker, &alone, answer), Some(answer.at));
+        tracker.restart(&alone, Some(answer), false);
+        tracker.followed(2);
+        let here = status(5, Condition::Following);
+        assert_eq!(complete(&mut tracker, &here, answer), Some(answer.at));
+        let next = proof(2);
+        assert_eq!(complete(&mut tracker, &here, next), Some(next.at));
+    }
+}

@@ -1,0 +1,480 @@
+//! Keeps the connection to the source, and reconnects whenever it ends.
+//!
+//! 1. The client tries several [`Sources`](crate::sources::Sources) until one accepts it ([`search`], [`handshake`]). It leaves a source
+//!    of another cluster or an older term, and one that lacks what this replica has ([`mod@check_source`]).
+//! 2. After a restore it [sets copies aside](after_restore). It makes a newer term durable. Then every copy sends its position.
+//! 3. It decodes each message, checks its term, and puts it into the inbox of its copy. The bytes in all inboxes are bounded. At the
+//!    bound the client stops reading, and TCP holds the source back.
+//! 4. It sends what the copies put into the [`Outbox`].
+//! 5. Any fault ends the connection, but no complete message is lost. While a source is quiet the client tries other nodes, and the
+//!    first that accepts it replaces the source.
+//!
+//! The term is a fence: once the replica has seen a newer one, it applies nothing of an older one, even after a restart.
+
+mod after_restore;
+mod ancestry;
+mod byte_counter;
+mod check_source;
+mod decoder;
+mod error;
+mod handshake;
+mod search;
+mod source_catalogue;
+
+use std::convert::Infallible;
+use std::pin::pin;
+use std::sync::Arc;
+use std::time::Duration;
+
+use futures_util::stream::{SplitSink, SplitStream};
+use futures_util::{SinkExt, StreamExt};
+use tidemark_host::{Backoff, Environment};
+use tidemark_protocol::{DatabaseId, PAGE_SIZE, Term};
+use tidemark_replication::stream::{self, CLOSE_LACKS, SourceMessage};
+use tokio::sync::{OwnedSemaphorePermit, watch};
+use tokio::time::timeout;
+use tokio_tungstenite::WebSocketStream;
+use tokio_tungstenite::tungstenite::{self, Message};
+use tokio_util::sync::CancellationToken;
+
+pub(crate) use self::after_restore::count_set_aside;
+use self::after_restore::set_aside;
+use self::ancestry::AncestryClient;
+use self::byte_counter::{ByteCounter, CountingIo};
+use self::decoder::Decoder;
+use self::error::ConnectionError;
+use self::handshake::OpenStream;
+pub(crate) use self::source_catalogue::SCRATCH;
+use crate::copy::Command;
+use crate::copy::set_aside::Restore;
+use crate::freshness::PROBE_EVERY;
+use crate::outbox::Outbox;
+use crate::sabotage;
+use crate::sources::Source;
+use crate::state::ReplicaState;
+
+/// Heartbeats that may fail to come before the connection is given up.
+const HEARTBEATS_MISSED_MAX: u32 = 3;
+
+/// After reading this many bytes the task yields. With a source that is far ahead it would otherwise keep its thread.
+const YIELD_BYTES: u64 = 256 << 10;
+
+type Socket = WebSocketStream<CountingIo>;
+
+/// Keeps the connection to the source.
+pub(crate) struct StreamClient {
+    state: Arc<ReplicaState>,
+    environment: Environment,
+    connections: u64,
+}
+
+/// How a connection ended.
+enum Ended {
+    Lost(ConnectionError),
+    /// The source had gone quiet, and another node has accepted this replica.
+    Succeeded(Box<OpenStream>),
+}
+
+/// How long nothing may come from the source.
+#[derive(Clone, Copy)]
+struct Silence {
+    /// After this time the client also tries other nodes.
+    suspect_after: Duration,
+    /// After this time it gives the connection up.
+    max: Duration,
+}
+
+impl Silence {
+    /// Waits for a message for as long as bytes arrive. Sets `quiet` while none do.
+    async fn wait(
+        self,
+        read: &ByteCounter,
+        quiet: &watch::Sender<bool>,
+        message: impl Future<Output = Result<SourceMessage, ConnectionError>>,
+    ) -> Result<SourceMessage, ConnectionError> {
+        let mut message = pin!(message);
+        loop {
+            if let Ok(message) = read.wait(self.suspect_after, &mut message).await {
+                return message;
+            }
+            quiet.send_replace(true);
+            let before = read.moved();
+            let heard = timeout(self.max - self.suspect_after, &mut message).await;
+            if heard.is_err() && read.moved() == before {
+                return Err(ConnectionError::Silent { silence: self.max });
+            }
+            quiet.send_replace(false);
+            if let Ok(message) = heard {
+                return message;
+            }
+        }
+    }
+}
+
+impl StreamClient {
+    pub(crate) fn new(state: Arc<ReplicaState>, environment: Environment) -> Self {
+        Self {
+            state,
+            environment,
+            connections: 0,
+        }
+    }
+
+    /// Follows until `stop`.
+    pub(crate) async fn run(mut self, stop: CancellationToken) {
+        tokio::select! {
+            never = self.follow_forever() => match never {},
+            () = stop.cancelled() => {}
+        }
+    }
+
+    async fn follow_forever(&mut self) -> Infallible {
+        let mut backoff =
+            Backoff::new(self.state.config.backoff_min, self.state.config.backoff_max);
+        let mut source = self.search(Duration::ZERO, None, &mut backoff).await;
+        loop {
+            let url = source.source.url.clone();
+            source = match self.connection(source, &mut backoff).await {
+                Ended::Succeeded(successor) => {
+                    self.state.metrics().disconnect("silent");
+                    tracing::warn!(
+                        upstream = url,
+                        "a source that had gone quiet has a successor"
+                    );
+                    *successor
+                }
+                Ended::Lost(error) => {
+                    let pause = self.record_failure(&url, &error, &mut backoff);
+                    self.search(pause, None, &mut backoff).await
+                }
+            };
+        }
+    }
+
+    /// One connection, from the welcome to its end.
+    async fn connection(&mut self, opened: OpenStream, backoff: &mut Backoff) -> Ended {
+        let OpenStream {
+            source,
+            node,
+            region,
+            term,
+            restore,
+            socket,
+            mut decoder,
+            heartbeat,
+            asks,
+            read,
+            written,
+        } = opened;
+        if let Err(error) = self.accept(&source, term, restore).await {
+            return Ended::Lost(error);
+        }
+        if let Some(voters) = decoder.voters.take() {
+            self.state.sources.set_voters(voters);
+        }
+        let source = Source {
+            node: Some(node),
+            ..source
+        };
+        let slack = self.state.config.silence_slack;
+        let silence = Silence {
+            suspect_after: heartbeat + slack / 2,
+            max: heartbeat * HEARTBEATS_MISSED_MAX + slack,
+        };
+        self.connections += 1;
+        let outbox = Arc::new(Outbox::new(self.connections));
+        self.state.sources.follow(&source);
+        self.state.heartbeat.heard();
+        self.state.connected(&outbox, region);
+        if asks {
+            self.state.resources.probes.begin(&outbox);
+        }
+        let _guard = DisconnectGuard {
+            state: &self.state,
+            outbox: &outbox,
+        };
+        let (sink, stream) = socket.split();
+        let (quiet, is_quiet) = watch::channel(false);
+        // Dropping either half in the middle is safe: the connection ends with it.
+        tokio::select! {
+            error = self.read((stream, decoder), &outbox, (silence, read, quiet), backoff) => Ended::Lost(error),
+            error = write(sink, &outbox, silence.max, &written) => Ended::Lost(error),
+            complaint = outbox.broken() => Ended::Lost(match outbox.lacking() {
+                Some(database) => ConnectionError::Lacks { database },
+                None => ConnectionError::Protocol { complaint },
+            }),
+            successor = self.successor(&source, is_quiet) => Ended::Succeeded(Box::new(successor)),
+            never = self.ask() => match never {},
+        }
+    }
+
+    /// Makes durable what must be durable before anything of this source is applied.
+    async fn accept(
+        &self,
+        source: &Source,
+        term: Term,
+        restore: Option<Restore>,
+    ) -> Result<(), ConnectionError> {
+        check_term(&self.state, term)?;
+        if let Some(restore) = restore {
+            let ancestry = AncestryClient {
+                connector: &*self.environment.connector,
+                upstream: &source.upstream,
+            };
+            let kept = set_aside(&self.state, restore, ancestry).await;
+            kept.map_err(ConnectionError::SetAside)?;
+        }
+        self.state.dispute(None);
+        observe_term(&self.state, term).await
+    }
+
+    /// Looks for another source whenever this one is quiet, because a successor is elected long before the connection times out.
+    /// The source is never its own successor: a new stream would restart what is being sent.
+    async fn successor(&self, source: &Source, mut quiet: watch::Receiver<bool>) -> OpenStream {
+        let sources = &self.state.sources;
+        loop {
+            if quiet.wait_for(|quiet| *quiet).await.is_err() || !sources.several() {
+                // The connection has ended, or there is no other node.
+                return std::future::pending().await;
+            }
+            sources.mark_silent(source);
+            let mut backoff =
+                Backoff::new(self.state.config.backoff_min, self.state.config.backoff_max);
+            tokio::select! {
+                successor = self.search(Duration::ZERO, Some(source), &mut backoff) => return successor,
+                _ = quiet.wait_for(|quiet| !*quiet) => sources.follow(source),
+            }
+        }
+    }
+
+    /// Sends freshness probes at a fixed interval.
+    async fn ask(&self) -> Infallible {
+        loop {
+            self.state.resources.probes.ask();
+            tokio::time::sleep(PROBE_EVERY).await;
+        }
+    }
+
+    async fn read(
+        &self,
+        (mut stream, mut decoder): (SplitStream<Socket>, Decoder),
+        outbox: &Arc<Outbox>,
+        (silence, read, quiet): (Silence, ByteCounter, watch::Sender<bool>),
+        backoff: &mut Backoff,
+    ) -> ConnectionError {
+        let mut yielded_at = 0;
+        loop {
+            // The time that a full queue takes does not count as silence, nor does a large message.
+            let message = silence.wait(&read, &quiet, receive(&mut stream)).await;
+            let received = match message {
+                Ok(message) => self.dispatch(message, &mut decoder, outbox, backoff).await,
+                Err(error) => Err(error),
+            };
+            if let Err(error) = received {
+                return error;
+            }
+            let moved = read.moved() + decoder.unpacked_bytes();
+            if moved - yielded_at >= YIELD_BYTES {
+                yielded_at = moved;
+                tokio::task::yield_now().await;
+            }
+        }
+    }
+
+    async fn dispatch(
+        &self,
+        message: SourceMessage,
+        decoder: &mut Decoder,
+        outbox: &Arc<Outbox>,
+        backoff: &mut Backoff,
+    ) -> Result<(), ConnectionError> {
+        let message = decoder
+            .unpacked(message, &*self.environment.threads)
+            .await?;
+        match message {
+            SourceMessage::Transaction { term, transaction } => {
+                observe_term(&self.state, term).await?;
+                let database = transaction.header().database;
+                let permit = self.reserve(transaction.encoded().len()).await;
+                self.deliver(database, Command::Transaction(transaction, permit));
+            }
+            SourceMessage::NeedHashes { database } => self.need_hashes(database, outbox),
+            SourceMessage::ImageBegin {
+                database,
+                term,
+                position,
+                page_count,
+            } => {
+                observe_term(&self.state, term).await?;
+                self.deliver(database, Command::ImageBegin(position, page_count));
+            }
+            SourceMessage::Pages { database, pages } => {
+                let permit = self.reserve(pages.iter().count() * PAGE_SIZE).await;
+                self.deliver(database, Command::Pages(pages, permit));
+            }
+            SourceMessage::ImageEnd { database } => self.deliver(database, Command::ImageEnd),
+            SourceMessage::Dropped { database } => self.deliver(database, Command::Dropped),
+            SourceMessage::Heartbeat { stamp, term } => {
+                observe_term(&self.state, term).await?;
+                self.state.heartbeat.heard();
+                outbox.echo(stamp);
+                backoff.reset(); // the connection works
+            }
+            SourceMessage::Current { stamp, term } => {
+                observe_term(&self.state, term).await?;
+                self.state.resources.probes.answered(stamp);
+            }
+            SourceMessage::Voters { voters } => self.state.sources.set_voters(voters),
+            SourceMessage::Welcome { .. } => {
+                return Err(ConnectionError::Protocol {
+                    complaint: "a second welcome".to_owned(),
+                });
+            }
+            SourceMessage::Packed { .. } => {
+                return Err(ConnectionError::Protocol {
+                    complaint: "a packed message in a packed one".to_owned(),
+                });
+            }
+        }
+        Ok(())
+    }
+
+    fn deliver(&self, database: DatabaseId, command: Command) {
+        // The source may still send a database that this replica has dropped.
+        if let Some(copy) = self.state.copy(database) {
+            copy.send(command);
+        }
+    }
+
+    /// Waits for a permit to resynchronise. The source sends nothing of this database meanwhile, so no message is overtaken.
+    fn need_hashes(&self, database: DatabaseId, outbox: &Arc<Outbox>) {
+        let Some(copy) = self.state.copy(database) else {
+            return;
+        };
+        copy.interrupted();
+        let permits = Arc::clone(&self.state.resources.resyncs);
+        if let Ok(permit) = Arc::clone(&permits).try_acquire_owned() {
+            copy.send(Command::NeedHashes(outbox.number(), permit));
+            return;
+        }
+        let outbox = Arc::clone(outbox);
+        tokio::spawn(async move {
+            tokio::select! {
+                permit = permits.acquire_owned() => {
+                    let Ok(permit) = permit else { return };
+                    copy.send(Command::NeedHashes(outbox.number(), permit));
+                }
+                () = outbox.ended() => {}
+            }
+        });
+    }
+
+    /// Waits until so many bytes may queue.
+    async fn reserve(&self, bytes: usize) -> OwnedSemaphorePermit {
+        let bytes = bytes.min(self.state.config.queue_bytes_max);
+        let bytes = u32::try_from(bytes).unwrap_or(u32::MAX);
+        let semaphore = Arc::clone(&self.state.resources.queue_bytes);
+        let permit = semaphore.acquire_many_owned(bytes).await;
+        permit.expect("the semaphore is never closed")
+    }
+}
+
+/// Tells the copies when the connection is over, however it ends.
+struct DisconnectGuard<'a> {
+    state: &'a ReplicaState,
+    outbox: &'a Outbox,
+}
+
+impl Drop for DisconnectGuard<'_> {
+    fn drop(&mut self) {
+        self.outbox.end();
+        self.state.resources.probes.end();
+        self.state.disconnected(self.outbox);
+    }
+}
+
+/// Refuses a term that is older than one seen before.
+fn check_term(state: &ReplicaState, term: Term) -> Result<(), ConnectionError> {
+    let newest = state.terms.newest();
+    if term < newest && !sabotage::takes_old_terms() {
+        state.metrics().old_terms.inc();
+        return Err(ConnectionError::OldTerm { got: term, newest });
+    }
+    Ok(())
+}
+
+/// Refuses a term that is older than the newest seen, and makes a newer one durable.
+async fn observe_term(state: &Arc<ReplicaState>, term: Term) -> Result<(), ConnectionError> {
+    check_term(state, term)?;
+    let newest = state.terms.newest();
+    if term <= newest {
+        return Ok(());
+    }
+    let writing = Arc::clone(state);
+    let written = state
+        .on_disk_thread(move || writing.terms.raise(term))
+        .await;
+    written.map_err(ConnectionError::Term)?;
+    tracing::info!(old = %newest, new = %term, "the term rose");
+    Ok(())
+}
+
+/// Receives the next message. Pings of proxies are skipped, and the socket answers them. Any other frame is an error: it may be a
+/// message whose frame type was damaged, and skipping it would lose that message for the rest of the connection.
+async fn receive(
+    socket: &mut (impl StreamExt<Item = Result<Message, tungstenite::Error>> + Unpin),
+) -> Result<SourceMessage, ConnectionError> {
+    loop {
+        return match socket.next().await {
+            Some(Ok(Message::Binary(bytes))) => Ok(SourceMessage::decode(&bytes)?),
+            Some(Ok(Message::Close(Some(why)))) if u16::from(why.code) == CLOSE_LACKS => {
+                let database = why.reason.as_str().parse();
+                Err(
+                    database.map_or(ConnectionError::Closed, |database| ConnectionError::Lacks {
+                        database,
+                    }),
+                )
+            }
+            Some(Ok(Message::Close(_))) | None => Err(ConnectionError::Closed),
+            Some(Ok(Message::Ping(bytes) | Message::Pong(bytes)))
+                if !stream::begins_message(&bytes) =>
+            {
+                continue;
+            }
+            Some(Ok(
+                Message::Text(_) | Message::Ping(_) | Message::Pong(_) | Message::Frame(_),
+            )) => Err(ConnectionError::Protocol {
+                complaint: "a frame that is no binary message".to_owned(),
+            }),
+            Some(Err(error)) => Err(error.into()),
+        };
+    }
+}
+
+/// Sends what the outbox holds, as it fills.
+async fn write(
+    mut sink: SplitSink<Socket, Message>,
+    outbox: &Outbox,
+    wait: Duration,
+    written: &ByteCounter,
+) -> ConnectionError {
+    loop {
+        outbox.filled().await;
+        let sending = async {
+            while let Some(message) = outbox.next() {
+                sink.feed(Message::Binary(message.encode())).await?;
+            }
+            sink.flush().await
+        };
+        match written.wait(wait, sending).await {
+            Ok(Ok(())) => {}
+            Ok(Err(error)) => return error.into(),
+            Err(_) => {
+                return ConnectionError::Slow {
+                    doing: "sending",
+                    wait,
+                };
+            }
+        }
+    }
+}

@@ -1,0 +1,152 @@
+//! Keeps the copies that may hold something that a restored cell lacks.
+//!
+//! A copy of an earlier epoch is given up only with proof: it is empty, it has the checksum of the state that the cell began
+//! with, or the cell's [history confirms](super::ancestry) that it led to that state. A lower sequence number is no proof.
+//!
+//! This happens before the replica takes anything from that cell, its term included:
+//!
+//! 1. The files of each such copy, and those of the catalogue, are copied to `data/set-aside.new/databases/` and synced.
+//! 2. The folder gets its name in `data/set-aside/`, durably. It is laid out as a replica's data directory.
+//! 3. Each of the originals gets the file `superseded`: it may be replaced by any state of the new cell.
+//! 4. The [cluster file](crate::cluster_file) gets the new epoch.
+//!
+//! Until the last step is durable no original changes, and a crash or a failure makes the next connection begin again. At worst
+//! there are two folders then. Only the operator removes one.
+
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+use std::{fs, io};
+
+use tidemark_engine::claimed_position;
+use tidemark_host::sync_directory;
+use tidemark_protocol::catalogue::AncestryQuery;
+use tidemark_protocol::{DatabaseId, Epoch};
+use tokio::sync::oneshot;
+
+use super::ancestry::AncestryClient;
+use crate::copy::Command;
+use crate::copy::set_aside::{Outcome, Restore, SetAsideJob, supersede};
+use crate::state::ReplicaState;
+
+const FOLDER: &str = "set-aside";
+const UNFINISHED: &str = "set-aside.new";
+
+/// Sets aside what the restored cell may lack. No connection may feed the copies meanwhile.
+pub(crate) async fn set_aside(
+    state: &Arc<ReplicaState>,
+    restore: Restore,
+    ancestry: AncestryClient<'_>,
+) -> io::Result<()> {
+    let restore = Arc::new(restore);
+    let held = blocking(state, |state| {
+        match fs::remove_dir_all(state.config.directory.join(UNFINISHED)) {
+            Err(error) if error.kind() != io::ErrorKind::NotFound => Err(error),
+            _ => state.resources.on_disk(),
+        }
+    });
+    let copied = copy_unproved(state, held.await?, Some(&restore), ancestry).await?;
+    let only_if_unproved = Some(&restore).filter(|_| copied.is_empty());
+    let catalogue = vec![DatabaseId::CATALOGUE];
+    let catalogue = copy_unproved(state, catalogue, only_if_unproved, ancestry).await?;
+    let is_needed = !catalogue.is_empty();
+    let (cluster, epoch) = (restore.catalogue.cluster(), restore.epoch);
+    blocking(state, move |state| {
+        if is_needed {
+            let folder = publish(&state.config.directory, epoch)?;
+            tracing::warn!(
+                folder = %folder.display(),
+                databases = copied.len(),
+                "the cluster was restored, and this replica has writes that it may lack: they are set aside. \
+                 `tidemark recover` takes the folder as a source (docs/run/recovery.md); remove it when it is not needed"
+            );
+        }
+        for database in copied {
+            supersede(&state.resources.directory_of(database))?;
+        }
+        state.cluster_file.save(cluster, epoch)
+    })
+    .await
+}
+
+/// Copies the files of those databases that the cell is not proved to build on, and returns these. Without `restore`, copies all.
+async fn copy_unproved(
+    state: &Arc<ReplicaState>,
+    databases: Vec<DatabaseId>,
+    restore: Option<&Arc<Restore>>,
+    ancestry: AncestryClient<'_>,
+) -> io::Result<Vec<DatabaseId>> {
+    let (mut copied, mut queries) = (Vec::new(), Vec::new());
+    for database in databases {
+        match copy(state, database, restore).await? {
+            Outcome::Covered => {}
+            Outcome::Unproved(query) => queries.push(query),
+            Outcome::SetAside => copied.push(database),
+        }
+    }
+    let confirmed = ancestry.confirms(state, &queries).await;
+    for AncestryQuery { database, .. } in queries {
+        if !confirmed.contains(&database) {
+            copy(state, database, None).await?;
+            copied.push(database);
+        }
+    }
+    Ok(copied)
+}
+
+/// Has the applier of a database judge its files, and copy them if need be, between two of its steps.
+async fn copy(
+    state: &Arc<ReplicaState>,
+    database: DatabaseId,
+    restore: Option<&Arc<Restore>>,
+) -> io::Result<Outcome> {
+    let (done, copied) = oneshot::channel();
+    let databases = state.config.directory.join(UNFINISHED).join("databases");
+    let job = SetAsideJob {
+        restore: restore.cloned(),
+        database,
+        from: state.resources.directory_of(database),
+        to: databases.join(database.to_string()),
+        done,
+    };
+    match state.copy(database) {
+        Some(copy) => copy.send(Command::SetAside(Box::new(job))),
+        // The catalogue here is damaged, so nobody has these files open.
+        None => state.resources.threads.run(Box::new(move || {
+            let position = claimed_position(&job.from, database);
+            job.run(position);
+        })),
+    }
+    let closed = || io::Error::other(format!("database {database} was closed meanwhile"));
+    copied.await.map_err(|_| closed())?
+}
+
+/// Gives the complete folder a name that no other has.
+fn publish(directory: &Path, epoch: Epoch) -> io::Result<PathBuf> {
+    let (unfinished, all) = (directory.join(UNFINISHED), directory.join(FOLDER));
+    sync_directory(&unfinished.join("databases"))?;
+    sync_directory(&unfinished)?;
+    fs::create_dir_all(&all)?;
+    let mut folder = all.join(format!("before-epoch-{epoch}"));
+    let mut number = 1;
+    while folder.try_exists()? {
+        number += 1;
+        folder = all.join(format!("before-epoch-{epoch}-{number}"));
+    }
+    fs::rename(unfinished, &folder)?;
+    sync_directory(&all)?;
+    sync_directory(directory)?;
+    Ok(folder)
+}
+
+async fn blocking<T: Send + 'static>(
+    state: &Arc<ReplicaState>,
+    job: impl FnOnce(&ReplicaState) -> io::Result<T> + Send + 'static,
+) -> io::Result<T> {
+    let shared = Arc::clone(state);
+    state.on_disk_thread(move || job(&shared)).await
+}
+
+/// Counts the folders that were set aside in a replica's data directory.
+pub(crate) fn count_set_aside(directory: &Path) -> usize {
+    fs::read_dir(directory.join(FOLDER)).map_or(0, Iterator::count)
+}

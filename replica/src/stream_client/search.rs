@@ -1,0 +1,114 @@
+//! Searches for the leader, at several nodes at a time.
+//!
+//! A node that hangs accepts connections and says nothing, at any of its addresses. So the client tries the next node too after a
+//! moment, and follows the first that accepts it. A distant node, which needs three round trips for that, is not given up
+//! meanwhile.
+
+use std::pin::pin;
+use std::time::Duration;
+
+use futures_util::StreamExt;
+use futures_util::stream::FuturesUnordered;
+use tidemark_host::Backoff;
+use tidemark_protocol::{DatabaseId, with_causes};
+use tokio::time::{Instant, sleep};
+
+use super::StreamClient;
+use super::error::ConnectionError;
+use super::handshake::{OpenStream, open_stream};
+use crate::config::SUCCESSOR_WAIT;
+use crate::sources::Source;
+
+/// The time that one node gets before the next is tried too.
+const ALONE_WAIT: Duration = Duration::from_millis(400);
+/// Most nodes that are tried at a time.
+const TRIED_MAX: usize = 8;
+/// The longest pause while there are several nodes to try. One of them leads as soon as they agree.
+const SEARCH_PAUSE_MAX: Duration = Duration::from_millis(300);
+/// The longest pause while a new leader is expected.
+const SUCCESSOR_PAUSE_MAX: Duration = Duration::from_millis(100);
+
+impl StreamClient {
+    /// Searches until a node accepts this replica. Begins after `pause`, and skips `except`.
+    pub(super) async fn search(
+        &self,
+        mut pause: Duration,
+        except: Option<&Source>,
+        backoff: &mut Backoff,
+    ) -> OpenStream {
+        let state = &self.state;
+        let connector = &*self.environment.connector;
+        let mut tried = FuturesUnordered::new();
+        let mut busy: Vec<_> = except
+            .iter()
+            .map(|except| except.upstream.clone())
+            .collect();
+        let mut named = None;
+        let mut due = pin!(sleep(pause));
+        loop {
+            tokio::select! {
+                () = &mut due => {
+                    if busy.len() < TRIED_MAX
+                        && let Some(source) = state.sources.next(named.take(), &busy)
+                    {
+                        busy.push(source.upstream.clone());
+                        tried.push(async move {
+                            (source.clone(), open_stream(state, connector, source).await)
+                        });
+                    }
+                    pause = ALONE_WAIT;
+                }
+                Some((source, outcome)) = tried.next() => {
+                    let error = match outcome {
+                        // This is the excepted node under another address, which stays busy.
+                        Ok(opened) if except.is_some_and(|except| except.node == Some(opened.node)) => continue,
+                        Ok(opened) => return opened,
+                        Err(error) => error,
+                    };
+                    busy.retain(|upstream| *upstream != source.upstream);
+                    pause = self.record_failure(&source.url, &error, backoff);
+                    named = error.leader().and_then(|leader| state.sources.route_to(leader, &source));
+                    named.take_if(|named| except.is_some_and(|except| except.is(named)));
+                }
+            }
+            due.as_mut().reset(Instant::now() + pause);
+        }
+    }
+
+    /// Records that this node gave no stream. Returns how long to pause.
+    pub(super) fn record_failure(
+        &self,
+        upstream: &str,
+        error: &ConnectionError,
+        backoff: &mut Backoff,
+    ) -> Duration {
+        let state = &self.state;
+        state.metrics().disconnect(error.reason());
+        let several = state.sources.several();
+        let pause_max = if several {
+            state.config.backoff_max.min(SEARCH_PAUSE_MAX)
+        } else {
+            state.config.backoff_max
+        };
+        let mut pause =
+            tidemark_host::jitter(backoff.pause().min(pause_max), &*self.environment.random);
+        if several && state.disconnected_for() < SUCCESSOR_WAIT {
+            pause = pause.min(SUCCESSOR_PAUSE_MAX);
+        }
+        if let ConnectionError::Lacks { database } = error
+            && *database != DatabaseId::CATALOGUE
+        {
+            state.dispute(Some(*database));
+        }
+        if error.has_no_leader() {
+            state.sources.forget_refusal(upstream);
+        } else if let Some(reason) = error.refusal()
+            && state.sources.refuse(upstream, reason.clone())
+        {
+            tracing::warn!(upstream, reason, "a source is refused");
+        }
+        let reason = with_causes(error);
+        tracing::warn!(upstream, reason, ?pause, "no stream");
+        pause
+    }
+}
