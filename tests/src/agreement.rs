@@ -13,7 +13,8 @@ const CATALOGUE: &str = "catalogue";
 /// Waits until every node has every database of the first at the first one's position; returns the
 /// positions by UUID.
 pub(crate) async fn settled(nodes: &[&Node], deadline: Duration) -> Vec<(String, Position)> {
-    wait::until("all nodes have the same positions", deadline, async || {
+    let what = "all nodes have the same positions";
+    wait::every(wait::STATUS_INTERVAL, what, deadline, async || {
         let mut all = Vec::new();
         for node in nodes {
             let status = node.api().status().await.ok()?;

@@ -242,16 +242,21 @@ impl Cell {
 
     /// Waits until all voters vote that have not gone, and nobody else, as the one that leads has it.
     pub async fn all_vote(&self, deadline: Duration) {
-        wait::until("all voters vote", deadline, async || {
-            let leader = self.leader().await;
-            let api = self.voters[leader].api();
-            let status = tokio::time::timeout(LOOK_WAIT, api.status());
-            let cell = status.await.ok()?.ok()?.cell?;
-            let voters = cell.members.iter().filter(|member| member.voter);
-            let voters: BTreeSet<_> = voters.map(|member| member.node.0).collect();
-            let expected: BTreeSet<_> = self.members().map(|at| at as u64 + 1).collect();
-            (voters == expected && !cell.changing).then_some(())
-        })
+        wait::every(
+            wait::STATUS_INTERVAL,
+            "all voters vote",
+            deadline,
+            async || {
+                let leader = self.leader().await;
+                let api = self.voters[leader].api();
+                let status = tokio::time::timeout(LOOK_WAIT, api.status());
+                let cell = status.await.ok()?.ok()?.cell?;
+                let voters = cell.members.iter().filter(|member| member.voter);
+                let voters: BTreeSet<_> = voters.map(|member| member.node.0).collect();
+                let expected: BTreeSet<_> = self.members().map(|at| at as u64 + 1).collect();
+                (voters == expected && !cell.changing).then_some(())
+            },
+        )
         .await;
     }
 
@@ -292,7 +297,7 @@ impl Cell {
     }
 
     async fn leader_that(&self, what: &str, wanted: impl Fn(usize) -> bool) -> usize {
-        wait::soon(what, async || {
+        wait::every(wait::STATUS_INTERVAL, what, wait::SOON, async || {
             self.says_it_leads().await.filter(|at| wanted(*at))
         })
         .await

@@ -45,7 +45,8 @@ pub(crate) async fn with(requirements: &str) -> Option<PathBuf> {
             "--quiet",
             "--disable-pip-version-check",
         ])
-        .arg("--no-deps")
+        // Python compiles the modules that a test imports, which are far fewer.
+        .args(["--no-deps", "--no-compile"])
         .arg("--requirement")
         .arg(&list);
     for command in [&mut make, &mut install] {

@@ -88,6 +88,11 @@ impl Wrangler {
             .env("TMPDIR", self.home())
             .env("CI", "1")
             .env("NO_COLOR", "1")
+            // Each command would compile wrangler's large bundle again.
+            .env(
+                "NODE_COMPILE_CACHE",
+                concat!(env!("CARGO_TARGET_TMPDIR"), "/node"),
+            )
             .env("WRANGLER_SEND_METRICS", "false")
             // With the banner goes the search for a newer version: no test waits for the world outside.
             .env("WRANGLER_HIDE_BANNER", "true")

@@ -6,6 +6,7 @@ use tidemark_tests::{Api, Cell, Layout, Node, Point, Reply, wait};
 
 use super::{alone, restore_out_of};
 use crate::PROGRAM;
+use crate::scenarios::PATIENCE;
 
 /// Where the leader is about to write the content of a branch.
 pub(crate) const BEFORE_FILL: &str = "primary::before_fill";
@@ -33,6 +34,24 @@ async fn send(node: &Node, method: Method, path: &str, body: &Value) -> Reply {
     reply.await.expect("the node answers")
 }
 
+/// Sends a write as the API asks of clients: again under the same request id, if an election left its outcome unknown.
+async fn decided(node: &Node, path: &str, headers: &[(&str, &str)], body: &Value) -> Reply {
+    let id = uuid::Uuid::new_v4().to_string();
+    let own = [
+        ("content-type", "application/json"),
+        ("tidemark-request-id", &id),
+    ];
+    let (api, path, headers) = (node.api(), Api::path(path), [&own[..], headers].concat());
+    let mut is_in_doubt = false;
+    wait::until("the write has an outcome", PATIENCE, async || {
+        let reply = api.send(Method::POST, &path, &headers, body.to_string());
+        let reply = reply.await.expect("the node answers");
+        is_in_doubt |= reply.error().1.contains("is unknown");
+        (!is_in_doubt || !matches!(reply.status, 424 | 503)).then_some(reply)
+    })
+    .await
+}
+
 /// Makes the branch `copy` of `shop`, as it is now.
 async fn branch(node: &Node) -> Value {
     let body = json!({ "name": "copy" });
@@ -58,6 +77,9 @@ async fn branch_is_read_at_every_node_and_completed_by_the_next_leader() {
     api.create("shop").await;
     api.query("shop", LARGE).ok().await;
     cell.verified(wait::SOON).await;
+    // On a busy machine the large write may have cost the leader its lease.
+    let leader = cell.leader().await;
+    let api = cell.voters[leader].api();
     for voter in &mut cell.voters {
         voter.tell(&HOLD_BACK).await;
     }
@@ -111,16 +133,25 @@ async fn branch_is_read_at_every_node_and_completed_by_the_next_leader() {
     let read = api.query("copy", VALUES).bookmark(&mark).ok().await;
     assert_eq!(read.rows()[0]["v"], "first");
     assert_eq!(has_content(&cell.voters[successor]).await, Some(false));
-    cell.voters[successor].tell(&LET_COME).await;
-    let write = api.query("copy", INSERT).bookmark(&mark);
-    let written = write.header("tidemark-deadline", "30s").ok().await;
+    // Either of the two may lead from here on: a voter that is late with a large write leaves no majority.
+    let alive: Vec<_> = cell.members().filter(|at| *at != leader).collect();
+    for at in &alive {
+        cell.voters[*at].tell(&LET_COME).await;
+    }
+    let insert = json!({ "sql": INSERT });
+    let headers = [("x-d1-bookmark", &*mark), ("tidemark-deadline", "30s")];
+    let written = decided(&cell.voters[successor], "copy/query", &headers, &insert).await;
+    assert_eq!(written.status, 200, "{}", written.text);
 
     // With a voter that cannot confirm the origin, the content comes before the name.
-    cell.voters[successor].tell(&HOLD_BACK).await;
+    for at in &alive {
+        cell.voters[*at].tell(&HOLD_BACK).await;
+    }
     let body = json!({ "name": "twig", "bookmark": mark });
-    let twig = send(&cell.voters[successor], Method::POST, "copy/branch", &body).await;
+    let twig = decided(&cell.voters[successor], "copy/branch", &[], &body).await;
     assert_eq!(twig.status, 200, "{}", twig.text);
-    api.query("twig", INSERT).ok().await;
+    let own = decided(&cell.voters[successor], "twig/query", &[], &insert).await;
+    assert_eq!(own.status, 200, "{}", own.text);
 
     cell.voters[leader].start();
     cell.voters[leader].ready().await;
