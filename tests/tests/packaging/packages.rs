@@ -1,4 +1,4 @@
-//! Packages that `deploy/package` makes: each is installed into an empty place, and its program runs a cluster.
+//! Installs each package that `deploy/package` makes. Its program must run a cluster, and its README must find the manual.
 
 use std::path::Path;
 use std::process::Command;
@@ -40,10 +40,12 @@ async fn each_package_installs_a_program_that_runs_a_cluster() {
         .arg(&home))
     .await;
     serves(&home.join("tidemark"), place).await;
+    assert_links_resolve(&home);
 
     let home = below("deb");
     run(Command::new("dpkg-deb").args(["-x", deb]).arg(&home)).await;
     serves(&home.join("usr/bin/tidemark"), place).await;
+    assert_links_resolve(&home.join("usr/share/doc/tidemark"));
 
     let home = below("wheel");
     run(Command::new("python3").args(["-m", "venv"]).arg(&home)).await;
@@ -62,6 +64,22 @@ async fn each_package_installs_a_program_that_runs_a_cluster() {
     ];
     run(Command::new("npm").args(install).arg(&home)).await;
     serves(&home.join("node_modules/.bin/tidemark"), place).await;
+    assert_links_resolve(&home.join("node_modules/tidemark"));
+}
+
+/// Panics unless every relative link of the README in `directory` leads to a file or folder.
+fn assert_links_resolve(directory: &Path) {
+    let readme = std::fs::read_to_string(directory.join("README.md")).expect("a packed README");
+    let links = readme.split("](").skip(1);
+    let links = links.filter_map(|rest| rest.split([')', '#']).next());
+    let relative: Vec<_> = links
+        .filter(|link| !link.is_empty() && !link.contains(':'))
+        .collect();
+    assert!(!relative.is_empty(), "the README links to the manual");
+    for link in relative {
+        let path = directory.join(link);
+        assert!(path.exists(), "{} is not packed", path.display());
+    }
 }
 
 /// Runs the three regions of a first start, and asks one.
