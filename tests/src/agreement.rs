@@ -1,4 +1,4 @@
-//! Whether nodes have the same: every database at the same position, with the content that it says.
+//! Checks that nodes have every database at the same position, and that its pages match the checksum.
 
 use std::time::Duration;
 

@@ -1,4 +1,4 @@
-//! The HTTP face as any client without a library sees it.
+//! A plain HTTP client of a node.
 
 use std::path::Path;
 use std::time::Duration;
@@ -64,7 +64,7 @@ impl Api {
         }
     }
 
-    /// The same, by TLS: the authorities in this file are believed.
+    /// A client of a node of this build that uses TLS, and trusts the authorities in this file.
     pub fn believing(base: &str, roots: &Path) -> Self {
         let trust = Trust::file(roots.to_owned()).expect("a file of authorities");
         Self {

@@ -1,10 +1,10 @@
-//! A cluster's own authority, and the certificate that all its nodes on loopback show, as files that change.
+//! A cluster's certificate authority and the certificate of its nodes, as files that a test can renew.
 
 use std::path::{Path, PathBuf};
 
 use rcgen::{BasicConstraints, CertificateParams, CertifiedIssuer, DnType, IsCa, KeyPair};
 
-/// Writes a certificate and its key where nodes are told to find them.
+/// Writes a certificate and its key where the flags of the nodes point.
 #[derive(Debug)]
 pub struct Authority {
     directory: PathBuf,
@@ -23,7 +23,7 @@ impl Authority {
         authority
     }
 
-    /// The words that have a node show the certificate, believe the authority, and take plain HTTP from nobody.
+    /// The flags that make a node use the certificate, trust the authority, and refuse plain HTTP.
     pub fn words(&self) -> Vec<String> {
         let path = |path: PathBuf| path.display().to_string();
         let words = [

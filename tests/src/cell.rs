@@ -1,4 +1,4 @@
-//! Voters and replicas that find the one of them that leads.
+//! Several voters, and replicas that follow their leader.
 
 use std::collections::BTreeSet;
 use std::net::{Ipv4Addr, SocketAddr};
@@ -12,11 +12,11 @@ use tidemark_deploy::{Link, Relay};
 
 use crate::agreement;
 use crate::authority::Authority;
+use crate::changing_cell::cell_command;
 use crate::cluster::{CLUSTER_SECRET, PRIMARY_REGION};
-use crate::growing::cell_command;
+use crate::links::Links;
 use crate::node::Node;
 use crate::wait;
-use crate::ways::Ways;
 
 /// How long a look at one node may take.
 const LOOK_WAIT: Duration = Duration::from_secs(1);
@@ -49,13 +49,13 @@ pub struct Cell {
     pub voters: Vec<Node>,
     /// The replicas.
     pub replicas: Vec<Node>,
-    /// The ways between voters, if the [`Layout`] has relays.
-    pub ways: Ways,
+    /// The links between voters, if the [`Layout`] has relays.
+    pub links: Links,
     /// Places of voters that are no members any more. Their processes are gone.
     gone: BTreeSet<usize>,
-    /// A relay before each voter, if the cell was started [with them](Cell::behind_doors): replicas reach it by
+    /// A relay before each voter, if the cell was started [with them](Cell::behind_fronts): replicas reach it by
     /// that, and so does what other voters hand on to it. Clients of the test reach it directly.
-    pub doors: Vec<Relay>,
+    pub fronts: Vec<Relay>,
     program: PathBuf,
     // Last: the directories go when the processes have.
     directory: TempDir,
@@ -69,28 +69,28 @@ impl Cell {
 
     /// Starts what `layout` says, and waits until all are ready.
     pub async fn of(program: &str, layout: Layout) -> Self {
-        Self::told(program, layout, &[]).await
+        Self::with_flags(program, layout, &[]).await
     }
 
     /// Starts what `layout` says, with these words on every node's command line.
-    pub async fn told(program: &str, layout: Layout, words: &[&str]) -> Self {
+    pub async fn with_flags(program: &str, layout: Layout, words: &[&str]) -> Self {
         Self::begin(program, layout, false, None, words).await
     }
 
-    /// The same, with TLS everywhere and no plain HTTP anywhere.
+    /// Like [`Cell::of`], with TLS everywhere.
     pub async fn encrypted(program: &str, layout: Layout, authority: &Authority) -> Self {
         Self::begin(program, layout, false, Some(authority), &[]).await
     }
 
-    /// The same, with a relay before each voter.
-    pub async fn behind_doors(program: &str, layout: Layout) -> Self {
+    /// Like [`Cell::of`], with a relay before each voter.
+    pub async fn behind_fronts(program: &str, layout: Layout) -> Self {
         Self::begin(program, layout, true, None, &[]).await
     }
 
     async fn begin(
         program: &str,
         layout: Layout,
-        behind_doors: bool,
+        behind_fronts: bool,
         authority: Option<&Authority>,
         words: &[&str],
     ) -> Self {
@@ -112,18 +112,18 @@ impl Cell {
             }
         }
         let addresses: Vec<_> = voters.iter().map(Node::address).collect();
-        let mut ways = if layout.relays {
-            Ways::between(&addresses).await
+        let mut links = if layout.relays {
+            Links::between(&addresses).await
         } else {
-            Ways::default()
+            Links::default()
         };
-        let doors = if behind_doors {
-            doors_before(&addresses).await
+        let fronts = if behind_fronts {
+            fronts_before(&addresses).await
         } else {
             Vec::new()
         };
-        let urls: Vec<_> = if behind_doors {
-            let addresses = doors.iter().map(Relay::address);
+        let urls: Vec<_> = if behind_fronts {
+            let addresses = fronts.iter().map(Relay::address);
             addresses
                 .map(|address| format!("http://{address}"))
                 .collect()
@@ -147,7 +147,7 @@ impl Cell {
             if layout.voters > 1 {
                 words.extend(["--voter".to_owned(), list.join(",")]);
             }
-            for (other, url) in ways.from(at) {
+            for (other, url) in links.from(at) {
                 words.extend([
                     "--via".to_owned(),
                     format!("{}={url}", Self::voter_id(other)),
@@ -158,7 +158,7 @@ impl Cell {
         let mut replicas = Vec::new();
         for number in 1..=layout.replicas {
             let upstreams = if layout.relays {
-                ways.of_replica(number - 1, &addresses).await
+                links.of_replica(number - 1, &addresses).await
             } else {
                 urls.clone()
             };
@@ -166,10 +166,10 @@ impl Cell {
             let mut words: Vec<_> = line.map(str::to_owned).into();
             words.push(upstreams.join(","));
             if layout.relays {
-                // The same ways to a voter that another names.
-                let ways = (0..).zip(&upstreams);
-                let ways = ways.map(|(at, url)| format!("{}={url}", Self::voter_id(at)));
-                words.extend(["--via".to_owned(), ways.collect::<Vec<_>>().join(",")]);
+                // The same links to a voter that another names.
+                let links = (0..).zip(&upstreams);
+                let links = links.map(|(at, url)| format!("{}={url}", Self::voter_id(at)));
+                words.extend(["--via".to_owned(), links.collect::<Vec<_>>().join(",")]);
             }
             words.extend(common.clone());
             let name = format!("replica {number}");
@@ -183,9 +183,9 @@ impl Cell {
         let mut cell = Self {
             replicas,
             voters,
-            ways,
+            links,
             gone: BTreeSet::new(),
-            doors,
+            fronts,
             program: program.to_owned(),
             directory,
         };
@@ -348,12 +348,12 @@ impl Cell {
 }
 
 /// An open relay before everybody who listens on these addresses.
-async fn doors_before(addresses: &[SocketAddr]) -> Vec<Relay> {
+async fn fronts_before(addresses: &[SocketAddr]) -> Vec<Relay> {
     let any = SocketAddr::from((Ipv4Addr::LOCALHOST, 0));
-    let mut doors = Vec::new();
+    let mut fronts = Vec::new();
     for target in addresses {
-        let door = Relay::start(any, *target, Link::default(), 0).await;
-        doors.push(door.expect("start a relay on loopback"));
+        let front = Relay::start(any, *target, Link::default(), 0).await;
+        fronts.push(front.expect("start a relay on loopback"));
     }
-    doors
+    fronts
 }

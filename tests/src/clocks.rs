@@ -1,8 +1,7 @@
-//! Wall clocks that can be set while a node runs.
+//! Wall clocks that a test can set while a node runs.
 //!
-//! A small library comes before the C library in the node's process (`clocks/clock.c`, built by the C compiler that the
-//! engine needs too) and adds to the time of day what a file says. Monotonic clocks are left alone, as a wall clock that is
-//! set leaves them. Note: libfaketime does the same, and waits for ever in a process whose allocator is jemalloc.
+//! The node preloads a small library (`clocks/clock.c`), which adds an offset from a file to the time of day. It leaves
+//! monotonic clocks alone. Note: libfaketime does the same, but hangs in a process whose allocator is jemalloc.
 
 use std::fs::OpenOptions;
 use std::os::unix::fs::FileExt;

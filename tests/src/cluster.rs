@@ -22,7 +22,7 @@ pub(crate) const CLUSTER_SECRET: &str = "secret-of-the-tests";
 pub struct Place {
     /// Its region.
     pub region: &'static str,
-    /// The way between it and the primary.
+    /// The link between it and the primary.
     pub link: Link,
 }
 
@@ -44,16 +44,16 @@ impl Place {
     }
 }
 
-/// Nodes that run, and the ways between them.
+/// Nodes that run, and the links between them.
 #[derive(Debug)]
 pub struct Cluster {
     /// The primary.
     pub primary: Node,
     /// A replica per place.
     pub replicas: Vec<Node>,
-    /// The way of each replica to its upstream.
-    pub ways: Vec<Relay>,
-    /// The way of clients to each node, the primary first: it says that it is reached there. None, unless the
+    /// The link of each replica to its upstream.
+    pub links: Vec<Relay>,
+    /// The link of clients to each node, the primary first: it says that it is reached there. None, unless the
     /// cluster is [seen from](Cluster::seen_from) somewhere.
     pub fronts: Vec<Relay>,
     // Last: the directories go when the processes have.
@@ -63,15 +63,15 @@ pub struct Cluster {
 impl Cluster {
     /// Starts a primary and a replica per place, and waits until all are ready.
     pub async fn start(program: &str, places: &[Place]) -> Self {
-        Self::told(program, places, &[]).await
+        Self::with_flags(program, places, &[]).await
     }
 
-    /// The same, with these words on every node's command line.
-    pub async fn told(program: &str, places: &[Place], words: &[&str]) -> Self {
+    /// Like [`Cluster::start`], with these flags on every node's command line.
+    pub async fn with_flags(program: &str, places: &[Place], words: &[&str]) -> Self {
         Self::begin(program, places, words, &[]).await
     }
 
-    /// The same as [`Cluster::start`], for clients that are so far from each node, the primary first.
+    /// Like [`Cluster::start`], for clients that are so far from each node, the primary first.
     pub async fn seen_from(program: &str, places: &[Place], distances: &[Link]) -> Self {
         assert_eq!(distances.len(), 1 + places.len(), "one per node");
         Self::begin(program, places, &[], distances).await
@@ -97,20 +97,23 @@ impl Cluster {
             &home(PRIMARY_REGION),
             arguments("primary", PRIMARY_REGION),
         );
-        let mut ways = Vec::new();
+        let mut links = Vec::new();
         let mut replicas = Vec::new();
         for (seed, Place { region, link }) in (0..).zip(places) {
-            let way = Relay::start(anywhere(), primary.address(), *link, seed).await;
-            let way = way.expect("start a relay on loopback");
+            let relay = Relay::start(anywhere(), primary.address(), *link, seed).await;
+            let relay = relay.expect("start a relay on loopback");
             let mut words = arguments("replica", region);
-            words.extend(["--upstream".to_owned(), format!("http://{}", way.address())]);
+            words.extend([
+                "--upstream".to_owned(),
+                format!("http://{}", relay.address()),
+            ]);
             replicas.push(Node::new(
                 &format!("replica {region}"),
                 program,
                 &home(region),
                 words,
             ));
-            ways.push(way);
+            links.push(relay);
         }
         let mut fronts = Vec::new();
         let nodes = std::iter::once(&mut primary).chain(&mut replicas);
@@ -124,7 +127,7 @@ impl Cluster {
         let mut cluster = Self {
             primary,
             replicas,
-            ways,
+            links,
             fronts,
             _directory: directory,
         };

@@ -1,5 +1,4 @@
-//! Nodes that may have little: memory, or speed of the disk that their files are on. The kernel holds them to it (cgroups,
-//! both versions).
+//! Nodes with limited memory or disk speed. The kernel enforces the limit (cgroups, both versions).
 
 use std::fs;
 use std::io;

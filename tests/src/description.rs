@@ -1,7 +1,6 @@
-//! The description of the API, to hold answers against.
+//! Validates answers against the OpenAPI description.
 //!
-//! For this it is read more strictly than it is written: an object has the properties that are described and no
-//! others, so that an answer cannot say more than the description does.
+//! The validation is stricter than the description: an object may have no properties besides the described ones.
 
 use std::collections::HashMap;
 use std::fmt::Write as _;
@@ -124,11 +123,11 @@ impl Description {
 
     /// Holds an answer against the description; says how they differ.
     pub fn check(&self, method: &Method, path: &str, reply: &Reply) -> Result<(), String> {
-        let said = self.judged(method, path, reply);
+        let said = self.compare(method, path, reply);
         said.map_err(|why| format!("{method} {path}: {} {}: {why}", reply.status, reply.text))
     }
 
-    fn judged(&self, method: &Method, path: &str, reply: &Reply) -> Result<(), String> {
+    fn compare(&self, method: &Method, path: &str, reply: &Reply) -> Result<(), String> {
         if path == "/" || LEFT_OUT.iter().any(|left_out| path.starts_with(left_out)) {
             return Ok(());
         }

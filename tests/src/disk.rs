@@ -1,22 +1,22 @@
-//! Disks that can be made to fail, below nodes that run unchanged.
+//! Disks that fail under unchanged nodes.
 //!
-//! Each way is a program that stands in for the node's own, prepares what lies below it and becomes it:
-//! hand [`Faults::program`] to [`Cell::of`](crate::Cell::of), or use [`SmallDiskCell`] or [`PoweredCell`].
+//! Each kind is a script that prepares the disk and then runs the node. Pass [`FailingCalls::program`] to
+//! [`Cell::of`](crate::Cell::of), or use [`SmallDiskCell`] or [`PoweredCell`].
 //!
-//! - [`Faults`]: calls of the C library fail with an error of choice, from a moment of choice on (libfiu).
-//! - [`SmallDiskCell`]: every node's files are on a file system of their own that can be filled and freed.
-//! - [`PoweredCell`]: every node's files are on a file system of their own that loses what was not synced.
+//! - [`FailingCalls`]: calls of the C library fail with a chosen error, from a chosen moment on (libfiu).
+//! - [`SmallDiskCell`]: each node has its own file system, which a test can fill and free.
+//! - [`PoweredCell`]: each node has its own file system, which loses what was not synced.
 
 use std::fs::Permissions;
 use std::os::unix::fs::PermissionsExt;
 use std::path::Path;
 
-mod faults;
+mod failing_calls;
 mod powered;
 mod small;
 mod volatile;
 
-pub use faults::{Call, Errno, Faults};
+pub use failing_calls::{Call, Errno, FailingCalls};
 pub use powered::PoweredCell;
 pub use small::SmallDiskCell;
 pub use volatile::Lost;

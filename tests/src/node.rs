@@ -35,12 +35,12 @@ pub struct Node {
     /// Whose certificates its clients believe. None: it speaks plain HTTP.
     roots: Option<PathBuf>,
     process: Option<Child>,
-    /// Where it hears of points.
-    ear: Option<ChildStdin>,
+    /// Its standard input, from which it reads fail points.
+    stdin: Option<ChildStdin>,
     running: Running,
 }
 
-/// The process of a node at any time, for whoever measures it while others start and kill it.
+/// A node's current process, for a thread that measures it while the test kills and restarts it.
 #[derive(Clone, Debug, Default)]
 pub struct Running(Arc<AtomicU32>);
 
@@ -69,7 +69,7 @@ impl Node {
             address: free_address(),
             roots: None,
             process: None,
-            ear: None,
+            stdin: None,
             running: Running::default(),
         }
     }
@@ -172,25 +172,25 @@ impl Node {
             command.env_remove(variable);
         }
         let mut process = command.spawn().expect("start the node's process");
-        self.ear = process.stdin.take();
+        self.stdin = process.stdin.take();
         self.running.set(Some(process.id()));
         self.process = Some(process);
     }
 
-    /// Has the running process die or err at a point, from now on: waits until it has heard, or has died of it.
-    pub async fn tell(&mut self, point: &Point) {
+    /// Sets a fail point in the running process. Waits until the process has confirmed that, or has crashed.
+    pub async fn set_point(&mut self, point: &Point) {
         let heard = points::heard(point);
         let times = |log: String| log.lines().filter(|line| *line == heard).count();
         let before = times(self.log());
-        let ear = self.ear.as_mut().expect("a running node");
-        writeln!(ear, "{point}").expect("tell a running node");
+        let stdin = self.stdin.as_mut().expect("a running node");
+        writeln!(stdin, "{point}").expect("tell a running node");
         wait::soon("a node hears what it is told", async || {
             (times(self.log()) > before || self.ended().is_some()).then_some(())
         })
         .await;
     }
 
-    /// Waits until the process has died at this point, as it was told.
+    /// Waits until the process has crashed at this point.
     pub async fn dies_at(&mut self, name: &str, deadline: Duration) {
         let what = format!("{} dies at {name}", self.name);
         let ended = wait::until(&what, deadline, async || self.ended()).await;
@@ -201,7 +201,7 @@ impl Node {
             .lines()
             .rev()
             .find(|line| line.contains("the process ends at"));
-        assert_eq!(last, Some(&*points::epitaph(name)), "{}", self.name);
+        assert_eq!(last, Some(&*points::crash_line(name)), "{}", self.name);
         eprintln!("died at {name}");
     }
 
@@ -238,7 +238,7 @@ impl Node {
         self.ready_within(wait::SOON).await;
     }
 
-    /// The same with this deadline.
+    /// Like [`Node::ready`], with this deadline.
     pub async fn ready_within(&mut self, deadline: Duration) {
         let api = self.api();
         let name = self.name.clone();

@@ -1,10 +1,10 @@
-//! Named points of the product at which a test has a node die, or do the wrong thing.
+//! Fail points: named places in the product at which a test makes a node crash or misbehave.
 //!
-//! The points are `fail` points: nothing at all in a binary that is built without that crate's feature, which only
-//! builds for tests ask for. A test tells a running node by its standard input ([`Point`], [`Node::tell`]), the
-//! node's process hears it here ([`listen`]), so that a point can be armed in a node that leads.
+//! They compile to nothing without the feature `failpoints` of the crate `fail`, which only tests turn on. A test writes a
+//! [`Point`] to a node's standard input ([`Node::set_point`]), and the node reads it in [`listen`]. So a test can set a point
+//! in a node that already leads.
 //!
-//! [`Node::tell`]: crate::Node::tell
+//! [`Node::set_point`]: crate::Node::set_point
 
 use std::fmt;
 use std::io::BufRead;
@@ -15,7 +15,7 @@ pub(crate) const VARIABLE: &str = "POINTS_FROM";
 /// The value of [`VARIABLE`].
 pub(crate) const STDIN: &str = "stdin";
 
-/// What a node is told.
+/// A fail point, and what a node does there.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum Point {
     /// The process ends, as if killed, when it passes the point for the `nth` time.
@@ -44,16 +44,16 @@ impl fmt::Display for Point {
 }
 
 /// What a node logs last that dies at a point.
-pub(crate) fn epitaph(name: &str) -> String {
+pub(crate) fn crash_line(name: &str) -> String {
     format!("the process ends at {name}")
 }
 
-/// What a node logs once it will do as it was told.
+/// The line with which a node confirms that it has set a point.
 pub(crate) fn heard(point: &Point) -> String {
     format!("told: {point}")
 }
 
-/// In a node's process: does what it is told, if anybody is to tell it.
+/// Sets the points that arrive on standard input. Does nothing unless the harness started this process.
 pub fn listen() {
     if std::env::var(VARIABLE).as_deref() != Ok(STDIN) {
         return;
@@ -75,7 +75,7 @@ fn obey(line: &str) {
             let name = name.to_owned();
             let told = fail::cfg_callback(name.clone(), move || {
                 if left.fetch_sub(1, Ordering::Relaxed) == 1 {
-                    eprintln!("{}", epitaph(&name));
+                    eprintln!("{}", crash_line(&name));
                     // No destructor runs, no buffer is written.
                     std::process::abort();
                 }

@@ -1,4 +1,4 @@
-//! Programs of others, and whatever they start themselves: none outlives its test or its deadline.
+//! Runs other programs. Neither they nor their children outlive the test or their deadline.
 
 use std::fs::File;
 use std::io::{self, Read, Seek};

@@ -1,13 +1,12 @@
-//! Sessions of clients without a library: raw HTTP, over the REST API or a Worker's binding, by the rules that
-//! Cloudflare's own client has.
+//! Sessions over raw HTTP, through the REST API or a Worker's binding. They follow the rules of Cloudflare's own client.
 //!
-//! - Each request carries the session's token: at first a constraint, then the greatest bookmark of the
-//!   answers so far. It goes to a node picked anew.
-//! - Several requests of a session are under way at once, so that answers come out of order.
-//! - What fails is not tried again: a write may stay in doubt.
+//! - Each request goes to a random node with the session's token: a constraint at first, then the greatest bookmark of the
+//!   answers so far.
+//! - A session has several requests in flight, so answers arrive out of order.
+//! - A session never retries, so a write may stay in doubt.
 //!
-//! *Careless* clients do the same without a token. What a session is promised they are not, so the same judge has
-//! to find fault with them: else nothing was to be seen at all.
+//! *Careless* clients do the same without a token. The checker must find violations in their history. Otherwise the replicas
+//! did not lag enough for the test to show anything.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -18,21 +17,21 @@ use tokio::task::JoinSet;
 
 use crate::api::Api;
 use crate::history::{History, Recorder, Summary, Violation, broken_guarantees};
-use crate::lagging::Lagging;
+use crate::lagging_cluster::LaggingCluster;
 use crate::seed::Seed;
 use crate::wait;
 use crate::workload::{DATABASE, Table, agreed_rows, assert_sound};
 
-mod door;
-mod lane;
+mod endpoint;
+mod requester;
 mod token;
 
-use door::Door;
-use lane::Lane;
+use endpoint::Endpoint;
+use requester::Requester;
 use token::Token;
 
 /// Requests of one session that are under way at once.
-const LANES: u32 = 2;
+const REQUESTERS: u32 = 2;
 /// Careless clients have numbers from here.
 const CARELESS_FROM: u32 = 1000;
 
@@ -41,7 +40,7 @@ const CARELESS_FROM: u32 = 1000;
 pub struct Sessions {
     recorder: Arc<Recorder>,
     stop: Arc<AtomicBool>,
-    lanes: JoinSet<()>,
+    requesters: JoinSet<()>,
 }
 
 /// What a sound run was like.
@@ -56,7 +55,7 @@ pub struct Findings {
 impl Sessions {
     /// Makes the table and sets so many sessions to work for each of: the REST API, the binding, both in turn;
     /// and a careless client for each.
-    pub async fn start(cluster: &Lagging, seed: Seed, each: u32, rest: Duration) -> Self {
+    pub async fn start(cluster: &LaggingCluster, seed: Seed, each: u32, rest: Duration) -> Self {
         let api = cluster.primary.api();
         api.create(DATABASE).await;
         api.query(DATABASE, &Table::of(0).create).ok().await;
@@ -64,47 +63,49 @@ impl Sessions {
         let recorder = Arc::new(Recorder::default());
         let stop = Arc::new(AtomicBool::new(false));
         let nodes: Arc<[Api]> = cluster.nodes().map(|node| node.api()).collect();
-        let doors: [&'static [Door]; 3] = [
-            &[Door::Rest],
-            &[Door::Binding],
-            &[Door::Rest, Door::Binding],
+        let endpoints: [&'static [Endpoint]; 3] = [
+            &[Endpoint::Rest],
+            &[Endpoint::Binding],
+            &[Endpoint::Rest, Endpoint::Binding],
         ];
-        let mut lanes = JoinSet::new();
+        let mut requesters = JoinSet::new();
         let sessions = (0..each * 3).map(|number| (number, Token::new(number % 2 == 0)));
         let careless = (0..3).map(|number| (CARELESS_FROM + number, Token::careless()));
         for (number, token) in sessions.chain(careless) {
             let token = Arc::new(token);
-            for lane in 0..LANES {
-                let lane = number * LANES + lane;
-                let lane = Lane {
+            for requester in 0..REQUESTERS {
+                let requester = number * REQUESTERS + requester;
+                let requester = Requester {
                     session: number,
-                    number: lane,
-                    doors: doors[number as usize % doors.len()],
+                    number: requester,
+                    endpoints: endpoints[number as usize % endpoints.len()],
                     token: Arc::clone(&token),
                     nodes: Arc::clone(&nodes),
                     recorder: Arc::clone(&recorder),
                     stop: Arc::clone(&stop),
                     rest,
-                    random: seed.stream(1 + u64::from(lane)),
+                    random: seed.stream(1 + u64::from(requester)),
                 };
-                lanes.spawn(lane.run());
+                requesters.spawn(requester.run());
             }
         }
         Self {
             recorder,
             stop,
-            lanes,
+            requesters,
         }
     }
 
     /// Waits until `more` reads are answered. Panics if a client has ended meanwhile.
     pub async fn reads(&mut self, more: usize) {
         let Self {
-            recorder, lanes, ..
+            recorder,
+            requesters,
+            ..
         } = self;
         let goal = recorder.answered() + more;
         wait::soon("reads are answered", async || {
-            if let Some(ended) = lanes.try_join_next() {
+            if let Some(ended) = requesters.try_join_next() {
                 panic!("a client ended early: {ended:?}");
             }
             (recorder.answered() >= goal).then_some(())
@@ -114,9 +115,9 @@ impl Sessions {
 
     /// Stops the clients, waits until all nodes agree and have verified their content, and panics if a
     /// promise was broken.
-    pub async fn judged(mut self, cluster: &Lagging) -> Findings {
+    pub async fn check(mut self, cluster: &LaggingCluster) -> Findings {
         self.stop.store(true, Ordering::Relaxed);
-        while let Some(ended) = self.lanes.join_next().await {
+        while let Some(ended) = self.requesters.join_next().await {
             ended.expect("a client only takes notes");
         }
         let mut history = self.recorder.take();

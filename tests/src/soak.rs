@@ -1,18 +1,24 @@
-//! A cell under random faults for hours: what it promises holds, and what it takes of the machine does not grow.
+//! Runs a cell under random faults for hours. The guarantees must hold, and the use of resources must not grow.
 //!
-//! 1. Three voters and three replicas run as processes, each voter behind a relay of its own, the ways between voters
-//!    through relays too. Sixteen sessions, and readers and writers outside sessions, work on them.
-//! 2. The run goes in *epochs* of some minutes. During one, faults (`fault`) come and go; at its end all is healed, the
-//!    clients rest, all nodes must agree and find their checksums, and both judges look at the epoch's record. Then its
-//!    table is dropped, and the clients go on with the next: their sessions, and the values that they have used
-//!    up, are carried over; the record is forgotten.
-//! 3. Meanwhile every process is measured (`samples`): what it takes of memory, files, threads and disk. The
-//!    report has the trend of each process from its start to its end.
+//! 1. Three voters and three replicas run as processes. There are relays between the voters, and a *front* relay before each
+//!    voter, through which replicas follow it and other nodes forward requests. Sixteen sessions, eight writers and eight
+//!    readers use them.
+//! 2. The run has *epochs* of two minutes, each with its own table. Faults (`fault`) come and go. A write must be
+//!    acknowledged after each fault, and during each that leaves a majority.
+//! 3. At the end of an epoch all faults are undone and the clients rest. All nodes must agree and verify their checksums, and
+//!    both checkers examine the epoch's history. The history is then dropped, which bounds the memory. The sessions'
+//!    bookmarks, the used values and the last state carry over, so the guarantees hold across epochs.
+//! 4. Every two seconds a thread samples the memory, open files and threads of each process, and the size of its files
+//!    (`samples`). The report has the best-fitting line, and the medians of the first and the last quarter.
 //!
-//! A voter and a replica, picked by the seed, are *elders*: they are cut off, slowed and stopped like the others, but
-//! their processes are never ended, so that they grow old.
+//! A process that was watched warm for a quarter of an hour has *grown* if the last median exceeds the first by more than a
+//! tenth and 8 MiB, or 8 files or threads. A voter takes long to become warm: it fills the log's cache, the recent
+//! transactions for replicas, and the table of 15 minutes' requests. Its disk space goes up and down with its log.
 //!
-//! An end before its time, for whatever reason, is a violation.
+//! The seed picks one voter and one replica to be *long-lived*. They suffer the other faults, but are never killed or
+//! restarted, so that some processes are as old as the run.
+//!
+//! Any early end, such as a client that stops or a missed deadline, is a violation.
 
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -29,7 +35,7 @@ mod report;
 mod samples;
 mod trend;
 
-use fault::Elders;
+use fault::LongLived;
 pub use report::{NodeTrend, Report, Silence};
 use samples::Samples;
 pub use trend::{Series, Trend};
@@ -60,11 +66,11 @@ pub struct Soak {
     pub seed: Seed,
     /// How long, not counting what begins before it is over.
     pub duration: Duration,
-    /// Length of an epoch, without its judgement.
+    /// Length of an epoch, without its check.
     pub epoch: Duration,
     /// How long a process has run before what it takes of the machine is taken for its habit.
     pub warm_up: Duration,
-    /// A promise that all nodes are told to break, by the name of its point: the soak has to find it.
+    /// A sabotage point to set on all nodes. The soak must then find a violation.
     pub saboteur: Option<&'static str>,
 }
 
@@ -98,11 +104,11 @@ impl Soak {
         report: Arc<Mutex<Report>>,
         epochs: tokio::sync::mpsc::Sender<()>,
     ) {
-        let mut cell = Cell::behind_doors(&self.program, LAYOUT).await;
+        let mut cell = Cell::behind_fronts(&self.program, LAYOUT).await;
         lock(&report).files = Some(cell.keep_files(true).to_owned());
         let mut random = self.seed.stream(FAULT_STREAM);
-        let elders = Elders::pick(&mut random);
-        let samples = Samples::begin(&cell, elders, &self);
+        let long_lived = LongLived::pick(&mut random);
+        let samples = Samples::begin(&cell, long_lived, &self);
         epoch::make_table(&cell, 0).await;
         if let Some(point) = self.saboteur {
             fault::sabotage(&mut cell, point).await;
@@ -117,7 +123,7 @@ impl Soak {
                 soak: &self,
                 cell: &mut cell,
                 random: &mut random,
-                elders,
+                long_lived,
                 report: &report,
             };
             (epoch, last) = run.through(epoch, length, last).await;

@@ -1,13 +1,13 @@
-//! Clients at work on a cell, and the record of what they were told.
+//! Clients that use a cell and record every answer.
 //!
-//! - *Writers* insert values, half of them through all nodes as an application would, half at one node
-//!   picked anew for each try. A write in doubt is tried again under its id, or given up and stays in doubt.
-//! - *Sessions* write and read at nodes picked anew, each request with the newest bookmark before it.
-//! - *Transactors* speak as libSQL's clients do: transactions that stay open, each request at a node picked anew.
-//! - *Readers* belong to no session: half take whatever a node has, half ask for everything.
+//! - *Writers* insert values. Half of them use all nodes, as an application would. The others pick one node for each attempt.
+//!   A writer retries a write in doubt under its id, or gives up and leaves it in doubt.
+//! - *Sessions* write and read at random nodes, each request with the newest bookmark so far.
+//! - *Transactors* run interactive transactions as libSQL's clients do, each step at a random node.
+//! - *Readers* have no session. Half of them accept any state, and half ask for the newest.
 //!
-//! They go on through whatever happens to the cluster and only take notes. An answer that no fault explains
-//! (a statement refused, a bookmark of a lost history) ends its client with a panic, which [`Workload`] passes on.
+//! The clients continue through every fault. A client panics at an answer that no fault explains, such as a refused statement
+//! or a bookmark of a lost history. [`Workload`] passes that panic on.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -75,13 +75,13 @@ impl Default for Load {
     }
 }
 
-/// One history of several that the same clients write, each in a table of its own, so that what was judged can be
+/// One history of several that the same clients write, each in a table of its own, so that what was checked can be
 /// forgotten.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct Epoch {
     /// From 0.
     pub number: u32,
-    /// By the clients' numbers, what each brings along from the epoch before. Whoever is missing begins anew.
+    /// Each client's state from the previous epoch, by its number. A client without one starts afresh.
     pub carried: Vec<Carried>,
 }
 
@@ -114,13 +114,13 @@ impl Workload {
         Self::of_epoch(cell, seed, load, &Epoch::default())
     }
 
-    /// The same on the table of an epoch, which is on all nodes already, by clients that go on from where they were.
+    /// Starts clients that continue from the previous epoch. The epoch's table must exist on all nodes.
     pub fn of_epoch(cell: &Cell, seed: Seed, load: Load, epoch: &Epoch) -> Self {
         let alone = cell.nodes().map(one_node).collect();
         Self::with_clients(cell, seed, load, epoch, &alone)
     }
 
-    /// The same with clients as applications have them: each has all nodes to choose from, and the default
+    /// Like [`Workload::start`], with clients as applications have them: each has all nodes to choose from, and the default
     /// deadline.
     pub async fn of_applications(cell: &Cell, seed: Seed, load: Load) -> Self {
         let all = (0..cell.nodes().count()).map(|first| cell.client(first));
@@ -221,9 +221,8 @@ impl Workload {
         .await;
     }
 
-    /// Lets every client finish what it is at; returns which checks find fault with what they were told, each
-    /// once, and what cannot be by the values alone, if the rows of `node` are what is there in the end. For nodes
-    /// that lie: a client that ends early for what it is told is no surprise.
+    /// Stops the clients, and returns what the two checkers find if `node` has the final rows. This is for sabotaged nodes, so
+    /// a client may have ended early.
     pub async fn findings(mut self, node: &Node) -> (Vec<Check>, Vec<Contradiction>) {
         self.stop.store(true, Ordering::Relaxed);
         while let Some(ended) = self.clients.join_next().await {
@@ -247,7 +246,7 @@ impl Workload {
         (self.recorder.acknowledged(), self.recorder.now())
     }
 
-    /// Whether a client has ended, which none does unless it is told what no fault explains.
+    /// Whether a client has ended, which happens only at an answer that no fault explains.
     pub fn lacks_clients(&mut self) -> bool {
         self.clients.try_join_next().is_some()
     }
@@ -257,7 +256,7 @@ impl Workload {
         self.end().await.0
     }
 
-    /// The same, and the epoch in which they go on.
+    /// Like [`Workload::stop`], and also returns the next epoch.
     pub async fn end(mut self) -> (History, Epoch) {
         self.stop.store(true, Ordering::Relaxed);
         let mut carried = Vec::new();
@@ -274,7 +273,7 @@ impl Workload {
 
     /// Stops the clients, waits until all nodes agree and have verified their content, and panics if the
     /// record contradicts it.
-    pub async fn judged(self, cell: &Cell, deadline: Duration) -> Summary {
+    pub async fn check(self, cell: &Cell, deadline: Duration) -> Summary {
         let epoch = self.epoch;
         let history = self.stop().await;
         let summary = Summary::of(&history);

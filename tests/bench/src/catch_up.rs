@@ -53,7 +53,7 @@ async fn on(way: Way<'_>, transactions: &[u64], rounds: usize) -> anyhow::Result
     let mut place = Place::near("WEUR");
     place.link.bytes_per_second = NonZeroU64::new(way.megabits * 1_000_000 / 8);
     let words = ["--stream-compression", way.compression];
-    let mut cluster = Cluster::told(&node_program()?, &[place], &words).await;
+    let mut cluster = Cluster::with_flags(&node_program()?, &[place], &words).await;
     let client = Cluster::client(&cluster.primary);
     client.create_database("behind").await?;
     let database = client.database("behind");

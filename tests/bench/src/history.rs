@@ -43,7 +43,7 @@ pub(crate) async fn run(
     ];
     let mut clusters = Vec::new();
     for (name, words) in nodes {
-        let cluster = Cluster::told(&program, &[], words).await;
+        let cluster = Cluster::with_flags(&program, &[], words).await;
         let client = Cluster::client(&cluster.primary);
         client.create_database("bench").await?;
         let sql = format!(

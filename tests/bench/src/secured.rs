@@ -50,7 +50,7 @@ pub(crate) async fn run(
         ["--token-key-file", &keys],
         ["--token", TOKEN],
     ];
-    let cluster = Cluster::told(&node_program()?, &[], &words.concat()).await;
+    let cluster = Cluster::with_flags(&node_program()?, &[], &words.concat()).await;
     let node = &cluster.primary;
     let client = Client::builder(node.url()).token(TOKEN).build()?;
     client.create_database("bench").await?;

@@ -39,7 +39,7 @@ pub(crate) async fn start() -> anyhow::Result<(Cluster, Vec<Region>)> {
         near: local.clone(),
         primary: local,
     }];
-    for ((replica, way), place) in cluster.replicas.iter().zip(&cluster.ways).zip(&places) {
+    for ((replica, way), place) in cluster.replicas.iter().zip(&cluster.links).zip(&places) {
         // A client there goes the same way to the primary as the replica does.
         let primary = Client::builder(format!("http://{}", way.address())).build()?;
         regions.push(Region {

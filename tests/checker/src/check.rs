@@ -1,17 +1,14 @@
-//! Judges a history: what was promised and not kept.
+//! Finds the violations in a history. The final rows are the one order that everything must fit.
 //!
-//! The rows in the end are the one order that everything has to fit into:
-//!
-//! - Each acknowledged value is there once, at the place that its writer was told; no refused one is, none
-//!   that nobody wrote is, and none is twice.
-//! - A write that was answered before another was sent is placed before it.
-//! - What a transaction wrote comes right behind what it had read: none other was between.
-//! - One `seq` has one checksum, one number of rows has one position, and between two of them `seq` grows by at
-//!   least what the rows grow: there is a single history. (It may grow by more: the number of a proposal that was
-//!   refused is not used again.) Bookmarks sort as the states do, whoever leads.
-//! - What a read saw is what is there in the end, up to the state it was answered from, and without gaps: nobody
-//!   ever saw what was not committed, nor what was not even sent yet.
-//! - A read is as fresh as it asked. One that asked for everything sees what any answer before it showed.
+//! - Each acknowledged value is there once, at the place that its answer named. No refused value is there, no value that no
+//!   client wrote, and none twice.
+//! - A write that was answered before another was sent precedes it.
+//! - A transaction's row directly follows the rows that it had read.
+//! - One `seq` has one checksum, and one number of rows has one position. Between two positions `seq` grows at least as much
+//!   as the rows. It may grow more, because the number of a refused proposal is not reused. Bookmarks sort as the states do,
+//!   across leaders.
+//! - A read saw the final rows up to its state, without gaps. So no client saw a row that was uncommitted or not yet sent.
+//! - A read is as fresh as it asked. A linearizable read sees what any earlier answer showed.
 //! - Sessions have their four guarantees ([`mod@sessions`]).
 
 use std::collections::{BTreeMap, HashMap, HashSet};
@@ -224,7 +221,7 @@ pub fn check(history: &History, rows: &[Entry]) -> Vec<Violation> {
     check_with(history, rows, &Check::ALL)
 }
 
-/// The same by some of the checks alone.
+/// Finds the violations by only some of the checks.
 pub fn check_with(history: &History, rows: &[Entry], checks: &[Check]) -> Vec<Violation> {
     let mut found = Vec::new();
     presence(history, rows, &mut found);

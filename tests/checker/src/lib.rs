@@ -1,14 +1,14 @@
-//! What clients did and what they were told: the record that a run under faults is judged by.
+//! Records what clients sent and received during faults, and checks that history.
 //!
-//! All write rows of one table, `entries(place INTEGER PRIMARY KEY, value)`, each value once, one row per
-//! transaction. Nothing is ever deleted, so a row's place is its number in the order of all commits, a state
-//! is told by the number of its rows, and the sequence number of a position says what that must be.
+//! All clients insert into one table, `entries(place INTEGER PRIMARY KEY, value)`: each value once, one row per transaction.
+//! Nothing is deleted. So a row's place is its rank among all commits, the number of rows identifies a state, and the
+//! sequence number of a position bounds that number.
 //!
-//! [`Recorder`] takes notes while the run goes on. Two judges look at the finished [`History`] and the rows that
-//! are there in the end: [`check`](check()) by everything that was told, [`check_values`] by the values alone,
-//! as if positions and places could lie. [`Summary`] is what a run says of itself.
+//! A [`Recorder`] collects the [`History`]. Two checkers compare it with the final rows. [`check`](check()) uses everything in
+//! the answers. [`check_values`] uses only the values, as if positions and places could be false. A [`Summary`] has the
+//! counts of a run.
 //!
-//! Nothing here waits, sends or runs: a simulation judges with it as well as a test of real processes.
+//! This crate does no IO and never waits, so the simulation uses it too.
 
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::{Duration, Instant};
@@ -55,7 +55,7 @@ pub struct Write {
     pub invoked: Moment,
     /// When its writer knew, or gave up.
     pub returned: Moment,
-    /// What its writer was told.
+    /// The answer that its writer got.
     pub fate: Fate,
 }
 

@@ -1,4 +1,4 @@
-//! How far anybody had come by each moment.
+//! The newest state that any client had seen by each moment.
 
 use super::Moment;
 
@@ -17,7 +17,7 @@ impl Seen {
         Self(known)
     }
 
-    /// What whoever sends a request at `moment` may rely on; 0 if nothing was answered before.
+    /// The state that a request sent at `moment` may rely on; 0 if nothing was answered before.
     pub(super) fn before(&self, moment: Moment) -> u64 {
         let before = self.0.partition_point(|(returned, _)| *returned < moment);
         before.checked_sub(1).map_or(0, |last| self.0[last].1)

@@ -1,4 +1,4 @@
-//! What a run says of itself: how much was done, what became of it, how long each change of leader took.
+//! The counts of a run, and how long each change of leader took.
 
 use std::collections::BTreeMap;
 use std::fmt;

@@ -1,8 +1,8 @@
-//! Judges a history by its values alone: no place, position or bookmark that anybody was told is believed.
+//! Checks a history by its values alone. It trusts no place, position or bookmark.
 //!
-//! The values of the rows in the end, in their order, are the one thing that is. A read has come as far as the
-//! newest value that it showed; a write is where its value is. The other judge ([`mod@super::check`]) shares no
-//! code with this one but the table of what was known when.
+//! The only truth is the order of the values in the final rows. A read has come as far as the newest value that it showed, and
+//! a write is where its value is. This checker shares no code with the other ([`mod@super::check`]), except the table of what
+//! was known when.
 
 use std::collections::{BTreeMap, HashMap};
 
@@ -13,7 +13,7 @@ use super::{Asked, Entry, Fate, History, Moment};
 #[cfg(test)]
 mod tests;
 
-/// What cannot be, if everybody was told the truth.
+/// Something that cannot happen if all answers were true.
 #[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
 pub enum Contradiction {
     /// Acknowledged, and not there.
@@ -153,7 +153,7 @@ pub fn check_values(history: &History, rows: &[Entry]) -> Vec<Contradiction> {
         }
     }
     for (number, session) in sessions {
-        session.judge(number, &mut found);
+        session.check(number, &mut found);
     }
     found
 }
@@ -256,7 +256,7 @@ struct Session {
 }
 
 impl Session {
-    fn judge(self, session: u32, found: &mut Vec<Contradiction>) {
+    fn check(self, session: u32, found: &mut Vec<Contradiction>) {
         let written = Seen::of(self.written.into_iter());
         let shown = Seen::of(self.shown.into_iter());
         let mut demand = |guarantee, from: u64, to: u64, enough: bool| {

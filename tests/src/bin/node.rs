@@ -1,5 +1,5 @@
-//! The `tidemark` program under a name of the test crate's own, so that cargo builds it for the tests
-//! and tells them where it is. As the tests build it, it dies or errs at named points if told to.
+//! The `tidemark` program as a target of this crate, so that cargo builds it for the tests and gives them its path. A test can
+//! make it crash or misbehave at fail points.
 
 use std::process::ExitCode;
 

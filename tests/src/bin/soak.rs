@@ -17,13 +17,13 @@ use clap::Parser;
 use tidemark_tests::Seed;
 use tidemark_tests::soak::{Report, Soak};
 
-/// Runs a cell and its replicas under random faults, judges what clients are told, measures what processes take.
+/// Runs a cell and its replicas under random faults, checks the clients' history, and measures the use of resources.
 #[derive(Parser)]
 struct Arguments {
     /// How long, such as 90s, 10m or 1h.
     #[arg(long, value_parser = humantime::parse_duration)]
     duration: Duration,
-    /// After how long the record is judged and forgotten.
+    /// After how long the record is checked and forgotten.
     #[arg(long, value_parser = humantime::parse_duration, default_value = "2m")]
     epoch: Duration,
     /// How long a process has run before its memory and its files are compared with later.
@@ -79,7 +79,7 @@ async fn main() -> anyhow::Result<ExitCode> {
     })
 }
 
-/// In one piece: whoever looks finds a whole report.
+/// Replaces the file at once, so that a reader finds a whole report.
 fn write(report: &Report, path: &std::path::Path) -> anyhow::Result<()> {
     let text = serde_json::to_string_pretty(report)?;
     let beside = path.with_extension("new");

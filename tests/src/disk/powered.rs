@@ -1,5 +1,5 @@
-//! Disks under whose nodes the power can fail: each node's files are on a file system of its own, served by this process
-//! (FUSE), which keeps in memory what was synced and what was not.
+//! A cell whose nodes can lose power. This process serves each node's file system (FUSE), and tracks in memory what was
+//! synced.
 
 use std::ffi::OsStr;
 use std::io;

@@ -1,11 +1,10 @@
-//! Files in memory that remember what of them was synced: what is left of them when the power fails is what a journalling
-//! file system may leave (ext4 with ordered data, as an example).
+//! Files in memory that track what was synced. After a power failure they hold what a journalling file system may leave, such
+//! as ext4 with ordered data.
 //!
-//! - The content of a file: what was synced with it. Each change since, a write or another length, may be there or not,
-//!   whatever became of the changes before it; of a write single sectors may be there, and where a file has become longer
-//!   zeros may be in the place of what was written.
-//! - Names (making, renaming, removing): those up to some moment, in order. Syncing a directory makes all of them
-//!   durable that came before, and so does syncing a file that has become longer, or another name.
+//! - Synced content survives. Each later write or change of length survives or not, independently of the others. A write may
+//!   survive in single sectors of 512 bytes. Where a file grew, zeros may replace what was written.
+//! - Creations, renames and removals survive in order, up to some moment. Syncing a directory makes all earlier ones durable.
+//!   So does syncing a file that has grown or has a new name.
 
 use std::collections::{BTreeMap, HashMap, VecDeque};
 use std::ffi::{OsStr, OsString};

@@ -1,12 +1,12 @@
-//! One epoch: faults, peace, judgement, and the table of the next.
+//! One epoch: inject faults, undo them, check the history, and create the next table.
 
 use std::time::{Duration, Instant};
 
 use parking_lot::Mutex;
 use tidemark_protocol::{DatabaseId, Position};
 
-use super::fault::{Elders, Fault};
-use super::report::{Judged, Report};
+use super::fault::{LongLived, SoakFault};
+use super::report::{CheckedEpoch, Report};
 use super::{LOAD, Soak, lock};
 use crate::cell::Cell;
 use crate::history::{Fate, History, check, check_values};
@@ -27,7 +27,7 @@ pub(super) struct Run<'a> {
     pub(super) soak: &'a Soak,
     pub(super) cell: &'a mut Cell,
     pub(super) random: &'a mut fastrand::Rng,
-    pub(super) elders: Elders,
+    pub(super) long_lived: LongLived,
     pub(super) report: &'a Mutex<Report>,
 }
 
@@ -48,7 +48,7 @@ impl Run<'_> {
         let nodes: Vec<_> = self.cell.nodes().collect();
         let (rows, reached) = settled_rows(&nodes, number).await;
         agreement::verified(&nodes, PATIENCE).await;
-        let judged = tokio::task::spawn_blocking(move || {
+        let checked = tokio::task::spawn_blocking(move || {
             let told = check(&history, &rows).into_iter();
             let values = check_values(&history, &rows).into_iter();
             let mut violations: Vec<_> = told
@@ -56,10 +56,10 @@ impl Run<'_> {
                 .chain(values.map(|one| one.to_string()))
                 .collect();
             violations.extend(last.and_then(|last| went_back(&history, last)));
-            Judged::of(&history, &struck, violations)
+            CheckedEpoch::of(&history, &struck, violations)
         });
-        let judged = judged.await.expect("judging does not fail");
-        lock(self.report).judged(number, judged);
+        let checked = checked.await.expect("checking does not fail");
+        lock(self.report).checked(number, checked);
 
         drop_table(self.cell, number).await;
         make_table(self.cell, next.number).await;
@@ -79,17 +79,17 @@ impl Run<'_> {
         while Instant::now() < ends {
             self.rest(&mut workload, PEACE_MAX).await;
             let leader = self.cell.leader().await;
-            let fault = Fault::any(self.cell, self.random, self.elders, leader);
+            let fault = SoakFault::any(self.cell, self.random, self.long_lived, leader);
             let (_, now) = workload.acknowledged();
             struck.push((now, fault.name()));
             lock(self.report).struck(fault.name());
             let hits_leader = match fault {
-                Fault::Voter(_, at) | Fault::RestartVoter(at) => at == leader,
-                Fault::Power => leader != self.elders.voter,
-                Fault::Door(..) | Fault::Replica(..) => false,
+                SoakFault::Voter(_, at) | SoakFault::RestartVoter(at) => at == leader,
+                SoakFault::Power => leader != self.long_lived.voter,
+                SoakFault::Front(..) | SoakFault::Replica(..) => false,
             };
             workload.fault(hits_leader.then_some(leader));
-            fault.strike(self.cell, self.elders).await;
+            fault.inject(self.cell, self.long_lived).await;
             self.rest(&mut workload, FAULT_MAX).await;
             if fault.leaves_a_majority() {
                 progress(&mut workload, fault.name()).await;

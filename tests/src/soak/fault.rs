@@ -1,19 +1,19 @@
-//! What happens to the nodes, at random.
+//! The random faults of a soak.
 
 use std::time::Duration;
 
 use tidemark_deploy::{Direction, Link};
 
-use crate::blow::Blow;
 use crate::cell::Cell;
+use crate::fault::Fault;
 use crate::points::Point;
 
 /// How long an end or a start of a process may take on a busy machine.
 const START_WAIT: Duration = Duration::from_secs(120);
 
-/// Those whose processes are never ended.
+/// The nodes whose processes are never ended.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub(super) struct Elders {
+pub(super) struct LongLived {
     /// A place among the voters.
     pub(super) voter: usize,
     /// A place among the replicas.
@@ -22,22 +22,22 @@ pub(super) struct Elders {
 
 /// Something that is done, and undone later.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub(super) enum Fault {
+pub(super) enum SoakFault {
     /// To one voter.
-    Voter(Blow, usize),
-    /// To the way by which replicas reach a voter, and other voters what they hand on to it.
-    Door(Door, usize),
+    Voter(Fault, usize),
+    /// To the link by which replicas reach a voter, and other voters what they hand on to it.
+    Front(FrontFault, usize),
     /// To a replica.
-    Replica(Stroke, usize),
-    /// A voter is told to stop, and started again.
+    Replica(ReplicaFault, usize),
+    /// A voter is stopped gracefully and started again.
     RestartVoter(usize),
-    /// The power fails at all nodes but the elders.
+    /// The power fails at all nodes but the long-lived nodes.
     Power,
 }
 
-/// What a door is like.
+/// A fault of the relay before a voter.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub(super) enum Door {
+pub(super) enum FrontFault {
     Shut,
     /// Nothing comes in.
     NoEntry,
@@ -48,13 +48,13 @@ pub(super) enum Door {
 
 /// What is done to a replica.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub(super) enum Stroke {
+pub(super) enum ReplicaFault {
     Kill,
     Freeze,
     Restart,
 }
 
-impl Elders {
+impl LongLived {
     pub(super) fn pick(random: &mut fastrand::Rng) -> Self {
         Self {
             voter: random.usize(..3),
@@ -63,12 +63,12 @@ impl Elders {
     }
 }
 
-impl Fault {
+impl SoakFault {
     /// One at random. No other must be at work.
     pub(super) fn any(
         cell: &Cell,
         random: &mut fastrand::Rng,
-        elders: Elders,
+        long_lived: LongLived,
         leader: usize,
     ) -> Self {
         // Leaders are the ones whose fall may show something.
@@ -79,32 +79,41 @@ impl Fault {
         };
         let replica = random.usize(..cell.replicas.len());
         let fault = match random.u32(..20) {
-            0..9 => Self::Voter(random.choice(Blow::ALL).expect("there are blows"), at),
+            0..9 => Self::Voter(random.choice(Fault::ALL).expect("there are faults"), at),
             9..13 => {
-                let doors = [Door::Shut, Door::NoEntry, Door::NoExit, Door::Slow];
-                Self::Door(random.choice(doors).expect("there are some"), at)
+                let fronts = [
+                    FrontFault::Shut,
+                    FrontFault::NoEntry,
+                    FrontFault::NoExit,
+                    FrontFault::Slow,
+                ];
+                Self::Front(random.choice(fronts).expect("there are some"), at)
             }
             13..18 => {
-                let strokes = [Stroke::Kill, Stroke::Freeze, Stroke::Restart];
-                Self::Replica(random.choice(strokes).expect("there are some"), replica)
+                let faults = [
+                    ReplicaFault::Kill,
+                    ReplicaFault::Freeze,
+                    ReplicaFault::Restart,
+                ];
+                Self::Replica(random.choice(faults).expect("there are some"), replica)
             }
             18 => Self::RestartVoter(at),
             _ => Self::Power,
         };
-        fault.sparing(elders)
+        fault.sparing(long_lived)
     }
 
-    /// The same, or something else in its place where it would end an elder.
-    fn sparing(self, elders: Elders) -> Self {
-        if self == Self::Voter(Blow::Kill, elders.voter) {
-            Self::Voter(Blow::Freeze, elders.voter)
-        } else if self == Self::RestartVoter(elders.voter) {
-            Self::Voter(Blow::Isolate, elders.voter)
-        } else if [Stroke::Kill, Stroke::Restart]
-            .map(|stroke| Self::Replica(stroke, elders.replica))
+    /// Returns this fault, or a milder one if it would end a long-lived process.
+    fn sparing(self, long_lived: LongLived) -> Self {
+        if self == Self::Voter(Fault::Kill, long_lived.voter) {
+            Self::Voter(Fault::Freeze, long_lived.voter)
+        } else if self == Self::RestartVoter(long_lived.voter) {
+            Self::Voter(Fault::Isolate, long_lived.voter)
+        } else if [ReplicaFault::Kill, ReplicaFault::Restart]
+            .map(|fault| Self::Replica(fault, long_lived.replica))
             .contains(&self)
         {
-            Self::Replica(Stroke::Freeze, elders.replica)
+            Self::Replica(ReplicaFault::Freeze, long_lived.replica)
         } else {
             self
         }
@@ -113,19 +122,19 @@ impl Fault {
     /// What it is called, without whom it hits.
     pub(super) fn name(self) -> &'static str {
         match self {
-            Self::Voter(Blow::Kill, _) => "voter killed",
-            Self::Voter(Blow::Freeze, _) => "voter stands still",
-            Self::Voter(Blow::Isolate, _) => "voter cut off from voters",
-            Self::Voter(Blow::Deafen, _) => "voter hears no voter",
-            Self::Voter(Blow::Mute, _) => "no voter hears a voter",
-            Self::Voter(Blow::Slow, _) => "slow ways between voters",
-            Self::Door(Door::Shut, _) => "door cut both ways",
-            Self::Door(Door::NoEntry, _) => "door cut inwards",
-            Self::Door(Door::NoExit, _) => "door cut outwards",
-            Self::Door(Door::Slow, _) => "slow door",
-            Self::Replica(Stroke::Kill, _) => "replica killed",
-            Self::Replica(Stroke::Freeze, _) => "replica stands still",
-            Self::Replica(Stroke::Restart, _) => "replica restarted",
+            Self::Voter(Fault::Kill, _) => "voter killed",
+            Self::Voter(Fault::Freeze, _) => "voter stands still",
+            Self::Voter(Fault::Isolate, _) => "voter cut off from voters",
+            Self::Voter(Fault::Deafen, _) => "voter hears no voter",
+            Self::Voter(Fault::Mute, _) => "no voter hears a voter",
+            Self::Voter(Fault::Slow, _) => "slow links between voters",
+            Self::Front(FrontFault::Shut, _) => "front cut both ways",
+            Self::Front(FrontFault::NoEntry, _) => "front cut inwards",
+            Self::Front(FrontFault::NoExit, _) => "front cut outwards",
+            Self::Front(FrontFault::Slow, _) => "slow front",
+            Self::Replica(ReplicaFault::Kill, _) => "replica killed",
+            Self::Replica(ReplicaFault::Freeze, _) => "replica stands still",
+            Self::Replica(ReplicaFault::Restart, _) => "replica restarted",
             Self::RestartVoter(_) => "voter restarted",
             Self::Power => "power fails",
         }
@@ -137,34 +146,34 @@ impl Fault {
     }
 
     /// Does it. What starts again by itself does so in [`undo`](Self::undo).
-    pub(super) async fn strike(self, cell: &mut Cell, elders: Elders) {
+    pub(super) async fn inject(self, cell: &mut Cell, long_lived: LongLived) {
         match self {
-            Self::Voter(blow, at) => blow.strike(cell, at),
-            Self::Door(Door::Shut, at) => cell.doors[at].cut_both(),
-            Self::Door(Door::NoEntry, at) => cell.doors[at].cut(Direction::ToTarget),
-            Self::Door(Door::NoExit, at) => cell.doors[at].cut(Direction::FromTarget),
-            Self::Door(Door::Slow, at) => cell.doors[at].set_link(Blow::SLOW),
-            Self::Replica(Stroke::Kill, at) => cell.replicas[at].kill(),
-            Self::Replica(Stroke::Freeze, at) => cell.replicas[at].freeze(),
-            Self::Replica(Stroke::Restart, at) => cell.replicas[at].stop().await,
+            Self::Voter(fault, at) => fault.inject(cell, at),
+            Self::Front(FrontFault::Shut, at) => cell.fronts[at].cut_both(),
+            Self::Front(FrontFault::NoEntry, at) => cell.fronts[at].cut(Direction::ToTarget),
+            Self::Front(FrontFault::NoExit, at) => cell.fronts[at].cut(Direction::FromTarget),
+            Self::Front(FrontFault::Slow, at) => cell.fronts[at].set_link(Fault::SLOW),
+            Self::Replica(ReplicaFault::Kill, at) => cell.replicas[at].kill(),
+            Self::Replica(ReplicaFault::Freeze, at) => cell.replicas[at].freeze(),
+            Self::Replica(ReplicaFault::Restart, at) => cell.replicas[at].stop().await,
             Self::RestartVoter(at) => cell.voters[at].stop().await,
             Self::Power => {
-                for at in (0..cell.voters.len()).filter(|at| *at != elders.voter) {
+                for at in (0..cell.voters.len()).filter(|at| *at != long_lived.voter) {
                     cell.voters[at].kill();
                 }
-                for at in (0..cell.replicas.len()).filter(|at| *at != elders.replica) {
+                for at in (0..cell.replicas.len()).filter(|at| *at != long_lived.replica) {
                     cell.replicas[at].kill();
                 }
             }
         }
     }
 
-    /// Undoes it, and waits until whoever was down is ready.
+    /// Undoes it, and waits until each restarted node is ready.
     pub(super) async fn undo(self, cell: &mut Cell) {
         match self {
-            Self::Voter(Blow::Kill, _)
+            Self::Voter(Fault::Kill, _)
             | Self::RestartVoter(_)
-            | Self::Replica(Stroke::Kill | Stroke::Restart, _)
+            | Self::Replica(ReplicaFault::Kill | ReplicaFault::Restart, _)
             | Self::Power => {
                 let down = cell
                     .nodes_mut()
@@ -175,12 +184,12 @@ impl Fault {
                     node.ready_within(START_WAIT).await;
                 }
             }
-            Self::Voter(blow, at) => blow.undo(cell, at).await,
-            Self::Door(_, at) => {
-                cell.doors[at].heal_both();
-                cell.doors[at].set_link(Link::default());
+            Self::Voter(fault, at) => fault.undo(cell, at).await,
+            Self::Front(_, at) => {
+                cell.fronts[at].heal_both();
+                cell.fronts[at].set_link(Link::default());
             }
-            Self::Replica(Stroke::Freeze, at) => cell.replicas[at].thaw(),
+            Self::Replica(ReplicaFault::Freeze, at) => cell.replicas[at].thaw(),
         }
     }
 }
@@ -190,10 +199,10 @@ impl Fault {
 pub(super) async fn sabotage(cell: &mut Cell, point: &'static str) {
     for node in cell.nodes_mut() {
         let (name, actions) = (point, "return");
-        node.tell(&Point::Set { name, actions }).await;
+        node.set_point(&Point::Set { name, actions }).await;
     }
     for replica in &mut cell.replicas {
         let (name, actions) = ("replica::before_apply", "sleep(1000)");
-        replica.tell(&Point::Set { name, actions }).await;
+        replica.set_point(&Point::Set { name, actions }).await;
     }
 }

@@ -1,4 +1,4 @@
-//! What a soak has to say, for people and for programs.
+//! A soak's report, as text and as JSON.
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -17,11 +17,11 @@ use crate::history::{Fate, History, Summary};
 const SHOWN_MAX: usize = 100;
 /// A process that was watched for less has no trend worth telling.
 const TREND_MIN: f64 = 60.0;
-/// From here on a process is judged by its trend.
-const JUDGED_MIN: f64 = 900.0;
+/// From here on a process is checked by its trend.
+const CHECKED_MIN: f64 = 900.0;
 /// What the middle of the last quarter may exceed that of the first by: a tenth, and so many MiB.
 const MIB_SLACK: f64 = 8.0;
-/// The same, of files and threads.
+/// The number of files or threads that a process may gain without having grown.
 const COUNT_SLACK: f64 = 8.0;
 
 /// All of it, so far.
@@ -31,7 +31,7 @@ pub struct Report {
     pub seed: u64,
     /// How long it went on.
     pub seconds: f64,
-    /// Epochs that were judged.
+    /// Epochs that were checked.
     pub epochs: u32,
     /// How often each fault was there.
     pub faults: BTreeMap<&'static str, u64>,
@@ -81,7 +81,7 @@ pub struct NodeTrend {
     /// Which of its processes, from 1.
     pub process: u32,
     /// Whether it was spared.
-    pub elder: bool,
+    pub is_long_lived: bool,
     /// MiB of memory.
     pub resident_mib: Trend,
     /// MiB of memory that no file is behind.
@@ -92,15 +92,15 @@ pub struct NodeTrend {
     pub threads: Trend,
 }
 
-/// An epoch's record, judged and counted.
-pub(super) struct Judged {
+/// An epoch's record, checked and counted.
+pub(super) struct CheckedEpoch {
     counts: BTreeMap<String, usize>,
     silence: (Duration, &'static str),
     gaps: Vec<Duration>,
     violations: Vec<String>,
 }
 
-impl Judged {
+impl CheckedEpoch {
     /// Of this history. `struck`: when there were which faults.
     pub(super) fn of(
         history: &History,
@@ -171,12 +171,12 @@ impl Report {
         *self.faults.entry(fault).or_default() += 1;
     }
 
-    pub(super) fn judged(&mut self, epoch: u32, judged: Judged) {
+    pub(super) fn checked(&mut self, epoch: u32, checked: CheckedEpoch) {
         self.epochs += 1;
-        for (what, count) in judged.counts {
+        for (what, count) in checked.counts {
             *self.clients.entry(what).or_default() += count;
         }
-        let (silence, fault) = judged.silence;
+        let (silence, fault) = checked.silence;
         if silence.as_secs_f64() > self.longest_silence.seconds {
             self.longest_silence = Silence {
                 seconds: silence.as_secs_f64(),
@@ -184,8 +184,8 @@ impl Report {
                 fault,
             };
         }
-        self.gaps.extend(judged.gaps);
-        for violation in judged.violations {
+        self.gaps.extend(checked.gaps);
+        for violation in checked.violations {
             self.violation(format!("epoch {epoch}: {violation}"));
         }
     }
@@ -233,7 +233,7 @@ impl Report {
         let trend = NodeTrend {
             node: life.node.clone(),
             process: life.number,
-            elder: life.elder,
+            is_long_lived: life.is_long_lived,
             resident_mib: of(&life.resident)?,
             anonymous_mib: of(&life.anonymous)?,
             files: of(&life.files)?,
@@ -257,13 +257,13 @@ impl NodeTrend {
         let Self {
             node,
             process,
-            elder: _,
+            is_long_lived: _,
             resident_mib,
             anonymous_mib,
             files,
             threads,
         } = self;
-        if files.seconds < JUDGED_MIN {
+        if files.seconds < CHECKED_MIN {
             return Vec::new();
         }
         let mib = |trend: &Trend| trend.late > trend.early * 1.1 + MIB_SLACK;
@@ -291,7 +291,7 @@ impl fmt::Display for Report {
         let minutes = self.seconds / 60.0;
         writeln!(
             f,
-            "seed {}: {minutes:.1} min, {} epochs judged",
+            "seed {}: {minutes:.1} min, {} epochs checked",
             self.seed, self.epochs
         )?;
         let total: u64 = self.faults.values().sum();
@@ -354,16 +354,16 @@ impl fmt::Display for NodeTrend {
         let Self {
             node,
             process,
-            elder,
+            is_long_lived,
             resident_mib,
             anonymous_mib,
             files,
             threads,
         } = self;
-        let elder = if *elder { ", elder" } else { "" };
+        let note = if *is_long_lived { ", long-lived" } else { "" };
         write!(
             f,
-            "{node}, process {process}{elder}, {:.1} min once warm:",
+            "{node}, process {process}{note}, {:.1} min once warm:",
             files.seconds / 60.0
         )?;
         let all = [
@@ -408,7 +408,7 @@ mod tests {
         NodeTrend {
             node: "voter 1".to_owned(),
             process: 1,
-            elder: true,
+            is_long_lived: true,
             resident_mib: trend(early, late),
             anonymous_mib: trend(early, early),
             files: trend(50.0, 50.0),

@@ -1,4 +1,4 @@
-//! What processes take of the machine, as the kernel tells it, measured by a thread of its own.
+//! A thread that samples the resources of each process.
 
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -8,7 +8,7 @@ use std::time::{Duration, Instant};
 
 use parking_lot::Mutex;
 
-use super::fault::Elders;
+use super::fault::LongLived;
 use super::trend::Series;
 use super::{Soak, lock};
 use crate::cell::Cell;
@@ -18,8 +18,8 @@ use crate::node::{Node, Running};
 const EVERY_MIN: Duration = Duration::from_secs(2);
 /// Most measurements of a run; a longer one is measured less often.
 const MOST: u32 = 2000;
-/// What the program that judges is called.
-const JUDGE: &str = "the judge";
+/// The name of this process in the report.
+const CHECKER: &str = "the checker";
 
 /// Measures until it is dropped.
 pub(super) struct Samples {
@@ -46,7 +46,7 @@ pub(super) struct Life {
     /// Which of the node's processes, from 1.
     pub(super) number: u32,
     /// Whether it is spared.
-    pub(super) elder: bool,
+    pub(super) is_long_lived: bool,
     pid: u32,
     began: Instant,
     /// MiB of memory.
@@ -61,24 +61,24 @@ pub(super) struct Life {
 
 struct Subject {
     name: String,
-    elder: bool,
+    is_long_lived: bool,
     running: Running,
     data: PathBuf,
 }
 
 impl Samples {
     /// From now on.
-    pub(super) fn begin(cell: &Cell, elders: Elders, soak: &Soak) -> Self {
-        let subject = |node: &Node, elder| Subject {
+    pub(super) fn begin(cell: &Cell, long_lived: LongLived, soak: &Soak) -> Self {
+        let subject = |node: &Node, is_long_lived| Subject {
             name: node.name().to_owned(),
-            elder,
+            is_long_lived,
             running: node.running(),
             data: node.data(),
         };
         let voters = cell.voters.iter().enumerate();
-        let voters = voters.map(|(at, node)| subject(node, at == elders.voter));
+        let voters = voters.map(|(at, node)| subject(node, at == long_lived.voter));
         let replicas = cell.replicas.iter().enumerate();
-        let replicas = replicas.map(|(at, node)| subject(node, at == elders.replica));
+        let replicas = replicas.map(|(at, node)| subject(node, at == long_lived.replica));
         let subjects: Vec<_> = voters.chain(replicas).collect();
         let shared = Arc::new(Mutex::new(Measured::default()));
         let every = EVERY_MIN.max(soak.duration / MOST);
@@ -117,10 +117,10 @@ impl Drop for Samples {
 
 impl Measured {
     fn measure(&mut self, subjects: &[Subject], began: Instant) {
-        self.process(JUDGE, false, std::process::id());
+        self.process(CHECKER, false, std::process::id());
         for (at, subject) in subjects.iter().enumerate() {
             if let Some(pid) = subject.running.pid() {
-                self.process(&subject.name, subject.elder, pid);
+                self.process(&subject.name, subject.is_long_lived, pid);
             }
             if self.disks.len() == at {
                 self.disks.push((subject.name.clone(), Series::default()));
@@ -132,7 +132,7 @@ impl Measured {
         }
     }
 
-    fn process(&mut self, node: &str, elder: bool, pid: u32) {
+    fn process(&mut self, node: &str, is_long_lived: bool, pid: u32) {
         let now = Instant::now();
         // One that ends at this moment has nothing to tell any more.
         let Some(taken) = Taken::by(pid) else { return };
@@ -143,7 +143,7 @@ impl Measured {
             self.lives.push(Life {
                 node: node.to_owned(),
                 number: number + 1,
-                elder,
+                is_long_lived,
                 pid,
                 began: now,
                 resident: Series::default(),

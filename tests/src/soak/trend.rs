@@ -1,4 +1,4 @@
-//! Whether something grows: a line through its values, and their middle early and late.
+//! Finds growth in a series: the best-fitting line, and the early and late medians.
 
 use serde::Serialize;
 

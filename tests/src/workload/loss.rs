@@ -1,4 +1,4 @@
-//! The judgement of a cluster that lost all its nodes and was restored: only the end of the history may be missing.
+//! Checks a cluster that lost all its nodes and was restored: only the end of the history may be missing.
 
 use std::time::Duration;
 
@@ -12,7 +12,7 @@ const REPEATED: usize = 20;
 impl Workload {
     /// Stops the clients, and panics if `restored` contradicts their record, lacks a write that was acknowledged before `kept`, or
     /// does one of its last writes a second time. Returns for how long writes were acknowledged that are lost.
-    pub async fn judged_after_loss(self, restored: &Node, kept: Moment) -> Duration {
+    pub async fn check_after_loss(self, restored: &Node, kept: Moment) -> Duration {
         let epoch = self.epoch;
         let mut history = self.stop().await;
         let rows = entries(restored, epoch).await;

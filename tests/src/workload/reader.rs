@@ -6,7 +6,7 @@ use super::Carried;
 use super::worker::Worker;
 use crate::history::Asked;
 
-/// Reads until told to stop: whatever a node has, or everything that was acknowledged before.
+/// Reads until the workload stops: whatever a node has, or everything that was acknowledged before.
 pub(super) async fn run(mut worker: Worker, everything: bool) -> Carried {
     while !worker.stopped() {
         let (start, asked) = match (everything, worker.random.bool()) {

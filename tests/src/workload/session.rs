@@ -9,7 +9,7 @@ use crate::history::Asked;
 /// Reads per write, on average.
 const READS: u32 = 3;
 
-/// Goes on until told to stop.
+/// Runs until the clients are stopped.
 pub(super) async fn run(mut worker: Worker) -> Carried {
     while !worker.stopped() {
         let newest = worker.carried.newest;

@@ -1,4 +1,4 @@
-//! The table of one history: what is asked of it, in SQL.
+//! The table of one history, and the SQL that clients run on it.
 
 /// Rows that a read looks at.
 const NEWEST: u32 = 8;

@@ -1,4 +1,4 @@
-//! A client as libSQL has them: one transaction after another, each of several requests.
+//! A client that runs one interactive transaction after another.
 
 use std::sync::Arc;
 
@@ -16,7 +16,7 @@ const HEADERS: [(&str, &str); 2] = [
     (headers::DEADLINE, "3s"),
 ];
 
-/// Goes on until told to stop.
+/// Runs until the clients are stopped.
 pub(super) async fn run(mut worker: Worker, nodes: Arc<[Api]>) -> Carried {
     let recorder = Arc::clone(&worker.recorder);
     while !worker.stopped() {

@@ -1,4 +1,4 @@
-//! What all clients of a workload have, and how they take an answer.
+//! What all clients of a workload share: sending a write or a read, and recording its outcome.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};

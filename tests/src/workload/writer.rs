@@ -5,7 +5,7 @@ use tidemark_client::Client;
 use super::Carried;
 use super::worker::Worker;
 
-/// Writes until told to stop: through `own`, or a client picked anew for each try.
+/// Writes until the workload stops: through `own`, or a client picked anew for each try.
 pub(super) async fn run(mut worker: Worker, own: Option<Client>) -> Carried {
     while !worker.stopped() {
         let value = worker.value();

@@ -16,7 +16,7 @@ use tokio::task::spawn_blocking;
 use tokio::time::timeout;
 
 use crate::PROGRAM;
-use crate::workshop::{Workshop, sources};
+use crate::npm_project::{NpmProject, sources};
 
 /// Where the console's sources are.
 const SOURCES: &str = "crates/gateway/console";
@@ -56,7 +56,7 @@ pub(crate) struct Script {
     process: Child,
     lines: BufReader<ChildStdout>,
     // Last: its files go when it has ended.
-    _home: Workshop,
+    _home: NpmProject,
 }
 
 impl Script {
@@ -68,7 +68,7 @@ impl Script {
     /// Starts a script that takes more arguments.
     pub(crate) async fn start_with(name: &str, url: &str, more: &[&Path]) -> Option<Self> {
         let browser = browser()?;
-        let home = Workshop::open(SOURCES, &PARTS).await?;
+        let home = NpmProject::open(SOURCES, &PARTS).await?;
         let mut command = Command::new("node");
         command
             .current_dir(home.path())
@@ -135,7 +135,7 @@ impl Drop for Script {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn committed_console_is_what_its_sources_build() {
-    let Some(home) = Workshop::open(SOURCES, &PARTS).await else {
+    let Some(home) = NpmProject::open(SOURCES, &PARTS).await else {
         return;
     };
     let checked = spawn_blocking(move || {
@@ -169,7 +169,7 @@ async fn console_of_a_replica_runs_queries_and_shows_how_a_region_falls_behind()
     let url = cluster.replicas[0].url();
     if let Some(script) = Script::start("cluster", &url).await {
         let mut script = script.wants("delay").await;
-        cluster.ways[1].set_link(Link::with_delay(Duration::from_millis(400)));
+        cluster.links[1].set_link(Link::with_delay(Duration::from_millis(400)));
         script.done();
         script.ends().await;
     }

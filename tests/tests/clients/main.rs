@@ -10,9 +10,9 @@ mod libsql;
 #[cfg(feature = "long")]
 mod long;
 mod npm;
+mod npm_project;
 mod python;
 mod schemathesis;
-mod workshop;
 
 /// The `tidemark` program as cargo built it for these tests.
 const PROGRAM: &str = env!("CARGO_BIN_EXE_tidemark-node");

@@ -3,7 +3,7 @@
 
 use reqwest::Method;
 use serde_json::{Value, json};
-use tidemark_tests::{Api, Cluster, Line, Place, wait};
+use tidemark_tests::{Api, Cluster, HttpConnection, Place, wait};
 
 use crate::PROGRAM;
 
@@ -183,7 +183,7 @@ async fn bad_requests_are_named_and_change_nothing() {
     cluster.settled(wait::SOON).await;
 
     for node in cluster.nodes() {
-        let mut line = Line::connect(node.address())
+        let mut line = HttpConnection::connect(node.address())
             .await
             .expect("the node listens");
         let path = Api::path("good/query");
@@ -241,7 +241,7 @@ async fn statement_past_its_deadline_is_stopped() {
     cluster.settled(wait::SOON).await;
     let endless = "WITH RECURSIVE n(i) AS (SELECT 1 UNION ALL SELECT i + 1 FROM n)";
     for node in cluster.nodes() {
-        let mut line = Line::connect(node.address())
+        let mut line = HttpConnection::connect(node.address())
             .await
             .expect("the node listens");
         for (contract, sql) in [
@@ -313,7 +313,7 @@ async fn unknown_things_are_named() {
     cluster.settled(wait::SOON).await;
     let nobody = "3fa85f64-5717-4562-b3fc-2c963f66afa6";
     for node in cluster.nodes() {
-        let mut line = Line::connect(node.address())
+        let mut line = HttpConnection::connect(node.address())
             .await
             .expect("the node listens");
         let select = json!({ "sql": "SELECT 1" }).to_string();

@@ -4,7 +4,7 @@
 use std::time::{Duration, Instant};
 
 use tidemark_deploy::Relay;
-use tidemark_tests::{Api, Lagging, Node, wait};
+use tidemark_tests::{Api, LaggingCluster, Node, wait};
 
 use crate::PROGRAM;
 
@@ -53,8 +53,8 @@ async fn ask(api: &Api, on_miss: &str) -> Said {
 }
 
 /// A primary with the table `t`, and a replica that answers for itself.
-async fn started() -> Lagging {
-    let cluster = Lagging::start(PROGRAM, 11).await;
+async fn started() -> LaggingCluster {
+    let cluster = LaggingCluster::start(PROGRAM, 11).await;
     let primary = cluster.primary.api();
     primary.create("shop").await;
     primary
@@ -137,7 +137,7 @@ async fn fresh_again(replica: &Api) {
 async fn replica_that_is_cut_off_answers_within_the_bound_only_as_long_as_that_lasts() {
     let mut cluster = started().await;
     let replica = cluster.replicas[0].api();
-    let relay: &Relay = &cluster.ways[0].relay;
+    let relay: &Relay = &cluster.links[0].relay;
     relay.cut_both();
     let cut = Instant::now();
     insert(&cluster.primary).await;
@@ -148,7 +148,7 @@ async fn replica_that_is_cut_off_answers_within_the_bound_only_as_long_as_that_l
         matches!(ask(&other, "error").await, Said::Here(1, _)).then_some(())
     })
     .await;
-    cluster.ways[0].relay.heal_both();
+    cluster.links[0].relay.heal_both();
     fresh_again(&replica).await;
     cluster.stop().await;
 }

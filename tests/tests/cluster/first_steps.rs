@@ -85,7 +85,7 @@ async fn replica_that_is_cut_off_is_stale_and_says_so() {
         .await;
     cluster.settled(wait::SOON).await;
 
-    cluster.ways[0].cut_both();
+    cluster.links[0].cut_both();
     let new = primary.query("shop", "INSERT INTO t VALUES (2)").ok().await;
 
     let stale = apac
@@ -115,7 +115,7 @@ async fn replica_that_is_cut_off_is_stale_and_says_so() {
     assert_eq!(older.rows()[0]["n"], 1);
     assert_eq!(older.bookmark(), old.bookmark());
 
-    cluster.ways[0].heal_both();
+    cluster.links[0].heal_both();
     let read = apac
         .query("shop", count)
         .bookmark(&new.bookmark())

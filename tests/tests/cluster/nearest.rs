@@ -99,12 +99,12 @@ async fn way_that_becomes_long_and_a_replica_that_is_cut_off_are_left() {
     .await;
 
     // It answers still, and has lost its primary.
-    cluster.ways[1].cut_both();
+    cluster.links[1].cut_both();
     wait::soon("the client has left the one that goes stale", async || {
         (visit(&session, &mut visits).await == "WEUR").then_some(())
     })
     .await;
-    cluster.ways[1].heal_both();
+    cluster.links[1].heal_both();
     wait::soon("the client is back", async || {
         (visit(&session, &mut visits).await == "EEUR").then_some(())
     })

@@ -27,7 +27,7 @@ impl Secured {
         std::fs::write(&keys, key.public_pem()).expect("write the key");
         let path = keys.path().display().to_string();
         let words = ["--token-key-file", &path, "--token", ROOT];
-        let cluster = Cluster::told(PROGRAM, &[Place::near("WEUR")], &words).await;
+        let cluster = Cluster::with_flags(PROGRAM, &[Place::near("WEUR")], &words).await;
         let api = cluster.primary.api();
         let made = post(&api, ROOT, &Api::path(""), &json!({ "name": "pay" })).await;
         let filled = sql(&api, "pay", "CREATE TABLE t (v); INSERT INTO t VALUES (0)").await;

@@ -77,7 +77,7 @@ async fn token_that_may_only_read_changes_nothing_by_any_sql_or_protocol() {
     let maker = token(&["--schema", "shop"]);
 
     let words = ["--token-key-file", &public, "--token", ADMINISTRATOR];
-    let cluster = Cluster::told(PROGRAM, &[Place::near("WEUR")], &words).await;
+    let cluster = Cluster::with_flags(PROGRAM, &[Place::near("WEUR")], &words).await;
     let primary = cluster.primary.api();
     let databases = Api::path("");
     let made = send(
@@ -168,7 +168,7 @@ async fn audit_trail_says_who_did_and_was_refused_what_and_has_no_secret() {
     let reader = token("a\nreader", &["--read", "shop"]);
 
     let words = ["--token-key-file", &public, "--token", ADMINISTRATOR];
-    let mut cluster = Cluster::told(PROGRAM, &[], &words).await;
+    let mut cluster = Cluster::with_flags(PROGRAM, &[], &words).await;
     let api = cluster.primary.api();
     let made = send(&api, &owner, &Api::path(""), &json!({ "name": "shop" })).await;
     assert_eq!(made.status, 200, "{}", made.text);

@@ -151,7 +151,7 @@ async fn imported_rows_are_there_at_once_and_come_out_as_sql() {
 #[tokio::test(flavor = "multi_thread")]
 async fn node_that_wants_a_token_is_told_how() {
     let token = ["--token", "token-of-the-tests"];
-    let cluster = Cluster::told(PROGRAM, &[], &token).await;
+    let cluster = Cluster::with_flags(PROGRAM, &[], &token).await;
     let folder = tempfile::tempdir().expect("make a directory");
     let orders = [".create shop", ".databases"];
     let refused = run(&cluster.primary, folder.path(), &[], &orders).await;

@@ -50,7 +50,7 @@ fn a_place(random: &mut fastrand::Rng, main: &Path) -> (std::path::PathBuf, u64)
 async fn check(test: &str, rows: u32, idle: &str, sleeps: bool) {
     let mut random = Seed::of(test).stream(0);
     let words = ["--audit-every", "1s", "--idle-wait", idle];
-    let cluster = Cluster::told(PROGRAM, &[Place::near("WEUR")], &words).await;
+    let cluster = Cluster::with_flags(PROGRAM, &[Place::near("WEUR")], &words).await;
     let api = cluster.primary.api();
     let uuid = api.create("shop").await;
     if !sleeps {

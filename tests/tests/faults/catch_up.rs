@@ -111,7 +111,7 @@ async fn flipped_byte_is_noticed_before_it_is_served_and_repaired() {
         flip_bit(&file, offset);
 
         // Cut off, it cannot be repaired yet: it must say so instead of answering.
-        cluster.ways[0].cut_both();
+        cluster.links[0].cut_both();
         cluster.replicas[0].start();
         let weur = cluster.replicas[0].api();
         wait::soon("the replica lives", async || weur.get("/health").await.ok()).await;
@@ -129,7 +129,7 @@ async fn flipped_byte_is_noticed_before_it_is_served_and_repaired() {
             refused.text
         );
 
-        cluster.ways[0].heal_both();
+        cluster.links[0].heal_both();
         cluster.replicas[0].ready().await;
         let read = until_served_there(&weur, sum).await;
         assert_eq!(read, expected);

@@ -6,7 +6,7 @@
 use std::time::{Duration, Instant};
 
 use tidemark_tests::{
-    Call, Cell, Errno, Faults, Layout, Load, Node, Seed, SmallDiskCell, Workload, wait,
+    Call, Cell, Errno, FailingCalls, Layout, Load, Node, Seed, SmallDiskCell, Workload, wait,
 };
 
 use crate::PROGRAM;
@@ -35,11 +35,11 @@ const LOAD: Load = Load {
 /// since the last good fsync.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_voter_whose_fsync_fails_ends_and_the_cell_goes_on() {
-    if !Faults::available() {
+    if !FailingCalls::available() {
         return;
     }
     let seed = Seed::of("a_voter_whose_fsync_fails_ends_and_the_cell_goes_on");
-    let faults = Faults::new(PROGRAM, NEVER);
+    let faults = FailingCalls::new(PROGRAM, NEVER);
     let mut cell = Cell::of(&faults.program(), Layout::default()).await;
     let mut work = Workload::start(&cell, seed, LOAD).await;
     work.progress(50, PATIENCE).await;
@@ -65,7 +65,7 @@ async fn a_voter_whose_fsync_fails_ends_and_the_cell_goes_on() {
         cell.voters[at].ready().await;
         work.progress(50, PATIENCE).await;
     }
-    work.judged(&cell, PATIENCE).await;
+    work.check(&cell, PATIENCE).await;
     cell.stop().await;
 }
 
@@ -73,7 +73,7 @@ async fn a_voter_whose_fsync_fails_ends_and_the_cell_goes_on() {
 /// can no longer trust, and finds every acknowledged write again.
 #[tokio::test(flavor = "multi_thread")]
 async fn whatever_call_fails_the_node_ends_and_has_every_acknowledged_write() {
-    if !Faults::available() {
+    if !FailingCalls::available() {
         return;
     }
     let seed = Seed::of("whatever_call_fails_the_node_ends_and_has_every_acknowledged_write");
@@ -83,7 +83,7 @@ async fn whatever_call_fails_the_node_ends_and_has_every_acknowledged_write() {
         relays: false,
     };
     // Each of the kinds of call comes within a second or two.
-    let faults = Faults::new(PROGRAM, OFTEN);
+    let faults = FailingCalls::new(PROGRAM, OFTEN);
     let mut cell = Cell::of(&faults.program(), layout).await;
     let mut work = Workload::start(&cell, seed, LOAD).await;
     for (call, error) in [
@@ -104,7 +104,7 @@ async fn whatever_call_fails_the_node_ends_and_has_every_acknowledged_write() {
         cell.voters[0].ready().await;
     }
     work.progress(30, PATIENCE).await;
-    work.judged(&cell, PATIENCE).await;
+    work.check(&cell, PATIENCE).await;
     cell.stop().await;
 }
 
@@ -171,7 +171,7 @@ async fn full_disks_stop_writes_only_with_the_quorum_and_lose_nothing() {
     cell.voters[second].start();
     cell.voters[second].ready().await;
     work.progress(50, PATIENCE).await;
-    work.judged(cell, PATIENCE).await;
+    work.check(cell, PATIENCE).await;
     cell.stop().await;
 }
 

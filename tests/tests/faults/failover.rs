@@ -6,7 +6,7 @@ use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 
 use tidemark_deploy::Link;
-use tidemark_tests::{Api, Cell, Layout, Patrons, Visit, rounds, silence, wait};
+use tidemark_tests::{Api, Attempt, Cell, Layout, PlainClients, rounds, silence, wait};
 use tokio::task::JoinSet;
 
 use crate::PROGRAM;
@@ -16,7 +16,7 @@ const ROUNDS: usize = 2;
 const DEADLINE: &str = "10s";
 
 /// Clients at each node.
-const PATRONS: u64 = 24;
+const CLIENTS: u64 = 24;
 /// One way between the replica and the voters: when it hears of a handover, the one that led may be gone.
 const AWAY: Duration = Duration::from_millis(40);
 /// Time for anything that must come about under load on a busy machine.
@@ -100,36 +100,36 @@ async fn far_apart() -> Cell {
         ..Layout::default()
     };
     let cell = Cell::of(PROGRAM, layout).await;
-    cell.ways.set_link_of_replicas(Link::with_delay(AWAY));
+    cell.links.set_link_of_replicas(Link::with_delay(AWAY));
     let leader = cell.leader().await;
-    Patrons::make_table(&cell.voters[leader]).await;
+    PlainClients::make_table(&cell.voters[leader]).await;
     cell
 }
 
 /// Has this happen to the leader while clients are at work at the replica and at a follower, and ends it. Returns the
 /// place of the follower, and what became of the requests.
-async fn befalls(fate: Fate, cell: &mut Cell, round: usize) -> (usize, Vec<Visit>) {
+async fn befalls(fate: Fate, cell: &mut Cell, round: usize) -> (usize, Vec<Attempt>) {
     let leader = cell.leader().await;
     let follower = (leader + 1) % cell.voters.len();
     let asked = [&cell.replicas[0], &cell.voters[follower]];
-    let patrons = Patrons::at(asked, PATRONS, round as u64 * ROUND);
-    patrons.progress(PROGRESS, PATIENCE).await;
+    let clients = PlainClients::at(asked, CLIENTS, round as u64 * ROUND);
+    clients.progress(PROGRESS, PATIENCE).await;
     match fate {
         Fate::Killed => cell.voters[leader].kill(),
         Fate::Hangs => cell.voters[leader].freeze(),
         Fate::Restarted => cell.voters[leader].stop().await,
     }
-    patrons.progress(PROGRESS, PATIENCE).await;
+    clients.progress(PROGRESS, PATIENCE).await;
     if fate == Fate::Hangs {
         cell.voters[leader].thaw();
     } else {
         cell.voters[leader].start();
         cell.voters[leader].ready().await;
     }
-    patrons.progress(PROGRESS, PATIENCE).await;
-    let visits = patrons.stop().await;
-    Patrons::check(&cell.voters[follower], &visits).await;
-    (follower, visits)
+    clients.progress(PROGRESS, PATIENCE).await;
+    let attempts = clients.stop().await;
+    PlainClients::check(&cell.voters[follower], &attempts).await;
+    (follower, attempts)
 }
 
 /// At stake: `docs/run/upgrade.md` promises that an upgrade fails no request. Those on their way through other nodes
@@ -138,9 +138,12 @@ async fn befalls(fate: Fate, cell: &mut Cell, round: usize) -> (usize, Vec<Visit
 async fn restart_of_the_leader_fails_no_request_at_other_nodes() {
     let mut cell = far_apart().await;
     for round in 1..=rounds(4) {
-        let (_, visits) = befalls(Fate::Restarted, &mut cell, round).await;
-        let failed: Vec<_> = visits.iter().filter(|one| one.failure.is_some()).collect();
-        eprintln!("{} requests, {} failed", visits.len(), failed.len());
+        let (_, attempts) = befalls(Fate::Restarted, &mut cell, round).await;
+        let failed: Vec<_> = attempts
+            .iter()
+            .filter(|one| one.failure.is_some())
+            .collect();
+        eprintln!("{} requests, {} failed", attempts.len(), failed.len());
         assert!(failed.is_empty(), "{failed:#?}");
     }
     cell.stop().await;
@@ -156,15 +159,17 @@ async fn clients_of_other_nodes_write_again_soon_whatever_becomes_of_the_leader(
     let fates = [Fate::Killed, Fate::Hangs, Fate::Restarted];
     let mut silences = BTreeMap::<_, Vec<_>>::new();
     for (round, fate) in (1..=rounds(3)).zip(fates.into_iter().cycle()) {
-        let (follower, visits) = befalls(fate, &mut cell, round).await;
+        let (follower, attempts) = befalls(fate, &mut cell, round).await;
         let nodes = [
             ("replica", &cell.replicas[0]),
             ("follower", &cell.voters[follower]),
         ];
         for (role, node) in nodes {
-            let silence = silence(&visits, node);
-            let there = visits.iter().filter(|visit| visit.node == node.name());
-            let failed = there.filter(|visit| visit.failure.is_some()).count();
+            let silence = silence(&attempts, node);
+            let there = attempts
+                .iter()
+                .filter(|attempt| attempt.node == node.name());
+            let failed = there.filter(|attempt| attempt.failure.is_some()).count();
             eprintln!("round {round}, {fate:?}, {role}: {silence:?}, {failed} failed");
             assert!(silence < SILENCE_MAX, "{silence:?}");
             // A follower that is elected cannot ask itself for what the leader may have done.

@@ -133,7 +133,7 @@ async fn long_calls_of_functions_hold_up_nobody_else() {
 #[tokio::test(flavor = "multi_thread")]
 async fn statements_end_when_the_node_says_unless_their_client_says_otherwise() {
     let words = ["--statements-deadline", "300ms"];
-    let cluster = Cluster::told(PROGRAM, &[], &words).await;
+    let cluster = Cluster::with_flags(PROGRAM, &[], &words).await;
     let api = cluster.primary.api();
     api.create("shared").await;
     let begun = Instant::now();

@@ -11,7 +11,7 @@ use std::time::{Duration, Instant};
 
 use parking_lot::Mutex;
 use tidemark_client::Client;
-use tidemark_tests::{Growing, wait};
+use tidemark_tests::{ChangingCell, wait};
 use tokio::task::JoinHandle;
 
 use crate::PROGRAM;
@@ -106,8 +106,8 @@ fn lock(moments: &Mutex<Vec<Instant>>) -> parking_lot::MutexGuard<'_, Vec<Instan
 }
 
 /// A cell of three voters, a client of all of them, and its writers.
-async fn three_at_work() -> (Growing, Client, Writers) {
-    let mut cell = Growing::new(PROGRAM);
+async fn three_at_work() -> (ChangingCell, Client, Writers) {
+    let mut cell = ChangingCell::new(PROGRAM);
     cell.begin_with_three().await;
     let client = cell.client(&[1, 2, 3]);
     let writers = Writers::start(&client).await;
@@ -143,13 +143,13 @@ async fn voter_whose_disk_was_lost_is_refused_and_the_cell_goes_on() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn different_lists_of_voters_are_refused_by_name() {
-    let mut cell = Growing::new(PROGRAM);
+    let mut cell = ChangingCell::new(PROGRAM);
     for id in 1..=4 {
         cell.add(id);
     }
     let (one, other) = (cell.list(&[1, 2, 3]), cell.list(&[1, 2, 4]));
-    cell.tell(1, &["--voter", &one]);
-    cell.tell(2, &["--voter", &other]);
+    cell.set_flags(1, &["--voter", &one]);
+    cell.set_flags(2, &["--voter", &other]);
     cell.node(1).start();
     cell.node(2).start();
     // Whichever asks first; the other may find nobody to ask any more.
@@ -166,7 +166,7 @@ async fn different_lists_of_voters_are_refused_by_name() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn one_voter_grows_to_three_under_writes_and_survives_its_loss() {
-    let mut cell = Growing::new(PROGRAM);
+    let mut cell = ChangingCell::new(PROGRAM);
     cell.add(1).start();
     cell.node(1).ready().await;
     let alone = cell.client(&[1]);
@@ -197,7 +197,7 @@ async fn one_voter_grows_to_three_under_writes_and_survives_its_loss() {
 /// Its state comes by pages: the log that led there is gone.
 #[tokio::test(flavor = "multi_thread")]
 async fn empty_voter_joins_under_writes_though_the_log_no_longer_reaches_back() {
-    let mut cell = Growing::new(PROGRAM);
+    let mut cell = ChangingCell::new(PROGRAM);
     cell.add(1).start();
     cell.node(1).ready().await;
     let alone = cell.client(&[1]);
@@ -244,7 +244,7 @@ async fn removed_member_ends_and_its_id_is_spent() {
 
     cell.lose_disk(leader);
     let url = cell.url(rest[0]);
-    cell.tell(leader, &["--join", &url]);
+    cell.set_flags(leader, &["--join", &url]);
     cell.node(leader).start();
     let (ended, log) = cell.end(leader).await;
     assert!(!ended.success());
@@ -267,7 +267,7 @@ async fn killed_voter_is_replaced_under_writes() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn removal_that_leaves_no_majority_alive_is_refused() {
-    let mut cell = Growing::new(PROGRAM);
+    let mut cell = ChangingCell::new(PROGRAM);
     cell.begin_with_three().await;
     let leader = cell.leader().await;
     let others: Vec<u64> = (1..=3).filter(|id| *id != leader).collect();
@@ -319,7 +319,7 @@ async fn rolling_restart_fails_no_request() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn leadership_is_handed_to_the_voter_that_was_named() {
-    let mut cell = Growing::new(PROGRAM);
+    let mut cell = ChangingCell::new(PROGRAM);
     cell.begin_with_three().await;
     let leader = cell.leader().await;
     let next = if leader == 3 { 1 } else { leader + 1 };
@@ -352,7 +352,7 @@ async fn leadership_is_handed_to_the_voter_that_was_named() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn joining_node_goes_on_after_a_restart_and_begins_no_cell_of_its_own() {
-    let mut cell = Growing::new(PROGRAM);
+    let mut cell = ChangingCell::new(PROGRAM);
     cell.add(1);
     cell.join(2, 1, None);
     wait::soon("it finds nobody to ask", async || {
@@ -365,14 +365,14 @@ async fn joining_node_goes_on_after_a_restart_and_begins_no_cell_of_its_own() {
     .await;
     cell.node(2).kill();
     // Somebody forgets what it was made for.
-    cell.tell(2, &[]);
+    cell.set_flags(2, &[]);
     cell.node(2).start();
     let (ended, log) = cell.end(2).await;
     assert!(!ended.success());
     assert!(log.contains("was made to join a cell"), "{log}");
 
     let url = cell.url(1);
-    cell.tell(2, &["--join", &url]);
+    cell.set_flags(2, &["--join", &url]);
     cell.node(2).start();
     cell.node(1).start();
     cell.has_voters(&[1, 2]).await;

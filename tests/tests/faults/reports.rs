@@ -183,6 +183,6 @@ async fn a_database_is_deleted_right_after_a_large_import_and_no_node_ends() {
             assert_eq!(node.ended(), None, "{} after {name}", node.name());
         }
     }
-    workload.judged(&cell, PATIENCE).await;
+    workload.check(&cell, PATIENCE).await;
     cell.stop().await;
 }

@@ -109,7 +109,7 @@ fn check_losses(node: &Node) {
 async fn any_byte_that_changes_in_any_kind_of_file_is_found() {
     let mut random = Seed::of("any_byte_that_changes_in_any_kind_of_file_is_found").stream(0);
     let words = ["--checkpoint-every", "1MiB"];
-    let mut cluster = Cluster::told(PROGRAM, &[Place::near("WEUR")], &words).await;
+    let mut cluster = Cluster::with_flags(PROGRAM, &[Place::near("WEUR")], &words).await;
     let api = cluster.primary.api();
     api.create("shop").await;
     api.query(
@@ -199,7 +199,7 @@ async fn what_a_kill_leaves_is_sound_time_after_time() {
             node.ready().await;
         }
     }
-    workload.judged(&cell, wait::SOON).await;
+    workload.check(&cell, wait::SOON).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -209,7 +209,7 @@ async fn what_is_repaired_is_fetched_and_agrees_and_nothing_is_invented() {
     let mut cell = Cell::of(PROGRAM, Layout::default()).await;
     let mut workload = Workload::start(&cell, seed, Load::default()).await;
     workload.progress(200, wait::SOON).await;
-    workload.judged(&cell, wait::SOON).await;
+    workload.check(&cell, wait::SOON).await;
     let leader = cell.leader().await;
     let follower = (leader + 1) % 3;
 

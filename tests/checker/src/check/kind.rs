@@ -1,10 +1,10 @@
-//! The checks, by name: what can be left out of a judge.
+//! The names of the checks, by which a test can switch one off.
 
 use super::{Guarantee, Violation};
 
 macro_rules! checks {
     ($($(#[$doc:meta])* $check:ident,)*) => {
-        /// One check of the judge: that a promise was kept.
+        /// One check of the checker: that a promise was kept.
         #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug)]
         pub enum Check {
             $($(#[$doc])* $check,)*

@@ -1,4 +1,4 @@
-//! For each check a history that it alone finds fault with.
+//! For each check, a history in which only that check finds a violation.
 
 use tidemark_protocol::{Epoch, StateChecksum};
 

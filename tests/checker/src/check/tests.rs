@@ -1,4 +1,4 @@
-//! Histories with one thing wrong each: a judge that finds nothing must have looked.
+//! Histories with one error each, which the checker must find.
 
 use std::time::Duration;
 

@@ -1,4 +1,4 @@
-//! Histories whose values cannot be; and lies about places and positions, which this judge does not hear.
+//! Histories with impossible values, and with false places and positions, which this checker ignores.
 
 use tidemark_protocol::Seq;
 

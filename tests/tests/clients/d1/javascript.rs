@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use tidemark_tests::{Cluster, Place, program, wait};
 
-use crate::workshop::{Workshop, sources};
+use crate::npm_project::{NpmProject, sources};
 use crate::{PROGRAM, npm};
 
 /// Where the sources are.
@@ -62,7 +62,7 @@ async fn the_javascript_package_is_a_d1_database_for_programs_and_drivers() {
     let Some(node) = npm::node().await else {
         return;
     };
-    let Some(home) = Workshop::open(SOURCES, &PARTS).await else {
+    let Some(home) = NpmProject::open(SOURCES, &PARTS).await else {
         return;
     };
     let place = Place::at("APAC", Duration::from_millis(20));

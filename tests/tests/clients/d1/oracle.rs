@@ -40,7 +40,7 @@ async fn answers_are_those_of_the_bundled_d1_but_for_what_is_listed() {
     };
     let corpus = Corpus::read();
     let bundled = Bundled::start(&workerd, &corpus).await;
-    let cluster = Cluster::told(PROGRAM, &[], &["--sql-limits", "d1"]).await;
+    let cluster = Cluster::with_flags(PROGRAM, &[], &["--sql-limits", "d1"]).await;
     let tidemark = cluster.primary.api();
 
     let mut found = Found::default();

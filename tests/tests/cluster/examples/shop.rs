@@ -124,7 +124,7 @@ async fn order_at_one_region_is_seen_at_once_at_another_with_the_cookie() {
     assert!(page.contains("Tide table"), "{page}");
 
     // OC's copy cannot have the order, so whoever does not say what they have seen does not see it.
-    cluster.ways[1].cut_both();
+    cluster.links[1].cut_both();
     let order = Uuid::new_v4();
     let placed = customer.order(weur, order).await;
     assert_eq!(placed, (303, format!("/orders/{order}")));
@@ -133,7 +133,7 @@ async fn order_at_one_region_is_seen_at_once_at_another_with_the_cookie() {
     let (status, page) = forgetful.get(oc, &placed.1).await;
     assert_eq!(status, 404, "{page}");
 
-    cluster.ways[1].heal_both();
+    cluster.links[1].heal_both();
     // The order is on the page whoever answers. Just after the cut a replica may rather ask the primary than wait.
     wait::soon("OC answers by itself again", async || {
         let (status, page) = customer.get(oc, &placed.1).await;

@@ -132,7 +132,7 @@ async fn a_transaction_that_begins_too_late_is_busy() {
     let node = &cell.voters[leader];
     node.api().create("shop").await;
     node.api().query("shop", "CREATE TABLE t (a)").ok().await;
-    cell.ways
+    cell.links
         .set_link(leader, Link::with_delay(Duration::from_millis(60)));
     for (begin, fails) in [("BEGIN IMMEDIATE", 0), ("BEGIN", 1)] {
         let body = json!({ "requests": [execute(begin), execute("INSERT INTO t VALUES (1)")] });
@@ -149,7 +149,8 @@ async fn a_transaction_that_begins_too_late_is_busy() {
             reply.text
         );
     }
-    cell.ways.set_link(leader, Link::with_delay(Duration::ZERO));
+    cell.links
+        .set_link(leader, Link::with_delay(Duration::ZERO));
     assert_eq!(numbers(node).await, "");
 }
 
@@ -188,7 +189,7 @@ async fn a_commit_whose_leader_dies_is_answered_by_the_successor() {
         let node = cell.nodes().nth(asked).expect("three voters and a replica");
         let mut stream = Stream::begun(node, number).await;
         let dies = Point::Crash { name: NAME, nth: 1 };
-        cell.voters[leader].tell(&dies).await;
+        cell.voters[leader].set_point(&dies).await;
         let node = cell.nodes().nth(asked).expect("three voters and a replica");
         let committed = stream.ask(node, &["COMMIT"]).await;
         assert_eq!(committed["results"][0]["type"], "ok", "{committed}");

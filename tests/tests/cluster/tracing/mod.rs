@@ -17,7 +17,7 @@ const REQUEST: &str = "0190a0b0-1111-7222-8333-444455556666";
 async fn started(words: &[&str]) -> (Collector, Cluster) {
     let collector = Collector::start().await;
     let words = [&["--otlp-endpoint", collector.url()], words].concat();
-    let cluster = Cluster::told(PROGRAM, &[Place::near("WEUR")], &words).await;
+    let cluster = Cluster::with_flags(PROGRAM, &[Place::near("WEUR")], &words).await;
     cluster.primary.api().create("shop").await;
     let create = cluster.primary.api().query("shop", "CREATE TABLE t (a)");
     create.ok().await;
@@ -126,7 +126,7 @@ async fn trace_is_kept_where_its_client_says_so_whatever_the_share() {
 async fn wait_for_a_bookmark_is_a_span() {
     let (collector, cluster) = started(&[]).await;
     let (primary, replica) = (cluster.primary.api(), cluster.replicas[0].api());
-    let way = &cluster.ways[0];
+    let way = &cluster.links[0];
     way.cut_both();
     let written = primary.query("shop", "INSERT INTO t VALUES (1)").ok().await;
     let bookmark = written

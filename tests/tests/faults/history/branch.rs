@@ -81,7 +81,7 @@ async fn branch_is_read_at_every_node_and_completed_by_the_next_leader() {
     let leader = cell.leader().await;
     let api = cell.voters[leader].api();
     for voter in &mut cell.voters {
-        voter.tell(&HOLD_BACK).await;
+        voter.set_point(&HOLD_BACK).await;
     }
     branch(&cell.replicas[0]).await;
     api.query("shop", "UPDATE t SET v = 'later'").ok().await;
@@ -126,7 +126,7 @@ async fn branch_is_read_at_every_node_and_completed_by_the_next_leader() {
         name: BEFORE_FILL,
         nth: 1,
     };
-    cell.voters[leader].tell(&crash).await;
+    cell.voters[leader].set_point(&crash).await;
     cell.voters[leader].dies_at(BEFORE_FILL, wait::SOON).await;
     let successor = cell.successor(leader).await;
     let api = cell.voters[successor].api();
@@ -136,7 +136,7 @@ async fn branch_is_read_at_every_node_and_completed_by_the_next_leader() {
     // Either of the two may lead from here on: a voter that is late with a large write leaves no majority.
     let alive: Vec<_> = cell.members().filter(|at| *at != leader).collect();
     for at in &alive {
-        cell.voters[*at].tell(&LET_COME).await;
+        cell.voters[*at].set_point(&LET_COME).await;
     }
     let insert = json!({ "sql": INSERT });
     let headers = [("x-d1-bookmark", &*mark), ("tidemark-deadline", "30s")];
@@ -145,7 +145,7 @@ async fn branch_is_read_at_every_node_and_completed_by_the_next_leader() {
 
     // With a voter that cannot confirm the origin, the content comes before the name.
     for at in &alive {
-        cell.voters[*at].tell(&HOLD_BACK).await;
+        cell.voters[*at].set_point(&HOLD_BACK).await;
     }
     let body = json!({ "name": "twig", "bookmark": mark });
     let twig = decided(&cell.voters[successor], "copy/branch", &[], &body).await;
@@ -178,7 +178,7 @@ async fn leader_without_the_origin_hands_over_to_a_voter_that_has_it() {
     let api = cell.voters[leader].api();
     let parent = api.create("shop").await;
     api.query("shop", LARGE).ok().await;
-    cell.voters[leader].tell(&HOLD_BACK).await;
+    cell.voters[leader].set_point(&HOLD_BACK).await;
     branch(&cell.voters[leader]).await;
     let deleted = send(&cell.voters[leader], Method::DELETE, &parent, &Value::Null).await;
     assert_eq!(deleted.status, 200, "{}", deleted.text);
@@ -213,7 +213,7 @@ async fn branch_without_its_content_is_restored_from_its_origin() {
     let api = node.api();
     api.create("shop").await;
     api.query("shop", LARGE).ok().await;
-    node.tell(&HOLD_BACK).await;
+    node.set_point(&HOLD_BACK).await;
     let uuid = branch(node).await["uuid"].clone();
     api.query("shop", "UPDATE t SET v = 'later'").ok().await;
     let mark = api.query("copy", TABLES).ok().await.bookmark();

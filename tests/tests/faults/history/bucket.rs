@@ -36,12 +36,12 @@ impl Bucket {
         let certificate = certificate.expect("a certificate");
         let socket = TcpListener::bind("127.0.0.1:0").await.expect("a port");
         let address = socket.local_addr().expect("an address");
-        let door = Door(TlsListener::new(socket, &certificate, PlainHttp::All, None));
+        let front = Front(TlsListener::new(socket, &certificate, PlainHttp::All, None));
         let objects = BTreeMap::new();
         let content = Arc::new(Mutex::new(Content { objects, rule }));
         let router = Router::new().fallback(answer);
         let router = router.with_state(Arc::clone(&content));
-        let server = tokio::spawn(async { axum::serve(door, router).await.expect("serve") });
+        let server = tokio::spawn(async { axum::serve(front, router).await.expect("serve") });
         Self {
             address,
             content,
@@ -89,9 +89,9 @@ impl Drop for Bucket {
     }
 }
 
-struct Door(TlsListener);
+struct Front(TlsListener);
 
-impl axum::serve::Listener for Door {
+impl axum::serve::Listener for Front {
     type Io = <TlsListener as Listen>::Io;
     type Addr = ();
 

@@ -58,7 +58,7 @@ pub(crate) async fn all_is_back_but_the_last_seconds(place: &str, variables: &[(
     assert!(restored.status.success(), "{restored:?}");
     node.start();
     node.ready().await;
-    let lost = workload.judged_after_loss(&node, kept).await;
+    let lost = workload.check_after_loss(&node, kept).await;
     eprintln!("the writes of the last {lost:?} are lost");
 }
 

@@ -1,5 +1,5 @@
 //! Any voters, replicas and copies are lost, stale, moved, emptied or damaged. `tidemark recover` gets the rest, and a replica
-//! comes back afterwards. The judge demands:
+//! comes back afterwards. The checker demands:
 //!
 //! 1. every write that a sound survivor has is there, and no row is wrong;
 //! 2. a write that only a damaged survivor has is there too, or the recovery is refused and names a loss;
@@ -67,7 +67,7 @@ async fn disaster(world: &World, seed: Seed) -> &'static str {
     let home = tempfile::tempdir().expect("a directory");
     let mut random = seed.stream(0);
     let mut story = format!("TIDEMARK_SEED={}\n", seed.number());
-    let given = strike(world, &mut random, home.path(), &mut story);
+    let given = inject(world, &mut random, home.path(), &mut story);
     let has = |fates: &[Fate]| {
         let given = given.iter().filter(|given| fates.contains(&given.fate));
         given.map(|given| given.has).max().unwrap_or(0)
@@ -110,7 +110,7 @@ async fn disaster(world: &World, seed: Seed) -> &'static str {
     let least = sound.max(if plain.is_ok { damaged } else { 0 });
     let lost = (0..least).find(|number| !kept[*number]);
     assert_eq!(lost, None, "a write is not there: {story}");
-    judge_sessions(world, &voter, &kept, &story).await;
+    check_sessions(world, &voter, &kept, &story).await;
     let remembering = given.iter().filter(|it| it.kind != Kind::Replica);
     let remembered = remembering.filter(|it| it.fate == Fate::Sound);
     if let Some(last) = remembered.filter_map(|it| it.has.checked_sub(1)).max() {
@@ -130,7 +130,7 @@ async fn disaster(world: &World, seed: Seed) -> &'static str {
 }
 
 /// Writes what the disaster leaves. At least one survivor is given, if only as an empty directory.
-fn strike(
+fn inject(
     world: &World,
     random: &mut fastrand::Rng,
     home: &Path,
@@ -207,7 +207,7 @@ async fn kept_writes(world: &World, node: &Node, story: &str) -> Vec<bool> {
 }
 
 /// A session either reads its write, or is told that the write is lost.
-async fn judge_sessions(world: &World, node: &Node, kept: &[bool], story: &str) {
+async fn check_sessions(world: &World, node: &Node, kept: &[bool], story: &str) {
     let api = node.api();
     for (number, write) in world.writes.iter().enumerate() {
         let sql = format!("SELECT n FROM t WHERE n = {number}");
@@ -247,7 +247,7 @@ async fn replica_comes_back(
         (positions(voter).await? == positions(&replica).await?).then_some(())
     })
     .await;
-    judge_sessions(world, &replica, kept, story).await;
+    check_sessions(world, &replica, kept, story).await;
     replica.kill();
     let (data, into) = (replica.data(), home.join("files"));
     for database in DATABASES {

@@ -79,7 +79,7 @@ async fn clocks_that_jump_break_no_promise() {
         }
     }
     workload.progress(PROGRESS, PATIENCE).await;
-    workload.judged(&cell, PATIENCE).await;
+    workload.check(&cell, PATIENCE).await;
     cell.stop().await;
 }
 

@@ -4,7 +4,7 @@
 //! A direction that is cut lets no new connection come about, as TCP has it; what flows over one that is
 //! there goes on in the other direction until somebody's deadline passes.
 
-use tidemark_tests::{Layout, Ways, wait};
+use tidemark_tests::{Layout, Links, wait};
 
 use super::{PATIENCE, PROGRESS, at_work, rounds};
 
@@ -15,7 +15,7 @@ const RELAYED: Layout = Layout {
 };
 
 /// Cuts a voter off by `cut`, again and again, and demands progress each time.
-async fn check(test: &str, leads: bool, cut: fn(&Ways, usize)) {
+async fn check(test: &str, leads: bool, cut: fn(&Links, usize)) {
     let (mut cell, mut workload, mut random) = at_work(test, RELAYED).await;
     for _ in 0..rounds(2) {
         workload
@@ -28,7 +28,7 @@ async fn check(test: &str, leads: bool, cut: fn(&Ways, usize)) {
             (leader + random.usize(1..3)) % 3
         };
         workload.fault(leads.then_some(leader));
-        cut(&cell.ways, at);
+        cut(&cell.links, at);
         if leads {
             cell.successor(leader).await;
         }
@@ -39,33 +39,33 @@ async fn check(test: &str, leads: bool, cut: fn(&Ways, usize)) {
             ready.is_ok_and(|reply| reply.status == 503).then_some(())
         })
         .await;
-        cell.ways.heal();
+        cell.links.heal();
         workload.progress(PROGRESS, PATIENCE).await;
     }
-    workload.judged(&cell, PATIENCE).await;
+    workload.check(&cell, PATIENCE).await;
     cell.stop().await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn follower_that_hears_nobody_holds_up_nobody() {
     let test = "follower_that_hears_nobody_holds_up_nobody";
-    check(test, false, Ways::deafen_to_all).await;
+    check(test, false, Links::deafen_to_all).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn follower_that_nobody_hears_holds_up_nobody() {
     let test = "follower_that_nobody_hears_holds_up_nobody";
-    check(test, false, Ways::mute).await;
+    check(test, false, Links::mute).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn leader_that_hears_nobody_is_succeeded() {
     let test = "leader_that_hears_nobody_is_succeeded";
-    check(test, true, Ways::deafen_to_all).await;
+    check(test, true, Links::deafen_to_all).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn leader_that_nobody_hears_is_succeeded() {
     let test = "leader_that_nobody_hears_is_succeeded";
-    check(test, true, Ways::mute).await;
+    check(test, true, Links::mute).await;
 }

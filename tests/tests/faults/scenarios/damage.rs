@@ -1,4 +1,4 @@
-//! Ways that damage bytes, in both directions and at any place: the heads and the bodies of requests, the frames of
+//! Links that damage bytes, in both directions and at any place: the heads and the bodies of requests, the frames of
 //! WebSockets and what is in them. Nothing that was damaged is taken for what was sent, and all goes on.
 
 use std::num::NonZeroU64;
@@ -29,26 +29,26 @@ async fn nothing_that_is_damaged_between_voters_is_taken_for_what_was_sent() {
                 .progress(random.usize(1..=PROGRESS), PATIENCE)
                 .await;
             workload.fault(None);
-            let before = cell.ways.damaged();
-            cell.ways.damage(NonZeroU64::new(every));
+            let before = cell.links.damaged();
+            cell.links.damage(NonZeroU64::new(every));
             if mean == WORKABLE_BYTES {
                 workload.progress(PROGRESS, PATIENCE).await;
             } else {
                 let what = format!("bytes are damaged, one in {every}");
                 wait::until(&what, PATIENCE, async || {
-                    (cell.ways.damaged() >= before + DAMAGED_MIN).then_some(())
+                    (cell.links.damaged() >= before + DAMAGED_MIN).then_some(())
                 })
                 .await;
             }
-            cell.ways.damage(None);
+            cell.links.damage(None);
             workload.progress(PROGRESS, PATIENCE).await;
         }
     }
-    let damaged = cell.ways.damaged();
+    let damaged = cell.links.damaged();
     let refused = refusals(cell.nodes());
     eprintln!("{damaged} bytes damaged, {refused} messages refused by their CRC");
     assert!(refused > 0, "no message was refused by its CRC");
-    workload.judged(&cell, PATIENCE).await;
+    workload.check(&cell, PATIENCE).await;
     cell.stop().await;
 }
 
@@ -69,23 +69,23 @@ async fn nothing_that_is_damaged_between_a_replica_and_its_primary_is_taken_for_
             .await;
         workload.fault(None);
         let every = random.u64(2_000..50_000);
-        let before = cell.ways.damaged();
-        cell.ways.damage(NonZeroU64::new(every));
+        let before = cell.links.damaged();
+        cell.links.damage(NonZeroU64::new(every));
         // The primary itself is not in question.
         workload.progress(PROGRESS, PATIENCE).await;
         let what = format!("bytes are damaged, one in {every}");
         wait::until(&what, PATIENCE, async || {
-            (cell.ways.damaged() >= before + DAMAGED_MIN).then_some(())
+            (cell.links.damaged() >= before + DAMAGED_MIN).then_some(())
         })
         .await;
-        cell.ways.damage(None);
+        cell.links.damage(None);
         workload.progress(PROGRESS, PATIENCE).await;
     }
-    let damaged = cell.ways.damaged();
+    let damaged = cell.links.damaged();
     let refused = refusals(cell.nodes());
     eprintln!("{damaged} bytes damaged, {refused} messages, requests and answers refused");
     assert!(refused > 0, "nothing was refused by its CRC");
-    workload.judged(&cell, PATIENCE).await;
+    workload.check(&cell, PATIENCE).await;
     cell.stop().await;
 }
 

@@ -38,7 +38,7 @@ async fn five_voters_go_on_with_two_dead() {
         }
     }
     workload.progress(PROGRESS, PATIENCE).await;
-    workload.judged(&cell, PATIENCE).await;
+    workload.check(&cell, PATIENCE).await;
     cell.stop().await;
 }
 
@@ -65,7 +65,7 @@ async fn rolling_restart_of_five_fails_no_request_of_a_client() {
         }
     }
     workload.progress(PROGRESS, PATIENCE).await;
-    let summary = workload.judged(&cell, PATIENCE).await;
+    let summary = workload.check(&cell, PATIENCE).await;
     assert_eq!(summary.refused_tries(), 0, "{summary}");
     cell.stop().await;
 }

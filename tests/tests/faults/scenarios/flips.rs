@@ -70,7 +70,7 @@ async fn check(test: &str, voters: usize) {
             random.usize(..ROWS)
         };
         let outcome = trial
-            .judge(victim, &flip, (row, restarts), &mut random)
+            .check_outcome(victim, &flip, (row, restarts), &mut random)
             .await;
         assert!(round >= 2 || outcome == Outcome::Healed, "{outcome:?}");
         *outcomes.entry((kind(&flip.path), outcome)).or_insert(0) += 1;
@@ -118,7 +118,7 @@ impl Trial {
             ..Layout::default()
         };
         let words = ["--idle-wait", "1s", "--checkpoint-every", "1MiB"];
-        let cell = Cell::told(PROGRAM, layout, &words).await;
+        let cell = Cell::with_flags(PROGRAM, layout, &words).await;
         let apis: Vec<_> = cell.nodes().map(Node::api).collect();
         let api = &apis[cell.leader().await];
         let mut databases = Vec::new();
@@ -193,7 +193,7 @@ impl Trial {
     }
 
     /// Writes a row and reads all rows until the victim has dealt with the flip.
-    async fn judge(
+    async fn check_outcome(
         &mut self,
         victim: usize,
         flip: &Flip,

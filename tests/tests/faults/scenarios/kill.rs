@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use tidemark_tests::{Blow, Layout};
+use tidemark_tests::{Fault, Layout};
 
 use super::{PATIENCE, PROGRESS, at_work, hit_leaders, rounds};
 
@@ -14,9 +14,9 @@ const SILENCE_MAX: Duration = Duration::from_secs(6);
 async fn leaders_killed_under_64_writers_lose_nothing_and_successors_are_quick() {
     let test = "leaders_killed_under_64_writers_lose_nothing_and_successors_are_quick";
     let (mut cell, mut workload, mut random) = at_work(test, Layout::default()).await;
-    let kills = (Blow::Kill, rounds(4), PROGRESS);
+    let kills = (Fault::Kill, rounds(4), PROGRESS);
     hit_leaders(&mut cell, &mut workload, &mut random, kills).await;
-    let summary = workload.judged(&cell, PATIENCE).await;
+    let summary = workload.check(&cell, PATIENCE).await;
     let silences = summary.gaps();
     assert!(
         silences.iter().all(|silence| *silence < SILENCE_MAX),

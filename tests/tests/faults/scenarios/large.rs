@@ -9,7 +9,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
 use tidemark_client::{Client, RequestId};
-use tidemark_tests::{Blow, Cell, Layout, Load, Seed, Workload};
+use tidemark_tests::{Cell, Fault, Layout, Load, Seed, Workload};
 use tokio::task::JoinSet;
 
 use super::{PATIENCE, hit_leaders, rounds};
@@ -50,7 +50,7 @@ async fn large_transactions_of_killed_leaders_count_whole_or_not_at_all() {
         let ids = seed.stream(1 + writer.unsigned_abs());
         writers.spawn(write(client, writer, ids, Arc::clone(&stop)));
     }
-    let kills = (Blow::Kill, rounds(3), PROGRESS);
+    let kills = (Fault::Kill, rounds(3), PROGRESS);
     hit_leaders(&mut cell, &mut workload, &mut random, kills).await;
     stop.store(true, Ordering::Relaxed);
     let mut counts = Vec::new();
@@ -60,7 +60,7 @@ async fn large_transactions_of_killed_leaders_count_whole_or_not_at_all() {
     counts.sort_unstable();
     eprintln!("writes of {BYTES} bytes by writer: {counts:?}");
 
-    workload.judged(&cell, PATIENCE).await;
+    workload.check(&cell, PATIENCE).await;
     for node in cell.nodes() {
         let sql = "SELECT writer, n, length(data) AS bytes FROM large ORDER BY writer";
         let query = node.api().query("large", sql);

@@ -36,7 +36,7 @@ async fn voters_without_a_majority_refuse_writes_at_once_and_go_on_reading() {
             query.header("tidemark-on-miss", "error").ok().await;
         }
         workload.fault(Some(leader));
-        (0..3).for_each(|at| cell.ways.isolate(at));
+        (0..3).for_each(|at| cell.links.isolate(at));
         wait::until("no voter is ready", PATIENCE, async || {
             for voter in &cell.voters {
                 let ready = voter.api().get("/ready").await;
@@ -63,10 +63,10 @@ async fn voters_without_a_majority_refuse_writes_at_once_and_go_on_reading() {
         }
         workload.reads(10, PATIENCE).await;
 
-        cell.ways.heal();
+        cell.links.heal();
         workload.progress(PROGRESS, PATIENCE).await;
     }
-    workload.judged(&cell, PATIENCE).await;
+    workload.check(&cell, PATIENCE).await;
     cell.stop().await;
 }
 

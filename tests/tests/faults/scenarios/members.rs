@@ -38,7 +38,7 @@ async fn voters_are_replaced_while_leaders_die() {
         cell.all_vote(PATIENCE).await;
         workload.progress(PROGRESS, PATIENCE).await;
     }
-    workload.judged(&cell, PATIENCE).await;
+    workload.check(&cell, PATIENCE).await;
     cell.stop().await;
 }
 
@@ -62,6 +62,6 @@ async fn replica_finds_a_cell_whose_voters_were_all_replaced() {
     workload.fault(Some(leader));
     cell.voters[leader].kill_and_restart().await;
     workload.progress(PROGRESS, PATIENCE).await;
-    workload.judged(&cell, PATIENCE).await;
+    workload.check(&cell, PATIENCE).await;
     cell.stop().await;
 }

@@ -1,14 +1,13 @@
-//! Cells under faults: whatever is done to their voters, what clients were told holds.
+//! Cells under faults. Whatever happens to the voters, every answer that a client got must hold.
 //!
-//! Each scenario lets a [`Workload`] go on through its faults and has its record judged: no acknowledged
-//! write is lost or counts twice, no refused one counts, nobody sees what is not committed, sessions and
-//! strong reads are as fresh as they ask, and in the end all nodes are the same.
+//! Each scenario runs a [`Workload`] through its faults, and then checks the history. It also demands progress: unless a fault
+//! leaves no majority, writes must be acknowledged again while it lasts.
 //!
-//! `TIDEMARK_ROUNDS` says how often each fault is repeated; the default suits a gate.
+//! `TIDEMARK_ROUNDS` sets how often each fault is repeated.
 
 use std::time::Duration;
 
-use tidemark_tests::{Blow, Cell, Layout, Load, Seed, Workload, rounds};
+use tidemark_tests::{Cell, Fault, Layout, Load, Seed, Workload, rounds};
 
 use crate::PROGRAM;
 
@@ -26,7 +25,7 @@ mod points;
 mod power;
 mod region;
 mod restarts;
-mod saboteurs;
+mod sabotage;
 mod segments;
 mod storm;
 mod transactions;
@@ -49,12 +48,12 @@ async fn at_such_work(test: &str, layout: Layout, load: Load) -> (Cell, Workload
 }
 
 /// Hits whoever leads, round after round, at any time of the work: writes go on without it and with it.
-/// `progress`: most writes before and after each blow.
+/// `progress`: most writes before and after each fault.
 async fn hit_leaders(
     cell: &mut Cell,
     workload: &mut Workload,
     random: &mut fastrand::Rng,
-    (blow, rounds, progress): (Blow, usize, usize),
+    (fault, rounds, progress): (Fault, usize, usize),
 ) {
     for _ in 0..rounds {
         workload
@@ -62,13 +61,13 @@ async fn hit_leaders(
             .await;
         let leader = cell.leader().await;
         workload.fault(Some(leader));
-        blow.strike(cell, leader);
+        fault.inject(cell, leader);
         // One that comes back must find that others have acted meanwhile.
         cell.successor(leader).await;
         workload
             .progress(random.usize(1..=progress), PATIENCE)
             .await;
-        blow.undo(cell, leader).await;
+        fault.undo(cell, leader).await;
         workload.progress(progress, PATIENCE).await;
     }
 }

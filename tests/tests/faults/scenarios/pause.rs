@@ -1,6 +1,6 @@
 //! A leader that stands still, as under a debugger or a hypervisor, and goes on when another leads.
 
-use tidemark_tests::{Blow, Cell, Layout, Load, Seed, Workload};
+use tidemark_tests::{Cell, Fault, Layout, Load, Seed, Workload};
 
 use super::{PATIENCE, PROGRESS, hit_leaders, rounds};
 use crate::PROGRAM;
@@ -19,8 +19,8 @@ async fn leader_that_stood_still_while_another_led_answers_nothing_old() {
         ..Load::default()
     };
     let mut workload = Workload::start(&cell, seed, load).await;
-    let stops = (Blow::Freeze, rounds(3), PROGRESS);
+    let stops = (Fault::Freeze, rounds(3), PROGRESS);
     hit_leaders(&mut cell, &mut workload, &mut random, stops).await;
-    workload.judged(&cell, PATIENCE).await;
+    workload.check(&cell, PATIENCE).await;
     cell.stop().await;
 }

@@ -1,14 +1,13 @@
-//! Every named point of the product's own: a node dies there, starts again, and nothing is lost.
+//! A node crashes at each fail point of the product, restarts, and loses nothing.
 //!
-//! Each test has its cell at work and goes through its points: the node is told to die at the point's nth passage,
-//! the test does what leads there, waits until it has died at that very point, and starts it again. In the end
-//! the record of the whole run is judged. The points are data: [`every_point_has_its_test`] compares them with the
-//! source.
+//! Each test runs a workload and goes through its points. It sets the node to crash at a point's nth passage, does what leads
+//! there, waits until the node has crashed at that point, and restarts it. At the end it checks the whole history.
+//! [`every_point_has_its_test`] compares the lists of points with the source.
 
 use std::path::Path;
 use std::time::Duration;
 
-use tidemark_tests::{Cell, Growing, Layout, Load, Node, Point, Seed, Workload, signal, wait};
+use tidemark_tests::{Cell, ChangingCell, Layout, Load, Node, Point, Seed, Workload, signal, wait};
 
 use super::segments::{spares, with_small_segments, write_until};
 use super::{PATIENCE, rounds};
@@ -114,9 +113,9 @@ async fn revive(node: &mut Node) {
     node.ready().await;
 }
 
-async fn judge(mut workload: Workload, mut cell: Cell) {
+async fn check_run(mut workload: Workload, mut cell: Cell) {
     workload.progress(PROGRESS, PATIENCE).await;
-    workload.judged(&cell, PATIENCE).await;
+    workload.check(&cell, PATIENCE).await;
     cell.stop().await;
 }
 
@@ -160,7 +159,7 @@ async fn voters_that_die_anywhere_on_the_path_of_a_write_lose_nothing() {
             };
             workload.fault((at == leader).then_some(leader));
             let nth = random.u32(1..=PASSAGES);
-            cell.voters[at].tell(&Point::Crash { name, nth }).await;
+            cell.voters[at].set_point(&Point::Crash { name, nth }).await;
             cell.voters[at].dies_at(name, PATIENCE).await;
             workload.progress(PROGRESS, PATIENCE).await;
             revive(&mut cell.voters[at]).await;
@@ -170,13 +169,15 @@ async fn voters_that_die_anywhere_on_the_path_of_a_write_lose_nothing() {
             let leader = cell.leader().await;
             let at = (leader + random.usize(1..3)) % 3;
             workload.fault(Some(leader));
-            cell.voters[at].tell(&Point::Crash { name, nth: 1 }).await;
+            cell.voters[at]
+                .set_point(&Point::Crash { name, nth: 1 })
+                .await;
             cell.voters[leader].kill();
             cell.voters[at].dies_at(name, PATIENCE).await;
             revive_both(&mut cell, leader, at).await;
         }
     }
-    judge(workload, cell).await;
+    check_run(workload, cell).await;
 }
 
 /// Neither gets ready without the other.
@@ -198,12 +199,14 @@ async fn voters_that_die_in_a_checkpoint_lose_nothing() {
             let leader = cell.leader().await;
             let at = random.usize(..3);
             workload.fault((at == leader).then_some(leader));
-            cell.voters[at].tell(&Point::Crash { name, nth: 1 }).await;
+            cell.voters[at]
+                .set_point(&Point::Crash { name, nth: 1 })
+                .await;
             dies_of_large_writes(&mut cell, at, name).await;
             revive(&mut cell.voters[at]).await;
         }
     }
-    judge(workload, cell).await;
+    check_run(workload, cell).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -217,12 +220,12 @@ async fn a_voter_that_dies_while_it_reuses_a_segment_loses_nothing() {
             write_until(&mut workload, || spares(&cell.voters[0]) > 0).await;
             workload.fault(Some(0));
             let voter = &mut cell.voters[0];
-            voter.tell(&Point::Crash { name, nth: 1 }).await;
+            voter.set_point(&Point::Crash { name, nth: 1 }).await;
             voter.dies_at(name, PATIENCE).await;
             revive(voter).await;
         }
     }
-    judge(workload, cell).await;
+    check_run(workload, cell).await;
 }
 
 /// A cell of one keeps no log that its files have, and cuts it when it stops.
@@ -235,7 +238,7 @@ async fn voters_that_die_cutting_their_log_or_taking_over_anothers_files_lose_no
             workload.progress(PROGRESS, PATIENCE).await;
             workload.fault(Some(0));
             let voter = &mut cell.voters[0];
-            voter.tell(&Point::Crash { name, nth: 1 }).await;
+            voter.set_point(&Point::Crash { name, nth: 1 }).await;
             signal(voter.pid(), "TERM");
             voter.dies_at(name, PATIENCE).await;
             revive(voter).await;
@@ -249,12 +252,14 @@ async fn voters_that_die_cutting_their_log_or_taking_over_anothers_files_lose_no
     // Its state comes by pages, as the log that led there is gone.
     cell.join(0, None);
     for name in INSTALL {
-        cell.voters[1].tell(&Point::Crash { name, nth: 1 }).await;
+        cell.voters[1]
+            .set_point(&Point::Crash { name, nth: 1 })
+            .await;
         cell.voters[1].dies_at(name, PATIENCE).await;
         cell.voters[1].start();
     }
     cell.all_vote(PATIENCE).await;
-    judge(workload, cell).await;
+    check_run(workload, cell).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -266,7 +271,9 @@ async fn replica_that_dies_anywhere_catches_up() {
             workload.progress(PROGRESS, PATIENCE).await;
             workload.fault(None);
             let nth = random.u32(1..=PASSAGES);
-            cell.replicas[0].tell(&Point::Crash { name, nth }).await;
+            cell.replicas[0]
+                .set_point(&Point::Crash { name, nth })
+                .await;
             cell.replicas[0].dies_at(name, PATIENCE).await;
             workload.progress(PROGRESS, PATIENCE).await;
             revive(&mut cell.replicas[0]).await;
@@ -282,13 +289,13 @@ async fn replica_that_dies_anywhere_catches_up() {
             revive(&mut cell.voters[0]).await;
             let replica = &mut cell.replicas[0];
             replica.start();
-            replica.tell(&Point::Crash { name, nth: 1 }).await;
+            replica.set_point(&Point::Crash { name, nth: 1 }).await;
             replica.dies_at(name, PATIENCE).await;
             workload.progress(PROGRESS, PATIENCE).await;
             revive(&mut cell.replicas[0]).await;
         }
     }
-    judge(workload, cell).await;
+    check_run(workload, cell).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -300,7 +307,7 @@ async fn leader_that_dies_while_a_node_joins_takes_it_in_all_the_same() {
         let leader = cell.leader().await;
         workload.fault(Some(leader));
         cell.voters[leader]
-            .tell(&Point::Crash { name, nth: 1 })
+            .set_point(&Point::Crash { name, nth: 1 })
             .await;
         cell.join(leader, None);
         cell.voters[leader].dies_at(name, PATIENCE).await;
@@ -308,7 +315,7 @@ async fn leader_that_dies_while_a_node_joins_takes_it_in_all_the_same() {
         cell.all_vote(PATIENCE).await;
         workload.progress(PROGRESS, PATIENCE).await;
     }
-    judge(workload, cell).await;
+    check_run(workload, cell).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -330,7 +337,7 @@ async fn leader_that_dies_while_a_node_leaves_lets_it_go_all_the_same() {
             }
             workload.fault(Some(leader));
             cell.voters[leader]
-                .tell(&Point::Crash { name, nth: 1 })
+                .set_point(&Point::Crash { name, nth: 1 })
                 .await;
             // It dies of it; its successor may have done it by the time that is asked next.
             drop(cell.remove(leaving).await);
@@ -344,24 +351,24 @@ async fn leader_that_dies_while_a_node_leaves_lets_it_go_all_the_same() {
             cell.all_vote(PATIENCE).await;
         }
     }
-    judge(workload, cell).await;
+    check_run(workload, cell).await;
 }
 
 /// A cell that has begun halfway must begin, once.
 #[tokio::test(flavor = "multi_thread")]
 async fn voter_that_dies_beginning_a_cell_begins_it() {
     for name in BEGIN {
-        let mut cell = Growing::new(PROGRAM);
+        let mut cell = ChangingCell::new(PROGRAM);
         for id in 1..=3 {
             cell.add(id);
         }
         let list = cell.list(&[1, 2, 3]);
         for id in 1..=3 {
-            cell.tell(id, &["--voter", &list]);
+            cell.set_flags(id, &["--voter", &list]);
         }
         // It waits for the others; of all it is the one to begin.
         cell.node(1).start();
-        cell.node(1).tell(&Point::Crash { name, nth: 1 }).await;
+        cell.node(1).set_point(&Point::Crash { name, nth: 1 }).await;
         cell.node(2).start();
         cell.node(3).start();
         cell.node(1).dies_at(name, PATIENCE).await;
@@ -392,7 +399,7 @@ fn every_point_has_its_test() {
     ];
     let mut known: Vec<_> = lists.concat().into_iter().map(str::to_owned).collect();
     known.extend(
-        super::saboteurs::POINTS
+        super::sabotage::POINTS
             .iter()
             .map(|name| (*name).to_owned()),
     );

@@ -62,7 +62,7 @@ async fn nodes_whose_power_fails_lose_nothing_that_was_acknowledged() {
     workload.progress(PROGRESS, PATIENCE).await;
     eprintln!("lost: {lost:?}");
     assert!(lost.changes > 0, "nothing was lost that was not synced");
-    workload.judged(&powered.cell, PATIENCE).await;
+    workload.check(&powered.cell, PATIENCE).await;
     powered.cell.stop().await;
 }
 
@@ -90,6 +90,6 @@ async fn a_lone_voter_whose_power_fails_in_a_reused_segment_loses_nothing() {
         powered.cell.voters[0].ready().await;
     }
     workload.progress(PROGRESS, PATIENCE).await;
-    workload.judged(&powered.cell, PATIENCE).await;
+    workload.check(&powered.cell, PATIENCE).await;
     powered.cell.stop().await;
 }

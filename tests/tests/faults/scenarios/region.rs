@@ -20,18 +20,18 @@ async fn silent_loss_of_the_leaders_region_loses_no_write_and_the_rest_calms_dow
     let (mut cell, mut workload, _) = at_work(test, layout).await;
     let lost = cell.leader().await;
     let (near, far) = ((lost + 1) % 3, (lost + 2) % 3);
-    cell.ways.set_round_trip(lost, near, 24);
-    cell.ways.set_round_trip(lost, far, 71);
-    cell.ways.set_round_trip(near, far, 80);
+    cell.links.set_round_trip(lost, near, 24);
+    cell.links.set_round_trip(lost, far, 71);
+    cell.links.set_round_trip(near, far, 80);
     workload.progress(PROGRESS / 4, PATIENCE).await;
 
     workload.fault(Some(lost));
-    cell.ways.isolate(lost);
+    cell.links.isolate(lost);
     cell.let_go(lost);
     cell.voters[lost].lose_disk();
     cell.successor(lost).await;
     workload.progress(PROGRESS / 4, PATIENCE).await;
-    workload.judged(&cell, PATIENCE).await;
+    workload.check(&cell, PATIENCE).await;
 
     // A busy machine may cause an election. That only makes this wait longer.
     let api = cell.voters[near].api();

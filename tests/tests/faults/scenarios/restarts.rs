@@ -61,7 +61,7 @@ async fn voters_that_go_down_and_come_up_in_any_order_lose_nothing() {
         }
     }
     workload.progress(PROGRESS, PATIENCE).await;
-    workload.judged(&cell, PATIENCE).await;
+    workload.check(&cell, PATIENCE).await;
     cell.stop().await;
 }
 

@@ -1,6 +1,6 @@
 //! Faults of every kind, at random, on as many voters at a time as a cell survives, and on all at once.
 
-use tidemark_tests::{Blow, Layout};
+use tidemark_tests::{Fault, Layout};
 
 use super::{PATIENCE, PROGRESS, at_work, rounds};
 
@@ -36,32 +36,32 @@ async fn check(test: &str, voters: usize) {
             } else {
                 random.usize(..voters)
             };
-            let blow = random.choice(Blow::ALL).expect("there are blows");
+            let fault = random.choice(Fault::ALL).expect("there are faults");
             if struck.iter().all(|(_, other)| *other != at) {
-                eprintln!("round {round}: {blow:?} voter {}", at + 1);
+                eprintln!("round {round}: {fault:?} voter {}", at + 1);
                 workload.fault((at == leader).then_some(leader));
-                blow.strike(&mut cell, at);
-                struck.push((blow, at));
+                fault.inject(&mut cell, at);
+                struck.push((fault, at));
             }
         }
         let meanwhile = random.usize(0..=PROGRESS);
         workload.progress(meanwhile, PATIENCE).await;
         random.shuffle(&mut struck);
-        for (blow, at) in struck {
-            blow.undo(&mut cell, at).await;
+        for (fault, at) in struck {
+            fault.undo(&mut cell, at).await;
         }
     }
     workload.progress(PROGRESS, PATIENCE).await;
-    workload.judged(&cell, PATIENCE).await;
+    workload.check(&cell, PATIENCE).await;
     cell.stop().await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn three_voters_weather_one_fault_after_another() {
-    check("three_voters_weather_one_fault_after_another", 3).await;
+async fn three_voters_survive_one_fault_after_another() {
+    check("three_voters_survive_one_fault_after_another", 3).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn five_voters_weather_two_faults_at_a_time() {
-    check("five_voters_weather_two_faults_at_a_time", 5).await;
+async fn five_voters_survive_two_faults_at_a_time() {
+    check("five_voters_survive_two_faults_at_a_time", 5).await;
 }

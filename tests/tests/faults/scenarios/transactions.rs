@@ -1,6 +1,6 @@
 //! Leaders lost with transactions open, and with some on their way into the log.
 
-use tidemark_tests::{Blow, Layout, Load};
+use tidemark_tests::{Fault, Layout, Load};
 
 use super::{PATIENCE, PROGRESS, at_such_work, hit_leaders, rounds};
 
@@ -19,10 +19,10 @@ async fn transactions_that_stay_open_are_whole_and_alone_whoever_leads() {
         ..Layout::default()
     };
     let (mut cell, mut workload, mut random) = at_such_work(test, layout, load).await;
-    for blow in [Blow::Kill, Blow::Isolate] {
-        let hits = (blow, rounds(1), PROGRESS);
+    for fault in [Fault::Kill, Fault::Isolate] {
+        let hits = (fault, rounds(1), PROGRESS);
         hit_leaders(&mut cell, &mut workload, &mut random, hits).await;
     }
-    workload.judged(&cell, PATIENCE).await;
+    workload.check(&cell, PATIENCE).await;
     cell.stop().await;
 }

@@ -1,12 +1,12 @@
 //! The four guarantees of a session, over the REST API and over a Worker's binding, at three replicas that lag.
 //!
-//! What is at stake is what a bookmark is for: whoever holds one never reads below it, whatever the way between
+//! What is at stake is what a bookmark is for: whoever holds one never reads below it, whatever the link between
 //! the replica asked and the primary does meanwhile.
 
 use std::time::Duration;
 
 use tidemark_deploy::{Direction, Link};
-use tidemark_tests::{Lagging, Meddled, Meddler, Seed, Sessions, rounds, wait};
+use tidemark_tests::{Disruptions, LaggingCluster, Seed, Sessions, StreamProxy, rounds, wait};
 
 use crate::PROGRAM;
 
@@ -20,14 +20,14 @@ const READS: std::ops::Range<usize> = 50..200;
 const DELAYS_MS: std::ops::Range<u64> = 20..120;
 /// Most jitter.
 const JITTER_MAX_MS: u64 = 100;
-/// Chance of a message to be meddled with.
-const MEDDLING: f64 = 0.25;
+/// Chance of a message to be disrupted.
+const DISRUPTION_CHANCE: f64 = 0.25;
 /// Messages that are, each time, at least.
-const MEDDLED_MIN: u64 = 10;
+const DISRUPTIONS_MIN: u64 = 10;
 /// What must have been seen of each thing without which nothing was tested.
 const SEEN_MIN: usize = 10;
 
-/// What happens to one replica's way.
+/// What happens to one replica's link.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 enum Trouble {
     /// It is longer or shorter, and less steady, from now on.
@@ -39,7 +39,7 @@ enum Trouble {
     /// Connections are held; when the replica has made new ones, what was held arrives.
     Overtake,
     /// Messages of the stream come twice, late once more, or in another order.
-    Meddle,
+    Disrupt,
 }
 
 const TROUBLES: [Trouble; 5] = [
@@ -47,45 +47,45 @@ const TROUBLES: [Trouble; 5] = [
     Trouble::Pause,
     Trouble::Sever,
     Trouble::Overtake,
-    Trouble::Meddle,
+    Trouble::Disrupt,
 ];
 
 impl Trouble {
-    async fn strike(self, cluster: &Lagging, at: usize, random: &mut fastrand::Rng) {
-        let way = &cluster.ways[at];
+    async fn inject(self, cluster: &LaggingCluster, at: usize, random: &mut fastrand::Rng) {
+        let link = &cluster.links[at];
         match self {
-            Self::Change => way.relay.set_link(some_link(random)),
+            Self::Change => link.relay.set_link(some_link(random)),
             Self::Pause => match random.choice([Direction::ToTarget, Direction::FromTarget]) {
-                Some(direction) if random.bool() => way.relay.cut(direction),
-                _ => way.relay.cut_both(),
+                Some(direction) if random.bool() => link.relay.cut(direction),
+                _ => link.relay.cut_both(),
             },
-            Self::Sever => way.meddler.sever(),
+            Self::Sever => link.proxy.sever(),
             Self::Overtake => {
-                let before = way.meddler.streams();
-                way.meddler.hold();
+                let before = link.proxy.streams();
+                link.proxy.hold();
                 wait::soon("the replica connects anew", async || {
-                    (way.meddler.streams() > before).then_some(())
+                    (link.proxy.streams() > before).then_some(())
                 })
                 .await;
             }
-            Self::Meddle => {
-                let before = meddled(&way.meddler);
-                way.meddler.meddle(MEDDLING);
-                wait::soon("messages are meddled with", async || {
-                    (meddled(&way.meddler) >= before + MEDDLED_MIN).then_some(())
+            Self::Disrupt => {
+                let before = disruptions(&link.proxy);
+                link.proxy.disrupt(DISRUPTION_CHANCE);
+                wait::soon("messages are disrupted", async || {
+                    (disruptions(&link.proxy) >= before + DISRUPTIONS_MIN).then_some(())
                 })
                 .await;
             }
         }
     }
 
-    fn undo(self, cluster: &Lagging, at: usize) {
-        let way = &cluster.ways[at];
+    fn undo(self, cluster: &LaggingCluster, at: usize) {
+        let link = &cluster.links[at];
         match self {
             Self::Change | Self::Sever => {}
-            Self::Pause => way.relay.heal_both(),
-            Self::Overtake => way.meddler.release(),
-            Self::Meddle => way.meddler.meddle(0.0),
+            Self::Pause => link.relay.heal_both(),
+            Self::Overtake => link.proxy.release(),
+            Self::Disrupt => link.proxy.disrupt(0.0),
         }
     }
 }
@@ -102,9 +102,9 @@ fn some_link(random: &mut fastrand::Rng) -> Link {
 async fn sessions_at_lagging_replicas_keep_their_guarantees_and_others_go_back() {
     let seed = Seed::of("sessions_at_lagging_replicas_keep_their_guarantees_and_others_go_back");
     let mut random = seed.stream(0);
-    let mut cluster = Lagging::start(PROGRAM, random.u64(..)).await;
-    for way in &cluster.ways {
-        way.relay.set_link(some_link(&mut random));
+    let mut cluster = LaggingCluster::start(PROGRAM, random.u64(..)).await;
+    for link in &cluster.links {
+        link.relay.set_link(some_link(&mut random));
     }
     let mut sessions = Sessions::start(&cluster, seed, EACH, REST).await;
     // Each kind in turn, on any replica, and never the same order.
@@ -115,17 +115,17 @@ async fn sessions_at_lagging_replicas_keep_their_guarantees_and_others_go_back()
             random.shuffle(&mut troubles);
         }
         let trouble = troubles.pop().expect("it was filled");
-        let at = random.usize(..cluster.ways.len());
+        let at = random.usize(..cluster.links.len());
         eprintln!(
             "round {round}: {trouble:?} at {}",
             cluster.replicas[at].name()
         );
-        trouble.strike(&cluster, at, &mut random).await;
+        trouble.inject(&cluster, at, &mut random).await;
         sessions.reads(random.usize(READS)).await;
         trouble.undo(&cluster, at);
         sessions.reads(random.usize(READS)).await;
     }
-    let findings = sessions.judged(&cluster).await;
+    let findings = sessions.check(&cluster).await;
 
     // The same run without tokens.
     assert!(
@@ -153,21 +153,25 @@ async fn sessions_at_lagging_replicas_keep_their_guarantees_and_others_go_back()
     }
     assert!(held_up >= SEEN_MIN, "{held_up}");
     eprintln!("streams that did not fit were noticed {noticed} times");
-    let meddled: u64 = cluster.ways.iter().map(|way| meddled(&way.meddler)).sum();
-    assert!(noticed > 0 || meddled == 0, "{meddled} messages");
-    for (way, replica) in cluster.ways.iter().zip(&cluster.replicas) {
-        let (streams, meddled) = (way.meddler.streams(), way.meddler.meddled());
-        eprintln!("{}: {streams} streams, {meddled:?}", replica.name());
+    let disruptions: u64 = cluster
+        .links
+        .iter()
+        .map(|link| disruptions(&link.proxy))
+        .sum();
+    assert!(noticed > 0 || disruptions == 0, "{disruptions} messages");
+    for (link, replica) in cluster.links.iter().zip(&cluster.replicas) {
+        let (streams, disruptions) = (link.proxy.streams(), link.proxy.disruptions());
+        eprintln!("{}: {streams} streams, {disruptions:?}", replica.name());
     }
     cluster.stop().await;
 }
 
-fn meddled(meddler: &Meddler) -> u64 {
-    let Meddled {
+fn disruptions(proxy: &StreamProxy) -> u64 {
+    let Disruptions {
         swapped,
         doubled,
         replayed,
-    } = meddler.meddled();
+    } = proxy.disruptions();
     swapped + doubled + replayed
 }
 

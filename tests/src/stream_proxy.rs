@@ -1,13 +1,13 @@
-//! A way between a replica and its source that does what TCP never does: messages of the replica stream come
-//! twice, late once more, or in another order.
+//! A proxy between a replica and its source that does what TCP never does: it duplicates, replays and reorders messages of the
+//! stream.
 //!
-//! 1. A connection is accepted, and one to the target is made in its stead.
-//! 2. What the replica says passes unchanged, and so does what a forwarded request is answered.
-//! 3. A connection that becomes a WebSocket carries one message per frame; those from the source are taken
-//!    apart and [`Meddling`] is done to them. Each arrives whole: that a damaged one is refused is another test.
+//! 1. The proxy accepts a connection and opens one to the target.
+//! 2. Bytes from the replica pass unchanged. So do the answers to forwarded requests.
+//! 3. On a WebSocket each frame is one message. The proxy may apply a [`Disruption`] to those from the source. It never
+//!    damages a message; another test does that.
 //!
-//! Connections can also be broken ([`Meddler::sever`]), or be held so that newer ones overtake them
-//! ([`Meddler::hold`]).
+//! It can also break connections ([`StreamProxy::sever`]), or hold them so that newer ones overtake them
+//! ([`StreamProxy::hold`]).
 
 use std::collections::VecDeque;
 use std::io;
@@ -34,7 +34,7 @@ const WHOLE_BINARY: u8 = 0x82;
 
 /// What is done to a message.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-enum Meddling {
+enum Disruption {
     /// It comes after the next one.
     Swap,
     /// It comes twice.
@@ -45,7 +45,7 @@ enum Meddling {
 
 /// How many messages came otherwise than they were sent.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
-pub struct Meddled {
+pub struct Disruptions {
     /// After the next one.
     pub swapped: u64,
     /// Twice.
@@ -54,9 +54,9 @@ pub struct Meddled {
     pub replayed: u64,
 }
 
-/// A running way. Dropping it closes its connections and its listener.
+/// A running link. Dropping it closes its connections and its listener.
 #[derive(Debug)]
-pub struct Meddler {
+pub struct StreamProxy {
     address: SocketAddr,
     shared: Arc<Shared>,
     accepting: AbortHandle,
@@ -80,11 +80,11 @@ struct Orders {
     severed_below: u64,
     /// Connections with a number below this let nothing pass.
     held_below: u64,
-    /// Chance of each message to be meddled with.
+    /// Chance of each message to be disrupted.
     chance: f64,
 }
 
-impl Meddler {
+impl StreamProxy {
     /// Passes everything on to `target`, unchanged at first. `seed` makes the choices.
     pub async fn start(target: SocketAddr, seed: u64) -> io::Result<Self> {
         let listener = TcpListener::bind((Ipv4Addr::LOCALHOST, 0)).await?;
@@ -112,8 +112,8 @@ impl Meddler {
         self.address
     }
 
-    /// From now on each message of a stream is meddled with by this chance.
-    pub fn meddle(&self, chance: f64) {
+    /// From now on each message of a stream is disrupted by this chance.
+    pub fn disrupt(&self, chance: f64) {
         self.shared
             .orders
             .send_modify(|orders| orders.chance = chance);
@@ -127,7 +127,7 @@ impl Meddler {
             .send_modify(|orders| orders.severed_below = next);
     }
 
-    /// Every connection there is lets nothing pass until [`Meddler::release`]; newer ones do.
+    /// Every connection there is lets nothing pass until [`StreamProxy::release`]; newer ones do.
     pub fn hold(&self) {
         let next = self.shared.accepted.load(Ordering::Relaxed);
         self.shared
@@ -148,14 +148,14 @@ impl Meddler {
     }
 
     /// What was done to messages so far.
-    pub fn meddled(&self) -> Meddled {
+    pub fn disruptions(&self) -> Disruptions {
         let Shared {
             swapped,
             doubled,
             replayed,
             ..
         } = &*self.shared;
-        Meddled {
+        Disruptions {
             swapped: swapped.load(Ordering::Relaxed),
             doubled: doubled.load(Ordering::Relaxed),
             replayed: replayed.load(Ordering::Relaxed),
@@ -163,7 +163,7 @@ impl Meddler {
     }
 }
 
-impl Drop for Meddler {
+impl Drop for StreamProxy {
     fn drop(&mut self) {
         self.accepting.abort();
     }
@@ -211,7 +211,7 @@ impl Connection {
                 ended = self.clone().answers(to_read, from_write) => ended,
             }
         };
-        // How a connection ends is for its two ends to judge.
+        // How a connection ends is for its two ends to check.
         tokio::select! {
             _ = severed => {}
             _ = carried => {}
@@ -221,7 +221,7 @@ impl Connection {
     /// Waits while the connection is held.
     async fn pass(&mut self) {
         let number = self.number;
-        // An error means that the way is gone, and this task with it.
+        // An error means that the link is gone, and this task with it.
         let _ = self
             .orders
             .wait_for(|orders| number >= orders.held_below)
@@ -288,8 +288,10 @@ impl Connection {
             while let Some(frame) = next_frame(&mut buffer)? {
                 let chance = self.orders.borrow().chance;
                 let whole = frame.first() == Some(&WHOLE_BINARY);
-                let meddling = (whole && kept.is_none() && random.f64() < chance)
-                    .then(|| random.choice([Meddling::Swap, Meddling::Double, Meddling::Replay]))
+                let disruption = (whole && kept.is_none() && random.f64() < chance)
+                    .then(|| {
+                        random.choice([Disruption::Swap, Disruption::Double, Disruption::Replay])
+                    })
                     .flatten();
                 if whole {
                     passed.truncate(REMEMBERED_MAX - 1);
@@ -298,17 +300,17 @@ impl Connection {
                 let shared = Arc::clone(&self.shared);
                 let count = |counter: &AtomicU64| counter.fetch_add(1, Ordering::Relaxed);
                 let mut out = vec![frame];
-                match meddling {
+                match disruption {
                     None => out.extend(kept.take()),
-                    Some(Meddling::Swap) => {
+                    Some(Disruption::Swap) => {
                         count(&shared.swapped);
                         kept = out.pop();
                     }
-                    Some(Meddling::Double) => {
+                    Some(Disruption::Double) => {
                         count(&shared.doubled);
                         out.extend(passed.front().cloned());
                     }
-                    Some(Meddling::Replay) => {
+                    Some(Disruption::Replay) => {
                         count(&shared.replayed);
                         out.extend(random.choice(passed.iter()).cloned());
                     }

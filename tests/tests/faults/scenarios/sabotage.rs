@@ -1,8 +1,7 @@
-//! Servers that are broken on purpose: what the judge is for.
+//! Tests of the checkers, with nodes that are broken on purpose.
 //!
-//! Each test has nodes break one promise (a `sabotage` point), lets clients work as in any other scenario, and
-//! demands that the judge finds it, by the check that is meant for it and, where values can show it, by
-//! the values alone.
+//! Each test makes nodes break one guarantee (a `sabotage` point) under a usual workload. The check that is meant for that
+//! guarantee must find the violation. Where values can show it, the checker of values must find it too.
 
 use std::time::Duration;
 
@@ -70,7 +69,7 @@ async fn of_replica(test: &str, set: &[Point], times: f64) -> (Vec<Check>, Vec<C
     answers_itself(&cell.replicas[0]).await;
     let replica = &mut cell.replicas[0];
     for point in set {
-        replica.tell(point).await;
+        replica.set_point(point).await;
     }
     // Not for a number of writes: a fast disk takes hundreds of them before anybody sees the first one here.
     let goal = batches(replica).await.expect("counted") + times;
@@ -134,7 +133,7 @@ async fn replica_that_loses_a_transaction_finds_it_itself() {
     workload.progress(PROGRESS, PATIENCE).await;
     answers_itself(&cell.replicas[0]).await;
     cell.replicas[0]
-        .tell(&Point::Set {
+        .set_point(&Point::Set {
             name: "sabotage::transaction",
             // Another of them might be the last of all, which nothing would tell of.
             actions: "1*return",
@@ -146,7 +145,7 @@ async fn replica_that_loses_a_transaction_finds_it_itself() {
         log.contains("a copy cannot be continued").then_some(())
     })
     .await;
-    workload.judged(&cell, PATIENCE).await;
+    workload.check(&cell, PATIENCE).await;
     cell.stop().await;
 }
 
@@ -156,11 +155,13 @@ async fn leader_that_answers_before_it_commits_is_found() {
     let (mut cell, mut workload) = at_work(test, RELAYED).await;
     workload.progress(PROGRESS, PATIENCE).await;
     let leader = cell.leader().await;
-    cell.voters[leader].tell(&broken("sabotage::gate")).await;
+    cell.voters[leader]
+        .set_point(&broken("sabotage::gate"))
+        .await;
     workload.fault(Some(leader));
-    cell.ways.isolate(leader);
+    cell.links.isolate(leader);
     cell.successor(leader).await;
-    cell.ways.heal();
+    cell.links.heal();
     let leader = settled(&cell).await;
     let (found, values) = workload.findings(&cell.voters[leader]).await;
     let missing = values
@@ -178,13 +179,15 @@ async fn leader_that_reads_without_its_lease_is_found() {
     let mut leader = cell.leader().await;
     // Who asks the one that is cut off is for the clients to choose, so it is done several times.
     for _ in 0..3 {
-        cell.voters[leader].tell(&broken("sabotage::lease")).await;
+        cell.voters[leader]
+            .set_point(&broken("sabotage::lease"))
+            .await;
         workload.fault(Some(leader));
-        cell.ways.isolate(leader);
+        cell.links.isolate(leader);
         cell.successor(leader).await;
         workload.progress(PROGRESS, PATIENCE).await;
         workload.reads(3 * PROGRESS, PATIENCE).await;
-        cell.ways.heal();
+        cell.links.heal();
         leader = settled(&cell).await;
     }
     let (found, values) = workload.findings(&cell.voters[leader]).await;
@@ -201,7 +204,7 @@ async fn voters_that_forget_requests_are_found() {
     let (mut cell, mut workload) = at_work(test, Layout::default()).await;
     workload.progress(PROGRESS, PATIENCE).await;
     for voter in &mut cell.voters {
-        voter.tell(&broken("sabotage::retry")).await;
+        voter.set_point(&broken("sabotage::retry")).await;
     }
     // Writes that count, and whose writers do not hear of it. Some give up, so it is done several times.
     for _ in 0..4 {
@@ -209,13 +212,13 @@ async fn voters_that_forget_requests_are_found() {
         workload.fault(Some(leader));
         let voter = &mut cell.voters[leader];
         let name = "primary::before_answer";
-        voter.tell(&Point::Crash { name, nth: 20 }).await;
+        voter.set_point(&Point::Crash { name, nth: 20 }).await;
         voter.dies_at(name, PATIENCE).await;
         workload.progress(PROGRESS, PATIENCE).await;
         let voter = &mut cell.voters[leader];
         voter.start();
         voter.ready_within(PATIENCE).await;
-        voter.tell(&broken("sabotage::retry")).await;
+        voter.set_point(&broken("sabotage::retry")).await;
     }
     let leader = settled(&cell).await;
     let (found, values) = workload.findings(&cell.voters[leader]).await;
@@ -237,7 +240,7 @@ async fn voters_that_forget_to_make_durable_are_found() {
     let (mut cell, mut workload) = at_work(test, voters).await;
     workload.progress(PROGRESS, PATIENCE).await;
     for voter in &mut cell.voters {
-        voter.tell(&broken("sabotage::fsync")).await;
+        voter.set_point(&broken("sabotage::fsync")).await;
         voter.keep_disk();
     }
     workload.progress(5 * PROGRESS, PATIENCE).await;

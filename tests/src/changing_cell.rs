@@ -1,4 +1,4 @@
-//! A cell whose members come and go: each node is started with words of its own.
+//! A cell whose members come and go. Each node has its own flags.
 
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
@@ -19,14 +19,14 @@ const LOOK_WAIT: Duration = Duration::from_secs(1);
 
 /// Nodes by id, of one cell or on their way to it.
 #[derive(Debug)]
-pub struct Growing {
+pub struct ChangingCell {
     program: PathBuf,
     nodes: BTreeMap<u64, Node>,
     // Last: the directories go when the processes have.
     directory: TempDir,
 }
 
-impl Growing {
+impl ChangingCell {
     /// None yet.
     pub fn new(program: &str) -> Self {
         let directory = tempfile::Builder::new().prefix("tidemark-test-").tempdir();
@@ -46,12 +46,12 @@ impl Growing {
             self.nodes.insert(id, node).is_none(),
             "{id} is there already"
         );
-        self.tell(id, &[]);
+        self.set_flags(id, &[]);
         self.node(id)
     }
 
     /// Has a node be started with these words beside those that all have.
-    pub fn tell(&mut self, id: u64, more: &[&str]) {
+    pub fn set_flags(&mut self, id: u64, more: &[&str]) {
         let number = format!("{id:x}");
         let words = ["primary", "--region", PRIMARY_REGION, "--node-id", &number];
         let words = words.iter().chain(&["--cluster-secret", CLUSTER_SECRET]);
@@ -70,7 +70,7 @@ impl Growing {
                 .iter()
                 .flat_map(|node| ["--replace", node.as_str()]),
         );
-        self.tell(id, &words);
+        self.set_flags(id, &words);
         self.node(id).start();
     }
 
@@ -81,7 +81,7 @@ impl Growing {
         }
         let list = self.list(&[1, 2, 3]);
         for id in 1..=3 {
-            self.tell(id, &["--voter", &list]);
+            self.set_flags(id, &["--voter", &list]);
             self.node(id).start();
         }
         for id in 1..=3 {

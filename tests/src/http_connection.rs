@@ -1,4 +1,4 @@
-//! One HTTP connection, and no other: what a client sees that keeps to it.
+//! A single HTTP connection that never reconnects.
 
 use std::net::SocketAddr;
 
@@ -13,11 +13,11 @@ use crate::api::Reply;
 
 /// A connection to a node. Sending over one that was lost is an error, never a new connection.
 #[derive(Debug)]
-pub struct Line {
+pub struct HttpConnection {
     sender: SendRequest<Full<Bytes>>,
 }
 
-impl Line {
+impl HttpConnection {
     /// Connects.
     pub async fn connect(address: SocketAddr) -> anyhow::Result<Self> {
         let stream = TcpStream::connect(address).await?;

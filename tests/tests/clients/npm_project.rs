@@ -1,5 +1,4 @@
-//! Sources of the repository that need packages from npm, worked on in a copy: nothing is installed in the
-//! repository itself.
+//! A copy of sources that need packages from npm, so that nothing is installed in the repository itself.
 
 use std::fs;
 use std::hash::{DefaultHasher, Hash, Hasher};
@@ -21,12 +20,12 @@ const INSTALL_WAIT: Duration = Duration::from_secs(300);
 const LISTS: [&str; 2] = ["package.json", "package-lock.json"];
 
 /// A folder that is like one of the repository, with its packages.
-pub(crate) struct Workshop {
+pub(crate) struct NpmProject {
     home: PathBuf,
     _repository: TempDir,
 }
 
-impl Workshop {
+impl NpmProject {
     /// A copy of these parts of `folder`, which is named from the root of the repository, as the parts are from there.
     /// Such may be outside of it.
     pub(crate) async fn open(folder: &str, parts: &[&str]) -> Option<Self> {
@@ -34,7 +33,7 @@ impl Workshop {
         let packages = packages(&sources).await?;
         let repository = tempfile::tempdir().expect("make a temporary directory");
         let home = repository.path().join(folder);
-        fs::create_dir_all(&home).expect("make the workshop");
+        fs::create_dir_all(&home).expect("make the project");
         for part in parts {
             copy(&sources.join(part), &home.join(part));
         }
@@ -97,7 +96,7 @@ async fn packages(sources: &Path) -> Option<PathBuf> {
 /// Makes `to` what `from` is: a file, or a folder with all in it.
 fn copy(from: &Path, to: &Path) {
     if from.is_dir() {
-        fs::create_dir_all(to).expect("make a folder of the workshop");
+        fs::create_dir_all(to).expect("make a folder of the project");
         for entry in fs::read_dir(from).expect("list the sources") {
             let name = entry.expect("list the sources").file_name();
             copy(&from.join(&name), &to.join(&name));

@@ -1,4 +1,4 @@
-//! The two faces of a node for SQL: how a request and its answer look.
+//! A node's two endpoints for SQL, with their forms of request and answer.
 
 use serde_json::{Value, json};
 use tidemark_protocol::{Bookmark, FailureKind, headers};
@@ -8,7 +8,7 @@ use crate::api::{Api, Reply};
 
 /// One of them.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub(super) enum Door {
+pub(super) enum Endpoint {
     /// D1's REST API, with sessions as Tidemark adds them to it.
     Rest,
     /// What a Worker's binding speaks.
@@ -16,7 +16,7 @@ pub(super) enum Door {
 }
 
 /// An answer.
-pub(super) struct Told {
+pub(super) struct Answer {
     /// Whole numbers are all that the statements return.
     pub(super) rows: Vec<Vec<u64>>,
     pub(super) bookmark: Bookmark,
@@ -31,16 +31,16 @@ pub(super) struct Refused {
     pub(super) in_doubt: bool,
 }
 
-impl Door {
+impl Endpoint {
     /// Runs one statement, of which `columns` are returned. Panics if it is refused for a reason that no bad
-    /// way explains.
+    /// link explains.
     pub(super) async fn ask(
         self,
         node: &Api,
         (sql, params): (&str, &[u64]),
         columns: &[&str],
         (token, more): (&str, &[(&str, &str)]),
-    ) -> Result<Told, Refused> {
+    ) -> Result<Answer, Refused> {
         let body = json!({ "sql": sql, "params": params });
         let (path, header) = match self {
             Self::Rest => (Api::path(&format!("{DATABASE}/query")), headers::BOOKMARK),
@@ -72,7 +72,7 @@ impl Door {
         let bookmark = reply.header(header).expect("an answer carries a bookmark");
         let served_by = reply.header(headers::SERVED_BY);
         let node = served_by.and_then(|who| who.rsplit('/').next());
-        Ok(Told {
+        Ok(Answer {
             rows: self.rows(&results["results"], columns),
             bookmark: bookmark.parse().expect("a node's bookmark is well-formed"),
             node: node.expect("an answer says who gave it").to_owned(),
@@ -97,14 +97,14 @@ impl Door {
     }
 }
 
-fn refused(door: Door, reply: &Reply) -> Refused {
+fn refused(endpoint: Endpoint, reply: &Reply) -> Refused {
     let kind = reply.header(headers::FAILURE);
     let kind = kind.and_then(FailureKind::from_name);
     let Some(kind) = kind.filter(|kind| kind.retryable()) else {
-        panic!("{door:?}: {} {}", reply.status, reply.text);
+        panic!("{endpoint:?}: {} {}", reply.status, reply.text);
     };
     Refused {
-        reason: format!("{door:?}: {}", kind.name()),
+        reason: format!("{endpoint:?}: {}", kind.name()),
         in_doubt: kind == FailureKind::Unknown,
     }
 }

@@ -1,4 +1,4 @@
-//! What is done to one voter.
+//! Faults of one voter.
 
 use std::time::Duration;
 
@@ -8,7 +8,7 @@ use crate::cell::Cell;
 
 /// What is done to a voter, and undone later.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum Blow {
+pub enum Fault {
     /// kill -9.
     Kill,
     /// SIGSTOP.
@@ -23,7 +23,7 @@ pub enum Blow {
     Slow,
 }
 
-impl Blow {
+impl Fault {
     /// All of them.
     pub const ALL: [Self; 6] = [
         Self::Kill,
@@ -33,7 +33,7 @@ impl Blow {
         Self::Mute,
         Self::Slow,
     ];
-    /// The way of one that is slow, in each direction.
+    /// The link of one that is slow, in each direction.
     pub const SLOW: Link = Link {
         delay: Duration::from_millis(30),
         jitter: Duration::from_millis(120),
@@ -41,14 +41,14 @@ impl Blow {
     };
 
     /// Does it to the voter at this place.
-    pub fn strike(self, cell: &mut Cell, at: usize) {
+    pub fn inject(self, cell: &mut Cell, at: usize) {
         match self {
             Self::Kill => cell.voters[at].kill(),
             Self::Freeze => cell.voters[at].freeze(),
-            Self::Isolate => cell.ways.isolate(at),
-            Self::Deafen => cell.ways.deafen_to_all(at),
-            Self::Mute => cell.ways.mute(at),
-            Self::Slow => cell.ways.set_link(at, Self::SLOW),
+            Self::Isolate => cell.links.isolate(at),
+            Self::Deafen => cell.links.deafen_to_all(at),
+            Self::Mute => cell.links.mute(at),
+            Self::Slow => cell.links.set_link(at, Self::SLOW),
         }
     }
 
@@ -60,8 +60,8 @@ impl Blow {
                 cell.voters[at].ready().await;
             }
             Self::Freeze => cell.voters[at].thaw(),
-            Self::Isolate | Self::Deafen | Self::Mute => cell.ways.heal(),
-            Self::Slow => cell.ways.set_link(at, Link::default()),
+            Self::Isolate | Self::Deafen | Self::Mute => cell.links.heal(),
+            Self::Slow => cell.links.set_link(at, Link::default()),
         }
     }
 }

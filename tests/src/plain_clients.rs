@@ -1,7 +1,7 @@
-//! Clients without a library: they send each request once, and take note of what becomes of it.
+//! Clients without a library. They send each request once and record the outcome.
 //!
-//! What they are told is what any program sees that speaks HTTP and tries nothing twice. Each writes values of its
-//! own and reads the newest state after each.
+//! So they see what any program sees that speaks HTTP and never retries. Each writes its own values, and reads the newest
+//! state after each write.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -16,22 +16,22 @@ use crate::node::Node;
 use crate::wait;
 
 /// The database that they write to.
-const DATABASE: &str = "patrons";
+const DATABASE: &str = "clients";
 /// Longest rest of a client. Long enough that some connections between the nodes are idle, too, when one of them stops.
 const REST_MAX_MS: u64 = 300;
 
 /// Clients at work, each at one node. Dropping it ends them.
 #[derive(Debug)]
-pub struct Patrons {
+pub struct PlainClients {
     stop: Arc<AtomicBool>,
     /// Acknowledged writes at each node.
     written: Vec<Arc<AtomicU64>>,
-    clients: JoinSet<Vec<Visit>>,
+    clients: JoinSet<Vec<Attempt>>,
 }
 
 /// One request, and what became of it.
 #[derive(Clone, Debug)]
-pub struct Visit {
+pub struct Attempt {
     /// The node that was asked.
     pub node: String,
     /// The value that it was to write; `None` for a read.
@@ -44,12 +44,12 @@ pub struct Visit {
     pub failure: Option<String>,
 }
 
-impl Patrons {
+impl PlainClients {
     /// Makes the table that they write to. `node` may be any.
     pub async fn make_table(node: &Node) {
         let api = node.api();
         api.create(DATABASE).await;
-        let table = "CREATE TABLE visit (value INTEGER PRIMARY KEY)";
+        let table = "CREATE TABLE attempt (value INTEGER PRIMARY KEY)";
         api.query(DATABASE, table).ok().await;
     }
 
@@ -64,14 +64,14 @@ impl Patrons {
             let acknowledged = Arc::new(AtomicU64::new(0));
             written.push(Arc::clone(&acknowledged));
             for _ in 0..count {
-                let patron = Patron {
+                let client = PlainClient {
                     node: node.name().to_owned(),
                     api: Api::new(&node.url()),
                     next: Arc::clone(&next),
                     written: Arc::clone(&acknowledged),
                     stop: Arc::clone(&stop),
                 };
-                clients.spawn(patron.run());
+                clients.spawn(client.run());
             }
         }
         Self {
@@ -98,45 +98,47 @@ impl Patrons {
     }
 
     /// Lets every client finish what it is at; returns what became of all requests.
-    pub async fn stop(mut self) -> Vec<Visit> {
+    pub async fn stop(mut self) -> Vec<Attempt> {
         self.stop.store(true, Ordering::Relaxed);
-        let mut visits = Vec::new();
+        let mut attempts = Vec::new();
         while let Some(ended) = self.clients.join_next().await {
-            visits.extend(ended.expect("a client only takes notes"));
+            attempts.extend(ended.expect("a client only takes notes"));
         }
-        visits
+        attempts
     }
 
     /// Panics unless `node` has every value that was acknowledged, and no value that was refused.
-    pub async fn check(node: &Node, visits: &[Visit]) {
-        let all = node.api().query(DATABASE, "SELECT value FROM visit");
+    pub async fn check(node: &Node, attempts: &[Attempt]) {
+        let all = node.api().query(DATABASE, "SELECT value FROM attempt");
         let rows = all.header("tidemark-read", "linearizable").ok().await;
         let rows = rows.rows().iter().map(|row| row["value"].as_u64());
         let rows: BTreeSet<_> = rows.map(|value| value.expect("a value")).collect();
-        for visit in visits {
-            let Some(value) = visit.value else { continue };
+        for attempt in attempts {
+            let Some(value) = attempt.value else { continue };
             let there = rows.contains(&value);
-            match &visit.failure {
-                None => assert!(there, "acknowledged and lost: {visit:?}"),
+            match &attempt.failure {
+                None => assert!(there, "acknowledged and lost: {attempt:?}"),
                 Some(failure) if failure.contains("unknown") => {}
-                Some(_) => assert!(!there, "refused and there: {visit:?}"),
+                Some(_) => assert!(!there, "refused and there: {attempt:?}"),
             }
         }
     }
 }
 
 /// The longest time in which `node` acknowledged no write.
-pub fn silence(visits: &[Visit], node: &Node) -> Duration {
-    let there = visits.iter().filter(|visit| visit.node == node.name());
-    let written = there.filter(|visit| visit.value.is_some());
-    let answered = written.filter(|visit| visit.failure.is_none());
-    let mut moments: Vec<_> = answered.map(|visit| visit.answered).collect();
+pub fn silence(attempts: &[Attempt], node: &Node) -> Duration {
+    let there = attempts
+        .iter()
+        .filter(|attempt| attempt.node == node.name());
+    let written = there.filter(|attempt| attempt.value.is_some());
+    let answered = written.filter(|attempt| attempt.failure.is_none());
+    let mut moments: Vec<_> = answered.map(|attempt| attempt.answered).collect();
     moments.sort_unstable();
     let gaps = moments.windows(2).map(|pair| pair[1] - pair[0]);
     gaps.max().unwrap_or_default()
 }
 
-struct Patron {
+struct PlainClient {
     node: String,
     api: Api,
     next: Arc<AtomicU64>,
@@ -144,25 +146,25 @@ struct Patron {
     stop: Arc<AtomicBool>,
 }
 
-impl Patron {
-    async fn run(self) -> Vec<Visit> {
-        let mut visits = Vec::new();
+impl PlainClient {
+    async fn run(self) -> Vec<Attempt> {
+        let mut attempts = Vec::new();
         while !self.stop.load(Ordering::Relaxed) {
             let value = self.next.fetch_add(1, Ordering::Relaxed);
-            let insert = format!("INSERT INTO visit VALUES ({value})");
-            let visit = self.ask(&insert, Some(value)).await;
-            if visit.failure.is_none() {
+            let insert = format!("INSERT INTO attempt VALUES ({value})");
+            let attempt = self.ask(&insert, Some(value)).await;
+            if attempt.failure.is_none() {
                 self.written.fetch_add(1, Ordering::Relaxed);
             }
-            visits.push(visit);
-            let newest = "SELECT max(value) FROM visit";
-            visits.push(self.ask(newest, None).await);
+            attempts.push(attempt);
+            let newest = "SELECT max(value) FROM attempt";
+            attempts.push(self.ask(newest, None).await);
             sleep(Duration::from_millis(fastrand::u64(..REST_MAX_MS))).await;
         }
-        visits
+        attempts
     }
 
-    async fn ask(&self, sql: &str, value: Option<u64>) -> Visit {
+    async fn ask(&self, sql: &str, value: Option<u64>) -> Attempt {
         let sent = Instant::now();
         let reply = self.api.query(DATABASE, sql).send().await;
         let failure = match reply {
@@ -170,7 +172,7 @@ impl Patron {
             Ok(reply) => Some(format!("{}: {}", reply.status, reply.text)),
             Err(error) => Some(format!("unknown: {error:?}")),
         };
-        Visit {
+        Attempt {
             node: self.node.clone(),
             value,
             sent,

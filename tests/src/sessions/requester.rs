@@ -1,10 +1,10 @@
-//! One after the other of a session's requests.
+//! A task that sends requests of a session one at a time. A session has several.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
-use super::door::Door;
+use super::endpoint::Endpoint;
 use super::token::Token;
 use crate::api::Api;
 use crate::history::{Acknowledgement, Entry, Fate, Read, Recorder, Write};
@@ -12,7 +12,7 @@ use crate::history::{Acknowledgement, Entry, Fate, Read, Recorder, Write};
 const INSERT: &str = "INSERT INTO entries (value) VALUES (?) RETURNING place";
 /// Rows that a read looks at.
 const NEWEST: &str = "SELECT place, value FROM entries ORDER BY place DESC LIMIT 8";
-/// Values per lane: each has its own.
+/// Values per requester: each has its own.
 const VALUES_MAX: u64 = 1_000_000;
 /// Reads per write, on average.
 const READS: u32 = 3;
@@ -26,11 +26,11 @@ const IMPATIENCE: [(&str, &str); 2] = [
 const PATIENCE: [(&str, &str); 1] = [("tidemark-deadline", "2s")];
 
 /// A client that does one thing at a time, in a session that may have others.
-pub(super) struct Lane {
+pub(super) struct Requester {
     pub(super) session: u32,
     /// Its own, among those of all sessions.
     pub(super) number: u32,
-    pub(super) doors: &'static [Door],
+    pub(super) endpoints: &'static [Endpoint],
     pub(super) token: Arc<Token>,
     pub(super) nodes: Arc<[Api]>,
     pub(super) recorder: Arc<Recorder>,
@@ -39,21 +39,28 @@ pub(super) struct Lane {
     pub(super) random: fastrand::Rng,
 }
 
-impl Lane {
-    /// Goes on until told to stop.
+impl Requester {
+    /// Runs until the clients are stopped.
     pub(super) async fn run(mut self) {
         let mut written = 0;
         while !self.stop.load(Ordering::Relaxed) {
-            let door = *self.random.choice(self.doors).expect("a door at least");
+            let endpoint = *self
+                .random
+                .choice(self.endpoints)
+                .expect("an endpoint at least");
             let node = self.random.choice(self.nodes.iter());
             let node = node.expect("there are nodes").clone();
             if self.random.u32(..=READS) == 0 {
-                assert!(written < VALUES_MAX, "lane {} wrote too much", self.number);
+                assert!(
+                    written < VALUES_MAX,
+                    "requester {} wrote too much",
+                    self.number
+                );
                 let value = u64::from(self.number) * VALUES_MAX + written;
                 written += 1;
-                self.write(door, &node, value).await;
+                self.write(endpoint, &node, value).await;
             } else {
-                self.read(door, &node).await;
+                self.read(endpoint, &node).await;
             }
             let rest = self.rest.mul_f64(2.0 * self.random.f64());
             tokio::time::sleep(rest).await;
@@ -63,10 +70,10 @@ impl Lane {
     // What is answered before another request begins must be in the token that that one takes: so the
     // beginning is noted before the token is taken, and the end after it was given back.
 
-    async fn write(&mut self, door: Door, node: &Api, value: u64) {
+    async fn write(&mut self, endpoint: Endpoint, node: &Api, value: u64) {
         let invoked = self.recorder.now();
         let (token, _) = self.token.now();
-        let told = door
+        let told = endpoint
             .ask(node, (INSERT, &[value]), &["place"], (&token, &PATIENCE))
             .await;
         let fate = match told {
@@ -102,12 +109,12 @@ impl Lane {
         });
     }
 
-    async fn read(&mut self, door: Door, node: &Api) {
-        let impatient = door == Door::Rest && self.random.u32(..IMPATIENT) == 0;
+    async fn read(&mut self, endpoint: Endpoint, node: &Api) {
+        let impatient = endpoint == Endpoint::Rest && self.random.u32(..IMPATIENT) == 0;
         let more: &[(&str, &str)] = if impatient { &IMPATIENCE } else { &PATIENCE };
         let invoked = self.recorder.now();
         let (token, asked) = self.token.now();
-        let told = door
+        let told = endpoint
             .ask(node, (NEWEST, &[]), &["place", "value"], (&token, more))
             .await;
         match told {

@@ -1,10 +1,10 @@
-//! The ways between voters: a relay per ordered pair, so that what one says to another can be lost in one
-//! direction alone.
+//! The links between voters. Each ordered pair has a relay, so a test can cut a single direction.
 //!
-//! A voter reaches another over a relay of its own (`--via`), which carries its requests there and the
-//! answers back. So what B says to A is on two of them: B's requests on the way B to A, and B's answers on
-//! the way A to B. Clients reach every voter directly, replicas over relays of their own: nobody takes a voter that is
-//! cut off for dead.
+//! A voter reaches another through its own relay (`--via`), which carries its requests and their answers. So messages from B
+//! to A use two relays: B's requests use that from B to A, and B's answers that from A to B. Bytes that were in flight at a
+//! cut arrive late, when the link heals.
+//!
+//! Clients reach every voter directly, and replicas through their own relays. So they still reach a voter that is cut off.
 
 use std::collections::BTreeMap;
 use std::net::{Ipv4Addr, SocketAddr};
@@ -16,14 +16,14 @@ use tidemark_deploy::{Link, Relay};
 
 /// A relay from each voter to each other, by their places. None at all for voters that talk directly.
 #[derive(Debug, Default)]
-pub struct Ways {
+pub struct Links {
     relays: BTreeMap<(usize, usize), Relay>,
     /// Those of each replica to each voter, by their places.
     of_replicas: BTreeMap<(usize, usize), Relay>,
 }
 
-impl Ways {
-    /// Open ways between all who listen on these addresses.
+impl Links {
+    /// Open links between all who listen on these addresses.
     pub(crate) async fn between(addresses: &[SocketAddr]) -> Self {
         let any = SocketAddr::from((Ipv4Addr::LOCALHOST, 0));
         let mut relays = BTreeMap::new();
@@ -42,7 +42,7 @@ impl Ways {
         }
     }
 
-    /// Opens ways from the replica of this place to all voters; returns where it finds them.
+    /// Opens links from the replica of this place to all voters; returns where it finds them.
     pub(crate) async fn of_replica(&mut self, place: usize, voters: &[SocketAddr]) -> Vec<String> {
         let any = SocketAddr::from((Ipv4Addr::LOCALHOST, 0));
         let mut urls = Vec::new();
@@ -67,7 +67,7 @@ impl Ways {
 
     /// From now on nothing arrives at `listener` that `speaker` says, whether it asks or answers.
     pub fn deafen(&self, listener: usize, speaker: usize) {
-        self.lanes(listener, speaker)
+        self.directions(listener, speaker)
             .for_each(|(relay, direction)| relay.cut(direction));
     }
 
@@ -89,7 +89,7 @@ impl Ways {
         self.mute(place);
     }
 
-    /// What the ways to and from the one at this place are like from now on.
+    /// What the links to and from the one at this place are like from now on.
     pub fn set_link(&self, place: usize, link: Link) {
         let own = self
             .relays
@@ -105,18 +105,18 @@ impl Ways {
         self.relays[&(other, one)].set_link(link);
     }
 
-    /// What the ways between replicas and voters are like from now on.
+    /// What the links between replicas and voters are like from now on.
     pub fn set_link_of_replicas(&self, link: Link) {
         let relays = self.of_replicas.values();
         relays.for_each(|relay| relay.set_link(link));
     }
 
-    /// Opens every way; what waited on it arrives first.
+    /// Opens every link; what waited on it arrives first.
     pub fn heal(&self) {
         self.relays.values().for_each(Relay::heal_both);
     }
 
-    /// From now on one byte in so many, on average, arrives as another on every way, those of replicas too. `None`: none
+    /// From now on one byte in so many, on average, arrives as another on every link, those of replicas too. `None`: none
     /// does.
     pub fn damage(&self, every: Option<NonZeroU64>) {
         for relay in self.relays.values().chain(self.of_replicas.values()) {
@@ -140,7 +140,11 @@ impl Ways {
     }
 
     /// What carries the words of `speaker` to `listener`. Panics if there are no relays.
-    fn lanes(&self, listener: usize, speaker: usize) -> impl Iterator<Item = (&Relay, Direction)> {
+    fn directions(
+        &self,
+        listener: usize,
+        speaker: usize,
+    ) -> impl Iterator<Item = (&Relay, Direction)> {
         let asks = &self.relays[&(speaker, listener)];
         let answers = &self.relays[&(listener, speaker)];
         [

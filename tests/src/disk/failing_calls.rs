@@ -1,7 +1,7 @@
-//! Calls of the C library that fail, by libfiu.
+//! Makes calls of the C library fail.
 //!
-//! libfiu comes before the C library in the node's process and asks a table before each call; the table is
-//! changed from outside through a named pipe. Rust's standard library and SQLite both call through it.
+//! The node preloads libfiu, which consults a table before each call. The test changes the table through a named pipe. Both
+//! Rust's standard library and SQLite are affected.
 
 use std::path::PathBuf;
 use std::process::Command;
@@ -16,7 +16,7 @@ const TOLD_WITHIN_S: &str = "20";
 
 /// A way to start nodes whose calls can be made to fail.
 #[derive(Debug)]
-pub struct Faults {
+pub struct FailingCalls {
     directory: TempDir,
 }
 
@@ -44,7 +44,7 @@ pub enum Errno {
     NoSpace,
 }
 
-impl Faults {
+impl FailingCalls {
     /// Returns whether libfiu is installed (Debian: fiu-utils). Reports a skip if it is not.
     pub fn available() -> bool {
         tidemark_skip::is_installed("fiu-ctrl")

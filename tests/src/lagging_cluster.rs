@@ -1,7 +1,7 @@
-//! A primary and three replicas whose ways to it are as bad as a test wants.
+//! A primary and three replicas, with links as bad as a test wants.
 //!
-//! Between each replica and the primary are two relays: a [`Meddler`], then a [`Relay`] of the WAN emulation.
-//! Everything goes over them, the stream and the requests that the replica forwards.
+//! Each link is a [`StreamProxy`] followed by a [`Relay`] of the WAN emulation. It carries the stream, and the requests that
+//! the replica forwards.
 
 use std::net::{Ipv4Addr, SocketAddr};
 use std::path::Path;
@@ -11,37 +11,37 @@ use tidemark_deploy::{Link, Relay};
 
 use crate::agreement;
 use crate::cluster::{CLUSTER_SECRET, PRIMARY_REGION};
-use crate::meddler::Meddler;
 use crate::node::Node;
+use crate::stream_proxy::StreamProxy;
 use crate::wait;
 
 /// Where the replicas are.
 const REGIONS: [&str; 3] = ["WEUR", "APAC", "OC"];
 
-/// The way between a replica and the primary.
+/// The link between a replica and the primary.
 #[derive(Debug)]
-pub struct Way {
-    /// Nearer to the replica: breaks connections, and meddles with messages.
-    pub meddler: Meddler,
+pub struct ReplicaLink {
+    /// Nearer to the replica: breaks connections, and disrupts messages.
+    pub proxy: StreamProxy,
     /// Behind it: delay, jitter, cuts.
     pub relay: Relay,
 }
 
-/// The nodes, which run, and the ways.
+/// The nodes, which run, and the links.
 #[derive(Debug)]
-pub struct Lagging {
+pub struct LaggingCluster {
     /// The primary.
     pub primary: Node,
     /// The replicas.
     pub replicas: Vec<Node>,
-    /// The way of each replica.
-    pub ways: Vec<Way>,
+    /// The link of each replica.
+    pub links: Vec<ReplicaLink>,
     // Last: the directories go when the processes have.
     _directory: TempDir,
 }
 
-impl Lagging {
-    /// Starts all, and waits until they are ready. The ways are good at first. `seed` makes what happens on them.
+impl LaggingCluster {
+    /// Starts all, and waits until they are ready. The links are good at first. `seed` makes what happens on them.
     pub async fn start(program: &str, seed: u64) -> Self {
         let directory = tempfile::Builder::new()
             .prefix("tidemark-test-")
@@ -59,16 +59,16 @@ impl Lagging {
             )
         };
         let mut primary = node("primary", PRIMARY_REGION, Vec::new());
-        let mut ways = Vec::new();
+        let mut links = Vec::new();
         let mut replicas = Vec::new();
         for (number, region) in (0..).zip(REGIONS) {
             let any = SocketAddr::from((Ipv4Addr::LOCALHOST, 0));
             let seed = seed ^ number;
             let relay = Relay::start(any, primary.address(), Link::default(), seed).await;
             let relay = relay.expect("start a relay on loopback");
-            let meddler = Meddler::start(relay.address(), seed).await;
-            let meddler = meddler.expect("start a relay on loopback");
-            let upstream = format!("http://{}", meddler.address());
+            let proxy = StreamProxy::start(relay.address(), seed).await;
+            let proxy = proxy.expect("start a relay on loopback");
+            let upstream = format!("http://{}", proxy.address());
             replicas.push(node(
                 "replica",
                 region,
@@ -77,7 +77,7 @@ impl Lagging {
                     .map(str::to_owned)
                     .into(),
             ));
-            ways.push(Way { meddler, relay });
+            links.push(ReplicaLink { proxy, relay });
         }
         primary.start();
         primary.ready().await;
@@ -90,7 +90,7 @@ impl Lagging {
         Self {
             primary,
             replicas,
-            ways,
+            links,
             _directory: directory,
         }
     }
