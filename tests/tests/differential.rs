@@ -1,7 +1,27 @@
-//! The differential test, on a leader and a replica. `docs/testing.md` describes it.
+//! The differential test: the same programs run on a plain libSQL connection and through each path of Tidemark.
 //!
-//! It is a program of its own because the engine configures SQLite for the whole process. The engine never runs in
-//! this one, so the oracle is a plain libSQL.
+//! The paths are `query` and `raw` of D1's REST API, the `binding`, Hrana over `http` and over a `socket`, an open
+//! `transaction`, `import` and the piped `shell`. Each is used at the `leader` and at a `replica`, while another client writes
+//! to its own table between the steps. Rows, their order, column names, counts, error codes, error messages and the final
+//! content must be equal. An import reports no rows, so its queries store them in tables.
+//!
+//! | program | what it does |
+//! |---|---|
+//! | `random` | 120 generated steps: tables, writes, batches and queries |
+//! | `functions`, `pragmas`, `modules` | uses everything in libSQL's `function_list`, `pragma_list` and `module_list` |
+//! | the files in `differential/scripts/` | a new file there is a new program |
+//! | `repeated` | runs several texts 520 times each, with new parameters |
+//! | `long` | runs one text 50,000 times |
+//! | `large` | works on a table of 100,000 rows |
+//!
+//! By default the test runs two rounds, whose work depends only on `TIDEMARK_SEED`. In each, `random` runs on every path at
+//! both nodes, `long` and `large` on one path each, and the others on every path at one node. With `TIDEMARK_DURATION` rounds
+//! follow each other, each with the next seed. Any four of them take `long` and `large` through every path at both nodes.
+//! `TIDEMARK_PROGRAM` names another build to test. The first four failures print their program, cut down to the steps that
+//! matter.
+//!
+//! This test is a separate program because the engine configures SQLite for the whole process. The engine never runs in this
+//! one, so the oracle is a plain libSQL.
 
 use std::env;
 

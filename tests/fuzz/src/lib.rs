@@ -1,12 +1,26 @@
-//! What every decoder of bytes from outside is held to, whoever makes the bytes up.
+//! Fuzz targets for every decoder of bytes from outside.
 //!
-//! [`TARGETS`] takes any bytes each, and panics when a decoder panics, when it takes memory out of proportion
-//! ([`memory`]), or when what it read is written as something else. libFuzzer drives them through the programs in
-//! `targets/`, see `tests/fuzz/run`; the tests of this crate, through the files in
-//! `seeds/` (what encoders write) and `regressions/` (what once went wrong).
+//! Each of the [`TARGETS`] takes any bytes. It panics if a decoder panics, takes memory out of proportion ([`memory`]), or
+//! accepts bytes that it would encode differently. Input with a checksum is also tried with the checksum corrected
+//! ([`sealed`]), since otherwise nothing would get past it. A crate exposes its private decoders in a module `fuzzing`, behind
+//! a feature of that name.
 //!
-//! What carries a checksum is tried as it came and with the checksum made right ([`sealed`]): else nothing would
-//! ever get behind it.
+//! | target | bytes |
+//! | --- | --- |
+//! | `text` | bookmarks, request headers, identifiers, names |
+//! | `stream` | messages of the replica stream, transaction records |
+//! | `raft` | voters' requests and answers, log records |
+//! | `files` | `chain`, `requests`, `applied`, images between voters |
+//! | `bodies` | the bodies of the API's requests; SQL as the statistics show it |
+//! | `graphql` | GraphQL queries |
+//! | `config` | TOML of an operator and of a node, token files |
+//! | `script` | SQL as requests and imports: a copy reaches the same state, and an export imports to the same export |
+//! | `database` | `main.db`, `main.db-wal` and `positions`, changed anywhere, also with all checksums right |
+//! | `http` | requests to a whole node over a socket: no panic, no status 500 |
+//!
+//! `tests/fuzz/run` drives them with libFuzzer, through the programs in `targets/`. It instruments only this workspace's
+//! crates, whereas cargo-fuzz would compile every dependency again. The test `fuzz_seeds` runs the targets on `seeds/`, which
+//! the encoders wrote, and on `regressions/`, which once failed.
 
 pub mod bodies;
 pub mod config;

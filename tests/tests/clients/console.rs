@@ -2,6 +2,17 @@
 //!
 //! Its scripts are beside its sources, in `crates/gateway/console/test`; they use what `package-lock.json` there pins. Where
 //! npm, its registry or Chromium are out of reach, the tests say so and are skipped.
+//!
+//! Two more scripts are run by hand, after `npm ci` in `crates/gateway/console`. The first times a first query on a slow line, and
+//! the second takes the manual's pictures:
+//!
+//! ```console
+//! tidemark dev --data /tmp/pictures --wan WNAM=30ms,WEUR=40ms,EEUR=50ms,OC=80ms,APAC=90ms
+//! cd crates/gateway/console
+//! node test/slow.mjs http://127.0.0.1:8787 /usr/bin/chromium
+//! node test/pictures.mjs http://127.0.0.1:8789 /usr/bin/chromium ../../../docs/images
+//! pngquant --force --ext .png 200 ../../../docs/images/console-*.png
+//! ```
 
 use std::fs;
 use std::io::{BufRead, BufReader, Write};

@@ -1,4 +1,4 @@
-// node test/pictures.mjs URL PROGRAM FOLDER: the pictures of the console in docs/images. docs/testing.md has the cluster.
+// node test/pictures.mjs URL PROGRAM FOLDER: the pictures of the console in docs/images. tests/tests/clients/console.rs has the cluster.
 //
 // It writes and reads for a minute first, so that there is something to be seen.
 

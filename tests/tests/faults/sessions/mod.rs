@@ -1,7 +1,9 @@
-//! The four guarantees of a session, over the REST API and over a Worker's binding, at three replicas that lag.
+//! The four guarantees of a session, over the REST API and a Worker's binding, at three replicas that lag.
 //!
-//! What is at stake is what a bookmark is for: whoever holds one never reads below it, whatever the link between
-//! the replica asked and the primary does meanwhile.
+//! A client with a bookmark must never read an older state, whatever happens to the link between its replica and the primary.
+//! Links slow down, stall and break, old connections deliver after newer ones, and messages are duplicated and reordered.
+//!
+//! The test also fails if the careless clients, which send no bookmark, miss no guarantee: then it has tested nothing.
 
 use std::time::Duration;
 
