@@ -14,7 +14,7 @@ mod control;
 
 use std::net::SocketAddr;
 
-use parking_lot::{Mutex, MutexGuard};
+use parking_lot::Mutex;
 use serde::Serialize;
 use tidemark_protocol::Region;
 
@@ -185,7 +185,7 @@ impl Wan {
         reset: bool,
     ) -> Result<LinkState, ChangeError> {
         let link = self.find(name)?;
-        let _changing = self.lock();
+        let _changing = self.changing.lock();
         link.change(change, reset)?;
         Ok(link.state())
     }
@@ -204,7 +204,7 @@ impl Wan {
                 region: region.clone(),
             });
         }
-        let _changing = self.lock();
+        let _changing = self.changing.lock();
         for link in &links {
             let starts_there = link.config.from == *region;
             link.change(&change.of_link(starts_there), reset)?;
@@ -217,10 +217,6 @@ impl Wan {
         link.ok_or_else(|| ChangeError::NoLink {
             name: name.to_owned(),
         })
-    }
-
-    fn lock(&self) -> MutexGuard<'_, ()> {
-        self.changing.lock()
     }
 }
 

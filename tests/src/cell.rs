@@ -10,13 +10,12 @@ use tempfile::TempDir;
 use tidemark_client::{Client, ClientBuilder};
 use tidemark_deploy::{Link, Relay};
 
-use crate::agreement;
 use crate::authority::Authority;
 use crate::changing_cell::cell_command;
 use crate::cluster::{CLUSTER_SECRET, PRIMARY_REGION};
 use crate::links::Links;
 use crate::node::Node;
-use crate::wait;
+use crate::{agreement, wait};
 
 /// How long a look at one node may take.
 const LOOK_WAIT: Duration = Duration::from_secs(1);

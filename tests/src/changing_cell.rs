@@ -9,10 +9,9 @@ use tempfile::TempDir;
 use tidemark_client::{Client, ClientBuilder};
 use tidemark_protocol::cell::{CellMember, CellStatus};
 
-use crate::agreement;
 use crate::cluster::{CLUSTER_SECRET, PRIMARY_REGION};
 use crate::node::Node;
-use crate::wait;
+use crate::{agreement, wait};
 
 /// How long a look at one node may take.
 const LOOK_WAIT: Duration = Duration::from_secs(1);

@@ -1,9 +1,8 @@
 //! Nodes with limited memory or disk speed. The kernel enforces the limit (cgroups, both versions).
 
-use std::fs;
-use std::io;
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
+use std::{fs, io};
 
 use tempfile::TempDir;
 

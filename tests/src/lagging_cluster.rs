@@ -9,11 +9,10 @@ use std::path::Path;
 use tempfile::TempDir;
 use tidemark_deploy::{Link, Relay};
 
-use crate::agreement;
 use crate::cluster::{CLUSTER_SECRET, PRIMARY_REGION};
 use crate::node::Node;
 use crate::stream_proxy::StreamProxy;
-use crate::wait;
+use crate::{agreement, wait};
 
 /// Where the replicas are.
 const REGIONS: [&str; 3] = ["WEUR", "APAC", "OC"];

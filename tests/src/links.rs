@@ -11,8 +11,7 @@ use std::net::{Ipv4Addr, SocketAddr};
 use std::num::NonZeroU64;
 use std::time::Duration;
 
-use tidemark_deploy::Direction;
-use tidemark_deploy::{Link, Relay};
+use tidemark_deploy::{Direction, Link, Relay};
 
 /// A relay from each voter to each other, by their places. None at all for voters that talk directly.
 #[derive(Debug, Default)]

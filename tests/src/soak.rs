@@ -87,12 +87,12 @@ impl Soak {
             tokio::task::spawn_blocking(move || runtime.block_on(self.work(began, report, sender)))
         };
         while let Some(()) = epochs.recv().await {
-            told(&lock(&report));
+            told(&report.lock());
         }
         if let Err(ended) = work.await {
-            lock(&report).ended_early(ended);
+            report.lock().ended_early(ended);
         }
-        let mut report = lock(&report).clone();
+        let mut report = report.lock().clone();
         report.conclude(began.elapsed());
         told(&report);
         report
@@ -105,7 +105,7 @@ impl Soak {
         epochs: tokio::sync::mpsc::Sender<()>,
     ) {
         let mut cell = Cell::behind_fronts(&self.program, LAYOUT).await;
-        lock(&report).files = Some(cell.keep_files(true).to_owned());
+        report.lock().files = Some(cell.keep_files(true).to_owned());
         let mut random = self.seed.stream(FAULT_STREAM);
         let long_lived = LongLived::pick(&mut random);
         let samples = Samples::begin(&cell, long_lived, &self);
@@ -128,26 +128,21 @@ impl Soak {
             };
             (epoch, last) = run.through(epoch, length, last).await;
             {
-                let mut report = lock(&report);
+                let mut report = report.lock();
                 report.measured(&samples);
                 report.conclude(began.elapsed());
             }
             // Whoever listens has gone only when the run has.
             let _ = epochs.send(()).await;
-            if self.saboteur.is_some() && !lock(&report).sound() {
+            if self.saboteur.is_some() && !report.lock().sound() {
                 break;
             }
         }
         cell.stop().await;
-        lock(&report).measured(&samples);
-        if lock(&report).sound() {
+        report.lock().measured(&samples);
+        if report.lock().sound() {
             cell.keep_files(false);
-            lock(&report).files = None;
+            report.lock().files = None;
         }
     }
-}
-
-/// Every change of what is behind such a lock is whole, so a panic elsewhere leaves it usable.
-fn lock<T>(mutex: &Mutex<T>) -> parking_lot::MutexGuard<'_, T> {
-    mutex.lock()
 }

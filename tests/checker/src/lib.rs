@@ -172,7 +172,7 @@ impl Recorder {
     /// A write has ended.
     pub fn wrote(&self, write: Write) {
         let acknowledged = matches!(write.fate, Fate::Committed(_));
-        self.lock().writes.push(write);
+        self.history.lock().writes.push(write);
         if acknowledged {
             self.acknowledged.fetch_add(1, Ordering::Relaxed);
         }
@@ -180,18 +180,18 @@ impl Recorder {
 
     /// A read was answered.
     pub fn read(&self, read: Read) {
-        self.lock().reads.push(read);
+        self.history.lock().reads.push(read);
     }
 
     /// A try failed, for this reason.
     pub fn refused(&self, reason: String) {
-        self.lock().refusals.push(reason);
+        self.history.lock().refusals.push(reason);
     }
 
     /// Something is done to the cluster now; to its leader, if one is named.
     pub fn fault(&self, leader: Option<String>) {
         let at = self.now();
-        self.lock().faults.push(Fault { at, leader });
+        self.history.lock().faults.push(Fault { at, leader });
     }
 
     /// How many writes were acknowledged so far.
@@ -201,15 +201,11 @@ impl Recorder {
 
     /// How many reads were answered so far.
     pub fn answered(&self) -> usize {
-        self.lock().reads.len()
+        self.history.lock().reads.len()
     }
 
     /// All of it.
     pub fn take(&self) -> History {
-        std::mem::take(&mut *self.lock())
-    }
-
-    fn lock(&self) -> parking_lot::MutexGuard<'_, History> {
-        self.history.lock()
+        std::mem::take(&mut *self.history.lock())
     }
 }

@@ -1,8 +1,8 @@
-//! What happens to the cluster: faults drawn from the seed, one after another and several at a time.
+//! Injects the faults that the seed chooses, several at a time.
 //!
-//! At most one fault touches the network at a time, since two on one link would undo each other; crashes, slow disks
-//! and wrong clocks go on beside it. As many voters are down at a time as a cell survives, but for power failures,
-//! which take all nodes.
+//! At most one fault touches the network at a time, because two on one link would undo each other. Crashes, slow disks and
+//! wrong clocks happen beside it. No more voters are down than a majority can spare, except in a power failure, which takes
+//! all nodes.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -14,14 +14,14 @@ use turmoil::Sim;
 
 use crate::layout::Tuning;
 use crate::node::Site;
-use crate::world::baton::Stage;
+use crate::world::scheduler::Scheduler;
 
 /// Time between two faults.
 const PAUSE_MS: std::ops::Range<u64> = 300..5_000;
 /// How long one lasts.
 const LASTS_MS: std::ops::Range<u64> = 200..8_000;
-/// A way that has become long.
-const LONG_WAY: Duration = Duration::from_millis(700);
+/// The latency of a slow link.
+const SLOW_LINK: Duration = Duration::from_millis(700);
 /// A disk that has become slow: a flush may take longer than the lease, which must not depend on it.
 const SLOW_FLUSH: Duration = Duration::from_millis(1500);
 /// How far a clock is wrong, in milliseconds.
@@ -37,7 +37,7 @@ enum Kind {
     Isolation,
     Hold,
     Glitch,
-    LongWay,
+    SlowLink,
     SlowDisk,
     ClockJump,
 }
@@ -57,7 +57,7 @@ const KINDS: &[Kind] = &[
     Kind::Hold,
     Kind::Glitch,
     Kind::Glitch,
-    Kind::LongWay,
+    Kind::SlowLink,
     Kind::SlowDisk,
     Kind::ClockJump,
 ];
@@ -77,7 +77,7 @@ enum Undo {
 pub(crate) struct Faults {
     sites: Vec<Arc<Site>>,
     tuning: Tuning,
-    stage: Arc<Stage>,
+    scheduler: Arc<Scheduler>,
     random: fastrand::Rng,
     next_ms: u64,
     active: Vec<(u64, Undo)>,
@@ -88,13 +88,13 @@ impl Faults {
     pub(crate) fn new(
         sites: Vec<Arc<Site>>,
         tuning: Tuning,
-        stage: Arc<Stage>,
+        scheduler: Arc<Scheduler>,
         random: fastrand::Rng,
     ) -> Self {
         Self {
             sites,
             tuning,
-            stage,
+            scheduler,
             random,
             next_ms: 0,
             active: Vec::new(),
@@ -110,16 +110,16 @@ impl Faults {
             .collect()
     }
 
-    /// Sets the lengths of all ways.
-    pub(crate) fn lay_ways(&self, sim: &Sim<'_>) {
+    /// Sets the latencies of all links.
+    pub(crate) fn set_latencies(&self, sim: &Sim<'_>) {
         for a in 0..self.sites.len() {
             for b in a + 1..self.sites.len() {
-                self.lay_way(sim, a, b);
+                self.set_latency(sim, a, b);
             }
         }
     }
 
-    fn lay_way(&self, sim: &Sim<'_>, a: usize, b: usize) {
+    fn set_latency(&self, sim: &Sim<'_>, a: usize, b: usize) {
         let is_near = |at: usize| self.sites[at].role == Role::Primary;
         let longest = if is_near(a) && is_near(b) {
             self.tuning.near_max
@@ -162,7 +162,7 @@ impl Faults {
                 | Kind::Isolation
                 | Kind::Hold
                 | Kind::Glitch
-                | Kind::LongWay
+                | Kind::SlowLink
         );
         if is_network && (self.touches_network() || self.sites.len() < 2) {
             return;
@@ -205,23 +205,23 @@ impl Faults {
             }
             Kind::Isolation => {
                 self.note(&format!("isolate {}", self.name(at)));
-                let ways = self.ways_of(at);
-                for (a, b) in &ways {
+                let links = self.links_of(at);
+                for (a, b) in &links {
                     sim.partition(self.name(*a), self.name(*b));
                 }
-                self.active.push((until, Undo::Repair(ways)));
+                self.active.push((until, Undo::Repair(links)));
             }
             Kind::Hold => {
                 self.note(&format!("hold {}", self.name(at)));
-                let ways = self.ways_of(at);
-                for (a, b) in &ways {
+                let links = self.links_of(at);
+                for (a, b) in &links {
                     sim.hold(self.name(*a), self.name(*b));
                 }
-                self.active.push((until, Undo::Release(ways)));
+                self.active.push((until, Undo::Release(links)));
             }
-            Kind::LongWay => {
+            Kind::SlowLink => {
                 self.note(&format!("long way {} to {}", self.name(at), self.name(to)));
-                sim.set_link_max_message_latency(self.name(at), self.name(to), LONG_WAY);
+                sim.set_link_max_message_latency(self.name(at), self.name(to), SLOW_LINK);
                 self.active.push((until, Undo::Shorten(at, to)));
             }
             Kind::SlowDisk => {
@@ -240,7 +240,7 @@ impl Faults {
 
     /// The leader, or anybody.
     fn victim(&mut self) -> usize {
-        let leader = self.sites[0].watch.leader();
+        let leader = self.sites[0].monitor.leader();
         let leader = leader.and_then(|name| self.sites.iter().position(|site| site.name == name));
         match leader {
             Some(leader) if self.random.bool() => leader,
@@ -254,9 +254,9 @@ impl Faults {
                 self.note(&format!("start {}", self.name(*at)));
                 sim.bounce(self.name(*at));
             }
-            Undo::Repair(ways) => {
+            Undo::Repair(links) => {
                 self.note("repair");
-                for (a, b) in ways {
+                for (a, b) in links {
                     sim.repair(self.name(*a), self.name(*b));
                 }
             }
@@ -264,15 +264,15 @@ impl Faults {
                 self.note("repair");
                 sim.repair_oneway(self.name(*from), self.name(*to));
             }
-            Undo::Release(ways) => {
+            Undo::Release(links) => {
                 self.note("release");
-                for (a, b) in ways {
+                for (a, b) in links {
                     sim.release(self.name(*a), self.name(*b));
                 }
             }
             Undo::Shorten(a, b) => {
                 self.note("short way");
-                self.lay_way(sim, *a, *b);
+                self.set_latency(sim, *a, *b);
             }
             Undo::SpeedUp(at) => {
                 self.note("quick disk");
@@ -290,11 +290,11 @@ impl Faults {
             .unwrap_or_else(std::sync::PoisonError::into_inner);
         folders.crash().expect("a folder that can be copied");
         sim.crash(self.name(at));
-        self.stage.settle();
+        self.scheduler.settle();
         folders
             .forget_former()
             .expect("a folder that can be removed");
-        site.watch.crashed(&site.name);
+        site.monitor.crashed(&site.name);
     }
 
     fn may_crash(&self, at: usize) -> bool {
@@ -315,7 +315,7 @@ impl Faults {
         undos.any(|(_, undo)| !matches!(undo, Undo::Start(_) | Undo::SpeedUp(_)))
     }
 
-    fn ways_of(&self, at: usize) -> Vec<(usize, usize)> {
+    fn links_of(&self, at: usize) -> Vec<(usize, usize)> {
         let others = (0..self.sites.len()).filter(|other| *other != at);
         others.map(|other| (at, other)).collect()
     }
@@ -325,6 +325,6 @@ impl Faults {
     }
 
     fn note(&self, what: &str) {
-        self.sites[0].watch.note(what);
+        self.sites[0].monitor.note(what);
     }
 }

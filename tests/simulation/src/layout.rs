@@ -16,7 +16,7 @@ pub struct Layout {
     pub replicas: u64,
 }
 
-/// What a node is told beside who it is. Small bounds lead to rare paths often.
+/// The settings of the nodes. Small bounds lead to rare paths often.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Tuning {
     /// Growth of the log after which files are made durable and the log is cut.

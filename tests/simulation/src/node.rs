@@ -15,11 +15,11 @@ use tokio::time::sleep;
 use tokio_util::sync::CancellationToken;
 
 use crate::layout::{Layout, Tuning};
-use crate::watch::Watch;
-use crate::world::baton::{Stage, TakingTurns};
+use crate::monitor::Monitor;
 use crate::world::disk::{Folders, SimDisk, Speed};
-use crate::world::handles::{Drawn, SkewedClock, Time};
 use crate::world::net::{PORT, SimConnector, SimListener};
+use crate::world::scheduler::{Scheduler, SimThreads};
+use crate::world::time::{SeededRandom, SkewedClock, Time};
 
 /// How often a node is looked at.
 const LOOK_EVERY: Duration = Duration::from_millis(250);
@@ -43,9 +43,9 @@ pub(crate) struct Site {
     pub(crate) random: Mutex<fastrand::Rng>,
     pub(crate) layout: Layout,
     pub(crate) tuning: Tuning,
-    pub(crate) stage: Arc<Stage>,
+    pub(crate) scheduler: Arc<Scheduler>,
     pub(crate) time: Arc<Time>,
-    pub(crate) watch: Arc<Watch>,
+    pub(crate) monitor: Arc<Monitor>,
 }
 
 /// The base URL of a host.
@@ -120,7 +120,7 @@ impl Site {
     }
 
     fn environment(&self) -> Environment {
-        let threads = TakingTurns::new(Arc::clone(&self.stage), self.draw(), self.pause_max);
+        let threads = SimThreads::new(Arc::clone(&self.scheduler), self.draw(), self.pause_max);
         let disk = || -> Arc<dyn SlowDisk> {
             Arc::new(SimDisk {
                 runtime: Handle::current(),
@@ -134,16 +134,16 @@ impl Site {
                 time: Arc::clone(&self.time),
                 ahead_ms: Arc::clone(&self.ahead_ms),
             }),
-            random: Arc::new(Drawn(Mutex::new(self.draw()))),
+            random: Arc::new(SeededRandom(Mutex::new(self.draw()))),
             connector: Arc::new(SimConnector),
             slow_disk: (self.role == Role::Primary).then(disk),
         }
     }
 
-    /// Reports the node's status to the watch at regular times.
+    /// Reports the node's status to the monitor at regular times.
     async fn look(&self, node: &dyn Node) {
         loop {
-            self.watch.saw(&self.name, node.status().await);
+            self.monitor.saw(&self.name, node.status().await);
             sleep(LOOK_EVERY).await;
         }
     }

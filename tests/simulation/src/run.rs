@@ -15,11 +15,11 @@ use turmoil::{Builder, Sim};
 use crate::clients::{Phase, Table};
 use crate::faults::Faults;
 use crate::layout::{Layout, Tuning};
+use crate::monitor::Monitor;
 use crate::node::Site;
-use crate::watch::Watch;
-use crate::world::baton::Stage;
 use crate::world::disk::{Folders, Speed};
-use crate::world::handles::Time;
+use crate::world::scheduler::Scheduler;
+use crate::world::time::Time;
 
 /// Time between two looks at the network: what is shorter than this happens at once.
 const TICK: Duration = Duration::from_millis(5);
@@ -66,7 +66,7 @@ pub struct Outcome {
     pub violation: Option<String>,
 }
 
-/// What panicked first, whoever that was.
+/// The first panic of any thread.
 static PANIC: Mutex<Option<String>> = Mutex::new(None);
 static HOOK: OnceLock<()> = OnceLock::new();
 
@@ -84,17 +84,17 @@ pub fn run(seed: u64, options: &Options) -> Outcome {
     let work = options.work.unwrap_or(drawn);
     let root = root();
     let time = Arc::new(Time::default());
-    let watch = Arc::new(Watch::new(Arc::clone(&time)));
-    watch.note(&format!("{layout:?} {tuning:?}"));
-    let stage = Arc::new(Stage::default());
+    let monitor = Arc::new(Monitor::new(Arc::clone(&time)));
+    monitor.note(&format!("{layout:?} {tuning:?}"));
+    let scheduler = Arc::new(Scheduler::default());
     let sites = sites(
         layout,
         tuning,
         root.path(),
         &mut random,
-        &stage,
+        &scheduler,
         &time,
-        &watch,
+        &monitor,
     );
 
     let mut sim = Builder::new()
@@ -114,7 +114,7 @@ pub fn run(seed: u64, options: &Options) -> Outcome {
                 let ended = Arc::clone(&site).live().await;
                 let how =
                     ended.map_or_else(|error| format!("{error:#}"), |()| "it stopped".to_owned());
-                site.watch
+                site.monitor
                     .violate(&format!("{} cannot go on: {how}", site.name));
                 Ok(())
             }
@@ -125,7 +125,7 @@ pub fn run(seed: u64, options: &Options) -> Outcome {
         rest: tuning.rest,
         forgetful: options.forgetful,
         seed,
-        watch: Arc::clone(&watch),
+        monitor: Arc::clone(&monitor),
         phase: AtomicU8::new(Phase::Beginning as u8),
         recorder: Recorder::default(),
         stop: AtomicBool::new(false),
@@ -138,16 +138,16 @@ pub fn run(seed: u64, options: &Options) -> Outcome {
             Ok(())
         }
     });
-    let faults = Faults::new(sites, tuning, Arc::clone(&stage), random.fork());
+    let faults = Faults::new(sites, tuning, Arc::clone(&scheduler), random.fork());
     let mut runner = Runner {
         sim,
         faults,
         table: Arc::clone(&table),
-        watch: Arc::clone(&watch),
+        monitor: Arc::clone(&monitor),
         time,
         work_until: None,
     };
-    runner.faults.lay_ways(&runner.sim);
+    runner.faults.set_latencies(&runner.sim);
     runner.drive(work);
     let Runner { sim, faults, .. } = runner;
     let simulated_ms = millis(sim.elapsed());
@@ -157,13 +157,13 @@ pub fn run(seed: u64, options: &Options) -> Outcome {
         simulated_ms,
         nodes: [layout.voters, layout.replicas],
         faults: faults.counts(),
-        terms: watch.terms(),
+        terms: monitor.terms(),
         clients: summary
             .as_ref()
             .map(ToString::to_string)
             .unwrap_or_default(),
-        trace: watch.trace(),
-        violation: watch.violation(),
+        trace: monitor.trace(),
+        violation: monitor.violation(),
     };
     drop(summary);
     // The process is about to end: nobody takes the nodes down.
@@ -175,7 +175,7 @@ struct Runner<'a> {
     sim: Sim<'a>,
     faults: Faults,
     table: Arc<Table>,
-    watch: Arc<Watch>,
+    monitor: Arc<Monitor>,
     time: Arc<Time>,
     /// When the faults end, once clients work.
     work_until: Option<u64>,
@@ -200,13 +200,13 @@ impl Runner<'_> {
                 Phase::Done => return,
             }
             if let Err(error) = self.sim.step() {
-                self.watch
+                self.monitor
                     .violate(&format!("the simulation ended: {error}"));
             }
             if let Some(panic) = PANIC.lock().unwrap_or_else(PoisonError::into_inner).take() {
-                self.watch.violate(&panic);
+                self.monitor.violate(&panic);
             }
-            if self.watch.violation().is_some() {
+            if self.monitor.violation().is_some() {
                 return;
             }
         }
@@ -218,9 +218,9 @@ fn sites(
     tuning: Tuning,
     root: &Path,
     random: &mut fastrand::Rng,
-    stage: &Arc<Stage>,
+    scheduler: &Arc<Scheduler>,
     time: &Arc<Time>,
-    watch: &Arc<Watch>,
+    monitor: &Arc<Monitor>,
 ) -> Vec<Arc<Site>> {
     let voters = layout
         .voters()
@@ -245,9 +245,9 @@ fn sites(
             random: Mutex::new(random.fork()),
             layout,
             tuning,
-            stage: Arc::clone(stage),
+            scheduler: Arc::clone(scheduler),
             time: Arc::clone(time),
-            watch: Arc::clone(watch),
+            monitor: Arc::clone(monitor),
         })
     };
     all.into_iter().map(site).collect()
@@ -267,7 +267,7 @@ fn root() -> tempfile::TempDir {
     made.expect("a temporary folder")
 }
 
-/// A panic is a violation, wherever it happens and whoever catches it.
+/// A panic is a violation, even if it is caught.
 fn watch_panics() {
     HOOK.get_or_init(|| {
         let former = std::panic::take_hook();

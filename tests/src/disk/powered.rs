@@ -133,7 +133,7 @@ impl Disk {
     }
 
     fn content(&self) -> MutexGuard<'_, Volatile> {
-        lock(&self.content)
+        self.content.lock()
     }
 }
 
@@ -151,13 +151,9 @@ impl Drop for Disk {
 /// What the kernel is served.
 struct Served(Arc<Mutex<Volatile>>);
 
-fn lock(content: &Mutex<Volatile>) -> MutexGuard<'_, Volatile> {
-    content.lock()
-}
-
 impl Served {
     fn content(&self) -> MutexGuard<'_, Volatile> {
-        lock(&self.0)
+        self.0.lock()
     }
 }
 

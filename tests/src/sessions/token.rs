@@ -36,7 +36,7 @@ impl Token {
 
     /// What the next request carries, and what that asks for.
     pub(super) fn now(&self) -> (String, Asked) {
-        let text = self.lock().clone();
+        let text = self.now.lock().clone();
         let asked = match &*text {
             ANYTHING => Asked::Anything,
             EVERYTHING => Asked::Everything,
@@ -54,13 +54,9 @@ impl Token {
             return;
         }
         let text = bookmark.to_string();
-        let mut now = self.lock();
+        let mut now = self.now.lock();
         if [ANYTHING, EVERYTHING].contains(&&**now) || *now < text {
             *now = text;
         }
-    }
-
-    fn lock(&self) -> parking_lot::MutexGuard<'_, String> {
-        self.now.lock()
     }
 }

@@ -7,7 +7,7 @@ use tidemark_protocol::{DatabaseId, Position};
 
 use super::fault::{LongLived, SoakFault};
 use super::report::{CheckedEpoch, Report};
-use super::{LOAD, Soak, lock};
+use super::{LOAD, Soak};
 use crate::cell::Cell;
 use crate::history::{Fate, History, check, check_values};
 use crate::node::Node;
@@ -59,7 +59,7 @@ impl Run<'_> {
             CheckedEpoch::of(&history, &struck, violations)
         });
         let checked = checked.await.expect("checking does not fail");
-        lock(self.report).checked(number, checked);
+        self.report.lock().checked(number, checked);
 
         drop_table(self.cell, number).await;
         make_table(self.cell, next.number).await;
@@ -82,7 +82,7 @@ impl Run<'_> {
             let fault = SoakFault::any(self.cell, self.random, self.long_lived, leader);
             let (_, now) = workload.acknowledged();
             struck.push((now, fault.name()));
-            lock(self.report).struck(fault.name());
+            self.report.lock().struck(fault.name());
             let hits_leader = match fault {
                 SoakFault::Voter(_, at) | SoakFault::RestartVoter(at) => at == leader,
                 SoakFault::Power => leader != self.long_lived.voter,

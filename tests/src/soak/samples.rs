@@ -8,9 +8,9 @@ use std::time::{Duration, Instant};
 
 use parking_lot::Mutex;
 
+use super::Soak;
 use super::fault::LongLived;
 use super::trend::Series;
-use super::{Soak, lock};
 use crate::cell::Cell;
 use crate::node::{Node, Running};
 
@@ -88,7 +88,7 @@ impl Samples {
             let began = Instant::now();
             move || {
                 while let Err(RecvTimeoutError::Timeout) = stopped.recv_timeout(every) {
-                    lock(&shared).measure(&subjects, began);
+                    shared.lock().measure(&subjects, began);
                 }
             }
         });
@@ -101,7 +101,7 @@ impl Samples {
 
     /// What was measured so far.
     pub(super) fn so_far(&self) -> Measured {
-        lock(&self.shared).clone()
+        self.shared.lock().clone()
     }
 }
 

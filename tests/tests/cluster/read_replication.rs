@@ -39,13 +39,13 @@ impl Shopper {
 
     /// Who answers the next reads.
     async fn next(&self, more: usize) -> Vec<Option<String>> {
-        let before = self.lock().len();
+        let before = self.reads.lock().len();
         wait::soon("the session goes on", async || {
             assert!(!self.task.is_finished(), "a request of the session failed");
-            (self.lock().len() >= before + more).then_some(())
+            (self.reads.lock().len() >= before + more).then_some(())
         })
         .await;
-        self.lock()[before..].to_vec()
+        self.reads.lock()[before..].to_vec()
     }
 
     /// Waits until both replicas answer by themselves.
@@ -61,10 +61,6 @@ impl Shopper {
     async fn stop(self) -> u64 {
         self.stop.store(true, Ordering::Relaxed);
         self.task.await.expect("no request of the session fails")
-    }
-
-    fn lock(&self) -> parking_lot::MutexGuard<'_, Vec<Option<String>>> {
-        self.reads.lock()
     }
 }
 

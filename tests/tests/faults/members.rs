@@ -52,7 +52,7 @@ impl Writers {
                     let insert = database.prepare("INSERT INTO chain VALUES (?, ?)");
                     let written = insert.bind(number).bind(n).run().await;
                     written.unwrap_or_else(|error| panic!("writer {number}, row {n}: {error}"));
-                    lock(&acknowledged).push(Instant::now());
+                    acknowledged.lock().push(Instant::now());
                 }
                 unreachable!("it counts for ever")
             }));
@@ -62,18 +62,18 @@ impl Writers {
 
     /// Waits until `more` writes are acknowledged. Panics if a writer has ended meanwhile.
     async fn progress(&self, more: usize) {
-        let goal = lock(&self.acknowledged).len() + more;
+        let goal = self.acknowledged.lock().len() + more;
         wait::soon("writes are acknowledged", async || {
             let ended = self.tasks.iter().any(JoinHandle::is_finished);
             assert!(!ended, "a writer ended early");
-            (lock(&self.acknowledged).len() >= goal).then_some(())
+            (self.acknowledged.lock().len() >= goal).then_some(())
         })
         .await;
     }
 
     /// The longest time without an acknowledgement since `from`.
     fn pause_since(&self, from: Instant) -> Duration {
-        let mut moments = lock(&self.acknowledged).clone();
+        let mut moments = self.acknowledged.lock().clone();
         moments.sort_unstable();
         let pairs = moments.windows(2).filter(|pair| pair[1] >= from);
         pairs
@@ -99,10 +99,6 @@ impl Writers {
             .unwrap();
         assert_eq!(found.rows, expected);
     }
-}
-
-fn lock(moments: &Mutex<Vec<Instant>>) -> parking_lot::MutexGuard<'_, Vec<Instant>> {
-    moments.lock()
 }
 
 /// A cell of three voters, a client of all of them, and its writers.

@@ -1,4 +1,4 @@
-//! Clients that begin to write and are never heard of again, and what they cost a client that writes meanwhile.
+//! Clients that begin to write and never commit, and the delay that they cause another writer.
 
 use std::time::Duration;
 
@@ -8,13 +8,13 @@ use tokio::sync::mpsc;
 use tokio::task::JoinSet;
 use tokio::time::Instant;
 
-use super::door::{Ask, Door};
+use super::api::{Api, ApiRequest};
 use super::{DATABASE, Table};
 
 /// What the manual says that the first of them costs a write. Each next one costs half of it, down to the least.
 const FIRST: Duration = Duration::from_secs(5);
 const LEAST: Duration = Duration::from_millis(300);
-/// For the ways between the nodes, and because it is looked ten times a second who keeps others waiting.
+/// For the links between the nodes, and because it is looked ten times a second who keeps others waiting.
 const SLACK: Duration = Duration::from_millis(700);
 /// More than all of them take together.
 const PATIENCE: Duration = Duration::from_secs(115);
@@ -23,7 +23,7 @@ impl Table {
     /// An error if a write waits for longer than it is said to, or if anything is left of what was forgotten.
     pub(super) async fn count_the_cost(
         &self,
-        door: &Door,
+        api: &Api,
         random: &mut fastrand::Rng,
     ) -> Result<(), String> {
         let hosts = self.layout.hosts();
@@ -31,13 +31,13 @@ impl Table {
         let (begun, mut has_begun) = mpsc::channel(1);
         let mut clients = JoinSet::new();
         for value in 1..=self.forgetful {
-            let (door, host, begun) = (door.clone(), any(), begun.clone());
+            let (api, host, begun) = (api.clone(), any(), begun.clone());
             clients.spawn(async move {
                 let execute = |sql: String| json!({ "type": "execute", "stmt": { "sql": sql } });
                 let insert = format!("INSERT INTO entries (value) VALUES ({value})");
                 let requests = [execute("BEGIN IMMEDIATE".to_owned()), execute(insert)];
-                let ask = Ask::pipeline(DATABASE, json!({ "requests": requests }));
-                let answer = door.ask(&host, ask.within(PATIENCE)).await;
+                let ask = ApiRequest::pipeline(DATABASE, json!({ "requests": requests }));
+                let answer = api.ask(&host, ask.within(PATIENCE)).await;
                 let answer = answer.map_err(|refusal| format!("{host}: {refusal:?}"))?;
                 // Who is not first need not tell.
                 let _ = begun.try_send(());
@@ -58,14 +58,14 @@ impl Table {
             }
             let host = any();
             let value = u64::from(self.forgetful) + written + 1;
-            let insert = Ask::query(DATABASE, "INSERT INTO entries (value) VALUES (?)");
+            let insert = ApiRequest::query(DATABASE, "INSERT INTO entries (value) VALUES (?)");
             let name = RequestId::new(uuid::Builder::from_u128(value.into()).into_uuid());
             let sent = Instant::now();
             let insert = insert.value(value).named(name).within(PATIENCE);
-            let answer = door.ask(&host, insert).await;
+            let answer = api.ask(&host, insert).await;
             answer.map_err(|refusal| format!("a write at {host}: {refusal:?}"))?;
             let waited = sent.elapsed();
-            self.watch
+            self.monitor
                 .note(&format!("write {written} waited for {waited:?}"));
             if waited > stated + SLACK {
                 return Err(format!(
@@ -75,11 +75,11 @@ impl Table {
             written += 1;
             stated = (stated / 2).max(LEAST);
         }
-        let count = Ask::query(
+        let count = ApiRequest::query(
             DATABASE,
             "SELECT count(*) AS place, 0 AS value FROM entries",
         );
-        let answer = door.ask(&hosts[0], count.linearizable()).await;
+        let answer = api.ask(&hosts[0], count.linearizable()).await;
         let rows = answer.map_err(|refusal| format!("{refusal:?}"))?.rows()?;
         if rows.first().map(|row| row.place) != Some(written) {
             return Err(format!("{written} writes were made, and there is {rows:?}"));

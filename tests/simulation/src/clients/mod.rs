@@ -1,10 +1,9 @@
-//! Clients at work on the simulated cluster, and the record of what they were told.
+//! The clients of the simulated cluster, and their history.
 //!
-//! As in the tests of real processes there are *writers*, *sessions*, *readers* and *transactors*; they speak HTTP over the simulated
-//! network, to a node picked anew for each request. They only take notes; an answer that no fault explains is a
-//! violation.
+//! As in the tests of real processes there are *writers*, *sessions*, *readers* and *transactors*. They send each request to a
+//! random node, and record the answer. An answer that no fault explains is a violation.
 
-mod door;
+mod api;
 mod forgetful;
 mod worker;
 
@@ -17,10 +16,10 @@ use tidemark_protocol::{Bookmark, RequestId};
 use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep, timeout};
 
-use self::door::{Ask, Door};
+use self::api::{Api, ApiRequest};
 use self::worker::Worker;
 use crate::layout::Layout;
-use crate::watch::{Watch, agree};
+use crate::monitor::{Monitor, agree};
 
 /// The database of a history.
 const DATABASE: &str = "history";
@@ -56,7 +55,7 @@ pub(crate) enum Phase {
     Done,
 }
 
-/// What the clients of a run have in common with whoever runs it.
+/// What the clients of a run share with the main loop of the simulation.
 #[derive(Debug)]
 pub(crate) struct Table {
     pub(crate) layout: Layout,
@@ -64,7 +63,7 @@ pub(crate) struct Table {
     /// Clients that forget to commit. With any, nothing else is looked at, and nothing is broken.
     pub(crate) forgetful: u32,
     pub(crate) seed: u64,
-    pub(crate) watch: Arc<Watch>,
+    pub(crate) monitor: Arc<Monitor>,
     pub(crate) phase: std::sync::atomic::AtomicU8,
     pub(crate) recorder: Recorder,
     pub(crate) stop: AtomicBool,
@@ -82,28 +81,28 @@ impl Table {
     }
 
     pub(crate) fn enter(&self, phase: Phase) {
-        self.watch.note(&format!("{phase:?}"));
+        self.monitor.note(&format!("{phase:?}"));
         self.phase.store(phase as u8, Ordering::Relaxed);
     }
 
     /// All of it, from the first table to the verdict.
     pub(crate) async fn run(self: Arc<Self>) {
         if let Err(violation) = Arc::clone(&self).conduct().await {
-            self.watch.violate(&violation);
+            self.monitor.violate(&violation);
         }
         self.enter(Phase::Done);
     }
 
     async fn conduct(self: Arc<Self>) -> Result<(), String> {
         let mut random = fastrand::Rng::with_seed(self.seed ^ 0x636c_6965_6e74_7300);
-        let door = Door::new();
-        self.make_the_table(&door, &mut random).await?;
+        let api = Api::new();
+        self.make_the_table(&api, &mut random).await?;
         if self.forgetful > 0 {
-            return self.count_the_cost(&door, &mut random).await;
+            return self.count_the_cost(&api, &mut random).await;
         }
         let mut clients = JoinSet::new();
         for number in 0..WRITERS + SESSIONS + READERS + TRANSACTORS {
-            let worker = Worker::new(number, random.fork(), Arc::clone(&self), door.clone());
+            let worker = Worker::new(number, random.fork(), Arc::clone(&self), api.clone());
             if number < WRITERS {
                 clients.spawn(write(worker));
             } else if number < WRITERS + SESSIONS {
@@ -136,10 +135,10 @@ impl Table {
         };
         let ended = timeout(PROGRESS_MAX, all_ended).await;
         ended.map_err(|_late| "clients wait for ever".to_owned())??;
-        self.judge(&door).await
+        self.check_history(&api).await
     }
 
-    async fn make_the_table(&self, door: &Door, random: &mut fastrand::Rng) -> Result<(), String> {
+    async fn make_the_table(&self, api: &Api, random: &mut fastrand::Rng) -> Result<(), String> {
         let until = Instant::now() + BEGINNING_MAX;
         let create = RequestId::new(uuid::Builder::from_u128(random.u128(..)).into_uuid());
         let table = RequestId::new(uuid::Builder::from_u128(random.u128(..)).into_uuid());
@@ -148,10 +147,11 @@ impl Table {
             let hosts = self.layout.hosts();
             let host = &hosts[random.usize(..hosts.len())];
             let answer = if created {
-                let ask = Ask::query(DATABASE, TABLE).named(table);
-                door.ask(host, ask).await
+                let ask = ApiRequest::query(DATABASE, TABLE).named(table);
+                api.ask(host, ask).await
             } else {
-                door.ask(host, Ask::create(DATABASE).named(create)).await
+                api.ask(host, ApiRequest::create(DATABASE).named(create))
+                    .await
             };
             match answer {
                 Ok(_) if created => return Ok(()),
@@ -165,10 +165,10 @@ impl Table {
     }
 
     /// Waits until all nodes agree and have verified their content, and holds the record against the rows.
-    async fn judge(&self, door: &Door) -> Result<(), String> {
+    async fn check_history(&self, api: &Api) -> Result<(), String> {
         let hosts = self.layout.hosts();
         until("agreement of all nodes", || {
-            agree(&self.watch.last(), hosts.len())
+            agree(&self.monitor.last(), hosts.len())
         })
         .await
         .map_err(|late| format!("{late}: {}", self.positions()))?;
@@ -177,13 +177,13 @@ impl Table {
         *self.summary.lock().map_err(|error| error.to_string())? = Some(summary);
         let mut rows: Option<Vec<Entry>> = None;
         for host in &hosts {
-            let verified = door.ask(host, Ask::verify(DATABASE)).await;
+            let verified = api.ask(host, ApiRequest::verify(DATABASE)).await;
             let verified = verified.map_err(|refusal| format!("verify {host}: {refusal:?}"))?;
             if verified.json["result"]["intact"] != true {
                 return Err(format!("{host} is not intact: {}", verified.json));
             }
-            let ask = Ask::query(DATABASE, ALL).bookmark("first-unconstrained");
-            let answer = door.ask(host, ask).await;
+            let ask = ApiRequest::query(DATABASE, ALL).bookmark("first-unconstrained");
+            let answer = api.ask(host, ask).await;
             let answer = answer.map_err(|refusal| format!("rows of {host}: {refusal:?}"))?;
             let own = answer.rows()?;
             match &rows {
@@ -198,7 +198,7 @@ impl Table {
     }
 
     fn positions(&self) -> String {
-        let last = self.watch.last();
+        let last = self.monitor.last();
         let each = last.iter().map(|(host, status)| {
             let databases = status.databases.iter();
             let positions = databases.map(|d| format!("{} {:?}", d.position, d.damaged));

@@ -1,4 +1,4 @@
-//! What all clients have, and how they take an answer.
+//! What all clients share: sending a request and recording its outcome.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -8,7 +8,7 @@ use tidemark_checker::{Acknowledgement, Asked, Dialogue, Fate, Plan, Read, Reply
 use tidemark_protocol::{Bookmark, FailureKind, RequestId};
 use tokio::time::sleep;
 
-use super::door::{Answer, Ask, Door, Refusal};
+use super::api::{Answer, Api, ApiRequest, Refusal};
 use super::{DATABASE, Table};
 
 const INSERT: &str = "INSERT INTO entries (value) VALUES (?) RETURNING place";
@@ -24,20 +24,20 @@ pub(super) struct Worker {
     number: u32,
     pub(super) random: fastrand::Rng,
     table: Arc<Table>,
-    door: Door,
+    api: Api,
     hosts: Vec<String>,
     /// Values written so far.
     written: u64,
 }
 
 impl Worker {
-    pub(super) fn new(number: u32, random: fastrand::Rng, table: Arc<Table>, door: Door) -> Self {
+    pub(super) fn new(number: u32, random: fastrand::Rng, table: Arc<Table>, api: Api) -> Self {
         Self {
             number,
             random,
             hosts: table.layout.hosts(),
             table,
-            door,
+            api,
             written: 0,
         }
     }
@@ -67,18 +67,20 @@ impl Worker {
         let mut reached = None;
         let fate = loop {
             let host = self.any();
-            let mut ask = Ask::query(DATABASE, INSERT).value(value).named(request);
+            let mut ask = ApiRequest::query(DATABASE, INSERT)
+                .value(value)
+                .named(request);
             if let Some(start) = session {
                 ask = ask.bookmark(start);
             }
-            let refusal = match self.door.ask(&host, ask).await {
+            let refusal = match self.api.ask(&host, ask).await {
                 Ok(answer) => match acknowledgement(&answer) {
                     Ok(told) => {
                         reached = answer.bookmark().ok();
                         break Fate::Committed(told);
                     }
                     Err(reason) => {
-                        self.table.watch.violate(&format!("{host}: {reason}"));
+                        self.table.monitor.violate(&format!("{host}: {reason}"));
                         break Fate::Unknown;
                     }
                 },
@@ -111,13 +113,13 @@ impl Worker {
     ) -> Option<Bookmark> {
         let host = self.any();
         let invoked = self.table.recorder.now();
-        let ask = Ask::query(DATABASE, NEWEST);
+        let ask = ApiRequest::query(DATABASE, NEWEST);
         let ask = match start {
             Some("linearizable") => ask.linearizable(),
             Some(start) => ask.bookmark(start),
             None => ask,
         };
-        let answer = match self.door.ask(&host, ask).await {
+        let answer = match self.api.ask(&host, ask).await {
             Ok(answer) => answer,
             Err(refusal) => {
                 self.may_have_happened(&host, "read", &refusal);
@@ -138,7 +140,7 @@ impl Worker {
             Ok(bookmark)
         })();
         noted
-            .map_err(|reason: String| self.table.watch.violate(&format!("{host}: {reason}")))
+            .map_err(|reason: String| self.table.monitor.violate(&format!("{host}: {reason}")))
             .ok()
     }
 
@@ -152,7 +154,10 @@ impl Worker {
         while let Some(request) = dialogue.request() {
             let host = self.any();
             let sent = recorder.now();
-            let answer = self.door.ask(&host, Ask::pipeline(DATABASE, request)).await;
+            let answer = self
+                .api
+                .ask(&host, ApiRequest::pipeline(DATABASE, request))
+                .await;
             let is_refused = answer.is_err();
             let reply = match answer {
                 Ok(answer) => Reply::Answer {
@@ -172,7 +177,7 @@ impl Worker {
                 },
             };
             if let Err(reason) = dialogue.hear(recorder, sent, reply) {
-                table.watch.violate(&format!("{host}: {reason}"));
+                table.monitor.violate(&format!("{host}: {reason}"));
                 return;
             }
             if self.stopped() {
@@ -198,14 +203,14 @@ impl Worker {
                 if !kind.retryable() {
                     let name = kind.name();
                     self.table
-                        .watch
+                        .monitor
                         .violate(&format!("{host}, a {what}: {name}: {message}"));
                 }
                 (kind.name(), *kind == FailureKind::Unknown)
             }
             Refusal::Strange(text) => {
                 self.table
-                    .watch
+                    .monitor
                     .violate(&format!("{host}, a {what}: {text}"));
                 ("strange", true)
             }

@@ -1,8 +1,7 @@
-//! The disk of a node: a folder, how long a flush takes, and what is left after a crash.
+//! A node's disk: its folder, the duration of a flush, and what a crash leaves.
 //!
-//! Files are real, in memory if the machine has such a place. A node that crashes leaves a copy of its folder as it was at
-//! that moment, and its next life begins on that: what the dying process does to its files while it is taken down
-//! is lost, as it never happens when a process is killed.
+//! Files are real, and in memory if the machine has such a file system. A crash copies the node's folder, and the restarted
+//! node uses the copy. So whatever the old node does to its files while it is dropped is lost, as if it had been killed.
 
 use std::io;
 use std::path::{Path, PathBuf};

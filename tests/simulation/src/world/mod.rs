@@ -1,6 +1,6 @@
-//! What a node takes from the world, as the simulation has it.
+//! The simulated environment of a node.
 
-pub(crate) mod baton;
 pub(crate) mod disk;
-pub(crate) mod handles;
 pub(crate) mod net;
+pub(crate) mod scheduler;
+pub(crate) mod time;

@@ -10,7 +10,7 @@
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-use parking_lot::{Mutex, MutexGuard};
+use parking_lot::Mutex;
 use sqllogictest::{DB, DBOutput, DefaultColumnType, QueryExpect, Record, Runner, parse_file};
 use tidemark_client::{Client, SessionStart, Value};
 use tidemark_tests::{Cluster, Place, sqlite3, wait};
@@ -31,10 +31,6 @@ enum Form {
     Literal,
     /// By the types that the file declares for the query in hand.
     Declared(Vec<DefaultColumnType>),
-}
-
-fn lock(form: &Mutex<Form>) -> MutexGuard<'_, Form> {
-    form.lock()
 }
 
 /// A database under test.
@@ -58,7 +54,7 @@ impl DB for Tested {
     fn run(&mut self, sql: &str) -> Result<DBOutput<DefaultColumnType>, Refused> {
         let asked = self.engine.ask(sql);
         let rows = block_in_place(|| Handle::current().block_on(asked)).map_err(Refused)?;
-        let form = lock(&self.form);
+        let form = self.form.lock();
         let (types, rows) = match &*form {
             Form::Literal => {
                 let types = classes(&rows);
@@ -160,7 +156,7 @@ async fn run(file: &Path, engine: Engine, form: Form) -> usize {
         }
         if let Record::Query { expected, .. } = &record
             && let QueryExpect::Results { types, .. } = expected
-            && let Form::Declared(declared) = &mut *lock(&form)
+            && let Form::Declared(declared) = &mut *form.lock()
         {
             declared.clone_from(types);
         }

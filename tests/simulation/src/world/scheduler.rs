@@ -1,11 +1,11 @@
-//! Threads that take turns: jobs that may block, one at a time, while the simulation stands still.
+//! Runs blocking jobs one at a time, while the rest of the simulation stands still.
 //!
-//! A job runs on a thread of its own, but only while the runtime of its node waits for it: the two pass a baton. A
-//! job that waits for something from outside ([`Threads::wait`]) gives the baton back and gets it again when that
-//! may be there. So nothing ever happens at the same time as anything else, and a seed replays.
+//! A job has its own thread, but runs only while its node's runtime waits for it: the two hand control back and forth. A job
+//! that waits for something ([`Threads::wait`]) gives control back, and gets it again when it is woken. So no two things ever
+//! run at the same time, and a seed replays.
 //!
-//! The node of a job may crash while the job waits. It is then [`Abandoned`]: [`Stage::settle`] gives it the baton
-//! once more, so that it finds nobody at the other end and comes to its end.
+//! A node may crash while its job waits. The job is then [`Abandoned`]: [`Scheduler::settle`] gives it control once more, so
+//! that it unwinds.
 
 use std::cell::RefCell;
 use std::future::Future;
@@ -26,12 +26,12 @@ thread_local! {
     static WORKER: RefCell<Option<Arc<Worker>>> = const { RefCell::new(None) };
 }
 
-/// Ends a job whose node is gone; no failure of anybody's.
+/// Unwinds a job whose node is gone. It is not a failure.
 struct Abandoned;
 
-/// The workers of a simulation that are at rest, and those that were left alone.
+/// The idle workers of a simulation, and those whose node has crashed.
 #[derive(Debug, Default)]
-pub(crate) struct Stage {
+pub(crate) struct Scheduler {
     idle: Mutex<Vec<Arc<Worker>>>,
     abandoned: Mutex<Vec<Arc<Worker>>>,
 }
@@ -39,15 +39,15 @@ pub(crate) struct Stage {
 /// One thread.
 #[derive(Debug)]
 struct Worker {
-    turn: Mutex<Turn>,
+    control: Mutex<Control>,
     changed: Condvar,
-    /// Has the errand that brought its job look again.
+    /// Has the task that brought its job look again.
     waker: Mutex<Waker>,
 }
 
-/// Who has the baton, and what for.
+/// Who has control, and what for.
 #[derive(Default)]
-enum Turn {
+enum Control {
     /// The simulation; the worker has nothing to do.
     #[default]
     Rest,
@@ -63,13 +63,13 @@ enum Turn {
     Leave,
 }
 
-impl std::fmt::Debug for Turn {
+impl std::fmt::Debug for Control {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.write_str("Turn")
+        f.write_str("Control")
     }
 }
 
-impl Stage {
+impl Scheduler {
     /// Lets jobs whose node crashed while they waited come to their end.
     pub(crate) fn settle(&self) {
         loop {
@@ -78,7 +78,7 @@ impl Stage {
                 return;
             }
             for worker in abandoned {
-                let waits = worker.give(Turn::Leave);
+                let waits = worker.give(Control::Leave);
                 assert!(!waits, "a job of a node that is gone went on to wait");
                 lock(&self.idle).push(worker);
             }
@@ -90,7 +90,7 @@ impl Stage {
             return worker;
         }
         let worker = Arc::new(Worker {
-            turn: Mutex::default(),
+            control: Mutex::default(),
             changed: Condvar::new(),
             waker: Mutex::new(Waker::noop().clone()),
         });
@@ -106,46 +106,46 @@ impl Stage {
 }
 
 impl Worker {
-    /// Gives the baton to the worker; returns when it is back: true if the worker waits for something.
-    fn give(&self, what: Turn) -> bool {
-        let mut turn = lock(&self.turn);
-        *turn = what;
+    /// Gives control to the worker; returns when it is back: true if the worker waits for something.
+    fn give(&self, what: Control) -> bool {
+        let mut control = lock(&self.control);
+        *control = what;
         self.changed.notify_all();
-        let turn = self
-            .changed
-            .wait_while(turn, |turn| !matches!(turn, Turn::Rest | Turn::Waiting));
-        let turn = turn.unwrap_or_else(PoisonError::into_inner);
-        matches!(*turn, Turn::Waiting)
+        let control = self.changed.wait_while(control, |control| {
+            !matches!(control, Control::Rest | Control::Waiting)
+        });
+        let control = control.unwrap_or_else(PoisonError::into_inner);
+        matches!(*control, Control::Waiting)
     }
 
-    /// Gives the baton back; returns what the next one is for.
-    fn give_back(&self, what: Turn) -> Turn {
-        let mut turn = lock(&self.turn);
-        *turn = what;
+    /// Gives control back; returns what the next one is for.
+    fn give_back(&self, what: Control) -> Control {
+        let mut control = lock(&self.control);
+        *control = what;
         self.changed.notify_all();
-        let turn = self
-            .changed
-            .wait_while(turn, |turn| matches!(turn, Turn::Rest | Turn::Waiting));
-        let mut turn = turn.unwrap_or_else(PoisonError::into_inner);
-        std::mem::replace(&mut turn, Turn::Working)
+        let control = self.changed.wait_while(control, |control| {
+            matches!(control, Control::Rest | Control::Waiting)
+        });
+        let mut control = control.unwrap_or_else(PoisonError::into_inner);
+        std::mem::replace(&mut control, Control::Working)
     }
 
     fn work(self: Arc<Self>) {
         WORKER.with(|own| own.replace(Some(Arc::clone(&self))));
-        let mut turn = lock(&self.turn);
-        turn = self
+        let mut control = lock(&self.control);
+        control = self
             .changed
-            .wait_while(turn, |turn| matches!(turn, Turn::Rest))
+            .wait_while(control, |control| matches!(control, Control::Rest))
             .unwrap_or_else(PoisonError::into_inner);
-        let mut next = std::mem::replace(&mut *turn, Turn::Working);
-        drop(turn);
+        let mut next = std::mem::replace(&mut *control, Control::Working);
+        drop(control);
         loop {
-            if let Turn::Begin(job, runtime) = next {
+            if let Control::Begin(job, runtime) = next {
                 let _entered = runtime.enter();
-                // Told by the hook already, and as in production the affair of whoever waits for the job.
+                // The hook has recorded a panic. As in production, the caller that waits for the job handles it.
                 let _ = catch_unwind(AssertUnwindSafe(job));
             }
-            next = self.give_back(Turn::Rest);
+            next = self.give_back(Control::Rest);
         }
     }
 
@@ -156,8 +156,8 @@ impl Worker {
             if until.as_mut().poll(&mut context).is_ready() {
                 return;
             }
-            if !matches!(self.give_back(Turn::Waiting), Turn::GoOn) {
-                // Whoever was to bring it is gone.
+            if !matches!(self.give_back(Control::Waiting), Control::GoOn) {
+                // The node that would have completed the future is gone.
                 if until.as_mut().poll(&mut context).is_pending() {
                     resume_unwind(Box::new(Abandoned));
                 }
@@ -168,54 +168,58 @@ impl Worker {
 }
 
 /// A job on its way, as a task of its node's runtime.
-struct Errand {
-    stage: Arc<Stage>,
+struct JobTask {
+    scheduler: Arc<Scheduler>,
     job: Option<(Job, Handle)>,
     /// At work, while it waits for something.
     worker: Option<Arc<Worker>>,
 }
 
-impl Future for Errand {
+impl Future for JobTask {
     type Output = ();
 
     fn poll(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<()> {
-        let (worker, turn) = match (self.worker.take(), self.job.take()) {
-            (Some(worker), _) => (worker, Turn::GoOn),
-            (None, Some((job, runtime))) => (self.stage.worker(), Turn::Begin(job, runtime)),
+        let (worker, control) = match (self.worker.take(), self.job.take()) {
+            (Some(worker), _) => (worker, Control::GoOn),
+            (None, Some((job, runtime))) => (self.scheduler.worker(), Control::Begin(job, runtime)),
             (None, None) => return Poll::Ready(()),
         };
         context.waker().clone_into(&mut lock(&worker.waker));
-        if worker.give(turn) {
+        if worker.give(control) {
             self.worker = Some(worker);
             return Poll::Pending;
         }
-        lock(&self.stage.idle).push(worker);
+        lock(&self.scheduler.idle).push(worker);
         Poll::Ready(())
     }
 }
 
-impl Drop for Errand {
+impl Drop for JobTask {
     fn drop(&mut self) {
         if let Some(worker) = self.worker.take() {
-            lock(&self.stage.abandoned).push(worker);
+            lock(&self.scheduler.abandoned).push(worker);
         }
     }
 }
 
 /// The threads of one life of a node.
-pub(crate) struct TakingTurns {
-    stage: Arc<Stage>,
+pub(crate) struct SimThreads {
+    scheduler: Arc<Scheduler>,
     runtime: Handle,
     pauses: Mutex<fastrand::Rng>,
     /// Longest that a job waits for a thread.
     pause_max: Duration,
 }
 
-impl TakingTurns {
+impl SimThreads {
     /// On the runtime that runs the caller.
-    pub(crate) fn new(stage: Arc<Stage>, pauses: fastrand::Rng, pause_max: Duration) -> Self {
+    pub(crate) fn new(
+        scheduler: Arc<Scheduler>,
+        pauses: fastrand::Rng,
+        pause_max: Duration,
+    ) -> Self {
         Self {
-            stage,
+            scheduler,
             runtime: Handle::current(),
             pauses: Mutex::new(pauses),
             pause_max,
@@ -223,11 +227,11 @@ impl TakingTurns {
     }
 }
 
-impl Threads for TakingTurns {
+impl Threads for SimThreads {
     fn run(&self, job: Job) {
         let pause = self.pause_max.mul_f64(lock(&self.pauses).f64());
-        let errand = Errand {
-            stage: Arc::clone(&self.stage),
+        let task = JobTask {
+            scheduler: Arc::clone(&self.scheduler),
             job: Some((job, self.runtime.clone())),
             worker: None,
         };
@@ -236,7 +240,7 @@ impl Threads for TakingTurns {
             if pause * 2 > Duration::from_millis(1) {
                 sleep(pause).await;
             }
-            errand.await;
+            task.await;
         });
     }
 

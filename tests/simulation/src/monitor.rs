@@ -1,11 +1,11 @@
-//! What holds at every moment, seen through what nodes say of themselves.
+//! Checks invariants on the status that each node reports.
 //!
 //! - A term has one leader.
-//! - One sequence number of a database has one checksum, on whichever node.
-//! - What a node has applied is not more than what it knows to be committed.
-//! - Of one life of a node, what its readers see and its newest term never go back.
+//! - One sequence number of a database has one checksum on all nodes.
+//! - A node has applied no more than it knows to be committed.
+//! - Until a node restarts, neither the state that its readers see nor its term goes back.
 //!
-//! The first that does not is kept, with the time, and ends the run.
+//! The first violation is recorded with its time, and ends the run.
 
 use std::collections::{BTreeMap, HashMap};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -14,11 +14,11 @@ use tidemark_protocol::node::{NodeStatus, Role};
 use tidemark_protocol::{DatabaseId, Epoch, NodeId, Position, Seq, StateChecksum, Term};
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
-use crate::world::handles::Time;
+use crate::world::time::Time;
 
 /// What was seen so far.
 #[derive(Debug)]
-pub(crate) struct Watch {
+pub(crate) struct Monitor {
     time: Arc<Time>,
     seen: Mutex<Seen>,
 }
@@ -37,7 +37,7 @@ struct Seen {
     looks: u64,
 }
 
-impl Watch {
+impl Monitor {
     pub(crate) fn new(time: Arc<Time>) -> Self {
         Self {
             time,

@@ -1,4 +1,4 @@
-//! The API over the simulated network.
+//! A client of the HTTP API, over the simulated network.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -26,10 +26,10 @@ const DATABASES: &str = "/client/v4/accounts/simulated/d1/database";
 
 /// Asks nodes. Clones share connections.
 #[derive(Clone, Debug)]
-pub(super) struct Door(HttpClient<Full<Bytes>>);
+pub(super) struct Api(HttpClient<Full<Bytes>>);
 
 /// A request.
-pub(super) struct Ask {
+pub(super) struct ApiRequest {
     path: String,
     body: Value,
     headers: Vec<(&'static str, String)>,
@@ -55,7 +55,7 @@ pub(super) enum Refusal {
     Strange(String),
 }
 
-impl Door {
+impl Api {
     pub(super) fn new() -> Self {
         let connector: Arc<dyn Connector> = Arc::new(SimConnector);
         let options = HttpOptions {
@@ -66,7 +66,7 @@ impl Door {
         Self(HttpClient::new(connector, options))
     }
 
-    pub(super) async fn ask(&self, host: &str, ask: Ask) -> Result<Answer, Refusal> {
+    pub(super) async fn ask(&self, host: &str, ask: ApiRequest) -> Result<Answer, Refusal> {
         let mut request = Request::builder()
             .method(Method::POST)
             .uri(format!("{}{}", url(host), ask.path))
@@ -106,7 +106,7 @@ impl Door {
     }
 }
 
-impl Ask {
+impl ApiRequest {
     pub(super) fn query(database: &str, sql: &str) -> Self {
         Self {
             path: format!("{DATABASES}/{database}/query"),

@@ -40,9 +40,9 @@ impl Clock for SkewedClock {
 
 /// What one life of a node draws.
 #[derive(Debug)]
-pub(crate) struct Drawn(pub(crate) Mutex<fastrand::Rng>);
+pub(crate) struct SeededRandom(pub(crate) Mutex<fastrand::Rng>);
 
-impl Random for Drawn {
+impl Random for SeededRandom {
     fn bytes16(&self) -> [u8; 16] {
         let mut random = self.0.lock().unwrap_or_else(PoisonError::into_inner);
         random.u128(..).to_be_bytes()
