@@ -1,44 +1,32 @@
-//! The tidemark program: primary, replica, dev, shell and tools.
+//! The `tidemark` program.
 //!
-//! ```text
-//! main → command line → configuration → home (identity, lock) → node → gateway → until told to stop
-//! ```
+//! | module | holds |
+//! |---|---|
+//! | `commands` | the subcommands |
+//! | `shell` | `tidemark shell` |
+//! | `convert` | conversions between SQL and CSV, JSON or SQLite files |
 //!
-//! A library, so that the end-to-end tests run the very same program; `src/main.rs` only calls [`main`].
+//! This is a library so that the end-to-end tests run the same program. `src/main.rs` only calls [`main`].
 
-mod ask;
-mod audit;
-mod cell;
-mod cluster;
-mod databases;
-mod dev;
-mod health;
+mod access;
+mod commands;
+mod convert;
 #[cfg(test)]
 mod manual;
-mod private;
-mod recover;
-mod restore;
+mod output;
 mod shell;
-mod signing;
-mod tls;
-mod token;
-mod transfer;
-mod verify;
-mod wan;
 
-use std::path::PathBuf;
 use std::process::ExitCode;
 
 use clap::{Parser, Subcommand};
 use tidemark_protocol::node::Role;
-use tidemark_server::config::{Config, Settings};
-use tidemark_server::{DataDirectory, Telemetry, logging};
 
-/// What is logged by a server that is not told.
-const SERVER_LOG_DEFAULT: &str = "info";
+use crate::commands::{
+    audit, cell, cluster, dev, health, recover, restore, serve, token, transfer, verify, wan,
+};
 
 /// The exit code of `verify` where nothing is known to be damaged and not all could be read.
-const UNTOLD: u8 = 2;
+const EXIT_UNREAD: u8 = 2;
 
 /// A self-hosted, globally replicated edge SQL database in the manner of Cloudflare D1.
 #[derive(Parser, Debug)]
@@ -54,9 +42,9 @@ enum Command {
     /// Run a primary and replicas an ocean apart in this process, with a sample database
     Dev(dev::Args),
     /// Serve the primary copy of every database
-    Primary(NodeArgs),
+    Primary(serve::Args),
     /// Serve read-only copies in another region; writes are handed on to the primary
-    Replica(NodeArgs),
+    Replica(serve::Args),
     /// Make what the nodes of a secure cluster need: keys, certificates, configuration
     Cluster(cluster::Args),
     /// Look at a cell and change who is in it
@@ -77,22 +65,13 @@ enum Command {
     /// Find the newest state of every database in what is left of a cluster, and make a cell of these
     Recover(recover::Args),
     /// Make keys, and tokens that say who may do what, without a server
-    Token(signing::Args),
+    Token(token::Args),
     /// Show who did what, and was refused what
     Audit(audit::Args),
     /// Ask a node whether it can serve; the exit code tells
     Health(health::Args),
     /// Stand between the regions of a cluster on one machine: delay, cut and heal the ways between them
     Wan(wan::Args),
-}
-
-#[derive(clap::Args, Debug)]
-struct NodeArgs {
-    /// Configuration file; flags and environment variables win over it
-    #[arg(long, env = "TIDEMARK_CONFIG", value_name = "FILE")]
-    config: Option<PathBuf>,
-    #[command(flatten)]
-    settings: Settings,
 }
 
 /// Runs the program of this process's command line.
@@ -104,11 +83,11 @@ pub fn main() -> ExitCode {
         Err(error) => {
             // Not through the log: it may never have been started.
             eprintln!("tidemark: {error:#}");
-            if let Some(hint) = token::hint(&error) {
+            if let Some(hint) = access::hint(&error) {
                 eprintln!("{hint}");
             }
             if error.is::<verify::Unread>() {
-                return ExitCode::from(UNTOLD);
+                return ExitCode::from(EXIT_UNREAD);
             }
             ExitCode::FAILURE
         }
@@ -124,18 +103,18 @@ fn run(command: Option<Command>) -> anyhow::Result<()> {
         match command {
             None => dev::run(dev::Args::default()).await,
             Some(Command::Dev(args)) => dev::run(args).await,
-            Some(Command::Primary(args)) => serve(Role::Primary, args).await,
-            Some(Command::Replica(args)) => serve(Role::Replica, args).await,
+            Some(Command::Primary(args)) => serve::run(Role::Primary, args).await,
+            Some(Command::Replica(args)) => serve::run(Role::Replica, args).await,
             Some(Command::Cluster(args)) => cluster::run(&args),
             Some(Command::Cell(args)) => cell::run(args).await,
             Some(Command::Shell(args)) => shell::run(args).await,
             Some(Command::Import(args)) => transfer::import(args).await,
             Some(Command::Export(args)) => transfer::export(args).await,
-            Some(Command::Convert) => transfer::convert::run(),
+            Some(Command::Convert) => commands::convert::run(),
             Some(Command::Verify(args)) => verify::run(args).await,
             Some(Command::Restore(args)) => restore::run(args).await,
             Some(Command::Recover(args)) => recover::run(args).await,
-            Some(Command::Token(args)) => signing::run(args).await,
+            Some(Command::Token(args)) => token::run(args).await,
             Some(Command::Audit(args)) => audit::run(args).await,
             Some(Command::Health(args)) => health::run(args).await,
             Some(Command::Wan(args)) => wan::run(args).await,
@@ -144,21 +123,4 @@ fn run(command: Option<Command>) -> anyhow::Result<()> {
     // A read that is still running has nobody left to answer to.
     runtime.shutdown_background();
     done
-}
-
-async fn serve(role: Role, NodeArgs { config, settings }: NodeArgs) -> anyhow::Result<()> {
-    let mut config = Config::load(config.as_deref(), settings, role)?;
-    config.converter = transfer::convert::program();
-    let listener = tidemark_server::bind(config.listen).await?;
-    let directory = DataDirectory::open(role, &config)?;
-    // Spans say which node they are of.
-    let telemetry = Telemetry::open(&config, directory.identity())?;
-    let (filter, format) = (config.log.as_deref(), config.log_format);
-    let _logging = logging::start(filter, format, SERVER_LOG_DEFAULT, telemetry.as_ref())?;
-    let stop = tidemark_server::stop_token()?;
-    let served = tidemark_server::run_in(directory, config, listener, stop).await;
-    if let Some(telemetry) = telemetry {
-        telemetry.close().await;
-    }
-    served
 }

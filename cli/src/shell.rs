@@ -37,9 +37,8 @@ use self::console::{Console, Flow, Form};
 use self::directive::{Scope, is_order};
 use self::editor::{Keyboard, Typed, Wanted};
 use self::mode::Mode;
-pub(crate) use self::render::{blank_table, counted};
-use crate::token::hint;
-use crate::transfer::Target;
+use crate::access::hint;
+use crate::commands::transfer::Target;
 
 /// How long the greeting waits for the node before the prompt comes without it.
 const GREETING_WAIT: Duration = Duration::from_secs(2);

@@ -13,6 +13,7 @@ use uuid::Uuid;
 
 use crate::client::{Client, Settings};
 use crate::error::Error;
+use crate::node_client::NodeClient;
 use crate::nodes::Nodes;
 #[cfg(feature = "tls")]
 use crate::tls;
@@ -33,6 +34,13 @@ pub const LOOK_EVERY_DEFAULT: Duration = Duration::from_secs(10);
 const LOOK_EVERY_MIN: Duration = Duration::from_millis(100);
 /// Idle connections are given up before a server or a balancer in between is likely to.
 const POOL_IDLE: Duration = Duration::from_secs(30);
+
+/// Which kind of client is built.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Route {
+    ToCluster,
+    ToNode,
+}
 
 /// Sets up a [`Client`].
 #[must_use = "a builder does nothing until build() is called"]
@@ -163,6 +171,23 @@ impl ClientBuilder {
 
     /// The client. Nothing is sent. Every fault of the settings is reported at once.
     pub fn build(self) -> Result<Client, Error> {
+        self.build_with(Route::ToCluster)
+    }
+
+    /// Builds a client of the first node alone. Each request may take `timeout`.
+    ///
+    /// This client ignores the proxy variables of the environment. It follows a redirect only if it has no token.
+    pub fn build_for_node(self, timeout: Duration) -> Result<NodeClient, Error> {
+        let client = self.build_with(Route::ToNode)?;
+        let url = client.nodes().preferred().to_string();
+        Ok(NodeClient {
+            client,
+            url,
+            timeout,
+        })
+    }
+
+    fn build_with(self, route: Route) -> Result<Client, Error> {
         let mut faults = Vec::new();
         let mut nodes = Vec::with_capacity(self.urls.len());
         for url in &self.urls {
@@ -215,19 +240,24 @@ impl ClientBuilder {
         }
 
         let http = || {
-            reqwest::Client::builder()
+            let http = reqwest::Client::builder()
                 .connect_timeout(self.connect_wait)
                 .pool_idle_timeout(POOL_IDLE)
                 .tcp_nodelay(true)
                 // A node never redirects; following one would carry the token to a stranger.
                 .redirect(Policy::none())
-                .user_agent(concat!("tidemark-client/", env!("CARGO_PKG_VERSION")))
+                .user_agent(concat!("tidemark-client/", env!("CARGO_PKG_VERSION")));
+            match route {
+                Route::ToCluster => http,
+                Route::ToNode if self.token.is_some() => http.no_proxy(),
+                Route::ToNode => http.no_proxy().redirect(Policy::default()),
+            }
         };
         #[cfg(feature = "tls")]
         let http = {
             let need = if nodes.iter().any(|url| url.starts_with("https:")) {
                 tls::Need::Sure
-            } else if self.nearest {
+            } else if self.nearest || route == Route::ToNode {
                 tls::Need::Perhaps
             } else {
                 tls::Need::None

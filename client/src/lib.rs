@@ -82,6 +82,10 @@
 //! when that fails, and comes back once it answers again. Sessions keep what they promise meanwhile, as their
 //! bookmark goes along. An address that leads nowhere, or to somebody else, is not used and gets no token.
 //!
+//! # Operating a cluster
+//!
+//! A [`NodeClient`] checks health, reads the audit trail, revokes tokens, changes the cell, and runs imports and exports.
+//!
 //! # Features
 //!
 //! `tls`: `https://` URLs, through rustls, with the system's root certificates or those that
@@ -100,6 +104,7 @@ mod error;
 mod exact;
 mod hrana;
 mod liveness;
+mod node_client;
 mod nodes;
 mod query;
 mod row;
@@ -110,13 +115,19 @@ mod target;
 #[cfg(feature = "tls")]
 mod tls;
 mod transaction;
+mod transfer;
 mod transport;
 mod unread;
 
+pub use tidemark_protocol::cell::{
+    CellRefusal, CellRefusalCode, RemoveAnswer, RemoveRequest, TransferAnswer, TransferRequest,
+};
 pub use tidemark_protocol::contract::Past;
 pub use tidemark_protocol::d1::{ReadReplication, ReplicationMode};
+pub use tidemark_protocol::dump::DumpOptions;
 pub use tidemark_protocol::node::{
-    DatabaseStatus, Difference, NodeStatus, ReplicaStatus, Role, SchemaChange, Verification,
+    DatabaseStatus, Difference, NodeStatus, ReplicaStatus, RevokedToken, Role, SchemaChange,
+    Verification,
 };
 pub use tidemark_protocol::{Delivered, FailureKind, OnMiss, RequestId, Statement, Value, Why};
 
@@ -131,9 +142,11 @@ pub use crate::connection::{Connection, Progress, TransactionState};
 pub use crate::database::Database;
 pub use crate::error::Error;
 pub use crate::exact::ExactJson;
+pub use crate::node_client::{AuditQuery, NodeClient, NodeError, Rejection};
 pub use crate::nodes::KnownNode;
 pub use crate::query::{Batch, Query};
 pub use crate::session::{Session, SessionStart};
 pub use crate::stream::AnswerStream;
 pub use crate::transaction::Transaction;
+pub use crate::transfer::{ExportFrom, ExportRequest, ImportRequest, JobReport, JobStatus};
 pub use crate::unread::{UnreadResult, UnreadRows};

@@ -110,14 +110,14 @@ impl Reply {
 
     /// What the v4 envelope holds.
     pub(crate) fn result<T: DeserializeOwned>(&self) -> Result<T, Error> {
-        #[derive(Deserialize)]
-        struct Envelope<T> {
-            result: T,
-        }
-
-        self.envelope::<Envelope<T>>()
-            .map(|envelope| envelope.result)
+        Ok(self.envelope::<Success<T>>()?.result)
     }
+}
+
+/// The envelope of a successful answer.
+#[derive(Deserialize)]
+pub(crate) struct Success<T> {
+    pub(crate) result: T,
 }
 
 /// A try without an answer.

@@ -22,8 +22,8 @@ use super::dump::Dump;
 use super::editor::Wanted;
 use super::mode::Mode;
 use super::pager::Pager;
-use super::render;
-use crate::transfer::Target;
+use crate::commands::transfer::Target;
+use crate::output;
 
 /// Whether to go on.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -174,7 +174,7 @@ impl Console {
             status.region,
             if status.leading { "primary" } else { "replica" },
             // The catalogue is a database of the cell, not of its users.
-            render::counted(
+            output::counted(
                 status
                     .databases
                     .iter()

@@ -13,14 +13,12 @@ use std::io::{self, BufRead as _, BufReader, BufWriter, Write as _};
 use std::path::Path;
 
 use tempfile::NamedTempFile;
+use tidemark_protocol::dump::{FIRST_LINE, TRANSACTION_BEGIN};
 
 use super::backlog::STATEMENTS_MAX;
 use super::kind::{self, Kind};
 use super::statement::{is_complete, skip_blank};
 
-const KEYS_OFF: &str = "PRAGMA foreign_keys=OFF;";
-const BEGIN: &str = "BEGIN TRANSACTION;";
-const KEYS_DEFERRED: &str = "PRAGMA defer_foreign_keys=TRUE;";
 /// The settings that a dump may have after its first lines.
 const SETTINGS: [&str; 4] = [
     "defer_foreign_keys",
@@ -42,8 +40,10 @@ impl Origin {
     /// The origin of the dump that a statement begins, if it begins one.
     pub(crate) fn of(statement: &str, follows_keys_off: bool) -> Option<Self> {
         match line(statement) {
-            BEGIN if follows_keys_off => Some(Self::Sqlite),
-            KEYS_DEFERRED => Some(Self::Tidemark),
+            line if follows_keys_off && TRANSACTION_BEGIN.lines().nth(1) == Some(line) => {
+                Some(Self::Sqlite)
+            }
+            line if line == FIRST_LINE.trim_end() => Some(Self::Tidemark),
             _ => None,
         }
     }
@@ -51,7 +51,7 @@ impl Origin {
 
 /// Whether a statement is the first line of a dump of sqlite3.
 pub(crate) fn is_keys_off(statement: &str) -> bool {
-    line(statement) == KEYS_OFF
+    TRANSACTION_BEGIN.lines().next() == Some(line(statement))
 }
 
 /// A statement without the byte-order mark and the remarks that may begin a file.
@@ -116,8 +116,8 @@ impl Dump {
     pub(crate) fn new(origin: Origin) -> io::Result<Self> {
         let mut file = BufWriter::new(NamedTempFile::new()?);
         match origin {
-            Origin::Sqlite => writeln!(file, "{KEYS_OFF}\n{BEGIN}")?,
-            Origin::Tidemark => writeln!(file, "{KEYS_DEFERRED}")?,
+            Origin::Sqlite => write!(file, "{TRANSACTION_BEGIN}")?,
+            Origin::Tidemark => write!(file, "{FIRST_LINE}")?,
         }
         Ok(Self {
             origin,

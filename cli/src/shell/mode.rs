@@ -10,7 +10,8 @@ use tidemark_client::{AnswerStream, Value};
 
 use super::interrupt::Interrupt;
 use super::{layout, render};
-use crate::transfer::{Form, Rows};
+use crate::convert::{Form, Rows};
+use crate::output;
 
 /// Bytes of rows that are written at once. Fewer are where the next row is still on its way.
 const BUFFER_BYTES: usize = 64 << 10;
@@ -95,7 +96,7 @@ impl<'r> Reading<'r> {
 
     pub(crate) async fn next(&mut self) -> anyhow::Result<Option<Vec<Value>>> {
         if self.interrupt.is_there() {
-            bail!("interrupted after {}", render::counted(self.count, "row"));
+            bail!("interrupted after {}", output::counted(self.count, "row"));
         }
         if self.next.len() == 0 {
             let begun = Instant::now();
@@ -103,7 +104,7 @@ impl<'r> Reading<'r> {
                 biased;
                 rows = self.answer.next_rows() => rows?,
                 () = self.interrupt.comes() => {
-                    bail!("interrupted after {}", render::counted(self.count, "row"))
+                    bail!("interrupted after {}", output::counted(self.count, "row"))
                 }
             };
             self.waited += begun.elapsed();

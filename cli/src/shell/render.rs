@@ -3,8 +3,7 @@
 use std::fmt::Write as _;
 use std::time::Duration;
 
-use comfy_table::presets::UTF8_FULL_CONDENSED;
-use comfy_table::{Attribute, Cell, CellAlignment, ContentArrangement, Table};
+use comfy_table::{Attribute, Cell, CellAlignment, Table};
 use serde::ser::SerializeMap as _;
 use serde::{Serialize, Serializer};
 use tidemark_client::{Answers, Error, ExactJson, Meta, UnreadResult, Value};
@@ -12,25 +11,10 @@ use tidemark_protocol::Bookmark;
 use unicode_width::UnicodeWidthStr;
 
 use super::console::Read;
+use crate::output::{blank_table, counted};
 
 /// Bytes of a blob that a table shows. `hex(column)` shows all.
 const BLOB_BYTES_SHOWN: usize = 32;
-
-/// Columns of the narrowest terminal that tables are fitted to. Some pretend to have none.
-const TERMINAL_WIDTH_MIN: u16 = 20;
-
-/// An empty table in the shell's looks.
-pub(crate) fn blank_table() -> Table {
-    let mut table = Table::new();
-    table.load_style(UTF8_FULL_CONDENSED);
-    if table
-        .width()
-        .is_some_and(|width| width >= TERMINAL_WIDTH_MIN)
-    {
-        table.set_content_arrangement(ContentArrangement::Dynamic);
-    }
-    table
-}
 
 /// Rows as a table, with a header if their columns are named.
 pub(crate) fn table(columns: Option<&[String]>, rows: &[Vec<Value>]) -> Table {
@@ -182,14 +166,6 @@ pub(crate) fn costs(answers: &Answers<UnreadResult>, took: Duration) -> String {
         },
         answers.request
     )
-}
-
-/// `1 row`, `2 rows`.
-pub(crate) fn counted(count: u64, of: &str) -> String {
-    match count {
-        1 => format!("1 {of}"),
-        count => format!("{count} {of}s"),
-    }
 }
 
 fn milliseconds(time: Duration) -> String {

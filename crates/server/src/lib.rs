@@ -28,4 +28,3 @@ pub use secrets::Secrets;
 pub use server::{Resources, Server, Setup};
 pub use signal::stop_token;
 pub use telemetry::Telemetry;
-pub use tls::http_client;

@@ -22,7 +22,6 @@ use tokio::task::spawn_blocking;
 
 use crate::config::Config;
 use crate::data_directory::Identity;
-use crate::tls;
 
 /// Where a collector takes spans, below its base URL.
 const PATH: &str = "/v1/traces";
@@ -50,7 +49,9 @@ impl Telemetry {
         let Some(endpoint) = &config.otlp_endpoint else {
             return Ok(None);
         };
-        let client = tls::http_client(&Trust::system())
+        let client = reqwest::Client::builder()
+            .no_proxy()
+            .tls_backend_preconfigured(Trust::system().client_config())
             .timeout(EXPORT_WAIT_MAX)
             .build()
             .context("make a client of the collector")?;

@@ -67,10 +67,3 @@ impl Tls {
         }
     }
 }
-
-/// An HTTP client that goes straight to where it is sent and believes these authorities.
-pub fn http_client(trust: &Trust) -> reqwest::ClientBuilder {
-    let config = trust.client_config();
-    let builder = reqwest::Client::builder().no_proxy();
-    builder.tls_backend_preconfigured(config)
-}

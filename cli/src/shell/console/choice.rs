@@ -6,7 +6,8 @@ use anyhow::{Context as _, bail};
 use tidemark_client::{FailureKind, Past, SchemaChange, SessionStart};
 
 use super::{Console, Form, Open};
-use crate::databases::named;
+use crate::output;
+use crate::output::named;
 use crate::shell::completion::{Column, Names};
 use crate::shell::directive::Scope;
 use crate::shell::render;
@@ -126,7 +127,7 @@ impl Console {
             writeln!(out, "a restore would change nothing")?;
             return Ok(());
         }
-        let mut table = render::blank_table();
+        let mut table = output::blank_table();
         table.set_header([
             "",
             "name",
@@ -149,7 +150,7 @@ impl Console {
             ];
             let rows = rows.map(|count| match count {
                 0 => String::new(),
-                count => render::counted(count, "row"),
+                count => output::counted(count, "row"),
             });
             let names = [&difference.kind, &difference.name].map(|text| render::harmless(text));
             let cells = names.into_iter().chain([definition.to_owned()]).chain(rows);
@@ -199,7 +200,7 @@ impl Console {
     }
 
     pub(super) async fn databases(&self, out: &mut (dyn Write + Send)) -> anyhow::Result<()> {
-        let mut table = render::blank_table();
+        let mut table = output::blank_table();
         table.set_header(["name", "uuid", "created"]);
         for database in self.client.list_databases().await? {
             let row = [&database.name, &database.uuid, &database.created_at];

@@ -9,8 +9,9 @@ use clap::error::ErrorKind;
 use tidemark_client::SessionStart;
 
 use super::{Console, Form};
+use crate::commands::transfer::{self, Destination, Endpoint};
+use crate::convert::Source;
 use crate::shell::render;
-use crate::transfer::{self, Destination, Endpoint, Source};
 
 /// The longest file that `.read` takes. It is held in memory.
 const TEXT_BYTES_MAX: u64 = 32 << 20;

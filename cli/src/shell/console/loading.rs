@@ -6,9 +6,9 @@ use anyhow::Context as _;
 use tidemark_client::{Error, FailureKind, Meta};
 
 use super::{Console, Form};
+use crate::commands::transfer::{self, Refused};
 use crate::shell::backlog::{BYTES_MAX, STATEMENTS_MAX};
 use crate::shell::dump::{self, Dump, Origin};
-use crate::transfer::{self, Refused};
 
 const KEEPING: &str = "keep the dump in a temporary file";
 

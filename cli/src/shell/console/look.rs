@@ -6,6 +6,7 @@ use anyhow::bail;
 use tidemark_client::NodeStatus;
 
 use super::Console;
+use crate::output;
 use crate::shell::{plan, render};
 
 const TABLES: &str = "SELECT name, type FROM sqlite_schema \
@@ -78,7 +79,7 @@ impl Console {
             if leading { "leading" } else { "not leading" },
             primary_url.as_deref().unwrap_or("an unknown place")
         )?;
-        let mut table = render::blank_table();
+        let mut table = output::blank_table();
         table.set_header(["database", "position", "damaged"]);
         for database in databases {
             let name = match database.name.as_str() {
@@ -90,14 +91,14 @@ impl Console {
         }
         writeln!(out, "{table}")?;
         if !replicas.is_empty() {
-            let mut table = render::blank_table();
+            let mut table = output::blank_table();
             table.set_header(["replica", "region", "databases", "behind", "confirm lag"]);
             for replica in replicas {
                 table.add_row([
                     replica.node.to_string(),
                     replica.region.to_string(),
                     replica.databases.to_string(),
-                    render::counted(replica.behind, "transaction"),
+                    output::counted(replica.behind, "transaction"),
                     format!("{} ms", replica.confirm_lag_ms),
                 ]);
             }

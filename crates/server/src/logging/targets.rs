@@ -11,6 +11,7 @@ const MOVED: &[(&str, &str)] = &[
     ("tidemark_cli::signal", "tidemark_server::signal"),
     ("tidemark_cli::telemetry", "tidemark_server::telemetry"),
     ("tidemark_cli::tls", "tidemark_server::tls"),
+    ("tidemark_cli::wan", "tidemark_cli::commands::wan"),
     ("tidemark_engine::pool", "tidemark_host::pool"),
     ("tidemark_engine::strand", "tidemark_host::strand"),
 ];

@@ -1,0 +1,16 @@
+//! The subcommands of the program, one module each. `transfer` has both `import` and `export`.
+
+pub(crate) mod audit;
+pub(crate) mod cell;
+pub(crate) mod cluster;
+pub(crate) mod convert;
+pub(crate) mod dev;
+pub(crate) mod health;
+mod private_file;
+pub(crate) mod recover;
+pub(crate) mod restore;
+pub(crate) mod serve;
+pub(crate) mod token;
+pub(crate) mod transfer;
+pub(crate) mod verify;
+pub(crate) mod wan;

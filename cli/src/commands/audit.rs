@@ -1,0 +1,126 @@
+//! `tidemark audit`: who did what, and was refused what, at one node or at several.
+
+use std::io::Write as _;
+use std::time::Duration;
+
+use serde::Serialize;
+use tidemark_client::AuditQuery;
+use tidemark_gateway::AuditEntry;
+use tidemark_host::SystemClock;
+use tidemark_protocol::env::Clock as _;
+
+use crate::access::{TokenArgs, explain};
+use crate::output::blank_table;
+
+/// What to show.
+#[derive(clap::Args, Debug)]
+pub(crate) struct Args {
+    /// Base URL of a node; repeat it for more. Each knows what it did itself: changes are with the voter that led then
+    #[arg(
+        long = "url",
+        env = "TIDEMARK_URL",
+        value_name = "URL",
+        value_delimiter = ',',
+        required = true
+    )]
+    urls: Vec<String>,
+
+    #[command(flatten)]
+    access: TokenArgs,
+
+    /// Only what is no older than this, such as 7days
+    #[arg(long, value_name = "TIME", value_parser = humantime::parse_duration)]
+    since: Option<Duration>,
+
+    /// Only what is about this database: its name, or its UUID
+    #[arg(long, value_name = "DATABASE")]
+    database: Option<String>,
+
+    /// Lines at most, the newest ones; 1000 at most
+    #[arg(long, value_name = "COUNT", default_value_t = 100)]
+    limit: usize,
+
+    /// Print JSON, one object a line
+    #[arg(long)]
+    json: bool,
+}
+
+/// An entry, and whose it is.
+#[derive(Serialize, Debug)]
+struct Line<'a> {
+    node: &'a str,
+    #[serde(flatten)]
+    entry: AuditEntry,
+}
+
+/// Runs the command.
+pub(crate) async fn run(args: Args) -> anyhow::Result<()> {
+    let since_ms = args.since.map(|since| {
+        let since = u64::try_from(since.as_millis()).unwrap_or(u64::MAX);
+        SystemClock.unix_ms().saturating_sub(since)
+    });
+    let query = AuditQuery {
+        limit: args.limit,
+        database: args.database,
+        since_ms,
+    };
+    let access = args.access.access()?;
+    let mut lines = Vec::new();
+    for node in &args.urls {
+        let client = access.node(node)?;
+        let entries = client
+            .audit_trail(&query)
+            .await
+            .map_err(|error| explain(&client, error))?;
+        lines.extend(entries.into_iter().map(|entry| Line { node, entry }));
+    }
+    // The newest is the last, as in a log.
+    lines.sort_by(|one, other| one.entry.time.cmp(&other.entry.time));
+    lines.drain(..lines.len().saturating_sub(args.limit));
+    let mut out = std::io::stdout();
+    if args.json {
+        for line in &lines {
+            writeln!(out, "{}", serde_json::to_string(line)?)?;
+        }
+    } else {
+        writeln!(out, "{}", table(lines, args.urls.len() > 1))?;
+    }
+    Ok(())
+}
+
+fn table(lines: Vec<Line<'_>>, with_node: bool) -> comfy_table::Table {
+    let mut table = blank_table();
+    let node = with_node.then_some("node");
+    let columns = ["time", "who", "token", "action", "object", "outcome"];
+    table.set_header(columns.into_iter().chain(node));
+    for Line { node, entry } in lines {
+        let AuditEntry {
+            time,
+            action,
+            who,
+            token,
+            object,
+            database,
+            source,
+            outcome,
+            why,
+            left_out,
+        } = entry;
+        let object = object.filter(|name| !name.is_empty());
+        let object = object.or_else(|| database.map(|id| id.to_string()));
+        let object = match (object, source) {
+            (Some(object), Some(source)) => format!("{object}, out of {source}"),
+            (object, _) => object.unwrap_or_default(),
+        };
+        let outcome = outcome.or(why).unwrap_or_default();
+        let outcome = match left_out {
+            Some(count) => format!("{outcome} ({count} before it are left out)"),
+            None => outcome,
+        };
+        let token = token.unwrap_or_default();
+        let cells = [time, who, token, action, object, outcome];
+        let node = with_node.then(|| node.to_owned());
+        table.add_row(cells.into_iter().chain(node));
+    }
+    table
+}

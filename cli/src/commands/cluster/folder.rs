@@ -1,0 +1,293 @@
+//! The folder of a whole cluster's keys, and in it one for each node.
+//!
+//! ```text
+//! authority-key.pem     makes certificates            of the owner alone
+//! authorities.pem       for all who are to believe them
+//! token-key.pem         makes tokens                  of the owner alone
+//! token-keys.pem        for the nodes, which check them
+//! cluster-secret        of the owner alone
+//! administrator.token   opens everything              of the owner alone
+//! names                 by which clients reach all nodes, beside each one's own; one a line
+//! nodes/HOST/           what that node needs, and no more; copied there
+//!     tidemark.toml     where it is and whom it knows
+//!     certificate.pem   and its key
+//!     authorities.pem, token-keys.pem, cluster-secret
+//! ```
+//!
+//! The folders of the nodes are also the list of them.
+
+use std::collections::BTreeMap;
+use std::io::{ErrorKind, Write as _};
+use std::net::SocketAddr;
+use std::path::{Path, PathBuf};
+use std::time::Duration;
+
+use anyhow::{Context as _, bail};
+use serde::Serialize;
+use tempfile::{NamedTempFile, TempDir};
+use tidemark_gateway::{Claims, SigningKey};
+use tidemark_host::SystemClock;
+use tidemark_protocol::Right;
+use tidemark_protocol::env::Clock as _;
+use tidemark_server::config::credentials::{AUTHORITIES, CERTIFICATE, CLUSTER_SECRET, TOKEN_KEYS};
+use tidemark_server::config::{self, REGION_DEFAULT};
+
+use super::authority::Authority;
+use super::site::Site;
+use crate::commands::{private_file, token};
+
+const AUTHORITY_KEY: &str = "authority-key.pem";
+const TOKEN_KEY: &str = "token-key.pem";
+const ADMINISTRATOR: &str = "administrator.token";
+const NAMES: &str = "names";
+pub(super) const NODES: &str = "nodes";
+pub(super) const CONFIGURATION: &str = "tidemark.toml";
+const CONFIGURATION_COMMENT: &str = "\
+# Made by `tidemark cluster`. The annotated sample, deploy/tidemark.toml, has all settings.
+";
+/// Where a node keeps its databases, unless it is started with another directory.
+const DATA: &str = "/var/lib/tidemark";
+
+/// See the module.
+pub(super) struct Folder {
+    path: PathBuf,
+    authority: Authority,
+    /// What all certificates are for, beside each node's own name.
+    names: Vec<String>,
+}
+
+/// The configuration of one node.
+#[derive(Serialize, Debug)]
+#[serde(rename_all = "kebab-case")]
+pub(super) struct Node {
+    credentials: &'static str,
+    data: &'static str,
+    listen: SocketAddr,
+    advertise: String,
+    region: String,
+    #[serde(flatten)]
+    knows: Knows,
+}
+
+/// Whom a node knows at its first start.
+#[derive(Clone, Serialize, Debug)]
+#[serde(untagged, rename_all_fields = "kebab-case")]
+pub(super) enum Knows {
+    /// The voters with which its cell begins, itself among them.
+    Voters { node_id: String, voter: Vec<String> },
+    /// A member of the cell that it joins.
+    Cell { join: String },
+    /// Those whom it follows.
+    Upstream { upstream: Vec<String> },
+}
+
+impl Node {
+    pub(super) fn new(site: &Site, knows: Knows) -> Self {
+        Self {
+            credentials: ".",
+            data: DATA,
+            listen: site.listen(),
+            advertise: site.url(),
+            region: site.region.to_string(),
+            knows,
+        }
+    }
+}
+
+/// A node that has a folder already.
+pub(super) struct Made {
+    pub(super) folder: PathBuf,
+    pub(super) site: Site,
+    pub(super) is_replica: bool,
+}
+
+impl Folder {
+    /// Makes that of a new cluster at `path`, where nothing may be: whole, or not at all.
+    pub(super) fn create(
+        path: &Path,
+        nodes: &[(Site, Node)],
+        names: &[String],
+        valid: Duration,
+    ) -> anyhow::Result<()> {
+        let shown = path.display();
+        if path.symlink_metadata().is_ok() {
+            bail!(
+                "'{shown}' is there already, and nothing in it is overwritten: `tidemark cluster add` makes more nodes of \
+                 its cluster, and --dir names another folder"
+            );
+        }
+        let parent = path.parent().filter(|parent| *parent != Path::new(""));
+        let beside = beside(parent.unwrap_or(Path::new(".")))?;
+        let mut folder = Self {
+            path: beside.path().to_owned(),
+            authority: Authority::found()?,
+            names: Vec::new(),
+        };
+        folder.fill()?;
+        folder.add_names(names)?;
+        std::fs::create_dir(folder.path.join(NODES))?;
+        for (site, node) in nodes {
+            folder.add(site, node, valid)?;
+        }
+        put(beside, path)
+    }
+
+    /// Opens the one at `path`.
+    pub(super) fn open(path: &Path) -> anyhow::Result<Self> {
+        let file = path.join(AUTHORITY_KEY);
+        let shown = file.display();
+        let key = std::fs::read_to_string(&file)
+            .with_context(|| format!("read '{shown}', which `tidemark cluster init` makes"))?;
+        let authority = Authority::read(&key).with_context(|| format!("understand '{shown}'"))?;
+        let names = match std::fs::read_to_string(path.join(NAMES)) {
+            Ok(names) => names.lines().map(str::to_owned).collect(),
+            Err(error) if error.kind() == ErrorKind::NotFound => Vec::new(),
+            Err(error) => {
+                let shown = path.join(NAMES);
+                return Err(error).with_context(|| format!("read '{}'", shown.display()));
+            }
+        };
+        let path = path.to_owned();
+        Ok(Self {
+            path,
+            authority,
+            names,
+        })
+    }
+
+    /// Has certificates that are made from now on be for these names as well.
+    pub(super) fn add_names(&mut self, more: &[String]) -> anyhow::Result<()> {
+        let known = self.names.len();
+        for name in more {
+            if !self.names.contains(name) {
+                self.names.push(name.clone());
+            }
+        }
+        if self.names.len() > known {
+            replace(&self.path.join(NAMES), &(self.names.join("\n") + "\n"))?;
+        }
+        Ok(())
+    }
+
+    /// What belongs to the cluster and to no single node.
+    fn fill(&self) -> anyhow::Result<()> {
+        let tokens = SigningKey::generate();
+        let everything = vec!["*".to_owned()];
+        let rights = [Right::Schema, Right::Administer].map(|right| (right, everything.clone()));
+        let administrator = Claims {
+            sub: Some("administrator".to_owned()),
+            jti: Some(token::random_hex()),
+            iat: Some(SystemClock.unix_ms() / 1000),
+            tidemark: Some(BTreeMap::from(rights)),
+            ..Claims::default()
+        };
+        let secret = token::random_hex() + &token::random_hex();
+        for (name, content) in [
+            (AUTHORITY_KEY, self.authority.key()),
+            (AUTHORITIES, self.authority.certificate()?),
+            (TOKEN_KEY, tokens.private_pem()),
+            (TOKEN_KEYS, tokens.public_pem()),
+            (CLUSTER_SECRET, secret + "\n"),
+            (ADMINISTRATOR, tokens.sign(&administrator) + "\n"),
+        ] {
+            private_file::create(&self.path.join(name), &content)?;
+        }
+        Ok(())
+    }
+
+    /// Makes the folder of one more node: whole, or not at all.
+    pub(super) fn add(&self, site: &Site, node: &Node, valid: Duration) -> anyhow::Result<()> {
+        let nodes = self.path.join(NODES);
+        let beside = beside(&nodes)?;
+        for name in [AUTHORITIES, TOKEN_KEYS, CLUSTER_SECRET] {
+            let from = self.path.join(name);
+            let content = std::fs::read_to_string(&from);
+            let content = content.with_context(|| format!("read '{}'", from.display()))?;
+            private_file::create(&beside.path().join(name), &content)?;
+        }
+        let certificate = self.certificate(site, valid)?;
+        private_file::create(&beside.path().join(CERTIFICATE), &certificate)?;
+        let configuration = CONFIGURATION_COMMENT.to_owned() + &toml::to_string(node)?;
+        private_file::create(&beside.path().join(CONFIGURATION), &configuration)?;
+        put(beside, &nodes.join(site.name()))
+    }
+
+    /// Puts a new certificate in the place of a node's.
+    pub(super) fn renew(&self, node: &Made, valid: Duration) -> anyhow::Result<()> {
+        let certificate = self.certificate(&node.site, valid)?;
+        replace(&node.folder.join(CERTIFICATE), &certificate)
+    }
+
+    fn certificate(&self, site: &Site, valid: Duration) -> anyhow::Result<String> {
+        let own = site.host().to_owned();
+        let others = self.names.iter().filter(|name| **name != own).cloned();
+        let hosts = std::iter::once(own.clone()).chain(others).collect();
+        let certificate = self.authority.certify(hosts, valid);
+        certificate.with_context(|| format!("make a certificate for '{}'", site.host()))
+    }
+
+    /// The nodes that have a folder, by its name.
+    pub(super) fn nodes(&self) -> anyhow::Result<Vec<Made>> {
+        let nodes = self.path.join(NODES);
+        let entries = std::fs::read_dir(&nodes);
+        let entries = entries.with_context(|| format!("read '{}'", nodes.display()))?;
+        let mut folders = Vec::new();
+        for entry in entries {
+            let folder = entry?.path();
+            if folder.join(CONFIGURATION).exists() {
+                folders.push(folder);
+            }
+        }
+        folders.sort();
+        folders.into_iter().map(Made::read).collect()
+    }
+}
+
+impl Made {
+    fn read(folder: PathBuf) -> anyhow::Result<Self> {
+        let file = folder.join(CONFIGURATION);
+        let text = std::fs::read_to_string(&file);
+        let text = text.with_context(|| format!("read '{}'", file.display()))?;
+        let settings = config::parse(&file, &text)?;
+        let region = settings.region;
+        let region = region.unwrap_or_else(|| REGION_DEFAULT.parse().expect("a region name"));
+        let url = settings.advertise.unwrap_or_default();
+        let site = Site::of(region, &url);
+        let site = site.with_context(|| {
+            format!(
+                "advertise: '{url}' in '{}' is no https:// URL",
+                file.display()
+            )
+        })?;
+        Ok(Self {
+            folder,
+            site,
+            is_replica: settings.upstream.is_some(),
+        })
+    }
+}
+
+/// Puts a file in the place of the one that may be there, whole, for its owner alone.
+fn replace(path: &Path, content: &str) -> anyhow::Result<()> {
+    let mut file = NamedTempFile::new_in(path.parent().unwrap_or(Path::new(".")))?;
+    file.write_all(content.as_bytes())?;
+    file.as_file().sync_all()?;
+    file.persist(path)?;
+    Ok(())
+}
+
+/// A folder that is put in its place once all is in it.
+fn beside(parent: &Path) -> anyhow::Result<TempDir> {
+    let folder = tempfile::Builder::new()
+        .prefix(".tidemark-")
+        .tempdir_in(parent);
+    folder.with_context(|| format!("make a folder in '{}'", parent.display()))
+}
+
+fn put(folder: TempDir, path: &Path) -> anyhow::Result<()> {
+    // Fails if anything is there but an empty folder.
+    std::fs::rename(folder.path(), path).with_context(|| format!("create '{}'", path.display()))?;
+    // It is gone from where it would be removed.
+    let _ = folder.keep();
+    Ok(())
+}

@@ -1,0 +1,387 @@
+//! Reports on every database, and fills the data directory of a node that begins a cell with them.
+//!
+//! The directory is marked as unfinished first, and as complete last, after everything in it is synced. No node starts on it in
+//! between. If the recovery fails or is refused, the directory is emptied again. Nothing in it says who the node is: its first
+//! start decides that.
+
+use std::collections::{BTreeSet, HashMap};
+use std::io::Write as _;
+use std::path::{Path, PathBuf};
+use std::time::Duration;
+
+use anyhow::{Context as _, bail, ensure};
+use tidemark_archive::{Appender, Start};
+use tidemark_engine::Prepared;
+use tidemark_host::SystemClock;
+use tidemark_primary::RestoredRequests;
+use tidemark_protocol::env::Clock;
+use tidemark_protocol::{Catalogue, DatabaseId, Epoch, Position, Seq};
+
+use super::pieces::{Goal, age, begins_with};
+use super::survey::install;
+use super::{Found, Options, Source, Survey, Workspace};
+
+/// Databases that a message names.
+const NAMES_MAX: usize = 10;
+/// Transactions of the log that are packed into one block of the history, at most.
+const BLOCK_COUNT_MAX: usize = 1024;
+/// A block ends once it has so many bytes.
+const BLOCK_BYTES: usize = 8 << 20;
+
+/// How to treat writes that a source has and that an earlier restore left behind.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(crate) enum Abandoned {
+    /// The operator has named that source, and may expect its writes.
+    IsLoss,
+    /// The copies of earlier cells stay in a place, and are found there without being named.
+    IsNoted,
+}
+
+/// What a recovery starts from, and which states it looks for.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Recovery<'a> {
+    pub(crate) given: &'a [PathBuf],
+    pub(crate) options: &'a Options,
+    pub(crate) goal: Goal,
+    pub(crate) abandoned: Abandoned,
+}
+
+impl Recovery<'_> {
+    /// Opens the sources, with a workspace in `directory`, and calls `work` with them.
+    pub(crate) fn open<T>(
+        self,
+        directory: &Path,
+        work: impl FnOnce(&Survey<'_>) -> anyhow::Result<T>,
+    ) -> anyhow::Result<T> {
+        let workspace = Workspace::within(directory)?;
+        let mut sources = Source::open_all(self.given, self.options, &workspace)?;
+        work(&Survey::begin(&mut sources, self.options, &workspace)?)
+    }
+}
+
+/// Prints the state of every database. Fails if anything is missing, unless the operator accepts that.
+pub(super) fn report(recovery: Recovery<'_>) -> anyhow::Result<()> {
+    recovery.open(&std::env::temp_dir(), |survey| {
+        find_all(survey, recovery, None)
+    })?;
+    let done = "nothing was written: add --data DIR to make a cell of these states";
+    Ok(writeln!(std::io::stdout(), "{done}")?)
+}
+
+/// Prints the same as [`report`], and makes the data directory of a new cell.
+pub(crate) fn make_cell(recovery: Recovery<'_>, data: &Path) -> anyhow::Result<()> {
+    let in_data = || format!("write to '{}'", data.display());
+    std::fs::create_dir_all(data).with_context(in_data)?;
+    let mut there = std::fs::read_dir(data).with_context(in_data)?;
+    ensure!(
+        there.next().is_none(),
+        "'{}' is not empty: a cluster begins in a directory of its own",
+        data.display()
+    );
+    tidemark_primary::begin_restore(data).with_context(in_data)?;
+    if let Err(error) = recovery.open(data, |survey| fill(survey, recovery, data)) {
+        if let Err(error) = empty(data) {
+            eprintln!("note: cannot empty '{}' again: {error}", data.display());
+        }
+        return Err(error);
+    }
+    let data = data.display();
+    writeln!(
+        std::io::stdout(),
+        "'{data}' is complete: `tidemark primary --data {data}` begins the cluster again, and other nodes join it"
+    )?;
+    Ok(())
+}
+
+/// Removes what a recovery has written. The mark is a file, and goes after the folders.
+fn empty(data: &Path) -> std::io::Result<()> {
+    let paths = std::fs::read_dir(data)?.map(|entry| Ok(entry?.path()));
+    let paths = paths.collect::<std::io::Result<Vec<_>>>()?;
+    let (folders, files): (Vec<_>, _) = paths.into_iter().partition(|path| path.is_dir());
+    folders.iter().try_for_each(std::fs::remove_dir_all)?;
+    files.iter().try_for_each(std::fs::remove_file)
+}
+
+/// The folders that a recovery writes the proved states to.
+struct Target<'t> {
+    data: &'t Path,
+    /// A folder of histories for the transactions that were replayed from logs.
+    replayed: PathBuf,
+}
+
+impl Target<'_> {
+    fn directory(&self, database: DatabaseId) -> PathBuf {
+        self.data.join("databases").join(database.to_string())
+    }
+}
+
+fn fill(survey: &Survey<'_>, recovery: Recovery<'_>, data: &Path) -> anyhow::Result<()> {
+    let workspace = survey.workspace;
+    let target = Target {
+        data,
+        replayed: workspace.new_path(),
+    };
+    std::fs::create_dir(&target.replayed).context("make a scratch folder")?;
+    let stood = find_all(survey, recovery, Some(&target))?;
+    let epoch = new_epoch(stood.values().map(|at| at.epoch).chain(survey.last_epoch));
+    for (database, position) in &stood {
+        let position = Position { epoch, ..*position };
+        let installed = install(&target.directory(*database), *database, position);
+        installed.with_context(|| format!("write database {database}"))?;
+    }
+    let mut histories = whole_histories(survey)?;
+    histories.push(target.replayed);
+    let left_out = tidemark_primary::carry_history(data, &histories, &stood, SystemClock.unix_ms());
+    for reason in left_out.context("carry the history over")? {
+        workspace.note(format!("left out of the history: {reason}"));
+    }
+    wait_past(epoch);
+    let ended = tidemark_primary::end_restore(data, stood, epoch);
+    ended.with_context(|| format!("write to '{}'", data.display()))
+}
+
+/// Finds and prints the state of every database, and writes it below `target`. Returns the positions of those with content.
+fn find_all(
+    survey: &Survey<'_>,
+    recovery: Recovery<'_>,
+    target: Option<&Target<'_>>,
+) -> anyhow::Result<HashMap<DatabaseId, Position>> {
+    let Recovery {
+        options,
+        goal,
+        abandoned,
+        ..
+    } = recovery;
+    let (listing, catalogue) = match survey.catalogue(goal)? {
+        (found, Some(catalogue)) => (found, catalogue),
+        (found, None) => return Err(no_catalogue(survey, &found)?),
+    };
+    // A database that lacked its content then never gets it: the first leader removes it from the catalogue.
+    let listed = catalogue.finished().map(|it| (it.uuid, it.name.as_str()));
+    let all = std::iter::once((DatabaseId::CATALOGUE, "the catalogue")).chain(listed);
+    let (mut stood, mut lacking) = (HashMap::new(), Vec::new());
+    let mut out = std::io::stdout().lock();
+    for (database, name) in all {
+        let found = find(survey, database, &catalogue, goal, target);
+        let found = found.with_context(|| format!("recover {name}"))?;
+        let mut losses = survey.losses(&found);
+        match (survey.abandoned(&found, &catalogue), abandoned) {
+            (Some(text), Abandoned::IsLoss) if database != DatabaseId::CATALOGUE => {
+                losses.push(text)
+            }
+            (Some(text), _) => survey.workspace.note(format!("{name}: {text}")),
+            (None, _) => {}
+        }
+        writeln!(out, "{name}: {}", found.describe(!losses.is_empty()))?;
+        for loss in &losses {
+            writeln!(out, "{name}: MISSING: {loss}")?;
+        }
+        lacking.extend(losses.first().map(|_| name.to_owned()));
+        if found.proved.position.seq != Seq::ZERO {
+            stood.insert(database, found.proved.position);
+        }
+    }
+    let mut gone = Vec::new();
+    for database in databases(survey)? {
+        if catalogue.get(database).is_some() {
+            continue;
+        }
+        match survey.unlisted(database, &listing, &catalogue)? {
+            None => gone.push(database),
+            Some(it) if it.is_of_earlier_cell && abandoned == Abandoned::IsNoted => {
+                survey.workspace.note(format!("{}: {}", it.name, it.text));
+            }
+            Some(it) => {
+                writeln!(out, "{}: MISSING: {}", it.name, it.text)?;
+                lacking.push(it.name);
+            }
+        }
+    }
+    if !gone.is_empty() {
+        let why = match goal {
+            Goal::Time(_) => "deleted, or written to only after that time",
+            Goal::Newest | Goal::Exactly(_) => "deleted, empty, or given up by an earlier restore",
+        };
+        survey.workspace.note(format!(
+            "the catalogue does not list {}: {why}. `tidemark restore --database UUID` gets such a database as a file",
+            some_of(&gone)
+        ));
+    }
+    ensure!(
+        lacking.is_empty() || options.accept_loss,
+        "writes to {} are missing, or may be, and nothing was written. Add sources that have them, or give them up with \
+         --accept-loss",
+        some_of(&lacking)
+    );
+    Ok(stood)
+}
+
+fn find<'s>(
+    survey: &'s Survey<'s>,
+    database: DatabaseId,
+    catalogue: &Catalogue,
+    goal: Goal,
+    target: Option<&Target<'_>>,
+) -> anyhow::Result<Found<'s>> {
+    let Some(target) = target else {
+        return survey.state(database, Some(catalogue), goal, None);
+    };
+    let directory = target.directory(database);
+    std::fs::create_dir_all(&directory)?;
+    let file = Prepared::path_in(&directory);
+    let found = survey.state(database, Some(catalogue), goal, Some(&file))?;
+    if found.proved.position.seq == Seq::ZERO {
+        std::fs::remove_dir_all(&directory)?;
+    } else {
+        requests(survey, &found).save(&directory)?;
+        keep_replayed(&found, &target.replayed.join(database.to_string()))?;
+    }
+    Ok(found)
+}
+
+fn no_catalogue(survey: &Survey<'_>, found: &Found<'_>) -> anyhow::Result<anyhow::Error> {
+    if let Some(earliest) = found.earliest() {
+        bail!("there is no catalogue of that time: {earliest}");
+    }
+    let why = survey.certain_loss(found);
+    let why = why.unwrap_or_else(|| "nothing was written to it by then".to_owned());
+    let all = Vec::from_iter(databases(survey)?);
+    if all.is_empty() {
+        bail!("there is no catalogue, and no database: {why}");
+    }
+    Ok(anyhow::anyhow!(
+        "a cell needs the catalogue, and no state of it can be proved: {why}. `tidemark restore --database UUID` gets a \
+         database as a file; the sources have {}",
+        some_of(&all)
+    ))
+}
+
+/// The databases of which any source has files or a history, without the catalogue.
+fn databases(survey: &Survey<'_>) -> anyhow::Result<BTreeSet<DatabaseId>> {
+    let mut all = BTreeSet::new();
+    for source in &survey.sources {
+        all.append(&mut source.all_databases()?);
+    }
+    all.remove(&DatabaseId::CATALOGUE);
+    Ok(all)
+}
+
+fn some_of(all: &[impl ToString]) -> String {
+    let named: Vec<_> = all
+        .iter()
+        .take(NAMES_MAX)
+        .map(ToString::to_string)
+        .collect();
+    match all.len() - named.len() {
+        0 => named.join(", "),
+        more => format!("{} and {more} more", named.join(", ")),
+    }
+}
+
+/// The last requests that led to the state. Their clients may not know that yet, and send them again.
+fn requests(survey: &Survey<'_>, found: &Found<'_>) -> RestoredRequests {
+    let (pieces, state) = (&found.pieces, found.proved.position);
+    let mut requests = RestoredRequests::default();
+    let blocks = pieces.histories.iter().flat_map(|(_, it)| &it.blocks);
+    let blocks = blocks.filter(|block| age(block.header.base) < age(state));
+    let ends = blocks.clone().filter(|it| state.reached(&it.header.last));
+    let newest_ms = ends.map(|block| block.header.clock_ms).max().unwrap_or(0);
+    let since_ms = newest_ms.saturating_sub(RestoredRequests::AGE_MS);
+    // The search for the state has named the blocks and entries that cannot be read.
+    for block in blocks.filter(|block| block.header.clock_ms >= since_ms) {
+        for point in block.open().iter().flat_map(|block| block.points()) {
+            if let Some(request) = point.request {
+                requests.add(request, point.position, point.clock_ms);
+            }
+        }
+    }
+    let logged = pieces.logged().filter(|it| it.header.request.is_some());
+    for transaction in logged.filter_map(|logged| logged.read().ok()) {
+        requests.add_transaction(&transaction);
+    }
+    for (source, _) in &pieces.files {
+        let directory = source.directory_of(pieces.database);
+        if let Some(Err(error)) = directory.map(|directory| requests.add_table(&directory)) {
+            survey.workspace.note(error);
+        }
+    }
+    // A write that is not part of the state has to run again.
+    let epochs = pieces.epochs();
+    requests.retain(|at| {
+        let later = epochs.iter().filter(|first| first.epoch > at.epoch);
+        let mut later = later.filter(|first| state.reached(first));
+        state.reached(&at) && later.all(|first| at.seq < first.seq || begins_with(first, at))
+    });
+    requests
+}
+
+/// Writes the transactions of the logs that lead to the state as a history. The voters' own histories lack the last ones.
+fn keep_replayed(found: &Found<'_>, directory: &Path) -> anyhow::Result<()> {
+    let by_end: HashMap<_, _> = found
+        .pieces
+        .logged()
+        .map(|it| (it.header.next, it))
+        .collect();
+    let last = by_end.get(&found.proved.position);
+    let way = std::iter::successors(last, |logged| by_end.get(&logged.header.base));
+    let way: Vec<_> = way.collect();
+    let Some(first) = way.last() else {
+        return Ok(());
+    };
+    let start = Start {
+        database: found.pieces.database,
+        base: first.header.base,
+        clock_ms: first.header.proposed_at_ms,
+    };
+    let mut history = Appender::begin(directory, start)?;
+    let (mut block, mut bytes) = (Vec::new(), 0);
+    // The log of a voter that runs may have been purged meanwhile. Its history has the rest then.
+    for transaction in way.iter().rev().map_while(|logged| logged.read().ok()) {
+        let length = transaction.encoded().len();
+        if bytes + length > BLOCK_BYTES || block.len() == BLOCK_COUNT_MAX {
+            history.append(&std::mem::take(&mut block))?;
+            bytes = 0;
+        }
+        bytes += length;
+        block.push(transaction);
+    }
+    Ok(history.append(&block)?)
+}
+
+/// The folders of all histories. Of each cell's copies, the one that goes furthest is fetched whole for each database.
+fn whole_histories(survey: &Survey<'_>) -> anyhow::Result<Vec<PathBuf>> {
+    let copies: Vec<_> = survey.sources.iter().filter(|it| it.is_copy()).collect();
+    let cells: BTreeSet<_> = copies.iter().map(|copy| copy.epoch).collect();
+    let all = databases(survey)?.into_iter();
+    for database in all.chain([DatabaseId::CATALOGUE]) {
+        for cell in &cells {
+            let mut ends = Vec::new();
+            for copy in copies.iter().filter(|copy| copy.epoch == *cell) {
+                let newest = copy.history_of(database)?.and_then(|it| it.newest);
+                ends.push(((newest, !copy.has_more_of(database)), copy));
+            }
+            if let Some(((_, false), copy)) = ends.into_iter().max_by_key(|(rank, _)| *rank) {
+                copy.fetch_all_of(database)?;
+            }
+        }
+        copies.iter().try_for_each(|it| it.drop_part_of(database))?;
+    }
+    let folders = survey.sources.iter().filter_map(|it| it.history.clone());
+    Ok(folders.filter(|folder| folder.exists()).collect())
+}
+
+/// Waits until the second of the epoch is over, so that the next recovery gets a later one. A clock that is further behind is
+/// not waited for.
+fn wait_past(epoch: Epoch) {
+    let over_ms = (u64::from(epoch.0) + 1) * 1000;
+    let left_ms = over_ms.saturating_sub(SystemClock.unix_ms());
+    #[allow(clippy::disallowed_methods)] // the time itself is the condition
+    std::thread::sleep(Duration::from_millis(left_ms.min(1000)));
+}
+
+/// The time in seconds: later than that of any cluster that was restored before, and than the epochs of `old` ones.
+fn new_epoch(old: impl Iterator<Item = Epoch>) -> Epoch {
+    let now = u32::try_from(SystemClock.unix_ms() / 1000).unwrap_or(u32::MAX);
+    let newest = old.map(|epoch| epoch.0).max().unwrap_or(0);
+    Epoch(now.max(newest.saturating_add(1)))
+}

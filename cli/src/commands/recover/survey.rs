@@ -1,0 +1,318 @@
+//! The sources of one cluster, and the search for a state among them.
+//!
+//! A cluster is known by the key in its catalogue, and keeps it over restores. Each restore begins a new cell with a later
+//! epoch. The sources of the newest cell say what the newest state is. Those of earlier cells only lend pieces to it.
+
+use std::collections::{BTreeMap, HashSet};
+use std::fmt::Write as _;
+use std::fs::File;
+use std::path::Path;
+use std::time::{Duration, Instant};
+
+use anyhow::{Context as _, bail, ensure};
+use tidemark_engine::{Control, Database, Prepared, genesis_position};
+use tidemark_primary::Replay;
+use tidemark_protocol::catalogue::CatalogueReading;
+use tidemark_protocol::{Catalogue, CatalogueReader, DatabaseId, Epoch, Position, Seq};
+
+use super::pieces::{Age, Goal, Logs, Pieces, age};
+use super::walk::{self, Proved};
+use super::{Options, Source, Workspace, forks, unlisted};
+
+/// Time for reading a catalogue.
+const CATALOGUE_WAIT: Duration = Duration::from_secs(60);
+/// Databases that are named to tell a cluster from others.
+const NAMES_MAX: usize = 5;
+
+/// The sources of one cluster.
+#[derive(Debug)]
+pub(crate) struct Survey<'s> {
+    pub(super) sources: Vec<&'s Source>,
+    pub(super) logs: Vec<Logs<'s>>,
+    /// The epoch of the newest cell.
+    pub(super) epoch: Option<Epoch>,
+    /// The same, with the cells that the operator has left out.
+    pub(super) last_epoch: Option<Epoch>,
+    pub(crate) workspace: &'s Workspace,
+}
+
+/// The result of the search for a state.
+#[derive(Debug)]
+pub(crate) struct Found<'s> {
+    /// The newest state that was proved: the empty database, if no other was.
+    pub(crate) proved: Proved,
+    pub(super) goal: Goal,
+    /// How far the state should go.
+    pub(super) wanted: Age,
+    /// Whether the sources leave no doubt that `wanted` is the state of the goal.
+    pub(super) is_certain: bool,
+    pub(super) pieces: Pieces<'s>,
+    /// Of the catalogue: the databases that it has on record as made, edited or deleted lately.
+    pub(super) changed: HashSet<DatabaseId>,
+}
+
+impl<'s> Survey<'s> {
+    /// Reads the catalogue of each source, and takes the sources of the one cluster that is meant.
+    pub(crate) fn begin(
+        sources: &'s mut [Source],
+        options: &Options,
+        workspace: &'s Workspace,
+    ) -> anyhow::Result<Self> {
+        for source in &mut *sources {
+            for damage in source.log.iter().flat_map(|log| log.damage()) {
+                workspace.note(damage);
+            }
+            let (epoch, catalogue, at, links) = {
+                let alone = Survey::of(vec![&*source], workspace)?;
+                let (found, catalogue) = alone.catalogue(Goal::Newest)?;
+                let epoch = found.pieces.newest().map(|newest| newest.age.0);
+                let at = catalogue.as_ref().map(|_| found.proved.position);
+                (epoch, catalogue, at, forks::links(&alone.logs))
+            };
+            (source.epoch, source.catalogue) = (epoch.or(source.epoch), catalogue);
+            (source.catalogue_at, source.links) = (at, links);
+        }
+        let sources: &'s [Source] = sources;
+        let mut chosen = choose(sources, options)?;
+        for source in &chosen {
+            let (name, kind) = (&source.name, source.kind());
+            match source
+                .catalogue
+                .as_ref()
+                .map(Catalogue::cluster)
+                .zip(source.epoch)
+            {
+                Some((id, epoch)) => {
+                    eprintln!("source {name}: {kind} of cluster {id}, epoch {epoch}")
+                }
+                None => eprintln!("source {name}: {kind} without a sound catalogue"),
+            }
+        }
+        let last_epoch = chosen.iter().filter_map(|source| source.epoch).max();
+        if let Some(epoch) = options.epoch.map(Epoch) {
+            let is_known = chosen.iter().any(|source| source.epoch == Some(epoch));
+            ensure!(is_known, "no source is of epoch {epoch}");
+            for later in chosen.extract_if(.., |source| source.epoch > Some(epoch)) {
+                let name = &later.name;
+                workspace.note(format!(
+                    "{name} is left out, and its writes after epoch {epoch} are given up"
+                ));
+            }
+        }
+        Ok(Self {
+            last_epoch,
+            ..Self::of(chosen, workspace)?
+        })
+    }
+
+    fn of(sources: Vec<&'s Source>, workspace: &'s Workspace) -> anyhow::Result<Self> {
+        let mut cells: BTreeMap<_, Vec<&Source>> = BTreeMap::new();
+        for (number, source) in sources.iter().enumerate() {
+            // A voter that does not say which cluster it is of shares its log with nobody.
+            let apart = source.catalogue.is_none().then_some(number);
+            if source.log.is_some() {
+                cells.entry((source.epoch, apart)).or_default().push(source);
+            }
+        }
+        let mut logs = Vec::new();
+        for voters in cells.into_values() {
+            let names: Vec<_> = voters.iter().map(|voter| voter.name.as_str()).collect();
+            let name = format!("the log of {}", names.join(" and "));
+            let all: Vec<_> = voters.iter().filter_map(|it| it.log.as_ref()).collect();
+            let replay = Replay::of(&all, workspace.folder());
+            let replay = replay.with_context(|| format!("replay {name}"))?;
+            logs.push(Logs {
+                name,
+                voters,
+                replay,
+            });
+        }
+        let epoch = sources.iter().filter_map(|source| source.epoch).max();
+        Ok(Self {
+            epoch,
+            last_epoch: epoch,
+            sources,
+            logs,
+            workspace,
+        })
+    }
+
+    /// Whether a source is of a cell that a restore has replaced.
+    pub(super) fn is_earlier(&self, source: &Source) -> bool {
+        source.epoch.is_some() && source.epoch < self.epoch
+    }
+
+    /// Finds the catalogue and reads it. `None`: no state of it was proved.
+    pub(crate) fn catalogue(&self, goal: Goal) -> anyhow::Result<(Found<'_>, Option<Catalogue>)> {
+        let directory = self.workspace.new_path();
+        std::fs::create_dir(&directory)
+            .with_context(|| format!("make '{}'", directory.display()))?;
+        let file = Prepared::path_in(&directory);
+        let mut found = self.find(DatabaseId::CATALOGUE, goal, Some(&file))?;
+        let position = found.proved.position;
+        if position.seq == Seq::ZERO {
+            return Ok((found, None));
+        }
+        let (catalogue, changed) =
+            read_catalogue(&directory, position).context("read the catalogue")?;
+        found.changed = changed;
+        Ok((found, Some(catalogue)))
+    }
+
+    /// Finds the state of a database. A branch that has no content of its own yet gets that of its origin.
+    pub(crate) fn state(
+        &self,
+        database: DatabaseId,
+        catalogue: Option<&Catalogue>,
+        goal: Goal,
+        file: Option<&Path>,
+    ) -> anyhow::Result<Found<'_>> {
+        let mut found = self.find(database, goal, file)?;
+        if goal == Goal::Newest && found.proved.position.seq == Seq::ZERO {
+            // A branch of it shows that it had content.
+            let origins = catalogue.into_iter().flat_map(Catalogue::origins);
+            let own = origins.filter(|(_, origin)| origin.database == database);
+            let own = own.map(|(_, origin)| origin.position);
+            let written = own.filter(|at| at.checksum != genesis_position().checksum);
+            found.wanted = written.map(age).fold(found.wanted, Ord::max);
+        }
+        let origin = catalogue.and_then(|catalogue| catalogue.origin(database));
+        let Some(origin) = origin.filter(|_| found.proved.position.seq == Seq::ZERO) else {
+            return Ok(found);
+        };
+        found.wanted = found.wanted.max(age(origin.first()));
+        let draft = file.map(|_| self.workspace.new_path());
+        let goal = Goal::Exactly(origin.position);
+        let parent = self.find(origin.database, goal, draft.as_deref())?.proved;
+        if parent.position == origin.position {
+            if let Some((draft, file)) = draft.zip(file) {
+                std::fs::rename(draft, file)
+                    .with_context(|| format!("write '{}'", file.display()))?;
+            }
+            let position = origin.first();
+            found.proved = Proved { position, ..parent };
+        }
+        Ok(found)
+    }
+
+    /// Fetches the histories of one copy after the other, the newest first, until the state is proved.
+    fn find(
+        &self,
+        database: DatabaseId,
+        goal: Goal,
+        file: Option<&Path>,
+    ) -> anyhow::Result<Found<'_>> {
+        loop {
+            let pieces = self.pieces(database, goal)?;
+            let newest = pieces.newest().map(|newest| newest.age);
+            let newest = newest.unwrap_or_else(|| age(genesis_position()));
+            let (wanted, is_certain) = match goal {
+                Goal::Newest => (newest, false),
+                Goal::Exactly(position) => (age(position), true),
+                Goal::Time(time_ms) => {
+                    let (position, is_certain) = pieces.at_time(time_ms);
+                    (age(position), is_certain)
+                }
+            };
+            let proved = walk::prove(&pieces, wanted, file, self.workspace)?;
+            let is_done = age(proved.position) == wanted && (is_certain || wanted >= newest);
+            let more = pieces.histories.iter();
+            let more = more.filter(|(source, _)| !is_done && source.has_more_of(database));
+            let more = more.max_by_key(|(_, history)| history.newest);
+            match more.map(|(source, _)| *source) {
+                Some(source) => source.fetch_all_of(database)?,
+                None => {
+                    return Ok(Found {
+                        proved,
+                        goal,
+                        wanted,
+                        is_certain,
+                        pieces,
+                        changed: HashSet::new(),
+                    });
+                }
+            }
+        }
+    }
+
+    fn pieces(&self, database: DatabaseId, goal: Goal) -> anyhow::Result<Pieces<'_>> {
+        let mut pieces = Pieces::gather(database, &self.sources, &self.logs)?;
+        for (source, history) in &pieces.histories {
+            let torn = history.torn_end.iter().map(|end| &end.text);
+            for damage in history.damage.iter().chain(torn) {
+                self.workspace.note(format!("{}: {damage}", source.name));
+            }
+        }
+        // Earlier versions left a database that was empty at a restore in its first epoch. Both cells used the same positions.
+        let mentions = pieces.mentions().into_iter();
+        let newest = mentions.filter(|it| it.source.epoch == self.epoch);
+        let newest = newest.map(|it| it.age.0).max();
+        let was_empty =
+            newest.map_or_else(|| self.is_known_empty(database), |it| it == Epoch::FIRST);
+        if goal == Goal::Newest && was_empty {
+            pieces.retain(|source| !self.is_earlier(source));
+        }
+        pieces.drop_replaced_tails();
+        Ok(pieces)
+    }
+}
+
+/// The sources of the one cluster that is meant, and those whose cluster is not known.
+fn choose<'s>(sources: &'s [Source], options: &Options) -> anyhow::Result<Vec<&'s Source>> {
+    let mut clusters: BTreeMap<_, Vec<_>> = BTreeMap::new();
+    for source in sources {
+        if let Some(catalogue) = &source.catalogue {
+            let cluster = clusters.entry(catalogue.cluster().to_string());
+            cluster.or_default().push((source, catalogue));
+        }
+    }
+    let problem = match options.cluster_id {
+        None if clusters.len() <= 1 => return Ok(sources.iter().collect()),
+        Some(id) if clusters.contains_key(&id.to_string()) => {
+            let is_of = |it: &&Source| it.catalogue.as_ref().is_none_or(|it| it.cluster() == id);
+            return Ok(sources.iter().filter(is_of).collect());
+        }
+        None => format!("the sources are of {} clusters", clusters.len()),
+        Some(id) => format!("no source is of cluster {id}"),
+    };
+    let mut text = format!("{problem}: choose one with --cluster-id");
+    for (cluster, sources) in clusters {
+        for (source, catalogue) in sources {
+            let names = catalogue.finished().take(NAMES_MAX);
+            let names: Vec<_> = names.map(|entry| entry.name.as_str()).collect();
+            let (name, count, names) = (&source.name, catalogue.len(), names.join(", "));
+            write!(
+                text,
+                "\n  cluster {cluster}: {name} lists {count} databases ({names})"
+            )?;
+        }
+    }
+    bail!(text)
+}
+
+/// Makes the file at [`Prepared::path_in`] the durable content of the database in `directory`.
+pub(super) fn install(directory: &Path, database: DatabaseId, at: Position) -> anyhow::Result<()> {
+    File::open(Prepared::path_in(directory))?.sync_all()?;
+    Prepared::verified(directory, database, at)?.install()?;
+    Ok(())
+}
+
+fn read_catalogue(
+    directory: &Path,
+    position: Position,
+) -> anyhow::Result<(Catalogue, HashSet<DatabaseId>)> {
+    install(directory, DatabaseId::CATALOGUE, position)?;
+    let options = tidemark_engine::Options::default();
+    let opened = Database::open(directory, DatabaseId::CATALOGUE, &options)?;
+    let mut reader = CatalogueReader::default();
+    let control = Control::until(Instant::now() + CATALOGUE_WAIT);
+    let statements = reader.statements();
+    opened.database.read(&statements, &control, &mut reader)?;
+    match reader.finish()? {
+        CatalogueReading::Whole(catalogue) => {
+            let changed = unlisted::changed(&opened.database, &catalogue, &control)?;
+            Ok((catalogue, changed))
+        }
+        CatalogueReading::Changes(_) | CatalogueReading::Lost => bail!("it was read in part"),
+    }
+}

@@ -1,0 +1,196 @@
+//! `tidemark token`: keys, and tokens signed with them, made without asking any node; and calling tokens back.
+
+mod revocation;
+
+use std::collections::BTreeMap;
+use std::io::Write as _;
+use std::path::PathBuf;
+use std::time::Duration;
+
+use anyhow::bail;
+use tidemark_gateway::{Claims, SigningKey};
+use tidemark_host::{SystemClock, SystemRandom};
+use tidemark_protocol::Right;
+use tidemark_protocol::env::{Clock as _, Random as _};
+
+use self::revocation::{NodeArgs, RevokeArgs};
+use super::private_file;
+
+/// What to make.
+#[derive(clap::Args, Debug)]
+pub(crate) struct Args {
+    #[command(subcommand)]
+    command: Command,
+}
+
+#[derive(clap::Subcommand, Debug)]
+enum Command {
+    /// Make a key: the private part goes into a file, the public one, for the nodes' --token-key-file, is printed
+    Key(KeyArgs),
+    /// Print a token that opens databases for a client, for as much as is said here
+    Create(CreateArgs),
+    /// Have all nodes refuse a signed token from now on
+    Revoke(RevokeArgs),
+    /// Show the revoked tokens that have not expired
+    List(NodeArgs),
+}
+
+#[derive(clap::Args, Debug)]
+struct KeyArgs {
+    /// File for the private key. It must not exist. Whoever has it can make tokens for everything
+    #[arg(long, value_name = "FILE")]
+    out: PathBuf,
+}
+
+#[derive(clap::Args, Debug)]
+struct CreateArgs {
+    /// File with the private key in PEM
+    #[arg(long, env = "TIDEMARK_TOKEN_KEY", value_name = "FILE")]
+    key: PathBuf,
+
+    /// Whom the token is for
+    #[arg(long, value_name = "NAME")]
+    name: Option<String>,
+
+    /// Database that may be read, by name, UUID, or a pattern such as 'shop-*' (repeat it, or separate by commas)
+    #[arg(long, value_name = "DATABASE", value_delimiter = ',')]
+    read: Vec<String>,
+
+    /// The same for one whose rows may be changed, and read
+    #[arg(long, value_name = "DATABASE", value_delimiter = ',')]
+    write: Vec<String>,
+
+    /// The same for one whose tables may be made, changed and dropped, and written and read
+    #[arg(long, value_name = "DATABASE", value_delimiter = ',')]
+    schema: Vec<String>,
+
+    /// The same for one that may be created, configured, verified and deleted
+    #[arg(long, value_name = "DATABASE", value_delimiter = ',')]
+    administer: Vec<String>,
+
+    /// How long the token counts, such as 30d [default: as long as the nodes have the key]
+    #[arg(long, value_name = "TIME", value_parser = humantime::parse_duration)]
+    expires: Option<Duration>,
+}
+
+/// Runs the command.
+pub(crate) async fn run(args: Args) -> anyhow::Result<()> {
+    let made = match args.command {
+        Command::Key(args) => key(&args)?,
+        Command::Create(args) => {
+            let Created { token, id } = create(args)?;
+            // Not among what is printed for a program or a file to take.
+            writeln!(
+                std::io::stderr(),
+                "`tidemark token revoke` knows this token as {id}"
+            )?;
+            token + "\n"
+        }
+        Command::Revoke(args) => revocation::revoke(&args).await?,
+        Command::List(args) => revocation::list(&args).await?,
+    };
+    std::io::stdout().write_all(made.as_bytes())?;
+    Ok(())
+}
+
+fn key(args: &KeyArgs) -> anyhow::Result<String> {
+    let key = SigningKey::generate();
+    private_file::create(&args.out, &key.private_pem())?;
+    Ok(key.public_pem())
+}
+
+/// An identifier for a token, by which it can be revoked.
+pub(crate) fn random_hex() -> String {
+    let id = SystemRandom.bytes16();
+    id.iter().map(|byte| format!("{byte:02x}")).collect()
+}
+
+struct Created {
+    token: String,
+    id: String,
+}
+
+fn create(args: CreateArgs) -> anyhow::Result<Created> {
+    let CreateArgs {
+        key,
+        name,
+        read,
+        write,
+        schema,
+        administer,
+        expires,
+    } = args;
+    let rights = BTreeMap::from([
+        (Right::Read, read),
+        (Right::Write, write),
+        (Right::Schema, schema),
+        (Right::Administer, administer),
+    ]);
+    let rights: BTreeMap<_, _> = rights
+        .into_iter()
+        .filter(|(_, databases)| !databases.is_empty())
+        .collect();
+    if rights.is_empty() {
+        bail!(
+            "the token has no rights: name databases with --read, --write, --schema or --administer"
+        );
+    }
+    let key = SigningKey::read(&key)?;
+    let now = SystemClock.unix_ms() / 1000;
+    let id = random_hex();
+    let claims = Claims {
+        sub: name,
+        jti: Some(id.clone()),
+        iat: Some(now),
+        exp: expires.map(|time| now.saturating_add(time.as_secs())),
+        tidemark: Some(rights),
+        ..Claims::default()
+    };
+    let token = key.sign(&claims);
+    Ok(Created { token, id })
+}
+
+#[cfg(test)]
+mod tests {
+    #![allow(clippy::unwrap_used)]
+
+    use std::os::unix::fs::PermissionsExt as _;
+
+    use clap::Parser;
+
+    use super::*;
+
+    #[derive(Parser, Debug)]
+    struct Line {
+        #[command(flatten)]
+        args: Args,
+    }
+
+    fn made(words: &[&str]) -> anyhow::Result<String> {
+        let words = std::iter::once(&"token").chain(words);
+        match Line::try_parse_from(words)?.args.command {
+            Command::Key(args) => key(&args),
+            Command::Create(args) => create(args).map(|created| created.token),
+            Command::Revoke(_) | Command::List(_) => unreachable!("nothing is made"),
+        }
+    }
+
+    #[test]
+    fn key_is_for_its_owner_alone_and_never_overwritten() {
+        let directory = tempfile::tempdir().unwrap();
+        let path = directory.path().join("key.pem");
+        let words = ["key", "--out", path.to_str().unwrap()];
+        let public = made(&words).unwrap();
+        assert!(public.contains("BEGIN PUBLIC KEY"), "{public}");
+        let mode = path.metadata().unwrap().permissions().mode();
+        assert_eq!(mode & 0o777, 0o600);
+        let again = format!("{:#}", made(&words).unwrap_err());
+        assert!(again.contains("key.pem"), "{again}");
+
+        let words = ["create", "--key", path.to_str().unwrap()];
+        let nothing = made(&words).unwrap_err().to_string();
+        assert!(nothing.contains("--read"), "{nothing}");
+        let token = made(&[&words[..], &["--read", "shop,blog"]].concat()).unwrap();
+        assert_eq!(token.split('.').count(), 3);
+    }
+}

@@ -1,0 +1,109 @@
+//! Calling signed tokens back, at any node of the cluster.
+
+use std::time::{Duration, SystemTime};
+
+use anyhow::{Context as _, bail};
+use base64::Engine as _;
+use base64::prelude::BASE64_URL_SAFE_NO_PAD;
+use tidemark_gateway::Claims;
+use tidemark_protocol::node::RevokedToken;
+
+use crate::access::{TokenArgs, explain};
+use crate::output::blank_table;
+
+#[derive(clap::Args, Debug)]
+pub(super) struct RevokeArgs {
+    /// The token itself, or its identifier, which `tidemark token create` and the log tell
+    #[arg(value_name = "TOKEN")]
+    revoked: String,
+
+    #[command(flatten)]
+    node: NodeArgs,
+}
+
+#[derive(clap::Args, Debug)]
+pub(super) struct NodeArgs {
+    /// Base URL of any node
+    #[arg(long, env = "TIDEMARK_URL", value_name = "URL")]
+    url: String,
+
+    #[command(flatten)]
+    access: TokenArgs,
+}
+
+/// Has all nodes refuse a token from now on. Returns what to print.
+pub(super) async fn revoke(args: &RevokeArgs) -> anyhow::Result<String> {
+    let token = identify(&args.revoked)?;
+    let node = args.node.access.access()?.node(&args.node.url)?;
+    let RevokedToken { id, .. } = node
+        .revoke_token(&token)
+        .await
+        .map_err(|error| explain(&node, error))?;
+    Ok(format!("token {id} is revoked\n"))
+}
+
+/// Shows the tokens that were called back and have not expired.
+pub(super) async fn list(args: &NodeArgs) -> anyhow::Result<String> {
+    let node = args.access.access()?.node(&args.url)?;
+    let tokens = node
+        .revoked_tokens()
+        .await
+        .map_err(|error| explain(&node, error))?;
+    let mut table = blank_table();
+    table.set_header(["revoked", "expires"]);
+    for RevokedToken { id, expires } in tokens {
+        let expires = expires.map(Duration::from_secs);
+        let expires = expires.and_then(|expires| SystemTime::UNIX_EPOCH.checked_add(expires));
+        let expires = expires.map(|time| humantime::format_rfc3339_seconds(time).to_string());
+        table.add_row([id, expires.unwrap_or_default()]);
+    }
+    Ok(format!("{table}\n"))
+}
+
+/// What calls back a token that is given whole, or by its identifier.
+fn identify(text: &str) -> anyhow::Result<RevokedToken> {
+    let parts: Vec<_> = text.trim().split('.').collect();
+    let [_, claims, _] = parts[..] else {
+        return Ok(RevokedToken {
+            id: text.trim().to_owned(),
+            expires: None,
+        });
+    };
+    let claims = BASE64_URL_SAFE_NO_PAD.decode(claims).ok();
+    let claims = claims.and_then(|claims| serde_json::from_slice::<Claims>(&claims).ok());
+    let claims = claims.context("this has the form of a signed token, but cannot be read")?;
+    let Some(id) = claims.jti else {
+        bail!("the token has no identifier (jti): to revoke it, change the key that signed it");
+    };
+    let expires = claims.exp;
+    Ok(RevokedToken { id, expires })
+}
+
+#[cfg(test)]
+mod tests {
+    #![allow(clippy::unwrap_used)]
+
+    use tidemark_gateway::SigningKey;
+
+    use super::*;
+
+    #[test]
+    fn token_is_known_by_its_text_or_its_identifier() {
+        let key = SigningKey::generate();
+        let mut claims = Claims {
+            jti: Some("0123".to_owned()),
+            exp: Some(7),
+            ..Claims::default()
+        };
+        let known = |expires| RevokedToken {
+            id: "0123".to_owned(),
+            expires,
+        };
+        assert_eq!(identify("0123\n").unwrap(), known(None));
+        assert_eq!(identify(&key.sign(&claims)).unwrap(), known(Some(7)));
+        claims.jti = None;
+        let nameless = identify(&key.sign(&claims)).unwrap_err().to_string();
+        assert!(nameless.contains("jti"), "{nameless}");
+        assert!(identify("a.b.c").is_err());
+    }
+}

@@ -1,0 +1,127 @@
+//! `tidemark import` and `tidemark export`: files in the forms that people have, in and out of a database.
+//!
+//! Both use the API of D1's tools, and send SQL. An import is one transaction, and an export reads one state.
+
+mod export;
+mod import;
+mod remote;
+
+use std::time::Duration;
+
+use anyhow::{Context as _, bail};
+use tidemark_client::Client;
+
+pub(crate) use self::export::{Args as ExportArgs, Destination, dump, out_of, run as export};
+pub(crate) use self::import::{Args as ImportArgs, into, run as import, sql_into};
+pub(crate) use self::remote::Refused;
+use self::remote::Remote;
+use crate::access::TokenArgs;
+use crate::output::named;
+
+/// How long questions about the schema may take.
+const QUESTION_WAIT: Duration = Duration::from_secs(30);
+
+/// Which database of which node.
+#[derive(clap::Args, Clone, Debug)]
+pub(crate) struct Target {
+    /// Base URL of a node; more than one are tried in order
+    #[arg(
+        long = "url",
+        env = "TIDEMARK_URL",
+        value_name = "URL",
+        value_delimiter = ','
+    )]
+    #[arg(default_value = "http://127.0.0.1:8787")]
+    urls: Vec<String>,
+
+    #[command(flatten)]
+    token: TokenArgs,
+
+    /// Database, by name or UUID [default: the only one there is]
+    #[arg(long, short, env = "TIDEMARK_DATABASE", value_name = "NAME")]
+    database: Option<String>,
+}
+
+impl Target {
+    /// A client of these nodes.
+    pub(crate) fn client(&self, deadline: Duration) -> anyhow::Result<Client> {
+        let mut urls = self.urls.iter();
+        let first = urls.next().context("no --url was given")?;
+        let access = self.token.access()?;
+        let mut builder = access.client(first).deadline(deadline);
+        for url in urls {
+            builder = builder.url(url);
+        }
+        Ok(builder.build()?)
+    }
+
+    /// The database that was named.
+    pub(crate) fn database(&self) -> Option<&str> {
+        self.database.as_deref()
+    }
+
+    /// A database that is there.
+    pub(crate) fn endpoint(&self, client: &Client, database: &str) -> anyhow::Result<Endpoint> {
+        let access = self.token.access()?;
+        Ok(Endpoint {
+            client: client.clone(),
+            database: database.to_owned(),
+            remote: Remote::new(&self.urls, &access, database)?,
+            is_new: false,
+        })
+    }
+
+    /// Finds the database that is meant, or makes it.
+    async fn connect(&self, create: bool) -> anyhow::Result<Endpoint> {
+        let client = self.client(QUESTION_WAIT)?;
+        let databases = client.list_databases().await.context("list databases")?;
+        let known = |name: &str| {
+            let mut databases = databases.iter();
+            databases.any(|database| database.name == name || database.uuid == name)
+        };
+        let mut is_new = false;
+        let database = match (&self.database, databases.as_slice()) {
+            (Some(name), _) => {
+                if !known(name) && create {
+                    let made = client.create_database(name.as_str()).await;
+                    made.with_context(|| format!("create the database {name}"))?;
+                    is_new = true;
+                } else if !known(name) {
+                    let known = match databases.as_slice() {
+                        [] => "nor any other".to_owned(),
+                        some => format!("but {}", named(some)),
+                    };
+                    bail!("there is no database {name}, {known}; import --create makes one");
+                }
+                name.clone()
+            }
+            (None, [only]) => only.name.clone(),
+            (None, []) => {
+                bail!("there is no database yet: import --database NAME --create makes one")
+            }
+            (None, several) => bail!("say which database with --database: {}", named(several)),
+        };
+        Ok(Endpoint {
+            is_new,
+            ..self.endpoint(&client, &database)?
+        })
+    }
+
+    #[cfg(test)]
+    pub(crate) fn at(url: &str) -> Self {
+        Self {
+            urls: vec![url.to_owned()],
+            token: TokenArgs::default(),
+            database: None,
+        }
+    }
+}
+
+/// A database that was found.
+pub(crate) struct Endpoint {
+    client: Client,
+    database: String,
+    remote: Remote,
+    /// It was made for this import.
+    is_new: bool,
+}

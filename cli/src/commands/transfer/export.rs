@@ -1,0 +1,203 @@
+//! `tidemark export`: a database, or tables of it, as a file of one state.
+
+use std::ffi::OsStr;
+use std::io::{ErrorKind, Write as _};
+use std::path::{Path, PathBuf};
+
+use anyhow::{Context as _, bail};
+use clap::Parser;
+use tempfile::{NamedTempFile, TempDir};
+use tidemark_protocol::convert::FileFormat;
+use tidemark_protocol::dump::DumpOptions;
+use tokio::task::spawn_blocking;
+
+use super::remote::Wanted;
+use super::{Endpoint, Target};
+use crate::convert::{Format, from_sql};
+
+/// What to export.
+#[derive(clap::Args, Debug)]
+pub(crate) struct Args {
+    #[command(flatten)]
+    target: Target,
+
+    #[command(flatten)]
+    destination: Destination,
+}
+
+/// What to write, and where.
+#[derive(clap::Args, Debug)]
+pub(crate) struct Destination {
+    /// File to write [default: standard output]
+    #[arg(long, short, value_name = "FILE")]
+    output: Option<PathBuf>,
+
+    /// What to write [default: what the file's name says, or SQL]
+    #[arg(long, value_enum)]
+    format: Option<Format>,
+
+    /// Only this table; may be given several times. CSV and JSON hold one
+    #[arg(long = "table", short, value_name = "NAME")]
+    tables: Vec<String>,
+
+    /// Write over a file that is there
+    #[arg(long)]
+    force: bool,
+
+    /// Fail if no leader can be reached [default: export the node's own copy then, with a warning]
+    #[arg(long)]
+    newest: bool,
+}
+
+impl Destination {
+    /// As typed in the shell: a file, perhaps tables, and the options of `tidemark export`.
+    pub(crate) fn typed(words: &[String]) -> Result<Self, clap::Error> {
+        #[derive(Parser, Debug)]
+        #[command(name = ".export", no_binary_name = true)]
+        struct Command {
+            #[command(flatten)]
+            destination: Destination,
+
+            /// The same as --output
+            #[arg(required_unless_present = "output", conflicts_with = "output")]
+            file: Option<PathBuf>,
+
+            /// The same as --table
+            #[arg(value_name = "TABLE")]
+            only: Vec<String>,
+        }
+
+        let Command {
+            destination,
+            file,
+            only,
+        } = Command::try_parse_from(words)?;
+        Ok(Self {
+            output: file.or(destination.output),
+            tables: [destination.tables, only].concat(),
+            ..destination
+        })
+    }
+
+    fn format(&self) -> FileFormat {
+        let output = self.output.as_deref();
+        let ending = output
+            .and_then(Path::extension)
+            .map(OsStr::to_ascii_lowercase);
+        match self.format.or_else(|| Format::of_name(output?)) {
+            None | Some(Format::Sql) => FileFormat::Sql,
+            Some(Format::Sqlite) => FileFormat::Sqlite,
+            Some(Format::Csv)
+                if ending
+                    .as_ref()
+                    .is_some_and(|end| end == "tsv" || end == "tab") =>
+            {
+                FileFormat::Tsv
+            }
+            Some(Format::Csv) => FileFormat::Csv,
+            Some(Format::Json) if ending.is_none_or(|end| end == "json") => FileFormat::Json,
+            Some(Format::Json) => FileFormat::Jsonl,
+        }
+    }
+}
+
+/// Exports what is asked for.
+pub(crate) async fn run(args: Args) -> anyhow::Result<()> {
+    let endpoint = args.target.connect(false).await?;
+    out_of(args.destination, &endpoint).await
+}
+
+/// Exports a database that was found.
+pub(crate) async fn out_of(args: Destination, endpoint: &Endpoint) -> anyhow::Result<()> {
+    let format = args.format();
+    if let Some(output) = args
+        .output
+        .as_deref()
+        .filter(|output| output.exists() && !args.force)
+    {
+        bail!(
+            "{} is there already: --force writes over it",
+            output.display()
+        );
+    }
+    if format == FileFormat::Sqlite && args.output.is_none() {
+        bail!("a SQLite file needs a place: --output FILE");
+    }
+    // Beside the file, so that it takes its place whole.
+    let folder = args.output.as_deref().and_then(Path::parent);
+    let folder = folder.filter(|folder| !folder.as_os_str().is_empty());
+    let work = match (&args.output, folder) {
+        (Some(_), Some(folder)) => TempDir::new_in(folder),
+        (Some(_), None) => TempDir::new_in("."),
+        (None, _) => TempDir::new(),
+    };
+    let work = work.context("make a temporary directory")?;
+    let sql = work.path().join("export.sql");
+    let options = DumpOptions {
+        tables: args.tables.clone(),
+        ..DumpOptions::default()
+    };
+    let wanted = if args.newest {
+        Wanted::Newest
+    } else {
+        Wanted::Any
+    };
+    fetch(endpoint, &options, wanted, &sql).await?;
+    spawn_blocking(move || {
+        let made = from_sql(&sql, format, &args.tables, work.path())?;
+        deliver(&made, args.output.as_deref())
+    })
+    .await?
+}
+
+/// A database, or one table of it, as SQL in a temporary file.
+pub(crate) async fn dump(
+    endpoint: &Endpoint,
+    table: Option<String>,
+) -> anyhow::Result<NamedTempFile> {
+    let file = NamedTempFile::new().context("make a temporary file")?;
+    let options = DumpOptions {
+        tables: table.into_iter().collect(),
+        ..DumpOptions::default()
+    };
+    fetch(endpoint, &options, Wanted::Any, file.path()).await?;
+    Ok(file)
+}
+
+/// Writes the SQL into a file, and warns if it may not be the newest state.
+async fn fetch(
+    endpoint: &Endpoint,
+    options: &DumpOptions,
+    wanted: Wanted,
+    into: &Path,
+) -> anyhow::Result<()> {
+    let request = endpoint.client.new_request_id();
+    if let Some(bookmark) = endpoint
+        .remote
+        .export(options, wanted, into, request)
+        .await?
+    {
+        writeln!(
+            std::io::stderr(),
+            "warning: no leader can be reached, so this export is a node's own copy and may be stale. It is the state at \
+             position {}, bookmark {bookmark}",
+            bookmark.claimed()
+        )?;
+    }
+    Ok(())
+}
+
+fn deliver(made: &Path, output: Option<&Path>) -> anyhow::Result<()> {
+    let Some(output) = output else {
+        let mut file = std::fs::File::open(made)?;
+        let mut out = std::io::stdout().lock();
+        let written = std::io::copy(&mut file, &mut out).and_then(|_| out.flush());
+        return match written {
+            // Whoever reads it has seen enough.
+            Err(error) if error.kind() == ErrorKind::BrokenPipe => Ok(()),
+            written => Ok(written?),
+        };
+    };
+    tidemark_host::rename_durably(made, output)
+        .with_context(|| format!("write {}", output.display()))
+}

@@ -1,0 +1,98 @@
+//! `tidemark import`: a file goes in as one transaction, or not at all.
+
+use std::path::Path;
+
+use anyhow::Context as _;
+use tidemark_engine::FileError;
+use tidemark_protocol::FailureKind;
+use tidemark_protocol::convert::{COLUMNS, ColumnRow};
+use tokio::task::spawn_blocking;
+
+use super::remote::{Refused, Unsettled};
+use super::{Endpoint, Target};
+use crate::convert::{Source, Table, to_sql};
+
+/// What to import, and where to.
+#[derive(clap::Args, Debug)]
+pub(crate) struct Args {
+    #[command(flatten)]
+    source: Source,
+
+    #[command(flatten)]
+    target: Target,
+
+    /// Make the database if there is none of this name
+    #[arg(long, requires = "database")]
+    create: bool,
+}
+
+/// Imports the file.
+pub(crate) async fn run(args: Args) -> anyhow::Result<()> {
+    let endpoint = args.target.connect(args.create).await?;
+    let outcome = into(&args.source, &endpoint).await;
+    if let Err(error) = &outcome
+        && endpoint.is_new
+        && !error.is::<Unsettled>()
+    {
+        // All or nothing: it has what it had when it was made.
+        let gone = endpoint.client.delete_database(&endpoint.database).await;
+        gone.context("delete the new database again")?;
+    }
+    outcome.map(drop)
+}
+
+/// Imports a file into a database that is there. Returns the bookmark of the state that has it.
+pub(crate) async fn into(args: &Source, endpoint: &Endpoint) -> anyhow::Result<Option<String>> {
+    into_as(args, &args.file.display().to_string(), endpoint).await
+}
+
+/// Like [`into`] for a temporary file of SQL, which messages call `name`.
+pub(crate) async fn sql_into(
+    path: &Path,
+    name: &str,
+    endpoint: &Endpoint,
+) -> anyhow::Result<Option<String>> {
+    let mut source = Source::typed(&["--format=sql", "--encoding=utf-8", name].map(str::to_owned))?;
+    source.file = path.to_owned();
+    into_as(&source, name, endpoint).await
+}
+
+/// Imports a file that messages call `source`.
+async fn into_as(
+    args: &Source,
+    source: &str,
+    endpoint: &Endpoint,
+) -> anyhow::Result<Option<String>> {
+    let database = endpoint.client.database(&endpoint.database);
+    let columns = database
+        .prepare(COLUMNS)
+        .bind(args.table())
+        .all::<ColumnRow>();
+    let known = match columns.await {
+        // A view that cannot run has the file's name. That matters only for rows, whose import then fails on the name.
+        Err(error) if error.kind() == Some(FailureKind::Sql) => None,
+        columns => Table::of(columns.context("read the schema")?.rows),
+    };
+    let file = args.clone();
+    let script = spawn_blocking(move || to_sql(&file, &file.file, known.as_ref()));
+    let script = script.await?.map_err(|error| {
+        // Some name the file themselves.
+        let is_named = error.is::<FileError>();
+        if is_named {
+            error
+        } else {
+            error.context(source.to_owned())
+        }
+    })?;
+    for note in &script.converted.notes {
+        eprintln!("{note}");
+    }
+    let request = endpoint.client.new_request_id();
+    let done = endpoint.remote.import(&script, request).await;
+    let bookmark = done.map_err(|error| match error.downcast::<Refused>() {
+        Ok(Refused(text)) => Refused(script.converted.locate(source, &text)).into(),
+        Err(unsettled) => unsettled,
+    })?;
+    eprintln!("imported {source} into {}", endpoint.database);
+    Ok(bookmark)
+}

@@ -1,0 +1,355 @@
+//! Imports and exports at a node, by the API that D1's tools use.
+//!
+//! An import has one request id through all of its tries, so it counts once whatever gets lost: a leader that dies takes
+//! the uploaded file along, and the file is sent again to its successor, within [`AGAIN_MAX`].
+
+use std::path::Path;
+use std::pin::pin;
+use std::time::Duration;
+
+use anyhow::{Context as _, anyhow, bail};
+use indicatif::ProgressBar;
+use tidemark_client::{
+    ExportFrom, ExportRequest, ImportRequest, JobReport, JobStatus, NodeClient, NodeError,
+    RequestId,
+};
+use tidemark_host::SystemClock;
+use tidemark_protocol::Bookmark;
+use tidemark_protocol::dump::DumpOptions;
+use tidemark_protocol::env::Clock as _;
+use tokio::time::{Instant, sleep, timeout, timeout_at};
+
+use crate::access::Access;
+use crate::convert::Written;
+use crate::output::{bytes_bar, spinner};
+
+/// How long a node may take to accept a connection.
+const CONNECT_WAIT: Duration = Duration::from_secs(5);
+/// Longest that an answer may take. A node holds one back for a second. A file is given up when it stands still for longer.
+const ANSWER_WAIT: Duration = Duration::from_secs(60);
+/// How long nodes may be without a leader, or busy, before it is given up.
+const RETRY_WAIT_MAX: Duration = Duration::from_secs(60);
+/// How long an export waits for a leader before it takes a node's own copy: longer than an election.
+const OUTAGE_WAIT: Duration = Duration::from_secs(3);
+/// How long after its first try an import may be begun again. It may then run for ten minutes, and a node remembers the
+/// request id for fifteen: later than that it could count twice.
+const AGAIN_MAX: Duration = Duration::from_secs(4 * 60);
+const TOO_LATE: &str = "it is too late to try the import again";
+/// Pause before another try.
+const PAUSE: Duration = Duration::from_millis(500);
+
+/// A database at one of several nodes.
+pub(super) struct Remote {
+    nodes: Vec<NodeClient>,
+    database: String,
+}
+
+/// Which state an export is content with.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(super) enum Wanted {
+    /// Only the leader's.
+    Newest,
+    /// That of a node's own copy, if no leader can be reached.
+    Any,
+}
+
+/// The nodes answer, but none reaches a leader.
+#[derive(Clone, Copy, Debug, thiserror::Error)]
+#[error("no leader can be reached")]
+struct NoLeader;
+
+/// Why an import did not take effect.
+#[derive(Debug, thiserror::Error)]
+#[error("{0}")]
+pub(crate) struct Refused(pub(super) String);
+
+/// Contact was lost on the way.
+#[derive(Clone, Copy, Debug, thiserror::Error)]
+#[error("whether it took effect is unknown (request {0})")]
+pub(super) struct Unsettled(RequestId);
+
+/// When a node was asked to run a file. By two clocks: the monotonic one stands still while the machine sleeps.
+#[derive(Clone, Copy)]
+struct Tried {
+    at: Instant,
+    since_1970: Duration,
+}
+
+impl Tried {
+    /// Now, unless that is too long after the `first` try.
+    fn after(first: Option<Self>) -> anyhow::Result<Self> {
+        let since_1970 = Duration::from_millis(SystemClock.unix_ms());
+        if first.is_some_and(|first| since_1970 > first.since_1970 + AGAIN_MAX) {
+            bail!(TOO_LATE);
+        }
+        let at = Instant::now();
+        Ok(Self { at, since_1970 })
+    }
+}
+
+impl Remote {
+    pub(super) fn new(urls: &[String], access: &Access, database: &str) -> anyhow::Result<Self> {
+        let node = |url: &String| {
+            let builder = access.client(url).connect_wait(CONNECT_WAIT);
+            builder
+                .build_for_node(ANSWER_WAIT)
+                .with_context(|| format!("--url {url}"))
+        };
+        Ok(Self {
+            nodes: urls.iter().map(node).collect::<Result<_, _>>()?,
+            database: database.to_owned(),
+        })
+    }
+
+    /// Runs SQL as one transaction. Returns its bookmark. An error that is not [`Refused`] is [`Unsettled`].
+    pub(super) async fn import(
+        &self,
+        script: &Written,
+        request: RequestId,
+    ) -> anyhow::Result<Option<String>> {
+        let done = self.retry_import(script, request).await;
+        done.map_err(|error| match error.is::<Refused>() {
+            true => error,
+            false => error.context(Unsettled(request)),
+        })
+    }
+
+    async fn retry_import(
+        &self,
+        script: &Written,
+        request: RequestId,
+    ) -> anyhow::Result<Option<String>> {
+        let (mut begun, first) = self.begin_import(script, request, None).await?;
+        loop {
+            let report = self.end_of_import(begun, request).await?;
+            match report.status {
+                Some(JobStatus::Complete) => {
+                    let result = report.result.unwrap_or_default();
+                    return Ok(result["final_bookmark"].as_str().map(str::to_owned));
+                }
+                Some(JobStatus::Error) => {
+                    return Err(Refused(report.error.unwrap_or_default()).into());
+                }
+                // The node that had the file does not lead any more.
+                Some(JobStatus::Active) | None => {}
+            }
+            let again = async {
+                sleep(PAUSE).await;
+                self.begin_import(script, request, Some(first)).await
+            };
+            let again = timeout_at(first.at + AGAIN_MAX, again).await;
+            let again = again.unwrap_or_else(|_| Err(anyhow!(TOO_LATE)));
+            let untold = || "the node did not report how the import ended".to_owned();
+            (begun, _) = again.with_context(|| report.error.unwrap_or_else(untold))?;
+        }
+    }
+
+    /// Sends the file if the node lacks it. Also returns when the node was asked to run it.
+    async fn begin_import(
+        &self,
+        script: &Written,
+        request: RequestId,
+        first: Option<Tried>,
+    ) -> anyhow::Result<(JobReport, Tried)> {
+        let etag = &script.md5;
+        let asked = Tried::after(first)?;
+        let (report, node) = self
+            .ask_import(ImportRequest::Init { etag }, request)
+            .await?;
+        let Some(link) = &report.upload_url else {
+            return Ok((report, asked));
+        };
+        upload(node, link, script).await?;
+        let filename = report.filename.as_deref();
+        let asked = Tried::after(first)?;
+        let (report, _) = self
+            .ask_import(ImportRequest::Ingest { etag, filename }, request)
+            .await?;
+        Ok((report, asked))
+    }
+
+    async fn end_of_import(
+        &self,
+        mut report: JobReport,
+        request: RequestId,
+    ) -> anyhow::Result<JobReport> {
+        let bar = spinner("running");
+        while report.status == Some(JobStatus::Active) {
+            let current_bookmark = report.at_bookmark.as_deref();
+            (report, _) = self
+                .ask_import(ImportRequest::Poll { current_bookmark }, request)
+                .await?;
+        }
+        bar.finish_and_clear();
+        Ok(report)
+    }
+
+    async fn ask_import(
+        &self,
+        request: ImportRequest<'_>,
+        id: RequestId,
+    ) -> anyhow::Result<(JobReport, &NodeClient)> {
+        ask(&self.nodes, None, |node| {
+            node.import(&self.database, request, id)
+        })
+        .await
+    }
+
+    /// Writes the database into a file, as SQL of one state. That is the leader's, unless no leader can be reached and `wanted`
+    /// allows a node's own copy: then it returns the bookmark of the state that was written.
+    pub(super) async fn export(
+        &self,
+        options: &DumpOptions,
+        wanted: Wanted,
+        into: &Path,
+        request: RequestId,
+    ) -> anyhow::Result<Option<Bookmark>> {
+        let bar = spinner("exporting");
+        let (database, start) = (&self.database, ExportRequest::Start(options));
+        let outage_wait = (wanted == Wanted::Any).then_some(OUTAGE_WAIT);
+        let begin = |from| {
+            ask(&self.nodes, outage_wait, move |node| {
+                node.export(database, start, from, request)
+            })
+        };
+        let mut from = ExportFrom::Leader;
+        let mut begun = begin(from).await;
+        if begun.as_ref().is_err_and(anyhow::Error::is::<NoLeader>) {
+            from = ExportFrom::OwnCopy;
+            begun = begin(from).await;
+        }
+        let (mut report, node) = begun?;
+        let nodes = match from {
+            ExportFrom::Leader => self.nodes.as_slice(),
+            ExportFrom::OwnCopy => std::slice::from_ref(node),
+        };
+        while report.status == Some(JobStatus::Active) {
+            let poll = ExportRequest::Poll(report.at_bookmark.as_deref());
+            (report, _) = ask(nodes, None, |node| {
+                node.export(database, poll, from, request)
+            })
+            .await?;
+        }
+        bar.finish_and_clear();
+        let link = report
+            .result
+            .as_ref()
+            .and_then(|result| result["signed_url"].as_str());
+        let Some(link) = link else {
+            bail!(
+                "{}",
+                report
+                    .error
+                    .unwrap_or_else(|| "the export has no link".to_owned())
+            );
+        };
+        download(node, link, into).await?;
+        if from == ExportFrom::Leader {
+            return Ok(None);
+        }
+        let result = report.result.unwrap_or_default();
+        let bookmark = result["filename"]
+            .as_str()
+            .and_then(|name| name.split('.').nth(1));
+        let bookmark = bookmark.and_then(|bookmark| bookmark.parse().ok());
+        bookmark
+            .map(Some)
+            .context("the node does not say which state it exported")
+    }
+}
+
+/// Sends a request to one node after the other, until one answers it. Returns the report and that node.
+///
+/// Every request of an import or export may be repeated. With `outage_wait`, this fails with [`NoLeader`] once the nodes have
+/// reached no leader for that long.
+async fn ask<'n, F: Future<Output = Result<JobReport, NodeError>>>(
+    nodes: &'n [NodeClient],
+    outage_wait: Option<Duration>,
+    request: impl Fn(&'n NodeClient) -> F,
+) -> anyhow::Result<(JobReport, &'n NodeClient)> {
+    let begun = Instant::now();
+    loop {
+        let mut failure = anyhow!("no --url was given");
+        let mut is_outage = false;
+        for node in nodes {
+            failure = match request(node).await {
+                Ok(report) => return Ok((report, node)),
+                Err(error @ NodeError::Unanswered(_)) => {
+                    anyhow::Error::new(error).context(format!("ask {}/", node.url()))
+                }
+                Err(NodeError::Rejected(answer)) if answer.is_temporary() => {
+                    is_outage |= answer.status() == 503;
+                    answer.into()
+                }
+                Err(error @ (NodeError::Broken(_) | NodeError::Malformed(_))) => {
+                    return Err(error).context("read the answer");
+                }
+                Err(error) => return Err(error.into()),
+            };
+        }
+        if is_outage && outage_wait.is_some_and(|wait| begun.elapsed() >= wait) {
+            return Err(failure.context(NoLeader));
+        }
+        if begun.elapsed() >= RETRY_WAIT_MAX {
+            return Err(failure);
+        }
+        sleep(PAUSE).await;
+    }
+}
+
+async fn upload(node: &NodeClient, link: &str, script: &Written) -> anyhow::Result<()> {
+    let bar = bytes_bar("sending", script.bytes);
+    let file = std::fs::File::open(script.file.path()).context("read a temporary file")?;
+    let shown = bar.clone();
+    let sending = async {
+        match node
+            .upload(link, file, script.bytes, move |bytes| shown.inc(bytes))
+            .await
+        {
+            Err(NodeError::Rejected(answer)) => bail!("the node refuses it: {answer}"),
+            sent => Ok(sent?),
+        }
+    };
+    while_moving(&bar, sending).await.context("send the file")
+}
+
+async fn download(node: &NodeClient, link: &str, into: &Path) -> anyhow::Result<()> {
+    let bar = bytes_bar("receiving", 0);
+    let progress = |received, total: Option<u64>| {
+        bar.set_length(total.unwrap_or_default());
+        bar.set_position(received);
+    };
+    let receiving = async {
+        match node.download(link, into, progress).await {
+            Err(NodeError::Rejected(answer)) => bail!("the node refuses the export: {answer}"),
+            Err(NodeError::File(error)) => Err(error).context("write the export"),
+            received => received.context("fetch the export"),
+        }
+    };
+    while_moving(&bar, receiving).await
+}
+
+/// Waits for a transfer for as long as it moves its bar.
+async fn while_moving(
+    bar: &ProgressBar,
+    transfer: impl Future<Output = anyhow::Result<()>>,
+) -> anyhow::Result<()> {
+    let mut transfer = pin!(transfer);
+    let ended = loop {
+        let before = bar.position();
+        match timeout(ANSWER_WAIT, &mut transfer).await {
+            Ok(ended) => break ended,
+            Err(_) if bar.position() > before => {}
+            Err(_) => {
+                break Err(anyhow!(
+                    "the file stood still for {ANSWER_WAIT:?} at byte {before}"
+                ));
+            }
+        }
+    };
+    bar.finish_and_clear();
+    ended
+}
+
+#[cfg(test)]
+mod tests;

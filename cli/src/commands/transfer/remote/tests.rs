@@ -1,0 +1,127 @@
+//! Imports at a node that takes its time. It moves the clock itself, so that nobody waits.
+
+#![allow(clippy::unwrap_used)]
+
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU32, Ordering};
+
+use axum::extract::State;
+use axum::routing::{post, put};
+use axum::{Router, body};
+use futures_util::StreamExt as _;
+use serde_json::{Value, json};
+use tempfile::NamedTempFile;
+use tokio::net::TcpListener;
+
+use super::*;
+use crate::access::TokenArgs;
+
+/// Time that the node takes for a poll, and for so many bytes of a file.
+const STEP: Duration = Duration::from_secs(10);
+const STEP_BYTES: u64 = 8 << 20;
+
+/// Loses the first import after so many polls, and completes the second.
+struct Node {
+    url: String,
+    polls: AtomicU32,
+    ingests: AtomicU32,
+}
+
+async fn pass(time: Duration) {
+    tokio::time::pause();
+    tokio::time::advance(time).await;
+    tokio::time::resume();
+}
+
+async fn take_file(file: body::Body) {
+    let (mut file, mut bytes) = (file.into_data_stream(), 0);
+    while let Some(Ok(piece)) = file.next().await {
+        bytes += piece.len() as u64;
+        if bytes >= STEP_BYTES {
+            bytes -= STEP_BYTES;
+            pass(STEP).await;
+        }
+    }
+}
+
+async fn answer(State(node): State<Arc<Node>>, asked: String) -> String {
+    let asked: Value = serde_json::from_str(&asked).unwrap();
+    let result = match asked["action"].as_str().unwrap() {
+        "init" => json!({ "upload_url": format!("{}/file", node.url) }),
+        "ingest" if node.ingests.fetch_add(1, Ordering::Relaxed) > 0 => {
+            json!({ "status": "complete" })
+        }
+        _ if node.polls.fetch_sub(1, Ordering::Relaxed) > 0 => {
+            pass(STEP).await;
+            json!({ "status": "active" })
+        }
+        _ => json!({ "error": "Not currently importing anything." }),
+    };
+    json!({ "result": result }).to_string()
+}
+
+/// Imports a file whose upload takes so many steps. Returns whether that ended well, and how often the file ran.
+async fn import(upload_steps: u64, polls: u32) -> (bool, u32) {
+    let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+    let node = Arc::new(Node {
+        url: format!("http://{}", listener.local_addr().unwrap()),
+        polls: polls.into(),
+        ingests: 0.into(),
+    });
+    let routes = Router::new().route("/file", put(take_file));
+    let routes = routes.fallback(post(answer)).with_state(Arc::clone(&node));
+    tokio::spawn(axum::serve(listener, routes).into_future());
+
+    let script = Written {
+        file: NamedTempFile::new().unwrap(),
+        md5: String::new(),
+        bytes: upload_steps * STEP_BYTES,
+        converted: Default::default(),
+    };
+    script.file.as_file().set_len(script.bytes).unwrap();
+    let access = TokenArgs::default().access().unwrap();
+    let remote = Remote::new(std::slice::from_ref(&node.url), &access, "shop").unwrap();
+    let ended = remote.import(&script, RequestId::from_bytes([1; 16])).await;
+    assert!(
+        ended
+            .as_ref()
+            .err()
+            .is_none_or(anyhow::Error::is::<Unsettled>)
+    );
+    (ended.is_ok(), node.ingests.load(Ordering::Relaxed))
+}
+
+#[tokio::test]
+async fn a_slow_upload_ends_and_is_repeated_for_another_leader() {
+    assert_eq!(import(8, 1).await, (true, 2));
+}
+
+/// At stake: the first try may have taken effect, and a node that has forgotten its request id would run the file again.
+#[tokio::test]
+async fn an_import_does_not_run_again_long_after_its_first_try() {
+    assert_eq!(import(1, 25).await, (false, 1));
+    assert_eq!(
+        import(8, 20).await,
+        (false, 1),
+        "the second upload ends too late"
+    );
+}
+
+#[test]
+fn time_in_which_the_machine_slept_counts() {
+    let mut first = Tried::after(None).unwrap();
+    assert!(Tried::after(Some(first)).is_ok());
+    first.since_1970 -= 2 * AGAIN_MAX;
+    assert!(Tried::after(Some(first)).is_err());
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_file_that_stands_still_is_given_up() {
+    let bar = ProgressBar::hidden();
+    let transfer = async {
+        bar.inc(7);
+        std::future::pending().await
+    };
+    let error = while_moving(&bar, transfer).await.unwrap_err();
+    assert_eq!(error.to_string(), "the file stood still for 60s at byte 7");
+}

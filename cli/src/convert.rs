@@ -1,0 +1,56 @@
+//! Converts files to SQL and back. Imports and exports always travel as SQL.
+//!
+//! ```text
+//! to_sql:    CSV, JSON, a SQLite file or SQL → Script (SQL in a temporary file)
+//! from_sql:  SQL → a SQLite file → CSV or JSON
+//! ```
+//!
+//! A script records the source line of each of its lines, so that an error can name a place in the user's file.
+
+mod csv;
+mod encoding;
+mod from_sql;
+mod json;
+mod row_writer;
+mod script;
+mod source;
+mod table;
+#[cfg(test)]
+mod tests;
+
+use std::path::Path;
+
+use clap::ValueEnum;
+
+pub(crate) use self::from_sql::from_sql;
+pub(crate) use self::row_writer::{Form, Rows};
+pub(crate) use self::script::Written;
+pub(crate) use self::source::{Source, to_sql};
+pub(crate) use self::table::Table;
+
+/// What a file holds.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, ValueEnum)]
+pub(crate) enum Format {
+    /// SQL, such as a `.dump` of sqlite3
+    Sql,
+    /// A SQLite database file
+    Sqlite,
+    /// A table with a header, its cells between commas, semicolons or tabs
+    Csv,
+    /// JSON objects: a list of them, or one after another
+    Json,
+}
+
+impl Format {
+    /// By the end of the file's name, if that says it.
+    pub(crate) fn of_name(path: &Path) -> Option<Self> {
+        let end = path.extension()?.to_str()?.to_ascii_lowercase();
+        match end.as_str() {
+            "sql" | "dump" => Some(Self::Sql),
+            "db" | "db3" | "sqlite" | "sqlite3" => Some(Self::Sqlite),
+            "csv" | "tsv" | "tab" => Some(Self::Csv),
+            "json" | "jsonl" | "ndjson" => Some(Self::Json),
+            _ => None,
+        }
+    }
+}

@@ -1,0 +1,84 @@
+//! Converts the SQL of an export to another format, by way of a SQLite file.
+
+use std::io::BufWriter;
+use std::path::{Path, PathBuf};
+
+use anyhow::{Context as _, bail};
+use tidemark_engine::{SqlFile, SqliteFile};
+use tidemark_protocol::convert::FileFormat;
+use tidemark_protocol::dump::quoted;
+
+use super::{Form, Rows};
+use crate::output::spinner;
+
+/// Writes the SQL of an export in another format, into the folder `work`. Returns the file. Blocks.
+pub(crate) fn from_sql(
+    sql: &Path,
+    format: FileFormat,
+    tables: &[String],
+    work: &Path,
+) -> anyhow::Result<PathBuf> {
+    let form = match format {
+        FileFormat::Sql => return Ok(sql.to_owned()),
+        FileFormat::Sqlite => return built(sql, work).map(|_| work.join(BUILT)),
+        FileFormat::Csv => Form::Csv,
+        FileFormat::Tsv => Form::Tsv,
+        FileFormat::Json => Form::Json,
+        FileFormat::Jsonl => Form::JsonLines,
+    };
+    let mut file = built(sql, work)?;
+    let table = only_table(&mut file, tables)?;
+    rows(&mut file, &table, form, work)
+}
+
+/// The name of the SQLite file before it takes its place.
+const BUILT: &str = "export.db";
+
+fn built(sql: &Path, work: &Path) -> anyhow::Result<SqliteFile> {
+    let bar = spinner("writing");
+    let sql = SqlFile::open(std::fs::File::open(sql)?).context("read the export")?;
+    let file = SqliteFile::create(&work.join(BUILT), sql.text())?;
+    bar.finish_and_clear();
+    Ok(file)
+}
+
+/// The table that is meant.
+fn only_table(file: &mut SqliteFile, wanted: &[String]) -> anyhow::Result<String> {
+    const TABLES: &str = "SELECT name FROM pragma_table_list WHERE schema = 'main' \
+        AND type IN ('table', 'virtual') AND name NOT LIKE 'sqlite\\_%' ESCAPE '\\' \
+        AND name NOT LIKE '%\\_shadow' ESCAPE '\\' ORDER BY name";
+    if let [table] = wanted {
+        return Ok(table.clone());
+    }
+    let mut names = Vec::new();
+    let mut rows = Rows::new(&mut names, Form::JsonLines);
+    file.read(TABLES, &mut rows)?;
+    rows.finish()?;
+    #[derive(serde::Deserialize)]
+    struct Row {
+        name: String,
+    }
+    let names = serde_json::Deserializer::from_slice(&names).into_iter::<Row>();
+    let names = names
+        .map(|row| Ok(row?.name))
+        .collect::<anyhow::Result<Vec<_>>>()?;
+    match names.as_slice() {
+        [table] => Ok(table.clone()),
+        [] => bail!("the database has no table"),
+        several => bail!(
+            "CSV and JSON hold one table: --table with one of {}",
+            several.join(", ")
+        ),
+    }
+}
+
+fn rows(file: &mut SqliteFile, table: &str, form: Form, work: &Path) -> anyhow::Result<PathBuf> {
+    let path = work.join("rows");
+    let out = std::fs::File::create(&path).context("write the rows")?;
+    let mut rows = Rows::new(BufWriter::new(out), form);
+    let read = file.read(&format!("SELECT * FROM {}", quoted(table)), &mut rows);
+    // What went wrong with the output explains why the read ended.
+    rows.finish().context("write the rows")?;
+    read?;
+    Ok(path)
+}

@@ -1,0 +1,87 @@
+//! SQL on its way to a node: in a temporary file, with its md5 and with where each line came from.
+
+use std::io::{BufWriter, Write};
+
+use anyhow::Context as _;
+use md5::{Digest as _, Md5};
+use tempfile::NamedTempFile;
+use tidemark_protocol::convert::{Converted, Origin};
+use tidemark_protocol::{ValueRef, dump};
+
+/// SQL that is being written.
+pub(super) struct Script {
+    file: BufWriter<NamedTempFile>,
+    hash: Md5,
+    bytes: u64,
+    lines: u64,
+    converted: Converted,
+}
+
+/// SQL that is written.
+pub(crate) struct Written {
+    pub(crate) file: NamedTempFile,
+    pub(crate) md5: String,
+    pub(crate) bytes: u64,
+    pub(crate) converted: Converted,
+}
+
+impl Script {
+    pub(super) fn new() -> anyhow::Result<Self> {
+        let file = NamedTempFile::new().context("make a temporary file")?;
+        Ok(Self {
+            file: BufWriter::with_capacity(1 << 20, file),
+            hash: Md5::new(),
+            bytes: 0,
+            lines: 0,
+            converted: Converted::default(),
+        })
+    }
+
+    /// SQL that is made of something without lines.
+    pub(super) fn without_lines() -> anyhow::Result<Self> {
+        let mut script = Self::new()?;
+        script.converted.origins = Some(Vec::new());
+        Ok(script)
+    }
+
+    pub(super) fn note(&mut self, text: String) {
+        self.converted.notes.push(text);
+    }
+
+    /// Writes text of no special origin.
+    pub(super) fn write(&mut self, text: &[u8]) -> anyhow::Result<()> {
+        self.hash.update(text);
+        self.bytes += text.len() as u64;
+        self.file.write_all(text).context("write a temporary file")
+    }
+
+    /// Writes a statement, which came from line `source` of the file.
+    pub(super) fn line(&mut self, text: &[u8], source: u64) -> anyhow::Result<()> {
+        let line = self.lines + 1;
+        // Names may have line ends; values are written without.
+        self.lines += 1 + text.iter().filter(|byte| **byte == b'\n').count() as u64;
+        if self.converted.source_of(line) != Some(source) {
+            let source = Some(source);
+            let origins = self.converted.origins.get_or_insert_default();
+            origins.push(Origin { line, source });
+        }
+        self.write(text)?;
+        self.write(b"\n")
+    }
+
+    pub(super) fn finish(self) -> anyhow::Result<Written> {
+        let file = self.file.into_inner().map_err(|error| error.into_error());
+        let hash = self.hash.finalize();
+        Ok(Written {
+            file: file.context("write a temporary file")?,
+            md5: hash.iter().map(|byte| format!("{byte:02x}")).collect(),
+            bytes: self.bytes,
+            converted: self.converted,
+        })
+    }
+}
+
+/// Adds a text in quotes, on one line.
+pub(super) fn text(out: &mut Vec<u8>, text: &str) {
+    dump::write_value(out, ValueRef::Text(text.as_bytes()));
+}

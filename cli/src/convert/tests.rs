@@ -1,0 +1,333 @@
+//! Files as people save them, and the SQL that they become.
+#![allow(clippy::unwrap_used)]
+
+use std::fs;
+
+use tidemark_client::Value;
+use tidemark_protocol::ValueRef;
+use tidemark_protocol::render::ResultSink as _;
+
+use super::csv::Shape;
+use super::row_writer::{Form, Rows};
+use super::script::{Script, Written};
+use super::table::{Affinity, Column, Table};
+use super::{csv, encoding, json};
+
+const PLAIN: Shape = Shape {
+    delimiter: None,
+    header_line: 1,
+    has_header: true,
+    has_decimal_comma: false,
+};
+
+fn written(
+    write: impl FnOnce(&mut Script) -> anyhow::Result<u64>,
+) -> Result<(String, Written), String> {
+    let mut script = Script::new().unwrap();
+    write(&mut script).map_err(|error| format!("{error:#}"))?;
+    let script = script.finish().unwrap();
+    Ok((fs::read_to_string(script.file.path()).unwrap(), script))
+}
+
+fn from_csv(text: &str, known: Option<&Table>, shape: Shape) -> Result<String, String> {
+    written(|script| csv::write(script, text, "t", known, shape)).map(|(sql, _)| sql)
+}
+
+fn from_json(text: &str) -> Result<String, String> {
+    written(|script| json::write(script, text, "t", None)).map(|(sql, _)| sql)
+}
+
+fn column(name: &str, affinity: Affinity) -> Column {
+    Column {
+        name: name.to_owned(),
+        affinity,
+        is_required: false,
+    }
+}
+
+#[test]
+fn one_table_is_the_same_with_each_separator_and_line_end() {
+    let want = "CREATE TABLE \"t\" (\"id\" INTEGER, \"town, and \"\"land\"\"\" TEXT, \"price\" REAL);\n\
+         INSERT INTO \"t\" (\"id\",\"town, and \"\"land\"\"\",\"price\") VALUES('1','O''Hara','2.5');\n\
+         INSERT INTO \"t\" (\"id\",\"town, and \"\"land\"\"\",\"price\") VALUES('2',replace('a\\nb','\\n',char(10)),'3');\n";
+    for separator in [",", ";", "\t"] {
+        for end in ["\n", "\r\n"] {
+            let text = [
+                "id,\"town, and \"\"land\"\"\",price",
+                "1,O'Hara,2.5",
+                "2,\"a\nb\",3",
+                "",
+            ]
+            .join(end);
+            let text = text
+                .replace(',', separator)
+                .replace(&format!("town{separator}"), "town,");
+            assert_eq!(
+                from_csv(&text, None, PLAIN).unwrap(),
+                want,
+                "{separator:?} {end:?}"
+            );
+        }
+    }
+    let typed = "id, n\n1, 2.5e+00\n  \n2, 3\n";
+    assert!(
+        from_csv(typed, None, PLAIN)
+            .unwrap()
+            .starts_with("CREATE TABLE \"t\" (\"id\" INTEGER, \"n\" REAL);\n")
+    );
+    let told = "sep=|\r\nid|n\r\n1|2\r\n";
+    assert!(
+        from_csv(told, None, PLAIN)
+            .unwrap()
+            .ends_with("VALUES('1','2');\n")
+    );
+}
+
+#[test]
+fn cells_keep_what_they_say() {
+    // Codes with zeros in front are texts, empty cells NULL, two quotes an empty text, blank rows nothing.
+    let text = "zip,n,note\n01234,,\"\"\n99999,7,x\n,,\n";
+    assert_eq!(
+        from_csv(text, None, PLAIN).unwrap(),
+        "CREATE TABLE \"t\" (\"zip\" TEXT, \"n\" INTEGER, \"note\" TEXT);\n\
+         INSERT INTO \"t\" (\"zip\",\"n\",\"note\") VALUES('01234',NULL,'');\n\
+         INSERT INTO \"t\" (\"zip\",\"n\",\"note\") VALUES('99999','7','x');\n"
+    );
+}
+
+/// At stake: nobody finds out months later that prices cannot be summed up.
+#[test]
+fn numbers_with_a_comma_are_kept_and_told() {
+    let text = "id;price\n1;2,5\n   \n2;-0,25\n";
+    let notes = |shape| {
+        let mut script = Script::new().unwrap();
+        csv::write(&mut script, text, "t", None, shape).unwrap();
+        script.finish().unwrap().converted.notes.join("; ")
+    };
+    let told = notes(PLAIN);
+    assert!(
+        told.contains("column price has numbers with a comma"),
+        "{told}"
+    );
+    assert!(told.contains("id integer, price text"), "{told}");
+    let comma = Shape {
+        has_decimal_comma: true,
+        ..PLAIN
+    };
+    assert_eq!(
+        notes(comma),
+        "the table t is new, with id integer, price real"
+    );
+}
+
+/// As spreadsheets write them where the comma is the decimal sign.
+#[test]
+fn thousands_may_be_set_apart_where_commas_are_decimal() {
+    let comma = Shape {
+        has_decimal_comma: true,
+        ..PLAIN
+    };
+    for (cell, read) in [
+        ("1.234,50", "'1234.50'"),
+        ("-12.345.678,9", "'-12345678.9'"),
+        ("1\u{a0}234,5", "'1234.5'"),
+        ("1.234", "'1234'"),
+        ("1234,5", "'1234.5'"),
+    ] {
+        let sql = from_csv(&format!("price;n\n0,5;1\n{cell};2\n"), None, comma).unwrap();
+        assert!(sql.contains(&format!("({read},'2')")), "{cell}: {sql}");
+        assert!(sql.contains("\"price\" REAL"), "{cell}: {sql}");
+    }
+    for text in ["24.12.2026", "1.2345,6", "12345.678,9", "1,2,3", ",5"] {
+        let sql = from_csv(&format!("price;n\n0,5;1\n{text};2\n"), None, comma).unwrap();
+        assert!(sql.contains(&format!("('{text}','2')")), "{text}: {sql}");
+    }
+}
+
+#[test]
+fn rows_go_to_the_columns_that_the_header_names() {
+    let mut table = Table {
+        name: "Shop".to_owned(),
+        columns: vec![
+            column("id", Affinity::Integer),
+            column("Name", Affinity::Text),
+            column("price", Affinity::Real),
+            column("open", Affinity::Boolean),
+        ],
+    };
+    table.columns[1].is_required = true;
+    let rows = |text: &str, shape| from_csv(text, Some(&table), shape);
+    assert_eq!(
+        rows("price;name;OPEN\n1.5;;TRUE\n", PLAIN).unwrap(),
+        "INSERT INTO \"Shop\" (\"price\",\"Name\",\"open\") VALUES('1.5','','1');\n"
+    );
+    let comma = Shape {
+        has_decimal_comma: true,
+        ..PLAIN
+    };
+    assert!(
+        rows("price;name\n1,5;a\n", comma)
+            .unwrap()
+            .ends_with("VALUES('1.5','a');\n")
+    );
+    for (text, words) in [
+        (
+            "price;name\n2;a\n1,5;b\n",
+            "line 3, column 1 (\"price\"): \"1,5\" is no number: is it a decimal comma?",
+        ),
+        (
+            "id,size\n1,2\n",
+            "table Shop has no column \"size\"; it has id, Name, price, open",
+        ),
+        (
+            "id,name\n1,\"a\nb\"\n2\n",
+            "line 4: 1 cells, but the header on line 1 names 2 columns",
+        ),
+        ("id,id\n1,2\n", "the header has two columns named \"id\""),
+        ("Our prices\nid,name\n1,a\n", "has no column \"Our prices\""),
+    ] {
+        let error = rows(text, PLAIN).unwrap_err();
+        assert!(error.contains(words), "{error}");
+    }
+    let titled = Shape {
+        header_line: 2,
+        ..PLAIN
+    };
+    assert!(rows("Our prices\nid,name\n1,a\n", titled).is_ok());
+
+    // As other programs import: by the order of the columns.
+    let bare = Shape {
+        has_header: false,
+        ..PLAIN
+    };
+    let sql = rows("1,a,2.5,true\n2,b,,\n", bare).unwrap();
+    assert_eq!(sql.lines().count(), 2, "{sql}");
+    assert!(sql.ends_with("VALUES('2','b',NULL,NULL);\n"), "{sql}");
+    let error = rows("1,a,2.5\n", bare).unwrap_err();
+    assert!(
+        error.contains("line 1: 3 cells, but the table Shop has 4 columns"),
+        "{error}"
+    );
+    let error = from_csv("1,a\n", None, bare).unwrap_err();
+    assert!(error.contains("there is no table t"), "{error}");
+}
+
+#[test]
+fn lines_of_the_sql_lead_back_to_those_of_the_file() {
+    let text = "\n\na,b\r\n1,\"x\r\ny\"\r\n\r\n2,z\r\n";
+    let (sql, script) = written(|script| csv::write(script, text, "t", None, PLAIN)).unwrap();
+    assert_eq!(sql.lines().count(), 3);
+    let lines = [1, 2, 3].map(|line| script.converted.source_of(line));
+    assert_eq!(lines, [Some(3), Some(4), Some(7)]);
+}
+
+#[test]
+fn lists_and_lines_of_json_are_the_same_rows() {
+    let want = "CREATE TABLE \"t\" (\"b\" INTEGER, \"a\", \"c\" REAL, \"d\" TEXT);\n\
+         INSERT INTO \"t\" (\"b\",\"a\",\"c\") VALUES(9007199254740993,'x',0.5);\n\
+         INSERT INTO \"t\" (\"b\",\"a\",\"d\") VALUES(1,X'00FF','{\"e\":[1]}');\n";
+    let first = "{\"b\": 9007199254740993, \"a\": \"x\", \"c\": 0.5}";
+    let second = "{\"b\": true, \"a\": {\"base64\": \"AP8=\"}, \"d\": {\"e\":[1]}}";
+    for text in [
+        format!("{first}\n{second}\n"),
+        format!("[\n  {first},\n  {second}\n]\n"),
+        format!("[{first},{second}]"),
+    ] {
+        assert_eq!(from_json(&text).unwrap(), want, "{text}");
+    }
+    for (text, words) in [
+        (
+            "{\"a\": 1}\n{\"a\": 1,}",
+            "line 2, column 9: trailing comma",
+        ),
+        ("[{\"a\": 1}", "the list has no end"),
+        ("{\"a\": 1}\n\n7", "line 3, column 1: invalid type"),
+        (
+            "{\"a\": 99999999999999999999}",
+            "line 1, \"a\": 99999999999999999999 does not fit into 64 bits",
+        ),
+    ] {
+        let error = from_json(text).map(drop).unwrap_err();
+        assert!(error.contains(words), "{error}");
+    }
+}
+
+#[test]
+fn text_is_read_in_what_it_was_saved_in() {
+    let want = "id;Straße\n1;Zürich – „Ost“\n";
+    let utf_16 = |mark: &str, order: fn(u16) -> [u8; 2]| -> Vec<u8> {
+        format!("{mark}{want}")
+            .encode_utf16()
+            .flat_map(order)
+            .collect()
+    };
+    let (windows, ..) = encoding_rs::WINDOWS_1252.encode(want);
+    for bytes in [
+        want.as_bytes().to_vec(),
+        format!("\u{feff}{want}").into_bytes(),
+        utf_16("\u{feff}", u16::to_le_bytes),
+        utf_16("\u{feff}", u16::to_be_bytes),
+        utf_16("", u16::to_le_bytes),
+        windows.into_owned(),
+    ] {
+        assert_eq!(
+            encoding::decoded(&bytes, None).unwrap().0,
+            want,
+            "{bytes:?}"
+        );
+    }
+    // One bad byte does not make every other letter one of Windows.
+    let damaged = [want.as_bytes(), b"\xff"].concat();
+    let error = encoding::decoded(&damaged, None).unwrap_err().to_string();
+    assert!(error.starts_with("line 3 is not UTF-8"), "{error}");
+    let error = encoding::decoded(b"a\n\xff", Some("utf-8"))
+        .unwrap_err()
+        .to_string();
+    assert!(error.starts_with("line 2 is not UTF-8"), "{error}");
+}
+
+/// What is written as a table is read back as the same rows.
+#[test]
+fn rows_come_back_from_csv_and_json() {
+    let values = [
+        Value::Null,
+        Value::Text(String::new()),
+        Value::Text("a;b, \"c\"\r\n".to_owned()),
+        Value::Integer(i64::MAX),
+        Value::Real(0.1),
+    ];
+    let out = |form| {
+        let mut out = Vec::new();
+        let mut rows = Rows::new(&mut out, form);
+        rows.columns(&["n", "e", "t", "i", "r"]).unwrap();
+        rows.begin_row();
+        for (index, value) in values.iter().enumerate() {
+            rows.cell(
+                index,
+                match value {
+                    Value::Null => ValueRef::Null,
+                    Value::Integer(integer) => ValueRef::Integer(*integer),
+                    Value::Real(real) => ValueRef::Real(*real),
+                    Value::Text(text) => ValueRef::Text(text.as_bytes()),
+                    Value::Blob(bytes) => ValueRef::Blob(bytes),
+                },
+            );
+        }
+        rows.end_row().unwrap();
+        rows.finish().unwrap();
+        String::from_utf8(out).unwrap()
+    };
+    let text = "replace(replace('a;b, \"c\"\\r\\n','\\n',char(10)),'\\r',char(13))";
+    let sql = from_csv(&out(Form::Csv), None, PLAIN).unwrap();
+    assert!(
+        sql.ends_with(&format!("VALUES(NULL,'',{text},'{}','0.1');\n", i64::MAX)),
+        "{sql}"
+    );
+    for form in [Form::Json, Form::JsonLines] {
+        let sql = from_json(&out(form)).unwrap();
+        assert!(
+            sql.ends_with(&format!("VALUES(NULL,'',{text},{},0.1);\n", i64::MAX)),
+            "{sql}"
+        );
+    }
+}
