@@ -1,5 +1,4 @@
-//! How a command of this program comes to nodes: the token that it presents, given directly or in a file, and whose
-//! certificates it believes.
+//! How a command connects to nodes: the token that it presents, and the authorities that it trusts.
 
 use std::path::{Path, PathBuf};
 use std::time::Duration;
@@ -40,7 +39,7 @@ pub(crate) struct TrustArgs {
     tls_ca: Option<PathBuf>,
 }
 
-/// What the arguments say, once their files are read.
+/// The token and the authorities, read from their files.
 #[derive(Clone, Debug)]
 pub(crate) struct Access {
     token: Option<Secret>,
@@ -118,7 +117,7 @@ pub(crate) fn explain(node: &NodeClient, error: NodeError) -> anyhow::Error {
     anyhow::Error::new(error).context(context)
 }
 
-/// How to present a token, after an error for want of the right one.
+/// Returns a hint on how to present a token, if the error is that a node wanted one.
 pub(crate) fn hint(error: &anyhow::Error) -> Option<&'static str> {
     let kinds = error.chain().filter_map(|cause| cause.downcast_ref());
     let is_refused = kinds

@@ -23,8 +23,8 @@ use std::path::Path;
 use clap::ValueEnum;
 
 pub(crate) use self::from_sql::from_sql;
-pub(crate) use self::row_writer::{Form, Rows};
-pub(crate) use self::script::Written;
+pub(crate) use self::row_writer::{RowFormat, RowWriter};
+pub(crate) use self::script::ScriptFile;
 pub(crate) use self::source::{Source, to_sql};
 pub(crate) use self::table::Table;
 

@@ -25,7 +25,7 @@ use crate::commands::{
     audit, cell, cluster, dev, health, recover, restore, serve, token, transfer, verify, wan,
 };
 
-/// The exit code of `verify` where nothing is known to be damaged and not all could be read.
+/// The exit code of `verify` if it found no damage but could not read everything.
 const EXIT_UNREAD: u8 = 2;
 
 /// A self-hosted, globally replicated edge SQL database in the manner of Cloudflare D1.
@@ -81,7 +81,7 @@ pub fn main() -> ExitCode {
     match run(command) {
         Ok(()) => ExitCode::SUCCESS,
         Err(error) => {
-            // Not through the log: it may never have been started.
+            // Logging may not have been started.
             eprintln!("tidemark: {error:#}");
             if let Some(hint) = access::hint(&error) {
                 eprintln!("{hint}");
@@ -120,7 +120,7 @@ fn run(command: Option<Command>) -> anyhow::Result<()> {
             Some(Command::Wan(args)) => wan::run(args).await,
         }
     });
-    // A read that is still running has nobody left to answer to.
+    // A read that is still running has no client left.
     runtime.shutdown_background();
     done
 }

@@ -2,11 +2,11 @@
 
 use std::process::ExitCode;
 
-/// SQLite's too. What databases free that are closed goes back to the system within seconds, by a thread of
-/// the allocator's own; glibc's keeps it.
+/// SQLite uses this allocator too. Its background thread returns the memory of closed databases to the system within seconds,
+/// which glibc's allocator does not do.
 ///
-/// Of this program, and not of the library: the nodes that tests start have glibc's, since libfiu, which tests put
-/// before the C library, and this allocator wait for each other.
+/// Only the program sets it, not the library. The nodes that tests start use glibc's, because jemalloc deadlocks with libfiu,
+/// which the tests preload.
 #[global_allocator]
 static ALLOCATOR: tikv_jemallocator::Jemalloc = tikv_jemallocator::Jemalloc;
 

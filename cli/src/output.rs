@@ -7,10 +7,10 @@ use comfy_table::{ContentArrangement, Table};
 use indicatif::{ProgressBar, ProgressStyle};
 use tidemark_client::DatabaseInfo;
 
-/// Names that a message has room for.
+/// The number of names that a message lists, at most.
 const NAMED_MAX: usize = 10;
 
-/// The names, the first few of many: `atlas, shop, 7 more`.
+/// Lists the first few names: `blog, shop, 7 more`.
 pub(crate) fn named(databases: &[DatabaseInfo]) -> String {
     let mut names: Vec<String> = databases
         .iter()
@@ -23,10 +23,10 @@ pub(crate) fn named(databases: &[DatabaseInfo]) -> String {
     names.join(", ")
 }
 
-/// Columns of the narrowest terminal that tables are fitted to. Some pretend to have none.
+/// Tables are not fitted to a narrower terminal. Some terminals report a width of zero.
 const TERMINAL_WIDTH_MIN: u16 = 20;
 
-/// An empty table in the shell's looks.
+/// Returns an empty table in the program's style.
 pub(crate) fn blank_table() -> Table {
     let mut table = Table::new();
     table.load_style(UTF8_FULL_CONDENSED);
@@ -47,7 +47,7 @@ pub(crate) fn counted(count: u64, of: &str) -> String {
     }
 }
 
-/// Shown on a terminal, nowhere else.
+/// Returns a progress bar, which is shown only on a terminal.
 pub(crate) fn bytes_bar(doing: &'static str, bytes: u64) -> ProgressBar {
     let style = "{msg} {bar:30} {bytes}/{total_bytes}, {bytes_per_sec}";
     let style = ProgressStyle::with_template(style).expect("a template that is tested");

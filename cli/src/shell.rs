@@ -1,19 +1,18 @@
-//! `tidemark shell`: SQL typed or piped in; out come rows, and where they came from.
+//! `tidemark shell` runs SQL that is typed or piped in, and shows the rows and who served them.
 //!
 //! 1. [`run`] connects and opens a database.
 //! 2. Text comes from `--command`, from a terminal ([`editor`], whole statements), or from a pipe (lines,
 //!    until [`statement::is_complete`]).
-//! 3. [`Console::submit`] does what it says. SQL runs on one connection, in the requests that [`backlog`] makes of it.
+//! 3. [`Console::submit`] does what it says. SQL runs on one connection, in the requests that [`statement_queue`] makes of it.
 //!    A [`dump`] is loaded as a whole.
 //! 4. The answer is written: rows as [`mode`] has them, the rest by [`render`].
 //!
 //! At a terminal an error is shown and the next statement awaited; elsewhere the first one ends the
 //! program with exit code 1.
 
-mod backlog;
+mod command;
 mod completion;
 mod console;
-mod directive;
 mod dump;
 mod editor;
 mod interrupt;
@@ -24,6 +23,7 @@ mod pager;
 mod plan;
 mod render;
 mod statement;
+mod statement_queue;
 
 use std::io::{self, BufRead, BufReader, IsTerminal as _, Write};
 use std::time::Duration;
@@ -32,10 +32,10 @@ use anyhow::{Context as _, bail};
 use tokio::task::spawn_blocking;
 use tokio::time::timeout;
 
-use self::completion::Known;
+use self::command::{Scope, is_dot_command};
+use self::completion::SharedNames;
 use self::console::{Console, Flow, Form};
-use self::directive::{Scope, is_order};
-use self::editor::{Keyboard, Typed, Wanted};
+use self::editor::{LineEditor, Typed, Wanted};
 use self::mode::Mode;
 use crate::access::hint;
 use crate::commands::transfer::Target;
@@ -46,7 +46,7 @@ const GREETING_WAIT: Duration = Duration::from_secs(2);
 /// Bytes of a script that are read at once, if they are there.
 const PIPE_BYTES: usize = 256 << 10;
 
-/// What the shell is told.
+/// The arguments of `tidemark shell`.
 #[derive(clap::Args, Debug)]
 pub(crate) struct Args {
     #[command(flatten)]
@@ -84,7 +84,7 @@ pub(crate) async fn run(args: Args) -> anyhow::Result<()> {
     let interactive = args.commands.is_empty() && io::stdin().is_terminal();
     let form = match (args.json, interactive) {
         (true, _) => Form::Json,
-        (false, true) => Form::Dialogue,
+        (false, true) => Form::Interactive,
         (false, false) => Form::Tables,
     };
     let (target, scope) = (args.target.clone(), args.session);
@@ -95,24 +95,24 @@ pub(crate) async fn run(args: Args) -> anyhow::Result<()> {
     }
     let database = args.target.database();
     let outcome = if interactive {
-        talk(&mut console, database).await
+        run_interactive(&mut console, database).await
     } else {
         console.start(database).await?;
-        obey(&mut console, &args.commands).await
+        run_script(&mut console, &args.commands).await
     };
     let outcome = match outcome {
         Err(error) => Err(console.give_up(error).await),
         Ok(()) => Ok(()),
     };
     match outcome {
-        // Whoever read the rows has seen enough.
+        // The reader of the pipe has seen enough.
         Err(error) if is_broken_pipe(&error) => Ok(()),
         outcome => outcome,
     }
 }
 
-/// A dialogue at a terminal.
-async fn talk(console: &mut Console, database: Option<&str>) -> anyhow::Result<()> {
+/// Runs the shell at a terminal.
+async fn run_interactive(console: &mut Console, database: Option<&str>) -> anyhow::Result<()> {
     let mut out = io::stdout();
     match timeout(GREETING_WAIT, console.greet()).await {
         Ok(Ok(who)) => writeln!(out, "{who}; .help tells what can be done here")?,
@@ -120,18 +120,18 @@ async fn talk(console: &mut Console, database: Option<&str>) -> anyhow::Result<(
         Err(_) => eprintln!("no node has answered in {GREETING_WAIT:?} yet"),
     }
     if let Err(error) = console.start(database).await {
-        complain(&error);
+        print_error(&error);
     }
-    let known = Known::default();
-    console.teach(known.clone());
-    let mut keyboard = Keyboard::open(known).context("open the terminal")?;
+    let known = SharedNames::default();
+    console.enable_completion(known.clone());
+    let mut editor = LineEditor::open(known).context("open the terminal")?;
     loop {
         let (prompt, wanted) = (console.prompt(), console.wanted());
-        // Typing blocks, so it is lent to a thread that may be.
+        // Reading the terminal blocks, so it runs on another thread.
         let typed;
-        (keyboard, typed) = spawn_blocking(move || {
-            let typed = keyboard.read(&prompt, wanted);
-            (keyboard, typed)
+        (editor, typed) = spawn_blocking(move || {
+            let typed = editor.read(&prompt, wanted);
+            (editor, typed)
         })
         .await?;
         match typed.context("read the terminal")? {
@@ -139,7 +139,7 @@ async fn talk(console: &mut Console, database: Option<&str>) -> anyhow::Result<(
                 Ok(Flow::Continue) => {}
                 Ok(Flow::Quit) => return console.end(&mut out).await,
                 Err(error) if is_broken_pipe(&error) => return Err(error),
-                Err(error) => complain(&error),
+                Err(error) => print_error(&error),
             },
             Typed::Dropped => console.forget_question(),
             Typed::End => return console.end(&mut out).await,
@@ -147,15 +147,15 @@ async fn talk(console: &mut Console, database: Option<&str>) -> anyhow::Result<(
     }
 }
 
-fn complain(error: &anyhow::Error) {
+fn print_error(error: &anyhow::Error) {
     eprintln!("error: {error:#}");
     if let Some(hint) = hint(error) {
         eprintln!("{hint}");
     }
 }
 
-/// The given commands, or else what comes through the pipe, up to the first error.
-async fn obey(console: &mut Console, commands: &[String]) -> anyhow::Result<()> {
+/// Runs the given commands, or else standard input, up to the first error.
+async fn run_script(console: &mut Console, commands: &[String]) -> anyhow::Result<()> {
     let mut out = io::stdout();
     console.expect_script();
     if commands.is_empty() {
@@ -204,7 +204,7 @@ async fn read_pipe(
         };
         for line in arrived[..whole].split_inclusive(|byte| *byte == b'\n') {
             let Ok(line) = str::from_utf8(line) else {
-                console.flush(out).await?;
+                console.run_queued(out).await?;
                 bail!("standard input is not UTF-8: .import reads other encodings");
             };
             if take_line(console, &mut text, line, out).await? == Flow::Quit {
@@ -213,17 +213,17 @@ async fn read_pipe(
         }
         arrived.drain(..whole);
         if ended {
-            // The last statement needs no semicolon. Remarks before the end are no statement.
+            // The last statement needs no semicolon. Comments before the end are no statement.
             if !statement::skip_blank(&text).is_empty() {
                 console.take(&text, out).await?;
             }
             return console.end(out).await;
         }
-        console.flush(out).await?;
+        console.run_queued(out).await?;
     }
 }
 
-/// Adds a line to `text`, and hands that over once it is whole statements or an order.
+/// Adds a line to `text`, and hands that over once it is whole statements or a dot command.
 async fn take_line(
     console: &mut Console,
     text: &mut String,
@@ -231,13 +231,13 @@ async fn take_line(
     out: &mut (dyn Write + Send),
 ) -> anyhow::Result<Flow> {
     text.push_str(line);
-    // Orders stand on a line of their own, after remarks perhaps.
-    let order = statement::skip_blank(text);
+    // A dot command has a line of its own, which may follow comments.
+    let command = statement::skip_blank(text);
     let mut flow = Flow::Continue;
     if console.wanted() == Wanted::Line {
         flow = console.submit(text, out).await?;
-    } else if is_order(order) {
-        flow = console.submit(order, out).await?;
+    } else if is_dot_command(command) {
+        flow = console.submit(command, out).await?;
     } else if (line.contains(';') || line.contains("*/")) && statement::is_complete(text) {
         console.take(text, out).await?;
     } else {

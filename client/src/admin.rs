@@ -108,9 +108,9 @@ impl Client {
             .await
     }
 
-    /// Makes a database that begins with what `source`, a name or UUID, holds, or held at a moment. From then on both go
-    /// their own ways. The node may have to copy the whole database first, so the deadline is two minutes instead of the
-    /// client's. Mostly a large branch can be read at once, and its writes wait until it is copied.
+    /// Makes a database that begins with what `source`, a name or UUID, holds, or held at a moment. From then on the two are
+    /// independent. The node may have to copy the whole database first, so the deadline is two minutes instead of the client's.
+    /// Mostly a large branch can be read at once, and its writes wait until it is copied.
     ///
     /// ```no_run
     /// # async fn example(client: tidemark_client::Client) -> Result<(), Box<dyn std::error::Error>> {
@@ -224,7 +224,7 @@ impl Client {
         Ok(())
     }
 
-    /// The account that the node which answers gives of itself.
+    /// Returns the status of the node that answers.
     pub async fn node_status(&self) -> Result<NodeStatus, Error> {
         let path = "/tidemark/v1/status".to_owned();
         self.call(&self.plain(Method::GET, path, Effect::None))
@@ -232,8 +232,8 @@ impl Client {
             .result()
     }
 
-    /// Has the node which answers recompute the checksum of a database, given by name or UUID or as
-    /// `catalogue`, from its pages.
+    /// Makes the node that answers recompute a database's checksum from its pages. The database is given by name or UUID, or as
+    /// `catalogue`.
     pub async fn verify_database(&self, name_or_uuid: &str) -> Result<Verification, Error> {
         let path = format!(
             "/tidemark/v1/databases/{}/verify",

@@ -160,7 +160,7 @@ pub struct Answers<R = RawResult> {
     /// Whether an earlier try of the same request had taken effect and this is its recorded answer, or
     /// what is left of it.
     pub repeated: bool,
-    /// How long nodes waited, what the answer may miss, and why it was handed on, if it was.
+    /// How long nodes waited, what the answer may miss, and why it was forwarded, if it was.
     pub delivered: Delivered,
     /// The id the request was sent under.
     pub request: RequestId,

@@ -26,11 +26,11 @@ pub const CONNECT_WAIT_DEFAULT: Duration = Duration::from_secs(2);
 pub const BACKOFF_MIN_DEFAULT: Duration = Duration::from_millis(20);
 /// Longest wait before another try, unless the server asks for a longer one.
 pub const BACKOFF_MAX_DEFAULT: Duration = Duration::from_secs(1);
-/// Bytes of one answer: above the server's own default bound, so that this one only stops a stranger.
+/// Bytes of one answer: above the server's own default bound, so that it stops only a server that is not a node.
 pub const ANSWER_BYTES_MAX_DEFAULT: usize = 128 << 20;
-/// Time between two looks at the cluster of a client that asks the nearest node.
+/// The time between two rounds of discovery, for a client that asks the nearest node.
 pub const LOOK_EVERY_DEFAULT: Duration = Duration::from_secs(10);
-/// Below this it would be a flood.
+/// More frequent rounds would flood the nodes.
 const LOOK_EVERY_MIN: Duration = Duration::from_millis(100);
 /// Idle connections are given up before a server or a balancer in between is likely to.
 const POOL_IDLE: Duration = Duration::from_secs(30);
@@ -96,9 +96,8 @@ impl ClientBuilder {
     /// it fails again. The first requests go to the node that was given first: [`Client::look_around`] waits for
     /// the first look.
     ///
-    /// Nodes say by `--advertise` where clients reach them. The token goes to whomever the nodes that were given
-    /// name, once it has said that it is that node of their cluster; and unencrypted only if one of those given is
-    /// asked so.
+    /// A node's `--advertise` says where clients reach it. The client sends its token to a discovered address only after a probe
+    /// has confirmed the node and its cluster. It sends the token unencrypted only if one of the given URLs is `http://`.
     pub fn nearest(mut self) -> Self {
         self.nearest = true;
         self
@@ -116,8 +115,8 @@ impl ClientBuilder {
         self
     }
 
-    /// The authorities whose certificates are believed, in PEM, and no others: for a cluster that has its own. Default:
-    /// those of the system. Needs the feature `tls`.
+    /// The authorities to trust, in PEM, and no others: for a cluster that has its own. Default: those of the system. Needs the
+    /// feature `tls`.
     #[cfg(feature = "tls")]
     pub fn root_certificates(mut self, pem: impl Into<Vec<u8>>) -> Self {
         self.root_certificates = Some(pem.into());

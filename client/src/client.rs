@@ -87,7 +87,7 @@ impl Client {
         format!("/client/v4/accounts/{}/d1/database", self.settings.account)
     }
 
-    /// A fresh id, for [`crate::Query::request_id`]: to be kept by whoever may have to ask again.
+    /// Returns a new id for [`crate::Query::request_id`]. Keep it if the request may have to be sent again.
     pub fn new_request_id(&self) -> RequestId {
         let bytes = self.settings.random.bytes16();
         RequestId::new(Builder::from_random_bytes(bytes).into_uuid())
@@ -121,8 +121,8 @@ impl Client {
         &self.settings.nodes
     }
 
-    /// Something from 0 to 1.
-    pub(crate) fn dice(&self) -> f64 {
+    /// Returns a random number from 0 to 1.
+    pub(crate) fn jitter(&self) -> f64 {
         let [a, b, c, d, ..] = self.settings.random.bytes16();
         f64::from(u32::from_le_bytes([a, b, c, d])) / f64::from(u32::MAX)
     }

@@ -20,7 +20,7 @@ use crate::target::{Target, answers};
 use crate::transport::Reply;
 
 /// The pause before the client asks again for an outcome that the node did not know.
-const DOUBT_PAUSE: Duration = Duration::from_millis(200);
+const RETRY_PAUSE: Duration = Duration::from_millis(200);
 
 /// A connection to a database, as SQLite has them.
 ///
@@ -156,8 +156,8 @@ impl Connection {
             error.is_some_and(Error::may_have_happened)
         };
         let mut best = ask().await?;
-        while is_in_doubt(&best) && Instant::now() + DOUBT_PAUSE < until {
-            sleep(DOUBT_PAUSE).await;
+        while is_in_doubt(&best) && Instant::now() + RETRY_PAUSE < until {
+            sleep(RETRY_PAUSE).await;
             let Ok(Ok(again)) = tokio::time::timeout_at(until, ask()).await else {
                 break;
             };

@@ -77,10 +77,10 @@
 //! # }
 //! ```
 //!
-//! With [`ClientBuilder::nearest`] the URLs that are given are a beginning: from there the client learns which
-//! nodes the cluster has, measures how far they are, and asks the nearest that is healthy. It turns to the next
-//! when that fails, and comes back once it answers again. Sessions keep what they promise meanwhile, as their
-//! bookmark goes along. An address that leads nowhere, or to somebody else, is not used and gets no token.
+//! With [`ClientBuilder::nearest`] the client starts from the given URLs. It learns which nodes the cluster has, measures how far
+//! they are, and asks the nearest that is healthy. It turns to the next when that fails, and comes back once it answers again.
+//! Sessions keep what they promise meanwhile, as their bookmark goes along. An address that leads nowhere, or to a different
+//! node, is not used and gets no token.
 //!
 //! # Operating a cluster
 //!
@@ -95,22 +95,22 @@
 
 mod admin;
 mod answer;
-mod atlas;
+mod answer_stream;
 mod builder;
 mod client;
 mod connection;
 mod database;
+mod discovery;
 mod error;
 mod exact;
 mod hrana;
 mod liveness;
 mod node_client;
+mod node_selection;
 mod nodes;
 mod query;
 mod row;
 mod session;
-mod stream;
-mod survey;
 mod target;
 #[cfg(feature = "tls")]
 mod tls;
@@ -133,6 +133,7 @@ pub use tidemark_protocol::{Delivered, FailureKind, OnMiss, RequestId, Statement
 
 pub use crate::admin::{DatabaseInfo, NewDatabase};
 pub use crate::answer::{Answers, Meta, Outcome, QueryResult, RawResult, ServedBy};
+pub use crate::answer_stream::AnswerStream;
 pub use crate::builder::{
     ACCOUNT_DEFAULT, ANSWER_BYTES_MAX_DEFAULT, BACKOFF_MAX_DEFAULT, BACKOFF_MIN_DEFAULT,
     CONNECT_WAIT_DEFAULT, ClientBuilder, LOOK_EVERY_DEFAULT,
@@ -146,7 +147,6 @@ pub use crate::node_client::{AuditQuery, NodeClient, NodeError, Rejection};
 pub use crate::nodes::KnownNode;
 pub use crate::query::{Batch, Query};
 pub use crate::session::{Session, SessionStart};
-pub use crate::stream::AnswerStream;
 pub use crate::transaction::Transaction;
 pub use crate::transfer::{ExportFrom, ExportRequest, ImportRequest, JobReport, JobStatus};
 pub use crate::unread::{UnreadResult, UnreadRows};

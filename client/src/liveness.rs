@@ -1,9 +1,8 @@
 //! Whether a node that takes its time still lives.
 //!
-//! A machine that lost its power or its network says nothing when it goes: a request on an open connection to
-//! it would hang until its deadline, with other nodes at hand. So a node that is silent is asked for a sign of
-//! life beside the request; one that gives it may take as long as it wants. So may one that takes no more connections:
-//! it stops in order, and answers what it has.
+//! A machine that loses its power or network closes no connections. A request to it would hang until its deadline, although other
+//! nodes could answer. So the client checks the health of a silent node beside the request. It keeps waiting if the node answers
+//! that check, or if it refuses the connection: such a node is stopping, and finishes its requests.
 
 use std::error::Error as _;
 use std::io;
@@ -11,25 +10,25 @@ use std::time::Duration;
 
 use tokio::time::sleep;
 
-use crate::atlas::NodeUrl;
 use crate::client::Client;
+use crate::node_selection::NodeUrl;
 
-/// Silence before a sign of life is asked for, and the pause before the next.
+/// The silence before a health check, and the pause between two checks.
 const SILENCE: Duration = Duration::from_millis(500);
-/// Time for it to come: a round trip around the world, and a connection.
-const LIFE_WAIT: Duration = Duration::from_secs(1);
+/// How long a health check may take: a connection and a round trip around the world.
+const HEALTH_WAIT: Duration = Duration::from_secs(1);
 
 impl Client {
     /// Resolves when the node gives no sign of life, if there are others to turn to.
-    pub(crate) async fn gone(&self, node: &NodeUrl) {
+    pub(crate) async fn until_dead(&self, node: &NodeUrl) {
         if self.nodes().count() < 2 {
             return std::future::pending().await;
         }
         let url = format!("{node}/health");
         loop {
             sleep(SILENCE).await;
-            // Any answer is one, and it needs no token.
-            let question = self.http().get(&url).timeout(LIFE_WAIT);
+            // Any answer proves that the node is alive, so no token is needed.
+            let question = self.http().get(&url).timeout(HEALTH_WAIT);
             if question.send().await.is_err_and(|error| is_silence(&error)) {
                 return;
             }

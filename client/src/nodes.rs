@@ -9,28 +9,28 @@ use parking_lot::{Mutex, MutexGuard};
 use tidemark_protocol::node::Role;
 use tokio::time::Instant;
 
-use crate::atlas::{Atlas, NodeUrl, Place};
+use crate::node_selection::{Candidate, NodeSelection, NodeUrl};
 
-/// Whom to ask.
+/// How the client chooses a node.
 pub(crate) enum Nodes {
-    /// One after the other, as they were given.
+    /// The client asks the nodes in the given order.
     InOrder {
-        /// At least one.
+        /// There is at least one URL.
         urls: Vec<NodeUrl>,
-        /// Index of the node to ask first: the last one that was no disappointment.
+        /// The index of the node to ask. It advances when that node fails.
         preferred: AtomicUsize,
     },
-    /// The nearest.
+    /// The client asks the nearest node.
     Nearest(Nearest),
 }
 
-/// What is known, and who may look for more.
+/// The state of a client that asks the nearest node.
 pub(crate) struct Nearest {
-    /// A std mutex: held for a few comparisons, never across an await.
-    atlas: Mutex<Atlas>,
-    /// One look at a time.
-    pub(crate) turn: Arc<tokio::sync::Mutex<()>>,
-    /// Whether nodes may be asked without encryption: as some of those that were given are.
+    /// This is held for a few comparisons, and never across an await.
+    selection: Mutex<NodeSelection>,
+    /// A round of discovery holds this lock.
+    pub(crate) round_lock: Arc<tokio::sync::Mutex<()>>,
+    /// Whether discovered nodes may be asked without encryption. They may if a given node is.
     pub(crate) plain: bool,
 }
 
@@ -40,9 +40,9 @@ pub(crate) struct Nearest {
 pub struct KnownNode {
     /// Its base URL.
     pub url: String,
-    /// Its region, once somebody has told.
+    /// Its region, if known.
     pub region: Option<String>,
-    /// Its part, once somebody has told.
+    /// Its role, if known.
     pub role: Option<Role>,
     /// How long a small question to it takes, smoothed. `None`: it was never reached.
     pub round_trip: Option<Duration>,
@@ -60,13 +60,13 @@ impl Nodes {
         }
     }
 
-    /// `every`: time between two looks at the cluster.
+    /// `every` is the time between two rounds of discovery.
     pub(crate) fn nearest(urls: Vec<String>, every: Duration) -> Self {
         let plain = urls.iter().any(|url| url.starts_with("http:"));
-        let atlas = Atlas::new(urls.into_iter().map(Into::into), every);
+        let selection = NodeSelection::new(urls.into_iter().map(Into::into), every);
         Self::Nearest(Nearest {
-            atlas: Mutex::new(atlas),
-            turn: Arc::default(),
+            selection: Mutex::new(selection),
+            round_lock: Arc::default(),
             plain,
         })
     }
@@ -77,21 +77,21 @@ impl Nodes {
             Self::InOrder { urls, preferred } => {
                 Arc::clone(&urls[preferred.load(Ordering::Relaxed)])
             }
-            Self::Nearest(nearest) => Arc::clone(nearest.atlas().current()),
+            Self::Nearest(nearest) => Arc::clone(nearest.selection().current()),
         }
     }
 
-    /// How many there are to turn to, that one included.
+    /// Counts the nodes that a request can try, including the preferred one.
     pub(crate) fn count(&self) -> usize {
         match self {
             Self::InOrder { urls, .. } => urls.len(),
-            Self::Nearest(nearest) => nearest.atlas().promising(),
+            Self::Nearest(nearest) => nearest.selection().reachable_count(),
         }
     }
 
-    /// Turns to another node than `node`, unless another request has already turned away from it. `crowded`: it has
-    /// too much to do, or the primary behind it has. `dice` is from 0 to 1.
-    pub(crate) fn disappointed(&self, node: &NodeUrl, crowded: bool, dice: f64) {
+    /// Switches away from `node`, unless another request has done so. `is_overloaded` means that the node, or the primary behind
+    /// it, has too much to do. `jitter` is from 0 to 1.
+    pub(crate) fn record_failure(&self, node: &NodeUrl, is_overloaded: bool, jitter: f64) {
         match self {
             Self::InOrder { urls, preferred } => {
                 let Some(at) = urls.iter().position(|url| url == node) else {
@@ -100,17 +100,21 @@ impl Nodes {
                 let next = (at + 1) % urls.len();
                 let _ = preferred.compare_exchange(at, next, Ordering::Relaxed, Ordering::Relaxed);
             }
-            // All nodes hand on to one primary: the way there would only be longer.
-            Self::Nearest(_) if crowded => {}
-            Self::Nearest(nearest) => nearest.atlas().disappointed(node, Instant::now(), dice),
+            // All nodes forward to the same primary, so another node would only be slower.
+            Self::Nearest(_) if is_overloaded => {}
+            Self::Nearest(nearest) => {
+                nearest
+                    .selection()
+                    .record_failure(node, Instant::now(), jitter)
+            }
         }
     }
 
-    /// `node` has answered well.
-    pub(crate) fn pleased(&self, node: &NodeUrl) {
+    /// Records that `node` answered a request.
+    pub(crate) fn record_success(&self, node: &NodeUrl) {
         match self {
             Self::InOrder { .. } => {}
-            Self::Nearest(nearest) => nearest.atlas().pleased(node),
+            Self::Nearest(nearest) => nearest.selection().record_success(node),
         }
     }
 
@@ -131,15 +135,15 @@ impl Nodes {
             }
             Self::Nearest(nearest) => {
                 let now = Instant::now();
-                let seen = |place: &Place| KnownNode {
-                    url: place.url.to_string(),
-                    region: place.region.as_ref().map(ToString::to_string),
-                    role: place.role,
-                    round_trip: place.round_trip,
-                    fit: place.is_fit(now),
-                    asked: place.url == asked,
+                let seen = |candidate: &Candidate| KnownNode {
+                    url: candidate.url.to_string(),
+                    region: candidate.region.as_ref().map(ToString::to_string),
+                    role: candidate.role,
+                    round_trip: candidate.round_trip,
+                    fit: candidate.is_fit(now),
+                    asked: candidate.url == asked,
                 };
-                let mut known: Vec<_> = nearest.atlas().places().iter().map(seen).collect();
+                let mut known: Vec<_> = nearest.selection().candidates().iter().map(seen).collect();
                 let far = |node: &KnownNode| node.round_trip.unwrap_or(Duration::MAX);
                 known.sort_by_key(|node| (!node.fit, far(node)));
                 known
@@ -149,8 +153,8 @@ impl Nodes {
 }
 
 impl Nearest {
-    pub(crate) fn atlas(&self) -> MutexGuard<'_, Atlas> {
-        self.atlas.lock()
+    pub(crate) fn selection(&self) -> MutexGuard<'_, NodeSelection> {
+        self.selection.lock()
     }
 }
 

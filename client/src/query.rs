@@ -9,13 +9,13 @@ use tidemark_protocol::contract::Past;
 use tidemark_protocol::{Freshness, OnMiss, RequestId, Statement, Value};
 
 use crate::answer::{Answers, Outcome, QueryResult, RawResult};
+use crate::answer_stream::AnswerStream;
 use crate::error::Error;
-use crate::stream::AnswerStream;
 use crate::target::{Options, Target};
 use crate::unread::UnreadResult;
 
-/// What both take that says how they run.
-macro_rules! how_it_runs {
+/// The methods that set the options of a [`Query`] or a [`Batch`].
+macro_rules! request_options {
     () => {
         /// How long it may take, retries included, at most 120 s. The client's own setting otherwise.
         pub fn deadline(mut self, deadline: Duration) -> Self {
@@ -114,7 +114,7 @@ impl Query {
         self
     }
 
-    how_it_runs!();
+    request_options!();
 
     /// All rows, as `T`: a struct by column name, a tuple by place, anything else from the only column.
     pub async fn all<T: DeserializeOwned>(self) -> Result<QueryResult<T>, Error> {
@@ -189,13 +189,13 @@ impl Batch {
         }
     }
 
-    /// Of one text, which may have several statements.
+    /// Creates a batch from one text, which may have several statements.
     pub(crate) fn of_text(target: &Target, sql: String) -> Self {
         let params = Vec::new();
         Self::new(target, [Statement { sql, params }])
     }
 
-    how_it_runs!();
+    request_options!();
 
     /// Runs it, and leaves its rows to be read one at a time: for results that are too large to be held as values.
     pub async fn unread(self) -> Result<Answers<UnreadResult>, Error> {

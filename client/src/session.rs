@@ -101,7 +101,7 @@ impl Session {
         match work(&mut transaction).await {
             Ok(done) => transaction.commit().await.map(|()| done),
             Err(error) => {
-                // Why it failed is what matters. A node that did not hear of it undoes it by itself.
+                // Report the first error. If the rollback does not arrive, the node rolls back by itself.
                 let _ = transaction.roll_back().await;
                 Err(error)
             }
@@ -117,8 +117,8 @@ impl Session {
         Arc::clone(&self.state)
     }
 
-    /// The newest state this session has seen, as text: to be handed to whoever shall read on from it.
-    /// `None` before the first answer of a session that did not start from a bookmark.
+    /// The newest state this session has seen, as text: another session can start from it. `None` before the first answer of a
+    /// session that did not start from a bookmark.
     pub fn bookmark(&self) -> Option<String> {
         self.state.newest()
     }
@@ -130,7 +130,7 @@ pub(crate) struct SessionState {
     start: SessionStart,
     /// The greatest bookmark seen. Text order is age order.
     ///
-    /// A std mutex: held for a comparison, never across an await.
+    /// The lock is held for one comparison, and never across an await.
     newest: Mutex<Option<String>>,
 }
 

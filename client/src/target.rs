@@ -13,15 +13,15 @@ use tidemark_protocol::headers::{BOOKMARK, DELIVERED, ON_MISS, READ, REPEATED, S
 use tidemark_protocol::{Freshness, OnMiss, RequestId, Statement, Value};
 
 use crate::answer::{Answers, StatementResult};
+use crate::answer_stream::{self, AnswerStream, BEGINNING_BYTES};
 use crate::client::{Client, path_segment};
 use crate::error::Error;
 use crate::exact::ExactJson;
 use crate::session::SessionState;
-use crate::stream::{self, AnswerStream, BEGINNING_BYTES};
 use crate::transport::{Call, Effect, Reply};
 use crate::unread::UnreadResult;
 
-/// What one request says for itself; the client's settings fill the rest.
+/// The options of one request. The client's settings supply the defaults.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub(crate) struct Options {
     pub(crate) deadline: Option<Duration>,
@@ -85,7 +85,7 @@ impl Target {
         Ok(answers(request, &reply, results))
     }
 
-    /// The same, with rows that are still text.
+    /// Like [`Self::run`], but leaves the rows as text.
     pub(crate) async fn run_unread(
         &self,
         statements: &[Statement],
@@ -96,7 +96,7 @@ impl Target {
         Ok(answers(request, &reply, results))
     }
 
-    /// The same, with an answer that is still on its way.
+    /// Like [`Self::run`], but returns while the answer is still arriving.
     pub(crate) async fn run_stream(
         &self,
         statements: &[Statement],
@@ -106,7 +106,7 @@ impl Target {
         let rest = reply.rest.take().map(|rest| {
             let left = self.client.answer_bytes_max() - reply.body().len();
             let wait = options.deadline.unwrap_or_else(|| self.client.deadline());
-            stream::carry(rest, left, wait)
+            answer_stream::receive_rest(rest, left, wait)
         });
         let so_far = answers(request, &reply, Vec::new());
         Ok(AnswerStream::new(so_far, reply.body().clone(), rest))

@@ -1,4 +1,4 @@
-//! Whose certificates a client believes.
+//! Chooses the authorities that a client trusts.
 
 use reqwest::{Certificate, Client, ClientBuilder};
 use rustls::crypto::CryptoProvider;
@@ -7,19 +7,19 @@ use tidemark_protocol::with_causes;
 
 use crate::error::Error;
 
-/// Which authorities a client needs that is given none.
+/// Whether a client without root certificates of its own needs those of the system.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) enum Need {
     /// It is given `https://` URLs.
     Sure,
-    /// It may be told of such.
+    /// It may discover `https://` URLs.
     Perhaps,
     /// It speaks plain HTTP alone.
     None,
 }
 
-/// A client that believes these authorities, or else the system's. Those are read at once, which takes some milliseconds,
-/// and there may be none: it is an error only where they are sure to be needed.
+/// Builds a client that trusts `roots`, or else the system's authorities. Reading those takes some milliseconds, and there may be
+/// none. That is an error only if they are certainly needed.
 pub(crate) fn build(
     http: impl Fn() -> ClientBuilder,
     roots: Option<&[u8]>,

@@ -1,8 +1,7 @@
-//! Transactions that stay open while the program thinks.
+//! Interactive transactions, which stay open between requests.
 //!
-//! They go the way that libSQL's clients go: a stream whose baton names the transaction. The baton of each answer is good
-//! for one request, so a try that is repeated does nothing twice, and a COMMIT that is asked for again is answered by
-//! what became of it.
+//! They use the protocol of libSQL's clients: a stream whose baton names the transaction. Each baton is valid for one request. So
+//! a repeated try does nothing twice, and a repeated COMMIT gets the outcome of the first.
 
 use serde_json::{Value as Json, json};
 use tidemark_protocol::{Statement, Value};
@@ -39,7 +38,7 @@ use crate::target::Target;
 #[must_use = "a transaction that is dropped is undone"]
 pub struct Transaction {
     target: Target,
-    /// For the next request. `None`: it is over.
+    /// The baton for the next request. It is `None` once the transaction has ended.
     baton: Option<String>,
     /// A statement has ended it, such as an `INSERT OR ROLLBACK` that failed.
     has_ended: bool,

@@ -1,10 +1,11 @@
-//! One call: tries, waits between them, and the judgement what each failed try means.
+//! Sends one call, with retries, and decides what each failed try means.
 //!
 //! 1. [`Client::call`] sends the call under one request id to the preferred node.
-//! 2. A try that fails becomes a [`Miss`]: did the request reach anybody, and may it have taken effect?
-//! 3. Misses that can do no harm are tried again until the deadline: at once at the next node if the
-//!    connection was refused or the node cannot do it, after a growing, jittered wait once all were asked and
-//!    otherwise, and then never before `Retry-After`. The last node that answered well is asked first next time.
+//! 2. A try that fails becomes a [`FailedAttempt`]: it records whether the request was sent, and whether it may have taken
+//!    effect.
+//! 3. A retryable failure is retried until the deadline. If the connection was refused or the node is unavailable, the next node
+//!    is asked at once. Otherwise, and once all nodes were asked, the client waits for a growing, jittered pause, and at least
+//!    for `Retry-After`. The last node that answered is asked first next time.
 //! 4. What is left at the end is an [`Error`].
 //!
 //! Invariant: once a try ended in doubt, only a success settles it. A later refusal says nothing about
@@ -13,8 +14,8 @@
 //! A session learns of the state that a try led to as soon as the head of the answer is there: a body that
 //! breaks off or is too long loses the rows, never the session's place.
 //!
-//! Trap: a 5xx without `tidemark-failure` comes from something between us and the node, and promises
-//! nothing. Only the node's own failures do, which their codes (79xx) tell where the header was lost.
+//! A 5xx without `tidemark-failure` comes from a proxy, and does not prove that nothing happened. If the header was lost, an
+//! error code of 79xx still identifies a node's own failure.
 
 use std::ops::RangeInclusive;
 use std::sync::Arc;
@@ -32,15 +33,14 @@ use tidemark_protocol::headers::{BOOKMARK, DEADLINE, FAILURE, REQUEST_ID};
 use tidemark_protocol::{FailureKind, RequestId, with_causes};
 use tokio::time::{Instant, sleep, timeout};
 
-use crate::atlas::NodeUrl;
 use crate::client::Client;
 use crate::error::Error;
+use crate::node_selection::NodeUrl;
 use crate::session::SessionState;
 
 /// A try with less time than this would sooner end in doubt than in an answer, so it is not made.
 const TRY_MIN: Duration = Duration::from_millis(20);
-/// The server is told a tenth less than what is left, so that its own verdict still arrives, but never
-/// less by more than this.
+/// The server's deadline is a tenth shorter than the client's, so that its verdict still arrives. The margin is at most this.
 const ANSWER_TRIP_MAX: Duration = Duration::from_millis(500);
 /// Error codes of Tidemark's own, each of one kind.
 const OWN_CODES: RangeInclusive<u32> = 7900..=7999;
@@ -50,7 +50,7 @@ const FOREIGN_TEXT_MAX: usize = 200;
 /// Whether a call can change anything.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) enum Effect {
-    /// A mere question: a lost answer leaves no doubt behind.
+    /// It only reads, so a lost answer leaves no doubt.
     None,
     /// It may write.
     Possible,
@@ -68,7 +68,7 @@ pub(crate) struct Call {
     pub(crate) effect: Effect,
     /// The session that it is a part of.
     pub(crate) session: Option<Arc<SessionState>>,
-    /// Bytes of a success that are waited for; what comes behind them is [`Reply::rest`].
+    /// The bytes of a successful answer to wait for. The remainder is in [`Reply::rest`].
     pub(crate) enough: usize,
 }
 
@@ -83,7 +83,7 @@ pub(crate) struct Reply {
 }
 
 impl Reply {
-    /// Of a first try.
+    /// Creates the reply to a first try.
     pub(crate) fn new(headers: HeaderMap, body: Bytes) -> Self {
         Self {
             headers,
@@ -122,29 +122,29 @@ pub(crate) struct Success<T> {
 
 /// A try without an answer.
 #[derive(Debug)]
-struct Miss {
+struct FailedAttempt {
     error: Error,
     /// The node that was asked.
     node: NodeUrl,
     /// How far the request came.
-    reach: Reach,
+    delivery: Delivery,
 }
 
-impl Miss {
+impl FailedAttempt {
     /// Whether another node may well do better, and nothing happened here.
-    fn is_this_nodes_affair(&self) -> bool {
+    fn may_try_next_node(&self) -> bool {
         let unable = matches!(
             self.error.kind(),
             Some(FailureKind::Unavailable | FailureKind::Damaged)
         );
-        self.reach == Reach::Nobody || (self.reach == Reach::Answered && unable)
+        self.delivery == Delivery::NotSent || (self.delivery == Delivery::Answered && unable)
     }
 }
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-enum Reach {
-    /// No connection: nobody saw it.
-    Nobody,
+enum Delivery {
+    /// No connection was made.
+    NotSent,
     /// It was sent, or may have been.
     Sent,
     /// A node answered with a failure.
@@ -165,43 +165,44 @@ impl Client {
             .build();
         let (mut attempts, mut hops) = (0, 0);
         let mut doubt = None;
-        // The longest that a node has asked us to stay away, in this round through all of them.
-        let mut told = Duration::ZERO;
+        // The longest that a node has asked the client to wait, in this round through all of them.
+        let mut retry_after_max = Duration::ZERO;
 
         let error = loop {
             // Before each try, or a long call would never learn which nodes are dead.
-            self.look_around_if_due();
+            self.discover_if_due();
             attempts += 1;
-            let miss = match self.attempt(call, until, attempts).await {
+            let failed = match self.attempt(call, until, attempts).await {
                 Ok(reply) => return Ok(reply),
-                Err(miss) => miss,
+                Err(failed) => failed,
             };
-            if !miss.error.kind().is_some_and(|kind| kind.retryable()) {
-                break miss.error;
+            if !failed.error.kind().is_some_and(|kind| kind.retryable()) {
+                break failed.error;
             }
-            if let Error::Unknown { reason, .. } = &miss.error {
+            if let Error::Unknown { reason, .. } = &failed.error {
                 doubt = Some(reason.clone());
             }
-            let crowded = miss.error.kind() == Some(FailureKind::Overloaded);
-            self.nodes().disappointed(&miss.node, crowded, self.dice());
-            told = told.max(retry_after(&miss.error));
+            let is_overloaded = failed.error.kind() == Some(FailureKind::Overloaded);
+            self.nodes()
+                .record_failure(&failed.node, is_overloaded, self.jitter());
+            retry_after_max = retry_after_max.max(retry_after(&failed.error));
             let grown = waits.next().unwrap_or(wait_max);
-            let wait = if miss.is_this_nodes_affair() && hops + 1 < self.nodes().count() {
+            let wait = if failed.may_try_next_node() && hops + 1 < self.nodes().count() {
                 hops += 1;
                 Duration::ZERO
             } else {
                 hops = 0;
-                grown.max(std::mem::take(&mut told))
+                grown.max(std::mem::take(&mut retry_after_max))
             };
             if !leaves_a_try(wait) {
-                break miss.error;
+                break failed.error;
             }
-            tracing::debug!(request = %call.request, node = %miss.node, ?wait, error = %miss.error,
+            tracing::debug!(request = %call.request, node = %failed.node, ?wait, error = %failed.error,
                 "try failed, trying again");
             sleep(wait).await;
             // A busy program wakes late.
             if !leaves_a_try(Duration::ZERO) {
-                break miss.error;
+                break failed.error;
             }
         };
         Err(match (error, doubt) {
@@ -213,13 +214,18 @@ impl Client {
         })
     }
 
-    async fn attempt(&self, call: &Call, until: Instant, attempts: u32) -> Result<Reply, Miss> {
+    async fn attempt(
+        &self,
+        call: &Call,
+        until: Instant,
+        attempts: u32,
+    ) -> Result<Reply, FailedAttempt> {
         let node = self.nodes().preferred();
         let left = until.saturating_duration_since(Instant::now());
-        let miss = |reach, error| Miss {
+        let failed = |delivery, error| FailedAttempt {
             error,
             node: Arc::clone(&node),
-            reach,
+            delivery,
         };
         let lost = |reason: String| {
             let error = match call.effect {
@@ -229,7 +235,7 @@ impl Client {
                     reason,
                 },
             };
-            miss(Reach::Sent, error)
+            failed(Delivery::Sent, error)
         };
 
         let exchange = async {
@@ -237,11 +243,11 @@ impl Client {
                 Ok(response) => response,
                 Err(error) if error.is_builder() => {
                     let reason = format!("write request: {}", with_causes(&error));
-                    return Err(miss(Reach::Nobody, Error::config(reason)));
+                    return Err(failed(Delivery::NotSent, Error::config(reason)));
                 }
                 Err(error) if error.is_connect() => {
                     let error = Error::failed(FailureKind::Unavailable, with_causes(&error));
-                    return Err(miss(Reach::Nobody, error));
+                    return Err(failed(Delivery::NotSent, error));
                 }
                 Err(error) => return Err(lost(with_causes(&error))),
             };
@@ -259,27 +265,29 @@ impl Client {
             };
             match self.read_until(&mut response, enough).await {
                 Ok((body, has_ended)) if status.is_success() => {
-                    self.nodes().pleased(&node);
+                    self.nodes().record_success(&node);
                     Ok(Reply {
                         attempts,
                         rest: (!has_ended).then_some(response),
                         ..Reply::new(headers, body)
                     })
                 }
-                Ok((body, _)) => Err(miss(
-                    Reach::Answered,
+                Ok((body, _)) => Err(failed(
+                    Delivery::Answered,
                     failure(call, status, &headers, &body),
                 )),
                 // A failure is in the header as well; its text is all that was lost.
-                Err(ReadError::Broken(_)) if headers.contains_key(FAILURE) => {
-                    Err(miss(Reach::Answered, failure(call, status, &headers, &[])))
-                }
+                Err(ReadError::Broken(_)) if headers.contains_key(FAILURE) => Err(failed(
+                    Delivery::Answered,
+                    failure(call, status, &headers, &[]),
+                )),
                 Err(ReadError::Broken(reason)) => Err(lost(reason)),
-                Err(ReadError::TooLong { .. }) if !status.is_success() => {
-                    Err(miss(Reach::Answered, failure(call, status, &headers, &[])))
-                }
-                Err(ReadError::TooLong { max }) => Err(miss(
-                    Reach::Answered,
+                Err(ReadError::TooLong { .. }) if !status.is_success() => Err(failed(
+                    Delivery::Answered,
+                    failure(call, status, &headers, &[]),
+                )),
+                Err(ReadError::TooLong { max }) => Err(failed(
+                    Delivery::Answered,
                     Error::decode(format!("answer exceeds the client's limit of {max} bytes")),
                 )),
             }
@@ -287,7 +295,7 @@ impl Client {
         let exchange = async {
             tokio::select! {
                 outcome = exchange => outcome,
-                () = self.gone(&node) => Err(lost("the node gives no sign of life".to_owned())),
+                () = self.until_dead(&node) => Err(lost("the node gives no sign of life".to_owned())),
             }
         };
         match timeout(left, exchange).await {
@@ -295,7 +303,9 @@ impl Client {
             Err(_) => {
                 let reason = format!("no answer within {left:?}");
                 Err(match call.effect {
-                    Effect::None => miss(Reach::Sent, Error::failed(FailureKind::Deadline, reason)),
+                    Effect::None => {
+                        failed(Delivery::Sent, Error::failed(FailureKind::Deadline, reason))
+                    }
                     Effect::Possible => lost(reason),
                 })
             }
@@ -303,15 +313,15 @@ impl Client {
     }
 
     fn request(&self, call: &Call, node: &NodeUrl, left: Duration) -> reqwest::RequestBuilder {
-        let told = left
+        let for_node = left
             .saturating_sub((left / 10).min(ANSWER_TRIP_MAX))
             .min(DEADLINE_MAX);
-        let told_ms = told.as_millis().max(1);
+        let deadline_ms = for_node.as_millis().max(1);
         let mut request = self
             .http()
             .request(call.method.clone(), format!("{node}{}", call.path))
             .headers(call.headers.clone())
-            .header(DEADLINE, format!("{told_ms}ms"))
+            .header(DEADLINE, format!("{deadline_ms}ms"))
             .header(REQUEST_ID, call.request.to_string());
         if let Some(token) = self.authorization() {
             request = request.header(reqwest::header::AUTHORIZATION, token);

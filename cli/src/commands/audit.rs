@@ -45,7 +45,7 @@ pub(crate) struct Args {
     json: bool,
 }
 
-/// An entry, and whose it is.
+/// An entry, and the node that recorded it.
 #[derive(Serialize, Debug)]
 struct Line<'a> {
     node: &'a str,

@@ -1,8 +1,7 @@
-//! `tidemark cell`: look at a cell, have a member leave, have the leader hand over.
+//! `tidemark cell` shows a cell, removes a member, or makes the leader hand over.
 //!
-//! Looking needs what any client needs; changing needs the cluster secret. Any member may be named: one that
-//! does not lead says who does. A change is asked for again until it is done or the deadline has passed; asking
-//! twice does no harm.
+//! The status needs a client's token, and a change needs the cluster secret. Any member may be named, since a follower names the
+//! leader. A change is retried until the deadline, and repeating it does no harm.
 
 mod leader;
 mod regions;
@@ -17,14 +16,14 @@ use tidemark_client::NodeStatus;
 use tidemark_host::Deadline;
 use tidemark_protocol::NodeId;
 use tidemark_protocol::cell::{CellStatus, RemoveRequest, TransferRequest};
-use tidemark_server::config::{GivenId, Secret};
+use tidemark_server::config::{HexNodeId, Secret};
 use tokio::time::timeout;
 
 use self::leader::Leader;
 use self::table::show;
 use crate::access::{Access, TokenArgs, TrustArgs, first_secret};
 
-/// Time one node may take to tell its status.
+/// How long one node may take to report its status.
 const STATUS_WAIT: Duration = Duration::from_secs(3);
 
 /// What to do with a cell.
@@ -61,7 +60,7 @@ struct StatusArgs {
 struct RemoveArgs {
     /// The member, hexadecimal
     #[arg(value_name = "ID")]
-    node: GivenId,
+    node: HexNodeId,
 
     /// DANGEROUS: even if fewer than half of those who stay are alive. The cell may then stop taking writes
     #[arg(long)]
@@ -78,7 +77,7 @@ struct RemoveArgs {
 struct TransferArgs {
     /// To this voter, hexadecimal [default: to the one that has most]
     #[arg(value_name = "ID")]
-    to: Option<GivenId>,
+    to: Option<HexNodeId>,
 
     #[command(flatten)]
     members: MembersArgs,
@@ -148,7 +147,7 @@ pub(crate) async fn run(args: Args) -> anyhow::Result<()> {
 
 async fn status(args: StatusArgs) -> anyhow::Result<()> {
     let access = args.token.access()?;
-    let (status, cell) = look(&args.members.urls, &access).await?;
+    let (status, cell) = find_status(&args.members.urls, &access).await?;
     let mut out = std::io::stdout();
     if args.json {
         writeln!(out, "{}", serde_json::to_string_pretty(&cell)?)?;
@@ -158,8 +157,8 @@ async fn status(args: StatusArgs) -> anyhow::Result<()> {
     Ok(())
 }
 
-/// The cell as its leader sees it; as somebody else does, if the leader cannot be asked.
-async fn look(urls: &[String], access: &Access) -> anyhow::Result<(NodeStatus, CellStatus)> {
+/// Returns the leader's view of the cell, or another member's if the leader does not answer.
+async fn find_status(urls: &[String], access: &Access) -> anyhow::Result<(NodeStatus, CellStatus)> {
     let mut found = None;
     let mut problems = Vec::new();
     for url in urls {
@@ -193,7 +192,7 @@ async fn ask(url: &str, access: &Access) -> anyhow::Result<(NodeStatus, CellStat
 }
 
 async fn remove(args: RemoveArgs) -> anyhow::Result<()> {
-    let GivenId(node) = args.node;
+    let HexNodeId(node) = args.node;
     let request = RemoveRequest {
         node,
         force: args.force,
@@ -214,7 +213,7 @@ async fn remove(args: RemoveArgs) -> anyhow::Result<()> {
 
 async fn transfer(args: TransferArgs) -> anyhow::Result<()> {
     let request = TransferRequest {
-        to: args.to.map(|GivenId(node)| node),
+        to: args.to.map(|HexNodeId(node)| node),
     };
     let leader = args.access.leader(args.members)?;
     let answer = leader

@@ -1,4 +1,4 @@
-//! `tidemark cluster`: what the nodes of a secure cluster need before they start, made without any server.
+//! `tidemark cluster` creates the keys, certificates and configuration of a secure cluster. It needs no running node.
 
 mod authority;
 mod folder;
@@ -16,7 +16,7 @@ use tidemark_server::config::REGION_DEFAULT;
 use tidemark_server::config::credentials::CERTIFICATE;
 
 use self::authority::VALID_MAX;
-use self::folder::{CONFIGURATION, Folder, Knows, Made, NODES, Node};
+use self::folder::{CONFIGURATION, ExistingNode, Folder, NODES, Node, Peers};
 use self::site::Site;
 
 /// What to make.
@@ -89,12 +89,12 @@ fn host(text: &str) -> Result<String, String> {
 
 /// Runs the command.
 pub(crate) fn run(args: &Args) -> anyhow::Result<()> {
-    let told = match &args.command {
+    let output = match &args.command {
         Command::Init(args) => init(args)?,
         Command::Add(args) => add(args)?,
         Command::Renew(args) => renew(args)?,
     };
-    std::io::stdout().write_all(told.as_bytes())?;
+    std::io::stdout().write_all(output.as_bytes())?;
     Ok(())
 }
 
@@ -116,29 +116,29 @@ fn init(args: &NodesArgs) -> anyhow::Result<String> {
     let voter: Vec<_> = voter.map(|(id, url)| format!("{id}={url}")).collect();
     let voters = primary.iter().zip(ids).map(|(site, node_id)| {
         let voter = voter.clone();
-        (site, Knows::Voters { node_id, voter })
+        (site, Peers::Voters { node_id, voter })
     });
-    let upstream = Knows::Upstream { upstream: urls };
+    let upstream = Peers::Upstream { upstream: urls };
     let replicas = replica.iter().map(|site| (site, upstream.clone()));
     let nodes = voters.chain(replicas);
     let nodes: Vec<_> = nodes
-        .map(|(site, knows)| (site.clone(), Node::new(site, knows)))
+        .map(|(site, peers)| (site.clone(), Node::new(site, peers)))
         .collect();
     Folder::create(dir, &nodes, names, *valid)?;
 
     let shown = dir.display();
-    let mut told = format!(
+    let mut output = format!(
         "'{shown}' has the keys of the whole cluster: keep a copy, and keep it off the nodes. Each gets its own folder of it:\n\n"
     );
-    told += &next(dir, primary, replica);
+    output += &next(dir, primary, replica);
     let url = primary[0].url();
     let _ = write!(
-        told,
+        output,
         "\nThe first token opens everything; make others for less.\n\n\
          tidemark cell status --url {url} --tls-ca {shown}/authorities.pem --token-file {shown}/administrator.token\n\
          tidemark token create --key {shown}/token-key.pem --read '*'\n"
     );
-    Ok(told)
+    Ok(output)
 }
 
 fn add(args: &NodesArgs) -> anyhow::Result<String> {
@@ -165,11 +165,11 @@ fn add(args: &NodesArgs) -> anyhow::Result<String> {
     folder.add_names(names)?;
     for site in primary {
         let join = first.clone();
-        folder.add(site, &Node::new(site, Knows::Cell { join }), *valid)?;
+        folder.add(site, &Node::new(site, Peers::Cell { join }), *valid)?;
     }
     for site in replica {
         let upstream = upstream.clone();
-        folder.add(site, &Node::new(site, Knows::Upstream { upstream }), *valid)?;
+        folder.add(site, &Node::new(site, Peers::Upstream { upstream }), *valid)?;
     }
     Ok(next(dir, primary, replica))
 }
@@ -178,15 +178,15 @@ fn renew(args: &FolderArgs) -> anyhow::Result<String> {
     let FolderArgs { dir, names, valid } = args;
     let mut folder = Folder::open(dir)?;
     folder.add_names(names)?;
-    let mut told =
+    let mut output =
         "Nodes take the new certificates without a restart, once they are there:\n\n".to_owned();
     for node in folder.nodes()? {
         folder.renew(&node, *valid)?;
-        let Made { folder, site, .. } = &node;
+        let ExistingNode { folder, site, .. } = &node;
         let (folder, host, name) = (folder.display(), target(site), site.name());
-        let _ = writeln!(told, "scp {folder}/{CERTIFICATE} {host}:{name}/");
+        let _ = writeln!(output, "scp {folder}/{CERTIFICATE} {host}:{name}/");
     }
-    Ok(told)
+    Ok(output)
 }
 
 /// Two nodes cannot have one folder, nor one address.
@@ -200,24 +200,24 @@ fn check_names<'p>(sites: impl Iterator<Item = &'p Site>) -> anyhow::Result<()> 
     Ok(())
 }
 
-/// What to type for each node. The folder keeps its name there: copied again, it does not land in itself.
+/// Returns the commands that install each node. The folder keeps its name, so that a second `scp` does not copy it into itself.
 fn next(dir: &Path, primary: &[Site], replica: &[Site]) -> String {
     let primary = primary.iter().map(|site| ("primary", site));
     let replica = replica.iter().map(|site| ("replica", site));
-    let mut told = String::new();
+    let mut output = String::new();
     for (role, site) in primary.chain(replica) {
         let (host, name) = (target(site), site.name());
         let folder = dir.join(NODES).join(&name);
         let folder = folder.display();
         let _ = writeln!(
-            told,
+            output,
             "scp -r {folder} {host}:\n    tidemark {role} --config {name}/{CONFIGURATION}    # there"
         );
     }
-    told
+    output
 }
 
-/// The machine as scp has it.
+/// Returns the host in the form that scp takes.
 fn target(site: &Site) -> String {
     let host = site.host();
     if host.contains(':') {

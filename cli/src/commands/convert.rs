@@ -12,7 +12,7 @@ use crate::convert::{Table, from_sql, to_sql};
 
 /// Memory of the one statement that runs.
 const STATEMENT_BYTES_MAX: u64 = 128 << 20;
-/// Jumps between the lines of a source and those of its SQL that the node is told of. It holds them in memory.
+/// The number of line origins that the node receives, at most. It holds them in memory.
 const ORIGINS_MAX: usize = 200_000;
 
 /// Returns the path of this program, which a node starts to convert a file.

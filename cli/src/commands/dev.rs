@@ -27,16 +27,16 @@ use tokio_util::sync::CancellationToken;
 use self::sample::SAMPLE;
 use self::wan::{WAN_DEFAULT, Wan};
 
-/// Where a dev cluster keeps its files unless told otherwise.
+/// The default directory of a dev cluster.
 const DATA_DEFAULT: &str = "tidemark-dev";
-/// What is logged unless asked for more: the lines to try are what a first user should see.
+/// The default log filter. A new user should see the commands to try, not log lines.
 const LOG_DEFAULT: &str = "warn";
 /// Time for the nodes to get ready and the replicas to have the sample.
 const READY_DEADLINE: Duration = Duration::from_secs(60);
-/// Time between two looks at a replica.
-const LOOK_EVERY: Duration = Duration::from_millis(20);
+/// How often a replica is asked whether it has the sample.
+const POLL_EVERY: Duration = Duration::from_millis(20);
 
-/// What a dev cluster is told.
+/// The arguments of `tidemark dev`.
 #[derive(clap::Args, Debug)]
 pub(crate) struct Args {
     /// Replicas, by region, and the one-way delay between each and the primary
@@ -72,11 +72,11 @@ impl Default for Args {
 struct Site {
     region: Region,
     address: SocketAddr,
-    /// One way to the primary.
+    /// The one-way delay to the primary.
     delay: Duration,
 }
 
-/// Runs a dev cluster until told to stop.
+/// Runs a dev cluster until a signal stops it.
 pub(crate) async fn run(args: Args) -> anyhow::Result<()> {
     if args.allow_origin.iter().any(Origin::is_any) {
         anyhow::bail!("--allow-origin *: a dev cluster has no tokens, so name the origins");
@@ -88,7 +88,7 @@ pub(crate) async fn run(args: Args) -> anyhow::Result<()> {
     let Cluster {
         sites,
         mut nodes,
-        ways,
+        relays,
         stop_replicas,
         stop_primary,
     } = cluster;
@@ -109,14 +109,14 @@ pub(crate) async fn run(args: Args) -> anyhow::Result<()> {
         Err(error) => Err(error),
     };
 
-    // Replicas first: the primary then has nobody left to ship to.
+    // Stop the replicas first, so that the primary has nothing left to ship.
     stop_replicas.cancel();
     while nodes.len() > 1 {
         nodes.join_next().await;
     }
     stop_primary.cancel();
     while nodes.join_next().await.is_some() {}
-    drop(ways);
+    drop(relays);
     ended
 }
 
@@ -125,14 +125,14 @@ struct Cluster {
     /// The primary first.
     sites: Vec<Site>,
     nodes: JoinSet<anyhow::Result<()>>,
-    ways: Vec<Relay>,
+    relays: Vec<Relay>,
     stop_replicas: CancellationToken,
     stop_primary: CancellationToken,
 }
 
 impl Cluster {
     async fn start(args: &Args) -> anyhow::Result<Self> {
-        let Wan(places) = &args.wan;
+        let Wan(replicas) = &args.wan;
         let at = |number: usize| {
             let port = u16::try_from(number)
                 .ok()
@@ -142,7 +142,7 @@ impl Cluster {
         };
         // All ports first: nothing has been written when one of them is taken.
         let mut listeners = Vec::new();
-        for number in 0..=places.len() {
+        for number in 0..=replicas.len() {
             listeners.push(listen(at(number)?).await?);
         }
         let mut listeners = listeners.into_iter();
@@ -150,7 +150,7 @@ impl Cluster {
 
         let primary_region: Region = REGION_DEFAULT.parse()?;
         ensure!(
-            places.iter().all(|(region, _)| *region != primary_region),
+            replicas.iter().all(|(region, _)| *region != primary_region),
             "region {primary_region} is the primary's: name others in --wan"
         );
         let primary = Site {
@@ -175,13 +175,13 @@ impl Cluster {
             stop_primary.clone(),
         ));
 
-        let mut ways = Vec::new();
+        let mut relays = Vec::new();
         let mut sites = vec![primary];
-        for (seed, ((region, delay), listener)) in (0..).zip(places.iter().zip(listeners)) {
+        for (seed, ((region, delay), listener)) in (0..).zip(replicas.iter().zip(listeners)) {
             let any = SocketAddr::from((Ipv4Addr::LOCALHOST, 0));
-            let way = Relay::start(any, sites[0].address, Link::with_delay(*delay), seed).await?;
-            let upstream = format!("http://{}", way.address());
-            ways.push(way);
+            let link = Relay::start(any, sites[0].address, Link::with_delay(*delay), seed).await?;
+            let upstream = format!("http://{}", link.address());
+            relays.push(link);
             sites.push(Site {
                 region: region.clone(),
                 address: listener.local_addr()?,
@@ -198,7 +198,7 @@ impl Cluster {
         Ok(Self {
             sites,
             nodes,
-            ways,
+            relays,
             stop_replicas,
             stop_primary,
         })
@@ -211,7 +211,7 @@ async fn listen(address: SocketAddr) -> anyhow::Result<TcpListener> {
         .context("is another dev cluster running? --port takes other ports")
 }
 
-/// The end of the node that ends first. Nodes end only when they are told to, or with an error.
+/// Waits until any node ends. A node ends only when it is stopped, or with an error.
 async fn first_end(nodes: &mut JoinSet<anyhow::Result<()>>) -> anyhow::Result<()> {
     match nodes.join_next().await {
         Some(ended) => ended.context("a node broke")?,
@@ -247,13 +247,13 @@ async fn prepare(sites: &[Site]) -> anyhow::Result<()> {
                     site.region
                 );
             }
-            tokio::time::sleep(LOOK_EVERY).await;
+            tokio::time::sleep(POLL_EVERY).await;
         }
     }
     Ok(())
 }
 
-/// What a first user reads: where the nodes are, and commands that work as they stand.
+/// Returns the greeting: the addresses of the nodes, and commands that can be pasted.
 fn lines_to_try(sites: &[Site], data: &Path, took: Duration) -> String {
     use std::fmt::Write;
 
@@ -268,11 +268,11 @@ fn lines_to_try(sites: &[Site], data: &Path, took: Duration) -> String {
             address,
             delay,
         } = site;
-        let way = match number {
+        let link = match number {
             0 => String::new(),
             _ => format!("  {} one way", humantime::format_duration(*delay)),
         };
-        writeln!(text, "  {region:<6} {role}  http://{address}{way}").expect("into memory");
+        writeln!(text, "  {region:<6} {role}  http://{address}{link}").expect("into memory");
     }
     let near = sites.get(1).unwrap_or(&sites[0]);
     let far = sites.last().unwrap_or(near);

@@ -1,6 +1,6 @@
-//! `tidemark health`: one look at a node, for the health checks of containers.
+//! `tidemark health` checks a node once, for the health checks of containers.
 //!
-//! The image holds no shell and no curl; the program asks itself. Exit code 0 is healthy, 1 is not.
+//! The container image has no shell and no curl. The exit code is 0 if the node is healthy, and 1 if not.
 
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
 use std::time::Duration;
@@ -71,7 +71,7 @@ pub(crate) async fn run(args: Args) -> anyhow::Result<()> {
     checked.with_context(|| format!("ask {url}"))
 }
 
-/// Where somebody on this machine reaches a listener on `address`.
+/// Returns the address at which this machine reaches a listener on `address`.
 fn reached_here(address: SocketAddr) -> SocketAddr {
     let any = address.ip().is_unspecified();
     let ip = match address.ip() {

@@ -1,23 +1,23 @@
 //! `tidemark recover`: finds the newest state of every database in whatever is left of a cluster, and makes a cell of these.
 //! `tidemark restore` runs on the same code.
 //!
-//! 1. [`source`] opens the directories of voters and replicas, folders of histories, and copies elsewhere. It only reads them.
-//! 2. [`survey`] tells clusters apart by their catalogues, and merges the logs of the voters.
-//! 3. For each database, [`pieces`] lists what the sources have: whole states, the transactions between states, and positions
+//! 1. [`source`] opens the directories of voters and replicas, folders of histories, and backups. It only reads them.
+//! 2. [`remains`] tells clusters apart by their catalogues, and merges the logs of the voters.
+//! 3. For each database, [`evidence`] lists what the sources have: whole states, the transactions between states, and positions
 //!    that are only mentioned.
-//! 4. [`walk`] begins at a whole state and applies transactions from any source. Each state must give the checksum of its position.
+//! 4. [`rebuild`] begins at a whole state and applies transactions from any source. Each state must give the checksum of its position.
 //! 5. [`losses`] compares the result with the newest position that is mentioned, and judges damage that may hide a later one.
 //!    [`forks`] finds sources that contradict each other, and [`unlisted`] databases that the catalogue lacks.
-//! 6. [`cell`] prints the result, and fills the data directory of a new node.
+//! 6. [`new_cell`] prints the result, and fills the data directory of a new node.
 
-mod cell;
+mod evidence;
 mod forks;
 mod losses;
-mod pieces;
+mod new_cell;
+mod rebuild;
+mod remains;
 mod source;
-mod survey;
 mod unlisted;
-mod walk;
 mod workspace;
 
 use std::path::PathBuf;
@@ -25,11 +25,11 @@ use std::path::PathBuf;
 use anyhow::{Context as _, ensure};
 use tidemark_protocol::ClusterId;
 
-pub(crate) use self::cell::{Abandoned, Recovery, make_cell};
-pub(crate) use self::pieces::Goal;
+pub(crate) use self::evidence::Goal;
+pub(crate) use self::new_cell::{Abandoned, Recovery, make_cell};
+pub(crate) use self::remains::{Found, Remains};
 use self::source::Source;
-pub(crate) use self::survey::{Found, Survey};
-use tidemark_server::config::JurisdictionPlace;
+use tidemark_server::config::JurisdictionStore;
 
 use self::workspace::Workspace;
 
@@ -59,16 +59,16 @@ pub(crate) struct Options {
     /// Leave out the sources of cells that began after this epoch, and give up their writes. This undoes an earlier restore
     #[arg(long, value_name = "NUMBER")]
     epoch: Option<u32>,
-    /// Where the copy of a jurisdiction's databases is, as the node was told, such as eu=s3://BUCKET/PREFIX (repeat it, or
-    /// separate by commas)
+    /// Where the copy of a jurisdiction's databases is, as in the node's configuration, such as eu=s3://BUCKET/PREFIX (repeat it,
+    /// or separate by commas)
     #[arg(
         long,
         env = "TIDEMARK_ARCHIVE_JURISDICTION",
         value_name = "NAME=URL",
         value_delimiter = ','
     )]
-    archive_jurisdiction: Vec<JurisdictionPlace>,
-    /// File of the keys that encrypt the copy, as the node was told with --archive-key
+    archive_jurisdiction: Vec<JurisdictionStore>,
+    /// File of the keys that encrypt the copy, as in the node's --archive-key
     #[arg(long, env = "TIDEMARK_ARCHIVE_KEY", value_name = "FILE")]
     archive_key: Option<PathBuf>,
     /// File with authorities in PEM that the store's certificate may be from, beside those of the system and of AWS_CA_BUNDLE
@@ -90,7 +90,7 @@ fn recover(args: &Args) -> anyhow::Result<()> {
         abandoned: Abandoned::IsLoss,
     };
     let Some(data) = &args.data else {
-        return cell::report(recovery);
+        return new_cell::report(recovery);
     };
     let target = std::path::absolute(data).context("find the current directory")?;
     let above = target.ancestors().find_map(|path| path.canonicalize().ok());

@@ -10,13 +10,13 @@ use std::path::PathBuf;
 use anyhow::{Context as _, ensure};
 use tidemark_protocol::{Bookmark, Catalogue, DatabaseId, Seq};
 
-use crate::commands::recover::{Abandoned, Found, Goal, Options, Recovery, Survey, make_cell};
+use crate::commands::recover::{Abandoned, Found, Goal, Options, Recovery, Remains, make_cell};
 
 /// What is wanted.
 #[derive(clap::Args, Debug)]
 pub(crate) struct Args {
-    /// Folder of a node's history: `archive` in its data directory, unless it was told another. Or a copy of it elsewhere, as
-    /// the node was told with --archive: s3://BUCKET/PREFIX, file:///FOLDER. Or a node's data directory. Repeat it for more
+    /// Folder of a node's history (by default `archive` in its data directory), its backup as in the node's --archive
+    /// (s3://BUCKET/PREFIX, file:///FOLDER), or a node's data directory. Repeat it for more
     #[arg(long, value_name = "DIR", required = true)]
     from: Vec<PathBuf>,
     /// Without --database: data directory of a new node, which begins a cluster with all databases. With it: folder for the
@@ -84,31 +84,31 @@ fn restore(args: &Args) -> anyhow::Result<()> {
         return make_cell(recovery, data);
     }
     std::fs::create_dir_all(data).with_context(|| format!("make '{}'", data.display()))?;
-    recovery.open(data, |survey| write_files(args, survey, goal, bookmark))
+    recovery.open(data, |remains| write_files(args, remains, goal, bookmark))
 }
 
 /// Writes each database that `args` names as a SQLite file.
 fn write_files(
     args: &Args,
-    survey: &Survey<'_>,
+    remains: &Remains<'_>,
     goal: Goal,
     bookmark: Option<Bookmark>,
 ) -> anyhow::Result<()> {
     let (options, data) = (&args.options, &args.data);
-    let (names, catalogue) = survey.catalogue(goal)?;
+    let (names, catalogue) = remains.catalogue(goal)?;
     let catalogue = catalogue.as_ref();
     let mut out = std::io::stdout().lock();
     for name in &args.database {
         let path = data.join(format!("{name}.db"));
         ensure!(!path.exists(), "'{}' is there already", path.display());
-        let (database, mut losses) = resolve(name, survey, &names, catalogue)?;
-        let draft = survey.workspace.new_path();
+        let (database, mut losses) = resolve(name, remains, &names, catalogue)?;
+        let draft = remains.workspace.new_path();
         let found = match bookmark {
             Some(bookmark) => {
                 let database = owner(bookmark, database, catalogue)?;
                 let wanted = bookmark.claimed();
                 let found =
-                    survey.state(database, catalogue, Goal::Exactly(wanted), Some(&draft))?;
+                    remains.state(database, catalogue, Goal::Exactly(wanted), Some(&draft))?;
                 // The bookmark of a branch that has no content yet stands for its first state.
                 ensure!(
                     found.proved.position == wanted || wanted.seq == Seq::ZERO,
@@ -118,9 +118,9 @@ fn write_files(
                 losses.clear();
                 found
             }
-            None => survey.state(database, catalogue, goal, Some(&draft))?,
+            None => remains.state(database, catalogue, goal, Some(&draft))?,
         };
-        losses.extend(survey.losses(&found));
+        losses.extend(remains.losses(&found));
         let lacking = losses.join("; ");
         ensure!(
             losses.is_empty() || found.proved.position.seq != Seq::ZERO,
@@ -144,14 +144,14 @@ fn write_files(
 /// The database of a name or UUID, and why a name may have gone to another database since.
 fn resolve(
     name: &str,
-    survey: &Survey<'_>,
+    remains: &Remains<'_>,
     names: &Found<'_>,
     catalogue: Option<&Catalogue>,
 ) -> anyhow::Result<(DatabaseId, Vec<String>)> {
     if let Ok(database) = name.parse() {
         return Ok((database, Vec::new()));
     }
-    let loss = survey.certain_loss(names);
+    let loss = remains.certain_loss(names);
     let loss = loss.map(|loss| format!("the catalogue, which has the names: {loss}"));
     let database = catalogue.and_then(|catalogue| catalogue.resolve(name));
     let database = database.with_context(|| match (&loss, names.earliest()) {

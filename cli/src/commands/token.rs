@@ -1,4 +1,4 @@
-//! `tidemark token`: keys, and tokens signed with them, made without asking any node; and calling tokens back.
+//! `tidemark token` creates keys and signed tokens, without a node, and revokes tokens.
 
 mod revocation;
 
@@ -37,7 +37,7 @@ enum Command {
 
 #[derive(clap::Args, Debug)]
 struct KeyArgs {
-    /// File for the private key. It must not exist. Whoever has it can make tokens for everything
+    /// File for the private key. It must not exist. Its holder can make tokens for everything
     #[arg(long, value_name = "FILE")]
     out: PathBuf,
 }
@@ -56,15 +56,15 @@ struct CreateArgs {
     #[arg(long, value_name = "DATABASE", value_delimiter = ',')]
     read: Vec<String>,
 
-    /// The same for one whose rows may be changed, and read
+    /// Database whose rows may be changed and read, named as for --read
     #[arg(long, value_name = "DATABASE", value_delimiter = ',')]
     write: Vec<String>,
 
-    /// The same for one whose tables may be made, changed and dropped, and written and read
+    /// Database whose tables may be made, changed and dropped, and written and read, named as for --read
     #[arg(long, value_name = "DATABASE", value_delimiter = ',')]
     schema: Vec<String>,
 
-    /// The same for one that may be created, configured, verified and deleted
+    /// Database that may be created, configured, verified and deleted, named as for --read
     #[arg(long, value_name = "DATABASE", value_delimiter = ',')]
     administer: Vec<String>,
 
@@ -79,7 +79,7 @@ pub(crate) async fn run(args: Args) -> anyhow::Result<()> {
         Command::Key(args) => key(&args)?,
         Command::Create(args) => {
             let Created { token, id } = create(args)?;
-            // Not among what is printed for a program or a file to take.
+            // This goes to standard error, so that standard output has only the token.
             writeln!(
                 std::io::stderr(),
                 "`tidemark token revoke` knows this token as {id}"
@@ -99,7 +99,7 @@ fn key(args: &KeyArgs) -> anyhow::Result<String> {
     Ok(key.public_pem())
 }
 
-/// An identifier for a token, by which it can be revoked.
+/// Returns 16 random bytes in hexadecimal.
 pub(crate) fn random_hex() -> String {
     let id = SystemRandom.bytes16();
     id.iter().map(|byte| format!("{byte:02x}")).collect()

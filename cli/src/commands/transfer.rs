@@ -1,4 +1,4 @@
-//! `tidemark import` and `tidemark export`: files in the forms that people have, in and out of a database.
+//! `tidemark import` and `tidemark export`, which the shell uses too.
 //!
 //! Both use the API of D1's tools, and send SQL. An import is one transaction, and an export reads one state.
 
@@ -11,14 +11,14 @@ use std::time::Duration;
 use anyhow::{Context as _, bail};
 use tidemark_client::Client;
 
-pub(crate) use self::export::{Args as ExportArgs, Destination, dump, out_of, run as export};
-pub(crate) use self::import::{Args as ImportArgs, into, run as import, sql_into};
+pub(crate) use self::export::{Args as ExportArgs, Destination, dump, export_to, run as export};
+pub(crate) use self::import::{Args as ImportArgs, import_file, import_sql, run as import};
 pub(crate) use self::remote::Refused;
 use self::remote::Remote;
 use crate::access::TokenArgs;
 use crate::output::named;
 
-/// How long questions about the schema may take.
+/// How long a query of the schema may take.
 const QUESTION_WAIT: Duration = Duration::from_secs(30);
 
 /// Which database of which node.
@@ -60,7 +60,7 @@ impl Target {
         self.database.as_deref()
     }
 
-    /// A database that is there.
+    /// Returns the endpoint of an existing database.
     pub(crate) fn endpoint(&self, client: &Client, database: &str) -> anyhow::Result<Endpoint> {
         let access = self.token.access()?;
         Ok(Endpoint {
@@ -122,6 +122,6 @@ pub(crate) struct Endpoint {
     client: Client,
     database: String,
     remote: Remote,
-    /// It was made for this import.
+    /// Whether this import created the database.
     is_new: bool,
 }

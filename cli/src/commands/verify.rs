@@ -1,14 +1,14 @@
-//! `tidemark verify`: are all copies of all databases on several nodes the same, to the page?
+//! `tidemark verify` checks that several nodes have identical copies of all databases.
 //!
-//! 1. Every node tells the position of each of its databases. A position holds the checksum of the whole
-//!    content, so two copies at the same place with different checksums have split already.
-//! 2. Once all copies of a database claim one position, every node reads its pages and computes the
-//!    checksum anew: positions are what nodes believe, pages are what they have.
-//! 3. A database that is being written to moves in between: look again, until the deadline.
+//! 1. Every node reports the position of each of its databases. A position includes the checksum of the content, so two copies
+//!    with the same sequence number and different checksums have diverged.
+//! 2. Once all copies of a database claim one position, every node reads its pages and computes the checksum anew: a position is
+//!    only what the node believes.
+//! 3. A database that is written to moves meanwhile, so these steps repeat until the deadline.
 //!
-//! With `--data`, the files of one node that does not run: see `offline`.
+//! With `--data`, the command checks the files of a stopped node instead: see `offline`.
 //!
-//! The primary is looked at too if the given nodes know it, named or not.
+//! The primary is included if the given nodes know it.
 
 mod copies;
 mod offline;
@@ -26,17 +26,17 @@ use tidemark_protocol::{DatabaseId, NodeId};
 use tokio::task::JoinSet;
 use tokio::time::{sleep, timeout};
 
-use self::copies::{Copy, Verdict, judge, level};
+use self::copies::{Copy, Verdict, all_at_one_position, judge};
 pub(crate) use self::offline::Unread;
 use crate::access::{Access, TokenArgs};
 use crate::output::blank_table;
 
-/// Pause before looking again at databases that do not agree yet.
-const LOOK_AGAIN: Duration = Duration::from_millis(200);
+/// The pause before databases that do not agree yet are compared again.
+const RETRY_PAUSE: Duration = Duration::from_millis(200);
 /// Time one node may take for one answer. Reading the pages of a large database takes long; a client waits for two minutes
 /// at most.
 const ANSWER_WAIT: Duration = Duration::from_secs(115);
-/// Time one node may take to tell its status.
+/// How long one node may take to report its status.
 const STATUS_WAIT: Duration = Duration::from_secs(5);
 /// Name of the catalogue.
 const CATALOGUE: &str = "catalogue";
@@ -80,13 +80,13 @@ pub(crate) async fn run(args: Args) -> anyhow::Result<()> {
     let deadline = Deadline::after(args.deadline);
     let access = args.token.access()?;
     if let Some(directory) = &args.data {
-        let wanted = offline::Wanted {
+        let options = offline::Options {
             directory,
             depth: if args.full { Depth::Full } else { Depth::Quick },
             repair: args.repair,
             access,
         };
-        return offline::run(wanted).await;
+        return offline::run(options).await;
     }
     let mut nodes = Vec::new();
     for url in &args.urls {
@@ -99,25 +99,25 @@ pub(crate) async fn run(args: Args) -> anyhow::Result<()> {
         let open = databases
             .values_mut()
             .filter(|database| database.verdict == Verdict::Open);
-        let last_look = deadline.has_passed();
-        // Who has not answered by now is not asked again in this round.
+        let is_last_round = deadline.has_passed();
+        // A node that timed out is not asked again in this round.
         let mut late = vec![false; nodes.len()];
         for database in open {
-            database.look(&nodes, last_look, &mut late).await;
+            database.inspect(&nodes, is_last_round, &mut late).await;
         }
         let all_judged = databases
             .values()
             .all(|database| database.verdict != Verdict::Open);
-        if all_judged || last_look {
+        if all_judged || is_last_round {
             break;
         }
-        sleep(LOOK_AGAIN).await;
+        sleep(RETRY_PAUSE).await;
         for node in &mut nodes {
             node.refresh().await;
         }
         let fresh = list(&nodes).await;
         if nodes.iter().all(|node| node.silent.is_none()) {
-            // Deleted meanwhile: nobody has it any more.
+            // Forget the databases that were deleted meanwhile.
             databases
                 .retain(|uuid, known| known.verdict != Verdict::Open || fresh.contains_key(uuid));
         }
@@ -137,7 +137,7 @@ struct Node {
     url: String,
     client: Client,
     status: NodeStatus,
-    /// Why the status is an old one.
+    /// Why the last refresh of the status failed.
     silent: Option<String>,
 }
 
@@ -188,7 +188,7 @@ impl Node {
     }
 }
 
-/// A node that is down is told soon; the client alone would go on trying as long as reading may take.
+/// Fails soon if a node is down. The client alone would retry for as long as a verification may take.
 async fn ask_status(client: &Client) -> anyhow::Result<NodeStatus> {
     let status = timeout(STATUS_WAIT, client.node_status()).await;
     Ok(status.context("no answer")??)
@@ -212,7 +212,7 @@ async fn add_primary(nodes: &mut Vec<Node>, access: &Access) {
     }
 }
 
-/// By what nodes are asked for a database: by its UUID, as names may be anything, `catalogue` too.
+/// Returns the name by which nodes are asked for a database. That is its UUID, since a user's database may be called `catalogue`.
 fn name_to_ask(id: DatabaseId) -> String {
     match id {
         DatabaseId::CATALOGUE => CATALOGUE.to_owned(),
@@ -263,7 +263,7 @@ async fn list(nodes: &[Node]) -> BTreeMap<DatabaseId, Database> {
     databases
 }
 
-/// Whether replicas hold a database. Assumed where nobody says otherwise.
+/// Whether replicas hold a database. This is assumed unless a voter says otherwise.
 async fn replicated(nodes: &[Node], database: DatabaseId) -> bool {
     let Some(node) = nodes.iter().find(|node| node.status.role == Role::Primary) else {
         return true;
@@ -277,10 +277,10 @@ async fn replicated(nodes: &[Node], database: DatabaseId) -> bool {
 }
 
 impl Database {
-    /// Has the nodes read their pages if that can settle it, or if there is no later chance.
-    async fn look(&mut self, nodes: &[Node], last_look: bool, late: &mut [bool]) {
+    /// Makes the nodes read their pages, if that can decide the verdict or this is the last round.
+    async fn inspect(&mut self, nodes: &[Node], is_last_round: bool, late: &mut [bool]) {
         self.verdict = judge(&self.copies);
-        if self.verdict == Verdict::Open && (level(&self.copies) || last_look) {
+        if self.verdict == Verdict::Open && (all_at_one_position(&self.copies) || is_last_round) {
             let mut reading = JoinSet::new();
             for (index, node) in nodes.iter().enumerate() {
                 if self.copies[index].position().is_none() {

@@ -1,4 +1,4 @@
-//! `tidemark wan`: the ways between the regions of a cluster on one machine, as long as real ones.
+//! `tidemark wan` emulates the links between regions, for a cluster on one machine.
 
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use std::path::PathBuf;
@@ -8,9 +8,9 @@ use tidemark_deploy::{Wan, WanConfig};
 use tidemark_server::config::LogFormat;
 use tidemark_server::logging;
 
-/// Where links are changed unless told otherwise.
+/// The default address of the HTTP interface that changes links.
 const LISTEN_DEFAULT: SocketAddr = SocketAddr::new(IpAddr::V4(Ipv4Addr::LOCALHOST), 8780);
-/// What is logged unless told otherwise.
+/// The default log filter.
 const LOG_DEFAULT: &str = "info";
 
 /// Which ways, and how they are changed.
@@ -20,7 +20,7 @@ pub(crate) struct Args {
     #[arg(long, env = "TIDEMARK_CONFIG", value_name = "FILE")]
     config: PathBuf,
 
-    /// Address for showing and changing links over HTTP; whoever reaches it can cut the cluster into pieces
+    /// Address for showing and changing links over HTTP; anyone who reaches it can cut the cluster into pieces
     #[arg(long, env = "TIDEMARK_LISTEN", value_name = "ADDRESS", default_value_t = LISTEN_DEFAULT)]
     listen: SocketAddr,
 
@@ -33,7 +33,7 @@ pub(crate) struct Args {
     log_format: LogFormat,
 }
 
-/// Runs until told to stop.
+/// Runs until a signal stops it.
 pub(crate) async fn run(args: Args) -> anyhow::Result<()> {
     let _logging = logging::start(args.log.as_deref(), args.log_format, LOG_DEFAULT, None)?;
     let stop = tidemark_server::stop_token()?;
@@ -42,7 +42,7 @@ pub(crate) async fn run(args: Args) -> anyhow::Result<()> {
     let wan = Arc::new(Wan::start(config).await?);
     tracing::info!(address = %listener.local_addr()?, "serving");
     let router = tidemark_deploy::wan::control(wan);
-    // Connections end with the links: nobody waits for what is under way, as nobody waits at a cut.
+    // Connections end with the links. As at a cut, data in flight is not waited for.
     tokio::select! {
         served = axum::serve(listener, router) => served?,
         () = stop.cancelled() => {}

@@ -1,7 +1,7 @@
-//! Tables of cells with a header, as spreadsheets and people save them.
+//! Converts CSV to SQL.
 //!
-//! An empty cell is NULL, one of two quotes an empty text. Blank rows are left out. Nothing else is guessed: a row that
-//! has other cells than the header, or a word where numbers belong, ends the import and is named.
+//! An empty cell is NULL, and `""` is an empty text. Blank rows are left out. Nothing else is guessed: a row that has other cells
+//! than the header, or a word where numbers belong, ends the import and is named.
 
 use anyhow::{Context as _, bail};
 use csv::{ByteRecord, Reader, ReaderBuilder, Trim};
@@ -9,14 +9,14 @@ use csv::{ByteRecord, Reader, ReaderBuilder, Trim};
 use super::script::{Script, text as quote};
 use super::table::{Affinity, Column, Table, check_names, create, insert};
 
-/// What may stand between cells, the likelier first.
+/// The delimiters that are detected, the likeliest first.
 const DELIMITERS: [u8; 3] = [b',', b';', b'\t'];
 /// Rows by which the delimiter is recognised.
-const ROWS_LOOKED_AT: usize = 50;
+const SAMPLE_ROWS: usize = 50;
 
-/// What is said about a file.
+/// How the user describes a CSV file.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub(super) struct Shape {
+pub(super) struct CsvOptions {
     pub(super) delimiter: Option<u8>,
     /// The line of the header, from 1.
     pub(super) header_line: u64,
@@ -31,7 +31,7 @@ pub(super) fn write(
     text: &str,
     name: &str,
     known: Option<&Table>,
-    shape: Shape,
+    shape: CsvOptions,
 ) -> anyhow::Result<u64> {
     let cells = Cells::new(text, shape)?;
     let mut rows = cells.rows();
@@ -91,7 +91,7 @@ pub(super) fn write(
 /// A text with its delimiter.
 struct Cells<'t> {
     text: &'t str,
-    shape: Shape,
+    shape: CsvOptions,
     delimiter: u8,
     /// A space follows each delimiter, as people type.
     is_spaced: bool,
@@ -100,7 +100,7 @@ struct Cells<'t> {
 }
 
 impl<'t> Cells<'t> {
-    fn new(text: &'t str, shape: Shape) -> anyhow::Result<Self> {
+    fn new(text: &'t str, shape: CsvOptions) -> anyhow::Result<Self> {
         let mut rest = text;
         for line in 1..shape.header_line {
             let Some((_, after)) = rest.split_once('\n') else {
@@ -113,7 +113,7 @@ impl<'t> Cells<'t> {
         }
         let mut first_line = shape.header_line;
         let mut delimiter = shape.delimiter;
-        // Spreadsheets are told in this way.
+        // A first line `sep=;` declares the delimiter to spreadsheets.
         if let Some(rest_of_it) = rest.strip_prefix("sep=")
             && let Some((said, after)) = rest_of_it.split_once('\n')
             && let [byte] = said.trim_end_matches('\r').as_bytes()
@@ -122,7 +122,7 @@ impl<'t> Cells<'t> {
             rest = after;
             first_line += 1;
         }
-        let delimiter = delimiter.unwrap_or_else(|| recognised(rest));
+        let delimiter = delimiter.unwrap_or_else(|| detect(rest));
         let header = rest.trim_start().lines().next().unwrap_or_default();
         let mut names = header.split(char::from(delimiter)).skip(1).peekable();
         let has_more = names.peek().is_some();
@@ -145,9 +145,9 @@ impl<'t> Cells<'t> {
         }
     }
 
-    /// What a new table needs for these cells.
+    /// Infers the columns of a new table from the cells.
     fn columns(&self, names: &[String], script: &mut Script) -> anyhow::Result<Vec<Column>> {
-        let mut seen = vec![Seen::default(); names.len()];
+        let mut seen = vec![ColumnTypes::default(); names.len()];
         let mut rows = self.rows();
         rows.next()?;
         while let Some(row) = rows.next()? {
@@ -155,7 +155,7 @@ impl<'t> Cells<'t> {
                 continue;
             }
             for (seen, cell) in seen.iter_mut().zip(&row.record) {
-                seen.look(&number(cell, self.shape));
+                seen.observe(&number(cell, self.shape));
             }
         }
         for (name, seen) in names.iter().zip(&seen) {
@@ -165,7 +165,7 @@ impl<'t> Cells<'t> {
                 ));
             }
         }
-        let column = |(name, seen): (&String, Seen)| Column {
+        let column = |(name, seen): (&String, ColumnTypes)| Column {
             name: name.clone(),
             affinity: seen.affinity(),
             is_required: false,
@@ -184,20 +184,20 @@ fn reader(text: &str, delimiter: u8, is_spaced: bool) -> Reader<&[u8]> {
     builder.from_reader(text.as_bytes())
 }
 
-/// The one by which most rows have as many cells as the header, more than one.
-fn recognised(text: &str) -> u8 {
+/// Returns the delimiter that gives the header several cells, and the most rows the same number.
+fn detect(text: &str) -> u8 {
     let fitting = |delimiter: u8| {
         let mut records = reader(text, delimiter, false)
             .into_byte_records()
             .map_while(Result::ok);
         let cells = records.next().map_or(0, |header| header.len());
         let same = records
-            .take(ROWS_LOOKED_AT)
+            .take(SAMPLE_ROWS)
             .filter(|row| row.len() == cells)
             .count();
         if cells > 1 { (same, cells) } else { (0, 0) }
     };
-    // The last of equals would win.
+    // `max_by_key` returns the last of equals, so reverse the order.
     let best = DELIMITERS
         .iter()
         .rev()
@@ -218,7 +218,7 @@ struct Rows<'t> {
 struct Row {
     record: ByteRecord,
     line: u64,
-    /// Which cells are in quotes: of rows with an empty cell.
+    /// Which cells are in quotes. This is filled only for rows with an empty cell.
     quoted: Vec<bool>,
 }
 
@@ -296,7 +296,7 @@ impl Row {
         Ok(())
     }
 
-    /// Of a header. A name may have a line end, where a spreadsheet wraps it.
+    /// Returns the names in a header. A name may contain a line break, where a spreadsheet wrapped it.
     fn names(&self) -> Vec<String> {
         let names = self.record.iter().map(|cell| {
             let name = String::from_utf8_lossy(cell);
@@ -313,7 +313,7 @@ impl Row {
         &self,
         index: usize,
         column: &Column,
-        shape: Shape,
+        shape: CsvOptions,
         out: &mut Vec<u8>,
     ) -> anyhow::Result<()> {
         let cell = &self.record[index];
@@ -360,7 +360,7 @@ impl Row {
 }
 
 /// A cell as SQLite reads numbers.
-fn number(cell: &[u8], shape: Shape) -> String {
+fn number(cell: &[u8], shape: CsvOptions) -> String {
     let cell = String::from_utf8_lossy(cell);
     let with_point = shape.has_decimal_comma.then(|| with_point(&cell));
     with_point.flatten().unwrap_or_else(|| cell.into_owned())
@@ -399,7 +399,7 @@ fn has_comma(cell: &str) -> bool {
 
 /// What the cells of a column have in common.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
-struct Seen {
+struct ColumnTypes {
     integers: bool,
     reals: bool,
     /// Numbers with one comma, which may be a decimal one.
@@ -407,9 +407,9 @@ struct Seen {
     texts: bool,
 }
 
-impl Seen {
-    fn look(&mut self, cell: &str) {
-        // As it would be printed again: `007` and `+49` are no numbers.
+impl ColumnTypes {
+    fn observe(&mut self, cell: &str) {
+        // A number must print the same again, so `007` and `+49` are text.
         let is_integer = |text: &str| {
             text.parse::<i64>()
                 .is_ok_and(|number| number.to_string() == text)

@@ -1,4 +1,4 @@
-//! Text as people save it: with and without a byte-order mark, in UTF-8, UTF-16 or an old code page of Windows.
+//! Decodes text in UTF-8, UTF-16 or Windows-1252, with or without a byte-order mark.
 
 use std::borrow::Cow;
 
@@ -9,16 +9,16 @@ use encoding_rs::{Encoding, UTF_8, UTF_16BE, UTF_16LE, WINDOWS_1252};
 const SAMPLE_BYTES: usize = 1024;
 
 /// The text, and what it was written in.
-pub(super) fn decoded<'b>(
+pub(super) fn decode<'b>(
     bytes: &'b [u8],
     wanted: Option<&str>,
 ) -> anyhow::Result<(Cow<'b, str>, &'static Encoding)> {
     let encoding = match wanted {
         Some(label) => Encoding::for_label(label.as_bytes())
             .with_context(|| format!("--encoding {label} is no encoding that is known here"))?,
-        None => recognised(bytes),
+        None => detect(bytes),
     };
-    // A mark in the text counts more than what was said.
+    // A byte-order mark overrides `--encoding`.
     let (text, encoding, is_damaged) = encoding.decode(bytes);
     if is_damaged {
         let at = text.find('\u{fffd}').unwrap_or_default();
@@ -37,8 +37,8 @@ pub(super) fn decoded<'b>(
     Ok((text, encoding))
 }
 
-/// Without a mark: UTF-8 if all of it is that, UTF-16 if every other byte is zero, else what Windows has long saved.
-fn recognised(bytes: &[u8]) -> &'static Encoding {
+/// Without a byte-order mark, text is UTF-16 if every other byte is zero, UTF-8 if it is valid, and otherwise Windows-1252.
+fn detect(bytes: &[u8]) -> &'static Encoding {
     if let Some((encoding, _)) = Encoding::for_bom(bytes) {
         return encoding;
     }
@@ -63,7 +63,7 @@ fn recognised(bytes: &[u8]) -> &'static Encoding {
     }
 }
 
-/// Whether there are letters beyond ASCII that are UTF-8: then what is none is damaged.
+/// Whether some characters beyond ASCII are valid UTF-8. If so, the invalid ones are damage.
 fn has_utf_8(bytes: &[u8]) -> bool {
     let mut chunks = bytes.utf8_chunks();
     chunks.any(|chunk| !chunk.valid().is_ascii())

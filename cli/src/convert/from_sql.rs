@@ -8,7 +8,7 @@ use tidemark_engine::{SqlFile, SqliteFile};
 use tidemark_protocol::convert::FileFormat;
 use tidemark_protocol::dump::quoted;
 
-use super::{Form, Rows};
+use super::{RowFormat, RowWriter};
 use crate::output::spinner;
 
 /// Writes the SQL of an export in another format, into the folder `work`. Returns the file. Blocks.
@@ -21,10 +21,10 @@ pub(crate) fn from_sql(
     let form = match format {
         FileFormat::Sql => return Ok(sql.to_owned()),
         FileFormat::Sqlite => return built(sql, work).map(|_| work.join(BUILT)),
-        FileFormat::Csv => Form::Csv,
-        FileFormat::Tsv => Form::Tsv,
-        FileFormat::Json => Form::Json,
-        FileFormat::Jsonl => Form::JsonLines,
+        FileFormat::Csv => RowFormat::Csv,
+        FileFormat::Tsv => RowFormat::Tsv,
+        FileFormat::Json => RowFormat::Json,
+        FileFormat::Jsonl => RowFormat::JsonLines,
     };
     let mut file = built(sql, work)?;
     let table = only_table(&mut file, tables)?;
@@ -51,7 +51,7 @@ fn only_table(file: &mut SqliteFile, wanted: &[String]) -> anyhow::Result<String
         return Ok(table.clone());
     }
     let mut names = Vec::new();
-    let mut rows = Rows::new(&mut names, Form::JsonLines);
+    let mut rows = RowWriter::new(&mut names, RowFormat::JsonLines);
     file.read(TABLES, &mut rows)?;
     rows.finish()?;
     #[derive(serde::Deserialize)]
@@ -72,10 +72,15 @@ fn only_table(file: &mut SqliteFile, wanted: &[String]) -> anyhow::Result<String
     }
 }
 
-fn rows(file: &mut SqliteFile, table: &str, form: Form, work: &Path) -> anyhow::Result<PathBuf> {
+fn rows(
+    file: &mut SqliteFile,
+    table: &str,
+    form: RowFormat,
+    work: &Path,
+) -> anyhow::Result<PathBuf> {
     let path = work.join("rows");
     let out = std::fs::File::create(&path).context("write the rows")?;
-    let mut rows = Rows::new(BufWriter::new(out), form);
+    let mut rows = RowWriter::new(BufWriter::new(out), form);
     let read = file.read(&format!("SELECT * FROM {}", quoted(table)), &mut rows);
     // What went wrong with the output explains why the read ended.
     rows.finish().context("write the rows")?;

@@ -1,7 +1,7 @@
-//! JSON objects as rows: a list of them, or one after another, mostly one a line.
+//! Converts JSON objects to SQL. They may be in a list, or follow each other, usually one a line.
 //!
-//! What JSON has no word for is written as in answers without loss: `{"base64":"…"}` for bytes and `{"real":"Infinity"}`.
-//! Other lists and objects are kept as JSON text, `true` and `false` as 1 and 0.
+//! Values that JSON lacks are written as in exact answers: `{"base64":"…"}` for bytes, and `{"real":"Infinity"}`. Other lists and
+//! objects are stored as JSON text, and `true` and `false` as 1 and 0.
 
 use std::collections::HashMap;
 use std::fmt;
@@ -28,7 +28,7 @@ pub(super) fn write(
         create(script, name, &columns(text)?, 1)?;
     }
     let table = known.map_or(name, |table| &table.name);
-    // Objects may lack some: these get what the table has for them.
+    // A column that an object lacks gets its default.
     let mut names: Vec<String> = Vec::new();
     let mut before = Vec::new();
     let mut line = Vec::new();
@@ -60,7 +60,7 @@ pub(super) fn write(
     Ok(count)
 }
 
-/// What a new table needs: names in the order in which they come.
+/// Infers the columns of a new table, in the order of their first appearance.
 fn columns(text: &str) -> anyhow::Result<Vec<Column>> {
     let mut columns: Vec<Column> = Vec::new();
     let mut index_of: HashMap<String, usize> = HashMap::new();
@@ -84,7 +84,7 @@ fn columns(text: &str) -> anyhow::Result<Vec<Column>> {
                 Some(Field::Text(_)) => Affinity::Text,
                 Some(Field::Bytes(_)) => Affinity::None,
             };
-            // Of two kinds each stays as it is in a column without a type.
+            // A column with mixed values gets no type, so that each value keeps its own.
             let known = types[index].get_or_insert(seen);
             if *known != seen {
                 *known = Affinity::None;
@@ -149,7 +149,7 @@ impl<'t> Objects<'t> {
         let mut objects = serde_json::Deserializer::from_str(rest).into_iter::<Object>();
         let object = objects.next().expect("there is text");
         let object = object.map_err(|error| {
-            // It counts from where it began.
+            // The parser counts lines from the start of this object.
             let line = self.line + error.line() as u64 - 1;
             let text = error.to_string();
             let text = text.split(" at line ").next().unwrap_or(&text).to_owned();

@@ -8,7 +8,7 @@ use tidemark_protocol::render::{AnswerLimit, ResultSink, StatementStatistics};
 
 /// The form of a table.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub(crate) enum Form {
+pub(crate) enum RowFormat {
     Csv,
     /// CSV with tabs between the cells.
     Tsv,
@@ -18,7 +18,7 @@ pub(crate) enum Form {
     JsonLines,
 }
 
-impl Form {
+impl RowFormat {
     fn is_json(self) -> bool {
         matches!(self, Self::Json | Self::JsonLines)
     }
@@ -29,9 +29,9 @@ impl Form {
 }
 
 /// Writes the rows of one query.
-pub(crate) struct Rows<W> {
+pub(crate) struct RowWriter<W> {
     out: W,
-    form: Form,
+    form: RowFormat,
     names: Vec<String>,
     line: Vec<u8>,
     count: u64,
@@ -40,8 +40,8 @@ pub(crate) struct Rows<W> {
     failed: Option<io::Error>,
 }
 
-impl<W: Write> Rows<W> {
-    pub(crate) fn new(out: W, form: Form) -> Self {
+impl<W: Write> RowWriter<W> {
+    pub(crate) fn new(out: W, form: RowFormat) -> Self {
         Self {
             out,
             form,
@@ -72,16 +72,16 @@ impl<W: Write> Rows<W> {
     /// Writes a row, a value per column.
     pub(crate) fn row(&mut self, values: &[Value]) -> io::Result<()> {
         let (before, after): (&[u8], &[u8]) = match self.form {
-            Form::Csv | Form::Tsv => (b"", b"\n"),
-            Form::JsonLines => (b"{", b"}\n"),
-            Form::Json if self.count == 0 => (b"[\n{", b"}"),
-            Form::Json => (b",\n{", b"}"),
+            RowFormat::Csv | RowFormat::Tsv => (b"", b"\n"),
+            RowFormat::JsonLines => (b"{", b"}\n"),
+            RowFormat::Json if self.count == 0 => (b"[\n{", b"}"),
+            RowFormat::Json => (b",\n{", b"}"),
         };
         self.line.extend_from_slice(before);
         let mut is_first = true;
         for (index, value) in values.iter().enumerate() {
             let name = &self.names[index];
-            // Of equal names an object has the last, as in D1's answers.
+            // Of columns with equal names, an object has the last, as in D1's answers.
             if self.form.is_json() && self.names[index + 1..].contains(name) {
                 continue;
             }
@@ -102,7 +102,7 @@ impl<W: Write> Rows<W> {
         self.flush()
     }
 
-    /// Where they go.
+    /// Returns the output.
     pub(crate) fn out(&mut self) -> &mut W {
         &mut self.out
     }
@@ -111,7 +111,7 @@ impl<W: Write> Rows<W> {
         if let Some(error) = self.failed {
             return Err(error);
         }
-        if self.form == Form::Json {
+        if self.form == RowFormat::Json {
             self.out
                 .write_all(if self.count == 0 { b"[]\n" } else { b"\n]\n" })?;
         }
@@ -125,7 +125,7 @@ impl<W: Write> Rows<W> {
         written
     }
 
-    /// A sink can only stop a read by a bound.
+    /// A sink can stop a read only by reporting a limit.
     fn stop_if_failed(&mut self, written: io::Result<()>) -> Result<(), AnswerLimit> {
         written.map_err(|error| {
             self.failed = Some(error);
@@ -134,7 +134,7 @@ impl<W: Write> Rows<W> {
     }
 }
 
-/// NULL is an empty cell, an empty text one of two quotes; bytes are hexadecimal digits.
+/// NULL is an empty cell, an empty text is `""`; bytes are hexadecimal digits.
 fn cell(out: &mut Vec<u8>, value: &Value) {
     match value {
         Value::Null => {}
@@ -165,7 +165,7 @@ fn json(out: &mut Vec<u8>, value: &impl serde::Serialize) {
     serde_json::to_writer(out, value).expect("a Vec takes every write, and a value is JSON");
 }
 
-impl<W: Write> ResultSink for Rows<W> {
+impl<W: Write> ResultSink for RowWriter<W> {
     fn begin_statement(&mut self) {}
 
     fn columns(&mut self, names: &[&str]) -> Result<(), AnswerLimit> {

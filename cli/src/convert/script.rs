@@ -1,4 +1,4 @@
-//! SQL on its way to a node: in a temporary file, with its md5 and with where each line came from.
+//! The SQL of an import, in a temporary file, with its MD5 and the source line of each statement.
 
 use std::io::{BufWriter, Write};
 
@@ -17,8 +17,8 @@ pub(super) struct Script {
     converted: Converted,
 }
 
-/// SQL that is written.
-pub(crate) struct Written {
+/// A finished script.
+pub(crate) struct ScriptFile {
     pub(crate) file: NamedTempFile,
     pub(crate) md5: String,
     pub(crate) bytes: u64,
@@ -37,7 +37,7 @@ impl Script {
         })
     }
 
-    /// SQL that is made of something without lines.
+    /// Begins a script whose source has no lines, such as a SQLite file.
     pub(super) fn without_lines() -> anyhow::Result<Self> {
         let mut script = Self::new()?;
         script.converted.origins = Some(Vec::new());
@@ -69,10 +69,10 @@ impl Script {
         self.write(b"\n")
     }
 
-    pub(super) fn finish(self) -> anyhow::Result<Written> {
+    pub(super) fn finish(self) -> anyhow::Result<ScriptFile> {
         let file = self.file.into_inner().map_err(|error| error.into_error());
         let hash = self.hash.finalize();
-        Ok(Written {
+        Ok(ScriptFile {
             file: file.context("write a temporary file")?,
             md5: hash.iter().map(|byte| format!("{byte:02x}")).collect(),
             bytes: self.bytes,

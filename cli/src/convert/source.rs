@@ -12,8 +12,8 @@ use tidemark_engine::SqliteFile;
 use tidemark_protocol::convert::{SQLITE_MAGIC, SourceFile, table_for};
 use tidemark_protocol::dump::DumpOptions;
 
-use super::csv::Shape;
-use super::script::{Script, Written};
+use super::csv::CsvOptions;
+use super::script::{Script, ScriptFile};
 use super::table::Table;
 use super::{Format, csv, encoding, json};
 use crate::output::{counted, spinner};
@@ -77,7 +77,7 @@ impl Source {
     }
 
     /// As typed in the shell: like the words of `tidemark import`, or with the table behind the file.
-    pub(crate) fn typed(words: &[String]) -> Result<Self, clap::Error> {
+    pub(crate) fn parse_words(words: &[String]) -> Result<Self, clap::Error> {
         #[derive(Parser, Debug)]
         #[command(name = ".import", no_binary_name = true)]
         struct Command {
@@ -130,7 +130,11 @@ impl From<SourceFile> for Source {
 }
 
 /// The file at `path` as SQL. `known` is the table that rows would go to, if it exists. Blocks.
-pub(crate) fn to_sql(args: &Source, path: &Path, known: Option<&Table>) -> anyhow::Result<Written> {
+pub(crate) fn to_sql(
+    args: &Source,
+    path: &Path,
+    known: Option<&Table>,
+) -> anyhow::Result<ScriptFile> {
     let is_stdin = path == Path::new(STDIN);
     let head = if is_stdin {
         Vec::new()
@@ -159,12 +163,12 @@ pub(crate) fn to_sql(args: &Source, path: &Path, known: Option<&Table>) -> anyho
     if bytes.starts_with(&[0x1f, 0x8b]) || bytes.starts_with(b"PK\x03\x04") {
         bail!("this is a compressed file or a spreadsheet's own: unpack it, or save it as CSV");
     }
-    let (text, encoding) = encoding::decoded(&bytes, args.encoding.as_deref())?;
+    let (text, encoding) = encoding::decode(&bytes, args.encoding.as_deref())?;
     let format = match args.format.or_else(|| Format::of_name(&args.file)) {
         Some(Format::Sqlite) => bail!("this is no SQLite database file"),
         Some(format) => format,
-        None => match recognised(&text) {
-            // Nothing else has one, and says nothing of itself.
+        None => match detect(&text) {
+            // Only CSV needs a table and cannot be detected from its content.
             None if args.table.is_some() => Format::Csv,
             None => bail!(
                 "neither the name nor the content says what it holds: --format csv, json or sql"
@@ -192,7 +196,7 @@ pub(crate) fn to_sql(args: &Source, path: &Path, known: Option<&Table>) -> anyho
     let rows = if format == Format::Json {
         json::write(&mut script, &text, &name, known)?
     } else {
-        let shape = Shape {
+        let shape = CsvOptions {
             delimiter: args.delimiter,
             header_line: args.header_line,
             has_header: !args.no_header,
@@ -206,12 +210,12 @@ pub(crate) fn to_sql(args: &Source, path: &Path, known: Option<&Table>) -> anyho
     script.finish()
 }
 
-fn from_sqlite(path: &Path) -> anyhow::Result<Written> {
+fn from_sqlite(path: &Path) -> anyhow::Result<ScriptFile> {
     let mut file = SqliteFile::open(path)?;
     file.check_modules()?;
     let bar = spinner("reading");
     let mut script = Script::without_lines()?;
-    // Then all references are looked at in the end, and one that leads nowhere is named.
+    // With this line, the import checks all foreign keys at its end, and names one that is violated.
     script.write(b"PRAGMA foreign_keys=OFF;\n")?;
     let script = Arc::new(Mutex::new((script, None)));
     let output = {
@@ -235,7 +239,7 @@ fn from_sqlite(path: &Path) -> anyhow::Result<Written> {
     script.finish()
 }
 
-fn recognised(text: &str) -> Option<Format> {
+fn detect(text: &str) -> Option<Format> {
     let begin = text.trim_start();
     let word: String = begin
         .chars()

@@ -1,4 +1,4 @@
-//! Rows for one table: which columns they go to, and what the table is made of if there is none.
+//! The table that imported rows go to, which may have to be created.
 
 use std::collections::HashSet;
 
@@ -8,20 +8,20 @@ use tidemark_protocol::dump::quoted;
 
 use super::script::Script;
 
-/// Columns of a new table that are told, with what was made of them.
+/// The number of a new table's columns that are shown to the user, at most.
 const COLUMNS_SHOWN: usize = 20;
 
-/// Declared types by what SQLite makes of a text in such a column.
+/// SQLite's type affinities, which decide how a column stores a text.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(super) enum Affinity {
     Integer,
     Real,
     Text,
-    /// Numbers where they are some, as for dates.
+    /// Texts that are numbers become numbers, as in a column of dates.
     Numeric,
-    /// The same to SQLite; people write `true` and mean 1.
+    /// SQLite treats this as `Numeric`, but the import stores `true` as 1.
     Boolean,
-    /// As it comes.
+    /// Values are stored unchanged.
     None,
 }
 
@@ -30,7 +30,7 @@ pub(super) enum Affinity {
 pub(super) struct Column {
     pub(super) name: String,
     pub(super) affinity: Affinity,
-    /// It takes no NULL, unless that becomes the next rowid.
+    /// Whether the column refuses NULL, rather than turning it into the next rowid.
     pub(super) is_required: bool,
 }
 
@@ -42,7 +42,7 @@ pub(crate) struct Table {
 }
 
 impl Affinity {
-    /// By SQLite's rules.
+    /// Derives the affinity from a declared type, by SQLite's rules.
     fn of(declared: &str) -> Self {
         let declared = declared.to_ascii_uppercase();
         let has = |words: &[&str]| words.iter().any(|word| declared.contains(word));
@@ -125,7 +125,7 @@ pub(super) fn check_names(names: &[String]) -> anyhow::Result<()> {
     Ok(())
 }
 
-/// Writes what makes a table. On the line of the header, as it were.
+/// Writes the CREATE TABLE statement, with `line` as its source line.
 pub(super) fn create(
     script: &mut Script,
     table: &str,
@@ -152,7 +152,7 @@ pub(super) fn create(
     script.line(sql.as_bytes(), line)
 }
 
-/// What begins the line of each row.
+/// Returns the start of each row's INSERT statement.
 pub(super) fn insert<'c>(table: &str, columns: impl Iterator<Item = &'c str>) -> Vec<u8> {
     let columns = columns.map(quoted).collect::<Vec<_>>().join(",");
     format!("INSERT INTO {} ({columns}) VALUES(", quoted(table)).into_bytes()

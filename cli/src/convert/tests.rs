@@ -7,13 +7,13 @@ use tidemark_client::Value;
 use tidemark_protocol::ValueRef;
 use tidemark_protocol::render::ResultSink as _;
 
-use super::csv::Shape;
-use super::row_writer::{Form, Rows};
-use super::script::{Script, Written};
+use super::csv::CsvOptions;
+use super::row_writer::{RowFormat, RowWriter};
+use super::script::{Script, ScriptFile};
 use super::table::{Affinity, Column, Table};
 use super::{csv, encoding, json};
 
-const PLAIN: Shape = Shape {
+const PLAIN: CsvOptions = CsvOptions {
     delimiter: None,
     header_line: 1,
     has_header: true,
@@ -22,14 +22,14 @@ const PLAIN: Shape = Shape {
 
 fn written(
     write: impl FnOnce(&mut Script) -> anyhow::Result<u64>,
-) -> Result<(String, Written), String> {
+) -> Result<(String, ScriptFile), String> {
     let mut script = Script::new().unwrap();
     write(&mut script).map_err(|error| format!("{error:#}"))?;
     let script = script.finish().unwrap();
     Ok((fs::read_to_string(script.file.path()).unwrap(), script))
 }
 
-fn from_csv(text: &str, known: Option<&Table>, shape: Shape) -> Result<String, String> {
+fn from_csv(text: &str, known: Option<&Table>, shape: CsvOptions) -> Result<String, String> {
     written(|script| csv::write(script, text, "t", known, shape)).map(|(sql, _)| sql)
 }
 
@@ -97,7 +97,7 @@ fn cells_keep_what_they_say() {
 
 /// At stake: nobody finds out months later that prices cannot be summed up.
 #[test]
-fn numbers_with_a_comma_are_kept_and_told() {
+fn numbers_with_a_comma_are_kept_and_reported() {
     let text = "id;price\n1;2,5\n   \n2;-0,25\n";
     let notes = |shape| {
         let mut script = Script::new().unwrap();
@@ -110,7 +110,7 @@ fn numbers_with_a_comma_are_kept_and_told() {
         "{told}"
     );
     assert!(told.contains("id integer, price text"), "{told}");
-    let comma = Shape {
+    let comma = CsvOptions {
         has_decimal_comma: true,
         ..PLAIN
     };
@@ -123,7 +123,7 @@ fn numbers_with_a_comma_are_kept_and_told() {
 /// As spreadsheets write them where the comma is the decimal sign.
 #[test]
 fn thousands_may_be_set_apart_where_commas_are_decimal() {
-    let comma = Shape {
+    let comma = CsvOptions {
         has_decimal_comma: true,
         ..PLAIN
     };
@@ -161,7 +161,7 @@ fn rows_go_to_the_columns_that_the_header_names() {
         rows("price;name;OPEN\n1.5;;TRUE\n", PLAIN).unwrap(),
         "INSERT INTO \"Shop\" (\"price\",\"Name\",\"open\") VALUES('1.5','','1');\n"
     );
-    let comma = Shape {
+    let comma = CsvOptions {
         has_decimal_comma: true,
         ..PLAIN
     };
@@ -189,14 +189,14 @@ fn rows_go_to_the_columns_that_the_header_names() {
         let error = rows(text, PLAIN).unwrap_err();
         assert!(error.contains(words), "{error}");
     }
-    let titled = Shape {
+    let titled = CsvOptions {
         header_line: 2,
         ..PLAIN
     };
     assert!(rows("Our prices\nid,name\n1,a\n", titled).is_ok());
 
     // As other programs import: by the order of the columns.
-    let bare = Shape {
+    let bare = CsvOptions {
         has_header: false,
         ..PLAIN
     };
@@ -270,17 +270,13 @@ fn text_is_read_in_what_it_was_saved_in() {
         utf_16("", u16::to_le_bytes),
         windows.into_owned(),
     ] {
-        assert_eq!(
-            encoding::decoded(&bytes, None).unwrap().0,
-            want,
-            "{bytes:?}"
-        );
+        assert_eq!(encoding::decode(&bytes, None).unwrap().0, want, "{bytes:?}");
     }
     // One bad byte does not make every other letter one of Windows.
     let damaged = [want.as_bytes(), b"\xff"].concat();
-    let error = encoding::decoded(&damaged, None).unwrap_err().to_string();
+    let error = encoding::decode(&damaged, None).unwrap_err().to_string();
     assert!(error.starts_with("line 3 is not UTF-8"), "{error}");
-    let error = encoding::decoded(b"a\n\xff", Some("utf-8"))
+    let error = encoding::decode(b"a\n\xff", Some("utf-8"))
         .unwrap_err()
         .to_string();
     assert!(error.starts_with("line 2 is not UTF-8"), "{error}");
@@ -298,7 +294,7 @@ fn rows_come_back_from_csv_and_json() {
     ];
     let out = |form| {
         let mut out = Vec::new();
-        let mut rows = Rows::new(&mut out, form);
+        let mut rows = RowWriter::new(&mut out, form);
         rows.columns(&["n", "e", "t", "i", "r"]).unwrap();
         rows.begin_row();
         for (index, value) in values.iter().enumerate() {
@@ -318,12 +314,12 @@ fn rows_come_back_from_csv_and_json() {
         String::from_utf8(out).unwrap()
     };
     let text = "replace(replace('a;b, \"c\"\\r\\n','\\n',char(10)),'\\r',char(13))";
-    let sql = from_csv(&out(Form::Csv), None, PLAIN).unwrap();
+    let sql = from_csv(&out(RowFormat::Csv), None, PLAIN).unwrap();
     assert!(
         sql.ends_with(&format!("VALUES(NULL,'',{text},'{}','0.1');\n", i64::MAX)),
         "{sql}"
     );
-    for form in [Form::Json, Form::JsonLines] {
+    for form in [RowFormat::Json, RowFormat::JsonLines] {
         let sql = from_json(&out(form)).unwrap();
         assert!(
             sql.ends_with(&format!("VALUES(NULL,'',{text},{},0.1);\n", i64::MAX)),

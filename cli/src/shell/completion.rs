@@ -1,4 +1,4 @@
-//! What Tab offers: the shell's orders and what they take, tables, columns and words of SQL.
+//! Tab completion of dot commands, their arguments, tables, columns and SQL keywords.
 
 use std::sync::Arc;
 
@@ -6,7 +6,7 @@ use parking_lot::Mutex;
 use tidemark_client::DatabaseInfo;
 use tidemark_protocol::dump::quoted;
 
-use super::directive::HELP;
+use super::command::HELP;
 use super::mode::Mode;
 
 /// Words that begin or join the parts of a statement.
@@ -77,9 +77,9 @@ const KEYWORDS: [&str; 64] = [
     "where",
 ];
 
-/// What is known of the cluster and of the open database. It comes after the prompt, when it comes.
+/// The names of databases, tables and columns. A background task fills them in after the prompt appears.
 #[derive(Clone, Default)]
-pub(crate) struct Known(Arc<Mutex<Names>>);
+pub(crate) struct SharedNames(Arc<Mutex<Names>>);
 
 /// A column: its table, its name, and whether that table has no rowids.
 pub(crate) type Column = (String, String, bool);
@@ -95,7 +95,7 @@ pub(crate) struct Names {
 }
 
 impl Names {
-    /// Of these databases, and of tables with their columns, those of each table together.
+    /// Collects the names. `found` must list the columns of each table together.
     pub(crate) fn new(databases: Vec<DatabaseInfo>, found: Vec<Column>) -> Self {
         let databases = databases.into_iter().map(|database| database.name);
         let mut tables = Vec::new();
@@ -128,7 +128,7 @@ impl Names {
     }
 }
 
-impl Known {
+impl SharedNames {
     pub(crate) fn set(&self, names: Names) {
         *self.0.lock() = names;
     }
@@ -139,8 +139,8 @@ impl Known {
     }
 }
 
-/// The orders of the shell.
-fn orders() -> impl Iterator<Item = &'static str> {
+/// Returns the dot commands that the help text names.
+fn dot_commands() -> impl Iterator<Item = &'static str> {
     let words = HELP.split_whitespace();
     let words = words.map(|word| word.trim_end_matches([',', ';', '.', ':']));
     words.filter(|word| word.starts_with('.') && word.len() > 1)
@@ -149,13 +149,13 @@ fn orders() -> impl Iterator<Item = &'static str> {
 /// Where the word before the cursor begins, and what it may become.
 pub(crate) fn candidates(typed: &str, names: &Names) -> (usize, Vec<String>) {
     if typed.starts_with('.') {
-        let Some((order, _)) = typed.split_once(char::is_whitespace) else {
-            let fitting = orders().filter(|order| order.starts_with(typed));
+        let Some((command, _)) = typed.split_once(char::is_whitespace) else {
+            let fitting = dot_commands().filter(|command| command.starts_with(typed));
             return (0, sorted(fitting.map(str::to_owned)));
         };
         let start = typed.rfind(char::is_whitespace).map_or(0, |at| at + 1);
         let word = &typed[start..];
-        let choice: Vec<String> = match order {
+        let choice: Vec<String> = match command {
             ".open" | ".use" | ".drop" => names.databases.clone(),
             ".schema" | ".dump" => names.tables.clone(),
             ".mode" => {
@@ -175,7 +175,7 @@ pub(crate) fn candidates(typed: &str, names: &Names) -> (usize, Vec<String>) {
     words(typed, names)
 }
 
-/// Of SQL.
+/// Like [`candidates`], for SQL.
 fn words(typed: &str, names: &Names) -> (usize, Vec<String>) {
     let in_word = |c: char| c.is_alphanumeric() || c == '_';
     let start = typed
@@ -188,9 +188,9 @@ fn words(typed: &str, names: &Names) -> (usize, Vec<String>) {
     if word.is_empty() {
         return (start, Vec::new());
     }
-    // As it was begun.
-    let is_loud = word.chars().all(|c| !c.is_lowercase());
-    let keywords = KEYWORDS.iter().map(|keyword| match is_loud {
+    // Complete keywords in the case in which they were begun.
+    let is_upper_case = word.chars().all(|c| !c.is_lowercase());
+    let keywords = KEYWORDS.iter().map(|keyword| match is_upper_case {
         true => keyword.to_uppercase(),
         false => (*keyword).to_owned(),
     });

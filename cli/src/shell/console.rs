@@ -1,10 +1,10 @@
-//! The shell without its keyboard: takes orders and SQL, writes answers.
+//! The shell without its terminal. It takes dot commands and SQL, and writes the answers.
 
 mod answers;
-mod choice;
+mod databases;
 mod files;
+mod inspect;
 mod loading;
-mod look;
 mod sql;
 
 use std::io::Write;
@@ -15,13 +15,13 @@ use tidemark_client::{
     Batch, Client, Connection, Database, Past, Query, Session, TransactionState,
 };
 
-use super::backlog::Backlog;
-use super::completion::Known;
-use super::directive::{Directive, HELP, Scope, is_order};
+use super::command::{DotCommand, HELP, Scope, is_dot_command};
+use super::completion::SharedNames;
 use super::dump::Dump;
 use super::editor::Wanted;
 use super::mode::Mode;
 use super::pager::Pager;
+use super::statement_queue::StatementQueue;
 use crate::commands::transfer::Target;
 use crate::output;
 
@@ -36,7 +36,7 @@ pub(crate) enum Flow {
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) enum Form {
     /// Rows and summaries, for a person at a terminal.
-    Dialogue,
+    Interactive,
     /// Rows alone; summaries go to standard error, so that a pipe carries rows only.
     Tables,
     /// One JSON document per result.
@@ -55,9 +55,9 @@ pub(crate) struct Console {
     past: Option<Past>,
     timing: bool,
     open: Option<Open>,
-    /// The database that goes when its name is typed again.
+    /// The database that is deleted if the user types its name again.
     dropping: Option<String>,
-    backlog: Backlog,
+    queue: StatementQueue,
     /// The dump that is being read.
     loading: Option<Dump>,
     /// Whether the last statement was the first line of a dump of sqlite3.
@@ -66,8 +66,8 @@ pub(crate) struct Console {
     in_past_transaction: bool,
     /// Region that answered last.
     region: Option<String>,
-    /// What Tab is told, where there is one.
-    known: Option<Known>,
+    /// The names for completion, if there is a terminal.
+    known: Option<SharedNames>,
 }
 
 /// The database in use.
@@ -80,7 +80,7 @@ struct Open {
     connection: Connection,
     /// Whether the connection has settings that queries must heed.
     has_settings: bool,
-    /// Whether the schema has changed since Tab was told of it.
+    /// Whether the schema has changed since the names for completion were read.
     has_new_schema: bool,
 }
 
@@ -108,7 +108,7 @@ pub(crate) struct Read {
     pub(crate) rows: u64,
     /// How long the node was waited for.
     pub(crate) waited: Duration,
-    /// Whether somebody had seen enough before the end.
+    /// Whether the user stopped reading before the end.
     pub(crate) is_in_part: bool,
 }
 
@@ -135,7 +135,7 @@ impl Console {
             timing: false,
             open: None,
             dropping: None,
-            backlog: Backlog::default(),
+            queue: StatementQueue::default(),
             loading: None,
             follows_keys_off: false,
             in_past_transaction: false,
@@ -151,21 +151,21 @@ impl Console {
 
     /// Lets statements be sent ahead: the input is a script, which its first error ends.
     pub(crate) fn expect_script(&mut self) {
-        self.backlog.is_script = true;
+        self.queue.is_script = true;
     }
 
-    /// Has long texts read in a pager: there is somebody at a terminal.
+    /// Shows long output in a pager from now on.
     pub(crate) fn use_pager(&mut self) {
-        self.pager = Pager::at_terminal(self.form == Form::Dialogue);
+        self.pager = Pager::at_terminal(self.form == Form::Interactive);
     }
 
-    /// Tells Tab from now on what there is.
-    pub(crate) fn teach(&mut self, known: Known) {
+    /// Keeps the names for completion up to date from now on.
+    pub(crate) fn enable_completion(&mut self, known: SharedNames) {
         self.known = Some(known);
-        self.learn();
+        self.refresh_completion();
     }
 
-    /// What the node that answers says of itself.
+    /// Returns a line that describes the node that answers.
     pub(crate) async fn greet(&mut self) -> anyhow::Result<String> {
         let status = self.client.node_status().await?;
         self.region = Some(status.region.to_string());
@@ -218,7 +218,7 @@ impl Console {
         self.dropping = None;
     }
 
-    /// Does what `text` says: an order, often with a dot before it, SQL otherwise.
+    /// Runs a dot command or SQL.
     pub(crate) async fn submit(
         &mut self,
         text: &str,
@@ -232,20 +232,20 @@ impl Console {
         if text.is_empty() {
             return Ok(Flow::Continue);
         }
-        if !is_order(text) {
+        if !is_dot_command(text) {
             self.take(text, out).await?;
-            self.flush(out).await?;
+            self.run_queued(out).await?;
             return Ok(Flow::Continue);
         }
         self.end_dump(out).await?;
-        self.flush(out).await?;
-        let directive = text.parse()?;
-        if let Directive::Read(_) = directive {
+        self.run_queued(out).await?;
+        let command = text.parse()?;
+        if let DotCommand::Read(_) = command {
             // Each answer to its statements is read in a pager by itself.
-            return self.obey(directive, out).await;
+            return self.run_command(command, out).await;
         }
         let mut screen = self.pager.screen(out);
-        let done = self.obey(directive, &mut screen).await;
+        let done = self.run_command(command, &mut screen).await;
         screen.close()?;
         match done {
             Err(_) if screen.was_left() => Ok(Flow::Continue),
@@ -253,70 +253,70 @@ impl Console {
         }
     }
 
-    async fn obey(
+    async fn run_command(
         &mut self,
-        directive: Directive,
+        command: DotCommand,
         out: &mut (dyn Write + Send),
     ) -> anyhow::Result<Flow> {
-        match directive {
-            Directive::At(_)
-            | Directive::Branch(..)
-            | Directive::Open(_)
-            | Directive::Create(_)
-            | Directive::Drop(_)
-            | Directive::Import(_)
-            | Directive::Session(_)
+        match command {
+            DotCommand::At(_)
+            | DotCommand::Branch(..)
+            | DotCommand::Open(_)
+            | DotCommand::Create(_)
+            | DotCommand::Drop(_)
+            | DotCommand::Import(_)
+            | DotCommand::Session(_)
                 if self.in_transaction() =>
             {
                 bail!("a transaction has begun: end it with COMMIT or ROLLBACK first");
             }
-            Directive::Dump(_) | Directive::Export(_) | Directive::Import(_)
+            DotCommand::Dump(_) | DotCommand::Export(_) | DotCommand::Import(_)
                 if self.past.is_some() =>
             {
                 bail!("this works only in the present: .at alone returns to it");
             }
-            Directive::At(past) => {
+            DotCommand::At(past) => {
                 self.past = past;
                 if let Some(open) = &mut self.open {
                     open.past = past;
                 }
-                self.learn();
+                self.refresh_completion();
             }
-            Directive::Bookmark => self.bookmark(out)?,
-            Directive::Branch(name, at) => self.branch(&name, at).await?,
-            Directive::Create(name) => self.create(&name).await?,
-            Directive::Databases => self.databases(out).await?,
-            Directive::Drop(name) => self.ask_to_drop(&name, out).await?,
-            Directive::Dump(table) => self.dump(table, out).await?,
-            Directive::Explain(sql) => self.explain(&sql, out).await?,
-            Directive::Export(words) => self.export(&words, out).await?,
-            Directive::Help => writeln!(out, "{HELP}")?,
-            Directive::Import(words) => self.import(&words, out).await?,
-            Directive::Mode(None) => writeln!(out, "rows look like {}", self.mode.name())?,
-            Directive::Mode(Some(_)) if self.form == Form::Json => {
+            DotCommand::Bookmark => self.bookmark(out)?,
+            DotCommand::Branch(name, at) => self.branch(&name, at).await?,
+            DotCommand::Create(name) => self.create(&name).await?,
+            DotCommand::Databases => self.databases(out).await?,
+            DotCommand::Drop(name) => self.ask_to_drop(&name, out).await?,
+            DotCommand::Dump(table) => self.dump(table, out).await?,
+            DotCommand::Explain(sql) => self.explain(&sql, out).await?,
+            DotCommand::Export(words) => self.export(&words, out).await?,
+            DotCommand::Help => writeln!(out, "{HELP}")?,
+            DotCommand::Import(words) => self.import(&words, out).await?,
+            DotCommand::Mode(None) => writeln!(out, "rows look like {}", self.mode.name())?,
+            DotCommand::Mode(Some(_)) if self.form == Form::Json => {
                 bail!("--json sets the form of rows: start the shell without it for others");
             }
-            Directive::Mode(Some(mode)) => self.set_mode(mode),
-            Directive::Open(name) => self.open(&name).await?,
-            Directive::Pager(on) => {
+            DotCommand::Mode(Some(mode)) => self.set_mode(mode),
+            DotCommand::Open(name) => self.open(&name).await?,
+            DotCommand::Pager(on) => {
                 self.pager.is_on = on.unwrap_or(!self.pager.is_on);
                 writeln!(out, "the pager is {}", on_or_off(self.pager.is_on))?;
             }
-            Directive::Preview(to) => self.preview(to, out).await?,
-            Directive::Quit => return Ok(Flow::Quit),
-            Directive::Read(path) => {
+            DotCommand::Preview(to) => self.preview(to, out).await?,
+            DotCommand::Quit => return Ok(Flow::Quit),
+            DotCommand::Read(path) => {
                 let sql = files::read(&path)?;
                 self.take(&sql, out).await?;
-                self.flush(out).await?;
+                self.run_queued(out).await?;
             }
-            Directive::Schema(table) => self.schema(table, out).await?,
-            Directive::Session(scope) => {
+            DotCommand::Schema(table) => self.schema(table, out).await?,
+            DotCommand::Session(scope) => {
                 self.scope = scope;
                 self.begin_session(self.session_start());
             }
-            Directive::Status => self.status(out).await?,
-            Directive::Tables => self.tables(out).await?,
-            Directive::Timing(on) => {
+            DotCommand::Status => self.status(out).await?,
+            DotCommand::Tables => self.tables(out).await?,
+            DotCommand::Timing(on) => {
                 self.timing = on.unwrap_or(!self.timing);
                 writeln!(out, "timing is {}", on_or_off(self.timing))?;
             }

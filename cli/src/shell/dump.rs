@@ -15,9 +15,9 @@ use std::path::Path;
 use tempfile::NamedTempFile;
 use tidemark_protocol::dump::{FIRST_LINE, TRANSACTION_BEGIN};
 
-use super::backlog::STATEMENTS_MAX;
 use super::kind::{self, Kind};
 use super::statement::{is_complete, skip_blank};
+use super::statement_queue::STATEMENTS_MAX;
 
 /// The settings that a dump may have after its first lines.
 const SETTINGS: [&str; 4] = [

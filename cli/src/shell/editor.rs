@@ -10,8 +10,8 @@ use rustyline::history::FileHistory;
 use rustyline::validate::Validator;
 use rustyline::{CompletionType, Config, Context, Editor, Helper};
 
-use super::completion::{Known, candidates};
-use super::directive::is_order;
+use super::command::is_dot_command;
+use super::completion::{SharedNames, candidates};
 use super::statement::is_complete;
 
 /// Name of the history file in the home directory.
@@ -23,7 +23,7 @@ const CONTINUATION: &str = "...> ";
 
 /// What came from the keyboard.
 pub(crate) enum Typed {
-    /// An order or complete SQL.
+    /// A dot command or complete SQL.
     Text(String),
     /// Ctrl-C: what was typed is dropped.
     Dropped,
@@ -34,22 +34,22 @@ pub(crate) enum Typed {
 /// What is waited for.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) enum Wanted {
-    /// An order or complete SQL, on as many lines as it takes.
+    /// A dot command or complete SQL, on as many lines as it takes.
     Statement,
     /// One line, whatever it says: the answer to a question.
     Line,
 }
 
-/// The keyboard.
-pub(crate) struct Keyboard {
-    editor: Editor<Rules, FileHistory>,
+/// Reads statements from the terminal.
+pub(crate) struct LineEditor {
+    editor: Editor<TabCompleter, FileHistory>,
     /// `None` without a home directory.
     history: Option<PathBuf>,
 }
 
-impl Keyboard {
+impl LineEditor {
     /// Opens it, with the history of earlier shells.
-    pub(crate) fn open(known: Known) -> rustyline::Result<Self> {
+    pub(crate) fn open(known: SharedNames) -> rustyline::Result<Self> {
         let config = Config::builder()
             .max_history_size(HISTORY_LENGTH)?
             // A statement with a secret in it can be kept out by a space before it.
@@ -57,7 +57,7 @@ impl Keyboard {
             .completion_type(CompletionType::List)
             .build();
         let mut editor = Editor::with_config(config)?;
-        editor.set_helper(Some(Rules {
+        editor.set_helper(Some(TabCompleter {
             known,
             files: FilenameCompleter::new(),
         }));
@@ -85,7 +85,7 @@ impl Keyboard {
                 return Ok(Typed::Text(text));
             }
             let typed = text.trim();
-            if typed.is_empty() || is_order(typed) || is_complete(typed) {
+            if typed.is_empty() || is_dot_command(typed) || is_complete(typed) {
                 self.remember(&text)?;
                 return Ok(Typed::Text(text));
             }
@@ -104,13 +104,13 @@ impl Keyboard {
     }
 }
 
-/// What Tab knows.
-struct Rules {
-    known: Known,
+/// Completes names, keywords and file names.
+struct TabCompleter {
+    known: SharedNames,
     files: FilenameCompleter,
 }
 
-impl Completer for Rules {
+impl Completer for TabCompleter {
     type Candidate = Pair;
 
     fn complete(
@@ -140,12 +140,12 @@ impl Completer for Rules {
     }
 }
 
-impl Hinter for Rules {
+impl Hinter for TabCompleter {
     type Hint = String;
 }
 
-impl Highlighter for Rules {}
+impl Highlighter for TabCompleter {}
 
-impl Validator for Rules {}
+impl Validator for TabCompleter {}
 
-impl Helper for Rules {}
+impl Helper for TabCompleter {}

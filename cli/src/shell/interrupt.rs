@@ -1,4 +1,4 @@
-//! Ctrl-C while rows are written: who has seen enough gets the prompt back.
+//! Lets Ctrl-C stop the output of rows and return to the prompt.
 
 use tokio::task::JoinHandle;
 use tokio_util::sync::CancellationToken;
@@ -33,12 +33,12 @@ impl Interrupt {
         }
     }
 
-    pub(crate) fn is_there(&self) -> bool {
+    pub(crate) fn is_pressed(&self) -> bool {
         self.pressed.is_cancelled()
     }
 
-    /// Waits for it.
-    pub(crate) async fn comes(&self) {
+    /// Waits until Ctrl-C is pressed.
+    pub(crate) async fn wait(&self) {
         self.pressed.cancelled().await;
     }
 }

@@ -92,8 +92,8 @@ pub(crate) fn setting(statement: &str) -> Option<String> {
 
 /// Whether a statement sets something that may change what later queries return.
 pub(crate) fn affects_reads(statement: &str) -> bool {
-    let harmless = ["foreign_keys", "info", "_list", "_check"];
-    setting(statement).is_some_and(|name| !harmless.iter().any(|end| name.ends_with(end)))
+    let irrelevant = ["foreign_keys", "info", "_list", "_check"];
+    setting(statement).is_some_and(|name| !irrelevant.iter().any(|end| name.ends_with(end)))
 }
 
 /// Whether a statement asks for something that SQLite keeps per connection.

@@ -7,17 +7,17 @@ use std::io::Write;
 use comfy_table::{ColumnConstraint, Width};
 use tidemark_client::Value;
 
-use super::mode::Reading;
+use super::mode::RowReader;
 use super::render;
 
 /// Rows that are laid out at a time.
 const ROWS_AT_ONCE: usize = 1000;
 /// Rows that are looked at to find out how wide the columns are, and about how many bytes.
-const ROWS_LOOKED_AT: usize = 10_000;
-const BYTES_LOOKED_AT: usize = 1 << 20;
+const SAMPLE_ROWS: usize = 10_000;
+const SAMPLE_BYTES: usize = 1 << 20;
 
 /// Writes rows as one table, or as few as there must be.
-pub(super) async fn write(rows: &mut Reading<'_>, out: &mut impl Write) -> anyhow::Result<()> {
+pub(super) async fn write(rows: &mut RowReader<'_>, out: &mut impl Write) -> anyhow::Result<()> {
     let columns = rows.columns().to_vec();
     let mut part = next_part(rows).await?;
     if rows.has_ended() && part.len() < ROWS_AT_ONCE {
@@ -57,11 +57,11 @@ pub(super) async fn write(rows: &mut Reading<'_>, out: &mut impl Write) -> anyho
     Ok(())
 }
 
-async fn next_part(rows: &mut Reading<'_>) -> anyhow::Result<Vec<Vec<Value>>> {
+async fn next_part(rows: &mut RowReader<'_>) -> anyhow::Result<Vec<Vec<Value>>> {
     let mut part = Vec::new();
     let mut bytes = 0;
-    while part.len() < ROWS_LOOKED_AT
-        && bytes < BYTES_LOOKED_AT
+    while part.len() < SAMPLE_ROWS
+        && bytes < SAMPLE_BYTES
         && let Some(row) = rows.next().await?
     {
         bytes += row.iter().map(length).sum::<usize>();

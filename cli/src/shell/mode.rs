@@ -10,7 +10,7 @@ use tidemark_client::{AnswerStream, Value};
 
 use super::interrupt::Interrupt;
 use super::{layout, render};
-use crate::convert::{Form, Rows};
+use crate::convert::{RowFormat, RowWriter};
 use crate::output;
 
 /// Bytes of rows that are written at once. Fewer are where the next row is still on its way.
@@ -39,8 +39,8 @@ impl Mode {
     }
 }
 
-/// The rows of a result, until somebody has seen enough.
-pub(crate) struct Reading<'r> {
+/// Reads the rows of a result, until they end or the user presses Ctrl-C.
+pub(crate) struct RowReader<'r> {
     answer: &'r mut AnswerStream,
     interrupt: &'r Interrupt,
     columns: Vec<String>,
@@ -51,7 +51,7 @@ pub(crate) struct Reading<'r> {
     waited: Duration,
 }
 
-impl<'r> Reading<'r> {
+impl<'r> RowReader<'r> {
     /// The next result of an answer, if there is one.
     pub(crate) async fn begin(
         answer: &'r mut AnswerStream,
@@ -61,7 +61,7 @@ impl<'r> Reading<'r> {
         let columns = tokio::select! {
             biased;
             columns = answer.next_result() => columns?,
-            () = interrupt.comes() => bail!("interrupted before the next result"),
+            () = interrupt.wait() => bail!("interrupted before the next result"),
         };
         let waited = begun.elapsed();
         Ok(columns.map(|columns| Self {
@@ -95,7 +95,7 @@ impl<'r> Reading<'r> {
     }
 
     pub(crate) async fn next(&mut self) -> anyhow::Result<Option<Vec<Value>>> {
-        if self.interrupt.is_there() {
+        if self.interrupt.is_pressed() {
             bail!("interrupted after {}", output::counted(self.count, "row"));
         }
         if self.next.len() == 0 {
@@ -103,7 +103,7 @@ impl<'r> Reading<'r> {
             let rows = tokio::select! {
                 biased;
                 rows = self.answer.next_rows() => rows?,
-                () = self.interrupt.comes() => {
+                () = self.interrupt.wait() => {
                     bail!("interrupted after {}", output::counted(self.count, "row"))
                 }
             };
@@ -116,8 +116,8 @@ impl<'r> Reading<'r> {
         Ok(row)
     }
 
-    /// Sends on what is written if the next row may have to be waited for.
-    fn keep_up(&self, out: &mut impl Write) -> io::Result<()> {
+    /// Flushes the output if the next row has not arrived yet.
+    fn flush_if_waiting(&self, out: &mut impl Write) -> io::Result<()> {
         if self.next.len() == 0 {
             out.flush()?;
         }
@@ -127,7 +127,7 @@ impl<'r> Reading<'r> {
 
 /// Writes the rows of a result, if it has columns.
 pub(crate) async fn write(
-    rows: &mut Reading<'_>,
+    rows: &mut RowReader<'_>,
     mode: Mode,
     out: &mut (dyn Write + Send),
 ) -> anyhow::Result<()> {
@@ -137,8 +137,8 @@ pub(crate) async fn write(
     let mut out = BufWriter::with_capacity(BUFFER_BYTES, out);
     match mode {
         Mode::Table => layout::write(rows, &mut out).await?,
-        Mode::Csv => plain(Form::Csv, rows, &mut out).await?,
-        Mode::Json => plain(Form::Json, rows, &mut out).await?,
+        Mode::Csv => plain(RowFormat::Csv, rows, &mut out).await?,
+        Mode::Json => plain(RowFormat::Json, rows, &mut out).await?,
         Mode::Line => lines(rows, &mut out).await?,
         Mode::Markdown => markdown(rows, &mut out).await?,
     }
@@ -148,7 +148,7 @@ pub(crate) async fn write(
 
 /// The beginning of a JSON document: the rows. [`end_document`] writes what is known once they were read.
 pub(crate) async fn begin_document(
-    rows: &mut Reading<'_>,
+    rows: &mut RowReader<'_>,
     out: &mut (dyn Write + Send),
 ) -> anyhow::Result<()> {
     let mut out = BufWriter::with_capacity(BUFFER_BYTES, out);
@@ -162,13 +162,13 @@ pub(crate) async fn begin_document(
             values: &values,
         };
         serde_json::to_writer(&mut out, &row)?;
-        rows.keep_up(&mut out)?;
+        rows.flush_if_waiting(&mut out)?;
     }
     out.flush()?;
     Ok(())
 }
 
-/// The rest of it.
+/// Writes the end of the JSON document.
 pub(crate) fn end_document(
     answer: &AnswerStream,
     out: &mut (dyn Write + Send),
@@ -182,20 +182,27 @@ pub(crate) fn end_document(
     Ok(())
 }
 
-/// As exports have them.
-async fn plain(form: Form, rows: &mut Reading<'_>, out: &mut impl Write) -> anyhow::Result<()> {
-    let mut writer = Rows::new(out, form);
+/// Writes the rows as an export would.
+async fn plain(
+    form: RowFormat,
+    rows: &mut RowReader<'_>,
+    out: &mut impl Write,
+) -> anyhow::Result<()> {
+    let mut writer = RowWriter::new(out, form);
     writer.begin(rows.columns.clone())?;
     while let Some(values) = rows.next().await? {
         writer.row(&values)?;
-        rows.keep_up(writer.out())?;
+        rows.flush_if_waiting(writer.out())?;
     }
     writer.finish()?;
     Ok(())
 }
 
-async fn lines(rows: &mut Reading<'_>, out: &mut impl Write) -> anyhow::Result<()> {
-    let names = rows.columns.iter().map(|name| render::harmless(name));
+async fn lines(rows: &mut RowReader<'_>, out: &mut impl Write) -> anyhow::Result<()> {
+    let names = rows
+        .columns
+        .iter()
+        .map(|name| render::escape_controls(name));
     let names: Vec<String> = names.collect();
     let widths = names.iter().map(|name| name.chars().count());
     let width = widths.max().unwrap_or_default();
@@ -206,25 +213,28 @@ async fn lines(rows: &mut Reading<'_>, out: &mut impl Write) -> anyhow::Result<(
         for (name, value) in names.iter().zip(&values) {
             writeln!(out, "{name:>width$} = {}", render::literal(value))?;
         }
-        rows.keep_up(out)?;
+        rows.flush_if_waiting(out)?;
     }
     Ok(())
 }
 
-async fn markdown(rows: &mut Reading<'_>, out: &mut impl Write) -> anyhow::Result<()> {
+async fn markdown(rows: &mut RowReader<'_>, out: &mut impl Write) -> anyhow::Result<()> {
     let line = |cells: Vec<String>| {
         let cells = cells
             .iter()
             .map(|cell| cell.replace('|', "\\|").replace('\n', "<br>"));
         format!("| {} |", cells.collect::<Vec<_>>().join(" | "))
     };
-    let names = rows.columns.iter().map(|name| render::harmless(name));
+    let names = rows
+        .columns
+        .iter()
+        .map(|name| render::escape_controls(name));
     writeln!(out, "{}", line(names.collect()))?;
     writeln!(out, "|{}", " --- |".repeat(rows.columns.len()))?;
     while let Some(values) = rows.next().await? {
         let cells = values.iter().map(render::literal).collect();
         writeln!(out, "{}", line(cells))?;
-        rows.keep_up(out)?;
+        rows.flush_if_waiting(out)?;
     }
     Ok(())
 }

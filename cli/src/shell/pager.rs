@@ -1,4 +1,4 @@
-//! What is longer than the screen is read in a pager: `$PAGER`, or else `less` or `more`.
+//! Shows output that is longer than the screen in a pager: `$PAGER`, or else `less` or `more`.
 //!
 //! The text is held back until it is known to be too long, which is a screen full at most. Then the pager gets
 //! that, and what follows as it comes.
@@ -14,9 +14,9 @@ use tokio::signal::unix::{SignalKind, signal};
 
 /// Lines of the screen that belong to the shell: what is said of the rows, and the prompt.
 const LINES_KEPT: usize = 2;
-/// What `less` is told, unless `LESS` says something else: colours work, and what was read stays on the screen.
+/// The default of `LESS`. Colours work, and the text stays on the screen afterwards.
 const LESS_OPTIONS: &str = "FRX";
-/// Behind the command of `PAGER`. The shell says it first where there is no such program; the text must not be lost with it.
+/// This is appended to `PAGER`. If that program does not exist, `sh` says so, and `cat` shows the text.
 const OR_SCREEN: &str = "\ncase $? in 126|127) exec cat;; esac";
 /// Exit code of a program that Ctrl-C has ended.
 const INTERRUPTED: i32 = 130;
@@ -30,24 +30,24 @@ pub(crate) struct Pager {
 
 impl Pager {
     /// For texts that are read at a terminal, in a dialogue or not.
-    pub(crate) fn at_terminal(is_dialogue: bool) -> Self {
+    pub(crate) fn at_terminal(is_interactive: bool) -> Self {
         Self {
             is_on: true,
             keys: Arc::new(Keys {
-                ends_program: !is_dialogue,
+                ends_program: !is_interactive,
                 ..Keys::default()
             }),
         }
     }
 
-    /// The way to `out` for one text.
+    /// Returns the writer for one text.
     pub(crate) fn screen<'o>(&self, out: &'o mut (dyn Write + Send)) -> Screen<'o> {
         let size = self.is_on.then(|| tcgetwinsize(io::stdout()).ok());
         // Some terminals pretend to have no lines.
         let size = size.flatten().filter(|size| size.ws_row > 0);
         Screen {
             out,
-            room: size.map(|size| Room {
+            room: size.map(|size| ScreenSpace {
                 lines: usize::from(size.ws_row).saturating_sub(LINES_KEPT),
                 columns: usize::from(size.ws_col).max(1),
                 column: 0,
@@ -61,14 +61,14 @@ impl Pager {
 }
 
 /// What is left of the screen.
-struct Room {
+struct ScreenSpace {
     lines: usize,
     columns: usize,
     /// Where the last line ends.
     column: usize,
 }
 
-impl Room {
+impl ScreenSpace {
     /// Whether the text fits below what was there before.
     fn takes(&mut self, text: &[u8]) -> bool {
         for byte in text {
@@ -91,7 +91,7 @@ impl Room {
 pub(crate) struct Screen<'o> {
     out: &'o mut (dyn Write + Send),
     /// `None` if everything goes to `out` at once.
-    room: Option<Room>,
+    room: Option<ScreenSpace>,
     held: Vec<u8>,
     pager: Option<Child>,
     was_left: bool,
@@ -158,7 +158,7 @@ impl Write for Screen<'_> {
 
 impl Drop for Screen<'_> {
     fn drop(&mut self) {
-        // Closed already unless something failed, which is what is told then.
+        // It is closed already, unless another error is being reported.
         let _ = self.close();
     }
 }
@@ -182,7 +182,7 @@ fn start() -> Option<Child> {
     }
 }
 
-/// Whom Ctrl-C is for: whoever has the terminal gets it, and so does this program.
+/// Decides what Ctrl-C does. The terminal sends it to the pager and to this program alike.
 #[derive(Debug, Default)]
 struct Keys {
     /// Whether a pager has the terminal.
@@ -218,7 +218,7 @@ mod tests {
 
     #[test]
     fn long_lines_take_several_of_the_screen() {
-        let room = || Room {
+        let room = || ScreenSpace {
             lines: 2,
             columns: 4,
             column: 0,

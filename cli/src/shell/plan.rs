@@ -36,7 +36,7 @@ mod tests {
             step(5, 3, "SCAN t"),
             step(9, 3, "USE TEMP B-TREE FOR ORDER BY"),
             step(20, 0, "SCAN x"),
-            // Of a server that has lost its mind.
+            // A step that is its own parent must not cause a loop.
             step(0, 0, "itself"),
         ];
         let want = "QUERY PLAN\n|--CO-ROUTINE x\n|  |--SCAN t\n|  `--USE TEMP B-TREE FOR ORDER BY\n`--SCAN x\n";

@@ -20,7 +20,7 @@ const BLOB_BYTES_SHOWN: usize = 32;
 pub(crate) fn table(columns: Option<&[String]>, rows: &[Vec<Value>]) -> Table {
     let mut table = blank_table();
     if let Some(columns) = columns {
-        table.set_header(columns.iter().map(|name| harmless(name)));
+        table.set_header(columns.iter().map(|name| escape_controls(name)));
     }
     for row in rows {
         table.add_row(row.iter().map(cell));
@@ -49,7 +49,7 @@ pub(crate) fn literal(value: &Value) -> String {
         }
         Value::Real(value) => format!("{value:?}"),
         Value::Text(text) if text == "NULL" => "'NULL'".to_owned(),
-        Value::Text(text) => harmless(text),
+        Value::Text(text) => escape_controls(text),
         Value::Blob(bytes) => {
             let mut text = String::from("x'");
             for byte in bytes.iter().take(BLOB_BYTES_SHOWN) {
@@ -80,7 +80,7 @@ pub(crate) fn width(value: &Value) -> usize {
 
 /// `text` with its control characters spelt out, so that what is stored cannot steer the terminal.
 /// Line breaks stay.
-pub(crate) fn harmless(text: &str) -> String {
+pub(crate) fn escape_controls(text: &str) -> String {
     let mut out = String::with_capacity(text.len());
     for character in text.chars() {
         if character.is_control() && character != '\n' {
@@ -103,7 +103,7 @@ pub(crate) fn summary(answers: &Answers<UnreadResult>, read: &Read, row_id: Opti
             .map(|region| (region, role(meta).to_owned())),
         (None, None) => None,
     };
-    // What is said of a result stands behind its rows.
+    // A result's meta follows its rows, so it is unknown if they were not all read.
     let mut counts = if read.is_in_part {
         "not read to the end".to_owned()
     } else {
@@ -113,7 +113,7 @@ pub(crate) fn summary(answers: &Answers<UnreadResult>, read: &Read, row_id: Opti
         let _ = write!(counts, ", last row id {id}"); // A String takes everything.
     }
     let mut parts = vec![counts, milliseconds(read.waited)];
-    parts.extend(served_by.map(|(region, role)| harmless(&format!("{region} {role}"))));
+    parts.extend(served_by.map(|(region, role)| escape_controls(&format!("{region} {role}"))));
     parts.extend(answers.bookmark.as_deref().map(short_bookmark));
     if answers.repeated {
         parts.push("repeated from an earlier try".to_owned());
@@ -179,7 +179,7 @@ pub(crate) fn short_bookmark(text: &str) -> String {
             let position = bookmark.claimed();
             format!("at {}.{}", position.epoch, position.seq)
         }
-        Err(_) => harmless(text),
+        Err(_) => escape_controls(text),
     }
 }
 
@@ -193,7 +193,7 @@ impl Serialize for Row<'_> {
     fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
         let mut map = serializer.serialize_map(None)?;
         for (index, (name, value)) in self.columns.iter().zip(self.values).enumerate() {
-            // Of equal names the last, as D1 has it.
+            // Of columns with equal names the last wins, as in D1.
             if !self.columns[index + 1..].contains(name) {
                 map.serialize_entry(name, &ExactJson(value))?;
             }

@@ -14,12 +14,12 @@ use super::*;
 const BOOKMARK: &str = "00000001-00000000-00000007-000000000000000000000000deadbeef";
 
 /// A server that gives each request the next answer and keeps what it was asked.
-struct Scripted {
+struct MockServer {
     url: String,
-    asked: Arc<Mutex<Vec<Asked>>>,
+    asked: Arc<Mutex<Vec<Received>>>,
 }
 
-struct Asked {
+struct Received {
     /// Method and path.
     line: String,
     /// Lowercase.
@@ -27,7 +27,7 @@ struct Asked {
     body: String,
 }
 
-impl Scripted {
+impl MockServer {
     async fn start(answers: &[(u16, &str)]) -> Self {
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let url = format!("http://{}", listener.local_addr().unwrap());
@@ -61,7 +61,7 @@ impl Scripted {
 }
 
 /// One request on one connection.
-async fn serve(socket: TcpStream, status: u16, body: &str, log: &Mutex<Vec<Asked>>) {
+async fn serve(socket: TcpStream, status: u16, body: &str, log: &Mutex<Vec<Received>>) {
     let mut socket = tokio::io::BufReader::new(socket);
     let (mut line, mut headers, mut length) = (String::new(), String::new(), 0);
     socket.read_line(&mut line).await.unwrap();
@@ -80,7 +80,7 @@ async fn serve(socket: TcpStream, status: u16, body: &str, log: &Mutex<Vec<Asked
     let mut sent = vec![0; length];
     socket.read_exact(&mut sent).await.unwrap();
     // Before the answer, so that whoever has the answer finds it.
-    log.lock().push(Asked {
+    log.lock().push(Received {
         line,
         headers,
         body: String::from_utf8(sent).unwrap(),
@@ -141,7 +141,7 @@ async fn said(console: &mut Console, text: &str) -> anyhow::Result<String> {
 #[tokio::test]
 async fn piped_lines_become_whole_statements_and_the_last_needs_no_semicolon() {
     let shop = database("shop");
-    let server = Scripted::start(&[(200, &shop), (200, ONE_ROW), (200, ONE_ROW)]).await;
+    let server = MockServer::start(&[(200, &shop), (200, ONE_ROW), (200, ONE_ROW)]).await;
     let mut console = server.console(Form::Tables);
     let pipe: &[u8] = b"\n.open shop\n-- a remark\nSELECT 1,\n ';';\n\n SELECT 2";
     let mut out = Vec::new();
@@ -159,9 +159,9 @@ async fn piped_lines_become_whole_statements_and_the_last_needs_no_semicolon() {
 }
 
 #[tokio::test]
-async fn remarks_in_a_pipe_stand_before_orders_and_at_the_end() {
+async fn comments_in_a_pipe_may_precede_commands_and_the_end() {
     let shop = database("shop");
-    let server = Scripted::start(&[(200, &shop), (200, ONE_ROW)]).await;
+    let server = MockServer::start(&[(200, &shop), (200, ONE_ROW)]).await;
     let mut console = server.console(Form::Tables);
     let pipe: &[u8] =
         b"-- the shop\n/* of\nAda */\n.open shop\nSELECT\n.5;\n/* that\nis all */\n-- really";
@@ -175,7 +175,7 @@ async fn remarks_in_a_pipe_stand_before_orders_and_at_the_end() {
 #[tokio::test]
 async fn pipe_ends_at_the_first_error() {
     let shop = database("shop");
-    let server = Scripted::start(&[(200, &shop), (400, REFUSED), (200, ONE_ROW)]).await;
+    let server = MockServer::start(&[(200, &shop), (400, REFUSED), (200, ONE_ROW)]).await;
     let mut console = server.console(Form::Json);
     let pipe: &[u8] = b".open shop\nSELECT * FROM t;\nSELECT 1;\n";
     let mut out = Vec::new();
@@ -192,7 +192,7 @@ async fn pipe_ends_at_the_first_error() {
 #[tokio::test]
 async fn json_has_one_document_per_result() {
     let shop = database("shop");
-    let server = Scripted::start(&[(200, &shop), (200, &two_results())]).await;
+    let server = MockServer::start(&[(200, &shop), (200, &two_results())]).await;
     let mut console = server.console(Form::Json);
     said(&mut console, ".open shop").await.unwrap();
     let out = said(&mut console, "SELECT 1; DELETE FROM t").await.unwrap();
@@ -206,10 +206,10 @@ async fn json_has_one_document_per_result() {
 }
 
 #[tokio::test]
-async fn dialogue_tells_rows_changes_region_role_and_state() {
+async fn interactive_summary_has_rows_changes_region_role_and_state() {
     let shop = database("shop");
-    let server = Scripted::start(&[(200, &shop), (200, &two_results())]).await;
-    let mut console = server.console(Form::Dialogue);
+    let server = MockServer::start(&[(200, &shop), (200, &two_results())]).await;
+    let mut console = server.console(Form::Interactive);
     assert_eq!(console.prompt(), "tidemark> ");
     said(&mut console, ".open shop").await.unwrap();
     assert_eq!(console.prompt(), "shop> ");
@@ -231,10 +231,10 @@ async fn dialogue_tells_rows_changes_region_role_and_state() {
 }
 
 #[tokio::test]
-async fn session_order_begins_a_new_session() {
+async fn session_command_begins_a_new_session() {
     let shop = database("shop");
     let one = (200, ONE_ROW);
-    let server = Scripted::start(&[(200, &shop), one, one, one, one]).await;
+    let server = MockServer::start(&[(200, &shop), one, one, one, one]).await;
     let mut console = server.console(Form::Tables);
     said(&mut console, ".open shop").await.unwrap();
     said(&mut console, "SELECT 1").await.unwrap();
@@ -272,7 +272,7 @@ async fn preview_says_what_becomes_of_each_table() {
     let differences = r#"{"result":{"differences":[{"type":"table","name":"orders","schema":"only_then",
         "rows_only_now":0,"rows_only_then":3,"rows_changed":0}]},"success":true}"#;
     let none = r#"{"result":{"differences":[]},"success":true}"#;
-    let server = Scripted::start(&[(200, &shop), (200, differences), (200, none)]).await;
+    let server = MockServer::start(&[(200, &shop), (200, differences), (200, none)]).await;
     let mut console = server.console(Form::Tables);
     said(&mut console, ".open shop").await.unwrap();
     let preview = format!(".preview {BOOKMARK}");
@@ -290,7 +290,7 @@ async fn preview_says_what_becomes_of_each_table() {
 async fn database_that_does_not_exist_is_not_opened() {
     let shop = database("shop");
     let missing = r#"{"result":null,"errors":[{"code":7404,"message":"not found"}]}"#;
-    let server = Scripted::start(&[(200, &shop), (404, missing)]).await;
+    let server = MockServer::start(&[(200, &shop), (404, missing)]).await;
     let mut console = server.console(Form::Tables);
     said(&mut console, ".open shop").await.unwrap();
     assert!(said(&mut console, ".open shed").await.is_err());
@@ -301,7 +301,7 @@ async fn database_that_does_not_exist_is_not_opened() {
 #[tokio::test]
 async fn file_is_one_request() {
     let shop = database("shop");
-    let server = Scripted::start(&[(200, &shop), (200, &two_results())]).await;
+    let server = MockServer::start(&[(200, &shop), (200, &two_results())]).await;
     let mut console = server.console(Form::Tables);
     said(&mut console, ".open shop").await.unwrap();
     let file = tempfile::NamedTempFile::new().unwrap();
@@ -324,7 +324,7 @@ async fn file_is_one_request() {
 
 #[tokio::test]
 async fn without_a_database_sql_is_refused_with_the_way_out() {
-    let server = Scripted::start(&[]).await;
+    let server = MockServer::start(&[]).await;
     let error = said(&mut server.console(Form::Tables), "SELECT 1")
         .await
         .unwrap_err();
@@ -336,8 +336,9 @@ async fn typed_transaction_shows_rows_at_once_and_in_the_prompt() {
     let shop = database("shop");
     let (begun, row) = (steps(&[DONE], "", false), steps(&[ROW], "", false));
     let ended = steps(&[DONE], "", true);
-    let server = Scripted::start(&[(200, &shop), (200, &begun), (200, &row), (200, &ended)]).await;
-    let mut console = server.console(Form::Dialogue);
+    let server =
+        MockServer::start(&[(200, &shop), (200, &begun), (200, &row), (200, &ended)]).await;
+    let mut console = server.console(Form::Interactive);
     console.start(Some("shop")).await.unwrap();
     said(&mut console, "BEGIN;").await.unwrap();
     let shown = said(&mut console, "SELECT 1;").await.unwrap();
@@ -358,8 +359,8 @@ async fn statements_of_a_lost_transaction_are_not_sent() {
     // The node says that it is over, or its answer cannot be read.
     for lost in [&steps(&["null"], timeout, false), "{"] {
         let answers = [(200, &*shop), (200, &begun), (200, lost), (200, &ended)];
-        let server = Scripted::start(&answers).await;
-        let mut console = server.console(Form::Dialogue);
+        let server = MockServer::start(&answers).await;
+        let mut console = server.console(Form::Interactive);
         console.start(Some("shop")).await.unwrap();
         said(&mut console, "BEGIN;").await.unwrap();
         for sql in ["DELETE FROM a;", "DELETE FROM b;", "SELECT 1;"] {
@@ -392,8 +393,8 @@ async fn commit_of_unknown_outcome_is_asked_for_again() {
         (200, &unknown),
         (200, &committed),
     ];
-    let server = Scripted::start(&answers).await;
-    let mut console = server.console(Form::Dialogue);
+    let server = MockServer::start(&answers).await;
+    let mut console = server.console(Form::Interactive);
     console.start(Some("shop")).await.unwrap();
     said(&mut console, "BEGIN;").await.unwrap();
     let shown = said(&mut console, "COMMIT;").await.unwrap();
@@ -405,7 +406,7 @@ async fn commit_of_unknown_outcome_is_asked_for_again() {
 async fn piped_text_that_ends_inside_a_transaction_fails_and_is_rolled_back() {
     let shop = database("shop");
     let (begun, ended) = (steps(&[DONE, CHANGED], "", false), steps(&[DONE], "", true));
-    let server = Scripted::start(&[(200, &shop), (200, &begun), (200, &ended)]).await;
+    let server = MockServer::start(&[(200, &shop), (200, &begun), (200, &ended)]).await;
     let mut console = server.console(Form::Tables);
     console.expect_script();
     console.start(Some("shop")).await.unwrap();
@@ -427,7 +428,7 @@ async fn long_table_is_one_table() {
         rows.join(",")
     );
     let shop = database("shop");
-    let server = Scripted::start(&[(200, &shop), (200, &body)]).await;
+    let server = MockServer::start(&[(200, &shop), (200, &body)]).await;
     let mut console = server.console(Form::Tables);
     said(&mut console, ".open shop").await.unwrap();
     let table = said(&mut console, "SELECT * FROM t").await.unwrap();
@@ -449,7 +450,7 @@ const THREE_ROWS: &str = r#"{"result":[{"results":{"columns":["id","t"],
 async fn rows_look_as_the_mode_says() {
     let shop = database("shop");
     let rows = (200, THREE_ROWS);
-    let server = Scripted::start(&[(200, &shop), rows, rows, rows, rows]).await;
+    let server = MockServer::start(&[(200, &shop), rows, rows, rows, rows]).await;
     let mut console = server.console(Form::Tables);
     said(&mut console, ".open shop").await.unwrap();
     for (mode, want) in [
@@ -479,8 +480,8 @@ async fn drop_asks_for_the_name() {
     let shop = database("shop");
     let known = (200, shop.as_str());
     let gone = r#"{"result":null,"success":true,"errors":[],"messages":[]}"#;
-    let server = Scripted::start(&[known, known, known, (200, gone)]).await;
-    let mut console = server.console(Form::Dialogue);
+    let server = MockServer::start(&[known, known, known, (200, gone)]).await;
+    let mut console = server.console(Form::Interactive);
     said(&mut console, ".open shop").await.unwrap();
     said(&mut console, ".drop shop").await.unwrap();
     assert_eq!(console.wanted(), Wanted::Line);
@@ -502,12 +503,12 @@ async fn drop_asks_for_the_name() {
 }
 
 #[tokio::test]
-async fn insert_tells_the_id_of_its_row() {
+async fn insert_shows_the_id_of_its_row() {
     let shop = database("shop");
     let two_rows = r#"{"cols":[],"rows":[],"affected_row_count":2,"rows_written":2}"#;
     let inserted = steps(&[DONE, CHANGED, two_rows, DONE], "", true);
-    let server = Scripted::start(&[(200, &shop), (200, &inserted), (200, &inserted)]).await;
-    let mut console = server.console(Form::Dialogue);
+    let server = MockServer::start(&[(200, &shop), (200, &inserted), (200, &inserted)]).await;
+    let mut console = server.console(Form::Interactive);
     said(&mut console, ".open shop").await.unwrap();
     let sql = "INSERT INTO t VALUES (1);; UPDATE t SET a = 2;";
     let out = said(&mut console, sql).await.unwrap();
@@ -519,7 +520,7 @@ async fn insert_tells_the_id_of_its_row() {
 #[tokio::test]
 async fn past_is_read_until_the_present_is_asked_for() {
     let shop = database("shop");
-    let server = Scripted::start(&[(200, &shop), (200, ONE_ROW), (200, ONE_ROW)]).await;
+    let server = MockServer::start(&[(200, &shop), (200, ONE_ROW), (200, ONE_ROW)]).await;
     let mut console = server.console(Form::Tables);
     said(&mut console, ".open shop").await.unwrap();
     said(&mut console, ".at 2026-12-17T23:49:31Z")

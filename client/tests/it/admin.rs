@@ -2,9 +2,9 @@
 
 use tidemark_client::{Error, NewDatabase, Role};
 
-use crate::scripted::{Act, Scripted};
+use crate::mock_server::{MockServer, Reply};
 
-fn page(names: &[&str], total: Option<u64>) -> Act {
+fn page(names: &[&str], total: Option<u64>) -> Reply {
     let databases: Vec<String> = names
         .iter()
         .map(|name| format!(r#"{{"uuid":"u-{name}","name":"{name}","version":"production"}}"#))
@@ -12,7 +12,7 @@ fn page(names: &[&str], total: Option<u64>) -> Act {
     let info = total.map_or("null".to_owned(), |total| {
         format!(r#"{{"page":1,"per_page":100,"count":1,"total_count":{total}}}"#)
     });
-    Act::foreign(
+    Reply::foreign(
         200,
         &format!(
             r#"{{"result":[{}],"result_info":{info},"success":true,"errors":[],"messages":[]}}"#,
@@ -21,15 +21,15 @@ fn page(names: &[&str], total: Option<u64>) -> Act {
     )
 }
 
-async fn listed(script: Vec<Act>) -> (Vec<String>, usize) {
-    let server = Scripted::start(script).await;
+async fn listed(script: Vec<Reply>) -> (Vec<String>, usize) {
+    let server = MockServer::start(script).await;
     let databases = server.client().list_databases().await.unwrap();
     (
         databases
             .into_iter()
             .map(|database| database.name)
             .collect(),
-        server.asked().len(),
+        server.requests().len(),
     )
 }
 
@@ -54,7 +54,8 @@ async fn list_stops_at_a_server_that_repeats_its_only_page() {
 async fn create_and_delete_carry_a_request_id() {
     let created = r#"{"result":{"uuid":"u-1","name":"shop","jurisdiction":null},"success":true}"#;
     let deleted = r#"{"result":null,"success":true,"errors":[],"messages":[]}"#;
-    let server = Scripted::start([Act::foreign(200, created), Act::foreign(200, deleted)]).await;
+    let server =
+        MockServer::start([Reply::foreign(200, created), Reply::foreign(200, deleted)]).await;
     let client = server.client();
     let shop = NewDatabase::named("shop")
         .location_hint("weur")
@@ -62,7 +63,7 @@ async fn create_and_delete_carry_a_request_id() {
     assert_eq!(client.create_database(shop).await.unwrap().uuid, "u-1");
     client.delete_database("shop").await.unwrap();
 
-    let asked = server.asked();
+    let asked = server.requests();
     assert_eq!(
         asked[0].body,
         r#"{"name":"shop","primary_location_hint":"weur","read_replication":{"mode":"auto"}}"#
@@ -91,11 +92,11 @@ async fn branch_names_its_moment_as_the_node_reads_it() {
         (timestamp, Some("2026-12-17T23:49:31Z")),
     ];
     for (said, at) in moments {
-        let server = Scripted::start([Act::foreign(200, created)]).await;
+        let server = MockServer::start([Reply::foreign(200, created)]).await;
         let at = at.map(|text| text.parse().unwrap());
         let made = server.client().branch_database("shop", "copy", at).await;
         assert_eq!(made.unwrap().uuid, "u-2");
-        let asked = server.asked();
+        let asked = server.requests();
         assert!(asked[0].uri.path().ends_with("/d1/database/shop/branch"));
         assert_eq!(asked[0].body, format!(r#"{{"name":"copy"{said}}}"#));
     }
@@ -106,12 +107,12 @@ async fn branch_names_its_moment_as_the_node_reads_it() {
 async fn branch_and_preview_have_time_for_a_large_database() {
     let created = r#"{"result":{"uuid":"u-2","name":"copy"},"success":true}"#;
     let same = r#"{"result":{"differences":[]},"success":true}"#;
-    let server = Scripted::start([Act::foreign(200, created), Act::foreign(200, same)]).await;
+    let server = MockServer::start([Reply::foreign(200, created), Reply::foreign(200, same)]).await;
     let client = server.client();
     client.branch_database("shop", "copy", None).await.unwrap();
     let then = "2026-12-17T23:49:31Z".parse().unwrap();
     client.preview_restore("shop", then).await.unwrap();
-    for asked in &server.asked()[..2] {
+    for asked in &server.requests()[..2] {
         let told = asked.header("tidemark-deadline").unwrap();
         let told_ms: u64 = told.trim_end_matches("ms").parse().unwrap();
         assert!(told_ms > 60_000, "{}: {told}", asked.uri);
@@ -123,12 +124,12 @@ async fn branch_and_preview_have_time_for_a_large_database() {
 #[tokio::test]
 async fn delete_is_tried_again_under_its_id_and_its_repeated_success_is_one() {
     let deleted = r#"{"result":null,"success":true,"errors":[],"messages":[]}"#;
-    let repeated = Act::foreign(200, deleted).with("tidemark-repeated", "true");
-    let unknown = Act::failure(424, "unknown", 7904, "lost contact");
-    let server = Scripted::start([Act::Hang, unknown, repeated]).await;
+    let repeated = Reply::foreign(200, deleted).with("tidemark-repeated", "true");
+    let unknown = Reply::failure(424, "unknown", 7904, "lost contact");
+    let server = MockServer::start([Reply::Disconnect, unknown, repeated]).await;
     server.client().delete_database("shop").await.unwrap();
     let ids: Vec<_> = server
-        .asked()
+        .requests()
         .iter()
         .map(|asked| asked.header("tidemark-request-id").unwrap().to_owned())
         .collect();
@@ -139,8 +140,8 @@ async fn delete_is_tried_again_under_its_id_and_its_repeated_success_is_one() {
 /// Gone is what it would be after the first try, but also if another had deleted it.
 #[tokio::test]
 async fn delete_in_doubt_that_then_finds_no_database_stays_unknown() {
-    let gone = Act::failure(404, "no_database", 7404, "no such database");
-    let server = Scripted::start([Act::Hang, gone]).await;
+    let gone = Reply::failure(404, "no_database", 7404, "no such database");
+    let server = MockServer::start([Reply::Disconnect, gone]).await;
     let error = server.client().delete_database("shop").await.unwrap_err();
     assert!(matches!(error, Error::Unknown { .. }), "{error:?}");
 }
@@ -158,8 +159,11 @@ async fn status_and_verification_are_read() {
         r#"{{"result":{{"position":{position},"computed":18446744073709551615,"pages":2,
         "intact":true}},"success":true}}"#
     );
-    let server =
-        Scripted::start([Act::foreign(200, &status), Act::foreign(200, &verification)]).await;
+    let server = MockServer::start([
+        Reply::foreign(200, &status),
+        Reply::foreign(200, &verification),
+    ])
+    .await;
     let client = server.client();
     let status = client.node_status().await.unwrap();
     assert_eq!(status.role, Role::Replica);
@@ -168,7 +172,7 @@ async fn status_and_verification_are_read() {
     assert!(verification.intact);
     assert_eq!(verification.position, status.databases[0].position);
     assert_eq!(
-        server.asked()[1].uri.path(),
+        server.requests()[1].uri.path(),
         "/tidemark/v1/databases/shop/verify"
     );
 }

@@ -5,13 +5,13 @@ use std::time::Duration;
 use serde::Deserialize;
 use tidemark_client::{Error, Meta, OnMiss, RequestId, Value};
 
-use crate::scripted::{Act, Scripted};
+use crate::mock_server::{MockServer, Reply};
 
 const BOOKMARK: &str = "00000001-00000000-00000001-000000000000000000000000deadbeef";
 
 #[tokio::test]
 async fn request_carries_token_path_values_and_options() {
-    let server = Scripted::start([Act::rows(BOOKMARK, &[], &[])]).await;
+    let server = MockServer::start([Reply::rows(BOOKMARK, &[], &[])]).await;
     let request: RequestId = "6ba7b810-9dad-41d1-80b4-00c04fd430c8".parse().unwrap();
     server
         .client()
@@ -30,7 +30,7 @@ async fn request_carries_token_path_values_and_options() {
         .await
         .unwrap();
 
-    let asked = &server.asked()[0];
+    let asked = &server.requests()[0];
     assert_eq!(asked.method, "POST");
     assert_eq!(
         asked.uri.path(),
@@ -71,7 +71,8 @@ async fn rows_come_typed_with_the_servers_account() {
         r#"["Feeling Good",9007199254740993,{"base64":"AP8="}]"#,
         r#"["Sinnerman",1,null]"#,
     ];
-    let server = Scripted::start([Act::rows(BOOKMARK, &["title", "plays", "cover"], &rows)]).await;
+    let server =
+        MockServer::start([Reply::rows(BOOKMARK, &["title", "plays", "cover"], &rows)]).await;
     let result = server
         .client()
         .database("s")
@@ -106,12 +107,12 @@ async fn rows_come_typed_with_the_servers_account() {
 #[tokio::test]
 async fn first_takes_the_first_row_or_none() {
     let script = [
-        Act::rows(BOOKMARK, &["a", "b"], &[r#"[1,"x"]"#, r#"[2,"y"]"#]),
-        Act::rows(BOOKMARK, &["a"], &[]),
-        Act::rows(BOOKMARK, &["a", "b"], &[r#"[1,"x"]"#]),
-        Act::rows(BOOKMARK, &["a"], &["[1]"]),
+        Reply::rows(BOOKMARK, &["a", "b"], &[r#"[1,"x"]"#, r#"[2,"y"]"#]),
+        Reply::rows(BOOKMARK, &["a"], &[]),
+        Reply::rows(BOOKMARK, &["a", "b"], &[r#"[1,"x"]"#]),
+        Reply::rows(BOOKMARK, &["a"], &["[1]"]),
     ];
-    let server = Scripted::start(script).await;
+    let server = MockServer::start(script).await;
     let database = server.client().database("s");
     let query = database.prepare("SELECT");
     assert_eq!(
@@ -129,7 +130,7 @@ async fn first_takes_the_first_row_or_none() {
 
 #[tokio::test]
 async fn raw_keeps_columns_of_equal_name() {
-    let server = Scripted::start([Act::rows(BOOKMARK, &["id", "id"], &["[1,2.0]"])]).await;
+    let server = MockServer::start([Reply::rows(BOOKMARK, &["id", "id"], &["[1,2.0]"])]).await;
     let raw = server
         .client()
         .database("s")
@@ -151,11 +152,11 @@ async fn batch_goes_as_one_request_and_answers_in_order() {
         element(1),
         element(2)
     );
-    let act = Act::foreign(200, &body)
+    let reply = Reply::foreign(200, &body)
         .with("x-d1-bookmark", BOOKMARK)
         .with("tidemark-repeated", "true")
         .with("tidemark-served-by", "EEUR/replica/00000000000000ff");
-    let server = Scripted::start([act]).await;
+    let server = MockServer::start([reply]).await;
     let database = server.client().database("s");
     let statements = [
         database.prepare("SELECT ?").bind(1),
@@ -164,7 +165,7 @@ async fn batch_goes_as_one_request_and_answers_in_order() {
     let answers = database.batch(statements).await.unwrap();
 
     assert_eq!(
-        server.asked()[0].body,
+        server.requests()[0].body,
         r#"{"batch":[{"sql":"SELECT ?","params":[1]},{"sql":"SELECT 2"}]}"#
     );
     let numbers: Vec<Vec<i64>> = answers
@@ -182,8 +183,8 @@ async fn batch_goes_as_one_request_and_answers_in_order() {
 }
 
 /// What a node still knows of a request whose answer was too long to keep.
-fn forgotten() -> Act {
-    Act::foreign(
+fn forgotten() -> Reply {
+    Reply::foreign(
         200,
         r#"{"result":[],"success":true,"errors":[],"messages":[]}"#,
     )
@@ -193,7 +194,7 @@ fn forgotten() -> Act {
 
 #[tokio::test]
 async fn repeated_success_without_its_answer_is_a_success_where_no_rows_were_wanted() {
-    let server = Scripted::start([forgotten(), forgotten(), forgotten()]).await;
+    let server = MockServer::start([forgotten(), forgotten(), forgotten()]).await;
     let database = server.client().database("s");
     let outcome = database.prepare("INSERT").run().await.unwrap();
     assert_eq!(outcome.meta, Meta::default());
@@ -208,7 +209,7 @@ async fn repeated_success_without_its_answer_is_a_success_where_no_rows_were_wan
 
 #[tokio::test]
 async fn repeated_success_without_its_answer_says_so_where_rows_were_wanted() {
-    let server = Scripted::start([forgotten(), forgotten(), forgotten(), forgotten()]).await;
+    let server = MockServer::start([forgotten(), forgotten(), forgotten(), forgotten()]).await;
     let request: RequestId = "6ba7b810-9dad-41d1-80b4-00c04fd430c8".parse().unwrap();
     let query = server
         .client()
@@ -230,7 +231,7 @@ async fn repeated_success_without_its_answer_says_so_where_rows_were_wanted() {
         }
     }
     assert_eq!(
-        server.asked().len(),
+        server.requests().len(),
         4,
         "nothing is to be gained by a retry"
     );
@@ -238,7 +239,7 @@ async fn repeated_success_without_its_answer_says_so_where_rows_were_wanted() {
 
 #[tokio::test]
 async fn exec_sends_the_text_as_it_is() {
-    let server = Scripted::start([Act::rows(BOOKMARK, &[], &[])]).await;
+    let server = MockServer::start([Reply::rows(BOOKMARK, &[], &[])]).await;
     server
         .client()
         .database("s")
@@ -246,7 +247,7 @@ async fn exec_sends_the_text_as_it_is() {
         .await
         .unwrap();
     assert_eq!(
-        server.asked()[0].body,
+        server.requests()[0].body,
         r#"{"sql":"CREATE TABLE a (b); SELECT 1"}"#
     );
 }
@@ -254,25 +255,25 @@ async fn exec_sends_the_text_as_it_is() {
 #[tokio::test]
 async fn answer_that_does_not_fit_is_a_decode_error_and_not_tried_again() {
     let script = [
-        Act::rows(BOOKMARK, &["n"], &[r#"["text"]"#]),
-        Act::rows(BOOKMARK, &["n"], &["[1,2]"]),
-        Act::foreign(200, "<html>"),
-        Act::rows(BOOKMARK, &["n"], &["[9223372036854775808]"]),
+        Reply::rows(BOOKMARK, &["n"], &[r#"["text"]"#]),
+        Reply::rows(BOOKMARK, &["n"], &["[1,2]"]),
+        Reply::foreign(200, "<html>"),
+        Reply::rows(BOOKMARK, &["n"], &["[9223372036854775808]"]),
     ];
-    let server = Scripted::start(script).await;
+    let server = MockServer::start(script).await;
     let query = server.client().database("s").prepare("SELECT");
     for _ in 0..4 {
         let error = query.clone().all::<i64>().await.unwrap_err();
         assert!(matches!(error, Error::Decode { .. }), "{error:?}");
     }
-    assert_eq!(server.asked().len(), 4);
+    assert_eq!(server.requests().len(), 4);
 }
 
 #[tokio::test]
 async fn answer_over_the_limit_is_refused() {
     let long = format!("[\"{}\"]", "x".repeat(5000));
-    let server = Scripted::start([Act::rows(BOOKMARK, &["t"], &[&long])]).await;
-    let client = crate::scripted::quick(tidemark_client::Client::builder(server.url()))
+    let server = MockServer::start([Reply::rows(BOOKMARK, &["t"], &[&long])]).await;
+    let client = crate::mock_server::quick(tidemark_client::Client::builder(server.url()))
         .answer_bytes_max(4000)
         .build()
         .unwrap();
@@ -289,13 +290,13 @@ async fn answer_over_the_limit_is_refused() {
 async fn read_contract_is_asked_for_and_what_was_delivered_is_told() {
     let forwarded = "waited-ms=8, staleness-ms=0, forwarded=behind";
     let script = [
-        Act::rows(BOOKMARK, &[], &[]).with("tidemark-delivered", "waited-ms=3, staleness-ms=120"),
-        Act::rows(BOOKMARK, &[], &[]).with("tidemark-delivered", forwarded),
-        Act::rows(BOOKMARK, &[], &[]),
-        Act::rows(BOOKMARK, &[], &[]),
-        Act::rows(BOOKMARK, &[], &[]),
+        Reply::rows(BOOKMARK, &[], &[]).with("tidemark-delivered", "waited-ms=3, staleness-ms=120"),
+        Reply::rows(BOOKMARK, &[], &[]).with("tidemark-delivered", forwarded),
+        Reply::rows(BOOKMARK, &[], &[]),
+        Reply::rows(BOOKMARK, &[], &[]),
+        Reply::rows(BOOKMARK, &[], &[]),
     ];
-    let server = Scripted::start(script).await;
+    let server = MockServer::start(script).await;
     let database = server.client().database("shop");
 
     let select = || [database.prepare("SELECT 1")];
@@ -319,7 +320,7 @@ async fn read_contract_is_asked_for_and_what_was_delivered_is_told() {
     bounded.run().await.unwrap();
     query().linearizable().run().await.unwrap();
 
-    let asked = server.asked();
+    let asked = server.requests();
     let sent: Vec<_> = asked.iter().map(|a| a.header("tidemark-read")).collect();
     assert_eq!(
         sent,

@@ -5,8 +5,8 @@
 mod admin;
 mod answers;
 mod failures;
+mod mock_server;
 mod nearest;
-mod scripted;
 mod sessions;
 mod streams;
 mod values;

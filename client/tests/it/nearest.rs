@@ -4,20 +4,20 @@ use std::time::Duration;
 
 use tidemark_client::{Client, SessionStart};
 
-use crate::scripted::{Act, Scripted, mute, nobody, quick};
+use crate::mock_server::{MockServer, Reply, mute, nobody, quick};
 
 const BOOKMARK: &str = "00000001-00000000-00000001-000000000000000000000000deadbeef";
 const CLUSTER: &str = "00000000000000c1";
 const FAR: Duration = Duration::from_millis(60);
 
-fn fine() -> Act {
-    Act::rows(BOOKMARK, &["n"], &["[1]"])
+fn fine() -> Reply {
+    Reply::rows(BOOKMARK, &["n"], &["[1]"])
 }
 
 /// A node of this number, so far away.
-async fn node(number: u64, far: Duration, script: impl IntoIterator<Item = Act>) -> Scripted {
-    let node = Scripted::start(script).await;
-    node.sign(&format!("WEUR/replica/{number:016x}"), CLUSTER, far);
+async fn node(number: u64, far: Duration, script: impl IntoIterator<Item = Reply>) -> MockServer {
+    let node = MockServer::start(script).await;
+    node.set_identity(&format!("WEUR/replica/{number:016x}"), CLUSTER, far);
     node
 }
 
@@ -37,7 +37,7 @@ fn map(nodes: &[(u64, &str)]) -> String {
     )
 }
 
-fn nearest(given: &Scripted) -> Client {
+fn nearest(given: &MockServer) -> Client {
     let client = quick(Client::builder(given.url())).nearest();
     client.build().unwrap()
 }
@@ -46,20 +46,20 @@ fn nearest(given: &Scripted) -> Client {
 async fn nearest_node_of_the_map_is_asked_and_the_session_goes_along() {
     let given = node(1, FAR, [fine()]).await;
     let near = node(2, Duration::ZERO, [fine(), fine()]).await;
-    given.tell(map(&[(1, &given.url()), (2, &near.url())]));
+    given.set_map(map(&[(1, &given.url()), (2, &near.url())]));
     let client = nearest(&given);
     let session = client.database("s").session(SessionStart::Unconstrained);
 
     // The first request does not wait for a look.
     session.exec("INSERT").await.unwrap();
-    assert_eq!(given.asked().len(), 1);
+    assert_eq!(given.requests().len(), 1);
 
     let known = client.look_around().await;
     assert_eq!(known[0].url, near.url());
     assert!(known[0].asked && known[0].fit, "{known:?}");
     assert!(known[0].round_trip < known[1].round_trip, "{known:?}");
     session.exec("SELECT").await.unwrap();
-    let [moved] = near.asked().try_into().unwrap();
+    let [moved] = near.requests().try_into().unwrap();
     assert_eq!(moved.header("x-d1-bookmark"), Some(BOOKMARK));
     assert_eq!(moved.header("authorization"), Some("Bearer secret"));
 }
@@ -70,15 +70,15 @@ async fn without_being_told_to_no_client_looks_around() {
     let client = given.client();
     client.database("s").exec("INSERT").await.unwrap();
     assert_eq!(client.look_around().await.len(), 1);
-    assert_eq!((given.looked_at(), given.maps_told()), (0, 0));
+    assert_eq!((given.ready_checks(), given.map_requests()), (0, 0));
 }
 
 #[tokio::test]
 async fn node_that_fails_hands_over_to_the_next_nearest_within_the_request() {
     let given = node(1, FAR, [fine()]).await;
-    let near = node(2, Duration::ZERO, [Act::Hang]).await;
+    let near = node(2, Duration::ZERO, [Reply::Disconnect]).await;
     let middle = node(3, FAR / 2, [fine(), fine()]).await;
-    given.tell(map(&[
+    given.set_map(map(&[
         (2, &near.url()),
         (3, &middle.url()),
         (1, &given.url()),
@@ -90,14 +90,14 @@ async fn node_that_fails_hands_over_to_the_next_nearest_within_the_request() {
     assert_eq!(answers.attempts, 2);
     // And the one that answered is kept.
     assert_eq!(database.exec("INSERT").await.unwrap().attempts, 1);
-    let asked = [&near, &middle, &given].map(|node| node.asked().len());
+    let asked = [&near, &middle, &given].map(|node| node.requests().len());
     assert_eq!(asked, [1, 2, 0]);
 }
 
 /// At stake: nearer nodes that are dead would take turns until the deadline, although a far one answers.
 #[tokio::test]
 async fn request_that_is_tried_again_goes_on_looking() {
-    let unable = || Act::failure(503, "unavailable", 7905, "no primary");
+    let unable = || Reply::failure(503, "unavailable", 7905, "no primary");
     let given = node(1, Duration::ZERO, (0..1000).map(|_| unable())).await;
     let other = node(2, FAR, [fine()]).await;
     let client = Client::builder(given.url()).nearest();
@@ -107,8 +107,8 @@ async fn request_that_is_tried_again_goes_on_looking() {
         .unwrap();
     let database = client.database("s");
     let changes = async {
-        given.until_asked(3).await;
-        given.tell(map(&[(1, &given.url()), (2, &other.url())]));
+        given.until_requests(3).await;
+        given.set_map(map(&[(1, &given.url()), (2, &other.url())]));
     };
     let (answered, ()) = tokio::join!(database.exec("INSERT"), changes);
     answered.unwrap();
@@ -120,13 +120,13 @@ async fn addresses_that_lead_nowhere_or_to_others_get_no_token_and_cost_no_reque
     let given = node(1, FAR, [fine(), fine()]).await;
     let (silent, silent_url) = mute().await;
     let stranger = node(5, Duration::ZERO, []).await;
-    stranger.sign(
+    stranger.set_identity(
         "WEUR/replica/0000000000000005",
         "00000000000000c2",
         Duration::ZERO,
     );
     let other = node(7, Duration::ZERO, []).await;
-    given.tell(map(&[
+    given.set_map(map(&[
         (1, &given.url()),
         (2, &silent_url),
         (3, &nobody().await),
@@ -141,10 +141,10 @@ async fn addresses_that_lead_nowhere_or_to_others_get_no_token_and_cost_no_reque
     assert_eq!(fit.len(), 1, "{known:?}");
     assert_eq!(fit[0].url, given.url());
     client.database("s").exec("INSERT").await.unwrap();
-    assert_eq!(given.asked().len(), 2);
+    assert_eq!(given.requests().len(), 2);
     for node in [&stranger, &other] {
-        assert!(node.looked_at() > 0, "somebody looked who is there");
-        assert!(node.asked().is_empty(), "{:?}", node.asked());
+        assert!(node.ready_checks() > 0, "somebody looked who is there");
+        assert!(node.requests().is_empty(), "{:?}", node.requests());
         assert!(!node.saw_a_token());
     }
     drop(silent);
@@ -154,15 +154,15 @@ async fn addresses_that_lead_nowhere_or_to_others_get_no_token_and_cost_no_reque
 async fn looks_are_as_far_apart_as_was_said_however_much_is_asked() {
     let asking = 60;
     let given = node(1, Duration::ZERO, (0..asking).map(|_| fine())).await;
-    given.tell(map(&[(1, &given.url())]));
+    given.set_map(map(&[(1, &given.url())]));
     let client = nearest(&given);
     client.look_around().await;
-    let looked = given.looked_at();
+    let looked = given.ready_checks();
     let database = client.database("s");
     for _ in 0..asking {
         database.exec("SELECT").await.unwrap();
     }
-    assert_eq!((given.looked_at(), given.maps_told()), (looked, 1));
+    assert_eq!((given.ready_checks(), given.map_requests()), (looked, 1));
 }
 
 #[tokio::test]

@@ -6,7 +6,7 @@ use std::time::Duration;
 use tidemark_client::{AnswerStream, Client, Error, Value};
 use tokio::sync::Notify;
 
-use crate::scripted::{Act, Scripted, quick};
+use crate::mock_server::{MockServer, Reply, quick};
 
 const BEGINNING: &str = r#"{"result":[{"results":{"columns":["n"],"rows":["#;
 
@@ -30,8 +30,8 @@ async fn fault(answer: &mut AnswerStream) -> Error {
 async fn first_rows_are_there_before_the_last_are_sent() {
     let gate = Arc::new(Notify::new());
     let rest = r#"[2]]},"meta":{"changes":5}}],"success":true}"#.to_owned();
-    let act = Act::InTwo(many_rows(), Arc::clone(&gate), Some(rest));
-    let server = Scripted::start([act]).await;
+    let reply = Reply::InTwoParts(many_rows(), Arc::clone(&gate), Some(rest));
+    let server = MockServer::start([reply]).await;
     let database = server.client().database("shop");
     let mut answer = database.exec("SELECT").stream().await.unwrap();
     assert_eq!(answer.next_result().await.unwrap().unwrap(), ["n"]);
@@ -53,21 +53,21 @@ async fn first_rows_are_there_before_the_last_are_sent() {
 #[tokio::test]
 async fn answer_that_breaks_off_took_effect_and_is_not_asked_for_again() {
     let gate = Arc::new(Notify::new());
-    let server = Scripted::start([Act::InTwo(many_rows(), Arc::clone(&gate), None)]).await;
+    let server = MockServer::start([Reply::InTwoParts(many_rows(), Arc::clone(&gate), None)]).await;
     let database = server.client().database("shop");
     let mut answer = database.exec("SELECT").stream().await.unwrap();
     gate.notify_one();
     let error = fault(&mut answer).await;
     assert!(matches!(error, Error::Decode { .. }), "{error:?}");
     assert!(error.may_have_happened());
-    assert_eq!(server.asked().len(), 1);
+    assert_eq!(server.requests().len(), 1);
 }
 
 /// What is short is whole before anything of it is given away, so a broken try is made again.
 #[tokio::test]
 async fn short_answer_that_breaks_off_is_asked_for_again() {
-    let rows = Act::rows("b", &["n"], &["[7]"]);
-    let server = Scripted::start([Act::Half, rows]).await;
+    let rows = Reply::rows("b", &["n"], &["[7]"]);
+    let server = MockServer::start([Reply::Truncated, rows]).await;
     let database = server.client().database("shop");
     let mut answer = database.exec("SELECT").stream().await.unwrap();
     answer.next_result().await.unwrap();
@@ -79,8 +79,8 @@ async fn short_answer_that_breaks_off_is_asked_for_again() {
 async fn answer_beyond_the_limit_is_given_up() {
     let gate = Arc::new(Notify::new());
     gate.notify_one();
-    let act = Act::InTwo(many_rows(), gate, Some("[1],".repeat(100_000)));
-    let server = Scripted::start([act]).await;
+    let reply = Reply::InTwoParts(many_rows(), gate, Some("[1],".repeat(100_000)));
+    let server = MockServer::start([reply]).await;
     let client = quick(Client::builder(server.url()))
         .answer_bytes_max(500_000)
         .deadline(Duration::from_secs(10))

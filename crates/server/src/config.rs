@@ -1,8 +1,8 @@
-//! What a node is told at its start: flags, environment, file, defaults, and what can be wrong.
+//! A node's configuration. Flags override environment variables, which override the file, which overrides the defaults.
 
 mod choices;
 pub mod credentials;
-mod jurisdiction;
+mod jurisdiction_store;
 mod quantity;
 mod secret;
 mod settings;
@@ -19,102 +19,102 @@ use tidemark_protocol::node::Role;
 use tidemark_protocol::{NodeId, Region, Regions, render::AnswerBounds};
 
 pub use self::choices::{LogFormat, NodeCertificates, PlainHttp, SqlLimits, StreamCompression};
-pub use self::jurisdiction::JurisdictionPlace;
+pub use self::jurisdiction_store::JurisdictionStore;
 pub use self::quantity::Period;
 pub use self::secret::{Secret, SecretFileError};
 pub use self::settings::Settings;
 pub use self::validation::{Problems, is_base_url};
-pub use self::voter::{GivenId, Voter};
+pub use self::voter::{HexNodeId, Voter};
 
-/// Where a node keeps its files unless told otherwise.
+/// The default data directory.
 const DATA_DEFAULT: &str = "data";
-/// Where a node listens unless told otherwise.
+/// The default address to listen on.
 pub const LISTEN_DEFAULT: SocketAddr =
     SocketAddr::new(IpAddr::V4(Ipv4Addr::LOCALHOST), PORT_DEFAULT);
 /// The port of a single node, and of the first node of a dev cluster.
 pub const PORT_DEFAULT: u16 = 8787;
-/// Region of a node that names none.
+/// The default region.
 pub const REGION_DEFAULT: &str = "ENAM";
-/// Name of a cluster that was given none.
+/// The default name of a cluster.
 const CLUSTER_DEFAULT: &str = "tidemark";
-/// Time for which a node goes on serving after a signal to stop.
+/// How long a node continues to serve after a signal to stop.
 const STOP_DELAY_DEFAULT: Duration = Duration::from_millis(200);
-/// Time that requests in flight have to end after that.
+/// How long the requests in flight may take after that delay.
 const STOP_DEADLINE_DEFAULT: Duration = Duration::from_secs(10);
-/// Share of the traces begun at a node that are kept, once there is a collector for them.
+/// The default share of new traces that are sent to a collector.
 const OTLP_RATIO_DEFAULT: f64 = 1.0;
-/// Folder of files that are imported and exported, in a node's directory.
+/// The folder for the files of imports and exports, in the data directory.
 const SPOOL: &str = "spool";
 
-/// Everything a node is told at its start.
+/// The complete configuration of a node. [`Settings`] has the name and the help text of each setting.
 #[derive(Clone, PartialEq, Debug)]
 pub struct Config {
-    /// Root of the node's files. Made if it is not there.
+    /// The data directory. It is created if it does not exist.
     pub data: PathBuf,
-    /// Where HTTP is served. A port of 0 becomes any free one; `<data>/listen` tells which.
+    /// The address of the HTTP server. Port 0 takes any free port, which the node writes to `<data>/listen`.
     pub listen: SocketAddr,
     /// Base URL under which other nodes reach this one. `None`: from `listen`.
     pub advertise: Option<String>,
-    /// Folder whose files stand for the certificate, its key, the authorities, the keys of tokens and the cluster secret,
-    /// where those are not set.
+    /// This folder supplies the certificate, its key, the authorities, the token keys and the cluster secret, unless they are set
+    /// individually.
     pub credentials: Option<PathBuf>,
-    /// The certificate that it shows, in PEM. `None`: it speaks plain HTTP.
+    /// The node's certificate in PEM. Without one, the node serves plain HTTP.
     pub tls_cert: Option<PathBuf>,
-    /// The key of that.
+    /// The private key of the certificate.
     pub tls_key: Option<PathBuf>,
-    /// Authorities whose certificates it believes, in PEM. `None`: those of the system.
+    /// The authorities that the node trusts, in PEM. The default is those of the system.
     pub tls_ca: Option<PathBuf>,
-    /// Who may do without TLS, if it has a certificate.
+    /// Who may use plain HTTP although the node has a certificate.
     pub plain_http: PlainHttp,
-    /// Whether others must show one of these authorities to be taken for nodes.
+    /// Whether other nodes must present a certificate of these authorities.
     pub node_certificates: NodeCertificates,
-    /// This node, at its first start. `None`: an id of its own making. Later it must be the same.
+    /// The node's id. The first start draws one if this is `None`, and later starts refuse a different one.
     pub node_id: Option<NodeId>,
-    /// First voters of the cell, this node among them. None: this node alone.
+    /// The first voters of the cell, including this node. If it is empty, this node is the only voter.
     pub voters: Vec<Voter>,
-    /// A member of the cell to join, instead of beginning one. Counts until this node votes.
+    /// The URL of a member of the cell to join. It is ignored once this node votes.
     pub join: Option<String>,
-    /// The voter whose place it takes. `None`: it is one more.
+    /// The voter that this node replaces when it joins.
     pub replace: Option<NodeId>,
     /// The region in which the cell's leader should be.
     pub lead_in: Option<Region>,
-    /// Other ways to voters than the addresses that the cell knows. None: as the cell knows them.
+    /// These URLs replace the addresses that the cell has for some voters.
     pub via: Vec<Voter>,
-    /// Voters that a replica looks at for the one that leads. None on a primary.
+    /// The voters among which a replica searches for the leader.
     pub upstreams: Vec<String>,
-    /// Where the node is.
+    /// The node's region.
     pub region: Region,
-    /// What lies in which jurisdiction. Must be the same on all nodes.
+    /// The jurisdictions of each region. They must be the same on all nodes.
     pub regions: Regions,
-    /// Guards against a data directory of another cluster.
+    /// The name of the cluster. The node refuses a data directory of another cluster.
     pub cluster: String,
-    /// One token of clients.
+    /// A token that clients may present.
     pub token: Option<Secret>,
-    /// More tokens of clients. With no token at all only loopback is listened on.
+    /// A file of further tokens. A node without any token may listen only on loopback.
     pub token_file: Option<PathBuf>,
     /// Public keys of signed tokens.
     pub token_key_file: Option<PathBuf>,
     /// The audiences that a signed token may be meant for.
     pub token_audiences: Vec<String>,
-    /// What nodes show each other.
+    /// The secret that nodes present to each other.
     pub cluster_secret: Option<Secret>,
-    /// The same, in a file.
+    /// A file with the cluster secret.
     pub cluster_secret_file: Option<PathBuf>,
-    /// What is logged. `None`: `RUST_LOG`, then `info`.
+    /// The log filter. The default is `RUST_LOG`, and then `info`.
     pub log: Option<String>,
-    /// How it is logged.
+    /// The format of log lines.
     pub log_format: LogFormat,
-    /// Base URL of a collector that gets spans over OTLP. `None`: there are none.
+    /// The base URL of a collector that receives spans over OTLP.
     pub otlp_endpoint: Option<String>,
-    /// Share of the traces begun here that are kept, 0 to 1. What came in a trace is kept if that is.
+    /// The share of new traces that are kept, from 0 to 1. A request that arrives in a trace follows that trace's decision.
     pub otlp_ratio: f64,
-    /// Time for which the node goes on serving after a signal to stop, while `/ready` says no. Longer than a balancer
-    /// takes to send clients elsewhere, or they meet closed doors.
+    /// How long the node continues to serve after a signal to stop, while `/ready` fails. It should exceed the time that a load
+    /// balancer takes to send clients elsewhere.
     pub stop_delay: Duration,
-    /// Longest wait for requests in flight after that. What is not done then is broken off: a client
-    /// whose write it was learns that its outcome is unknown.
+    /// How long the requests in flight may take after that delay. The rest are aborted, and the outcome of their writes is
+    /// unknown.
     pub stop_deadline: Duration,
-    /// Time that statements may take whose request names none. Until then they keep a reader or the writer.
+    /// The deadline of a request that names none. Its statements can hold a reader or the writer for this long.
     pub statements_deadline: Duration,
     /// Bytes of one request's body at most. A larger one is refused with 413.
     pub body_bytes: u64,
@@ -141,21 +141,21 @@ pub struct Config {
     pub idle_wait: Duration,
     /// How often a replica audits each copy.
     pub audit_every: Duration,
-    /// Bytes a second that it reads for that, about.
+    /// The bytes a second that an audit reads, approximately.
     pub audit_bytes_per_second: u64,
-    /// Databases of a primary that stay open though they are idle.
+    /// The number of databases that may stay open while they are idle.
     pub open_databases: usize,
     /// How long a voter keeps past states of databases. Zero: not at all.
     pub history: Duration,
-    /// Folder for them, or the URL of the place that they are copied to. `None`: `archive` in the data directory.
+    /// The folder of the history, or the URL of the store for its backup. The default is `archive` in the data directory.
     pub archive: Option<PathBuf>,
-    /// Where the copy of databases of these jurisdictions goes instead.
-    pub archive_jurisdictions: Vec<JurisdictionPlace>,
-    /// File of the keys that encrypt the copy. `None`: it is not encrypted.
+    /// The stores for the databases of particular jurisdictions.
+    pub archive_jurisdictions: Vec<JurisdictionStore>,
+    /// A file of the keys that encrypt the backup.
     pub archive_key: Option<PathBuf>,
-    /// Bytes a day that a voter downloads to test the copy. Zero: the copy is not tested.
+    /// The bytes a day that a voter downloads to test the backup. Zero turns the test off.
     pub archive_test_bytes: u64,
-    /// Of replicas.
+    /// The compression that a replica asks for.
     pub stream_compression: StreamCompression,
     /// Bounds of SQL statements: parameters, columns, lengths and so on.
     pub sql_limits: SqlLimits,
@@ -165,9 +165,9 @@ pub struct Config {
     pub answer_bytes: u64,
     /// Bytes of one file to import at most, which is in memory meanwhile. A larger one is refused with 413.
     pub import_bytes: u64,
-    /// Bytes of all files in transit at most. What comes beyond is refused with 429.
+    /// The bytes of all files in the spool, at most. Further files are refused with 429.
     pub spool_bytes: u64,
-    /// How long a file in transit stays.
+    /// How long a file stays in the spool.
     pub spool_age: Duration,
     /// The program that converts files for imports and exports. No setting changes it. `None`: the node converts nothing.
     pub converter: Option<PathBuf>,
@@ -259,7 +259,7 @@ impl Default for Config {
     }
 }
 
-/// A configuration cannot be had.
+/// Why a configuration cannot be loaded.
 #[derive(Debug, thiserror::Error)]
 #[non_exhaustive]
 pub enum ConfigError {
@@ -280,18 +280,18 @@ pub enum ConfigError {
 }
 
 impl Config {
-    /// Defaults, with the file over them, with flags and environment over that; validated.
+    /// Applies the file and then `settings` to the defaults, and validates the result.
     pub fn load(file: Option<&Path>, settings: Settings, role: Role) -> Result<Self, ConfigError> {
         let mut config = Self::default();
         if let Some(path) = file {
             let mut file = read_file(path)?;
-            // The file lies in that folder, mostly, and both are copied to where the node runs.
+            // The file is usually in that folder, and both are copied to the node's machine together.
             if let (Some(folder), Some(home)) = (&mut file.credentials, path.parent()) {
                 *folder = home.join(&*folder).components().collect();
             }
-            file.lay_over(&mut config);
+            file.apply_to(&mut config);
         }
-        settings.lay_over(&mut config);
+        settings.apply_to(&mut config);
         if let Some(folder) = config.credentials.clone() {
             credentials::fill_in(&mut config, &folder);
         }
@@ -299,13 +299,15 @@ impl Config {
         Ok(config)
     }
 
-    /// [`Config::via`], by node.
-    pub(crate) fn ways(&self) -> HashMap<NodeId, String> {
-        let ways = self.via.iter();
-        ways.map(|way| (way.node, way.url.clone())).collect()
+    /// Returns [`Config::via`] as a map.
+    pub(crate) fn routes(&self) -> HashMap<NodeId, String> {
+        let routes = self.via.iter();
+        routes
+            .map(|route| (route.node, route.url.clone()))
+            .collect()
     }
 
-    /// The base URL of a node with this configuration that listens here, unless it is told another.
+    /// Returns the base URL of a node that listens on `address` and advertises no other.
     pub(crate) fn url_of(&self, address: SocketAddr) -> String {
         let scheme = if self.tls_cert.is_some() {
             "https"
@@ -315,7 +317,7 @@ impl Config {
         format!("{scheme}://{address}")
     }
 
-    /// Bounds on requests.
+    /// Returns the bounds on requests.
     pub(crate) fn limits(&self, memory_for_bodies: usize) -> Limits {
         let body_bytes_max = usize::try_from(self.body_bytes).expect("validated: at most 1 GiB");
         let Limits {
@@ -338,7 +340,7 @@ impl Config {
         }
     }
 
-    /// How databases are opened.
+    /// Returns the options with which databases are opened.
     pub(crate) fn engine(&self) -> tidemark_engine::Options {
         let cache_kib = u32::try_from(self.page_cache_bytes >> 10)
             .expect("validated: at most PAGE_CACHE_BYTES_MAX");
@@ -353,7 +355,7 @@ impl Config {
         }
     }
 
-    /// Bounds on files in transit, in a folder of the node's directory.
+    /// Returns the folder and the bounds of the spool.
     pub(crate) fn spool(&self) -> SpoolConfig {
         SpoolConfig {
             bytes_max: self.spool_bytes,
@@ -364,7 +366,7 @@ impl Config {
         }
     }
 
-    /// Bounds of one answer.
+    /// Returns the bounds of one answer.
     pub(crate) fn answer(&self) -> AnswerBounds {
         let bytes_max = usize::try_from(self.answer_bytes).expect("validated: at most 1 GiB");
         AnswerBounds {
@@ -382,7 +384,7 @@ fn read_file(path: &Path) -> Result<Settings, ConfigError> {
     parse(path, &text)
 }
 
-/// The settings of a file that has this text.
+/// Parses the text of a configuration file. Errors name `path`.
 pub fn parse(path: &Path, text: &str) -> Result<Settings, ConfigError> {
     toml::from_str(text).map_err(|source| ConfigError::Parse {
         path: path.to_owned(),

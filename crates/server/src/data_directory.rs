@@ -1,4 +1,4 @@
-//! The node's directory: who lives here, written once, and the lock that keeps a second process out.
+//! A node's data directory. It records the node's identity, and a lock keeps a second process out.
 //!
 //! ```text
 //! <data>/node.toml   node id, incarnation, role, cluster; written at the first start, compared at every other
@@ -30,7 +30,7 @@ const IDENTITY_COMMENT: &str = "\
 # whose directory was lost must not vote again under its old id.
 ";
 
-/// A node's directory, held by this process.
+/// A data directory that this process has locked.
 #[derive(Debug)]
 pub struct DataDirectory {
     directory: PathBuf,
@@ -39,16 +39,16 @@ pub struct DataDirectory {
     _lock: File,
 }
 
-/// Who a node is, for ever.
+/// The identity of a node, which never changes.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Identity {
     /// The node's id, as sixteen hex digits.
     #[serde(with = "node_id_as_hex")]
     pub node: NodeId,
-    /// This life of the directory, drawn when it was made.
+    /// A random number, drawn when the directory was created.
     pub incarnation: Incarnation,
-    /// Its part.
+    /// Whether the node is a voter or a replica.
     pub role: Role,
     /// The cluster it belongs to.
     pub cluster: String,
@@ -57,13 +57,13 @@ pub struct Identity {
 /// Where a new node's id comes from if none is given.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 enum NewId {
-    /// Drawn at random.
-    Drawn,
-    /// Nowhere: others have it in their lists.
+    /// The node draws one.
+    Random,
+    /// The operator must give one, since the other voters list it.
     Required,
 }
 
-/// A directory cannot be this node's home.
+/// Why a node cannot use a data directory.
 #[derive(Debug, thiserror::Error)]
 #[non_exhaustive]
 pub enum DataDirectoryError {
@@ -107,7 +107,7 @@ impl DataDirectory {
     pub fn open(role: Role, config: &Config) -> Result<Self, DataDirectoryError> {
         // The other voters would not have a random id in their list.
         let new_id = if config.voters.is_empty() {
-            NewId::Drawn
+            NewId::Random
         } else {
             NewId::Required
         };
@@ -121,8 +121,7 @@ impl DataDirectory {
         )
     }
 
-    /// Opens `directory` for a node of this role and cluster; makes it, and a new identity, if there
-    /// is none: with this id, or with one that comes from where `new_id` says.
+    /// Opens `directory`, and checks that it belongs to this role and cluster. A new directory gets a new identity.
     fn open_as(
         directory: &Path,
         role: Role,
@@ -161,7 +160,7 @@ impl DataDirectory {
             Err(error) if error.kind() == io::ErrorKind::NotFound => {
                 let new = match (node, new_id) {
                     (Some(given), _) => given,
-                    (None, NewId::Drawn) => new_node_id(random),
+                    (None, NewId::Random) => new_node_id(random),
                     (None, NewId::Required) => {
                         return Err(DataDirectoryError::NoId {
                             directory: directory.to_owned(),
@@ -214,12 +213,12 @@ impl DataDirectory {
         })
     }
 
-    /// Who lives here.
+    /// Returns the node's identity.
     pub fn identity(&self) -> &Identity {
         &self.identity
     }
 
-    /// Tells where this node listens now, for scripts that gave it port 0.
+    /// Records the address that the node listens on, for scripts that gave it port 0.
     pub(crate) fn write_address(&self, address: SocketAddr) -> Result<(), DataDirectoryError> {
         let path = self.directory.join(LISTEN_FILE);
         replace_file(&path, format!("{address}\n").as_bytes()).map_err(|source| {
@@ -232,7 +231,7 @@ impl DataDirectory {
     }
 }
 
-/// The directory of a node that does not run, kept from being started by this process.
+/// The data directory of a stopped node. Its lock keeps the node from starting.
 #[derive(Debug)]
 pub struct IdleDirectory {
     identity: Identity,
@@ -241,7 +240,7 @@ pub struct IdleDirectory {
 }
 
 impl IdleDirectory {
-    /// Takes the lock of a directory that is a node's already. Changes nothing.
+    /// Locks an existing data directory, and changes nothing in it.
     pub fn take(directory: &Path) -> Result<Self, DataDirectoryError> {
         let path = directory.join(IDENTITY_FILE);
         let io = |doing, path: PathBuf| {
@@ -272,7 +271,7 @@ impl IdleDirectory {
         })
     }
 
-    /// Who lives there.
+    /// Returns the node's identity.
     pub fn identity(&self) -> &Identity {
         &self.identity
     }
@@ -282,7 +281,7 @@ fn new_node_id(random: &dyn Random) -> NodeId {
     loop {
         let bytes = random.bytes16();
         let (half, _) = bytes.split_first_chunk::<8>().expect("sixteen bytes");
-        // Zero stands for nobody in places.
+        // Some formats use zero for "no node".
         if let id @ 1.. = u64::from_le_bytes(*half) {
             return NodeId(id);
         }
@@ -323,7 +322,7 @@ mod tests {
         role: Role,
         cluster: &str,
     ) -> Result<DataDirectory, DataDirectoryError> {
-        DataDirectory::open_as(directory, role, cluster, None, NewId::Drawn, &SystemRandom)
+        DataDirectory::open_as(directory, role, cluster, None, NewId::Random, &SystemRandom)
     }
 
     #[test]
@@ -363,7 +362,7 @@ mod tests {
     }
 
     #[test]
-    fn home_of_another_role_or_cluster_is_refused() {
+    fn directory_of_another_role_or_cluster_is_refused() {
         let directory = tempfile::tempdir().unwrap();
         drop(open(directory.path(), Role::Primary, "one").unwrap());
         let error = open(directory.path(), Role::Replica, "one")
@@ -395,7 +394,7 @@ mod tests {
         open(directory.path(), Role::Primary, "one").unwrap();
     }
 
-    /// Nobody may say which life of the directory it is but the directory itself.
+    /// Only the directory itself may say which incarnation it is.
     #[test]
     fn identity_without_incarnation_is_an_error_that_names_the_file() {
         let directory = tempfile::tempdir().unwrap();

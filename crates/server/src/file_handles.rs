@@ -1,9 +1,9 @@
-//! File handles: how many this process may have, and how many of them are for databases.
+//! Decides how many file handles databases may use.
 
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 
-/// Raises the soft limit, which is often 1024 for the sake of programs that are older than `poll`, to the hard one.
-/// Gives the file handles that databases may take: half of all, the others being for connections and the log.
+/// Raises the soft limit, which is often only 1024, to the hard limit. Returns the share for databases, which is half.
+/// Connections and the log use the rest.
 pub(crate) fn for_databases() -> usize {
     let limit = getrlimit(Resource::Nofile);
     let raised = Rlimit {

@@ -1,6 +1,6 @@
-//! A door to the decoders that this crate keeps to itself, for fuzz targets alone (feature `fuzzing`).
+//! Gives the fuzz targets access to this crate's private decoders (feature `fuzzing`).
 //!
-//! Each function takes what a file may hold, and reads or refuses it, but for [`serve`]. A panic is a finding.
+//! Each function but [`serve`] takes the content of a file, and accepts or refuses it. A panic is a bug.
 
 use std::net::SocketAddr;
 use std::path::Path;
@@ -17,7 +17,7 @@ pub fn configuration(text: &str) {
     match config::parse(file, text) {
         Ok(settings) => {
             let mut config = Config::default();
-            settings.lay_over(&mut config);
+            settings.apply_to(&mut config);
             for role in [Role::Primary, Role::Replica] {
                 if let Err(problems) = config.validate(role) {
                     assert!(!problems.to_string().is_empty());
@@ -28,7 +28,7 @@ pub fn configuration(text: &str) {
     }
 }
 
-/// The file `node.toml`. What was read is read as the same again once it was written.
+/// Parses `node.toml`, and checks that the result survives being written and read again.
 pub fn identity(text: &str) {
     if let Ok(identity) = toml::from_str::<Identity>(text) {
         let written = toml::to_string(&identity).expect("plain fields");

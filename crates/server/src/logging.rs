@@ -1,8 +1,8 @@
-//! Where log lines go, standard error, for people or as JSON; and spans, if a collector gets them.
+//! Writes log lines to standard error, as text or JSON, and passes spans to a collector.
 //!
-//! A thread of its own writes the lines. Whoever reads them may be slow, or stand still: a full pipe, a file on a
-//! disk that a large transaction keeps busy. The threads that answer requests and voters would wait with it, and
-//! with them the lease. Lines beyond [`LINES_MAX`] unwritten ones are dropped and counted.
+//! A separate thread writes the lines, because standard error can block: a pipe may be full, or a disk busy. That must not stall
+//! the threads that answer requests and voters, or the leader would lose its lease. When 16,384 lines wait, further ones are
+//! dropped and counted.
 
 mod targets;
 
@@ -20,27 +20,26 @@ use tracing_subscriber::{EnvFilter, Layer, Registry, filter};
 use crate::config::LogFormat;
 use crate::telemetry::Telemetry;
 
-/// The variable that Rust programs are told by what to log.
+/// The usual variable for the log filter of a Rust program.
 const RUST_LOG: &str = "RUST_LOG";
-/// What the consensus library tells unless a filter names it: nothing of each step, which would
-/// fill a disk, nor of each heartbeat that a voter which is down does not answer. What fails there is an error of Tidemark's
-/// own, told once and with its cause; the library would tell of it again, and at each stop of each call that was cut short.
+/// Silences the consensus library unless a filter names it. It would log each step and each unanswered heartbeat, which fills a
+/// disk. Tidemark logs each failure itself, once and with its cause.
 const LIBRARIES: &str = "openraft=off";
 /// Lines that wait to be written, at most: some megabytes.
 const LINES_MAX: usize = 16_384;
-/// The thread that writes them.
+/// The name of the thread that writes the lines.
 const THREAD: &str = "log-lines";
 
-/// What was dropped, of this process.
+/// Counts the lines that this process dropped.
 static DROPPED: OnceLock<ErrorCounter> = OnceLock::new();
 
-/// Logging that was started. Dropped, it waits a second at most for what was logged to be written.
+/// Keeps logging alive. When it is dropped, it waits up to a second for the queued lines to be written.
 #[must_use]
 #[derive(Debug)]
 pub struct Logging(#[expect(dead_code)] WorkerGuard);
 
-/// Starts logging, once per process. `text` wins over `RUST_LOG`, that over `otherwise`. With a way to a
-/// collector, spans go there as well, and with them what is logged at warn and above while they are entered.
+/// Starts logging, once per process. The filter is `text`, or else `RUST_LOG`, or else `otherwise`. With `telemetry`, spans also
+/// go to the collector, together with the warnings and errors that are logged within them.
 pub fn start(
     text: Option<&str>,
     format: LogFormat,
@@ -63,7 +62,7 @@ pub fn start(
         LogFormat::Json => lines.json().boxed(),
     };
     let started = match telemetry {
-        // The filter is the whole subscriber's: what it does not want costs a comparison wherever it is.
+        // This filters the whole subscriber, so a disabled line or span costs one comparison.
         None => lines
             .with_subscriber(Registry::default())
             .with(wanted)
@@ -74,7 +73,7 @@ pub fn start(
             });
             let spans = tracing_opentelemetry::layer()
                 .with_tracer(telemetry.tracer())
-                // Where in the source, and on which thread: nobody asks, and each span would carry it.
+                // Each span would carry its source location and its thread, which are of no use.
                 .with_location(false)
                 .with_threads(false)
                 .with_tracked_inactivity(false)
@@ -91,7 +90,7 @@ pub fn start(
     Ok(Logging(guard))
 }
 
-/// The filter that `text` asks for. A level without a module speaks of Tidemark, see [`LIBRARIES`].
+/// Builds the filter for `text`. A level without a module does not apply to [`LIBRARIES`].
 fn filter(text: &str) -> anyhow::Result<EnvFilter> {
     // Of two directives for one module the later counts.
     let directives = targets::with_moved_modules(text);
@@ -115,8 +114,8 @@ mod tests {
 
     use super::*;
 
-    /// What is logged under this filter of lines that Tidemark and its libraries write at info.
-    fn lines(text: &str) -> Vec<String> {
+    /// Returns the lines that `log` writes under this filter.
+    fn logged(text: &str, log: fn()) -> Vec<String> {
         #[derive(Clone, Default)]
         struct Written(Arc<Mutex<Vec<u8>>>);
         impl io::Write for Written {
@@ -136,22 +135,45 @@ mod tests {
             .with_target(false)
             .with_writer(move || writer.clone());
         let subscriber = Registry::default().with(layer).with(filter(text).unwrap());
-        tracing::subscriber::with_default(subscriber, || {
-            tracing::info!(target: "tidemark_primary::cell", "ours");
-            tracing::info!(target: "openraft::core", "consensus");
-        });
+        tracing::subscriber::with_default(subscriber, log);
         let written = written.0.lock().clone();
         let written = String::from_utf8(written).unwrap();
         written.lines().map(|line| line.trim().to_owned()).collect()
     }
 
     #[test]
-    fn a_level_speaks_of_tidemark_and_libraries_are_named() {
+    fn a_level_selects_tidemark_and_libraries_must_be_named() {
+        let lines = |text| {
+            logged(text, || {
+                tracing::info!(target: "tidemark_primary::voter", "ours");
+                tracing::info!(target: "openraft::core", "consensus");
+            })
+        };
         for text in ["info", "trace", "info,tidemark_trace=debug"] {
             assert_eq!(lines(text), ["ours"], "{text}");
         }
         assert_eq!(lines("warn,openraft=info"), ["consensus"]);
         assert_eq!(lines("info,openraft=info"), ["ours", "consensus"]);
         assert!(filter("info,=").is_err());
+    }
+
+    #[test]
+    fn a_filter_of_an_earlier_release_selects_the_same_lines() {
+        let log = || {
+            tracing::info!(target: "tidemark_server::run", "node");
+            tracing::info!(target: "tidemark_cli::commands::wan", "wan");
+            tracing::info!(target: "tidemark_host::pool", "pool");
+            tracing::info!(target: "tidemark_replica::replica", "replica");
+        };
+        for (text, expected) in [
+            ("tidemark_cli", "node wan"),
+            ("info,tidemark_cli=warn", "pool replica"),
+            ("tidemark_cli::node=info,tidemark_cli=warn", "node"),
+            ("tidemark_cli=info,tidemark_server::run=off", "wan"),
+            ("tidemark=info,tidemark_engine=off", "node wan replica"),
+            ("warn,tidemark_replica=debug", "replica"),
+        ] {
+            assert_eq!(logged(text, log).join(" "), expected, "{text}");
+        }
     }
 }

@@ -1,22 +1,22 @@
-//! Memory: how much this process may have, and how much of it is for what.
+//! Finds how much memory this process may use, and divides it.
 
 use std::fs;
 use std::path::Path;
 
-/// Where the kernel has the bounds of containers and units.
-const GROUPS: &str = "/sys/fs/cgroup";
+/// The kernel shows the limits of containers and systemd units here.
+const CGROUP_ROOT: &str = "/sys/fs/cgroup";
 
 /// Bytes that running statements may take together.
 pub(crate) fn for_statements() -> u64 {
     of_this_process() / 2
 }
 
-/// Bytes of bodies of requests that may be held at a time. Each is there several times while it is read.
+/// The bytes of request bodies that may be held at a time. A body exists several times while it is parsed.
 pub(crate) fn for_bodies() -> usize {
     usize::try_from(of_this_process() / 8).unwrap_or(usize::MAX)
 }
 
-/// Bytes of large answers that may be on their way at a time: of the greatest length, one at least.
+/// The bytes of large answers that may be in flight. There is always room for one of the greatest length.
 pub(crate) fn for_answers(greatest: usize) -> usize {
     let share = usize::try_from(of_this_process() / 4).unwrap_or(usize::MAX);
     share.max(greatest.saturating_mul(2))
@@ -25,16 +25,16 @@ pub(crate) fn for_answers(greatest: usize) -> usize {
 /// Bytes that this process may have, by the machine and by the bounds of its container or unit.
 fn of_this_process() -> u64 {
     let machine = rustix::system::sysinfo();
-    // Of another width on other machines.
+    // These fields have another width on other machines.
     #[allow(clippy::useless_conversion)]
     let all = u64::from(machine.totalram).saturating_mul(u64::from(machine.mem_unit));
     let own = fs::read_to_string("/proc/self/cgroup").unwrap_or_default();
-    bound(&own, Path::new(GROUPS)).map_or(all, |bound| bound.min(all))
+    bound(&own, Path::new(CGROUP_ROOT)).map_or(all, |bound| bound.min(all))
 }
 
-/// The least that the groups of a process allow. `own` has a line for each hierarchy: `4:memory:/a/b`, or `0::/a/b` of
-/// version 2. A container may see the names that its groups have outside, and its own group as the top: so every group
-/// above counts that is there.
+/// Returns the lowest memory limit of a process's cgroups. `own` has a line for each hierarchy: `4:memory:/a/b`, or `0::/a/b` in
+/// version 2. A container may see the outside names of its groups while its own group is mounted as the root, so every ancestor
+/// that exists counts.
 fn bound(own: &str, root: &Path) -> Option<u64> {
     let bounds = own.lines().flat_map(|line| {
         let mut parts = line.splitn(3, ':').skip(1);
@@ -46,7 +46,7 @@ fn bound(own: &str, root: &Path) -> Option<u64> {
         let path = Path::new(parts.next().unwrap_or_default());
         let above = path.ancestors().map(|group| {
             let group = group.strip_prefix("/").unwrap_or(group);
-            // "max", where there is none.
+            // The file says "max" if there is no limit.
             let bound = fs::read_to_string(top.join(group).join(file)).ok()?;
             bound.trim().parse().ok()
         });
@@ -87,7 +87,7 @@ mod tests {
         assert_eq!(bound(own, first.path()), Some(2000));
     }
 
-    /// Its groups have the names there that they have on the machine, and the one that is on top is its own.
+    /// A container sees the host's names of its groups, but the root is its own group.
     #[test]
     fn a_container_finds_its_bound_whatever_it_is_called_outside() {
         let seen = groups(&[("memory/memory.limit_in_bytes", "3000\n")]);

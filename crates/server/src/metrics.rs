@@ -1,5 +1,4 @@
-//! What the process counts by itself, asked for when somebody looks: what the caches of the engine were good for, and
-//! log lines that were dropped.
+//! The metrics of the whole process: the engine's cache hits and misses, and dropped log lines.
 
 use std::fmt::Error;
 
@@ -10,7 +9,7 @@ use tidemark_engine::{CacheFigures, cache_figures};
 
 use crate::logging;
 
-/// Of this process: the nodes of a dev cluster show the same.
+/// Reads these counters at each scrape. The nodes of a dev cluster share a process, and report the same values.
 #[derive(Debug)]
 pub(crate) struct ProcessCollector;
 

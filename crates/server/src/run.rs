@@ -89,8 +89,8 @@ pub fn run_in(
         }
         tokio::select! {
             ended = serve(setup, &directory, &tls, listener, stop) => ended,
-            never = tls.follow() => match never {},
-            never = secrets.follow() => match never {},
+            never = tls.reload_on_change() => match never {},
+            never = secrets.reload_on_change() => match never {},
         }
     })
 }

@@ -1,5 +1,5 @@
-//! The secrets that a node asks for, as their files have them now. They are read again when they change: what is new counts
-//! from the next request on, and what was taken out counts no more.
+//! The secrets that a node requires of clients and other nodes. A file is read again when it changes, and its new content applies
+//! from the next request on.
 
 use std::convert::Infallible;
 use std::future::pending;
@@ -12,12 +12,12 @@ use tracing::{info, warn};
 
 use crate::config::{Config, Secret};
 
-/// See the module.
+/// The current tokens, token keys and cluster secret.
 #[derive(Debug)]
 pub struct Secrets {
-    /// Of nodes.
+    /// The secret that other nodes must present.
     pub cluster: ClusterSecret,
-    /// Of clients.
+    /// The tokens and keys that admit clients.
     pub(crate) clients: Keyring,
     /// The one token that is given directly.
     token: Option<Secret>,
@@ -35,7 +35,7 @@ enum Kind {
 struct File {
     kind: Kind,
     path: PathBuf,
-    /// What was in it at first.
+    /// The content that the file had at the start.
     first: Vec<u8>,
 }
 
@@ -69,31 +69,31 @@ impl Secrets {
             secrets.clients.set_tokens(vec![token.reveal().to_owned()]);
         }
         for file in secrets.files.iter().flatten() {
-            let taken = secrets.take(file.kind, &file.path, &file.first);
-            taken.context(file.kind.setting())?;
+            let loaded = secrets.load(file.kind, &file.path, &file.first);
+            loaded.context(file.kind.setting())?;
         }
         Ok(secrets)
     }
 
-    /// Has the files count again whenever they change.
-    pub(crate) async fn follow(&self) -> Infallible {
+    /// Reloads each file whenever it changes.
+    pub(crate) async fn reload_on_change(&self) -> Infallible {
         let [cluster, tokens, keys] = self.files.each_ref();
         tokio::select! {
-            never = self.follow_one(cluster) => never,
-            never = self.follow_one(tokens) => never,
-            never = self.follow_one(keys) => never,
+            never = self.reload_one(cluster) => never,
+            never = self.reload_one(tokens) => never,
+            never = self.reload_one(keys) => never,
         }
     }
 
-    async fn follow_one(&self, file: &Option<File>) -> Infallible {
+    async fn reload_one(&self, file: &Option<File>) -> Infallible {
         let Some(File { kind, path, first }) = file else {
             return pending().await;
         };
         let setting = kind.setting();
         tidemark_net::follow_files(&[path], vec![first.clone()], |content| {
-            let taken = self.take(*kind, path, &content[0]);
+            let loaded = self.load(*kind, path, &content[0]);
             let path = path.display();
-            match taken {
+            match loaded {
                 Ok(()) => info!(%path, "{setting} was changed, and counts as it is now"),
                 Err(error) => {
                     let error = format!("{error:#}");
@@ -104,8 +104,8 @@ impl Secrets {
         .await
     }
 
-    /// Has this count that is in a file. An error if it cannot; then nothing changes.
-    fn take(&self, kind: Kind, path: &Path, content: &[u8]) -> anyhow::Result<()> {
+    /// Puts the content of a file into effect. If it is invalid, nothing changes.
+    fn load(&self, kind: Kind, path: &Path, content: &[u8]) -> anyhow::Result<()> {
         let text = std::str::from_utf8(content);
         let text = text.with_context(|| format!("'{}' is no text", path.display()))?;
         match kind {
@@ -127,7 +127,7 @@ impl Secrets {
 }
 
 impl Kind {
-    /// What names the file.
+    /// Returns the name of the setting that names the file.
     fn setting(self) -> &'static str {
         match self {
             Self::ClusterSecret => "cluster-secret-file",
@@ -144,7 +144,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_cannot_be_used_changes_nothing() {
+    fn an_invalid_file_changes_nothing() {
         let home = tempfile::tempdir().unwrap();
         let path = home.path().join("secret");
         std::fs::write(&path, "# both count\nfirst-secret\nsecond-secret\n").unwrap();
@@ -156,11 +156,11 @@ mod tests {
         let shown = secrets.cluster.shown();
         assert!(!shown.is_empty());
         for content in ["", "# none\n", "short", "two words of it"] {
-            let taken = secrets.take(Kind::ClusterSecret, &path, content.as_bytes());
-            assert!(taken.is_err(), "{content}");
+            let loaded = secrets.load(Kind::ClusterSecret, &path, content.as_bytes());
+            assert!(loaded.is_err(), "{content}");
             assert_eq!(secrets.cluster.shown(), shown);
         }
-        let other = secrets.take(Kind::ClusterSecret, &path, b"second-secret\nfirst-secret");
+        let other = secrets.load(Kind::ClusterSecret, &path, b"second-secret\nfirst-secret");
         other.unwrap();
         assert_ne!(secrets.cluster.shown(), shown);
         assert!(secrets.cluster.admit(&shown).is_some());

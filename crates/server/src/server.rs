@@ -20,7 +20,7 @@ use tidemark_protocol::node::Role;
 use tidemark_replica::{Replica, ReplicaConfig};
 use tokio_util::sync::CancellationToken;
 
-use crate::config::{Config, JurisdictionPlace, NodeCertificates, StreamCompression};
+use crate::config::{Config, JurisdictionStore, NodeCertificates, StreamCompression};
 use crate::data_directory::Identity;
 use crate::metrics::ProcessCollector;
 use crate::secrets::Secrets;
@@ -193,7 +193,7 @@ impl Setup<'_> {
         let (archive, offsite) = match &config.archive {
             Some(store) if Offsite::is_url(store) => {
                 let jurisdictions = &config.archive_jurisdictions;
-                let jurisdictions = jurisdictions.iter().map(JurisdictionPlace::parts);
+                let jurisdictions = jurisdictions.iter().map(JurisdictionStore::parts);
                 let key = config.archive_key.as_deref();
                 let tls_ca = config.tls_ca.as_deref();
                 (
@@ -207,7 +207,7 @@ impl Setup<'_> {
             voters: voters.collect(),
             join,
             lead_in: config.lead_in.clone(),
-            via: config.ways(),
+            via: config.routes(),
             regions: config.regions.clone(),
             cluster_secret: self.secrets.cluster.clone(),
             node_certificates: config.node_certificates == NodeCertificates::Required,
@@ -249,7 +249,7 @@ impl Setup<'_> {
         Ok(ReplicaConfig {
             advertise: config.advertise.clone().or_else(own),
             upstreams: config.upstreams.clone(),
-            via: config.ways(),
+            via: config.routes(),
             regions: config.regions.clone(),
             cluster_secret: self.secrets.cluster.clone(),
             engine: self.engine(),

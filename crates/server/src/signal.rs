@@ -6,9 +6,9 @@ use std::time::Duration;
 use tokio::signal::unix::{SignalKind, signal};
 use tokio_util::sync::CancellationToken;
 
-/// Exit code of a process that was told twice to stop: 128 and SIGINT, as shells have it.
-const TOLD_TWICE: i32 = 130;
-/// Time for that line of the log to be written.
+/// The exit code after a second signal: 128 plus SIGINT, as in shells.
+const EXIT_SECOND_SIGNAL: i32 = 130;
+/// How long to wait for the last log line to be written.
 const LINE_WRITTEN_WAIT: Duration = Duration::from_millis(20);
 
 /// A token that is cancelled by the first SIGTERM or SIGINT. A second one ends the process at once.
@@ -16,23 +16,23 @@ pub fn stop_token() -> io::Result<CancellationToken> {
     let mut terminate = signal(SignalKind::terminate())?;
     let mut interrupt = signal(SignalKind::interrupt())?;
     let stop = CancellationToken::new();
-    let told = stop.clone();
+    let signalled = stop.clone();
     tokio::spawn(async move {
         loop {
             let name = tokio::select! {
                 _ = terminate.recv() => "SIGTERM",
                 _ = interrupt.recv() => "SIGINT",
             };
-            if told.is_cancelled() {
+            if signalled.is_cancelled() {
                 tracing::warn!(
                     signal = name,
                     "told twice to stop: not waiting for requests in flight"
                 );
                 tokio::time::sleep(LINE_WRITTEN_WAIT).await;
-                std::process::exit(TOLD_TWICE);
+                std::process::exit(EXIT_SECOND_SIGNAL);
             }
             tracing::info!(signal = name, "stopping");
-            told.cancel();
+            signalled.cancel();
         }
     });
     Ok(stop)

@@ -1,6 +1,6 @@
-//! Spans on their way to a collector: OTLP over HTTP, in batches, from a queue that drops what it has no room for.
+//! Sends spans to a collector in batches, by OTLP over HTTP.
 //!
-//! Nothing here waits for the collector: one that is away, or slow, costs spans and nothing else.
+//! No request waits for the collector. If it is slow or down, the queue fills and spans are dropped.
 
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
@@ -29,22 +29,22 @@ const PATH: &str = "/v1/traces";
 const QUEUE_MAX: usize = 8192;
 /// Spans sent at a time: a few hundred KiB.
 const BATCH_MAX: usize = 1024;
-/// How long a span waits for others to travel with.
+/// How long a span waits for a batch to fill.
 const BATCH_WAIT: Duration = Duration::from_secs(1);
-/// Longest that a collector may take to take a batch.
+/// How long a collector may take to accept a batch.
 const EXPORT_WAIT_MAX: Duration = Duration::from_secs(5);
-/// Longest that the end of the process waits for spans that are left.
+/// How long the process waits for the last spans when it ends.
 const FLUSH_WAIT_MAX: Duration = Duration::from_secs(3);
 
-/// The way to a collector.
+/// The exporter of a node's spans.
 #[derive(Debug)]
 pub struct Telemetry {
     provider: SdkTracerProvider,
 }
 
 impl Telemetry {
-    /// Opens it for a node, within the runtime. None where no collector is configured. From then on nodes and
-    /// clients are told in `traceparent` which trace they are in, and tell.
+    /// Starts the exporter, if a collector is configured. From then on the node reads and sends `traceparent`. This must be
+    /// called within the runtime.
     pub fn open(config: &Config, identity: &Identity) -> anyhow::Result<Option<Self>> {
         let Some(endpoint) = &config.otlp_endpoint else {
             return Ok(None);
@@ -59,10 +59,10 @@ impl Telemetry {
             .with_http()
             .with_endpoint(format!("{}{PATH}", endpoint.trim_end_matches('/')))
             .with_timeout(EXPORT_WAIT_MAX)
-            .with_http_client(Courier {
+            .with_http_client(CollectorClient {
                 client,
                 runtime: Handle::current(),
-                lost: AtomicBool::new(false),
+                is_failing: AtomicBool::new(false),
             })
             .build()
             .with_context(|| format!("export spans to '{endpoint}'"))?;
@@ -85,7 +85,7 @@ impl Telemetry {
                 ),
             ])
             .build();
-        // Whoever began a trace has decided whether it is kept: all its spans, or none.
+        // The service that began a trace decides whether all of its spans are kept, or none.
         let sampler = Sampler::ParentBased(Box::new(Sampler::TraceIdRatioBased(config.otlp_ratio)));
         let provider = SdkTracerProvider::builder()
             .with_span_processor(batches.build())
@@ -96,12 +96,12 @@ impl Telemetry {
         Ok(Some(Self { provider }))
     }
 
-    /// What makes the spans.
+    /// Returns the tracer that creates the spans.
     pub(crate) fn tracer(&self) -> SdkTracer {
         self.provider.tracer("tidemark")
     }
 
-    /// Sends what is left, for as long as that may take.
+    /// Sends the remaining spans, within a deadline.
     pub async fn close(self) {
         let closing = spawn_blocking(move || self.provider.shutdown_with_timeout(FLUSH_WAIT_MAX));
         match closing.await {
@@ -112,17 +112,17 @@ impl Telemetry {
     }
 }
 
-/// Carries batches to the collector. The exporter's thread is none of a runtime's: the work is done on ours.
+/// Sends batches to the collector. The exporter's thread has no runtime, so the requests run on the node's.
 #[derive(Debug)]
-struct Courier {
+struct CollectorClient {
     client: reqwest::Client,
     runtime: Handle,
-    /// The last batch did not arrive.
-    lost: AtomicBool,
+    /// Whether the last batch failed to arrive.
+    is_failing: AtomicBool,
 }
 
 #[async_trait]
-impl HttpClient for Courier {
+impl HttpClient for CollectorClient {
     async fn send_bytes(&self, request: Request<Bytes>) -> Result<Response<Bytes>, HttpError> {
         let client = self.client.clone();
         let sent = self.runtime.spawn(async move {
@@ -138,8 +138,8 @@ impl HttpClient for Courier {
             Ok(response) => Some(response.status().to_string()),
             Err(error) => Some(error.to_string()),
         };
-        // Once for each time that it goes away and comes back.
-        if self.lost.swap(trouble.is_some(), Ordering::Relaxed) != trouble.is_some() {
+        // Log only the changes between failing and working.
+        if self.is_failing.swap(trouble.is_some(), Ordering::Relaxed) != trouble.is_some() {
             match trouble {
                 Some(trouble) => tracing::warn!(trouble, "spans do not reach the collector"),
                 None => tracing::info!("spans reach the collector again"),

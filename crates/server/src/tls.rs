@@ -1,4 +1,4 @@
-//! TLS of this program: what a node shows and believes, and what a command believes.
+//! A node's certificate, and the authorities that it trusts.
 
 use std::convert::Infallible;
 
@@ -7,10 +7,10 @@ use tidemark_net::{Certificate, Trust};
 
 use crate::config::Config;
 
-/// What a node shows and believes, as its files have it now.
+/// The current content of a node's TLS files.
 #[derive(Debug)]
 pub(crate) struct Tls {
-    /// `None`: it speaks plain HTTP.
+    /// Without a certificate, the node serves plain HTTP.
     pub(crate) certificate: Option<Certificate>,
     pub(crate) trust: Trust,
 }
@@ -30,12 +30,13 @@ impl Tls {
             None => Trust::system(),
         };
         let tls = Self { certificate, trust };
-        tls.warn_of_name(config);
+        tls.warn_of_wrong_name(config);
         Ok(tls)
     }
 
-    /// Whoever reaches the node by a URL that its certificate is not for refuses it. A proxy in front may have another one.
-    fn warn_of_name(&self, config: &Config) {
+    /// Warns if the certificate is not valid for the node's URL. It is no error, since a proxy in front may have another
+    /// certificate.
+    fn warn_of_wrong_name(&self, config: &Config) {
         let Some(certificate) = &self.certificate else {
             return;
         };
@@ -53,8 +54,8 @@ impl Tls {
         }
     }
 
-    /// Has the files count again whenever they change.
-    pub(crate) async fn follow(&self) -> Infallible {
+    /// Reloads each file whenever it changes.
+    pub(crate) async fn reload_on_change(&self) -> Infallible {
         let certificate = async {
             match &self.certificate {
                 Some(certificate) => certificate.follow().await,

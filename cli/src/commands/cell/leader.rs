@@ -1,4 +1,4 @@
-//! Asking whoever leads.
+//! Finds the leader of a cell, and sends it a request.
 
 use std::collections::VecDeque;
 use std::time::Duration;
@@ -11,9 +11,9 @@ use crate::access::Access;
 
 /// Pause before asking again.
 const AGAIN: Duration = Duration::from_millis(300);
-/// Time for a connection to come about.
+/// How long a member may take to accept a connection.
 const CONNECT_WAIT: Duration = Duration::from_secs(2);
-/// Time for one answer. Longer than a leader takes on itself.
+/// How long one answer may take. This is longer than the leader's own deadline.
 const ANSWER_WAIT: Duration = Duration::from_secs(20);
 
 /// The leader of a cell, found by way of its members.
@@ -24,7 +24,7 @@ pub(super) struct Leader {
     deadline: Deadline,
 }
 
-/// The cell did not do it.
+/// Why the cell did not make a change.
 #[derive(Debug, thiserror::Error)]
 pub(super) enum CellError {
     #[error("the cell refuses")]

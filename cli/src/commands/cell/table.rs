@@ -8,7 +8,7 @@ use tidemark_protocol::cell::{CellMember, CellStatus};
 use super::{regions, short};
 use crate::output::blank_table;
 
-/// Silence of a member that is worth a word: several heartbeats.
+/// A member's silence is shown once it has lasted for several heartbeats.
 const SILENCE_SHOWN: Duration = Duration::from_secs(1);
 
 /// The members, one a line, and what concerns all of them.
@@ -18,7 +18,7 @@ pub(super) fn show(cell: &CellStatus, seen_by: NodeId, leading: bool) -> String 
     for member in &cell.members {
         table.add_row([
             short(member.node),
-            part(cell, member).to_owned(),
+            role(cell, member).to_owned(),
             member
                 .region
                 .as_ref()
@@ -59,7 +59,7 @@ pub(super) fn show(cell: &CellStatus, seen_by: NodeId, leading: bool) -> String 
     text + "\n"
 }
 
-fn part(cell: &CellStatus, member: &CellMember) -> &'static str {
+fn role(cell: &CellStatus, member: &CellMember) -> &'static str {
     if cell.leader == Some(member.node) {
         "leader"
     } else if member.voter {
@@ -96,7 +96,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn leader_lag_and_even_numbers_are_told() {
+    fn table_shows_leader_lag_and_an_even_count_of_voters() {
         let member = |node: u64, voter, behind| CellMember {
             node: NodeId(node),
             incarnation: Incarnation(node.into()),

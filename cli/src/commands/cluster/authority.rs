@@ -1,6 +1,6 @@
 //! A cluster's own authority: a key, and the certificates that it signs.
 //!
-//! Its name is made of its key, so that the key is all that has to be kept.
+//! The authority's name is derived from its key, so only the key has to be kept.
 
 use std::time::Duration;
 
@@ -11,23 +11,23 @@ use rcgen::{
 use tidemark_host::SystemClock;
 use tidemark_protocol::env::Clock as _;
 
-/// How long the authority is valid: changing it takes more than changing what it signs.
+/// How long the authority is valid. It is harder to replace than the certificates that it signs.
 pub(super) const VALID_MAX: Duration = Duration::from_secs(20 * 365 * 86_400);
-/// How much earlier certificates begin than now: clocks differ.
+/// Certificates are valid from this long before their creation, because clocks differ.
 const EARLY: Duration = Duration::from_secs(86_400);
 /// Bytes of its key's digest in its name.
 const NAME_BYTES: usize = 4;
 
-/// See the module.
+/// A certificate authority.
 pub(super) struct Authority(Issuer<'static, KeyPair>);
 
 impl Authority {
-    /// A new one.
-    pub(super) fn found() -> Result<Self, rcgen::Error> {
+    /// Generates a new authority.
+    pub(super) fn generate() -> Result<Self, rcgen::Error> {
         Ok(Self::of(KeyPair::generate()?))
     }
 
-    /// The one that has this key, in PEM.
+    /// Reads an authority from its key in PEM.
     pub(super) fn read(key: &str) -> Result<Self, rcgen::Error> {
         Ok(Self::of(KeyPair::from_pem(key)?))
     }
@@ -36,19 +36,19 @@ impl Authority {
         Self(Issuer::new(params(&key), key))
     }
 
-    /// Its key, in PEM. Whoever has it can pass for any node.
+    /// Returns the private key in PEM. Its holder can impersonate any node.
     pub(super) fn key(&self) -> String {
         self.0.key().serialize_pem()
     }
 
-    /// Its own certificate, in PEM: for all who are to believe it.
+    /// Returns the authority's certificate in PEM.
     pub(super) fn certificate(&self) -> Result<String, rcgen::Error> {
         let key = self.0.key();
         Ok(valid_for(params(key), VALID_MAX).self_signed(key)?.pem())
     }
 
-    /// A certificate for a node that is reached by these names and addresses, the first of which is its own, and its new key,
-    /// in PEM. The node shows it to those who reach it, and to other nodes that it reaches.
+    /// Returns a new certificate and its key in PEM. The first of `hosts` is the node's own name. The node presents the
+    /// certificate both as a server and as a client of other nodes.
     pub(super) fn certify(
         &self,
         hosts: Vec<String>,
@@ -81,7 +81,7 @@ fn params(key: &KeyPair) -> CertificateParams {
     params
 }
 
-/// From now on, for this long.
+/// Makes a certificate valid from now on, for this long.
 fn valid_for(mut params: CertificateParams, valid: Duration) -> CertificateParams {
     let now = date_time_ymd(1970, 1, 1) + Duration::from_millis(SystemClock.unix_ms());
     params.not_before = now - EARLY;

@@ -48,11 +48,11 @@ const CONFIGURATION_COMMENT: &str = "\
 /// Where a node keeps its databases, unless it is started with another directory.
 const DATA: &str = "/var/lib/tidemark";
 
-/// See the module.
+/// The folder of a cluster.
 pub(super) struct Folder {
     path: PathBuf,
     authority: Authority,
-    /// What all certificates are for, beside each node's own name.
+    /// The names for which all certificates are valid, besides each node's own.
     names: Vec<String>,
 }
 
@@ -66,43 +66,43 @@ pub(super) struct Node {
     advertise: String,
     region: String,
     #[serde(flatten)]
-    knows: Knows,
+    peers: Peers,
 }
 
-/// Whom a node knows at its first start.
+/// The other nodes that a node knows at its first start.
 #[derive(Clone, Serialize, Debug)]
 #[serde(untagged, rename_all_fields = "kebab-case")]
-pub(super) enum Knows {
+pub(super) enum Peers {
     /// The voters with which its cell begins, itself among them.
     Voters { node_id: String, voter: Vec<String> },
     /// A member of the cell that it joins.
     Cell { join: String },
-    /// Those whom it follows.
+    /// The voters that a replica follows.
     Upstream { upstream: Vec<String> },
 }
 
 impl Node {
-    pub(super) fn new(site: &Site, knows: Knows) -> Self {
+    pub(super) fn new(site: &Site, peers: Peers) -> Self {
         Self {
             credentials: ".",
             data: DATA,
             listen: site.listen(),
             advertise: site.url(),
             region: site.region.to_string(),
-            knows,
+            peers,
         }
     }
 }
 
 /// A node that has a folder already.
-pub(super) struct Made {
+pub(super) struct ExistingNode {
     pub(super) folder: PathBuf,
     pub(super) site: Site,
     pub(super) is_replica: bool,
 }
 
 impl Folder {
-    /// Makes that of a new cluster at `path`, where nothing may be: whole, or not at all.
+    /// Atomically creates the folder of a new cluster at `path`, which must not exist.
     pub(super) fn create(
         path: &Path,
         nodes: &[(Site, Node)],
@@ -117,10 +117,10 @@ impl Folder {
             );
         }
         let parent = path.parent().filter(|parent| *parent != Path::new(""));
-        let beside = beside(parent.unwrap_or(Path::new(".")))?;
+        let staging = staging(parent.unwrap_or(Path::new(".")))?;
         let mut folder = Self {
-            path: beside.path().to_owned(),
-            authority: Authority::found()?,
+            path: staging.path().to_owned(),
+            authority: Authority::generate()?,
             names: Vec::new(),
         };
         folder.fill()?;
@@ -129,10 +129,10 @@ impl Folder {
         for (site, node) in nodes {
             folder.add(site, node, valid)?;
         }
-        put(beside, path)
+        put(staging, path)
     }
 
-    /// Opens the one at `path`.
+    /// Opens an existing folder.
     pub(super) fn open(path: &Path) -> anyhow::Result<Self> {
         let file = path.join(AUTHORITY_KEY);
         let shown = file.display();
@@ -155,7 +155,7 @@ impl Folder {
         })
     }
 
-    /// Has certificates that are made from now on be for these names as well.
+    /// Adds names for which future certificates are valid.
     pub(super) fn add_names(&mut self, more: &[String]) -> anyhow::Result<()> {
         let known = self.names.len();
         for name in more {
@@ -169,7 +169,7 @@ impl Folder {
         Ok(())
     }
 
-    /// What belongs to the cluster and to no single node.
+    /// Writes the files that belong to the whole cluster.
     fn fill(&self) -> anyhow::Result<()> {
         let tokens = SigningKey::generate();
         let everything = vec!["*".to_owned()];
@@ -198,22 +198,22 @@ impl Folder {
     /// Makes the folder of one more node: whole, or not at all.
     pub(super) fn add(&self, site: &Site, node: &Node, valid: Duration) -> anyhow::Result<()> {
         let nodes = self.path.join(NODES);
-        let beside = beside(&nodes)?;
+        let staging = staging(&nodes)?;
         for name in [AUTHORITIES, TOKEN_KEYS, CLUSTER_SECRET] {
             let from = self.path.join(name);
             let content = std::fs::read_to_string(&from);
             let content = content.with_context(|| format!("read '{}'", from.display()))?;
-            private_file::create(&beside.path().join(name), &content)?;
+            private_file::create(&staging.path().join(name), &content)?;
         }
         let certificate = self.certificate(site, valid)?;
-        private_file::create(&beside.path().join(CERTIFICATE), &certificate)?;
+        private_file::create(&staging.path().join(CERTIFICATE), &certificate)?;
         let configuration = CONFIGURATION_COMMENT.to_owned() + &toml::to_string(node)?;
-        private_file::create(&beside.path().join(CONFIGURATION), &configuration)?;
-        put(beside, &nodes.join(site.name()))
+        private_file::create(&staging.path().join(CONFIGURATION), &configuration)?;
+        put(staging, &nodes.join(site.name()))
     }
 
     /// Puts a new certificate in the place of a node's.
-    pub(super) fn renew(&self, node: &Made, valid: Duration) -> anyhow::Result<()> {
+    pub(super) fn renew(&self, node: &ExistingNode, valid: Duration) -> anyhow::Result<()> {
         let certificate = self.certificate(&node.site, valid)?;
         replace(&node.folder.join(CERTIFICATE), &certificate)
     }
@@ -227,7 +227,7 @@ impl Folder {
     }
 
     /// The nodes that have a folder, by its name.
-    pub(super) fn nodes(&self) -> anyhow::Result<Vec<Made>> {
+    pub(super) fn nodes(&self) -> anyhow::Result<Vec<ExistingNode>> {
         let nodes = self.path.join(NODES);
         let entries = std::fs::read_dir(&nodes);
         let entries = entries.with_context(|| format!("read '{}'", nodes.display()))?;
@@ -239,11 +239,11 @@ impl Folder {
             }
         }
         folders.sort();
-        folders.into_iter().map(Made::read).collect()
+        folders.into_iter().map(ExistingNode::read).collect()
     }
 }
 
-impl Made {
+impl ExistingNode {
     fn read(folder: PathBuf) -> anyhow::Result<Self> {
         let file = folder.join(CONFIGURATION);
         let text = std::fs::read_to_string(&file);
@@ -267,7 +267,7 @@ impl Made {
     }
 }
 
-/// Puts a file in the place of the one that may be there, whole, for its owner alone.
+/// Atomically replaces a file with one that only its owner can read.
 fn replace(path: &Path, content: &str) -> anyhow::Result<()> {
     let mut file = NamedTempFile::new_in(path.parent().unwrap_or(Path::new(".")))?;
     file.write_all(content.as_bytes())?;
@@ -276,8 +276,8 @@ fn replace(path: &Path, content: &str) -> anyhow::Result<()> {
     Ok(())
 }
 
-/// A folder that is put in its place once all is in it.
-fn beside(parent: &Path) -> anyhow::Result<TempDir> {
+/// Creates a temporary folder, which [`put`] renames once it is complete.
+fn staging(parent: &Path) -> anyhow::Result<TempDir> {
     let folder = tempfile::Builder::new()
         .prefix(".tidemark-")
         .tempdir_in(parent);
@@ -287,7 +287,7 @@ fn beside(parent: &Path) -> anyhow::Result<TempDir> {
 fn put(folder: TempDir, path: &Path) -> anyhow::Result<()> {
     // Fails if anything is there but an empty folder.
     std::fs::rename(folder.path(), path).with_context(|| format!("create '{}'", path.display()))?;
-    // It is gone from where it would be removed.
+    // The temporary name no longer exists, so there is nothing to remove.
     let _ = folder.keep();
     Ok(())
 }

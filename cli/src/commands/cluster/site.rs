@@ -8,7 +8,7 @@ use tidemark_host::Address;
 use tidemark_protocol::Region;
 use tidemark_server::config::{PORT_DEFAULT, is_base_url};
 
-/// See the module.
+/// The region and address of a node.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub(super) struct Site {
     pub(super) region: Region,
@@ -39,7 +39,7 @@ impl FromStr for Site {
     }
 }
 
-/// Where a base URL leads, on Tidemark's port unless it names another.
+/// Returns the address of a base URL. The port defaults to Tidemark's.
 fn address(url: &str) -> Option<Address> {
     let url = Some(url).filter(|url| is_base_url(url) && !url.ends_with('/'))?;
     let url: Uri = url.parse().ok()?;
@@ -49,7 +49,7 @@ fn address(url: &str) -> Option<Address> {
 }
 
 impl Site {
-    /// That of a node which is reached by this URL.
+    /// Returns the site of the node at this URL.
     pub(super) fn of(region: Region, url: &str) -> Option<Self> {
         let address = address(url)?;
         Some(Self { region, address })
@@ -65,7 +65,7 @@ impl Site {
         format!("https://{}", self.address)
     }
 
-    /// What its folder is called.
+    /// Returns the name of the node's folder.
     pub(super) fn name(&self) -> String {
         let host = self.host().replace(':', "-");
         match self.address.port {
@@ -74,8 +74,8 @@ impl Site {
         }
     }
 
-    /// Where the node listens: at all addresses of its machine, since others may reach it by one that the machine does not
-    /// know; a node on loopback there alone.
+    /// Returns the address to listen on. That is every address of the machine, since others may reach it by one that it does not
+    /// know. A node on loopback listens only there.
     pub(super) fn listen(&self) -> SocketAddr {
         let ip = match self.host().parse::<IpAddr>() {
             Ok(ip) if ip.is_loopback() => ip,

@@ -18,7 +18,7 @@ struct Line {
     args: Args,
 }
 
-fn told(dir: &Path, words: &[&str]) -> anyhow::Result<String> {
+fn output(dir: &Path, words: &[&str]) -> anyhow::Result<String> {
     let dir = dir.to_str().unwrap();
     let line = [&["cluster", words[0], "--dir", dir], &words[1..]].concat();
     match Line::try_parse_from(line)?.args.command {
@@ -64,14 +64,14 @@ fn each_node_gets_what_it_needs_and_no_more() {
         "--primary",
         "ENAM=a.example,ENAM=b.example,ENAM=c.example",
     ];
-    let told = told(
+    let output = output(
         &dir,
         &[&words[..], &["--replica", "WEUR=d.example"]].concat(),
     )
     .unwrap();
     assert!(
-        told.contains("tidemark replica --config d.example/tidemark.toml"),
-        "{told}"
+        output.contains("tidemark replica --config d.example/tidemark.toml"),
+        "{output}"
     );
 
     let b = config(&dir, "b.example", Role::Primary);
@@ -109,12 +109,12 @@ fn each_node_gets_what_it_needs_and_no_more() {
 fn nothing_is_overwritten_and_later_nodes_belong_to_the_same_cluster() {
     let home = tempfile::tempdir().unwrap();
     let dir = home.path().join("cluster");
-    let early = told(&dir, &["add", "--replica", "WEUR=b.example"]).unwrap_err();
+    let early = output(&dir, &["add", "--replica", "WEUR=b.example"]).unwrap_err();
     assert!(
         format!("{early:#}").contains("tidemark cluster init"),
         "{early:#}"
     );
-    let two = told(
+    let two = output(
         &dir,
         &["init", "--primary", "ENAM=a.example,ENAM=b.example"],
     )
@@ -122,11 +122,11 @@ fn nothing_is_overwritten_and_later_nodes_belong_to_the_same_cluster() {
     assert!(two.to_string().contains("1, 3 or 5"), "{two}");
     assert!(!dir.exists());
 
-    told(&dir, &["init", "--primary", "ENAM=a.example"]).unwrap();
+    output(&dir, &["init", "--primary", "ENAM=a.example"]).unwrap();
     let first = files(&dir);
-    let again = told(&dir, &["init", "--primary", "ENAM=a.example"]).unwrap_err();
+    let again = output(&dir, &["init", "--primary", "ENAM=a.example"]).unwrap_err();
     assert!(again.to_string().contains("is there already"), "{again}");
-    let twice = told(&dir, &["add", "--replica", "WEUR=a.example"]).unwrap_err();
+    let twice = output(&dir, &["add", "--replica", "WEUR=a.example"]).unwrap_err();
     assert!(twice.to_string().contains("two nodes"), "{twice}");
     assert_eq!(files(&dir), first);
 
@@ -137,7 +137,7 @@ fn nothing_is_overwritten_and_later_nodes_belong_to_the_same_cluster() {
         "--primary",
         "ENAM=c.example",
     ];
-    told(&dir, &more).unwrap();
+    output(&dir, &more).unwrap();
     let url = "https://a.example:8787";
     assert_eq!(config(&dir, "b.example", Role::Replica).upstreams, [url]);
     let joining = config(&dir, "c.example", Role::Primary);
@@ -145,7 +145,7 @@ fn nothing_is_overwritten_and_later_nodes_belong_to_the_same_cluster() {
     let grown = files(&dir);
     assert!(first.iter().all(|(path, text)| grown[path] == *text));
 
-    let copies = told(&dir, &["renew"]).unwrap();
+    let copies = output(&dir, &["renew"]).unwrap();
     assert_eq!(copies.matches("scp ").count(), 3, "{copies}");
     let renewed = files(&dir);
     assert!(renewed.keys().eq(grown.keys()));
@@ -171,23 +171,23 @@ fn certificates_are_also_for_the_names_that_all_nodes_share() {
         "--name",
         "db.example,10.0.0.9",
     ];
-    told(&dir, &init).unwrap();
+    output(&dir, &init).unwrap();
     let refused = |node: &str, name: &str| {
         let file = dir.join("nodes").join(node).join("certificate.pem");
         let certificate = Certificate::open(file.clone(), file).unwrap();
         certificate.refused_as(name).is_some()
     };
-    told(&dir, &["add", "--replica", "WEUR=b.example"]).unwrap();
+    output(&dir, &["add", "--replica", "WEUR=b.example"]).unwrap();
     for node in ["a.example", "b.example"] {
         for name in [node, "db.example", "10.0.0.9"] {
             assert!(!refused(node, name), "{node} as {name}");
         }
         assert!(refused(node, "other.example"));
     }
-    told(&dir, &["renew", "--name", "other.example"]).unwrap();
+    output(&dir, &["renew", "--name", "other.example"]).unwrap();
     assert!(!refused("b.example", "other.example") && !refused("b.example", "db.example"));
     for bad in ["db.example:8787", "https://db.example", ""] {
         let renew = ["renew", "--name", bad];
-        assert!(told(&dir, &renew).is_err(), "{bad}");
+        assert!(output(&dir, &renew).is_err(), "{bad}");
     }
 }

@@ -10,12 +10,12 @@ use tidemark_server::config::Period;
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub(crate) struct Wan(pub(crate) Vec<(Region, Duration)>);
 
-/// Replicas unless told otherwise: about as far as the Atlantic and the Pacific are wide.
+/// The default replicas, with about the delays across the Atlantic and the Pacific.
 pub(crate) const WAN_DEFAULT: &str = "WEUR=40ms,APAC=90ms";
 /// Most replicas of a dev cluster: all of them share one process.
 const REPLICAS_MAX: usize = 16;
 
-/// The text does not tell delays by region.
+/// Why a text is not a list of regions and delays.
 #[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
 pub(crate) enum WanError {
     #[error("'{part}' is not of the form REGION=DELAY, such as WEUR=40ms")]
@@ -32,7 +32,7 @@ impl FromStr for Wan {
     type Err = WanError;
 
     fn from_str(text: &str) -> Result<Self, Self::Err> {
-        let mut places: Vec<(Region, Duration)> = Vec::new();
+        let mut replicas: Vec<(Region, Duration)> = Vec::new();
         for part in text
             .split(',')
             .map(str::trim)
@@ -47,15 +47,17 @@ impl FromStr for Wan {
             })?;
             let region: Region = region.parse().map_err(|error| bad(format!("{error}")))?;
             let Period(delay) = delay.parse().map_err(|error| bad(format!("{error}")))?;
-            if places.iter().any(|(other, _)| *other == region) {
+            if replicas.iter().any(|(other, _)| *other == region) {
                 return Err(WanError::Twice { region });
             }
-            places.push((region, delay));
+            replicas.push((region, delay));
         }
-        if places.len() > REPLICAS_MAX {
-            return Err(WanError::TooMany { got: places.len() });
+        if replicas.len() > REPLICAS_MAX {
+            return Err(WanError::TooMany {
+                got: replicas.len(),
+            });
         }
-        Ok(Self(places))
+        Ok(Self(replicas))
     }
 }
 
@@ -65,8 +67,8 @@ mod tests {
 
     #[test]
     fn delays_are_read_by_region() {
-        let Wan(places) = WAN_DEFAULT.parse().expect("the default is well-formed");
-        let texts: Vec<_> = places
+        let Wan(replicas) = WAN_DEFAULT.parse().expect("the default is well-formed");
+        let texts: Vec<_> = replicas
             .iter()
             .map(|(region, delay)| format!("{region} {delay:?}"))
             .collect();

@@ -7,8 +7,8 @@ use std::collections::{BTreeMap, BTreeSet, HashMap, HashSet};
 
 use tidemark_protocol::{DatabaseId, Position, Seq};
 
-use super::pieces::{Age, Goal, Logs, Pieces, age, text};
-use super::{Found, Source, Survey};
+use super::evidence::{Age, Evidence, Goal, Logs, age, text};
+use super::{Found, Remains, Source};
 
 /// A transaction in the log of one voter.
 #[derive(Clone, Copy, Debug)]
@@ -39,17 +39,17 @@ struct Side<'s> {
 }
 
 impl<'s> Side<'s> {
-    fn of(source: &'s Source, pieces: &Pieces<'s>) -> Self {
+    fn of(source: &'s Source, evidence: &Evidence<'s>) -> Self {
         let is_own = |other: &Source| std::ptr::eq(other, source);
-        let files = pieces.files.iter().filter(|(it, _)| is_own(it));
+        let files = evidence.files.iter().filter(|(it, _)| is_own(it));
         let files = files.flat_map(|(_, files)| files.positions.iter().copied());
-        let histories = pieces.histories.iter().filter(|(it, _)| is_own(it));
+        let histories = evidence.histories.iter().filter(|(it, _)| is_own(it));
         let histories = histories.flat_map(|(_, history)| history.positions());
         let log = source.log.as_ref();
-        let persisted = log.and_then(|log| log.persisted(pieces.database));
+        let persisted = log.and_then(|log| log.persisted(evidence.database));
         let mut all: HashSet<_> = files.chain(histories).chain(persisted).collect();
         // An entry of the log may have been refused or replaced. It counts if it continues the newest state or leads to one.
-        let links = source.links.get(&pieces.database);
+        let links = source.links.get(&evidence.database);
         let links = links.map_or(&[][..], Vec::as_slice);
         let mut newest = all.iter().copied().max_by_key(|at| age(*at));
         for link in links.iter().filter(|link| link.is_committed) {
@@ -69,14 +69,14 @@ impl<'s> Side<'s> {
     }
 
     /// The first position at which the other side is seen to have another state.
-    fn differs_from(&self, other: &Self, pieces: &Pieces<'s>) -> Option<Age> {
+    fn differs_from(&self, other: &Self, evidence: &Evidence<'s>) -> Option<Age> {
         let mut own = self.states.iter();
         let seen = own.find(|(at, state)| other.states.get(*at).is_some_and(|it| it != *state));
         let seen = seen.map(|(at, _)| *at);
         seen.or_else(|| {
             // The newest state of this side may lie within a block of the other's history.
             let (at, newest) = self.states.last_key_value()?;
-            let mut histories = pieces.histories.iter();
+            let mut histories = evidence.histories.iter();
             let (_, history) = histories.find(|(it, _)| std::ptr::eq(*it, other.source))?;
             let blocks = history.blocks_from(*newest);
             let mut blocks = blocks.filter_map(|block| block.open().ok());
@@ -100,7 +100,7 @@ struct Fork {
     text: String,
 }
 
-impl Survey<'_> {
+impl Remains<'_> {
     /// A sentence for each fork in the epoch of the state.
     pub(super) fn forks(&self, found: &Found<'_>) -> Vec<String> {
         let all = self.all_forks(found).into_iter();
@@ -114,18 +114,18 @@ impl Survey<'_> {
     }
 
     fn all_forks(&self, found: &Found<'_>) -> Vec<Fork> {
-        let (pieces, proved) = (&found.pieces, age(found.proved.position));
+        let (evidence, proved) = (&found.evidence, age(found.proved.position));
         // The checksum of a bookmark chooses the side.
         if matches!(found.goal, Goal::Exactly(_)) || self.sources.len() < 2 {
             return Vec::new();
         }
-        let sides = self.sources.iter().map(|source| Side::of(source, pieces));
+        let sides = self.sources.iter().map(|source| Side::of(source, evidence));
         let sides: Vec<_> = sides.collect();
         let (mut forks, mut named) = (Vec::new(), BTreeSet::new());
         for (first, one) in sides.iter().enumerate() {
             for (second, other) in sides.iter().enumerate().skip(first + 1) {
-                let seen = one.differs_from(other, pieces);
-                let seen = seen.or_else(|| other.differs_from(one, pieces));
+                let seen = one.differs_from(other, evidence);
+                let seen = seen.or_else(|| other.differs_from(one, evidence));
                 let Some(at) = seen.filter(|at| found.goal == Goal::Newest || *at <= proved) else {
                     continue;
                 };
@@ -141,7 +141,7 @@ impl Survey<'_> {
                     one.describe(at),
                     other.describe(at),
                     text(at),
-                    pieces.database
+                    evidence.database
                 );
                 forks.push(Fork { is_earlier, text });
             }

@@ -18,8 +18,8 @@ use tidemark_primary::Gap;
 use tidemark_protocol::catalogue::Fate;
 use tidemark_protocol::{Catalogue, DatabaseId, Epoch, Position, Seq, StateChecksum};
 
-use super::pieces::{Age, Goal, InLogs, Pieces, age, begins_with, text, timestamp};
-use super::{Found, Source, Survey};
+use super::evidence::{Age, DatabaseLogs, Evidence, Goal, age, begins_with, text, timestamp};
+use super::{Found, Remains, Source};
 
 const ANY_AGE: Age = (Epoch(u32::MAX), Seq(u64::MAX));
 const FIRST_WRITE: Position = Position {
@@ -32,23 +32,23 @@ const FIRST_WRITE: Position = Position {
 const TORN_WITHIN_MS: u64 = 5 * 60 * 1000;
 
 /// Whether a restore left behind writes that the state at `at` has.
-pub(super) fn is_abandoned(pieces: &Pieces<'_>, catalogue: &Catalogue, mut at: Age) -> bool {
-    let mut position = pieces.positions().find(|position| age(*position) == at);
+pub(super) fn is_abandoned(evidence: &Evidence<'_>, catalogue: &Catalogue, mut at: Age) -> bool {
+    let mut position = evidence.positions().find(|position| age(*position) == at);
     if let Some(first) = position {
         if first.checksum == genesis_position().checksum {
             return false;
         }
         // The state that an epoch began with has no write of that epoch.
-        let earlier = pieces.positions().filter(|it| begins_with(&first, *it));
+        let earlier = evidence.positions().filter(|it| begins_with(&first, *it));
         if let Some(earliest) = earlier.min_by_key(|it| age(*it)) {
             (position, at) = (Some(earliest), age(earliest));
         }
     }
-    match position.map(|position| catalogue.fate(pieces.database, position)) {
+    match position.map(|position| catalogue.fate(evidence.database, position)) {
         Some(Fate::Kept) => false,
         Some(Fate::Lost { .. }) => true,
         Some(Fate::Unrecorded) | None => {
-            let mut epochs = pieces.epochs().into_iter();
+            let mut epochs = evidence.epochs().into_iter();
             epochs.any(|first| first.epoch > at.0 && first.seq < at.1)
         }
     }
@@ -73,7 +73,7 @@ impl Found<'_> {
         let Goal::Time(time_ms) = self.goal else {
             return None;
         };
-        let first_ms = self.pieces.first_ms().filter(|ms| *ms > time_ms)?;
+        let first_ms = self.evidence.first_ms().filter(|ms| *ms > time_ms)?;
         let first = timestamp(first_ms).filter(|_| self.proved.position.seq == Seq::ZERO)?;
         Some(format!(
             "the earliest time that the sources have is {first}"
@@ -81,23 +81,23 @@ impl Found<'_> {
     }
 }
 
-impl Survey<'_> {
+impl Remains<'_> {
     /// A sentence for each reason to think that the state is older than the wanted one.
     pub(crate) fn losses(&self, found: &Found<'_>) -> Vec<String> {
         let certain = self.certain_loss(found);
         let mut losses = Vec::from_iter(certain.or_else(|| self.cut_off_writes(found)));
         losses.extend(self.forks(found));
         if !found.is_certain {
-            let damage = self.unexcused_damage(&found.pieces).into_iter();
+            let damage = self.unexcused_damage(&found.evidence).into_iter();
             losses.extend(damage.map(|damage| format!("later writes may be lost: {damage}")));
         }
         if losses.is_empty() && !found.is_certain && found.proved.from.is_empty() {
-            let mut logs = found.pieces.logs.iter();
+            let mut logs = found.evidence.logs.iter();
             if logs.all(|it| self.is_earlier(it.logs.voters[0])) {
                 self.workspace.note(format!(
                     "database {} counts as empty because no history has a write to it. A history does not show whether the \
                      folder of a database was removed from it",
-                    found.pieces.database
+                    found.evidence.database
                 ));
             }
         }
@@ -106,8 +106,8 @@ impl Survey<'_> {
 
     /// A sentence on the writes that are known to be missing, or on why no source can tell.
     pub(crate) fn certain_loss(&self, found: &Found<'_>) -> Option<String> {
-        let (pieces, proved) = (&found.pieces, age(found.proved.position));
-        let newest = pieces.newest();
+        let (evidence, proved) = (&found.evidence, age(found.proved.position));
+        let newest = evidence.newest();
         if proved < found.wanted {
             let witness = newest.filter(|newest| newest.age >= found.wanted);
             let witness = witness.map_or("the catalogue", |newest| newest.name);
@@ -121,7 +121,7 @@ impl Survey<'_> {
             return None;
         }
         if let Some(newest) = newest.filter(|newest| newest.age > proved) {
-            let starts = pieces.histories.iter().flat_map(|(_, it)| &it.starts);
+            let starts = evidence.histories.iter().flat_map(|(_, it)| &it.starts);
             let starts = starts.filter(|start| age(start.base) > proved);
             let begins = starts.map(|start| start.clock_ms).min();
             return Some(match begins.and_then(timestamp) {
@@ -134,9 +134,9 @@ impl Survey<'_> {
                 ),
             });
         }
-        let mentions = pieces.mentions();
+        let mentions = evidence.mentions();
         let is_mentioned = mentions.iter().any(|it| !self.is_earlier(it.source));
-        if is_mentioned || self.is_known_empty(pieces.database) {
+        if is_mentioned || self.is_known_empty(evidence.database) {
             return None;
         }
         Some(match newest {
@@ -148,7 +148,7 @@ impl Survey<'_> {
     /// A sentence on the writes that the header of a torn block names. A history has only committed writes, whatever tore it.
     fn cut_off_writes(&self, found: &Found<'_>) -> Option<String> {
         let proved = age(found.proved.position);
-        let histories = found.pieces.histories.iter();
+        let histories = found.evidence.histories.iter();
         let mut histories = histories.filter(|(it, _)| !found.is_certain && !self.is_earlier(it));
         histories.find_map(|(source, history)| {
             let end = history.torn_end.as_ref()?;
@@ -174,28 +174,29 @@ impl Survey<'_> {
         })
     }
 
-    fn unexcused_damage(&self, pieces: &Pieces<'_>) -> Vec<String> {
+    fn unexcused_damage(&self, evidence: &Evidence<'_>) -> Vec<String> {
         let is_current = |source: &Source| !self.is_earlier(source);
-        let logs = pieces.logs.iter();
+        let logs = evidence.logs.iter();
         let logs: Vec<_> = logs.filter(|it| is_current(it.logs.voters[0])).collect();
         let mut damage = Vec::new();
-        for InLogs { logs, .. } in &logs {
+        for DatabaseLogs { logs, .. } in &logs {
             let gaps = logs.replay.gaps.iter();
             damage.extend(gaps.map(|gap| format!("{}: {gap}", logs.name)));
         }
         let is_excused = |source: &Source, newest: Option<Age>| {
             let newest = newest.filter(|(_, seq)| *seq != Seq::ZERO);
-            let has_all = |it: &&InLogs<'_>| it.logs.replay.has_majority && it.newest() >= newest;
+            let has_all =
+                |it: &&DatabaseLogs<'_>| it.logs.replay.has_majority && it.newest() >= newest;
             !is_current(source) || source.log.is_some() || logs.iter().any(has_all)
         };
-        let has_no_write = pieces.newest().is_none_or(|it| it.age.1 == Seq::ZERO);
-        for (source, history) in &pieces.histories {
+        let has_no_write = evidence.newest().is_none_or(|it| it.age.1 == Seq::ZERO);
+        for (source, history) in &evidence.histories {
             let torn = history.torn_end.as_ref().filter(|end| {
                 let written_ms = end.header.map(|header| header.clock_ms);
                 written_ms.is_some_and(|ms| source.newest_ms().saturating_sub(ms) > TORN_WITHIN_MS)
             });
             let torn = torn.map(|end| format!("{}, and the history went on long after", end.text));
-            let folder = source.history_folder_of(pieces.database);
+            let folder = source.history_folder_of(evidence.database);
             let emptied = folder.filter(|_| has_no_write).map(|folder| {
                 let folder = folder.display();
                 format!("{folder} shows that the database was written to, and has no whole write")
@@ -204,9 +205,9 @@ impl Survey<'_> {
             let end = end.filter(|_| !is_excused(source, history.newest));
             damage.extend(end.map(|end| format!("{}: {end}", source.name)));
         }
-        for (source, files) in &pieces.files {
+        for (source, files) in &evidence.files {
             let newest = files.positions.last().copied().map(age);
-            let is_known = |checksum| pieces.identify(checksum, ANY_AGE).is_some();
+            let is_known = |checksum| evidence.identify(checksum, ANY_AGE).is_some();
             if files.may_be_ahead()
                 && !is_excused(source, newest)
                 && !files.checksum().is_ok_and(is_known)
@@ -219,14 +220,14 @@ impl Survey<'_> {
         }
         for source in self.sources.iter().filter(|source| is_current(source)) {
             let gaps = source.gaps.iter();
-            let gaps = gaps.filter(|gap| !self.is_gap_excused(source, gap, pieces));
+            let gaps = gaps.filter(|gap| !self.is_gap_excused(source, gap, evidence));
             damage.extend(gaps.map(|gap| format!("{}: {}", source.name, gap.text)));
         }
         damage
     }
 
-    fn is_gap_excused(&self, copy: &Source, gap: &Gap, pieces: &Pieces<'_>) -> bool {
-        let is_open = |gap: &Gap| !gap.continued.contains(&pieces.database);
+    fn is_gap_excused(&self, backup: &Source, gap: &Gap, evidence: &Evidence<'_>) -> bool {
+        let is_open = |gap: &Gap| !gap.continued.contains(&evidence.database);
         if !is_open(gap) {
             return true;
         }
@@ -238,13 +239,13 @@ impl Survey<'_> {
             let newest_ms = logged.chain(kept).max().unwrap_or(0);
             match gap.until_ms {
                 Some(until_ms) => newest_ms >= until_ms,
-                None => logs.replay.has_majority && newest_ms >= copy.newest_ms(),
+                None => logs.replay.has_majority && newest_ms >= backup.newest_ms(),
             }
         });
         // A history of a voter that was killed is no witness: it writes each database at its own pace.
-        let mut copies = pieces.histories.iter().filter(|(it, _)| it.is_copy());
+        let mut backups = evidence.histories.iter().filter(|(it, _)| it.is_backup());
         by_log
-            || copies.any(|(other, history)| {
+            || backups.any(|(other, history)| {
                 !self.is_earlier(other)
                     && other.has_whole_history()
                     && history.damaged_end.is_none()
@@ -255,15 +256,15 @@ impl Survey<'_> {
 
     /// A sentence on the writes that a source has and that an earlier restore left behind.
     pub(super) fn abandoned(&self, found: &Found<'_>, catalogue: &Catalogue) -> Option<String> {
-        let (pieces, epoch) = (&found.pieces, found.proved.position.epoch);
-        let database = pieces.database;
+        let (evidence, epoch) = (&found.evidence, found.proved.position.epoch);
+        let database = evidence.database;
         if found.goal != Goal::Newest {
             return None;
         }
-        let mentions = pieces.mentions().into_iter();
+        let mentions = evidence.mentions().into_iter();
         let mentions =
-            mentions.filter(|it| it.age.0 < epoch && is_abandoned(pieces, catalogue, it.age));
-        let mentions = mentions.chain(pieces.left_behind);
+            mentions.filter(|it| it.age.0 < epoch && is_abandoned(evidence, catalogue, it.age));
+        let mentions = mentions.chain(evidence.left_behind);
         let Some(newest) = mentions.max_by_key(|mention| mention.age) else {
             return self.earlier_fork(found);
         };

@@ -1,7 +1,7 @@
-//! Something that is left of a cluster: the directory of a node, the folder of a history, or one copy elsewhere.
+//! Something that is left of a cluster: the directory of a node, the folder of a history, or one backup.
 //!
-//! Files of a source are only ever opened for reading. A copy elsewhere is fetched into the workspace: at first only the last
-//! segment of a database, which tells how far the copy goes.
+//! Files of a source are only ever opened for reading. A backup is fetched into the workspace: at first only the last segment of
+//! a database, which shows how far the backup goes.
 
 use std::cell::{OnceCell, RefCell};
 use std::collections::{BTreeSet, HashMap};
@@ -15,7 +15,7 @@ use tidemark_primary::{
     Fetch, FoundCopy, Gap, Offsite, SalvagedLog, history_is_whole, restore_is_unfinished,
 };
 use tidemark_protocol::{Catalogue, DatabaseId, Epoch, Position};
-use tidemark_server::config::JurisdictionPlace;
+use tidemark_server::config::JurisdictionStore;
 use tokio::runtime::Handle;
 
 use super::forks::Link;
@@ -28,14 +28,14 @@ const SET_ASIDE: &str = "set-aside";
 /// One source. It has any of these parts.
 #[derive(Debug, Default)]
 pub(crate) struct Source {
-    /// What the operator knows it by.
+    /// The name by which the operator knows the source.
     pub(super) name: String,
     /// The folder of a node's databases.
     pub(super) databases: Option<PathBuf>,
-    /// The folder of a history, or the one that a copy is fetched to.
+    /// The folder of a history, or the one that a backup is fetched to.
     pub(super) history: Option<PathBuf>,
     pub(super) log: Option<SalvagedLog>,
-    /// The batches that a copy has lost.
+    /// The batches that a backup has lost.
     pub(super) gaps: Vec<Gap>,
     /// The newest epoch of its catalogue. Each restore begins a later one.
     pub(super) epoch: Option<Epoch>,
@@ -47,12 +47,12 @@ pub(crate) struct Source {
     pub(super) links: HashMap<DatabaseId, Vec<Link>>,
     /// Whether it is the directory of a recovery that did not end.
     is_unfinished: bool,
-    copy: Option<Copy>,
+    backup: Option<Backup>,
     newest_ms: OnceCell<u64>,
 }
 
 #[derive(Debug)]
-struct Copy {
+struct Backup {
     fetch: Fetch,
     fetched: RefCell<HashMap<DatabaseId, Fetched>>,
 }
@@ -110,11 +110,11 @@ impl Source {
 
     fn open(given: &Path, options: &Options, workspace: &Workspace) -> anyhow::Result<Vec<Self>> {
         if let Some(folder) = local_folder(given) {
-            // Opening a place would make its folder.
+            // Opening a store would create its folder.
             std::fs::read_dir(folder)?;
         }
         if Offsite::is_url(given) {
-            return Self::copies(given, options, workspace);
+            return Self::backups(given, options, workspace);
         }
         if is_data_directory(given) {
             let mut sources = vec![Self::node(given)];
@@ -135,7 +135,7 @@ impl Source {
             );
         }
         let url = format!("file://{}", given.canonicalize()?.display());
-        Self::copies(url.as_ref(), options, workspace)
+        Self::backups(url.as_ref(), options, workspace)
     }
 
     fn node(directory: &Path) -> Self {
@@ -170,16 +170,16 @@ impl Source {
         Ok(voter)
     }
 
-    fn copies(url: &Path, options: &Options, workspace: &Workspace) -> anyhow::Result<Vec<Self>> {
+    fn backups(url: &Path, options: &Options, workspace: &Workspace) -> anyhow::Result<Vec<Self>> {
         let jurisdictions = options.archive_jurisdiction.iter();
-        let place = Offsite::open(
+        let store = Offsite::open(
             url,
-            jurisdictions.map(JurisdictionPlace::parts),
+            jurisdictions.map(JurisdictionStore::parts),
             options.archive_key.as_deref(),
             options.tls_ca.as_deref(),
         )?;
-        let found = Handle::current().block_on(Fetch::all(&place, &workspace.new_path()))?;
-        let is_readable = found.iter().any(|copy| copy.fetch.is_ok());
+        let found = Handle::current().block_on(Fetch::all(&store, &workspace.new_path()))?;
+        let is_readable = found.iter().any(|backup| backup.fetch.is_ok());
         let mut sources = Vec::new();
         for FoundCopy { name, epoch, fetch } in found {
             let name = url.join(name).display().to_string();
@@ -188,7 +188,7 @@ impl Source {
                 ..Self::default()
             };
             match fetch {
-                Ok(fetch) => source.take_copy(fetch, workspace),
+                Ok(fetch) => source.set_backup(fetch, workspace),
                 Err(error) if !is_readable => bail!(error),
                 Err(error) => {
                     source.epoch = Some(epoch);
@@ -207,7 +207,7 @@ impl Source {
         Ok(sources)
     }
 
-    fn take_copy(&mut self, fetch: Fetch, workspace: &Workspace) {
+    fn set_backup(&mut self, fetch: Fetch, workspace: &Workspace) {
         for jurisdiction in fetch.elsewhere() {
             workspace.note(format!(
                 "{}: databases of jurisdiction {jurisdiction} are copied to a place of its own, where there is none of this \
@@ -218,12 +218,12 @@ impl Source {
         self.history = Some(fetch.folder().to_owned());
         self.gaps = fetch.gaps();
         let fetched = RefCell::default();
-        self.copy = Some(Copy { fetch, fetched });
+        self.backup = Some(Backup { fetch, fetched });
     }
 
     /// What it is, in a few words.
     pub(super) fn kind(&self) -> &'static str {
-        match (&self.log, &self.databases, &self.history, &self.copy) {
+        match (&self.log, &self.databases, &self.history, &self.backup) {
             (Some(_), ..) => "a voter",
             (None, Some(_), ..) => "the databases of a node",
             (None, None, Some(_), None) => "a history",
@@ -231,22 +231,24 @@ impl Source {
         }
     }
 
-    pub(super) fn is_copy(&self) -> bool {
-        self.copy.is_some()
+    pub(super) fn is_backup(&self) -> bool {
+        self.backup.is_some()
     }
 
     /// Whether its history has every database that was written to.
     pub(super) fn has_whole_history(&self) -> bool {
-        let copy = self.copy.as_ref();
+        let backup = self.backup.as_ref();
         let history = self.history.as_deref();
-        copy.is_none_or(|copy| copy.fetch.elsewhere().is_empty())
+        backup.is_none_or(|backup| backup.fetch.elsewhere().is_empty())
             && history.is_some_and(|folder| history_is_whole(folder).unwrap_or(false))
     }
 
     /// The databases of which it has files or a history.
     pub(super) fn all_databases(&self) -> anyhow::Result<BTreeSet<DatabaseId>> {
-        let copy = self.copy.as_ref();
-        let mut all = copy.map(|copy| copy.fetch.databases()).unwrap_or_default();
+        let backup = self.backup.as_ref();
+        let mut all = backup
+            .map(|backup| backup.fetch.databases())
+            .unwrap_or_default();
         for folder in self.databases.iter().chain(&self.history) {
             all.extend(databases_in(folder)?);
         }
@@ -256,8 +258,8 @@ impl Source {
     /// When the newest transaction in its history was committed, or an earlier time, in milliseconds since 1970.
     pub(super) fn newest_ms(&self) -> u64 {
         *self.newest_ms.get_or_init(|| {
-            if let Some(copy) = &self.copy {
-                return copy.fetch.newest_ms();
+            if let Some(backup) = &self.backup {
+                return backup.fetch.newest_ms();
             }
             let all = self.history.iter();
             let all = all.flat_map(|folder| folders(folder).unwrap_or_default());
@@ -275,19 +277,19 @@ impl Source {
     /// The folder of a database in its history, if that is on this machine and has one.
     pub(super) fn history_folder_of(&self, database: DatabaseId) -> Option<PathBuf> {
         let folder = self.history.as_ref()?.join(database.to_string());
-        (!self.is_copy() && folder.is_dir()).then_some(folder)
+        (!self.is_backup() && folder.is_dir()).then_some(folder)
     }
 
     pub(super) fn files_of(&self, database: DatabaseId) -> Option<Stored> {
         Stored::open(&self.directory_of(database)?, database)
     }
 
-    /// The history of a database. Of a copy it is only the end, until [`Source::fetch_all_of`].
+    /// The history of a database. For a backup, this is only its end, until [`Source::fetch_all_of`].
     pub(super) fn history_of(&self, database: DatabaseId) -> anyhow::Result<Option<Salvage>> {
         let Some(folder) = &self.history else {
             return Ok(None);
         };
-        if let Some(Copy { fetch, fetched }) = &self.copy {
+        if let Some(Backup { fetch, fetched }) = &self.backup {
             if !fetched.borrow().contains_key(&database) {
                 let last = Handle::current().block_on(fetch.last_segment(database));
                 match last.with_context(|| self.fetching(database))? {
@@ -313,15 +315,17 @@ impl Source {
         })))
     }
 
-    /// Whether it is a copy that has not been fetched for all of this database's history.
+    /// Whether it is a backup that has not been fetched for all of this database's history.
     pub(super) fn has_more_of(&self, database: DatabaseId) -> bool {
-        let copy = self.copy.as_ref();
-        copy.is_some_and(|copy| !matches!(copy.fetched.borrow().get(&database), Some(Fetched::All)))
+        let backup = self.backup.as_ref();
+        backup.is_some_and(|backup| {
+            !matches!(backup.fetched.borrow().get(&database), Some(Fetched::All))
+        })
     }
 
     pub(super) fn fetch_all_of(&self, database: DatabaseId) -> anyhow::Result<()> {
-        if let Some(Copy { fetch, fetched }) = &self.copy {
-            // What the copy lacks shows as damage in the files.
+        if let Some(Backup { fetch, fetched }) = &self.backup {
+            // What the backup lacks shows as damage in the files.
             let all = Handle::current().block_on(fetch.database(database));
             all.with_context(|| self.fetching(database))?;
             fetched.borrow_mut().insert(database, Fetched::All);
@@ -331,7 +335,7 @@ impl Source {
 
     /// Removes from the workspace what was fetched of a database's history, unless that is all of it.
     pub(super) fn drop_part_of(&self, database: DatabaseId) -> anyhow::Result<()> {
-        let Some(Copy { fetch, fetched }) = &self.copy else {
+        let Some(Backup { fetch, fetched }) = &self.backup else {
             return Ok(());
         };
         let folder = fetch.folder().join(database.to_string());
@@ -378,7 +382,7 @@ fn folders(directory: &Path) -> anyhow::Result<Vec<PathBuf>> {
 fn databases_in(directory: &Path) -> anyhow::Result<Vec<DatabaseId>> {
     let named = |path: &PathBuf| {
         let name = path.file_name()?.to_str()?;
-        // The name of a copy has 32 hex digits too.
+        // The name of a backup has 32 hex digits too.
         name.parse()
             .ok()
             .filter(|id: &DatabaseId| id.to_string() == name)

@@ -17,9 +17,9 @@ use tidemark_primary::history_is_of_deleted;
 use tidemark_protocol::render::{AnswerLimit, ResultSink, StatementStatistics};
 use tidemark_protocol::{Catalogue, DatabaseId, Position, Seq, Statement, ValueRef};
 
+use super::evidence::{Evidence, Goal, age, text};
 use super::losses::{is_abandoned, was_restored};
-use super::pieces::{Goal, Pieces, age, text};
-use super::{Found, Source, Survey};
+use super::{Found, Remains, Source};
 
 /// A database with writes that the new cell would lack.
 #[derive(Debug)]
@@ -31,7 +31,7 @@ pub(super) struct Unlisted {
     pub(super) is_of_earlier_cell: bool,
 }
 
-impl Survey<'_> {
+impl Remains<'_> {
     /// `listing` is the search that found `catalogue`. `None`: leaving the database out loses nothing.
     pub(super) fn unlisted(
         &self,
@@ -43,13 +43,13 @@ impl Survey<'_> {
         if is_deleted || listing.is_certain {
             return Ok(None);
         }
-        let pieces = Pieces::gather(database, &self.sources, &self.logs)?;
+        let evidence = Evidence::gather(database, &self.sources, &self.logs)?;
         let is_written = |at: Position| at.checksum != genesis_position().checksum;
         let has_content = match listing.goal {
-            Goal::Time(time_ms) => is_written(pieces.at_time(time_ms).0),
-            Goal::Newest | Goal::Exactly(_) => pieces.positions().any(is_written),
+            Goal::Time(time_ms) => is_written(evidence.at_time(time_ms).0),
+            Goal::Newest | Goal::Exactly(_) => evidence.positions().any(is_written),
         };
-        let mut holders = pieces.mentions();
+        let mut holders = evidence.mentions();
         holders.retain(|it| it.age.1 != Seq::ZERO);
         let newest = holders.iter().max_by_key(|it| it.age);
         let Some(newest) = newest.filter(|_| has_content) else {
@@ -57,7 +57,7 @@ impl Survey<'_> {
         };
         let chosen = listing.proved.position;
         let is_built_on = |at: Position| {
-            chosen.reached(&at) && !is_abandoned(&listing.pieces, catalogue, age(at))
+            chosen.reached(&at) && !is_abandoned(&listing.evidence, catalogue, age(at))
         };
         let listed = self.sources.iter().filter_map(|source| {
             let entry = source.catalogue.as_ref()?.get(database)?;
@@ -69,7 +69,7 @@ impl Survey<'_> {
             .iter()
             .filter_map(|it| it.history_folder_of(database));
         let is_missing = if listed.is_empty() {
-            let is_later = pieces.first_ms().zip(written_ms(listing));
+            let is_later = evidence.first_ms().zip(written_ms(listing));
             !folders.any(|folder| history_is_of_deleted(&folder))
                 && (is_later.is_some_and(|(first_ms, listed_ms)| first_ms > listed_ms)
                     || holders.iter().all(|it| it.source.catalogue.is_none()))
@@ -98,10 +98,10 @@ impl Survey<'_> {
 
 /// When the transaction that led to the state was committed, in milliseconds since 1970.
 fn written_ms(found: &Found<'_>) -> Option<u64> {
-    let (pieces, state) = (&found.pieces, found.proved.position);
-    let blocks = pieces.histories.iter().flat_map(|(_, it)| &it.blocks);
+    let (evidence, state) = (&found.evidence, found.proved.position);
+    let blocks = evidence.histories.iter().flat_map(|(_, it)| &it.blocks);
     let kept = blocks.map(|block| (block.header.last, block.header.clock_ms));
-    let logged = pieces
+    let logged = evidence
         .logged()
         .map(|it| (it.header.next, it.header.proposed_at_ms));
     let mut all = kept.chain(logged);

@@ -37,7 +37,7 @@ impl Workspace {
         self.folder().join(number.to_string())
     }
 
-    /// Tells the operator something, once.
+    /// Prints a note for the operator, once.
     pub(super) fn note(&self, text: impl std::fmt::Display) {
         if self.noted.borrow_mut().insert(text.to_string()) {
             eprintln!("note: {text}");

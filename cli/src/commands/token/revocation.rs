@@ -1,4 +1,4 @@
-//! Calling signed tokens back, at any node of the cluster.
+//! Revokes signed tokens, at any node of the cluster.
 
 use std::time::{Duration, SystemTime};
 
@@ -31,7 +31,7 @@ pub(super) struct NodeArgs {
     access: TokenArgs,
 }
 
-/// Has all nodes refuse a token from now on. Returns what to print.
+/// Revokes a token on all nodes. Returns the text to print.
 pub(super) async fn revoke(args: &RevokeArgs) -> anyhow::Result<String> {
     let token = identify(&args.revoked)?;
     let node = args.node.access.access()?.node(&args.node.url)?;
@@ -42,7 +42,7 @@ pub(super) async fn revoke(args: &RevokeArgs) -> anyhow::Result<String> {
     Ok(format!("token {id} is revoked\n"))
 }
 
-/// Shows the tokens that were called back and have not expired.
+/// Lists the revoked tokens that have not expired.
 pub(super) async fn list(args: &NodeArgs) -> anyhow::Result<String> {
     let node = args.access.access()?.node(&args.url)?;
     let tokens = node
@@ -60,7 +60,7 @@ pub(super) async fn list(args: &NodeArgs) -> anyhow::Result<String> {
     Ok(format!("{table}\n"))
 }
 
-/// What calls back a token that is given whole, or by its identifier.
+/// Returns the revocation of a token that is given whole or by its identifier.
 fn identify(text: &str) -> anyhow::Result<RevokedToken> {
     let parts: Vec<_> = text.trim().split('.').collect();
     let [_, claims, _] = parts[..] else {

@@ -51,7 +51,7 @@ pub(crate) struct Destination {
 
 impl Destination {
     /// As typed in the shell: a file, perhaps tables, and the options of `tidemark export`.
-    pub(crate) fn typed(words: &[String]) -> Result<Self, clap::Error> {
+    pub(crate) fn parse_words(words: &[String]) -> Result<Self, clap::Error> {
         #[derive(Parser, Debug)]
         #[command(name = ".export", no_binary_name = true)]
         struct Command {
@@ -104,11 +104,11 @@ impl Destination {
 /// Exports what is asked for.
 pub(crate) async fn run(args: Args) -> anyhow::Result<()> {
     let endpoint = args.target.connect(false).await?;
-    out_of(args.destination, &endpoint).await
+    export_to(args.destination, &endpoint).await
 }
 
 /// Exports a database that was found.
-pub(crate) async fn out_of(args: Destination, endpoint: &Endpoint) -> anyhow::Result<()> {
+pub(crate) async fn export_to(args: Destination, endpoint: &Endpoint) -> anyhow::Result<()> {
     let format = args.format();
     if let Some(output) = args
         .output
@@ -123,7 +123,7 @@ pub(crate) async fn out_of(args: Destination, endpoint: &Endpoint) -> anyhow::Re
     if format == FileFormat::Sqlite && args.output.is_none() {
         bail!("a SQLite file needs a place: --output FILE");
     }
-    // Beside the file, so that it takes its place whole.
+    // Work in the output's folder, so that a rename can put the result in place.
     let folder = args.output.as_deref().and_then(Path::parent);
     let folder = folder.filter(|folder| !folder.as_os_str().is_empty());
     let work = match (&args.output, folder) {
@@ -193,7 +193,7 @@ fn deliver(made: &Path, output: Option<&Path>) -> anyhow::Result<()> {
         let mut out = std::io::stdout().lock();
         let written = std::io::copy(&mut file, &mut out).and_then(|_| out.flush());
         return match written {
-            // Whoever reads it has seen enough.
+            // The reader of the pipe has seen enough.
             Err(error) if error.kind() == ErrorKind::BrokenPipe => Ok(()),
             written => Ok(written?),
         };

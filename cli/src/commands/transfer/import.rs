@@ -8,7 +8,7 @@ use tidemark_protocol::FailureKind;
 use tidemark_protocol::convert::{COLUMNS, ColumnRow};
 use tokio::task::spawn_blocking;
 
-use super::remote::{Refused, Unsettled};
+use super::remote::{OutcomeUnknown, Refused};
 use super::{Endpoint, Target};
 use crate::convert::{Source, Table, to_sql};
 
@@ -29,12 +29,12 @@ pub(crate) struct Args {
 /// Imports the file.
 pub(crate) async fn run(args: Args) -> anyhow::Result<()> {
     let endpoint = args.target.connect(args.create).await?;
-    let outcome = into(&args.source, &endpoint).await;
+    let outcome = import_file(&args.source, &endpoint).await;
     if let Err(error) = &outcome
         && endpoint.is_new
-        && !error.is::<Unsettled>()
+        && !error.is::<OutcomeUnknown>()
     {
-        // All or nothing: it has what it had when it was made.
+        // An import is atomic, so the new database is still empty.
         let gone = endpoint.client.delete_database(&endpoint.database).await;
         gone.context("delete the new database again")?;
     }
@@ -42,23 +42,27 @@ pub(crate) async fn run(args: Args) -> anyhow::Result<()> {
 }
 
 /// Imports a file into a database that is there. Returns the bookmark of the state that has it.
-pub(crate) async fn into(args: &Source, endpoint: &Endpoint) -> anyhow::Result<Option<String>> {
-    into_as(args, &args.file.display().to_string(), endpoint).await
+pub(crate) async fn import_file(
+    args: &Source,
+    endpoint: &Endpoint,
+) -> anyhow::Result<Option<String>> {
+    import_as(args, &args.file.display().to_string(), endpoint).await
 }
 
-/// Like [`into`] for a temporary file of SQL, which messages call `name`.
-pub(crate) async fn sql_into(
+/// Like [`import_file`] for a temporary file of SQL, which messages call `name`.
+pub(crate) async fn import_sql(
     path: &Path,
     name: &str,
     endpoint: &Endpoint,
 ) -> anyhow::Result<Option<String>> {
-    let mut source = Source::typed(&["--format=sql", "--encoding=utf-8", name].map(str::to_owned))?;
+    let mut source =
+        Source::parse_words(&["--format=sql", "--encoding=utf-8", name].map(str::to_owned))?;
     source.file = path.to_owned();
-    into_as(&source, name, endpoint).await
+    import_as(&source, name, endpoint).await
 }
 
 /// Imports a file that messages call `source`.
-async fn into_as(
+async fn import_as(
     args: &Source,
     source: &str,
     endpoint: &Endpoint,
@@ -76,7 +80,7 @@ async fn into_as(
     let file = args.clone();
     let script = spawn_blocking(move || to_sql(&file, &file.file, known.as_ref()));
     let script = script.await?.map_err(|error| {
-        // Some name the file themselves.
+        // These errors already name the file.
         let is_named = error.is::<FileError>();
         if is_named {
             error

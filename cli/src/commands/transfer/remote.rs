@@ -1,7 +1,7 @@
-//! Imports and exports at a node, by the API that D1's tools use.
+//! Drives an import or an export to its end, with retries and progress bars.
 //!
-//! An import has one request id through all of its tries, so it counts once whatever gets lost: a leader that dies takes
-//! the uploaded file along, and the file is sent again to its successor, within [`AGAIN_MAX`].
+//! All tries of an import share one request id, so it counts once. If the leader dies, the uploaded file is lost. It is then sent
+//! to the next leader, within [`AGAIN_MAX`].
 
 use std::path::Path;
 use std::pin::pin;
@@ -20,14 +20,14 @@ use tidemark_protocol::env::Clock as _;
 use tokio::time::{Instant, sleep, timeout, timeout_at};
 
 use crate::access::Access;
-use crate::convert::Written;
+use crate::convert::ScriptFile;
 use crate::output::{bytes_bar, spinner};
 
 /// How long a node may take to accept a connection.
 const CONNECT_WAIT: Duration = Duration::from_secs(5);
-/// Longest that an answer may take. A node holds one back for a second. A file is given up when it stands still for longer.
+/// How long an answer may take; a node holds a poll for one second. An upload or download fails after this long without progress.
 const ANSWER_WAIT: Duration = Duration::from_secs(60);
-/// How long nodes may be without a leader, or busy, before it is given up.
+/// How long the nodes may be busy or without a leader before the command fails.
 const RETRY_WAIT_MAX: Duration = Duration::from_secs(60);
 /// How long an export waits for a leader before it takes a node's own copy: longer than an election.
 const OUTAGE_WAIT: Duration = Duration::from_secs(3);
@@ -44,12 +44,12 @@ pub(super) struct Remote {
     database: String,
 }
 
-/// Which state an export is content with.
+/// Which state an export accepts.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(super) enum Wanted {
-    /// Only the leader's.
+    /// Only the leader's state will do.
     Newest,
-    /// That of a node's own copy, if no leader can be reached.
+    /// A node's own copy will do if no leader can be reached.
     Any,
 }
 
@@ -63,20 +63,20 @@ struct NoLeader;
 #[error("{0}")]
 pub(crate) struct Refused(pub(super) String);
 
-/// Contact was lost on the way.
+/// Contact was lost, so the import may have taken effect.
 #[derive(Clone, Copy, Debug, thiserror::Error)]
 #[error("whether it took effect is unknown (request {0})")]
-pub(super) struct Unsettled(RequestId);
+pub(super) struct OutcomeUnknown(RequestId);
 
-/// When a node was asked to run a file. By two clocks: the monotonic one stands still while the machine sleeps.
+/// The time at which a node was asked to run a file. It has two clocks, since the monotonic one stops while the machine sleeps.
 #[derive(Clone, Copy)]
-struct Tried {
+struct AttemptTime {
     at: Instant,
     since_1970: Duration,
 }
 
-impl Tried {
-    /// Now, unless that is too long after the `first` try.
+impl AttemptTime {
+    /// Returns the present time, or fails if that is too long after the `first` try.
     fn after(first: Option<Self>) -> anyhow::Result<Self> {
         let since_1970 = Duration::from_millis(SystemClock.unix_ms());
         if first.is_some_and(|first| since_1970 > first.since_1970 + AGAIN_MAX) {
@@ -101,22 +101,22 @@ impl Remote {
         })
     }
 
-    /// Runs SQL as one transaction. Returns its bookmark. An error that is not [`Refused`] is [`Unsettled`].
+    /// Runs SQL as one transaction. Returns its bookmark. An error that is not [`Refused`] is [`OutcomeUnknown`].
     pub(super) async fn import(
         &self,
-        script: &Written,
+        script: &ScriptFile,
         request: RequestId,
     ) -> anyhow::Result<Option<String>> {
         let done = self.retry_import(script, request).await;
         done.map_err(|error| match error.is::<Refused>() {
             true => error,
-            false => error.context(Unsettled(request)),
+            false => error.context(OutcomeUnknown(request)),
         })
     }
 
     async fn retry_import(
         &self,
-        script: &Written,
+        script: &ScriptFile,
         request: RequestId,
     ) -> anyhow::Result<Option<String>> {
         let (mut begun, first) = self.begin_import(script, request, None).await?;
@@ -139,20 +139,20 @@ impl Remote {
             };
             let again = timeout_at(first.at + AGAIN_MAX, again).await;
             let again = again.unwrap_or_else(|_| Err(anyhow!(TOO_LATE)));
-            let untold = || "the node did not report how the import ended".to_owned();
-            (begun, _) = again.with_context(|| report.error.unwrap_or_else(untold))?;
+            let unreported = || "the node did not report how the import ended".to_owned();
+            (begun, _) = again.with_context(|| report.error.unwrap_or_else(unreported))?;
         }
     }
 
     /// Sends the file if the node lacks it. Also returns when the node was asked to run it.
     async fn begin_import(
         &self,
-        script: &Written,
+        script: &ScriptFile,
         request: RequestId,
-        first: Option<Tried>,
-    ) -> anyhow::Result<(JobReport, Tried)> {
+        first: Option<AttemptTime>,
+    ) -> anyhow::Result<(JobReport, AttemptTime)> {
         let etag = &script.md5;
-        let asked = Tried::after(first)?;
+        let asked = AttemptTime::after(first)?;
         let (report, node) = self
             .ask_import(ImportRequest::Init { etag }, request)
             .await?;
@@ -161,7 +161,7 @@ impl Remote {
         };
         upload(node, link, script).await?;
         let filename = report.filename.as_deref();
-        let asked = Tried::after(first)?;
+        let asked = AttemptTime::after(first)?;
         let (report, _) = self
             .ask_import(ImportRequest::Ingest { etag, filename }, request)
             .await?;
@@ -297,7 +297,7 @@ async fn ask<'n, F: Future<Output = Result<JobReport, NodeError>>>(
     }
 }
 
-async fn upload(node: &NodeClient, link: &str, script: &Written) -> anyhow::Result<()> {
+async fn upload(node: &NodeClient, link: &str, script: &ScriptFile) -> anyhow::Result<()> {
     let bar = bytes_bar("sending", script.bytes);
     let file = std::fs::File::open(script.file.path()).context("read a temporary file")?;
     let shown = bar.clone();
@@ -329,7 +329,7 @@ async fn download(node: &NodeClient, link: &str, into: &Path) -> anyhow::Result<
     while_moving(&bar, receiving).await
 }
 
-/// Waits for a transfer for as long as it moves its bar.
+/// Waits for a transfer for as long as its progress bar advances.
 async fn while_moving(
     bar: &ProgressBar,
     transfer: impl Future<Output = anyhow::Result<()>>,

@@ -1,4 +1,4 @@
-//! The copies of one database, and what they say about each other.
+//! Compares the copies of one database.
 
 use std::cmp::Ordering;
 
@@ -10,11 +10,11 @@ use tidemark_protocol::Position;
 pub(crate) enum Copy {
     /// The node does not know the database.
     Missing,
-    /// The node has no business knowing it: a replica, and a database that is not replicated.
+    /// The node is a replica, and the database is not replicated.
     Elsewhere,
     /// The node does not answer from it.
     Damaged(String),
-    /// Where the node says it stands; its pages were not read.
+    /// The node reports this position, but its pages were not read.
     Claimed(Position),
     /// Its pages were read.
     Verified(Verification),
@@ -34,7 +34,7 @@ pub(crate) enum Verdict {
 }
 
 impl Copy {
-    /// Where it stands, as far as is known.
+    /// Returns the copy's position, if it is known.
     pub(crate) fn position(&self) -> Option<Position> {
         match self {
             Self::Claimed(position) => Some(*position),
@@ -68,7 +68,7 @@ pub(crate) fn judge(copies: &[Copy]) -> Verdict {
 }
 
 /// Whether all copies that should exist claim the same position: then it is worth reading their pages.
-pub(crate) fn level(copies: &[Copy]) -> bool {
+pub(crate) fn all_at_one_position(copies: &[Copy]) -> bool {
     let mut first = None;
     copies
         .iter()
@@ -133,7 +133,7 @@ mod tests {
     fn equal_age_with_other_content_differs() {
         let copies = [Copy::Claimed(at(3, 7)), Copy::Claimed(at(3, 8))];
         assert_eq!(judge(&copies), Verdict::Differ);
-        assert!(!level(&copies));
+        assert!(!all_at_one_position(&copies));
     }
 
     #[test]
@@ -156,12 +156,18 @@ mod tests {
 
     #[test]
     fn pages_are_worth_reading_once_all_claim_one_position() {
-        assert!(level(&[
+        assert!(all_at_one_position(&[
             Copy::Claimed(at(3, 7)),
             Copy::Claimed(at(3, 7)),
             Copy::Elsewhere
         ]));
-        assert!(!level(&[Copy::Claimed(at(3, 7)), Copy::Claimed(at(2, 6))]));
-        assert!(!level(&[Copy::Claimed(at(3, 7)), Copy::Missing]));
+        assert!(!all_at_one_position(&[
+            Copy::Claimed(at(3, 7)),
+            Copy::Claimed(at(2, 6))
+        ]));
+        assert!(!all_at_one_position(&[
+            Copy::Claimed(at(3, 7)),
+            Copy::Missing
+        ]));
     }
 }

@@ -1,19 +1,18 @@
-//! `tidemark verify --data DIR`: are the files of a node that does not run what it wrote?
+//! `tidemark verify --data DIR` checks the files of a stopped node.
 //!
-//! 1. The directory's lock is taken: files that a process is writing to are not looked at.
-//! 2. Of a voter the log is followed record by record, and `applied`, `chain` and each table of requests are read; of a
-//!    replica, `term`.
-//! 3. Of every database the journal, the frames of the WAL and all pages are read: the checksum of the content must be
-//!    that of a position in the journal, on a voter none before that of `chain`; and SQLite looks at its own structures.
+//! 1. The command locks the directory, so no node writes to it meanwhile.
+//! 2. For a voter, it reads the log record by record, `applied`, `chain` and each table of requests. For a replica, it reads
+//!    `term`.
+//! 3. For every database, it reads the journal, the frames of the WAL and all pages. The checksum must match a position in the
+//!    journal, and on a voter that position must not be before the one in `chain`. SQLite then checks its own structures.
 //!
-//! Every finding has file, offset, what is there and what should be. What a kill leaves is told and is no damage.
-//! Nothing is written but, while SQLite looks at a database whose WAL is not empty, a copy of that beside it.
+//! A finding names the file, the offset, what was found and what was expected. What a kill leaves is reported, but is no damage.
+//! The only file written is a temporary copy of a WAL that is not empty, for SQLite's check.
 //!
-//! The repair invents nothing, and throws nothing away. Of a replica a damaged copy is set aside: everything in it comes
-//! from the primary. Of a voter a damaged copy is marked, so that the node fetches it from another before it answers from
-//! it, and only if another voter answers, now, that it has it, sound and no older; what was there is removed once that is
-//! in its place. A voter's log is never mended: what it promised is in it, and with a part of it gone the voter has
-//! forgotten that. Such a voter is replaced (`--join --replace`).
+//! A repair discards nothing. A replica's damaged copy is set aside, since the primary has all of it. A voter's damaged copy is
+//! marked, so that the node fetches it before it answers from it. That requires another voter to confirm now that its copy is
+//! sound and no older. The damaged files stay until they are replaced. A voter's log is never repaired, because a voter that lost
+//! a part of it has forgotten its promises. Such a voter must be replaced (`--join --replace`).
 
 use std::collections::BTreeMap;
 use std::io::Write as _;
@@ -35,41 +34,41 @@ use crate::output::blank_table;
 const SYNCED: &str = "log.synced";
 /// Time that another voter has for reading all pages of one database.
 const PEER_WAIT: Duration = Duration::from_secs(120);
-/// And for saying what it has.
+/// How long another voter may take to report its status.
 const STATUS_WAIT: Duration = Duration::from_secs(5);
 
-/// What is wanted.
+/// The arguments of an offline check.
 #[derive(Debug)]
-pub(super) struct Wanted<'a> {
+pub(super) struct Options<'a> {
     pub(super) directory: &'a Path,
     pub(super) depth: Depth,
     pub(super) repair: bool,
     pub(super) access: Access,
 }
 
-/// Something could not be read, so nobody can say that it is sound.
+/// A file could not be read, so it is not known to be sound.
 #[derive(Debug, thiserror::Error)]
 #[error("{0}")]
 pub(crate) struct Unread(String);
 
-/// All that was seen.
-struct Seen {
+/// The results of the inspection.
+struct Inspected {
     identity: Identity,
-    /// Of a voter.
+    /// The log and the other files that only a voter has.
     voter: Option<VoterFiles>,
-    /// Of a replica's own files.
+    /// The findings in the files that only a replica has.
     findings: Vec<Finding>,
     databases: BTreeMap<DatabaseId, Inspection>,
 }
 
-/// Looks, reports, and repairs if that is wanted. An error if anything is damaged and stays so.
-pub(super) async fn run(wanted: Wanted<'_>) -> anyhow::Result<()> {
-    let shown = wanted.directory.display();
+/// Inspects, reports, and repairs if asked to. Fails if damage remains.
+pub(super) async fn run(options: Options<'_>) -> anyhow::Result<()> {
+    let shown = options.directory.display();
     let unseen = || Unread(format!("'{shown}' was not looked at"));
-    let home = IdleDirectory::take(wanted.directory).with_context(unseen)?;
-    let (directory, depth) = (wanted.directory.to_owned(), wanted.depth);
-    let identity = home.identity().clone();
-    let seen = tokio::task::spawn_blocking(move || look(&directory, identity, depth));
+    let locked = IdleDirectory::take(options.directory).with_context(unseen)?;
+    let (directory, depth) = (options.directory.to_owned(), options.depth);
+    let identity = locked.identity().clone();
+    let seen = tokio::task::spawn_blocking(move || inspect(&directory, identity, depth));
     let seen = seen.await.context("looking at the files")??;
     report(&seen)?;
     let all = || seen.all();
@@ -82,8 +81,8 @@ pub(super) async fn run(wanted: Wanted<'_>) -> anyhow::Result<()> {
     if damaged == 0 && unread == 0 {
         return Ok(());
     }
-    if wanted.repair {
-        repair(&wanted, &seen).await?;
+    if options.repair {
+        repair(&options, &seen).await?;
     } else if damaged > 0 {
         bail!("'{shown}' is damaged: {damaged} findings");
     }
@@ -93,7 +92,7 @@ pub(super) async fn run(wanted: Wanted<'_>) -> anyhow::Result<()> {
     Err(Unread(format!("{unread} files of '{shown}' could not be read")).into())
 }
 
-impl Seen {
+impl Inspected {
     fn all(&self) -> impl Iterator<Item = &Finding> {
         let of_voter = self.voter.iter().flat_map(|voter| &voter.findings);
         let of_databases = self.databases.values().flat_map(|seen| &seen.findings);
@@ -110,7 +109,7 @@ impl Seen {
     }
 }
 
-fn look(directory: &Path, identity: Identity, depth: Depth) -> anyhow::Result<Seen> {
+fn inspect(directory: &Path, identity: Identity, depth: Depth) -> anyhow::Result<Inspected> {
     let voter = (identity.role == Role::Primary)
         .then(|| tidemark_primary::inspect(directory, identity.node));
     let findings = match &voter {
@@ -139,7 +138,7 @@ fn look(directory: &Path, identity: Identity, depth: Depth) -> anyhow::Result<Se
         }
         databases.insert(id, seen);
     }
-    Ok(Seen {
+    Ok(Inspected {
         identity,
         voter,
         findings,
@@ -147,7 +146,7 @@ fn look(directory: &Path, identity: Identity, depth: Depth) -> anyhow::Result<Se
     })
 }
 
-/// Files of before the log that is left: somebody put them there.
+/// Reports files that are older than the start of the log. They must have been copied there.
 fn older(path: &Path, position: Option<Position>, durable: Option<&Position>) -> Option<Finding> {
     let (position, durable) = (position?, durable?);
     let finding = || {
@@ -158,7 +157,7 @@ fn older(path: &Path, position: Option<Position>, durable: Option<&Position>) ->
     (!position.reached(durable)).then(finding)
 }
 
-fn report(seen: &Seen) -> anyhow::Result<()> {
+fn report(seen: &Inspected) -> anyhow::Result<()> {
     let mut out = std::io::stdout();
     let mut table = blank_table();
     table.set_header(["database", "position", "pages", "under the WAL", "sound"]);
@@ -225,7 +224,7 @@ fn report(seen: &Seen) -> anyhow::Result<()> {
     Ok(())
 }
 
-async fn repair(wanted: &Wanted<'_>, seen: &Seen) -> anyhow::Result<()> {
+async fn repair(options: &Options<'_>, seen: &Inspected) -> anyhow::Result<()> {
     let mut out = std::io::stdout();
     let of_voter = seen.voter.iter().flat_map(|voter| &voter.findings);
     let own: Vec<_> = of_voter.chain(&seen.findings).collect();
@@ -252,7 +251,7 @@ async fn repair(wanted: &Wanted<'_>, seen: &Seen) -> anyhow::Result<()> {
         return Err(Unread(text).into());
     }
     if let Some(finding) = rewritten.first() {
-        // Without it a start is only less sure of what to cut off; it writes it anew.
+        // Without this file, a start is only less sure where the log ends, and writes the file again.
         let path = finding.path.display();
         std::fs::remove_file(&finding.path).with_context(|| format!("remove '{path}'"))?;
         writeln!(
@@ -261,7 +260,7 @@ async fn repair(wanted: &Wanted<'_>, seen: &Seen) -> anyhow::Result<()> {
         )?;
     }
     for (id, inspection) in seen.damaged() {
-        let directory = wanted.directory.join("databases").join(id.to_string());
+        let directory = options.directory.join("databases").join(id.to_string());
         match &seen.voter {
             None => {
                 let aside = set_aside(&directory)?;
@@ -281,7 +280,7 @@ async fn repair(wanted: &Wanted<'_>, seen: &Seen) -> anyhow::Result<()> {
                 let durable = voter.durable.get(&id).copied();
                 let here = inspection.position.or(inspection.noted);
                 let least = later(here, durable);
-                let holder = holder(voter, id, least, &wanted.access).await?;
+                let holder = holder(voter, id, least, &options.access).await?;
                 tidemark_engine::mark_damaged(&directory, "found by tidemark verify")
                     .with_context(|| format!("mark '{}'", directory.display()))?;
                 writeln!(
@@ -294,7 +293,7 @@ async fn repair(wanted: &Wanted<'_>, seen: &Seen) -> anyhow::Result<()> {
     Ok(())
 }
 
-/// Moves a replica's copy to where nobody looks: no name of a database.
+/// Renames a replica's copy to a name that the node ignores.
 fn set_aside(directory: &Path) -> anyhow::Result<PathBuf> {
     let aside = directory.with_extension("set-aside");
     if aside.exists() {
@@ -365,7 +364,7 @@ async fn has(
     covers(found.position, least)
 }
 
-/// Somebody else may have the address by now, a replica for one, whose copy no voter fetches.
+/// Checks that the address still belongs to this voter. A voter cannot fetch from a replica.
 fn is_voter(status: &NodeStatus, node: NodeId) -> anyhow::Result<()> {
     if status.node != node || status.role != Role::Primary {
         bail!(
@@ -377,15 +376,15 @@ fn is_voter(status: &NodeStatus, node: NodeId) -> anyhow::Result<()> {
     Ok(())
 }
 
-/// An error unless a copy at `position` has all that the one here had. Of the same age and with another content it is of
-/// another history.
+/// Fails unless a copy at `position` has everything that the local one had. The same age with another checksum means another
+/// history.
 fn covers(position: Position, least: Option<Position>) -> anyhow::Result<()> {
     let (is_covered, here) = match least {
         Some(least) => (
             position == least || position.age(&least).is_gt(),
             format!("at {least}"),
         ),
-        // Nothing tells: at least it is not empty.
+        // The local position is unknown, so require only that the copy is not empty.
         None => (position.seq > Seq::ZERO, "anywhere".to_owned()),
     };
     if !is_covered {

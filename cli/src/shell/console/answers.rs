@@ -7,7 +7,7 @@ use tidemark_client::{AnswerStream, Answers, Error, UnreadResult};
 
 use super::{Console, Form, Read};
 use crate::shell::interrupt::Interrupt;
-use crate::shell::mode::{self, Reading};
+use crate::shell::mode::{self, RowReader};
 use crate::shell::{render, statement};
 
 impl Console {
@@ -24,7 +24,7 @@ impl Console {
             ..Read::default()
         };
         if let Some(served_by) = &answer.so_far().served_by {
-            self.region = Some(render::harmless(&served_by.region));
+            self.region = Some(render::escape_controls(&served_by.region));
         }
 
         let mut screen = self.pager.screen(out);
@@ -33,15 +33,15 @@ impl Console {
         let was_left = screen.was_left();
         drop(screen);
         match shown {
-            // Whoever left the pager has seen enough.
+            // The user left the pager, which is no error.
             Err(_) if was_left => read.is_in_part = true,
             Err(error) => {
                 if self.form == Form::Json {
-                    // Behind a part of a document.
+                    // End the line of the unfinished document.
                     writeln!(out)?;
                 }
                 if let Some(error) = error.downcast_ref() {
-                    self.tell_program(error, out);
+                    self.write_json_failure(error, out);
                 }
                 return Err(error);
             }
@@ -51,7 +51,7 @@ impl Console {
     }
 
     /// Writes a failure for programs that read what the shell writes.
-    pub(super) fn tell_program(&self, error: &Error, out: &mut (dyn Write + Send)) {
+    pub(super) fn write_json_failure(&self, error: &Error, out: &mut (dyn Write + Send)) {
         if self.form == Form::Json {
             // The program fails anyway, for a better reason than a closed pipe.
             let _ = writeln!(out, "{}", render::json_failure(error));
@@ -66,13 +66,13 @@ impl Console {
         out: &mut (dyn Write + Send),
     ) -> anyhow::Result<()> {
         let interrupt = match self.form {
-            Form::Dialogue => Interrupt::watch(),
+            Form::Interactive => Interrupt::watch(),
             Form::Tables | Form::Json => Interrupt::never(),
         };
-        while let Some(mut rows) = Reading::begin(answer, &interrupt).await? {
+        while let Some(mut rows) = RowReader::begin(answer, &interrupt).await? {
             match self.form {
                 Form::Json => mode::begin_document(&mut rows, out).await?,
-                Form::Dialogue | Form::Tables => mode::write(&mut rows, self.mode, out).await?,
+                Form::Interactive | Form::Tables => mode::write(&mut rows, self.mode, out).await?,
             }
             read.rows += rows.count();
             read.waited += rows.waited();
@@ -92,7 +92,7 @@ impl Console {
     ) -> std::io::Result<()> {
         let row_id = match self.form {
             Form::Json => return Ok(()),
-            Form::Dialogue => self.last_row_id(statements, &answers.results),
+            Form::Interactive => self.last_row_id(statements, &answers.results),
             Form::Tables => None,
         };
         let mut lines = render::summary(answers, read, row_id);
@@ -100,7 +100,7 @@ impl Console {
             lines.push('\n');
             lines.push_str(&render::costs(answers, read.waited));
         }
-        if self.form == Form::Dialogue {
+        if self.form == Form::Interactive {
             writeln!(out, "{lines}")
         } else {
             eprintln!("{lines}");

@@ -23,16 +23,16 @@ impl Console {
         words: &[String],
         out: &mut (dyn Write + Send),
     ) -> anyhow::Result<()> {
-        let Some(source) = understood(Source::typed(words), out)? else {
+        let Some(source) = parsed_or_help(Source::parse_words(words), out)? else {
             return Ok(());
         };
         if source.is_stdin() {
             bail!("the shell reads standard input itself: tidemark import takes a file from there");
         }
         let endpoint = self.endpoint()?;
-        let work = transfer::into(&source, &endpoint);
+        let work = transfer::import_file(&source, &endpoint);
         let bookmark = self
-            .patiently(work, "stopped waiting; the import may still take effect")
+            .unless_interrupted(work, "stopped waiting; the import may still take effect")
             .await?;
         self.read_from(bookmark);
         Ok(())
@@ -48,7 +48,7 @@ impl Console {
             Some(bookmark) if has_session => {
                 self.begin_session(Some(SessionStart::Bookmark(bookmark)));
             }
-            _ => self.learn(),
+            _ => self.refresh_completion(),
         }
     }
 
@@ -58,12 +58,12 @@ impl Console {
         words: &[String],
         out: &mut (dyn Write + Send),
     ) -> anyhow::Result<()> {
-        let Some(destination) = understood(Destination::typed(words), out)? else {
+        let Some(destination) = parsed_or_help(Destination::parse_words(words), out)? else {
             return Ok(());
         };
         let endpoint = self.endpoint()?;
-        let work = transfer::out_of(destination, &endpoint);
-        self.patiently(work, "stopped waiting").await
+        let work = transfer::export_to(destination, &endpoint);
+        self.unless_interrupted(work, "stopped waiting").await
     }
 
     /// Writes the database, or one table of it, as SQL.
@@ -74,14 +74,14 @@ impl Console {
     ) -> anyhow::Result<()> {
         let endpoint = self.endpoint()?;
         let work = transfer::dump(&endpoint, table);
-        let file = self.patiently(work, "stopped waiting").await?;
+        let file = self.unless_interrupted(work, "stopped waiting").await?;
         let mut text = BufReader::new(File::open(file.path()).context("read the export")?);
-        if self.form != Form::Dialogue {
+        if self.form != Form::Interactive {
             io::copy(&mut text, out)?;
             return Ok(());
         }
         for line in text.lines() {
-            writeln!(out, "{}", render::harmless(&line?))?;
+            writeln!(out, "{}", render::escape_controls(&line?))?;
         }
         Ok(())
     }
@@ -91,13 +91,13 @@ impl Console {
         self.target.endpoint(&self.client, name)
     }
 
-    /// Waits: at a terminal until Ctrl-C, which elsewhere ends the program.
-    pub(super) async fn patiently<T>(
+    /// Waits for `work`. At a terminal Ctrl-C ends the wait, and elsewhere it ends the program.
+    pub(super) async fn unless_interrupted<T>(
         &self,
         work: impl Future<Output = anyhow::Result<T>>,
         given_up: &'static str,
     ) -> anyhow::Result<T> {
-        if self.form != Form::Dialogue {
+        if self.form != Form::Interactive {
             return work.await;
         }
         tokio::select! {
@@ -108,7 +108,10 @@ impl Console {
 }
 
 /// The arguments of a command. `None`: its help was asked for, and is written.
-fn understood<T>(parsed: Result<T, clap::Error>, out: &mut dyn Write) -> anyhow::Result<Option<T>> {
+fn parsed_or_help<T>(
+    parsed: Result<T, clap::Error>,
+    out: &mut dyn Write,
+) -> anyhow::Result<Option<T>> {
     match parsed {
         Ok(arguments) => Ok(Some(arguments)),
         Err(help) if help.kind() == ErrorKind::DisplayHelp => {

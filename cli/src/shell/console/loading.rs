@@ -7,8 +7,8 @@ use tidemark_client::{Error, FailureKind, Meta};
 
 use super::{Console, Form};
 use crate::commands::transfer::{self, Refused};
-use crate::shell::backlog::{BYTES_MAX, STATEMENTS_MAX};
 use crate::shell::dump::{self, Dump, Origin};
+use crate::shell::statement_queue::{BYTES_MAX, STATEMENTS_MAX};
 
 const KEEPING: &str = "keep the dump in a temporary file";
 
@@ -30,13 +30,13 @@ impl Console {
             }
         }
         if let Some(origin) = Origin::of(statement, follows) {
-            self.flush(out).await?;
+            self.run_queued(out).await?;
             if !self.in_transaction() {
                 self.loading = Some(Dump::new(origin).context(KEEPING)?);
                 return Ok(());
             }
         }
-        self.backlog.push(&[statement]);
+        self.queue.push(&[statement]);
         Ok(())
     }
 
@@ -49,9 +49,9 @@ impl Console {
             return self.replay(&mut dump, out).await;
         }
         let endpoint = self.endpoint()?;
-        let work = transfer::sql_into(dump.path().context(KEEPING)?, "the dump", &endpoint);
+        let work = transfer::import_sql(dump.path().context(KEEPING)?, "the dump", &endpoint);
         let given_up = "stopped waiting; the dump may still be loaded";
-        let error = match self.patiently(work, given_up).await {
+        let error = match self.unless_interrupted(work, given_up).await {
             Ok(bookmark) => {
                 if self.form == Form::Json {
                     let meta = serde_json::to_string(&Meta::default())?;
@@ -80,7 +80,7 @@ impl Console {
             code: kind.code(),
             retry_after: None,
         };
-        self.tell_program(&failure, out);
+        self.write_json_failure(&failure, out);
         Err(error.context("nothing was loaded"))
     }
 
@@ -92,7 +92,7 @@ impl Console {
     ) -> anyhow::Result<()> {
         let is_wrapped = dump.origin == Origin::Tidemark && dump.statements > 0;
         if is_wrapped {
-            self.backlog.push(&["BEGIN"]);
+            self.queue.push(&["BEGIN"]);
         }
         // The first line of sqlite3's has run already.
         let first = usize::from(dump.origin == Origin::Sqlite);
@@ -100,17 +100,17 @@ impl Console {
             let (mut count, mut bytes) = (0, 0);
             for statement in dump.read().context(KEEPING)?.skip(first) {
                 let statement = statement.context(KEEPING)?;
-                self.backlog.push(&[statement.trim_end()]);
+                self.queue.push(&[statement.trim_end()]);
                 (count, bytes) = (count + 1, bytes + statement.len());
                 if count >= STATEMENTS_MAX || bytes >= BYTES_MAX {
-                    self.flush(out).await?;
+                    self.run_queued(out).await?;
                     (count, bytes) = (0, 0);
                 }
             }
             if is_wrapped {
-                self.backlog.push(&["COMMIT"]);
+                self.queue.push(&["COMMIT"]);
             }
-            self.flush(out).await
+            self.run_queued(out).await
         };
         match replayed.await {
             Err(error) if dump.may_end() => Err(self.give_up(error).await),

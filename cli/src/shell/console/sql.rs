@@ -1,7 +1,8 @@
 //! Runs SQL on the connection of the open database.
 //!
-//! 1. [`Console::take`] adds statements to the backlog, or to a dump that is being read.
-//! 2. [`Console::flush`] sends the backlog, in the requests that [`Backlog`](crate::shell::backlog::Backlog) makes of it.
+//! 1. [`Console::take`] adds statements to the queue, or to a dump that is being read.
+//! 2. [`Console::run_queued`] sends the queue, in the requests that
+//!    [`StatementQueue`](crate::shell::statement_queue::StatementQueue) makes of it.
 //!
 //! A query that needs nothing of the connection goes by D1's route instead. That answer is several times shorter, and
 //! its rows can be written while they arrive. Queries of the past go that way too.
@@ -15,8 +16,8 @@ use tidemark_client::{
 };
 
 use super::{Console, Form};
-use crate::shell::backlog::{Request, Step};
 use crate::shell::kind::{self, Kind};
+use crate::shell::statement_queue::{QueuedStatement, Request};
 use crate::shell::{dump, render, statement};
 
 /// Characters of a failed statement that an error shows.
@@ -28,7 +29,7 @@ const LOST: &str = "the transaction is over, and no statement runs until you typ
 const FOR_IMPORT: &str = "give the whole dump to .import FILE";
 
 impl Console {
-    /// Takes statements that were given together. [`Console::flush`] runs those that have not run by then.
+    /// Takes statements that were given together. [`Console::run_queued`] runs those that have not run by then.
     pub(crate) async fn take(
         &mut self,
         text: &str,
@@ -42,7 +43,7 @@ impl Console {
         }
         let is_dump = dump::is_whole(&statements);
         let continues = self.loading.is_some() && statements.iter().all(|one| dump::belongs(one));
-        if is_dump || continues || (self.backlog.is_script && statements.len() == 1) {
+        if is_dump || continues || (self.queue.is_script && statements.len() == 1) {
             for one in statements {
                 self.watch_for_dump(one, out).await?;
             }
@@ -52,21 +53,21 @@ impl Console {
         } else {
             self.end_dump(out).await?;
             self.follows_keys_off = false;
-            self.backlog.push(&statements);
+            self.queue.push(&statements);
         }
         Ok(())
     }
 
     /// Runs the statements that wait, up to the first error. That drops the others.
-    pub(crate) async fn flush(&mut self, out: &mut (dyn Write + Send)) -> anyhow::Result<()> {
+    pub(crate) async fn run_queued(&mut self, out: &mut (dyn Write + Send)) -> anyhow::Result<()> {
         loop {
             let has_settings = self.open.as_ref().is_some_and(|open| open.has_settings);
-            let done = match self.backlog.next(self.in_transaction(), has_settings) {
+            let done = match self.queue.next(self.in_transaction(), has_settings) {
                 None => return Ok(()),
                 Some(Request::Queries(sql)) => self.query(&sql, out).await,
                 Some(Request::Steps(steps)) => self.send(steps, out).await,
             };
-            done.inspect_err(|_| self.backlog.clear())?;
+            done.inspect_err(|_| self.queue.clear())?;
         }
     }
 
@@ -79,7 +80,7 @@ impl Console {
             bail!(UNFINISHED);
         }
         self.end_dump(out).await?;
-        self.flush(out).await?;
+        self.run_queued(out).await?;
         if self.in_transaction() {
             self.roll_back().await;
             bail!(UNFINISHED);
@@ -89,7 +90,7 @@ impl Console {
 
     /// Rolls back the transaction that an error has left open, and adds that to the error.
     pub(crate) async fn give_up(&mut self, error: anyhow::Error) -> anyhow::Error {
-        self.backlog.clear();
+        self.queue.clear();
         if !self.in_transaction() {
             return error;
         }
@@ -128,7 +129,7 @@ impl Console {
     }
 
     /// Runs a query of the shell's own. It sees what the open transaction has changed.
-    pub(super) async fn look(&mut self, query: Query) -> anyhow::Result<RawResult> {
+    pub(super) async fn run_internal(&mut self, query: Query) -> anyhow::Result<RawResult> {
         let request = self.client.new_request_id();
         let open = self.opened_mut()?;
         if open.connection.state() == TransactionState::Autocommit {
@@ -173,11 +174,15 @@ impl Console {
         let answer = self.opened()?.exec(sql).request_id(request).stream();
         let started = Instant::now();
         let answer = wait(self.form, request, answer).await?;
-        let answer = answer.inspect_err(|error| self.tell_program(error, out))?;
+        let answer = answer.inspect_err(|error| self.write_json_failure(error, out))?;
         self.present(&[], answer, started.elapsed(), out).await
     }
 
-    async fn send(&mut self, steps: Vec<Step>, out: &mut (dyn Write + Send)) -> anyhow::Result<()> {
+    async fn send(
+        &mut self,
+        steps: Vec<QueuedStatement>,
+        out: &mut (dyn Write + Send),
+    ) -> anyhow::Result<()> {
         let is_wrapped = steps[0].is_wrapped;
         let sent = if self.transaction() == TransactionState::Lost {
             self.end_lost(steps[0].kind, out).await
@@ -186,9 +191,7 @@ impl Console {
         };
         match sent {
             Err(error) if is_wrapped => Err(self.give_up(error).await),
-            Err(error)
-                if self.transaction() == TransactionState::Lost && !self.backlog.is_script =>
-            {
+            Err(error) if self.transaction() == TransactionState::Lost && !self.queue.is_script => {
                 Err(anyhow!("{error:#}\n{LOST}"))
             }
             sent => sent,
@@ -201,7 +204,7 @@ impl Console {
             bail!("the statement did not run");
         }
         let ended = self.opened_mut()?.connection.roll_back().await;
-        ended.inspect_err(|error| self.tell_program(error, out))?;
+        ended.inspect_err(|error| self.write_json_failure(error, out))?;
         if kind == Kind::Commit {
             bail!("nothing was committed: the transaction was rolled back before");
         }
@@ -210,7 +213,7 @@ impl Console {
 
     async fn run_steps(
         &mut self,
-        mut steps: Vec<Step>,
+        mut steps: Vec<QueuedStatement>,
         out: &mut (dyn Write + Send),
     ) -> anyhow::Result<()> {
         let (request, form) = (self.client.new_request_id(), self.form);
@@ -229,25 +232,25 @@ impl Console {
         if open.connection.state() == TransactionState::Autocommit
             && std::mem::take(&mut open.has_new_schema)
         {
-            self.learn();
+            self.refresh_completion();
         }
         let Progress {
             mut answers,
             mut error,
             ..
-        } = progress.inspect_err(|error| self.tell_program(error, out))?;
+        } = progress.inspect_err(|error| self.write_json_failure(error, out))?;
         let done = answers.results.len();
         if commits_each {
-            self.backlog.pace(done, waited);
+            self.queue.record_duration(done, waited);
             // The statement did not run for want of time or of a leader. A request of its own is tried again.
             let passing = [FailureKind::Overloaded, FailureKind::Deadline].map(Some);
             if done > 0 && error.take_if(|it| passing.contains(&it.kind())).is_some() {
-                self.backlog.put_back(steps.split_off(done));
+                self.queue.put_back(steps.split_off(done));
             }
         }
         // A transaction that failed in its first request has nothing to show.
         if error.is_none() || (done > 0 && steps[0].kind != Kind::Begin) {
-            let is_shown = |step: &&Step| !step.kind.controls();
+            let is_shown = |step: &&QueuedStatement| !step.kind.controls();
             let mut shown = steps.iter().map(|step| is_shown(&step));
             answers.results.retain(|_| shown.next() == Some(true));
             let shown = steps[..done].iter().filter(is_shown);
@@ -257,7 +260,7 @@ impl Console {
         let Some(error) = error else {
             return Ok(());
         };
-        self.tell_program(&error, out);
+        self.write_json_failure(&error, out);
         let (error, failed) = (anyhow::Error::from(error), &steps[done].sql);
         Err(if dump::writes_schema(failed) {
             error.context(FOR_IMPORT)
@@ -275,7 +278,7 @@ async fn wait<T>(
     request: RequestId,
     answer: impl Future<Output = T>,
 ) -> anyhow::Result<T> {
-    if form != Form::Dialogue {
+    if form != Form::Interactive {
         return Ok(answer.await);
     }
     tokio::select! {
@@ -293,5 +296,8 @@ fn beginning(statement: &str) -> String {
     } else {
         ""
     };
-    format!("in `{}{more}`", render::harmless(&shown).replace('\n', " "))
+    format!(
+        "in `{}{more}`",
+        render::escape_controls(&shown).replace('\n', " ")
+    )
 }

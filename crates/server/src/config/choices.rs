@@ -39,7 +39,7 @@ pub enum StreamCompression {
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default, clap::ValueEnum, Deserialize)]
 #[serde(rename_all = "lowercase")]
 pub enum PlainHttp {
-    /// Whoever is on its machine: health checks, a proxy
+    /// Clients on its machine: health checks, a proxy
     #[default]
     Local,
     /// Everybody, while clients and nodes change over to https://

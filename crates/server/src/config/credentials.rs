@@ -1,19 +1,19 @@
-//! The folder with what a node shows and believes, as `tidemark cluster init` makes it.
+//! The folder of a node's credentials, as `tidemark cluster init` creates it.
 
 use std::path::Path;
 
 use super::Config;
 
-/// The node's certificate and its key, in one file: so both change at once.
+/// The node's certificate and its key. They share a file so that both change at once.
 pub const CERTIFICATE: &str = "certificate.pem";
-/// The authorities that it believes.
+/// The authorities that the node trusts.
 pub const AUTHORITIES: &str = "authorities.pem";
 /// The public keys of signed tokens.
 pub const TOKEN_KEYS: &str = "token-keys.pem";
-/// What the nodes of the cluster show each other.
+/// The secret that the nodes present to each other.
 pub const CLUSTER_SECRET: &str = "cluster-secret";
 
-/// Has the files of this folder stand for the settings that are not given one by one.
+/// Uses the files of this folder for the settings that are not set individually.
 pub(super) fn fill_in(config: &mut Config, folder: &Path) {
     let file = |name| Some(folder.join(name));
     if config.tls_cert.is_none() && config.tls_key.is_none() {

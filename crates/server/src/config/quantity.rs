@@ -146,7 +146,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_no_size_is_named() {
+    fn an_invalid_size_is_named_in_the_error() {
         for text in [
             "",
             "MiB",

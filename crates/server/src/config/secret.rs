@@ -14,7 +14,7 @@ pub(crate) const SECRET_LENGTH_MIN: usize = 8;
 #[serde(try_from = "String")]
 pub struct Secret(String);
 
-/// What is wrong with a secret. Its text is not told.
+/// Why a secret is invalid. The message never contains the secret.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, thiserror::Error)]
 pub enum SecretError {
     #[error("a secret of {got} characters is too short, expected at least {min}", min = SECRET_LENGTH_MIN)]
@@ -42,12 +42,12 @@ pub enum SecretFileError {
 }
 
 impl Secret {
-    /// The text, for the place that sends or compares it.
+    /// Returns the text. Use it only to send or compare the secret.
     pub fn reveal(&self) -> &str {
         &self.0
     }
 
-    /// The secrets of a file: one a line, lines that are empty or start with `#` apart.
+    /// Reads a file with one secret a line. Empty lines and lines that start with `#` are skipped.
     pub fn read_file(path: &Path) -> Result<Vec<Self>, SecretFileError> {
         let text = std::fs::read_to_string(path).map_err(|source| SecretFileError::Read {
             path: path.to_owned(),
@@ -56,7 +56,7 @@ impl Secret {
         Self::read(path, &text)
     }
 
-    /// The secrets of a file that has this text.
+    /// Parses the text of such a file. Errors name `path`.
     pub(crate) fn read(path: &Path, text: &str) -> Result<Vec<Self>, SecretFileError> {
         let secrets = text
             .lines()

@@ -1,4 +1,4 @@
-//! One layer of settings: what the command line and the environment say, or what a file says.
+//! One layer of settings, from the command line and the environment, or from a file.
 //!
 //! Every setting is declared once, here: the flag `--stop-deadline`, the variable
 //! `TIDEMARK_STOP_DEADLINE` and the key `stop-deadline` of the file are the same field. Flags win over
@@ -12,10 +12,10 @@ use serde::{Deserialize, Deserializer};
 use tidemark_gateway::Origin;
 use tidemark_protocol::{Region, Regions};
 
-use super::jurisdiction::JurisdictionPlace;
+use super::jurisdiction_store::JurisdictionStore;
 use super::quantity::{Period, Size};
 use super::secret::Secret;
-use super::voter::{GivenId, Voter};
+use super::voter::{HexNodeId, Voter};
 use super::{Config, LogFormat, NodeCertificates, PlainHttp, SqlLimits, StreamCompression};
 
 /// Settings that one source gives. What it does not give is left to the next.
@@ -72,7 +72,7 @@ pub struct Settings {
     /// Id of this node, hexadecimal: at its first start, for a voter of a cell of several
     /// [default: one of its own making]
     #[arg(long, env = "TIDEMARK_NODE_ID", value_name = "ID")]
-    pub(crate) node_id: Option<GivenId>,
+    pub(crate) node_id: Option<HexNodeId>,
 
     /// First voters of the cell with their base URLs, all of them, the same on each (primary only;
     /// repeat it, or separate by commas) [default: this node alone]
@@ -91,7 +91,7 @@ pub struct Settings {
 
     /// Voter whose place this node takes when it joins, hexadecimal: one that is lost, say
     #[arg(long, env = "TIDEMARK_REPLACE", value_name = "ID")]
-    pub(crate) replace: Option<GivenId>,
+    pub(crate) replace: Option<HexNodeId>,
 
     /// Region in which the cell's leader should be: a leader elsewhere hands over to a voter there that has kept up for 30 s.
     /// Give all voters the same
@@ -226,11 +226,11 @@ pub struct Settings {
     #[arg(long, env = "TIDEMARK_TOKEN_REQUESTS", value_name = "COUNT")]
     pub(crate) token_requests: Option<usize>,
 
-    /// Rows a second that this node reads for one token; who is ahead of that waits [default: no bound]
+    /// Rows a second that this node reads for one token; a client that exceeds it waits [default: no bound]
     #[arg(long, env = "TIDEMARK_TOKEN_ROWS", value_name = "COUNT")]
     pub(crate) token_rows: Option<u64>,
 
-    /// Rows a second that this node reads of one database, whoever asks [default: no bound]
+    /// Rows a second that this node reads of one database, for all clients together [default: no bound]
     #[arg(long, env = "TIDEMARK_DATABASE_ROWS", value_name = "COUNT")]
     pub(crate) database_rows: Option<u64>,
 
@@ -277,7 +277,7 @@ pub struct Settings {
         value_name = "NAME=URL",
         value_delimiter = ','
     )]
-    pub(crate) archive_jurisdiction: Option<Vec<JurisdictionPlace>>,
+    pub(crate) archive_jurisdiction: Option<Vec<JurisdictionStore>>,
 
     /// File of keys that encrypt that copy, 64 hexadecimal digits a line: the first one encrypts what is copied from now on,
     /// the others are for what was copied before [default: none, not encrypted]
@@ -326,8 +326,8 @@ pub struct Settings {
 }
 
 impl Settings {
-    /// Lays this layer over `config`: what is given here replaces what was there.
-    pub(crate) fn lay_over(self, config: &mut Config) {
+    /// Overwrites the values of `config` that this layer sets.
+    pub(crate) fn apply_to(self, config: &mut Config) {
         // Destructured, so that a new setting cannot be forgotten.
         let Self {
             data,

@@ -212,7 +212,7 @@ fn voters_are_three_or_five_different_ones_and_this_node_is_among_them() {
 }
 
 #[test]
-fn all_problems_are_told_at_once() {
+fn all_problems_are_reported_at_once() {
     let line = [
         ["--upstream", "localhost:8787"],
         ["--advertise", "http://host/path"],
@@ -247,7 +247,7 @@ fn all_problems_are_told_at_once() {
 }
 
 #[test]
-fn base_urls_are_told_from_others() {
+fn only_base_urls_are_accepted() {
     for good in [
         "http://a",
         "http://a.b-c:1/",

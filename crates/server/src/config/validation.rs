@@ -10,7 +10,7 @@ use tidemark_protocol::NodeId;
 use tidemark_protocol::contract::DEADLINE_MAX;
 use tidemark_protocol::node::Role;
 
-use super::{Config, JurisdictionPlace, NodeCertificates, Voter};
+use super::{Config, JurisdictionStore, NodeCertificates, Voter};
 
 /// Longest name of a cluster, in bytes.
 const CLUSTER_LENGTH_MAX: usize = 64;
@@ -85,7 +85,7 @@ pub(crate) enum Problem {
     #[error("{setting} and {setting}-file are both set: keep one")]
     TwoSecrets { setting: &'static str },
     #[error("{setting}: is set, and archive names no place for a copy, such as s3://BUCKET/PREFIX")]
-    NoCopy { setting: &'static str },
+    NoStore { setting: &'static str },
     #[error("archive-jurisdiction: '{name}' is none of {known}")]
     Jurisdiction { name: String, known: String },
     #[error("archive-jurisdiction: '{name}' is listed twice")]
@@ -99,7 +99,7 @@ pub(crate) enum Problem {
     },
 }
 
-/// All that is wrong with a configuration, at once.
+/// All problems of a configuration.
 #[derive(Debug)]
 pub struct Problems(pub(crate) Vec<Problem>);
 
@@ -115,7 +115,7 @@ impl fmt::Display for Problems {
 }
 
 impl Config {
-    /// Tells all that is wrong, for a node of this role.
+    /// Reports every problem that the configuration has for a node of this role.
     pub(crate) fn validate(&self, role: Role) -> Result<(), Problems> {
         let mut problems = Vec::new();
         let listen = self.listen;
@@ -272,23 +272,23 @@ impl Config {
     }
 
     fn validate_archive(&self, problems: &mut Vec<Problem>) {
-        let places = &self.archive_jurisdictions;
+        let stores = &self.archive_jurisdictions;
         if !self.archive.as_deref().is_some_and(Offsite::is_url) {
             let given = [
-                ("archive-jurisdiction", !places.is_empty()),
+                ("archive-jurisdiction", !stores.is_empty()),
                 ("archive-key", self.archive_key.is_some()),
             ];
             let given = given.into_iter().filter(|(_, given)| *given);
-            problems.extend(given.map(|(setting, _)| Problem::NoCopy { setting }));
+            problems.extend(given.map(|(setting, _)| Problem::NoStore { setting }));
         }
         let known = self.regions.jurisdictions();
-        for (at, JurisdictionPlace { name, .. }) in places.iter().enumerate() {
+        for (at, JurisdictionStore { name, .. }) in stores.iter().enumerate() {
             let name = name.clone();
             if !known.contains(&*name) {
                 let known: Vec<_> = known.iter().copied().collect();
                 let known = known.join(", ");
                 problems.push(Problem::Jurisdiction { name, known });
-            } else if places[..at].iter().any(|before| before.name == name) {
+            } else if stores[..at].iter().any(|before| before.name == name) {
                 problems.push(Problem::JurisdictionTwice { name });
             }
         }
@@ -355,7 +355,7 @@ fn milliseconds(time: Duration) -> u64 {
     u64::try_from(time.as_millis()).unwrap_or(u64::MAX)
 }
 
-/// Whether it is `http://HOST` or `http://HOST:PORT`, or the same with `https`, perhaps with a slash behind.
+/// Whether it is `http://HOST` or `http://HOST:PORT`, or the same with `https`, with an optional slash at the end.
 pub fn is_base_url(url: &str) -> bool {
     let plain = url.strip_prefix("http://");
     let Some(authority) = plain.or_else(|| url.strip_prefix("https://")) else {

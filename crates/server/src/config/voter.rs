@@ -9,7 +9,7 @@ use tidemark_protocol::NodeId;
 /// A node's id as it is given: hexadecimal digits, leading zeros or not.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Deserialize)]
 #[serde(try_from = "String")]
-pub struct GivenId(pub NodeId);
+pub struct HexNodeId(pub NodeId);
 
 /// A voter: `1=http://10.0.1.5:8787`.
 #[derive(Clone, PartialEq, Eq, Debug, Deserialize)]
@@ -37,13 +37,13 @@ pub enum VoterError {
     Id(#[from] IdError),
 }
 
-impl FromStr for GivenId {
+impl FromStr for HexNodeId {
     type Err = IdError;
 
     fn from_str(text: &str) -> Result<Self, Self::Err> {
         let digits = text.bytes().all(|byte| byte.is_ascii_hexdigit());
         match u64::from_str_radix(text, 16) {
-            // Zero stands for nobody in places.
+            // Some formats use zero for "no node".
             Ok(id @ 1..) if digits => Ok(Self(NodeId(id))),
             _ => Err(IdError {
                 text: text.to_owned(),
@@ -59,7 +59,7 @@ impl FromStr for Voter {
         let (id, url) = text.split_once('=').ok_or_else(|| VoterError::Form {
             text: text.to_owned(),
         })?;
-        let GivenId(node) = id.parse()?;
+        let HexNodeId(node) = id.parse()?;
         Ok(Self {
             node,
             url: url.to_owned(),
@@ -67,7 +67,7 @@ impl FromStr for Voter {
     }
 }
 
-impl TryFrom<String> for GivenId {
+impl TryFrom<String> for HexNodeId {
     type Error = IdError;
 
     fn try_from(text: String) -> Result<Self, Self::Error> {
@@ -83,8 +83,8 @@ impl TryFrom<String> for Voter {
     }
 }
 
-impl From<GivenId> for Option<NodeId> {
-    fn from(GivenId(node): GivenId) -> Self {
+impl From<HexNodeId> for Option<NodeId> {
+    fn from(HexNodeId(node): HexNodeId) -> Self {
         Some(node)
     }
 }

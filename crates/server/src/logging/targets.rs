@@ -12,6 +12,7 @@ const MOVED: &[(&str, &str)] = &[
     ("tidemark_cli::telemetry", "tidemark_server::telemetry"),
     ("tidemark_cli::tls", "tidemark_server::tls"),
     ("tidemark_cli::wan", "tidemark_cli::commands::wan"),
+    ("tidemark_client::survey", "tidemark_client::discovery"),
     ("tidemark_engine::pool", "tidemark_host::pool"),
     ("tidemark_engine::strand", "tidemark_host::strand"),
 ];

@@ -72,7 +72,7 @@ async fn import(upload_steps: u64, polls: u32) -> (bool, u32) {
     let routes = routes.fallback(post(answer)).with_state(Arc::clone(&node));
     tokio::spawn(axum::serve(listener, routes).into_future());
 
-    let script = Written {
+    let script = ScriptFile {
         file: NamedTempFile::new().unwrap(),
         md5: String::new(),
         bytes: upload_steps * STEP_BYTES,
@@ -86,7 +86,7 @@ async fn import(upload_steps: u64, polls: u32) -> (bool, u32) {
         ended
             .as_ref()
             .err()
-            .is_none_or(anyhow::Error::is::<Unsettled>)
+            .is_none_or(anyhow::Error::is::<OutcomeUnknown>)
     );
     (ended.is_ok(), node.ingests.load(Ordering::Relaxed))
 }
@@ -109,10 +109,10 @@ async fn an_import_does_not_run_again_long_after_its_first_try() {
 
 #[test]
 fn time_in_which_the_machine_slept_counts() {
-    let mut first = Tried::after(None).unwrap();
-    assert!(Tried::after(Some(first)).is_ok());
+    let mut first = AttemptTime::after(None).unwrap();
+    assert!(AttemptTime::after(Some(first)).is_ok());
     first.since_1970 -= 2 * AGAIN_MAX;
-    assert!(Tried::after(Some(first)).is_err());
+    assert!(AttemptTime::after(Some(first)).is_err());
 }
 
 #[tokio::test(start_paused = true)]

@@ -20,7 +20,7 @@ use tokio::net::TcpListener;
 use tokio::sync::{Notify, watch};
 
 /// What the server does with one request.
-pub(crate) enum Act {
+pub(crate) enum Reply {
     /// Answers.
     Answer {
         status: u16,
@@ -28,20 +28,20 @@ pub(crate) enum Act {
         body: String,
     },
     /// Answers once the gate opens.
-    AnswerAfter(Arc<Notify>, Box<Act>),
+    AnswerAfter(Arc<Notify>, Box<Reply>),
     /// Drops the connection without a word.
-    Hang,
+    Disconnect,
     /// Sends a good head and half a body.
-    Half,
+    Truncated,
     /// Sends a good head with this bookmark, half a body, and then nothing more.
     Stall(String),
     /// Sends a good head and this, and once the gate opens the rest. Without a rest the connection breaks.
-    InTwo(String, Arc<Notify>, Option<String>),
+    InTwoParts(String, Arc<Notify>, Option<String>),
     /// Never answers.
     Silence,
 }
 
-impl Act {
+impl Reply {
     /// A success: one statement with `rows`, each a JSON array, under `columns`.
     pub(crate) fn rows(bookmark: &str, columns: &[&str], rows: &[&str]) -> Self {
         let columns = serde_json::to_string(columns).unwrap();
@@ -85,7 +85,7 @@ impl Act {
         }
     }
 
-    /// The same, with a header more.
+    /// Adds a header to the answer.
     pub(crate) fn with(mut self, name: &'static str, value: impl Into<String>) -> Self {
         if let Self::Answer { headers, .. } = &mut self {
             headers.push((name, value.into()));
@@ -96,48 +96,48 @@ impl Act {
 
 /// A request as it arrived.
 #[derive(Clone, Debug)]
-pub(crate) struct Asked {
+pub(crate) struct Request {
     pub(crate) method: Method,
     pub(crate) uri: Uri,
     pub(crate) headers: HeaderMap,
     pub(crate) body: String,
 }
 
-impl Asked {
+impl Request {
     pub(crate) fn header(&self, name: &str) -> Option<&str> {
         self.headers.get(name).map(|value| value.to_str().unwrap())
     }
 }
 
 /// A running server. It answers 400 once its script is over.
-pub(crate) struct Scripted {
+pub(crate) struct MockServer {
     address: SocketAddr,
     shared: Arc<Shared>,
 }
 
 #[derive(Default)]
 struct Shared {
-    script: Mutex<VecDeque<Act>>,
-    asked: Mutex<Vec<Asked>>,
+    script: Mutex<VecDeque<Reply>>,
+    asked: Mutex<Vec<Request>>,
     /// How often a sign of life was asked for.
-    asked_for_life: watch::Sender<usize>,
-    signature: Mutex<Signature>,
+    health_checks: watch::Sender<usize>,
+    identity: Mutex<Identity>,
     map: Mutex<Option<String>>,
-    looked_at: AtomicUsize,
-    maps_told: AtomicUsize,
+    ready_checks: AtomicUsize,
+    map_requests: AtomicUsize,
     saw_a_token: AtomicBool,
 }
 
-/// What it says of itself when it is asked whether it is ready, and how late.
+/// The identity that `/ready` reports, and its delay.
 #[derive(Clone, Default)]
-struct Signature {
+struct Identity {
     served_by: String,
     cluster: String,
     late: Duration,
 }
 
-impl Scripted {
-    pub(crate) async fn start(script: impl IntoIterator<Item = Act>) -> Self {
+impl MockServer {
+    pub(crate) async fn start(script: impl IntoIterator<Item = Reply>) -> Self {
         let shared = Arc::new(Shared {
             script: Mutex::new(script.into_iter().collect()),
             ..Shared::default()
@@ -163,42 +163,42 @@ impl Scripted {
         quick(Client::builder(self.url())).build().unwrap()
     }
 
-    /// What it says of itself to whoever looks, and how late.
-    pub(crate) fn sign(&self, served_by: &str, cluster: &str, late: Duration) {
-        *self.shared.signature.lock().unwrap() = Signature {
+    /// Sets the identity that `/ready` reports, and its delay.
+    pub(crate) fn set_identity(&self, served_by: &str, cluster: &str, late: Duration) {
+        *self.shared.identity.lock().unwrap() = Identity {
             served_by: served_by.to_owned(),
             cluster: cluster.to_owned(),
             late,
         };
     }
 
-    /// The map that it tells. Before, it has none.
-    pub(crate) fn tell(&self, map: String) {
+    /// Sets the cluster's map. Until then the server has none.
+    pub(crate) fn set_map(&self, map: String) {
         *self.shared.map.lock().unwrap() = Some(map);
     }
 
-    /// How often somebody looked whether it is ready.
-    pub(crate) fn looked_at(&self) -> usize {
-        self.shared.looked_at.load(Ordering::Relaxed)
+    /// Counts the requests for `/ready`.
+    pub(crate) fn ready_checks(&self) -> usize {
+        self.shared.ready_checks.load(Ordering::Relaxed)
     }
 
-    /// How often somebody asked for the map.
-    pub(crate) fn maps_told(&self) -> usize {
-        self.shared.maps_told.load(Ordering::Relaxed)
+    /// Counts the requests for the map.
+    pub(crate) fn map_requests(&self) -> usize {
+        self.shared.map_requests.load(Ordering::Relaxed)
     }
 
-    /// Whether anybody who only looked has sent a token.
+    /// Whether a request for `/ready` had a token.
     pub(crate) fn saw_a_token(&self) -> bool {
         self.shared.saw_a_token.load(Ordering::Relaxed)
     }
 
     /// Everything that was asked so far, in order of arrival.
-    pub(crate) fn asked(&self) -> Vec<Asked> {
+    pub(crate) fn requests(&self) -> Vec<Request> {
         self.shared.asked.lock().unwrap().clone()
     }
 
     /// Waits until so many requests have arrived.
-    pub(crate) async fn until_asked(&self, count: usize) {
+    pub(crate) async fn until_requests(&self, count: usize) {
         let arrived = async {
             while self.shared.asked.lock().unwrap().len() < count {
                 tokio::time::sleep(Duration::from_millis(1)).await;
@@ -210,8 +210,8 @@ impl Scripted {
     }
 
     /// Waits until a sign of life was asked for so often.
-    pub(crate) async fn until_asked_for_life(&self, count: usize) {
-        let mut asked = self.shared.asked_for_life.subscribe();
+    pub(crate) async fn until_health_checks(&self, count: usize) {
+        let mut asked = self.shared.health_checks.subscribe();
         let often = asked.wait_for(|asked| *asked >= count);
         let often = tokio::time::timeout(Duration::from_secs(30), often).await;
         drop(often.unwrap().unwrap());
@@ -219,20 +219,20 @@ impl Scripted {
 }
 
 async fn live(State(shared): State<Arc<Shared>>) -> &'static str {
-    shared.asked_for_life.send_modify(|count| *count += 1);
+    shared.health_checks.send_modify(|count| *count += 1);
     "ok"
 }
 
 async fn ready(State(shared): State<Arc<Shared>>, headers: HeaderMap) -> Response {
-    shared.looked_at.fetch_add(1, Ordering::Relaxed);
+    shared.ready_checks.fetch_add(1, Ordering::Relaxed);
     if headers.contains_key("authorization") {
         shared.saw_a_token.store(true, Ordering::Relaxed);
     }
-    let Signature {
+    let Identity {
         served_by,
         cluster,
         late,
-    } = shared.signature.lock().unwrap().clone();
+    } = shared.identity.lock().unwrap().clone();
     tokio::time::sleep(late).await;
     Response::builder()
         .header("tidemark-served-by", served_by)
@@ -242,7 +242,7 @@ async fn ready(State(shared): State<Arc<Shared>>, headers: HeaderMap) -> Respons
 }
 
 async fn map(State(shared): State<Arc<Shared>>) -> Response {
-    shared.maps_told.fetch_add(1, Ordering::Relaxed);
+    shared.map_requests.fetch_add(1, Ordering::Relaxed);
     let map = shared.map.lock().unwrap().clone();
     let status = if map.is_some() { 200 } else { 404 };
     Response::builder()
@@ -278,10 +278,10 @@ async fn serve(
     body: Bytes,
 ) -> Response {
     let body = String::from_utf8(body.to_vec()).unwrap();
-    let act = {
-        // Both at once, so that the nth request gets the nth act.
+    let reply = {
+        // Both at once, so that the nth request gets the nth reply.
         let mut asked = shared.asked.lock().unwrap();
-        asked.push(Asked {
+        asked.push(Request {
             method,
             uri,
             headers,
@@ -289,12 +289,13 @@ async fn serve(
         });
         shared.script.lock().unwrap().pop_front()
     };
-    perform(act.unwrap_or_else(|| Act::failure(400, "bad_request", 7400, "script is over"))).await
+    perform(reply.unwrap_or_else(|| Reply::failure(400, "bad_request", 7400, "script is over")))
+        .await
 }
 
-async fn perform(act: Act) -> Response {
-    match act {
-        Act::Answer {
+async fn perform(reply: Reply) -> Response {
+    match reply {
+        Reply::Answer {
             status,
             headers,
             body,
@@ -305,25 +306,25 @@ async fn perform(act: Act) -> Response {
             }
             response.body(Body::from(body)).unwrap()
         }
-        Act::AnswerAfter(gate, act) => {
+        Reply::AnswerAfter(gate, reply) => {
             gate.notified().await;
-            Box::pin(perform(*act)).await
+            Box::pin(perform(*reply)).await
         }
         // Ends the connection's task, and with it the connection, without the panic hook's noise.
-        Act::Hang => std::panic::resume_unwind(Box::new("the script says so")),
-        Act::Half => {
+        Reply::Disconnect => std::panic::resume_unwind(Box::new("the script says so")),
+        Reply::Truncated => {
             let broken = io::Error::from(io::ErrorKind::ConnectionReset);
             let half = stream::iter([Ok(Bytes::from_static(b"{\"result\":[")), Err(broken)]);
             Response::new(Body::from_stream(half))
         }
-        Act::Stall(bookmark) => {
+        Reply::Stall(bookmark) => {
             let half = stream::iter([Ok::<_, Infallible>(Bytes::from_static(b"{\"result\":["))]);
             Response::builder()
                 .header("x-d1-bookmark", bookmark)
                 .body(Body::from_stream(half.chain(stream::pending())))
                 .unwrap()
         }
-        Act::InTwo(beginning, gate, rest) => {
+        Reply::InTwoParts(beginning, gate, rest) => {
             let rest = async move {
                 gate.notified().await;
                 rest.map(Bytes::from)
@@ -332,7 +333,7 @@ async fn perform(act: Act) -> Response {
             let parts = stream::iter([Ok(Bytes::from(beginning))]).chain(stream::once(rest));
             Response::new(Body::from_stream(parts))
         }
-        Act::Silence => std::future::pending::<Result<Response, Infallible>>()
+        Reply::Silence => std::future::pending::<Result<Response, Infallible>>()
             .await
             .unwrap(),
     }

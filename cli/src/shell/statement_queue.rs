@@ -24,7 +24,7 @@ const QUICK: Duration = Duration::from_millis(200);
 
 /// One statement.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub(crate) struct Step {
+pub(crate) struct QueuedStatement {
     pub(crate) sql: String,
     pub(crate) kind: Kind,
     /// Whether it belongs to a transaction that the shell puts around statements that were given together.
@@ -37,21 +37,21 @@ pub(crate) enum Request {
     /// Queries that need nothing of the connection. Their rows can be written while they arrive.
     Queries(String),
     /// Statements for the connection.
-    Steps(Vec<Step>),
+    Steps(Vec<QueuedStatement>),
 }
 
 /// The statements that wait.
 #[derive(Debug, Default)]
-pub(crate) struct Backlog {
+pub(crate) struct StatementQueue {
     /// The statements of each group were given together. No group is empty.
-    groups: VecDeque<Vec<Step>>,
+    groups: VecDeque<Vec<QueuedStatement>>,
     /// Whether the first error ends the program.
     pub(crate) is_script: bool,
     /// How many INSERTs may follow the first one of a request outside of a transaction.
     inserts_ahead: usize,
 }
 
-impl Step {
+impl QueuedStatement {
     fn new(sql: &str) -> Self {
         Self {
             sql: sql.to_owned(),
@@ -61,10 +61,13 @@ impl Step {
     }
 }
 
-impl Backlog {
+impl StatementQueue {
     /// Adds statements that were given together. They are one transaction, unless they control transactions themselves.
     pub(crate) fn push(&mut self, statements: &[&str]) {
-        let steps: Vec<Step> = statements.iter().map(|sql| Step::new(sql)).collect();
+        let steps: Vec<QueuedStatement> = statements
+            .iter()
+            .map(|sql| QueuedStatement::new(sql))
+            .collect();
         let is_controlled = steps.iter().any(|step| step.kind.controls());
         let mut group = Vec::new();
         for step in steps {
@@ -78,7 +81,7 @@ impl Backlog {
         self.push_group(group);
     }
 
-    fn push_group(&mut self, group: Vec<Step>) {
+    fn push_group(&mut self, group: Vec<QueuedStatement>) {
         if !group.is_empty() {
             self.groups.push_back(group);
         }
@@ -91,7 +94,8 @@ impl Backlog {
     /// Takes the next request. `has_settings`: the connection has settings that queries must heed.
     pub(crate) fn next(&mut self, in_transaction: bool, has_settings: bool) -> Option<Request> {
         let group = self.groups.pop_front()?;
-        let is_query = |step: &Step| step.kind == Kind::Read && !kind::asks_connection(&step.sql);
+        let is_query =
+            |step: &QueuedStatement| step.kind == Kind::Read && !kind::asks_connection(&step.sql);
         if !in_transaction && !has_settings && group.iter().all(is_query) {
             let texts: Vec<String> = group.into_iter().map(|step| step.sql).collect();
             return Some(Request::Queries(texts.join("\n")));
@@ -99,10 +103,14 @@ impl Backlog {
         if in_transaction || group.len() == 1 {
             self.put_back(group);
         } else {
-            let steps = [Step::new("BEGIN")].into_iter().chain(group);
-            let steps = steps.chain([Step::new("COMMIT")]);
+            let steps = [QueuedStatement::new("BEGIN")].into_iter().chain(group);
+            let steps = steps.chain([QueuedStatement::new("COMMIT")]);
             let is_wrapped = true;
-            self.put_back(steps.map(|step| Step { is_wrapped, ..step }).collect());
+            self.put_back(
+                steps
+                    .map(|step| QueuedStatement { is_wrapped, ..step })
+                    .collect(),
+            );
         }
         let mut steps = self.groups.pop_front()?;
         self.lock_early(&mut steps[0]);
@@ -119,20 +127,20 @@ impl Backlog {
     }
 
     /// Puts statements before all others, each by itself.
-    pub(crate) fn put_back(&mut self, steps: Vec<Step>) {
+    pub(crate) fn put_back(&mut self, steps: Vec<QueuedStatement>) {
         for step in steps.into_iter().rev() {
             self.groups.push_front(vec![step]);
         }
     }
 
     /// Notes how long a request of `count` separately committed statements took, so that none nears its deadline.
-    pub(crate) fn pace(&mut self, count: usize, took: Duration) {
+    pub(crate) fn record_duration(&mut self, count: usize, took: Duration) {
         self.inserts_ahead = if took < QUICK { 2 * count } else { count / 2 };
     }
 
     /// Makes a plain BEGIN wait for the write lock if a write is known to follow. Otherwise that write would fail
     /// whenever another client commits in between.
-    fn lock_early(&self, step: &mut Step) {
+    fn lock_early(&self, step: &mut QueuedStatement) {
         let is_plain = || tokens(&step.sql).all(|it| it.is_any(&["begin", "transaction", ";"]));
         let kinds = self.groups.iter().flatten().map(|step| step.kind);
         let mut within = kinds.take_while(|kind| !matches!(kind, Kind::Commit | Kind::Rollback));
@@ -141,9 +149,14 @@ impl Backlog {
         }
     }
 
-    fn may_follow(&self, steps: &[Step], next: &Step, in_transaction: bool) -> bool {
+    fn may_follow(
+        &self,
+        steps: &[QueuedStatement],
+        next: &QueuedStatement,
+        in_transaction: bool,
+    ) -> bool {
         let (first, last) = (&steps[0], &steps[steps.len() - 1]);
-        let is_plain = |step: &Step| !step.kind.controls() && step.kind != Kind::Outside;
+        let is_plain = |step: &QueuedStatement| !step.kind.controls() && step.kind != Kind::Outside;
         let goes_on = is_plain(last) && (last.is_wrapped || !last.kind.may_have_rows());
         if in_transaction {
             return goes_on && is_plain(next);
@@ -162,16 +175,16 @@ mod tests {
 
     /// The requests that a script of these texts becomes.
     fn requests(texts: &[&str]) -> Vec<String> {
-        let mut backlog = Backlog {
+        let mut queue = StatementQueue {
             is_script: true,
             inserts_ahead: 10,
-            ..Backlog::default()
+            ..StatementQueue::default()
         };
         for text in texts {
-            backlog.push(&split(text));
+            queue.push(&split(text));
         }
         let (mut all, mut is_open) = (Vec::new(), false);
-        while let Some(request) = backlog.next(is_open, false) {
+        while let Some(request) = queue.next(is_open, false) {
             all.push(match request {
                 Request::Queries(text) => format!("query {text}"),
                 Request::Steps(steps) => {

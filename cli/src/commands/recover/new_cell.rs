@@ -17,9 +17,9 @@ use tidemark_primary::RestoredRequests;
 use tidemark_protocol::env::Clock;
 use tidemark_protocol::{Catalogue, DatabaseId, Epoch, Position, Seq};
 
-use super::pieces::{Goal, age, begins_with};
-use super::survey::install;
-use super::{Found, Options, Source, Survey, Workspace};
+use super::evidence::{Goal, age, begins_with};
+use super::remains::install;
+use super::{Found, Options, Remains, Source, Workspace};
 
 /// Databases that a message names.
 const NAMES_MAX: usize = 10;
@@ -33,7 +33,7 @@ const BLOCK_BYTES: usize = 8 << 20;
 pub(crate) enum Abandoned {
     /// The operator has named that source, and may expect its writes.
     IsLoss,
-    /// The copies of earlier cells stay in a place, and are found there without being named.
+    /// The backups of earlier cells stay in a store, and are found there without being named.
     IsNoted,
 }
 
@@ -51,18 +51,18 @@ impl Recovery<'_> {
     pub(crate) fn open<T>(
         self,
         directory: &Path,
-        work: impl FnOnce(&Survey<'_>) -> anyhow::Result<T>,
+        work: impl FnOnce(&Remains<'_>) -> anyhow::Result<T>,
     ) -> anyhow::Result<T> {
         let workspace = Workspace::within(directory)?;
         let mut sources = Source::open_all(self.given, self.options, &workspace)?;
-        work(&Survey::begin(&mut sources, self.options, &workspace)?)
+        work(&Remains::begin(&mut sources, self.options, &workspace)?)
     }
 }
 
 /// Prints the state of every database. Fails if anything is missing, unless the operator accepts that.
 pub(super) fn report(recovery: Recovery<'_>) -> anyhow::Result<()> {
-    recovery.open(&std::env::temp_dir(), |survey| {
-        find_all(survey, recovery, None)
+    recovery.open(&std::env::temp_dir(), |remains| {
+        find_all(remains, recovery, None)
     })?;
     let done = "nothing was written: add --data DIR to make a cell of these states";
     Ok(writeln!(std::io::stdout(), "{done}")?)
@@ -79,7 +79,7 @@ pub(crate) fn make_cell(recovery: Recovery<'_>, data: &Path) -> anyhow::Result<(
         data.display()
     );
     tidemark_primary::begin_restore(data).with_context(in_data)?;
-    if let Err(error) = recovery.open(data, |survey| fill(survey, recovery, data)) {
+    if let Err(error) = recovery.open(data, |remains| fill(remains, recovery, data)) {
         if let Err(error) = empty(data) {
             eprintln!("note: cannot empty '{}' again: {error}", data.display());
         }
@@ -115,34 +115,40 @@ impl Target<'_> {
     }
 }
 
-fn fill(survey: &Survey<'_>, recovery: Recovery<'_>, data: &Path) -> anyhow::Result<()> {
-    let workspace = survey.workspace;
+fn fill(remains: &Remains<'_>, recovery: Recovery<'_>, data: &Path) -> anyhow::Result<()> {
+    let workspace = remains.workspace;
     let target = Target {
         data,
         replayed: workspace.new_path(),
     };
     std::fs::create_dir(&target.replayed).context("make a scratch folder")?;
-    let stood = find_all(survey, recovery, Some(&target))?;
-    let epoch = new_epoch(stood.values().map(|at| at.epoch).chain(survey.last_epoch));
-    for (database, position) in &stood {
+    let positions = find_all(remains, recovery, Some(&target))?;
+    let epoch = new_epoch(
+        positions
+            .values()
+            .map(|at| at.epoch)
+            .chain(remains.last_epoch),
+    );
+    for (database, position) in &positions {
         let position = Position { epoch, ..*position };
         let installed = install(&target.directory(*database), *database, position);
         installed.with_context(|| format!("write database {database}"))?;
     }
-    let mut histories = whole_histories(survey)?;
+    let mut histories = complete_histories(remains)?;
     histories.push(target.replayed);
-    let left_out = tidemark_primary::carry_history(data, &histories, &stood, SystemClock.unix_ms());
+    let left_out =
+        tidemark_primary::carry_history(data, &histories, &positions, SystemClock.unix_ms());
     for reason in left_out.context("carry the history over")? {
         workspace.note(format!("left out of the history: {reason}"));
     }
     wait_past(epoch);
-    let ended = tidemark_primary::end_restore(data, stood, epoch);
+    let ended = tidemark_primary::end_restore(data, positions, epoch);
     ended.with_context(|| format!("write to '{}'", data.display()))
 }
 
 /// Finds and prints the state of every database, and writes it below `target`. Returns the positions of those with content.
 fn find_all(
-    survey: &Survey<'_>,
+    remains: &Remains<'_>,
     recovery: Recovery<'_>,
     target: Option<&Target<'_>>,
 ) -> anyhow::Result<HashMap<DatabaseId, Position>> {
@@ -152,24 +158,24 @@ fn find_all(
         abandoned,
         ..
     } = recovery;
-    let (listing, catalogue) = match survey.catalogue(goal)? {
+    let (listing, catalogue) = match remains.catalogue(goal)? {
         (found, Some(catalogue)) => (found, catalogue),
-        (found, None) => return Err(no_catalogue(survey, &found)?),
+        (found, None) => return Err(no_catalogue(remains, &found)?),
     };
     // A database that lacked its content then never gets it: the first leader removes it from the catalogue.
     let listed = catalogue.finished().map(|it| (it.uuid, it.name.as_str()));
     let all = std::iter::once((DatabaseId::CATALOGUE, "the catalogue")).chain(listed);
-    let (mut stood, mut lacking) = (HashMap::new(), Vec::new());
+    let (mut positions, mut lacking) = (HashMap::new(), Vec::new());
     let mut out = std::io::stdout().lock();
     for (database, name) in all {
-        let found = find(survey, database, &catalogue, goal, target);
+        let found = find(remains, database, &catalogue, goal, target);
         let found = found.with_context(|| format!("recover {name}"))?;
-        let mut losses = survey.losses(&found);
-        match (survey.abandoned(&found, &catalogue), abandoned) {
+        let mut losses = remains.losses(&found);
+        match (remains.abandoned(&found, &catalogue), abandoned) {
             (Some(text), Abandoned::IsLoss) if database != DatabaseId::CATALOGUE => {
                 losses.push(text)
             }
-            (Some(text), _) => survey.workspace.note(format!("{name}: {text}")),
+            (Some(text), _) => remains.workspace.note(format!("{name}: {text}")),
             (None, _) => {}
         }
         writeln!(out, "{name}: {}", found.describe(!losses.is_empty()))?;
@@ -178,18 +184,18 @@ fn find_all(
         }
         lacking.extend(losses.first().map(|_| name.to_owned()));
         if found.proved.position.seq != Seq::ZERO {
-            stood.insert(database, found.proved.position);
+            positions.insert(database, found.proved.position);
         }
     }
     let mut gone = Vec::new();
-    for database in databases(survey)? {
+    for database in databases(remains)? {
         if catalogue.get(database).is_some() {
             continue;
         }
-        match survey.unlisted(database, &listing, &catalogue)? {
+        match remains.unlisted(database, &listing, &catalogue)? {
             None => gone.push(database),
             Some(it) if it.is_of_earlier_cell && abandoned == Abandoned::IsNoted => {
-                survey.workspace.note(format!("{}: {}", it.name, it.text));
+                remains.workspace.note(format!("{}: {}", it.name, it.text));
             }
             Some(it) => {
                 writeln!(out, "{}: MISSING: {}", it.name, it.text)?;
@@ -202,7 +208,7 @@ fn find_all(
             Goal::Time(_) => "deleted, or written to only after that time",
             Goal::Newest | Goal::Exactly(_) => "deleted, empty, or given up by an earlier restore",
         };
-        survey.workspace.note(format!(
+        remains.workspace.note(format!(
             "the catalogue does not list {}: {why}. `tidemark restore --database UUID` gets such a database as a file",
             some_of(&gone)
         ));
@@ -213,39 +219,39 @@ fn find_all(
          --accept-loss",
         some_of(&lacking)
     );
-    Ok(stood)
+    Ok(positions)
 }
 
 fn find<'s>(
-    survey: &'s Survey<'s>,
+    remains: &'s Remains<'s>,
     database: DatabaseId,
     catalogue: &Catalogue,
     goal: Goal,
     target: Option<&Target<'_>>,
 ) -> anyhow::Result<Found<'s>> {
     let Some(target) = target else {
-        return survey.state(database, Some(catalogue), goal, None);
+        return remains.state(database, Some(catalogue), goal, None);
     };
     let directory = target.directory(database);
     std::fs::create_dir_all(&directory)?;
     let file = Prepared::path_in(&directory);
-    let found = survey.state(database, Some(catalogue), goal, Some(&file))?;
+    let found = remains.state(database, Some(catalogue), goal, Some(&file))?;
     if found.proved.position.seq == Seq::ZERO {
         std::fs::remove_dir_all(&directory)?;
     } else {
-        requests(survey, &found).save(&directory)?;
+        requests(remains, &found).save(&directory)?;
         keep_replayed(&found, &target.replayed.join(database.to_string()))?;
     }
     Ok(found)
 }
 
-fn no_catalogue(survey: &Survey<'_>, found: &Found<'_>) -> anyhow::Result<anyhow::Error> {
+fn no_catalogue(remains: &Remains<'_>, found: &Found<'_>) -> anyhow::Result<anyhow::Error> {
     if let Some(earliest) = found.earliest() {
         bail!("there is no catalogue of that time: {earliest}");
     }
-    let why = survey.certain_loss(found);
+    let why = remains.certain_loss(found);
     let why = why.unwrap_or_else(|| "nothing was written to it by then".to_owned());
-    let all = Vec::from_iter(databases(survey)?);
+    let all = Vec::from_iter(databases(remains)?);
     if all.is_empty() {
         bail!("there is no catalogue, and no database: {why}");
     }
@@ -257,9 +263,9 @@ fn no_catalogue(survey: &Survey<'_>, found: &Found<'_>) -> anyhow::Result<anyhow
 }
 
 /// The databases of which any source has files or a history, without the catalogue.
-fn databases(survey: &Survey<'_>) -> anyhow::Result<BTreeSet<DatabaseId>> {
+fn databases(remains: &Remains<'_>) -> anyhow::Result<BTreeSet<DatabaseId>> {
     let mut all = BTreeSet::new();
-    for source in &survey.sources {
+    for source in &remains.sources {
         all.append(&mut source.all_databases()?);
     }
     all.remove(&DatabaseId::CATALOGUE);
@@ -279,10 +285,10 @@ fn some_of(all: &[impl ToString]) -> String {
 }
 
 /// The last requests that led to the state. Their clients may not know that yet, and send them again.
-fn requests(survey: &Survey<'_>, found: &Found<'_>) -> RestoredRequests {
-    let (pieces, state) = (&found.pieces, found.proved.position);
+fn requests(remains: &Remains<'_>, found: &Found<'_>) -> RestoredRequests {
+    let (evidence, state) = (&found.evidence, found.proved.position);
     let mut requests = RestoredRequests::default();
-    let blocks = pieces.histories.iter().flat_map(|(_, it)| &it.blocks);
+    let blocks = evidence.histories.iter().flat_map(|(_, it)| &it.blocks);
     let blocks = blocks.filter(|block| age(block.header.base) < age(state));
     let ends = blocks.clone().filter(|it| state.reached(&it.header.last));
     let newest_ms = ends.map(|block| block.header.clock_ms).max().unwrap_or(0);
@@ -295,18 +301,18 @@ fn requests(survey: &Survey<'_>, found: &Found<'_>) -> RestoredRequests {
             }
         }
     }
-    let logged = pieces.logged().filter(|it| it.header.request.is_some());
+    let logged = evidence.logged().filter(|it| it.header.request.is_some());
     for transaction in logged.filter_map(|logged| logged.read().ok()) {
         requests.add_transaction(&transaction);
     }
-    for (source, _) in &pieces.files {
-        let directory = source.directory_of(pieces.database);
+    for (source, _) in &evidence.files {
+        let directory = source.directory_of(evidence.database);
         if let Some(Err(error)) = directory.map(|directory| requests.add_table(&directory)) {
-            survey.workspace.note(error);
+            remains.workspace.note(error);
         }
     }
     // A write that is not part of the state has to run again.
-    let epochs = pieces.epochs();
+    let epochs = evidence.epochs();
     requests.retain(|at| {
         let later = epochs.iter().filter(|first| first.epoch > at.epoch);
         let mut later = later.filter(|first| state.reached(first));
@@ -318,7 +324,7 @@ fn requests(survey: &Survey<'_>, found: &Found<'_>) -> RestoredRequests {
 /// Writes the transactions of the logs that lead to the state as a history. The voters' own histories lack the last ones.
 fn keep_replayed(found: &Found<'_>, directory: &Path) -> anyhow::Result<()> {
     let by_end: HashMap<_, _> = found
-        .pieces
+        .evidence
         .logged()
         .map(|it| (it.header.next, it))
         .collect();
@@ -329,7 +335,7 @@ fn keep_replayed(found: &Found<'_>, directory: &Path) -> anyhow::Result<()> {
         return Ok(());
     };
     let start = Start {
-        database: found.pieces.database,
+        database: found.evidence.database,
         base: first.header.base,
         clock_ms: first.header.proposed_at_ms,
     };
@@ -348,25 +354,27 @@ fn keep_replayed(found: &Found<'_>, directory: &Path) -> anyhow::Result<()> {
     Ok(history.append(&block)?)
 }
 
-/// The folders of all histories. Of each cell's copies, the one that goes furthest is fetched whole for each database.
-fn whole_histories(survey: &Survey<'_>) -> anyhow::Result<Vec<PathBuf>> {
-    let copies: Vec<_> = survey.sources.iter().filter(|it| it.is_copy()).collect();
-    let cells: BTreeSet<_> = copies.iter().map(|copy| copy.epoch).collect();
-    let all = databases(survey)?.into_iter();
+/// The folders of all histories. Of each cell's backups, the one that goes furthest is fetched whole for each database.
+fn complete_histories(remains: &Remains<'_>) -> anyhow::Result<Vec<PathBuf>> {
+    let backups: Vec<_> = remains.sources.iter().filter(|it| it.is_backup()).collect();
+    let cells: BTreeSet<_> = backups.iter().map(|backup| backup.epoch).collect();
+    let all = databases(remains)?.into_iter();
     for database in all.chain([DatabaseId::CATALOGUE]) {
         for cell in &cells {
             let mut ends = Vec::new();
-            for copy in copies.iter().filter(|copy| copy.epoch == *cell) {
-                let newest = copy.history_of(database)?.and_then(|it| it.newest);
-                ends.push(((newest, !copy.has_more_of(database)), copy));
+            for backup in backups.iter().filter(|backup| backup.epoch == *cell) {
+                let newest = backup.history_of(database)?.and_then(|it| it.newest);
+                ends.push(((newest, !backup.has_more_of(database)), backup));
             }
-            if let Some(((_, false), copy)) = ends.into_iter().max_by_key(|(rank, _)| *rank) {
-                copy.fetch_all_of(database)?;
+            if let Some(((_, false), backup)) = ends.into_iter().max_by_key(|(rank, _)| *rank) {
+                backup.fetch_all_of(database)?;
             }
         }
-        copies.iter().try_for_each(|it| it.drop_part_of(database))?;
+        backups
+            .iter()
+            .try_for_each(|it| it.drop_part_of(database))?;
     }
-    let folders = survey.sources.iter().filter_map(|it| it.history.clone());
+    let folders = remains.sources.iter().filter_map(|it| it.history.clone());
     Ok(folders.filter(|folder| folder.exists()).collect())
 }
 

@@ -1,13 +1,12 @@
-//! Looking at the cluster: the map, and how far its nodes are.
+//! Discovers the nodes of a cluster, and measures how far they are.
 //!
-//! 1. A request finds that a look is due ([`Atlas::look_if_due`](crate::atlas::Atlas::look_if_due)) and begins one
-//!    beside itself; it waits for nothing. A client that asks nothing looks at nothing.
-//! 2. A few nodes are probed, all at once: twice each `GET /ready`, the shorter of which is its round trip, as the
-//!    first may have made the connection. That needs no token, and none is sent.
-//! 3. The nearest fit node is turned to, if it is worth it.
-//! 4. At some of the looks that one is asked for the map. If it tells of somebody new, 2 and 3 are repeated.
+//! 1. A request finds that a round is due, and starts it in the background. An idle client discovers nothing.
+//! 2. The round probes a few nodes at once, each with two `GET /ready`. The shorter counts as the round trip, since the first may
+//!    have opened the connection. No token is sent.
+//! 3. The client switches to the nearest fit node, if that is clearly nearer.
+//! 4. Some rounds ask that node for the cluster's map. If the map has a new node, steps 2 and 3 repeat.
 //!
-//! One look at a time, every question with a deadline. What fails costs nobody anything but its own place.
+//! Only one round runs at a time, and each of its requests has a deadline. A failed probe affects only the rank of its node.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -21,32 +20,31 @@ use tokio::task::JoinSet;
 use tokio::time::{Instant, timeout};
 
 use crate::answer::ServedBy;
-use crate::atlas::{NodeUrl, Sighting};
 use crate::builder::base_url;
 use crate::client::Client;
+use crate::node_selection::{NodeUrl, ProbeResult};
 use crate::nodes::{KnownNode, Nearest, Nodes};
 use crate::transport::Reply;
 
-/// Time for a node to answer a probe, both its questions and a connection included: a node at the other end of the
-/// world does in half of it.
+/// How long a probe may take, with both requests and a connection. A node across the world needs half of this.
 const PROBE_WAIT: Duration = Duration::from_secs(2);
-/// Time for the map, and what the node is told of it: it may have to ask the one that leads.
+/// How long the map may take, and the deadline that the node is given. It may have to ask the leader.
 const MAP_WAIT: Duration = Duration::from_secs(2);
-const MAP_WAIT_TOLD: &str = "1500ms";
+const MAP_DEADLINE_HEADER: &str = "1500ms";
 
 impl Client {
-    /// Looks at the cluster now and turns to the nearest node, and tells of all that are known, the best first. For
-    /// a program that does not want its first requests to go to the node that was given first. Without
-    /// [`ClientBuilder::nearest`](crate::ClientBuilder::nearest) nothing is looked at.
+    /// Discovers the cluster now, switches to the nearest node, and returns all known nodes, the best first. Call this if the
+    /// first requests should not go to the node that was given first. Without
+    /// [`ClientBuilder::nearest`](crate::ClientBuilder::nearest) it sends nothing.
     pub async fn look_around(&self) -> Vec<KnownNode> {
         if let Nodes::Nearest(nearest) = self.nodes() {
             let asked = Instant::now();
-            let turn = nearest.turn.lock().await;
-            if !nearest.atlas().looked_after(asked) {
-                nearest.atlas().look(Instant::now());
-                self.look(nearest).await;
+            let round_lock = nearest.round_lock.lock().await;
+            if !nearest.selection().round_began_after(asked) {
+                nearest.selection().begin_round(Instant::now());
+                self.discover(nearest).await;
             }
-            drop(turn);
+            drop(round_lock);
         }
         self.known_nodes()
     }
@@ -56,36 +54,38 @@ impl Client {
         self.nodes().known()
     }
 
-    /// Begins a look beside this request, if it is time to and nobody looks.
-    pub(crate) fn look_around_if_due(&self) {
+    /// Starts a round in the background, if one is due and none is running.
+    pub(crate) fn discover_if_due(&self) {
         let Nodes::Nearest(nearest) = self.nodes() else {
             return;
         };
-        let Ok(turn) = Arc::clone(&nearest.turn).try_lock_owned() else {
+        let Ok(round_lock) = Arc::clone(&nearest.round_lock).try_lock_owned() else {
             return;
         };
-        if !nearest.atlas().look_if_due(Instant::now()) {
+        if !nearest.selection().begin_round_if_due(Instant::now()) {
             return;
         }
         let client = self.clone();
-        // Nobody waits for it. It ends by its deadlines, or with the runtime.
+        // The task ends by its deadlines, or with the runtime.
         tokio::spawn(async move {
             if let Nodes::Nearest(nearest) = client.nodes() {
-                client.look(nearest).await;
+                client.discover(nearest).await;
             }
-            drop(turn);
+            drop(round_lock);
         });
     }
 
-    async fn look(&self, nearest: &Nearest) {
+    async fn discover(&self, nearest: &Nearest) {
         let before = self.nodes().preferred();
         self.probe_some(nearest).await;
-        let map_from = nearest.atlas().map_from();
+        let map_from = nearest.selection().map_from();
         if let Some(node) = map_from {
             match timeout(MAP_WAIT, self.map(&node)).await {
                 Ok(Some(map)) => {
                     let plain = nearest.plain;
-                    let news = nearest.atlas().drawn(&map, |url| told_url(url, plain));
+                    let news = nearest
+                        .selection()
+                        .apply_map(&map, |url| advertised_url(url, plain));
                     if news {
                         self.probe_some(nearest).await;
                     }
@@ -101,7 +101,7 @@ impl Client {
 
     /// Probes some of the nodes, and turns to the nearest.
     async fn probe_some(&self, nearest: &Nearest) {
-        let urls = nearest.atlas().probes(Instant::now());
+        let urls = nearest.selection().probes(Instant::now());
         let mut probes = JoinSet::new();
         for url in urls {
             let client = self.clone();
@@ -112,15 +112,15 @@ impl Client {
         }
         while let Some(probed) = probes.join_next().await {
             if let Ok((url, seen)) = probed {
-                nearest.atlas().probed(&url, seen);
+                nearest.selection().probed(&url, seen);
             }
         }
-        nearest.atlas().looked(Instant::now(), self.dice());
+        nearest.selection().end_round(Instant::now(), self.jitter());
     }
 
     async fn map(&self, node: &NodeUrl) -> Option<ClusterMap> {
         let url = format!("{node}{CLUSTER_PATH}");
-        let mut request = self.http().get(url).header(DEADLINE, MAP_WAIT_TOLD);
+        let mut request = self.http().get(url).header(DEADLINE, MAP_DEADLINE_HEADER);
         if let Some(token) = self.authorization() {
             request = request.header(AUTHORIZATION, token);
         }
@@ -130,8 +130,8 @@ impl Client {
         Reply::new(headers, body).result().ok()
     }
 
-    /// Who is there and how far, if it can serve.
-    async fn probe(&self, node: &NodeUrl) -> Option<Sighting> {
+    /// Returns the node's identity and round trip, if it can serve.
+    async fn probe(&self, node: &NodeUrl) -> Option<ProbeResult> {
         let url = format!("{node}/ready");
         let mut round_trip = Duration::MAX;
         let mut headers = HeaderMap::new();
@@ -143,14 +143,14 @@ impl Client {
                 return None;
             }
             headers = response.headers().clone();
-            // To its end, or the connection is of no more use.
+            // Read the body to its end, so that the connection can be reused.
             self.read(response).await.ok()?;
         }
         let text = |name| headers.get(name)?.to_str().ok();
         let signature = text(SERVED_BY).and_then(|text| text.parse::<ServedBy>().ok());
         let signature = signature.as_ref();
         let number = |by: &ServedBy| u64::from_str_radix(&by.node, 16).ok().map(NodeId);
-        Some(Sighting {
+        Some(ProbeResult {
             node: signature.and_then(number),
             region: signature.and_then(|by| by.region.parse().ok()),
             role: signature.and_then(role),
@@ -168,9 +168,9 @@ fn role(by: &ServedBy) -> Option<Role> {
     }
 }
 
-/// The base URL of a node that the map tells of, if the token may go there: never without encryption to a node that
-/// others told of, where every node that was given is asked with it.
-fn told_url(url: &str, plain: bool) -> Option<NodeUrl> {
+/// Returns the base URL of a node on the map, if the token may be sent there. It is sent unencrypted only if a given URL is
+/// unencrypted too.
+fn advertised_url(url: &str, plain: bool) -> Option<NodeUrl> {
     let base = base_url(url).ok()?;
     (plain || base.starts_with("https:")).then(|| base.into())
 }
@@ -181,7 +181,7 @@ mod tests {
 
     #[test]
     fn token_does_not_go_unencrypted_where_only_the_map_says_to() {
-        let told = |url, plain| told_url(url, plain).map(|url| url.to_string());
+        let told = |url, plain| advertised_url(url, plain).map(|url| url.to_string());
         let plain = "http://10.0.0.1:8787";
         assert_eq!(told(plain, true).as_deref(), Some(plain));
         assert_eq!(told(plain, false), None);

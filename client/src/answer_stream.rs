@@ -2,11 +2,11 @@
 //!
 //! 1. The head of the answer and its first [`BEGINNING_BYTES`] come as any answer does, with retries. Most
 //!    answers are whole by then.
-//! 2. [`carry`] brings the rest, in a task of its own, and no faster than it is read.
+//! 2. [`receive_rest`] brings the rest, in a task of its own, and no faster than it is read.
 //! 3. [`AnswerStream`] finds its way through the text: the results, the rows of each, and what is said after them.
 //!
 //! Trap: a node hangs up on a client that takes nothing for a while, and a person may look at one screen for long.
-//! So [`carry`] takes in everything once the reader has stood still for [`SLOW`].
+//! So [`receive_rest`] takes in everything once the reader has stood still for [`SLOW`].
 
 use std::collections::VecDeque;
 use std::time::Duration;
@@ -58,7 +58,7 @@ const SLOW: Duration = Duration::from_secs(5);
 pub struct AnswerStream {
     text: Text,
     section: Section,
-    /// Of the result in hand.
+    /// The state of the current result.
     columns: Vec<String>,
     meta: Meta,
     so_far: Answers<UnreadResult>,
@@ -167,7 +167,7 @@ impl AnswerStream {
         self.end_if_failed(next)
     }
 
-    /// Behind a fault there is nothing to be found.
+    /// Nothing can be read after an error.
     fn end_if_failed<T>(&mut self, outcome: Result<T, Error>) -> Result<T, Error> {
         if outcome.is_err() {
             self.section = Section::End;
@@ -431,7 +431,7 @@ impl Scan {
 }
 
 /// Brings the rest of an answer, at most `left` bytes. Each piece may take `wait`.
-pub(crate) fn carry(
+pub(crate) fn receive_rest(
     response: Response,
     left: usize,
     wait: Duration,
@@ -480,7 +480,7 @@ async fn carry_to(
                 held.push_back(piece.map_err(Error::decode));
             }
             () = sleep(SLOW), if !takes && !has_ended => is_slow = true,
-            // Nobody reads on.
+            // The reader is gone.
             () = to.closed() => return,
         }
     }

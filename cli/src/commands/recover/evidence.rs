@@ -40,9 +40,9 @@ pub(super) struct Logs<'s> {
     pub(super) replay: Replay,
 }
 
-/// The part of such logs that is of one database.
+/// The entries of one database in the merged logs.
 #[derive(Debug)]
-pub(super) struct InLogs<'s> {
+pub(super) struct DatabaseLogs<'s> {
     pub(super) logs: &'s Logs<'s>,
     pub(super) transactions: &'s [Logged],
     positions: &'s [Position],
@@ -50,12 +50,12 @@ pub(super) struct InLogs<'s> {
 
 /// All that is known of one database.
 #[derive(Debug)]
-pub(super) struct Pieces<'s> {
+pub(super) struct Evidence<'s> {
     pub(super) database: DatabaseId,
     pub(super) files: Vec<(&'s Source, Stored)>,
     pub(super) histories: Vec<(&'s Source, Salvage)>,
-    pub(super) logs: Vec<InLogs<'s>>,
-    /// The newest write of the sources that [`Pieces::retain`] has dropped.
+    pub(super) logs: Vec<DatabaseLogs<'s>>,
+    /// The newest write of the sources that [`Evidence::retain`] has dropped.
     pub(super) left_behind: Option<Mention<'s>>,
 }
 
@@ -64,11 +64,11 @@ pub(super) struct Pieces<'s> {
 pub(super) struct Mention<'s> {
     pub(super) age: Age,
     pub(super) source: &'s Source,
-    /// What the operator knows that part by.
+    /// The name by which the operator knows that part.
     pub(super) name: &'s str,
 }
 
-impl<'s> Pieces<'s> {
+impl<'s> Evidence<'s> {
     pub(super) fn gather(
         database: DatabaseId,
         sources: &[&'s Source],
@@ -85,7 +85,7 @@ impl<'s> Pieces<'s> {
                 positions,
                 ..
             } = &logs.replay;
-            InLogs {
+            DatabaseLogs {
                 logs,
                 transactions: transactions.get(&database).map_or(&[], Vec::as_slice),
                 positions: positions.get(&database).map_or(&[], Vec::as_slice),
@@ -100,7 +100,7 @@ impl<'s> Pieces<'s> {
         })
     }
 
-    /// Keeps the pieces of these sources alone.
+    /// Keeps only the evidence of these sources.
     pub(super) fn retain(&mut self, keep: impl Fn(&Source) -> bool) {
         let dropped = self.mentions().into_iter();
         let dropped = dropped.filter(|it| !keep(it.source) && it.age.1 != Seq::ZERO);
@@ -263,7 +263,7 @@ pub(super) fn begins_with(first: &Position, position: Position) -> bool {
     first.epoch > position.epoch && first.checksum == position.checksum && is_same
 }
 
-impl InLogs<'_> {
+impl DatabaseLogs<'_> {
     pub(super) fn newest(&self) -> Option<Age> {
         let logged = self.transactions.iter().map(|logged| logged.header.next);
         logged.chain(self.positions.iter().copied()).map(age).max()

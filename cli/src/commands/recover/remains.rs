@@ -1,7 +1,8 @@
 //! The sources of one cluster, and the search for a state among them.
 //!
-//! A cluster is known by the key in its catalogue, and keeps it over restores. Each restore begins a new cell with a later
-//! epoch. The sources of the newest cell say what the newest state is. Those of earlier cells only lend pieces to it.
+//! A cluster is known by the key in its catalogue, and keeps it over restores. Each restore begins a new cell with a later epoch.
+//! The sources of the newest cell say what the newest state is. Those of earlier cells only supply states and transactions that
+//! lead to it.
 
 use std::collections::{BTreeMap, HashSet};
 use std::fmt::Write as _;
@@ -15,8 +16,8 @@ use tidemark_primary::Replay;
 use tidemark_protocol::catalogue::CatalogueReading;
 use tidemark_protocol::{Catalogue, CatalogueReader, DatabaseId, Epoch, Position, Seq};
 
-use super::pieces::{Age, Goal, Logs, Pieces, age};
-use super::walk::{self, Proved};
+use super::evidence::{Age, Evidence, Goal, Logs, age};
+use super::rebuild::{self, Proved};
 use super::{Options, Source, Workspace, forks, unlisted};
 
 /// Time for reading a catalogue.
@@ -26,12 +27,12 @@ const NAMES_MAX: usize = 5;
 
 /// The sources of one cluster.
 #[derive(Debug)]
-pub(crate) struct Survey<'s> {
+pub(crate) struct Remains<'s> {
     pub(super) sources: Vec<&'s Source>,
     pub(super) logs: Vec<Logs<'s>>,
     /// The epoch of the newest cell.
     pub(super) epoch: Option<Epoch>,
-    /// The same, with the cells that the operator has left out.
+    /// The newest epoch, including the cells that the operator has left out.
     pub(super) last_epoch: Option<Epoch>,
     pub(crate) workspace: &'s Workspace,
 }
@@ -46,12 +47,12 @@ pub(crate) struct Found<'s> {
     pub(super) wanted: Age,
     /// Whether the sources leave no doubt that `wanted` is the state of the goal.
     pub(super) is_certain: bool,
-    pub(super) pieces: Pieces<'s>,
-    /// Of the catalogue: the databases that it has on record as made, edited or deleted lately.
+    pub(super) evidence: Evidence<'s>,
+    /// For the catalogue, these are the databases that it records as recently created, edited or deleted.
     pub(super) changed: HashSet<DatabaseId>,
 }
 
-impl<'s> Survey<'s> {
+impl<'s> Remains<'s> {
     /// Reads the catalogue of each source, and takes the sources of the one cluster that is meant.
     pub(crate) fn begin(
         sources: &'s mut [Source],
@@ -63,9 +64,9 @@ impl<'s> Survey<'s> {
                 workspace.note(damage);
             }
             let (epoch, catalogue, at, links) = {
-                let alone = Survey::of(vec![&*source], workspace)?;
+                let alone = Remains::of(vec![&*source], workspace)?;
                 let (found, catalogue) = alone.catalogue(Goal::Newest)?;
-                let epoch = found.pieces.newest().map(|newest| newest.age.0);
+                let epoch = found.evidence.newest().map(|newest| newest.age.0);
                 let at = catalogue.as_ref().map(|_| found.proved.position);
                 (epoch, catalogue, at, forks::links(&alone.logs))
             };
@@ -108,7 +109,7 @@ impl<'s> Survey<'s> {
     fn of(sources: Vec<&'s Source>, workspace: &'s Workspace) -> anyhow::Result<Self> {
         let mut cells: BTreeMap<_, Vec<&Source>> = BTreeMap::new();
         for (number, source) in sources.iter().enumerate() {
-            // A voter that does not say which cluster it is of shares its log with nobody.
+            // A voter that does not say which cluster it is of shares its log with no other voter.
             let apart = source.catalogue.is_none().then_some(number);
             if source.log.is_some() {
                 cells.entry((source.epoch, apart)).or_default().push(source);
@@ -195,7 +196,7 @@ impl<'s> Survey<'s> {
         Ok(found)
     }
 
-    /// Fetches the histories of one copy after the other, the newest first, until the state is proved.
+    /// Fetches the histories of one backup after the other, the newest first, until the state is proved.
     fn find(
         &self,
         database: DatabaseId,
@@ -203,20 +204,20 @@ impl<'s> Survey<'s> {
         file: Option<&Path>,
     ) -> anyhow::Result<Found<'_>> {
         loop {
-            let pieces = self.pieces(database, goal)?;
-            let newest = pieces.newest().map(|newest| newest.age);
+            let evidence = self.evidence(database, goal)?;
+            let newest = evidence.newest().map(|newest| newest.age);
             let newest = newest.unwrap_or_else(|| age(genesis_position()));
             let (wanted, is_certain) = match goal {
                 Goal::Newest => (newest, false),
                 Goal::Exactly(position) => (age(position), true),
                 Goal::Time(time_ms) => {
-                    let (position, is_certain) = pieces.at_time(time_ms);
+                    let (position, is_certain) = evidence.at_time(time_ms);
                     (age(position), is_certain)
                 }
             };
-            let proved = walk::prove(&pieces, wanted, file, self.workspace)?;
+            let proved = rebuild::prove(&evidence, wanted, file, self.workspace)?;
             let is_done = age(proved.position) == wanted && (is_certain || wanted >= newest);
-            let more = pieces.histories.iter();
+            let more = evidence.histories.iter();
             let more = more.filter(|(source, _)| !is_done && source.has_more_of(database));
             let more = more.max_by_key(|(_, history)| history.newest);
             match more.map(|(source, _)| *source) {
@@ -227,7 +228,7 @@ impl<'s> Survey<'s> {
                         goal,
                         wanted,
                         is_certain,
-                        pieces,
+                        evidence,
                         changed: HashSet::new(),
                     });
                 }
@@ -235,25 +236,25 @@ impl<'s> Survey<'s> {
         }
     }
 
-    fn pieces(&self, database: DatabaseId, goal: Goal) -> anyhow::Result<Pieces<'_>> {
-        let mut pieces = Pieces::gather(database, &self.sources, &self.logs)?;
-        for (source, history) in &pieces.histories {
+    fn evidence(&self, database: DatabaseId, goal: Goal) -> anyhow::Result<Evidence<'_>> {
+        let mut evidence = Evidence::gather(database, &self.sources, &self.logs)?;
+        for (source, history) in &evidence.histories {
             let torn = history.torn_end.iter().map(|end| &end.text);
             for damage in history.damage.iter().chain(torn) {
                 self.workspace.note(format!("{}: {damage}", source.name));
             }
         }
         // Earlier versions left a database that was empty at a restore in its first epoch. Both cells used the same positions.
-        let mentions = pieces.mentions().into_iter();
+        let mentions = evidence.mentions().into_iter();
         let newest = mentions.filter(|it| it.source.epoch == self.epoch);
         let newest = newest.map(|it| it.age.0).max();
         let was_empty =
             newest.map_or_else(|| self.is_known_empty(database), |it| it == Epoch::FIRST);
         if goal == Goal::Newest && was_empty {
-            pieces.retain(|source| !self.is_earlier(source));
+            evidence.retain(|source| !self.is_earlier(source));
         }
-        pieces.drop_replaced_tails();
-        Ok(pieces)
+        evidence.drop_replaced_tails();
+        Ok(evidence)
     }
 }
 

@@ -1,4 +1,4 @@
-//! Databases: which is open, and which come and go.
+//! The commands that open, create, branch and delete databases.
 
 use std::io::Write;
 
@@ -8,11 +8,11 @@ use tidemark_client::{FailureKind, Past, SchemaChange, SessionStart};
 use super::{Console, Form, Open};
 use crate::output;
 use crate::output::named;
+use crate::shell::command::Scope;
 use crate::shell::completion::{Column, Names};
-use crate::shell::directive::Scope;
 use crate::shell::render;
 
-/// Tables and their columns, as much as anybody completes. The parameter adds views.
+/// Lists tables and their columns for completion, up to a limit. The parameter can add views.
 const COLUMNS: &str = "SELECT s.name, x.name, s.sql LIKE '%WITHOUT%ROWID%' FROM sqlite_schema s, pragma_table_xinfo(s.name) x \
     WHERE s.type IN ('table', ?) AND substr(s.name, 1, 7) <> 'sqlite_' LIMIT 10000";
 
@@ -32,7 +32,7 @@ impl Console {
             .context("list databases")?;
         match databases.as_slice() {
             [only] => self.use_database(&only.name),
-            _ if self.form != Form::Dialogue => {}
+            _ if self.form != Form::Interactive => {}
             [] => eprintln!("there is no database yet: .create NAME makes one"),
             several => eprintln!(
                 "no database is open: .open NAME opens one of {}",
@@ -95,7 +95,7 @@ impl Console {
             open.session = start.map(|start| open.database.session(start));
             open.connection.set_session(open.session.as_ref());
         }
-        self.learn();
+        self.refresh_completion();
     }
 
     pub(super) async fn create(&mut self, name: &str) -> anyhow::Result<()> {
@@ -109,7 +109,7 @@ impl Console {
         let source = self.opened()?.database.name();
         let at = at.or(self.past);
         self.client.branch_database(source, name, at).await?;
-        // It was not there then.
+        // The branch did not exist at that moment.
         self.past = None;
         self.use_database(name);
         Ok(())
@@ -152,7 +152,8 @@ impl Console {
                 0 => String::new(),
                 count => output::counted(count, "row"),
             });
-            let names = [&difference.kind, &difference.name].map(|text| render::harmless(text));
+            let names =
+                [&difference.kind, &difference.name].map(|text| render::escape_controls(text));
             let cells = names.into_iter().chain([definition.to_owned()]).chain(rows);
             table.add_row(cells);
         }
@@ -160,14 +161,14 @@ impl Console {
         Ok(())
     }
 
-    /// Has the name typed again before anything goes.
+    /// Asks the user to type the name again before the database is deleted.
     pub(super) async fn ask_to_drop(
         &mut self,
         name: &str,
         out: &mut (dyn Write + Send),
     ) -> anyhow::Result<()> {
         let info = self.client.describe_database(name).await?;
-        if self.form == Form::Dialogue {
+        if self.form == Form::Interactive {
             writeln!(
                 out,
                 "{} and all its tables will be deleted, on every node. Type its name to go on.",
@@ -192,8 +193,8 @@ impl Console {
         if self.open.as_ref().is_some_and(is_open) {
             self.open = None;
         }
-        self.learn();
-        if self.form == Form::Dialogue {
+        self.refresh_completion();
+        if self.form == Form::Interactive {
             writeln!(out, "{name} is deleted")?;
         }
         Ok(())
@@ -204,14 +205,14 @@ impl Console {
         table.set_header(["name", "uuid", "created"]);
         for database in self.client.list_databases().await? {
             let row = [&database.name, &database.uuid, &database.created_at];
-            table.add_row(row.map(|text| render::harmless(text)));
+            table.add_row(row.map(|text| render::escape_controls(text)));
         }
         writeln!(out, "{table}")?;
         Ok(())
     }
 
-    /// Finds out what Tab may offer, while the prompt is there already. What cannot be had is not offered.
-    pub(super) fn learn(&self) {
+    /// Reads the names for completion in the background, and ignores failures.
+    pub(super) fn refresh_completion(&self) {
         let Some(known) = self.known.clone() else {
             return;
         };

@@ -1,9 +1,10 @@
-//! Makes the newest state of a database that its pieces prove.
+//! Rebuilds the newest state of a database that the evidence proves.
 //!
-//! A walk begins at a whole state: the files of a node, an image, or the empty database. It applies the next transactions from
-//! whichever history or log has them, and compares the checksum after each step. If a piece fails, another takes its place.
+//! A rebuild begins at a whole state: the files of a node, an image, or the empty database. It applies the next transactions from
+//! any history or log that has them, and compares the checksum after each step. If a block or an entry fails, another takes its
+//! place.
 //!
-//! Files whose checksum fits no position are walked from the first entry of their journal, as a voter does after a loss of
+//! Files whose checksum fits no position are replayed from the first entry of their journal, as a voter does after a loss of
 //! power. They count only once a later state has its checksum.
 
 use std::cmp::Reverse;
@@ -20,7 +21,7 @@ use tidemark_engine::{Owner, Stored, genesis_position, page_hash};
 use tidemark_primary::Logged;
 use tidemark_protocol::{PAGE_SIZE, PageNo, Position, StateChecksum, with_causes};
 
-use super::pieces::{Age, Pieces, age, begins_with};
+use super::evidence::{Age, Evidence, age, begins_with};
 use super::{Source, Workspace};
 
 /// A state whose pages gave the checksum of its position.
@@ -51,28 +52,28 @@ enum Start<'p> {
 
 /// Proves the newest state up to `limit`, and writes it to `file` if one is given. The file is not synced.
 pub(super) fn prove(
-    pieces: &Pieces<'_>,
+    evidence: &Evidence<'_>,
     limit: Age,
     file: Option<&Path>,
     workspace: &Workspace,
 ) -> anyhow::Result<Proved> {
     // Each with the newest position that it may be at.
     let mut starts = Vec::new();
-    for (source, files) in &pieces.files {
+    for (source, files) in &evidence.files {
         let newest = files.positions.last().filter(|_| !files.is_journal_damaged);
         let newest = newest.map_or(limit, |newest| age(*newest));
         // Files that are past the limit come last: they hardly have an earlier state.
         let newest = Some(newest).filter(|newest| *newest <= limit);
         starts.push((newest, Start::Files(source, files)));
     }
-    for (source, history) in &pieces.histories {
+    for (source, history) in &evidence.histories {
         for (path, position) in history.images.iter().filter(|(_, at)| age(*at) <= limit) {
             starts.push((Some(age(*position)), Start::Image(source, path, *position)));
         }
     }
     starts.push((Some(age(genesis_position())), Start::Empty));
     starts.sort_by_key(|(newest, _)| Reverse(*newest));
-    let mut walk = Walk::new(pieces, limit, workspace);
+    let mut rebuild = Rebuild::new(evidence, limit, workspace);
     let draft = file.map(|_| workspace.new_path());
     let mut best: Option<Proved> = None;
     for (newest, start) in starts {
@@ -84,8 +85,8 @@ pub(super) fn prove(
         {
             continue;
         }
-        let walked = walk.run(start, draft.as_deref());
-        let Some(proved) = walked.context("write the pages of a database")? else {
+        let rebuilt = rebuild.run(start, draft.as_deref());
+        let Some(proved) = rebuilt.context("write the pages of a database")? else {
             continue;
         };
         if best
@@ -100,14 +101,14 @@ pub(super) fn prove(
         }
     }
     if let Some(draft) = draft {
-        // It is there only if the last walk was not the best, and goes with the workspace at the latest.
+        // It is there only if the last rebuild was not the best, and goes with the workspace at the latest.
         let _ = std::fs::remove_file(draft);
     }
     best.context("no state lies before the wanted position")
 }
 
-struct Walk<'p> {
-    pieces: &'p Pieces<'p>,
+struct Rebuild<'p> {
+    evidence: &'p Evidence<'p>,
     limit: Age,
     workspace: &'p Workspace,
     epochs: Vec<Position>,
@@ -117,25 +118,25 @@ struct Walk<'p> {
     failed: HashSet<*const Salvaged>,
 }
 
-/// What takes a walk to a later state.
+/// A block or a log entry that leads to a later state.
 #[derive(Clone, Copy)]
 enum Step<'p> {
     Block(&'p Salvaged),
     Logged(&'p Logged),
 }
 
-impl<'p> Walk<'p> {
-    fn new(pieces: &'p Pieces<'p>, limit: Age, workspace: &'p Workspace) -> Self {
+impl<'p> Rebuild<'p> {
+    fn new(evidence: &'p Evidence<'p>, limit: Age, workspace: &'p Workspace) -> Self {
         let mut logged = HashMap::new();
-        for part in &pieces.logs {
+        for part in &evidence.logs {
             let all = part.transactions.iter();
             let all = all.filter(|logged| age(logged.header.next) <= limit);
             logged.extend(all.map(|it| (it.header.base, (part.logs.name.as_str(), it))));
         }
-        let mut epochs = pieces.epochs();
+        let mut epochs = evidence.epochs();
         epochs.retain(|first| age(*first) <= limit);
         Self {
-            pieces,
+            evidence,
             limit,
             workspace,
             epochs,
@@ -144,9 +145,10 @@ impl<'p> Walk<'p> {
         }
     }
 
-    /// Walks as far as the pieces lead. `None`: no state on the way had its checksum. Fails only if `file` cannot be written.
+    /// Applies transactions for as long as there are any. Returns `None` if no state had its checksum. Fails only if `file`
+    /// cannot be written.
     fn run(&mut self, start: Start<'p>, file: Option<&Path>) -> io::Result<Option<Proved>> {
-        // A step that spoils the pages is excluded, and the walk begins again.
+        // A step that spoils the pages is excluded, and the rebuild begins again.
         'again: loop {
             let mut draft = Draft::new(file)?;
             let Some((mut at, name)) = self.begin(start, &mut draft) else {
@@ -190,7 +192,7 @@ impl<'p> Walk<'p> {
 
     /// Reads the pages of a start. Returns the position that they are taken for, and the name of their source.
     fn begin(&self, start: Start<'p>, draft: &mut Draft) -> Option<(Position, Option<&'p str>)> {
-        let database = self.pieces.database;
+        let database = self.evidence.database;
         let note = |source: &Source, text: &str| {
             let text = format!("{}: database {database}: {text}", source.name);
             self.workspace.note(text);
@@ -216,7 +218,7 @@ impl<'p> Walk<'p> {
                     draft.put(page, content);
                     Ok(())
                 });
-                let position = self.pieces.identify(draft.checksum, self.limit);
+                let position = self.evidence.identify(draft.checksum, self.limit);
                 let mut journal = files.positions.iter();
                 if let Err(error) = read {
                     note(source, &format!("its files cannot be read: {error}"));
@@ -235,7 +237,7 @@ impl<'p> Walk<'p> {
         epochs.rfind(|first| begins_with(first, at)).copied()
     }
 
-    /// Applies the next piece. Returns its source, and the position that it leads to or why it broke off.
+    /// Applies the next block or entry. Returns its source, and the position that it leads to or why it broke off.
     fn step(
         &mut self,
         at: Position,
@@ -244,8 +246,8 @@ impl<'p> Walk<'p> {
         if age(at) >= self.limit {
             return None;
         }
-        let pieces = self.pieces;
-        for (source, history) in &pieces.histories {
+        let evidence = self.evidence;
+        for (source, history) in &evidence.histories {
             for block in history.blocks_from(at) {
                 if self.failed.contains(&std::ptr::from_ref(block)) {
                     continue;
@@ -310,7 +312,7 @@ impl<'p> Walk<'p> {
     }
 
     fn exclude(&mut self, name: &str, step: Step<'p>, reason: &str) {
-        let database = self.pieces.database;
+        let database = self.evidence.database;
         self.workspace
             .note(format!("{name}: database {database}: {reason}"));
         match step {

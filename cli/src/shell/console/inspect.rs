@@ -1,4 +1,4 @@
-//! Looking: what there is, and in which state.
+//! The commands that show tables, the schema, query plans, the bookmark and the node's status.
 
 use std::io::Write;
 
@@ -29,7 +29,7 @@ impl Console {
     }
 
     pub(super) async fn tables(&mut self, out: &mut (dyn Write + Send)) -> anyhow::Result<()> {
-        let result = self.look(self.opened()?.prepare(TABLES)).await?;
+        let result = self.run_internal(self.opened()?.prepare(TABLES)).await?;
         let table = render::table(Some(&result.columns), &result.rows);
         writeln!(out, "{table}")?;
         Ok(())
@@ -41,9 +41,9 @@ impl Console {
         out: &mut (dyn Write + Send),
     ) -> anyhow::Result<()> {
         let query = self.opened()?.prepare(SCHEMA).bind(name);
-        let schema = self.look(query).await?.typed::<String>()?;
+        let schema = self.run_internal(query).await?.typed::<String>()?;
         for sql in schema.rows {
-            writeln!(out, "{};", render::harmless(&sql))?;
+            writeln!(out, "{};", render::escape_controls(&sql))?;
         }
         Ok(())
     }
@@ -55,8 +55,8 @@ impl Console {
     ) -> anyhow::Result<()> {
         let sql = format!("EXPLAIN QUERY PLAN {sql}");
         let query = self.opened()?.prepare(&sql);
-        let steps = self.look(query).await?.typed::<plan::Step>()?;
-        write!(out, "{}", render::harmless(&plan::tree(&steps.rows)))?;
+        let steps = self.run_internal(query).await?.typed::<plan::Step>()?;
+        write!(out, "{}", render::escape_controls(&plan::tree(&steps.rows)))?;
         Ok(())
     }
 

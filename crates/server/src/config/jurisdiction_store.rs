@@ -1,4 +1,4 @@
-//! Where the copy of a jurisdiction's databases goes, as text: `NAME=URL`.
+//! Parses `NAME=URL`, which names the store for the backup of a jurisdiction's databases.
 
 use std::path::{Path, PathBuf};
 use std::str::FromStr;
@@ -6,48 +6,48 @@ use std::str::FromStr;
 use serde::Deserialize;
 use tidemark_primary::Offsite;
 
-/// A place for them: `eu=s3://eu-backups/tidemark`.
+/// The store of one jurisdiction, such as `eu=s3://eu-backups/tidemark`.
 #[derive(Clone, PartialEq, Eq, Debug, Deserialize)]
 #[serde(try_from = "String")]
-pub struct JurisdictionPlace {
+pub struct JurisdictionStore {
     /// The jurisdiction.
     pub name: String,
-    /// As `--archive` takes it.
+    /// The URL of the store, in the form that `--archive` takes.
     pub url: PathBuf,
 }
 
-/// The text is no such place.
+/// The text is not of the form `NAME=URL`.
 #[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
 #[error("'{text}' is not a jurisdiction's place: want NAME=URL, such as eu=s3://BUCKET/PREFIX")]
-pub struct JurisdictionPlaceError {
+pub struct JurisdictionStoreError {
     text: String,
 }
 
-impl JurisdictionPlace {
-    /// As the copy takes it.
+impl JurisdictionStore {
+    /// Returns the name and the URL.
     pub fn parts(&self) -> (&str, &Path) {
         (&self.name, &self.url)
     }
 }
 
-impl FromStr for JurisdictionPlace {
-    type Err = JurisdictionPlaceError;
+impl FromStr for JurisdictionStore {
+    type Err = JurisdictionStoreError;
 
     fn from_str(text: &str) -> Result<Self, Self::Err> {
         let split = text.split_once('=');
-        let place = split.map(|(name, url)| Self {
+        let store = split.map(|(name, url)| Self {
             name: name.to_owned(),
             url: url.into(),
         });
-        let place = place.filter(|place| !place.name.is_empty() && Offsite::is_url(&place.url));
-        place.ok_or_else(|| JurisdictionPlaceError {
+        let store = store.filter(|store| !store.name.is_empty() && Offsite::is_url(&store.url));
+        store.ok_or_else(|| JurisdictionStoreError {
             text: text.to_owned(),
         })
     }
 }
 
-impl TryFrom<String> for JurisdictionPlace {
-    type Error = JurisdictionPlaceError;
+impl TryFrom<String> for JurisdictionStore {
+    type Error = JurisdictionStoreError;
 
     fn try_from(text: String) -> Result<Self, Self::Error> {
         text.parse()

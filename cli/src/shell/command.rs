@@ -1,4 +1,4 @@
-//! What begins with a dot: orders to the shell itself.
+//! Parses the shell's own commands, which begin with a dot.
 
 use std::path::PathBuf;
 use std::str::FromStr;
@@ -40,41 +40,41 @@ help, exit and quit need no dot. SQL ends with a semicolon and may span lines.
 Statements on one line are one transaction. BEGIN opens one that lasts until COMMIT or ROLLBACK.
 Tab completes commands, tables and columns.";
 
-/// Orders that people type without a dot. No statement is one word.
+/// These commands may be typed without a dot. No SQL statement is one of these words.
 const WITHOUT_DOT: [&str; 3] = ["help", "exit", "quit"];
 
 /// Whether the text is for the shell itself, and no SQL.
-pub(crate) fn is_order(text: &str) -> bool {
+pub(crate) fn is_dot_command(text: &str) -> bool {
     let text = text.trim();
     let word = text.trim_end_matches(';');
     text.starts_with('.')
         || WITHOUT_DOT
             .iter()
-            .any(|order| order.eq_ignore_ascii_case(word))
+            .any(|command| command.eq_ignore_ascii_case(word))
 }
 
-/// An order to the shell.
+/// A command of the shell.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub(crate) enum Directive {
+pub(crate) enum DotCommand {
     /// `None`: the present.
     At(Option<Past>),
     Bookmark,
-    /// Its name, and the moment. `None`: that which is read.
+    /// This has the branch's name and its moment. The default is the moment that the shell reads.
     Branch(String, Option<Past>),
     Create(String),
     Databases,
     Drop(String),
     Dump(Option<String>),
     Explain(String),
-    /// The words behind it.
+    /// The words are the command's arguments.
     Export(Vec<String>),
     Help,
-    /// The words behind it.
+    /// The words are the command's arguments.
     Import(Vec<String>),
-    /// `None` asks which it is.
+    /// `None` shows the current mode.
     Mode(Option<Mode>),
     Open(String),
-    /// `None` turns it over.
+    /// `None` toggles it.
     Pager(Option<bool>),
     Preview(Past),
     Quit,
@@ -83,7 +83,7 @@ pub(crate) enum Directive {
     Session(Scope),
     Status,
     Tables,
-    /// `None` turns it over.
+    /// `None` toggles it.
     Timing(Option<bool>),
 }
 
@@ -100,9 +100,9 @@ pub(crate) enum Scope {
     None,
 }
 
-/// Why a text is no order.
+/// Why a text is not a valid command.
 #[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
-pub(crate) enum DirectiveError {
+pub(crate) enum DotCommandError {
     #[error("'{name}' is not a command of this shell: see .help")]
     Unknown { name: String },
     #[error("{name} takes {wants}, got '{got}'")]
@@ -135,8 +135,8 @@ impl FromStr for Scope {
     }
 }
 
-impl FromStr for Directive {
-    type Err = DirectiveError;
+impl FromStr for DotCommand {
+    type Err = DotCommandError;
 
     fn from_str(text: &str) -> Result<Self, Self::Err> {
         let (name, argument) = match text.trim().split_once(char::is_whitespace) {
@@ -146,13 +146,13 @@ impl FromStr for Directive {
         // People end everything with a semicolon sooner or later.
         let argument = argument.trim_end_matches(';').trim_end();
         let name = name.trim_end_matches(';').to_ascii_lowercase();
-        let wrong = |name, wants| DirectiveError::Argument {
+        let wrong = |name, wants| DotCommandError::Argument {
             name,
             wants,
             got: argument.to_owned(),
         };
-        let nothing = |name, directive| match argument {
-            "" => Ok(directive),
+        let nothing = |name, command| match argument {
+            "" => Ok(command),
             _ => Err(wrong(name, "nothing")),
         };
         let word = |name| match argument {
@@ -222,7 +222,7 @@ impl FromStr for Directive {
             ".status" => nothing(".status", Self::Status),
             ".tables" => nothing(".tables", Self::Tables),
             ".timer" | ".timing" => switch(".timing").map(Self::Timing),
-            _ => Err(DirectiveError::Unknown { name }),
+            _ => Err(DotCommandError::Unknown { name }),
         }
     }
 }
@@ -234,78 +234,78 @@ mod tests {
     use super::*;
 
     #[test]
-    fn orders_are_read_with_their_arguments() {
+    fn commands_are_read_with_their_arguments() {
         let check = |text: &str, expected| {
-            assert_eq!(text.parse::<Directive>().unwrap(), expected, "{text}");
+            assert_eq!(text.parse::<DotCommand>().unwrap(), expected, "{text}");
         };
-        check(".tables", Directive::Tables);
-        check("  .open  shop ; ", Directive::Open("shop".to_owned()));
-        check(".schema", Directive::Schema(None));
+        check(".tables", DotCommand::Tables);
+        check("  .open  shop ; ", DotCommand::Open("shop".to_owned()));
+        check(".schema", DotCommand::Schema(None));
         check(
             ".schema my table",
-            Directive::Schema(Some("my table".to_owned())),
+            DotCommand::Schema(Some("my table".to_owned())),
         );
-        check(".read a b.sql", Directive::Read(PathBuf::from("a b.sql")));
-        check(".session none", Directive::Session(Scope::None));
-        check(".at", Directive::At(None));
+        check(".read a b.sql", DotCommand::Read(PathBuf::from("a b.sql")));
+        check(".session none", DotCommand::Session(Scope::None));
+        check(".at", DotCommand::At(None));
         let past = Some(Past::Time(1000));
-        check(".at 1970-01-01T00:00:01Z;", Directive::At(past));
+        check(".at 1970-01-01T00:00:01Z;", DotCommand::At(past));
         let name = || "copy".to_owned();
         check(
             ".preview 1970-01-01T00:00:01Z",
-            Directive::Preview(Past::Time(1000)),
+            DotCommand::Preview(Past::Time(1000)),
         );
-        check(".branch copy", Directive::Branch(name(), None));
+        check(".branch copy", DotCommand::Branch(name(), None));
         check(
             ".branch copy 1970-01-01T00:00:01Z;",
-            Directive::Branch(name(), past),
+            DotCommand::Branch(name(), past),
         );
-        check(".timing", Directive::Timing(None));
-        check(".timing off", Directive::Timing(Some(false)));
-        check(".pager off", Directive::Pager(Some(false)));
-        check(".quit;", Directive::Quit);
-        check(".use shop", Directive::Open("shop".to_owned()));
-        check(".timer on", Directive::Timing(Some(true)));
-        check(".mode CSV", Directive::Mode(Some(Mode::Csv)));
-        check(".dump", Directive::Dump(None));
+        check(".timing", DotCommand::Timing(None));
+        check(".timing off", DotCommand::Timing(Some(false)));
+        check(".pager off", DotCommand::Pager(Some(false)));
+        check(".quit;", DotCommand::Quit);
+        check(".use shop", DotCommand::Open("shop".to_owned()));
+        check(".timer on", DotCommand::Timing(Some(true)));
+        check(".mode CSV", DotCommand::Mode(Some(Mode::Csv)));
+        check(".dump", DotCommand::Dump(None));
         let words = ["my file.csv", "towns"].map(str::to_owned).to_vec();
-        check(".import 'my file.csv' towns", Directive::Import(words));
+        check(".import 'my file.csv' towns", DotCommand::Import(words));
         check(
             ".explain SELECT 1;",
-            Directive::Explain("SELECT 1".to_owned()),
+            DotCommand::Explain("SELECT 1".to_owned()),
         );
     }
 
-    /// At stake: who wants to leave is not told about SQL, and no SQL is taken for an order.
+    /// `exit` must not produce a SQL error, and SQL must not be taken for a command.
     #[test]
-    fn some_orders_need_no_dot() {
+    fn some_commands_need_no_dot() {
         for (text, expected) in [
-            ("exit", Directive::Quit),
-            ("Quit;", Directive::Quit),
-            ("help", Directive::Help),
+            ("exit", DotCommand::Quit),
+            ("Quit;", DotCommand::Quit),
+            ("help", DotCommand::Help),
         ] {
-            assert!(is_order(text), "{text}");
-            assert_eq!(text.parse::<Directive>().unwrap(), expected, "{text}");
+            assert!(is_dot_command(text), "{text}");
+            assert_eq!(text.parse::<DotCommand>().unwrap(), expected, "{text}");
         }
         for text in ["exits", "help me", "SELECT 1;", "quit; SELECT 1;", ""] {
-            assert!(!is_order(text), "{text}");
+            assert!(!is_dot_command(text), "{text}");
         }
     }
 
     #[test]
-    fn every_order_of_the_help_is_known() {
+    fn every_command_of_the_help_is_known() {
         for line in HELP.lines().filter(|line| line.starts_with('.')) {
             let name = line.split_whitespace().next().unwrap();
-            let unknown = DirectiveError::Unknown {
+            let unknown = DotCommandError::Unknown {
                 name: name.to_owned(),
             };
-            assert_ne!(name.parse::<Directive>(), Err(unknown));
+            assert_ne!(name.parse::<DotCommand>(), Err(unknown));
         }
     }
 
     #[test]
     fn what_does_not_fit_is_named() {
-        let text = |text: &str| text.parse::<Directive>().unwrap_err().to_string();
+        let text = |text: &str| text.parse::<DotCommand>().unwrap_err().to_string();
         assert_eq!(
             text(".frobnicate x"),
             "'.frobnicate' is not a command of this shell: see .help"

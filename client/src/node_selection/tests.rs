@@ -17,8 +17,8 @@ fn url(name: &str) -> NodeUrl {
     format!("http://{name}").into()
 }
 
-fn seen(node: u64, round_trip: Duration) -> Option<Sighting> {
-    Some(Sighting {
+fn seen(node: u64, round_trip: Duration) -> Option<ProbeResult> {
+    Some(ProbeResult {
         node: Some(NodeId(node)),
         region: None,
         role: None,
@@ -51,83 +51,88 @@ fn map(nodes: &[(u64, &str)]) -> ClusterMap {
 
 /// An atlas and a time that goes on.
 struct World {
-    atlas: Atlas,
+    selection: NodeSelection,
     now: Instant,
 }
 
 impl World {
     fn of(given: &[&str]) -> Self {
         Self {
-            atlas: Atlas::new(given.iter().map(|name| url(name)), EVERY),
+            selection: NodeSelection::new(given.iter().map(|name| url(name)), EVERY),
             now: Instant::now(),
         }
     }
 
-    fn drawn(&mut self, map: &ClusterMap) {
-        self.atlas.drawn(map, |url| Some(url.into()));
+    fn apply_map(&mut self, map: &ClusterMap) {
+        self.selection.apply_map(map, |url| Some(url.into()));
     }
 
     /// A look that finds these nodes, by address, number and distance, and none of the others it probes. Returns
     /// whom it probed.
-    fn look(&mut self, found: &[(&str, u64, Duration)]) -> Vec<NodeUrl> {
-        self.atlas.look(self.now);
-        let probes = self.atlas.probes(self.now);
+    fn begin_round(&mut self, found: &[(&str, u64, Duration)]) -> Vec<NodeUrl> {
+        self.selection.begin_round(self.now);
+        let probes = self.selection.probes(self.now);
         for probe in &probes {
             let there = found.iter().find(|(name, ..)| url(name) == *probe);
-            let sighting = there.and_then(|(_, node, far)| seen(*node, *far));
-            self.atlas.probed(probe, sighting);
+            let result = there.and_then(|(_, node, far)| seen(*node, *far));
+            self.selection.probed(probe, result);
         }
-        self.atlas.looked(self.now, MIDDLE);
+        self.selection.end_round(self.now, MIDDLE);
         probes
     }
 
-    fn disappointed(&mut self, name: &str) {
-        self.atlas.disappointed(&url(name), self.now, MIDDLE);
+    fn record_failure(&mut self, name: &str) {
+        self.selection.record_failure(&url(name), self.now, MIDDLE);
     }
 
     #[track_caller]
     fn asks(&self, name: &str) {
-        assert_eq!(*self.atlas.current(), url(name), "{:#?}", self.atlas);
+        assert_eq!(
+            *self.selection.current(),
+            url(name),
+            "{:#?}",
+            self.selection
+        );
     }
 }
 
 #[test]
-fn first_given_is_asked_until_somebody_has_looked_and_then_the_nearest_of_all() {
+fn first_given_node_is_used_until_a_round_finds_the_nearest() {
     let mut world = World::of(&["lb", "far"]);
     world.asks("lb");
-    world.drawn(&map(&[(7, "near")]));
+    world.apply_map(&map(&[(7, "near")]));
     world.asks("lb");
-    world.look(&[("lb", 1, ms(90)), ("far", 2, ms(200)), ("near", 7, ms(3))]);
+    world.begin_round(&[("lb", 1, ms(90)), ("far", 2, ms(200)), ("near", 7, ms(3))]);
     world.asks("near");
 }
 
 #[test]
-fn two_at_about_one_distance_do_not_take_turns() {
+fn nodes_at_about_the_same_distance_do_not_alternate() {
     let mut world = World::of(&["a", "b"]);
-    world.look(&[("a", 1, ms(50)), ("b", 2, ms(45))]);
+    world.begin_round(&[("a", 1, ms(50)), ("b", 2, ms(45))]);
     world.asks("a");
     // Both are a millisecond away: a third of one is not worth a move either.
     let mut world = World::of(&["a", "b"]);
-    world.look(&[("a", 1, ms(1)), ("b", 2, Duration::from_micros(400))]);
+    world.begin_round(&[("a", 1, ms(1)), ("b", 2, Duration::from_micros(400))]);
     world.asks("a");
-    world.look(&[("a", 1, ms(1)), ("b", 2, ms(1))]);
+    world.begin_round(&[("a", 1, ms(1)), ("b", 2, ms(1))]);
     world.asks("a");
 }
 
 #[test]
-fn one_slow_answer_moves_nobody_and_a_longer_way_does() {
+fn one_slow_probe_changes_nothing_and_a_lasting_delay_does() {
     let mut world = World::of(&["a", "b"]);
     let calm = [("a", 1, ms(20)), ("b", 2, ms(40))];
     let slow = [("a", 1, ms(60)), ("b", 2, ms(40))];
-    world.look(&calm);
-    world.look(&slow);
+    world.begin_round(&calm);
+    world.begin_round(&slow);
     world.asks("a");
     for _ in 0..10 {
-        world.look(&slow);
+        world.begin_round(&slow);
     }
     world.asks("b");
     for _ in 0..10 {
-        world.look(&calm);
+        world.begin_round(&calm);
     }
     world.asks("a");
 }
@@ -136,16 +141,16 @@ fn one_slow_answer_moves_nobody_and_a_longer_way_does() {
 fn node_that_fails_is_left_at_once_for_the_next_nearest_and_returned_to() {
     let near_to_far = [("a", 1, ms(10)), ("b", 2, ms(50)), ("c", 3, ms(90))];
     let mut world = World::of(&["c", "b", "a"]);
-    world.look(&near_to_far);
+    world.begin_round(&near_to_far);
     world.asks("a");
-    world.disappointed("a");
+    world.record_failure("a");
     world.asks("b");
     // It is still down when it is looked at.
     world.now += EVERY;
-    world.look(&near_to_far[1..]);
+    world.begin_round(&near_to_far[1..]);
     world.asks("b");
     world.now += EVERY;
-    world.look(&near_to_far);
+    world.begin_round(&near_to_far);
     world.asks("a");
 }
 
@@ -153,16 +158,16 @@ fn node_that_fails_is_left_at_once_for_the_next_nearest_and_returned_to() {
 fn penalty_doubles_with_each_failure_in_a_row_and_counts_a_crowd_once() {
     let both = [("a", 1, ms(10)), ("b", 2, ms(50))];
     let mut world = World::of(&["a", "b"]);
-    world.look(&both);
+    world.begin_round(&both);
     let left_for = |world: &mut World| {
         for _ in 0..100 {
-            world.disappointed("a");
+            world.record_failure("a");
         }
         world.asks("b");
         let begun = world.now;
         loop {
-            world.look(&both);
-            if *world.atlas.current() == url("a") {
+            world.begin_round(&both);
+            if *world.selection.current() == url("a") {
                 return world.now - begun;
             }
             world.now += ms(100);
@@ -172,86 +177,86 @@ fn penalty_doubles_with_each_failure_in_a_row_and_counts_a_crowd_once() {
     let seconds: Vec<_> = times.iter().map(Duration::as_secs).collect();
     assert_eq!(seconds, [1, 2, 4, 8, 16, 32, 60, 60, 60]);
     // An answer as it should be, and all is forgotten.
-    world.atlas.pleased(&url("a"));
+    world.selection.record_success(&url("a"));
     assert_eq!(left_for(&mut world).as_secs(), 1);
 }
 
 #[test]
 fn when_nobody_is_fit_all_are_tried_and_the_first_to_answer_stays() {
     let mut world = World::of(&["a", "b", "c"]);
-    world.look(&[("a", 1, ms(1)), ("b", 2, ms(9)), ("c", 3, ms(20))]);
+    world.begin_round(&[("a", 1, ms(1)), ("b", 2, ms(9)), ("c", 3, ms(20))]);
     let mut asked = Vec::new();
     for _ in 0..3 {
-        let current = Arc::clone(world.atlas.current());
-        world.atlas.disappointed(&current, world.now, MIDDLE);
+        let current = Arc::clone(world.selection.current());
+        world.selection.record_failure(&current, world.now, MIDDLE);
         asked.push(current);
         world.now += ms(10);
     }
     assert_eq!(asked, [url("a"), url("b"), url("c")]);
     // The one whose time is over first.
     world.asks("a");
-    assert_eq!(world.atlas.promising(), 3);
+    assert_eq!(world.selection.reachable_count(), 3);
 }
 
 #[test]
 fn somebody_else_at_an_address_of_the_map_is_not_asked() {
     let mut world = World::of(&["given"]);
-    world.drawn(&map(&[(7, "told")]));
+    world.apply_map(&map(&[(7, "told")]));
     let given = ("given", 1, ms(80));
-    world.look(&[given, ("told", 8, ms(1))]);
+    world.begin_round(&[given, ("told", 8, ms(1))]);
     world.asks("given");
     // The right number in another cluster, and one that says of no cluster.
     for cluster in [Some(ClusterId(0xc2)), None] {
-        let stranger = seen(7, ms(1)).map(|seen| Sighting { cluster, ..seen });
-        world.atlas.probed(&url("told"), stranger);
-        world.atlas.looked(world.now, MIDDLE);
+        let stranger = seen(7, ms(1)).map(|seen| ProbeResult { cluster, ..seen });
+        world.selection.probed(&url("told"), stranger);
+        world.selection.end_round(world.now, MIDDLE);
         world.asks("given");
     }
-    // Nobody was ever there, so it has time.
+    // That address has never answered, so it is not probed again soon.
     let there = [given, ("told", 7, ms(1))];
-    assert_eq!(world.look(&there), [url("given")]);
-    world.now += EVERY * LOOKS_PER_MAP;
-    world.look(&there);
+    assert_eq!(world.begin_round(&there), [url("given")]);
+    world.now += EVERY * ROUNDS_PER_MAP;
+    world.begin_round(&there);
     world.asks("told");
-    // Whoever was given may be anybody: a balancer has several behind it.
-    world.look(&[("given", 3, ms(80)), ("told", 8, ms(1))]);
+    // A given address may answer as any node, since a balancer has several behind it.
+    world.begin_round(&[("given", 3, ms(80)), ("told", 8, ms(1))]);
     world.asks("given");
 }
 
 #[test]
 fn nobody_unknown_is_asked_however_bad_all_else_is() {
     let mut world = World::of(&["given", "other"]);
-    world.drawn(&map(&[(7, "told")]));
-    world.look(&[]);
+    world.apply_map(&map(&[(7, "told")]));
+    world.begin_round(&[]);
     for _ in 0..20 {
-        let current = Arc::clone(world.atlas.current());
+        let current = Arc::clone(world.selection.current());
         assert_ne!(current, url("told"));
-        world.atlas.disappointed(&current, world.now, MIDDLE);
+        world.selection.record_failure(&current, world.now, MIDDLE);
         world.now += ms(300);
-        world.look(&[("told", 8, ms(1))]);
+        world.begin_round(&[("told", 8, ms(1))]);
     }
-    // Once known it may be tried even when it was silent, until somebody else is found there.
-    world.now += EVERY * LOOKS_PER_MAP;
-    world.look(&[("told", 7, ms(1))]);
+    // A verified address may be tried even after it was silent, until a different node is found there.
+    world.now += EVERY * ROUNDS_PER_MAP;
+    world.begin_round(&[("told", 7, ms(1))]);
     world.asks("told");
-    world.look(&[]);
+    world.begin_round(&[]);
     world.asks("told");
-    world.look(&[("told", 8, ms(1))]);
-    assert_ne!(*world.atlas.current(), url("told"));
+    world.begin_round(&[("told", 8, ms(1))]);
+    assert_ne!(*world.selection.current(), url("told"));
     // The same if the map has another node there.
-    world.now += EVERY * LOOKS_PER_MAP;
-    world.look(&[("told", 7, ms(1))]);
+    world.now += EVERY * ROUNDS_PER_MAP;
+    world.begin_round(&[("told", 7, ms(1))]);
     world.asks("told");
-    world.drawn(&map(&[(9, "told")]));
-    assert_ne!(*world.atlas.current(), url("told"));
+    world.apply_map(&map(&[(9, "told")]));
+    assert_ne!(*world.selection.current(), url("told"));
 }
 
 #[test]
 fn replica_that_lost_its_primary_is_left_though_it_answers() {
     let mut world = World::of(&["given"]);
     let both = [("given", 1, ms(80)), ("told", 7, ms(1))];
-    world.drawn(&map(&[(1, "given"), (7, "told")]));
-    world.look(&both);
+    world.apply_map(&map(&[(1, "given"), (7, "told")]));
+    world.begin_round(&both);
     world.asks("told");
     let without = map(&[(1, "given")]);
     // One that does not lead does not know everybody.
@@ -259,50 +264,50 @@ fn replica_that_lost_its_primary_is_left_though_it_answers() {
         complete: false,
         ..without.clone()
     };
-    world.drawn(&told);
-    world.look(&both);
+    world.apply_map(&told);
+    world.begin_round(&both);
     world.asks("told");
-    world.drawn(&without);
-    world.look(&both);
+    world.apply_map(&without);
+    world.begin_round(&both);
     world.asks("given");
     assert_eq!(
-        world.atlas.map_from(),
+        world.selection.map_from(),
         Some(url("given")),
         "to see it come back"
     );
-    world.drawn(&map(&[(1, "given"), (7, "told")]));
-    world.look(&both);
+    world.apply_map(&map(&[(1, "given"), (7, "told")]));
+    world.begin_round(&both);
     world.asks("told");
 }
 
 #[test]
-fn looks_are_few_and_so_is_what_each_asks() {
+fn rounds_and_their_probes_are_bounded() {
     let names: Vec<_> = (0..30).map(|number| format!("node-{number}")).collect();
     let nodes: Vec<_> = (0..30).zip(names.iter().map(String::as_str)).collect();
     let found = nodes.iter().map(|(n, name)| (*name, *n, ms(10 + 3 * n)));
     let found: Vec<_> = found.collect();
     let mut world = World::of(&["node-29"]);
-    world.drawn(&map(&nodes));
+    world.apply_map(&map(&nodes));
     let mut probed = std::collections::BTreeSet::new();
     let mut maps = 0;
     for _ in 0..12 {
-        assert!(world.atlas.look_if_due(world.now));
-        if world.atlas.map_from().is_some() {
+        assert!(world.selection.begin_round_if_due(world.now));
+        if world.selection.map_from().is_some() {
             maps += 1;
-            world.drawn(&map(&nodes));
+            world.apply_map(&map(&nodes));
         }
-        let probes = world.atlas.probes(world.now);
+        let probes = world.selection.probes(world.now);
         assert!(probes.len() <= PROBES_MAX, "{probes:?}");
         for url in &probes {
             let (_, node, far) = found
                 .iter()
                 .find(|one| super::tests::url(one.0) == *url)
                 .expect("one of them");
-            world.atlas.probed(url, seen(*node, *far));
+            world.selection.probed(url, seen(*node, *far));
         }
         probed.extend(probes);
-        world.atlas.looked(world.now, MIDDLE);
-        assert!(!world.atlas.look_if_due(world.now + EVERY / 2));
+        world.selection.end_round(world.now, MIDDLE);
+        assert!(!world.selection.begin_round_if_due(world.now + EVERY / 2));
         world.now += EVERY;
     }
     assert_eq!(maps, 2);
@@ -315,13 +320,13 @@ fn churn_of_addresses_is_forgotten_and_those_given_are_not() {
     let mut world = World::of(&["given"]);
     for generation in 0..100 {
         let name = format!("pod-{generation}");
-        world.drawn(&map(&[(1, "given"), (1000 + generation, &name)]));
-        world.look(&[("given", 1, ms(5))]);
+        world.apply_map(&map(&[(1, "given"), (1000 + generation, &name)]));
+        world.begin_round(&[("given", 1, ms(5))]);
     }
-    assert!(world.atlas.places().len() <= PLACES_MAX);
+    assert!(world.selection.candidates().len() <= CANDIDATES_MAX);
     let newest = world
-        .atlas
-        .places()
+        .selection
+        .candidates()
         .last()
         .map(|place| Arc::clone(&place.url));
     assert_eq!(newest, Some(url("pod-99")));
@@ -330,12 +335,12 @@ fn churn_of_addresses_is_forgotten_and_those_given_are_not() {
 
 #[test]
 fn jitter_stays_within_a_quarter() {
-    for (dice, expected) in [
+    for (jitter, expected) in [
         (0.0, ms(750)),
         (0.5, ms(1000)),
         (1.0, ms(1250)),
         (7.0, ms(1250)),
     ] {
-        assert_eq!(jittered(ms(1000), dice), expected);
+        assert_eq!(jittered(ms(1000), jitter), expected);
     }
 }

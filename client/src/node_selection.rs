@@ -1,0 +1,401 @@
+//! Decides which node to ask. This module uses no network and no clock; `discovery` reports what it finds here.
+//!
+//! A node is *fit* if it answered its last probe, the leader lists it, and it has not just failed. A node that the user gave is
+//! fit before its first probe. The client asks the fit node with the shortest smoothed round trip.
+//!
+//! - A node that fails is avoided at once, for a time that doubles with each failure in a row. After that it competes again as
+//!   soon as it answers.
+//! - A healthy node is left only for one that is clearly nearer, so two nodes at the same distance do not alternate.
+//! - A *round* of discovery is due at regular times, and when an avoided node may be tried again. It probes a bounded number of
+//!   nodes: the current one, the nearest, and the others in rotation. An address that has never answered is probed once per map.
+//!
+//! An address on the cluster's map may be valid only in another network. The client sends a request there only after a probe has
+//! confirmed the node and its cluster, and stops as soon as a probe finds a different one.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use tidemark_protocol::cluster::ClusterMap;
+use tidemark_protocol::node::Role;
+use tidemark_protocol::{ClusterId, NodeId, Region};
+use tokio::time::Instant;
+
+/// The number of candidates at most. The given nodes are kept, and then the first ones on the map.
+const CANDIDATES_MAX: usize = 64;
+/// The number of nodes that one round probes, at most.
+const PROBES_MAX: usize = 8;
+/// This many of the probes go to the best nodes.
+const NEAREST_PROBED: usize = 3;
+/// A new measurement counts for a third, so a longer route takes effect in about the third round.
+const SMOOTHING: u32 = 3;
+/// A node is left for one whose round trip is shorter by this part, and by this time.
+const NEARER_PART: u32 = 5;
+const NEARER_BY: Duration = Duration::from_millis(1);
+/// The rounds from one map to the next. While a node is missing from the map, every round fetches it.
+const ROUNDS_PER_MAP: u32 = 6;
+/// A failed node is avoided for this fraction of the time between rounds. That doubles, up to `PENALTY_MAX_ROUNDS` rounds.
+const FIRST_PENALTY_PART: u32 = 10;
+const PENALTY_MAX_ROUNDS: u32 = 6;
+/// Two rounds are at least this fraction of the usual time apart.
+const CLOSEST_ROUNDS_PART: u32 = 20;
+
+/// Base URL of a node, as it is asked.
+pub(crate) type NodeUrl = Arc<str>;
+
+/// The nodes of a cluster as a client sees them.
+#[derive(Debug)]
+pub(crate) struct NodeSelection {
+    /// The time between two rounds.
+    every: Duration,
+    /// There is at least one candidate. The given ones come first.
+    candidates: Vec<Candidate>,
+    /// Index of the one to ask.
+    current: usize,
+    cluster: Option<ClusterId>,
+    /// When the newest round began.
+    round_began: Option<Instant>,
+    round_due: Option<Instant>,
+    rounds_until_map: u32,
+}
+
+/// An address, and what is known of the node there.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub(crate) struct Candidate {
+    pub(crate) url: NodeUrl,
+    /// Whether the user gave this address. Otherwise it comes from the map.
+    pub(crate) given: bool,
+    /// The node at this address, according to the map or else to the node itself.
+    pub(crate) node: Option<NodeId>,
+    pub(crate) region: Option<Region>,
+    pub(crate) role: Option<Role>,
+    /// The smoothed round trip. It is `None` if the address never answered, or a different node did.
+    pub(crate) round_trip: Option<Duration>,
+    /// Whether the node answered its last probe. For a given node, this starts as true.
+    pub(crate) answers: bool,
+    /// Whether the leader has it on its map: a replica that lost its primary goes stale.
+    pub(crate) listed: bool,
+    probed: Option<Instant>,
+    failures: u32,
+    avoid_until: Option<Instant>,
+}
+
+/// What a probe found.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub(crate) struct ProbeResult {
+    pub(crate) node: Option<NodeId>,
+    pub(crate) region: Option<Region>,
+    pub(crate) role: Option<Role>,
+    pub(crate) cluster: Option<ClusterId>,
+    pub(crate) round_trip: Duration,
+}
+
+impl Candidate {
+    fn new(url: NodeUrl, given: bool) -> Self {
+        Self {
+            url,
+            given,
+            node: None,
+            region: None,
+            role: None,
+            round_trip: None,
+            answers: given,
+            listed: true,
+            probed: None,
+            failures: 0,
+            avoid_until: None,
+        }
+    }
+
+    fn is_avoided(&self, now: Instant) -> bool {
+        self.avoid_until.is_some_and(|until| now < until)
+    }
+
+    /// Whether it was given, or is known to be the node that the map says it is.
+    fn is_known(&self) -> bool {
+        self.given || self.round_trip.is_some()
+    }
+
+    pub(crate) fn is_fit(&self, now: Instant) -> bool {
+        self.answers && self.listed && !self.is_avoided(now)
+    }
+
+    /// Whether this address from the map has never answered, and was probed recently.
+    fn seems_wrong(&self, now: Instant, pause: Duration) -> bool {
+        let never = !self.given && self.round_trip.is_none();
+        never && self.probed.is_some_and(|probed| now < probed + pause)
+    }
+
+    /// Ranks the node; lower is better. Fit nodes come first, then those that may soon be fit again. Near comes before far, and
+    /// far before unknown.
+    fn rank(&self, now: Instant) -> impl Ord + use<> {
+        let left = self.avoid_until.filter(|until| now < *until);
+        let far = self.round_trip.unwrap_or(Duration::MAX);
+        (!self.answers, left, !self.listed, far)
+    }
+}
+
+impl NodeSelection {
+    /// Starts with only the given nodes. The first round is due at once.
+    pub(crate) fn new(given: impl IntoIterator<Item = NodeUrl>, every: Duration) -> Self {
+        let candidates: Vec<_> = given
+            .into_iter()
+            .map(|url| Candidate::new(url, true))
+            .collect();
+        assert!(!candidates.is_empty(), "no node was given");
+        Self {
+            every,
+            candidates,
+            current: 0,
+            cluster: None,
+            round_began: None,
+            round_due: None,
+            rounds_until_map: 0,
+        }
+    }
+
+    pub(crate) fn candidates(&self) -> &[Candidate] {
+        &self.candidates
+    }
+
+    /// The node to ask now.
+    pub(crate) fn current(&self) -> &NodeUrl {
+        &self.candidates[self.current].url
+    }
+
+    /// Counts the nodes that answered their last probe, but returns at least one.
+    pub(crate) fn reachable_count(&self) -> usize {
+        let reachable_count = self.candidates.iter().filter(|candidate| candidate.answers);
+        reachable_count.count().max(1)
+    }
+
+    /// Records that a node answered a request.
+    pub(crate) fn record_success(&mut self, url: &NodeUrl) {
+        if let Some(candidate) = self.candidate(url)
+            && candidate.failures > 0
+        {
+            candidate.failures = 0;
+            candidate.avoid_until = None;
+        }
+    }
+
+    /// Records that a node failed, and avoids it for a time. `jitter` is from 0 to 1.
+    pub(crate) fn record_failure(&mut self, url: &NodeUrl, now: Instant, jitter: f64) {
+        let every = self.every;
+        let Some(candidate) = self.candidate(url) else {
+            return;
+        };
+        // Concurrent requests fail together, and count as one failure.
+        if !candidate.is_avoided(now) {
+            let doubled = (every / FIRST_PENALTY_PART)
+                .saturating_mul(1_u32.checked_shl(candidate.failures).unwrap_or(u32::MAX));
+            let penalty = jittered(doubled.min(every * PENALTY_MAX_ROUNDS), jitter);
+            candidate.failures += 1;
+            let until = now + penalty;
+            candidate.avoid_until = Some(until);
+            self.round_due = self.round_due.map(|due| due.min(until));
+        }
+        if self.current() == url {
+            self.current = self.best(now).unwrap_or(self.current);
+        }
+    }
+
+    /// Begins a round if one is due.
+    pub(crate) fn begin_round_if_due(&mut self, now: Instant) -> bool {
+        let due = self.round_due.is_none_or(|due| due <= now);
+        let close = self
+            .round_began
+            .is_some_and(|round_began| now < round_began + self.every / CLOSEST_ROUNDS_PART);
+        let begins = due && !close;
+        if begins {
+            self.begin_round(now);
+        }
+        begins
+    }
+
+    /// Begins a round.
+    pub(crate) fn begin_round(&mut self, now: Instant) {
+        self.round_began = Some(now);
+        self.rounds_until_map = self.rounds_until_map.saturating_sub(1);
+    }
+
+    /// Returns the node to ask for the map, if this round fetches it.
+    pub(crate) fn map_from(&self) -> Option<NodeUrl> {
+        let missing = self.candidates.iter().any(|candidate| !candidate.listed);
+        (self.rounds_until_map == 0 || missing).then(|| Arc::clone(self.current()))
+    }
+
+    /// Whether a round began after `moment`.
+    pub(crate) fn round_began_after(&self, moment: Instant) -> bool {
+        self.round_began
+            .is_some_and(|round_began| round_began > moment)
+    }
+
+    /// Returns the nodes to probe in this round, the current one first.
+    pub(crate) fn probes(&mut self, now: Instant) -> Vec<NodeUrl> {
+        let pause = self.every * ROUNDS_PER_MAP;
+        let order =
+            (0..self.candidates.len()).filter(|at| !self.candidates[*at].seems_wrong(now, pause));
+        let mut order: Vec<usize> = order.collect();
+        order.sort_by_key(|at| (*at != self.current, self.candidates[*at].rank(now)));
+        let (first, rest) = order.split_at(order.len().min(NEAREST_PROBED));
+        let mut rest = rest.to_vec();
+        rest.sort_by_key(|at| self.candidates[*at].probed);
+        let chosen = first.iter().copied().chain(rest).take(PROBES_MAX);
+        let chosen: Vec<usize> = chosen.collect();
+        let probed = chosen.into_iter().map(|at| {
+            let candidate = &mut self.candidates[at];
+            candidate.probed = Some(now);
+            Arc::clone(&candidate.url)
+        });
+        probed.collect()
+    }
+
+    /// Adds the nodes of a map. `url_of` returns the base URL of a node that may be asked. Returns whether a node is new.
+    pub(crate) fn apply_map(
+        &mut self,
+        map: &ClusterMap,
+        url_of: impl Fn(&str) -> Option<NodeUrl>,
+    ) -> bool {
+        self.cluster = map.cluster.or(self.cluster);
+        self.rounds_until_map = ROUNDS_PER_MAP;
+        let mut news = false;
+        for known in &map.nodes {
+            let Some(url) = known.url.as_deref().and_then(&url_of) else {
+                continue;
+            };
+            let candidate = match self
+                .candidates
+                .iter()
+                .position(|candidate| candidate.url == url)
+            {
+                Some(at) => &mut self.candidates[at],
+                None => {
+                    self.make_room(map);
+                    if self.candidates.len() >= CANDIDATES_MAX {
+                        continue;
+                    }
+                    self.candidates.push(Candidate::new(url, false));
+                    news = true;
+                    self.candidates.last_mut().expect("just pushed")
+                }
+            };
+            if !candidate.given && candidate.node.is_some_and(|was| was != known.node) {
+                // Another node has taken the address over.
+                *candidate = Candidate::new(Arc::clone(&candidate.url), false);
+                news = true;
+            }
+            candidate.node = Some(known.node);
+            candidate.region = Some(known.region.clone());
+            candidate.role = Some(known.role);
+        }
+        // Only the leader knows all nodes.
+        if map.complete {
+            for candidate in &mut self.candidates {
+                let is_it = |node: NodeId| map.nodes.iter().any(|known| known.node == node);
+                candidate.listed = candidate.node.is_none_or(is_it);
+            }
+        }
+        self.leave_unverified();
+        news
+    }
+
+    /// Returns to the first given node if the current address is no longer verified.
+    fn leave_unverified(&mut self) {
+        if !self.candidates[self.current].is_known() {
+            self.current = 0;
+        }
+    }
+
+    /// If there are too many candidates, forgets one that does not answer and is not on the map.
+    fn make_room(&mut self, map: &ClusterMap) {
+        if self.candidates.len() < CANDIDATES_MAX {
+            return;
+        }
+        let on_map = |node: NodeId| map.nodes.iter().any(|known| known.node == node);
+        let gone = self.candidates.iter().position(|candidate| {
+            !candidate.given && !candidate.answers && !candidate.node.is_some_and(on_map)
+        });
+        if let Some(at) = gone
+            && at != self.current
+        {
+            self.candidates.remove(at);
+            self.current -= usize::from(at < self.current);
+        }
+    }
+
+    /// Records the result of a probe. `None` means that it failed.
+    pub(crate) fn probed(&mut self, url: &NodeUrl, result: Option<ProbeResult>) {
+        let cluster = self.cluster;
+        let Some(candidate) = self.candidate(url) else {
+            return;
+        };
+        let is_it = |seen: &ProbeResult| {
+            candidate.given
+                || (seen.node == candidate.node && cluster.is_some() && seen.cluster == cluster)
+        };
+        let seen = match result {
+            Some(seen) if is_it(&seen) => seen,
+            stranger => {
+                candidate.answers = false;
+                if stranger.is_some() {
+                    candidate.round_trip = None;
+                    self.leave_unverified();
+                }
+                return;
+            }
+        };
+        candidate.answers = true;
+        candidate.node = seen.node.or(candidate.node);
+        candidate.region = seen.region.or(candidate.region.take());
+        candidate.role = seen.role.or(candidate.role);
+        candidate.round_trip = Some(match candidate.round_trip {
+            None => seen.round_trip,
+            Some(before) => (before * (SMOOTHING - 1) + seen.round_trip) / SMOOTHING,
+        });
+    }
+
+    /// Ends a round: selects the best node, and schedules the next round. `jitter` is from 0 to 1.
+    pub(crate) fn end_round(&mut self, now: Instant, jitter: f64) {
+        let next = now + jittered(self.every, jitter);
+        let back = self
+            .candidates
+            .iter()
+            .filter_map(|candidate| candidate.avoid_until);
+        let back = back.filter(|until| now < *until).min();
+        self.round_due = Some(back.map_or(next, |back| back.min(next)));
+        let Some(best) = self.best(now) else {
+            return;
+        };
+        let (held, found) = (&self.candidates[self.current], &self.candidates[best]);
+        if !found.is_fit(now) {
+            return;
+        }
+        let far = held.round_trip.unwrap_or(Duration::MAX);
+        let near = found.round_trip.unwrap_or(Duration::MAX);
+        if !held.is_fit(now)
+            || (near.saturating_add(NEARER_BY) <= far && near <= far - far / NEARER_PART)
+        {
+            self.current = best;
+        }
+    }
+
+    /// Index of the node that would be best to ask.
+    fn best(&self, now: Instant) -> Option<usize> {
+        let known = (0..self.candidates.len()).filter(|at| self.candidates[*at].is_known());
+        known.min_by_key(|at| self.candidates[*at].rank(now))
+    }
+
+    fn candidate(&mut self, url: &NodeUrl) -> Option<&mut Candidate> {
+        self.candidates
+            .iter_mut()
+            .find(|candidate| candidate.url == *url)
+    }
+}
+
+/// Three quarters of `time` to five quarters.
+fn jittered(time: Duration, jitter: f64) -> Duration {
+    time.mul_f64(0.75 + jitter.clamp(0.0, 1.0) / 2.0)
+}
+
+#[cfg(test)]
+mod tests;
