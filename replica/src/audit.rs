@@ -25,7 +25,7 @@ use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 
 use crate::copy::{Command, DatabaseCopy, OpenCopy, old_pages};
-use crate::metrics::AuditAge;
+use crate::metrics::Age;
 use crate::state::ReplicaState;
 use crate::status::Condition;
 
@@ -53,7 +53,7 @@ enum Finding {
 }
 
 /// Audits the copies until the node stops.
-pub(crate) async fn audit(state: Arc<ReplicaState>, age: Arc<AuditAge>, stop: CancellationToken) {
+pub(crate) async fn audit(state: Arc<ReplicaState>, age: Arc<Age>, stop: CancellationToken) {
     let mut auditor = Auditor::default();
     while let Some(()) = stop
         .run_until_cancelled(auditor.run_round(&state, &age))
@@ -67,7 +67,7 @@ struct Auditor(HashMap<DatabaseId, Instant>);
 
 impl Auditor {
     /// Audits every copy that is due, the oldest first, and then pauses.
-    async fn run_round(&mut self, state: &ReplicaState, age: &AuditAge) {
+    async fn run_round(&mut self, state: &ReplicaState, age: &Age) {
         let now = Instant::now();
         let copies = state.copies();
         let known = std::mem::take(&mut self.0);
@@ -124,7 +124,7 @@ impl Auditor {
         }
     }
 
-    fn report_age(&self, age: &AuditAge) {
+    fn report_age(&self, age: &Age) {
         age.set(self.0.values().min().copied().unwrap_or_else(Instant::now));
     }
 }
@@ -148,22 +148,17 @@ async fn audit_open(state: &ReplicaState, copy: &Arc<DatabaseCopy>) -> Result<Fi
     let Some(snapshot) = taken else {
         return Ok(Finding::None);
     };
-    let mut scan = Some(Scan::of(snapshot?, open));
-    let slice_wait = {
-        let pages = scan.as_ref().map_or(0, |scan| scan.snapshot.page_count());
-        slice_wait(pages, state.config.audit_rate)
-    };
-    let unsound = loop {
-        let Some(mut now) = scan.take() else {
-            return Ok(Finding::None); // the thread panicked
-        };
+    let mut scan = Scan::of(snapshot?, open);
+    let slice_wait = slice_wait(scan.snapshot.page_count(), state.config.audit_rate);
+    loop {
         let read = state.on_thread(move || {
-            let read = now.slice();
-            (now, read)
+            let read = scan.slice();
+            (scan, read)
         });
-        let Some((now, read)) = read.await else {
+        let Some((returned, read)) = read.await else {
             return Ok(Finding::None);
         };
+        scan = returned;
         let pages = u64::from(read?);
         state
             .metrics()
@@ -171,22 +166,21 @@ async fn audit_open(state: &ReplicaState, copy: &Arc<DatabaseCopy>) -> Result<Fi
             .inc_by(pages * PAGE_SIZE as u64);
         let is_there = copy
             .peek()
-            .is_some_and(|open| Arc::ptr_eq(&open, &now.open));
+            .is_some_and(|open| Arc::ptr_eq(&open, &scan.open));
         if !is_there {
             return Ok(Finding::None);
         }
         if pages == 0 {
-            break now;
+            break;
         }
-        scan = Some(now);
         tokio::time::sleep(slice_wait).await;
-    };
-    let (position, computed) = (unsound.snapshot.position(), unsound.sum);
+    }
+    let (position, computed) = (scan.snapshot.position(), scan.sum);
     if computed == position.checksum {
         return Ok(Finding::Intact);
     }
     copy.send(Command::ChecksumMismatch(Arc::downgrade(
-        &unsound.open.database,
+        &scan.open.database,
     )));
     Ok(Finding::ChecksumMismatch { position, computed })
 }

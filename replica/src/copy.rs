@@ -79,7 +79,7 @@ impl Borrow<Database> for OpenCopy {
     }
 }
 
-/// Resolves when nobody holds an [`OpenCopy`] any more.
+/// Resolves when the last holder of an [`OpenCopy`] has dropped it.
 pub(crate) type Released = mpsc::Receiver<Infallible>;
 
 /// A command for the applier.

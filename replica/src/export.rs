@@ -56,7 +56,13 @@ pub(crate) async fn export(
     let of_read = |error| match error {
         ReadError::Deadline => late(),
         error @ ReadError::Sql(_) => Failure::new(FailureKind::Sql, error.to_string()),
-        error => Failure::new(FailureKind::Damaged, error.to_string()),
+        error @ (ReadError::NotReadOnly { .. }
+        | ReadError::Answer(_)
+        | ReadError::Budget { .. }
+        | ReadError::Busy { .. }
+        | ReadError::Damaged { .. }
+        | ReadError::Storage(_)
+        | _) => Failure::new(FailureKind::Damaged, error.to_string()),
     };
     let position = exported.map_err(|error| export_failure(error, of_read))?;
     Ok(Exported {

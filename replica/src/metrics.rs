@@ -3,12 +3,11 @@
 //! Labels are of bounded cardinality: reasons and outcomes are fixed words, and only the first
 //! [`METERED_DATABASES_MAX`] databases that are here get a gauge of their own.
 
-mod audit_age;
+mod age;
 
 use std::collections::HashMap;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU64, Ordering};
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use parking_lot::Mutex;
 use prometheus_client::collector::Collector;
@@ -21,25 +20,10 @@ use prometheus_client::registry::Registry;
 use tidemark_protocol::{DatabaseId, Position};
 use tokio::sync::Semaphore;
 
-pub(crate) use self::audit_age::AuditAge;
+pub(crate) use self::age::Age;
 
 /// Databases with an `applied_seq` gauge of their own.
 pub(crate) const METERED_DATABASES_MAX: usize = 64;
-
-/// Words of labels that are shown from the start, at zero: a rate needs something to start from.
-const LABELS: [(&str, &[&str]); 4] = [
-    (
-        RESYNCS,
-        &["base", "diverged", "damaged", "source", "failed"],
-    ),
-    (DISCONNECTS, &["connect", "closed", "silent", "redirect"]),
-    (WAITS, &["met", "missed", "hopeless"]),
-    (FORWARDS, &["write", "contract", "behind"]),
-];
-const RESYNCS: &str = "resyncs";
-const DISCONNECTS: &str = "disconnects";
-const WAITS: &str = "waits";
-const FORWARDS: &str = "forwards";
 
 type Label = [(&'static str, &'static str); 1];
 type DatabaseLabel = [(&'static str, String); 1];
@@ -90,124 +74,57 @@ impl Metrics {
     /// Registers everything.
     pub(crate) fn register(&self, registry: &mut Registry) {
         let registry = registry.sub_registry_with_prefix("tidemark_replica");
-        let Self {
-            applied_transactions,
-            applied_batches,
-            databases,
-            old_terms,
-            reads,
-            resync_pages_received,
-            resync_pages_kept,
-            storage_failures,
-            sleeps,
-            wakes,
-            audits,
-            audited_bytes,
-            audit_violations,
-            resyncs,
-            disconnects,
-            waits,
-            wait_seconds: WaitSeconds(wait_seconds),
-            forwards,
-            metered,
-        } = self;
-        let mut add = |name: &str, help: &str, counter: &Counter| {
+        #[rustfmt::skip]
+        let counters = [
+            ("applied_transactions", &self.applied_transactions, "Transactions applied"),
+            ("applied_batches", &self.applied_batches, "WAL transactions they were merged into"),
+            ("old_terms", &self.old_terms, "Messages refused because their term is old"),
+            ("reads", &self.reads, "Requests answered from this node's copies"),
+            ("resync_pages_received", &self.resync_pages_received, "Pages received to resynchronise"),
+            ("resync_pages_kept", &self.resync_pages_kept, "Pages kept when resynchronising"),
+            ("sleeps", &self.sleeps, "Databases closed because nobody used them"),
+            ("wakes", &self.wakes, "Databases opened again because somebody did"),
+            ("audits", &self.audits, "Copies read again and found to be what their position says"),
+            ("audited_bytes", &self.audited_bytes, "Bytes read for that"),
+            ("audit_violations", &self.audit_violations, "Copies read again and found to be something else"),
+            ("storage_failures", &self.storage_failures, "Failures of a database's files"),
+        ];
+        for (name, counter, help) in counters {
             registry.register(name, help, counter.clone());
+        }
+        // These values of the labels are shown from the start, at zero, because a rate needs something to start from.
+        let mut add = |name: &str,
+                       family: &Family<Label, Counter>,
+                       label: &'static str,
+                       values: &[&'static str],
+                       help: &str| {
+            for value in values {
+                let _ = family.get_or_create(&[(label, *value)]);
+            }
+            registry.register(name, help, family.clone());
         };
-        add(
-            "applied_transactions",
-            "Transactions applied",
-            applied_transactions,
-        );
-        add(
-            "applied_batches",
-            "WAL transactions they were merged into",
-            applied_batches,
-        );
-        add(
-            "old_terms",
-            "Messages refused because their term is old",
-            old_terms,
-        );
-        add("reads", "Requests answered from this node's copies", reads);
-        add(
-            "resync_pages_received",
-            "Pages received to resynchronise",
-            resync_pages_received,
-        );
-        add(
-            "resync_pages_kept",
-            "Pages kept when resynchronising",
-            resync_pages_kept,
-        );
-        add(
-            "sleeps",
-            "Databases closed because nobody used them",
-            sleeps,
-        );
-        add(
-            "wakes",
-            "Databases opened again because somebody did",
-            wakes,
-        );
-        add(
-            "audits",
-            "Copies read again and found to be what their position says",
-            audits,
-        );
-        add("audited_bytes", "Bytes read for that", audited_bytes);
-        add(
-            "audit_violations",
-            "Copies read again and found to be something else",
-            audit_violations,
-        );
-        add(
-            "storage_failures",
-            "Failures of a database's files",
-            storage_failures,
-        );
-        let mut add =
-            |name: &str, label: &'static str, help: &str, family: &Family<Label, Counter>| {
-                let known = LABELS.iter().filter(|(of, _)| *of == name);
-                for word in known.flat_map(|(_, words)| *words) {
-                    let _ = family.get_or_create(&[(label, *word)]);
-                }
-                registry.register(name, help, family.clone());
-            };
-        add(
-            RESYNCS,
-            "reason",
-            "Databases that had to be resynchronised, by reason",
-            resyncs,
-        );
-        add(
-            DISCONNECTS,
-            "reason",
-            "Connections to the source lost or not made, by reason",
-            disconnects,
-        );
-        add(
-            WAITS,
-            "outcome",
-            "Requests that waited for a bookmark, by outcome",
-            waits,
-        );
-        add(
-            FORWARDS,
-            "reason",
-            "Requests handed to the primary, by reason",
-            forwards,
-        );
+        let help = "Databases that had to be resynchronised, by reason";
+        let values = ["base", "diverged", "damaged", "source", "failed"];
+        add("resyncs", &self.resyncs, "reason", &values, help);
+        let help = "Connections to the source lost or not made, by reason";
+        let values = ["connect", "closed", "silent", "redirect"];
+        add("disconnects", &self.disconnects, "reason", &values, help);
+        let help = "Requests that waited for a bookmark, by outcome";
+        let values = ["met", "missed", "hopeless"];
+        add("waits", &self.waits, "outcome", &values, help);
+        let help = "Requests handed to the primary, by reason";
+        let values = ["write", "contract", "behind"];
+        add("forwards", &self.forwards, "reason", &values, help);
         registry.register(
             "wait_duration_seconds",
             "Time that requests waited for a bookmark, whatever the outcome",
-            wait_seconds.clone(),
+            self.wait_seconds.0.clone(),
         );
-        registry.register("databases", "Databases held", databases.clone());
+        registry.register("databases", "Databases held", self.databases.clone());
         registry.register(
             "applied_seq",
             "Sequence number that readers see, of the first databases",
-            metered.applied_seq.clone(),
+            self.metered.applied_seq.clone(),
         );
     }
 
@@ -274,43 +191,11 @@ impl Drop for DatabaseMeter {
     }
 }
 
-/// When the source's last heartbeat came.
-#[derive(Debug)]
-pub(crate) struct HeartbeatAge {
-    started: Instant,
-    /// Milliseconds after `started`.
-    heard_ms: AtomicU64,
-}
-
-impl HeartbeatAge {
-    pub(crate) fn new() -> Self {
-        Self {
-            started: Instant::now(),
-            heard_ms: AtomicU64::new(0),
-        }
-    }
-
-    /// A heartbeat came.
-    pub(crate) fn heard(&self) {
-        self.heard_ms.store(self.elapsed_ms(), Ordering::Relaxed);
-    }
-
-    /// Milliseconds since the last heartbeat, or since the start if none came.
-    pub(crate) fn age_ms(&self) -> u64 {
-        self.elapsed_ms()
-            .saturating_sub(self.heard_ms.load(Ordering::Relaxed))
-    }
-
-    fn elapsed_ms(&self) -> u64 {
-        u64::try_from(self.started.elapsed().as_millis()).unwrap_or(u64::MAX)
-    }
-}
-
 /// Collects the gauges that are measured at a scrape.
 #[derive(Debug)]
 pub(crate) struct ScrapeCollector {
-    pub(crate) heartbeat: Arc<HeartbeatAge>,
-    pub(crate) audit: Arc<AuditAge>,
+    pub(crate) heartbeat: Arc<Age>,
+    pub(crate) audit: Arc<Age>,
     /// Its permits are the bytes that may still queue.
     pub(crate) queue: Arc<Semaphore>,
     pub(crate) queue_bytes_max: usize,
@@ -325,12 +210,12 @@ impl Collector for ScrapeCollector {
         gauge(
             "tidemark_replica_heartbeat_age_seconds",
             "Time since the source's last heartbeat",
-            self.heartbeat.age_ms() as f64 / 1e3,
+            self.heartbeat.get().as_millis() as f64 / 1e3,
         )?;
         gauge(
             "tidemark_replica_audit_age_seconds",
             "Seconds since the copy was audited that was audited longest ago",
-            self.audit.seconds() as f64,
+            self.audit.get().as_secs() as f64,
         )?;
         let queued = self
             .queue_bytes_max

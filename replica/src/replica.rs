@@ -23,7 +23,7 @@ use crate::cluster_file::ClusterFile;
 use crate::config::ReplicaConfig;
 use crate::copy::Command;
 use crate::freshness::FreshnessProbes;
-use crate::metrics::{AuditAge, HeartbeatAge, Metrics, ScrapeCollector};
+use crate::metrics::{Age, Metrics, ScrapeCollector};
 use crate::recovery_metrics::RecoveryCollector;
 use crate::resources::Resources;
 use crate::sources::Sources;
@@ -107,8 +107,8 @@ impl Replica {
                 source,
             })?;
 
-        let heartbeat = Arc::new(HeartbeatAge::new());
-        let age = Arc::new(AuditAge::new());
+        let heartbeat = Arc::new(Age::new());
+        let age = Arc::new(Age::new());
         let resources = Arc::new(Resources {
             directory: databases,
             options: config.engine.clone(),
@@ -150,23 +150,12 @@ impl Replica {
             state: Arc::clone(&state),
             stop: CancellationToken::new(),
         });
-        let stop = replica.stop.clone();
-        replica.spawn(
-            "follow the catalogue",
-            keep_catalogue(Arc::clone(&state), stop.clone()),
-        );
-        replica.spawn(
-            "close idle databases",
-            close_idle(Arc::clone(&state), stop.clone()),
-        );
-        replica.spawn(
-            "check the copies",
-            audit(Arc::clone(&state), age, stop.clone()),
-        );
-        replica.spawn(
-            "follow the leader",
-            StreamClient::new(state, environment).run(stop),
-        );
+        let (shared, stop) = (|| Arc::clone(&state), || replica.stop.clone());
+        replica.spawn("follow the catalogue", keep_catalogue(shared(), stop()));
+        replica.spawn("close idle databases", close_idle(shared(), stop()));
+        replica.spawn("check the copies", audit(shared(), age, stop()));
+        let client = StreamClient::new(shared(), environment);
+        replica.spawn("follow the leader", client.run(stop()));
         Ok(replica)
     }
 

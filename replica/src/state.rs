@@ -19,7 +19,7 @@ use tokio::time::Instant;
 use crate::cluster_file::ClusterFile;
 use crate::config::ReplicaConfig;
 use crate::copy::{Command, DatabaseCopy};
-use crate::metrics::{HeartbeatAge, Metrics};
+use crate::metrics::{Age, Metrics};
 use crate::outbox::Outbox;
 use crate::resources::Resources;
 use crate::sources::Sources;
@@ -38,7 +38,7 @@ pub(crate) struct ReplicaState {
     pub(crate) resources: Arc<Resources>,
     pub(crate) cluster_file: ClusterFile,
     pub(crate) terms: TermFile,
-    pub(crate) heartbeat: Arc<HeartbeatAge>,
+    pub(crate) heartbeat: Arc<Age>,
     /// The database that lists all others.
     pub(crate) catalogue_copy: Arc<DatabaseCopy>,
     copies: RwLock<Copies>,
@@ -63,7 +63,7 @@ impl ReplicaState {
         resources: Arc<Resources>,
         cluster_file: ClusterFile,
         terms: TermFile,
-        heartbeat: Arc<HeartbeatAge>,
+        heartbeat: Arc<Age>,
     ) -> Self {
         let catalogue_copy = DatabaseCopy::new(
             DatabaseId::CATALOGUE,

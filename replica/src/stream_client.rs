@@ -32,7 +32,7 @@ use tidemark_host::{Backoff, Environment};
 use tidemark_protocol::{DatabaseId, PAGE_SIZE, Term};
 use tidemark_replication::stream::{self, CLOSE_LACKS, SourceMessage};
 use tokio::sync::{OwnedSemaphorePermit, watch};
-use tokio::time::timeout;
+use tokio::time::{Instant, timeout};
 use tokio_tungstenite::WebSocketStream;
 use tokio_tungstenite::tungstenite::{self, Message};
 use tokio_util::sync::CancellationToken;
@@ -184,7 +184,7 @@ impl StreamClient {
         self.connections += 1;
         let outbox = Arc::new(Outbox::new(self.connections));
         self.state.sources.follow(&source);
-        self.state.heartbeat.heard();
+        self.state.heartbeat.set(Instant::now());
         self.state.connected(&outbox, region);
         if asks {
             self.state.resources.probes.begin(&outbox);
@@ -316,7 +316,7 @@ impl StreamClient {
             SourceMessage::Dropped { database } => self.deliver(database, Command::Dropped),
             SourceMessage::Heartbeat { stamp, term } => {
                 observe_term(&self.state, term).await?;
-                self.state.heartbeat.heard();
+                self.state.heartbeat.set(Instant::now());
                 outbox.echo(stamp);
                 backoff.reset(); // the connection works
             }

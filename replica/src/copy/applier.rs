@@ -156,43 +156,44 @@ impl Applier {
         if self.ended {
             return;
         }
-        match work {
+        let command = match work {
+            Work::Command(command) => command,
             Work::Transactions(transactions, permits) => {
                 self.on_transactions(copy, &transactions);
-                drop(permits); // only now may as much be received again
+                return drop(permits); // only now may as much be received again
             }
-            Work::Command(Command::Open) => self.on_begin(copy),
-            Work::Command(Command::Connected(outbox)) => self.on_connected(copy, outbox),
-            Work::Command(Command::Disconnected(number)) => self.on_disconnected(copy, number),
-            Work::Command(Command::Transaction(transaction, permit)) => {
+        };
+        match command {
+            Command::Open => self.on_begin(copy),
+            Command::Connected(outbox) => self.on_connected(copy, outbox),
+            Command::Disconnected(number) => self.on_disconnected(copy, number),
+            Command::Transaction(transaction, permit) => {
                 self.on_transactions(copy, &[transaction]);
                 drop(permit);
             }
-            Work::Command(Command::NeedHashes(number, permit)) => {
+            Command::NeedHashes(number, permit) => {
                 self.on_need_hashes(copy, number, permit);
             }
-            Work::Command(Command::ImageBegin(position, page_count)) => {
+            Command::ImageBegin(position, page_count) => {
                 self.on_image_begin(copy, position, page_count);
             }
-            Work::Command(Command::Pages(pages, permit)) => {
+            Command::Pages(pages, permit) => {
                 self.on_resync(copy, "pages", |resync| resync.pages(&pages));
                 drop(permit);
             }
-            Work::Command(Command::ImageEnd) => self.on_image_end(copy),
-            Work::Command(Command::Dropped) => self.on_dropped(copy),
-            Work::Command(Command::Retry(number)) => self.on_retry(copy, number),
-            Work::Command(Command::Sleep) => self.on_sleep(copy),
-            Work::Command(Command::Wake) => {
+            Command::ImageEnd => self.on_image_end(copy),
+            Command::Dropped => self.on_dropped(copy),
+            Command::Retry(number) => self.on_retry(copy, number),
+            Command::Sleep => self.on_sleep(copy),
+            Command::Wake => {
                 self.wake(copy);
             }
-            Work::Command(Command::Verify) => self.on_verify(copy),
-            Work::Command(Command::ChecksumMismatch(database)) => {
-                self.on_checksum_mismatch(copy, &database)
-            }
-            Work::Command(Command::SetAside(job)) => job.run(self.readable_position()),
-            Work::Command(Command::Delete) => self.on_delete(copy),
-            Work::Command(Command::Close(done)) => self.on_close(copy, done),
-            Work::Command(Command::Released) => self.on_released(copy),
+            Command::Verify => self.on_verify(copy),
+            Command::ChecksumMismatch(database) => self.on_checksum_mismatch(copy, &database),
+            Command::SetAside(job) => job.run(self.readable_position()),
+            Command::Delete => self.on_delete(copy),
+            Command::Close(done) => self.on_close(copy, done),
+            Command::Released => self.on_released(copy),
         }
     }
 
@@ -217,6 +218,21 @@ impl Applier {
         copy.publish(None, Condition::Damaged(Arc::clone(&reason)));
         copy.empty();
         self.damaged = Some(reason);
+    }
+
+    /// Publishes whether the source sends transactions.
+    fn publish_phase(&self, copy: &DatabaseCopy) {
+        match self.phase {
+            Phase::Following => self.publish(copy, Condition::Following),
+            Phase::Idle | Phase::Asked | Phase::Resync(_) | Phase::Releasing(_) => {
+                self.publish(copy, Condition::Detached)
+            }
+        }
+    }
+
+    /// Whether the current connection has this number.
+    fn is_on_connection(&self, number: u64) -> bool {
+        self.outbox.as_ref().map(|outbox| outbox.number()) == Some(number)
     }
 
     /// Publishes a condition. Damage and sleep take precedence over it.

@@ -18,7 +18,7 @@ use std::sync::Arc;
 use std::{fs, io};
 
 use tidemark_engine::claimed_position;
-use tidemark_host::sync_directory;
+use tidemark_host::{rename_durably, sync_directory};
 use tidemark_protocol::catalogue::AncestryQuery;
 use tidemark_protocol::{DatabaseId, Epoch};
 use tokio::sync::oneshot;
@@ -110,7 +110,7 @@ async fn copy(
     };
     match state.copy(database) {
         Some(copy) => copy.send(Command::SetAside(Box::new(job))),
-        // The catalogue here is damaged, so nobody has these files open.
+        // The catalogue here is damaged, so no copy has these files open.
         None => state.resources.threads.run(Box::new(move || {
             let position = claimed_position(&job.from, database);
             job.run(position);
@@ -124,7 +124,6 @@ async fn copy(
 fn publish(directory: &Path, epoch: Epoch) -> io::Result<PathBuf> {
     let (unfinished, all) = (directory.join(UNFINISHED), directory.join(FOLDER));
     sync_directory(&unfinished.join("databases"))?;
-    sync_directory(&unfinished)?;
     fs::create_dir_all(&all)?;
     let mut folder = all.join(format!("before-epoch-{epoch}"));
     let mut number = 1;
@@ -132,8 +131,7 @@ fn publish(directory: &Path, epoch: Epoch) -> io::Result<PathBuf> {
         number += 1;
         folder = all.join(format!("before-epoch-{epoch}-{number}"));
     }
-    fs::rename(unfinished, &folder)?;
-    sync_directory(&all)?;
+    rename_durably(&unfinished, &folder)?;
     sync_directory(directory)?;
     Ok(folder)
 }

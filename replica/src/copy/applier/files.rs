@@ -160,14 +160,7 @@ impl Applier {
                     Phase::Idle
                 };
                 self.resources.metrics.sleeps.inc();
-                self.publish(
-                    copy,
-                    if following {
-                        Condition::Following
-                    } else {
-                        Condition::Detached
-                    },
-                );
+                self.publish_phase(copy);
             }
             Phase::Releasing(AfterRelease::Delete) => self.delete_files(copy),
             Phase::Releasing(AfterRelease::Close(done)) => {

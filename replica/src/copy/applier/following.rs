@@ -31,11 +31,7 @@ impl Applier {
     }
 
     pub(super) fn on_disconnected(&mut self, copy: &Arc<DatabaseCopy>, number: u64) {
-        if self
-            .outbox
-            .as_ref()
-            .is_none_or(|outbox| outbox.number() != number)
-        {
+        if !self.is_on_connection(number) {
             return;
         }
         self.outbox = None;
@@ -46,11 +42,7 @@ impl Applier {
     /// Sends the copy's position to the source, if there is a connection and the position is known.
     pub(super) fn follow(&mut self, copy: &Arc<DatabaseCopy>) {
         let Some(outbox) = &self.outbox else { return };
-        let position = if self.damaged.is_some() {
-            None
-        } else {
-            self.position()
-        };
+        let position = self.readable_position();
         if position.is_none() && self.damaged.is_none() {
             return; // not open yet
         }
@@ -136,11 +128,7 @@ impl Applier {
     }
 
     pub(super) fn on_retry(&mut self, copy: &Arc<DatabaseCopy>, number: u64) {
-        let same = self
-            .outbox
-            .as_ref()
-            .is_some_and(|outbox| outbox.number() == number);
-        if !same || !matches!(self.phase, Phase::Idle) {
+        if !self.is_on_connection(number) || !matches!(self.phase, Phase::Idle) {
             return;
         }
         if self.resyncs_failed > 0 {

@@ -9,7 +9,6 @@ use tidemark_engine::{CheckpointMode, EngineError, SMALL_BYTES_MAX};
 use super::files::OpenFailure;
 use super::{AfterRelease, Applier, Phase};
 use crate::copy::DatabaseCopy;
-use crate::status::Condition;
 
 impl Applier {
     /// Closes the files of a small database. A large one stays open, because opening hashes all pages.
@@ -57,13 +56,7 @@ impl Applier {
         self.resources.metrics.wakes.inc();
         match self.open(copy, None) {
             Ok(Some(opened)) if opened == position => {
-                let following = matches!(self.phase, Phase::Following);
-                let condition = if following {
-                    Condition::Following
-                } else {
-                    Condition::Detached
-                };
-                self.publish(copy, condition);
+                self.publish_phase(copy);
                 true
             }
             Ok(_) | Err(OpenFailure::Damaged(_)) => {
