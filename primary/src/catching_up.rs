@@ -6,9 +6,8 @@
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
+use tidemark_consensus::Consensus;
 use tokio::time::sleep;
-
-use crate::consensus::Consensus;
 
 /// A voter has caught up when it has applied what the cell had committed this long ago.
 const LAG_MAX: Duration = Duration::from_secs(1);

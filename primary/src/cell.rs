@@ -27,6 +27,9 @@ use tokio::sync::{Notify, Semaphore, watch};
 use tokio_util::sync::CancellationToken;
 
 pub(crate) use self::catalogue::read_with;
+use tidemark_consensus::{
+    Consensus, ConsensusCollector, ConsensusConfig, Disk, HttpTransport, ManifestFile,
+};
 use tidemark_host::Environment;
 use tidemark_replication::embedded::EmbeddedReplicas;
 use tidemark_replication::read::EXPORTS_MAX;
@@ -34,9 +37,7 @@ use tidemark_replication::{Feed, Shipper, ShipperConfig};
 
 use crate::archive::Archive;
 use crate::catching_up::CaughtUp;
-use crate::chain::ChainFile;
 use crate::config::PrimaryConfig;
-use crate::consensus::{Consensus, ConsensusConfig, Disk};
 use crate::contact::Contact;
 use crate::databases::{Databases, DatabasesError};
 use crate::error::PrimaryError;
@@ -44,13 +45,12 @@ use crate::failures::no_database;
 use crate::install::Installer;
 use crate::machine::CellMachine;
 use crate::members::Members;
-use crate::metrics::{ConsensusCollector, Metrics};
+use crate::metrics::Metrics;
 use crate::node::{Branches, Makings};
 use crate::offsite::{self};
 use crate::pipeline::{Line, OpenTransactions, PipelineContext, Room};
 use crate::restored;
 use crate::source::VoterSource;
-use crate::transport::HttpTransport;
 
 /// How often the growth of the log is looked at.
 const PERSIST_CHECK: Duration = Duration::from_secs(1);
@@ -142,7 +142,7 @@ impl Primary {
         };
         restored::found_cell(&config, &group, &disk).await?;
         databases.open(DatabaseId::CATALOGUE).await?;
-        let chain = ChainFile::load(&config.directory).map_err(PrimaryError::Chain)?;
+        let chain = ManifestFile::load(&config.directory).map_err(PrimaryError::Chain)?;
         databases.recover(&chain.1.positions).await?;
         let installer = Installer::new(Arc::clone(&databases), &config, Arc::clone(&context));
         let archive = if config.history.is_zero() {

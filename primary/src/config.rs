@@ -4,12 +4,12 @@ use std::collections::HashMap;
 use std::path::PathBuf;
 use std::time::Duration;
 
+use tidemark_consensus::{LOG_BYTES_KEPT, LOG_ENTRIES_KEPT, LOG_SEGMENT_BYTES};
 use tidemark_engine::Options;
 use tidemark_net::ClusterSecret;
 use tidemark_protocol::render::AnswerBounds;
 use tidemark_protocol::{Incarnation, NodeId, Region, Regions};
 
-use crate::consensus::{LOG_BYTES_KEPT, LOG_ENTRIES_KEPT, LOG_SEGMENT_BYTES};
 use crate::offsite::Offsite;
 
 /// Bytes of recent transactions kept in memory for replicas that are a little behind.

@@ -2,9 +2,9 @@
 
 use std::sync::Arc;
 
+use tidemark_consensus::ConsensusError;
 use tidemark_host::TaskFailure;
 
-use crate::consensus::ConsensusError;
 use crate::databases::DatabasesError;
 use crate::members::MembersError;
 use crate::offsite::OffsiteError;

@@ -4,9 +4,7 @@
 //!
 //! - `pipeline`: how one write goes through, from request to answer, in six steps;
 //! - `machine`: where the committed log meets the databases, and the fence between;
-//! - `consensus`: openraft and the log on disk, behind types of our own;
 //! - `install`: how a voter that the log no longer reaches takes over a peer's state;
-//! - `transport`, `append_socket`: how voters reach each other;
 //! - `members`: how the cell begins, who is in it, and how leadership is handed over;
 //! - `source`: what shipping to replicas needs from a voter;
 //! - `archive`: what was committed, kept so that past states can be had again;
@@ -14,14 +12,11 @@
 //! - `restored`: a cell that begins with such states;
 //! - `cell`: a voter's life from recovery to a graceful stop.
 
-mod append_socket;
 mod archive;
 mod catching_up;
 mod cell;
 mod certified;
-mod chain;
 mod config;
-mod consensus;
 mod contact;
 mod databases;
 mod error;
@@ -40,7 +35,6 @@ mod restored;
 mod routes;
 mod sabotage;
 mod source;
-mod transport;
 
 pub use archive::{carry_history, history_is_of_deleted, history_is_whole};
 pub use cell::Primary;
@@ -48,12 +42,10 @@ pub use config::{
     COMMITTED_BYTES_MAX, HEARTBEAT, HISTORY, IDLE_WAIT, INLINE_STEPS_MAX, Join, OFFSITE_TEST_BYTES,
     OPEN_MAX, PERSIST_EVERY_BYTES, PrimaryConfig, RECENT_BYTES_MAX, Voter, WRITES_IN_FLIGHT_MAX,
 };
-pub use consensus::{Logged, Replay, SalvagedLog};
 pub use databases::DatabasesError;
 pub use error::PrimaryError;
-pub use inspect::{VoterFiles, inspect, inspect_requests};
+pub use inspect::inspect_requests;
 pub use members::MembersError;
 pub use offsite::{Fetch, FoundCopy, Gap, Offsite, OffsiteError};
 pub use pipeline::RestoredRequests;
 pub use restored::{begin_restore, end_restore, restore_is_unfinished};
-pub use transport::RAFT_PATH;

@@ -5,7 +5,7 @@
 //! refused proposal left, ends here.
 //!
 //! After a restart the chain of a database starts where it stood at the last persist (see
-//! [`crate::chain`]), or at the empty database if it is younger than that, and what the log repeats from
+//! [`tidemark_consensus::Manifest`]), or at the empty database if it is younger than that, and what the log repeats from
 //! before is passed over; so every transaction meets the verdict that it met the first time. Its writer
 //! passes over what its files already hold. The same holds behind a peer's state ([`crate::install`]),
 //! whose files may be newer than the chain that came with them.
@@ -19,14 +19,15 @@ use std::time::Duration;
 use bytes::Bytes;
 use futures_util::StreamExt;
 use futures_util::stream::FuturesUnordered;
+use tidemark_consensus::{
+    Command, Committed, LogIndex, Machine, MachineError, Manifest, ManifestFile, Persisting,
+};
 use tidemark_engine::genesis_position;
 use tidemark_host::{Threads, on_thread};
 use tidemark_protocol::{DatabaseId, Position, Transaction};
 use tidemark_replication::Feed;
 
 use crate::archive::Archive;
-use crate::chain::{Chain, ChainFile};
-use crate::consensus::{Command, Committed, LogIndex, Machine, MachineError, Persisting};
 use crate::databases::{Databases, DatabasesError};
 use crate::install::Installer;
 use crate::pipeline::Line;
@@ -45,13 +46,13 @@ const PERSIST: &str = "persist a database";
 /// The databases of a cell, as consensus sees them.
 #[derive(Debug)]
 pub(crate) struct CellMachine {
-    file: Arc<ChainFile>,
+    file: Arc<ManifestFile>,
     databases: Arc<Databases>,
     feed: Arc<Feed>,
     /// `None`: no past states are kept.
     archive: Option<Arc<Archive>>,
     installer: Installer,
-    committed: Chain,
+    committed: Manifest,
     /// The last persist has not succeeded.
     is_unpersisted: Arc<AtomicBool>,
 }
@@ -76,7 +77,7 @@ struct NotDurable {
 impl CellMachine {
     /// On the databases of the node, which it knows all by now, behind this chain.
     pub(crate) fn new(
-        (file, committed): (ChainFile, Chain),
+        (file, committed): (ManifestFile, Manifest),
         databases: Arc<Databases>,
         feed: Arc<Feed>,
         archive: Option<Arc<Archive>>,
@@ -179,7 +180,7 @@ async fn in_turns<F: Future>(
 
 /// Makes a chain durable. Not on the runtime's threads: a slow disk takes seconds, and heartbeats have to be answered.
 async fn save(
-    file: Arc<ChainFile>,
+    file: Arc<ManifestFile>,
     threads: Arc<dyn Threads>,
     index: Option<LogIndex>,
     manifest: Bytes,
@@ -205,7 +206,7 @@ impl Machine for CellMachine {
 
     async fn install(&mut self, manifest: Bytes, source: &str) -> Result<(), MachineError> {
         let failed = |error| MachineError::new("take over a peer's databases", error);
-        let chain = Chain::decode(&manifest)
+        let chain = Manifest::decode(&manifest)
             .map_err(|error| MachineError::new("read a peer's manifest", error))?;
         let taken = self.installer.take_over(&chain, &self.committed, source);
         taken.await.map_err(failed)?;

@@ -1,4 +1,4 @@
-//! What a primary counts. Names start with `tidemark_primary_`, those of the log with `tidemark_log_`.
+//! What a primary counts. Names start with `tidemark_primary_`.
 //!
 //! Labels are of bounded cardinality: stages are fixed words, only the first [`METERED_DATABASES_MAX`] databases
 //! that are open get a counter of their own and the others share one.
@@ -8,16 +8,12 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use parking_lot::{Mutex, MutexGuard};
-use prometheus_client::collector::Collector;
-use prometheus_client::encoding::{DescriptorEncoder, EncodeMetric};
-use prometheus_client::metrics::counter::{ConstCounter, Counter};
+use prometheus_client::metrics::counter::Counter;
 use prometheus_client::metrics::family::Family;
-use prometheus_client::metrics::gauge::{ConstGauge, Gauge};
+use prometheus_client::metrics::gauge::Gauge;
 use prometheus_client::metrics::histogram::{Histogram, exponential_buckets};
 use prometheus_client::registry::Registry;
 use tidemark_protocol::DatabaseId;
-
-use crate::consensus::{Consensus, LogIndex};
 
 /// Databases with a counter of commits of their own.
 const METERED_DATABASES_MAX: usize = 64;
@@ -319,142 +315,6 @@ impl DatabaseMeter {
 impl Drop for DatabaseMeter {
     fn drop(&mut self) {
         self.overlay.dec_by(self.overlay_bytes);
-    }
-}
-
-/// What consensus says of itself, asked for when somebody looks.
-#[derive(Debug)]
-pub(crate) struct ConsensusCollector(pub(crate) Consensus);
-
-impl Collector for ConsensusCollector {
-    fn encode(&self, mut encoder: DescriptorEncoder<'_>) -> Result<(), std::fmt::Error> {
-        let now = self.0.metrics();
-        let mut put = |name: &str, help: &str, metric: &dyn Encode| {
-            let name = format!("tidemark_log_{name}");
-            metric.encode_into(&mut encoder, &name, help)
-        };
-        let index = |index: Option<LogIndex>| gauge(index.map_or(0, |index| index.0));
-        let leading = self.0.leadership().borrow().leading;
-        put(
-            "leading",
-            "Whether this node leads its cell: 1 or 0",
-            &gauge(leading.into()),
-        )?;
-        put("term", "Newest term known", &gauge(now.term.0))?;
-        put(
-            "appended_index",
-            "Last entry appended, flushed or not",
-            &index(now.appended),
-        )?;
-        put(
-            "committed_index",
-            "Last entry known to be committed",
-            &index(now.committed),
-        )?;
-        put(
-            "applied_index",
-            "Last entry handed to the databases",
-            &index(now.applied),
-        )?;
-        put(
-            "durable_index",
-            "Last entry durable without the log",
-            &index(now.durable),
-        )?;
-        put(
-            "purged_index",
-            "Last entry removed from the log",
-            &index(now.purged),
-        )?;
-        put(
-            "in_flight",
-            "Proposals without an outcome",
-            &gauge(now.in_flight),
-        )?;
-        put(
-            "in_flight_bytes",
-            "Bytes of proposals without an outcome",
-            &gauge(now.in_flight_bytes),
-        )?;
-        put(
-            "unflushed_bytes",
-            "Bytes appended and not yet flushed",
-            &gauge(now.unflushed_bytes),
-        )?;
-        put(
-            "size_bytes",
-            "Size of the log on disk",
-            &gauge(now.log_bytes),
-        )?;
-        put("segments", "Segments of the log", &gauge(now.log_segments))?;
-        put(
-            "cache_bytes",
-            "Payloads in memory",
-            &gauge(now.log_cache_bytes),
-        )?;
-        put(
-            "fsyncs",
-            "Fsyncs of the log",
-            &ConstCounter::new(now.fsyncs),
-        )?;
-        let flushes = self.0.flushes();
-        put(
-            "flush_entries",
-            "Entries that one flush of the log made durable",
-            &flushes.entries,
-        )?;
-        put(
-            "flush_duration_seconds",
-            "Time from when a flush of the log was asked for to when it was done",
-            &flushes.seconds,
-        )?;
-        put(
-            "written_bytes",
-            "Bytes written to the log",
-            &ConstCounter::new(now.written_bytes),
-        )?;
-        put(
-            "cache_misses",
-            "Entries that had to be read from disk",
-            &ConstCounter::new(now.log_cache_misses),
-        )?;
-        let seconds = |duration: Duration| ConstGauge::new(duration.as_secs_f64());
-        put(
-            "fsync_p50_seconds",
-            "Median time of an fsync",
-            &seconds(now.fsync_p50),
-        )?;
-        put(
-            "fsync_p99_seconds",
-            "99th percentile of the time of an fsync",
-            &seconds(now.fsync_p99),
-        )
-    }
-}
-
-fn gauge(value: u64) -> ConstGauge<i64> {
-    ConstGauge::new(i64::try_from(value).unwrap_or(i64::MAX))
-}
-
-/// [`EncodeMetric`] behind a reference to any of the constant metrics.
-pub(crate) trait Encode {
-    fn encode_into(
-        &self,
-        encoder: &mut DescriptorEncoder<'_>,
-        name: &str,
-        help: &str,
-    ) -> Result<(), std::fmt::Error>;
-}
-
-impl<M: EncodeMetric> Encode for M {
-    fn encode_into(
-        &self,
-        encoder: &mut DescriptorEncoder<'_>,
-        name: &str,
-        help: &str,
-    ) -> Result<(), std::fmt::Error> {
-        let encoder = encoder.encode_descriptor(name, help, None, self.metric_type())?;
-        self.encode(encoder)
     }
 }
 

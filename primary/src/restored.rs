@@ -2,7 +2,7 @@
 //!
 //! `tidemark restore` fills the directory of a new node, between [`begin_restore`] and [`end_restore`]. The file `restored`
 //! says where the databases stand, as `chain` does; empty, that they are not all there. The node's first start makes a cell
-//! of it, of this node alone, whose log begins behind that state ([`crate::consensus::found`]); others join it.
+//! of it, of this node alone, whose log begins behind that state ([`tidemark_consensus::seed_log`]); others join it.
 //!
 //! It is a new line, and nothing of an earlier one can write into it, should one of its disks come back:
 //!
@@ -23,6 +23,7 @@ use std::io;
 use std::path::Path;
 
 use bytes::Bytes;
+use tidemark_consensus::{ConsensusConfig, Disk, Manifest, ManifestFile, SEED_INDEX, seed_log};
 use tidemark_engine::{Database, Opened, Options, Owner, Rebuild, genesis_position};
 use tidemark_protocol::catalogue::{CatalogueReading, EpochEnd, READ_WHOLE_AGAIN};
 use tidemark_protocol::{
@@ -31,9 +32,7 @@ use tidemark_protocol::{
 
 use crate::Primary;
 use crate::cell::read_with;
-use crate::chain::{Chain, ChainFile};
 use crate::config::PrimaryConfig;
-use crate::consensus::{ConsensusConfig, Disk, FOUNDED, found};
 use crate::error::PrimaryError;
 use crate::members::MembersError;
 
@@ -84,13 +83,16 @@ pub fn end_restore(
             old.insert(database, genesis_position());
         }
     }
-    let index = Some(FOUNDED);
-    let ends = Chain {
+    let index = Some(SEED_INDEX);
+    let ends = Manifest {
         index,
         positions: old,
     };
     tidemark_host::replace_file(&directory.join(ENDS_FILE), &ends.encode())?;
-    tidemark_host::replace_file(&directory.join(FILE), &Chain { index, positions }.encode())
+    tidemark_host::replace_file(
+        &directory.join(FILE),
+        &Manifest { index, positions }.encode(),
+    )
 }
 
 /// Reads the catalogue of a directory in which no node runs. Returns its position too.
@@ -141,7 +143,7 @@ pub(crate) async fn found_cell(
         Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(()),
         read => Bytes::from(read.map_err(PrimaryError::Restored)?),
     };
-    let (file, begun) = ChainFile::load(directory).map_err(PrimaryError::Chain)?;
+    let (file, begun) = ManifestFile::load(directory).map_err(PrimaryError::Chain)?;
     if begun.index.is_some() {
         return Ok(());
     }
@@ -149,7 +151,7 @@ pub(crate) async fn found_cell(
         let text = "the restore into this directory did not end: empty it, and restore again";
         return Err(PrimaryError::Restored(io::Error::other(text)));
     }
-    let chain = Chain::decode(&bytes).map_err(|error| {
+    let chain = Manifest::decode(&bytes).map_err(|error| {
         let text = format!("{}: {error}", directory.join(FILE).display());
         PrimaryError::Restored(io::Error::new(io::ErrorKind::InvalidData, text))
     })?;
@@ -163,7 +165,7 @@ pub(crate) async fn found_cell(
     tracing::info!(databases = chain.positions.len(), %epoch, "a cell begins with what was restored");
     let (_, member) = config.this_member();
     let term = Term(u64::from(epoch.0) * TERMS_PER_EPOCH);
-    found(group, disk, member, term, bytes.clone()).await?;
+    seed_log(group, disk, member, term, bytes.clone()).await?;
     file.save(chain.index, &bytes).map_err(PrimaryError::Chain)
 }
 
@@ -198,7 +200,7 @@ impl Primary {
             Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(()),
             read => read.map_err(PrimaryError::Restored)?,
         };
-        let old = Chain::decode(&bytes).map_err(|error| {
+        let old = Manifest::decode(&bytes).map_err(|error| {
             let text = format!("{}: {error}", path.display());
             PrimaryError::Restored(io::Error::new(io::ErrorKind::InvalidData, text))
         })?;

@@ -11,6 +11,9 @@ use axum::http::header::{HeaderName, HeaderValue};
 use axum::http::{HeaderMap, StatusCode};
 use axum::response::{IntoResponse, Response};
 use axum::routing::{get, post};
+use tidemark_consensus::{
+    APPEND_PATH, INCARNATION, MESSAGE_BYTES_MAX, RAFT_PATH, RpcError, VOTER, serve_appends,
+};
 use tidemark_host::eager::eager;
 use tidemark_net::unauthorized;
 use tidemark_protocol::headers::{LEADER, LEADER_NODE};
@@ -19,10 +22,7 @@ use tidemark_replication::stream::STREAM_PATH;
 use tidemark_replication::stream::ancestry::PATH_SUFFIX;
 use tokio::time::timeout;
 
-use crate::append_socket::{self, APPEND_PATH};
 use crate::cell::Primary;
-use crate::consensus::AnswerError;
-use crate::transport::{INCARNATION, MESSAGE_BYTES_MAX, RAFT_PATH, VOTER};
 use crate::{archive, certified, install, members, node};
 
 /// Time for a voter's message to come in whole.
@@ -118,7 +118,7 @@ async fn raft(State(primary): State<Arc<Primary>>, request: Request) -> Response
     };
     match primary.consensus.answer(&message).await {
         Ok(answer) => Body::from(answer).into_response(),
-        Err(error @ AnswerError::Message(_)) => {
+        Err(error @ RpcError::Message(_)) => {
             let causes = with_causes(&error);
             tracing::warn!(
                 error = causes,
@@ -126,7 +126,7 @@ async fn raft(State(primary): State<Arc<Primary>>, request: Request) -> Response
             );
             (StatusCode::BAD_REQUEST, error.to_string()).into_response()
         }
-        Err(error @ (AnswerError::Stopped | AnswerError::Promised)) => {
+        Err(error @ (RpcError::Stopped | RpcError::Promised)) => {
             (StatusCode::SERVICE_UNAVAILABLE, error.to_string()).into_response()
         }
     }
@@ -153,7 +153,7 @@ async fn appends(
                 .on_upgrade(move |socket| {
                     eager(async move {
                         tokio::select! {
-                            () = append_socket::serve(consensus, socket) => {}
+                            () = serve_appends(consensus, socket) => {}
                             // The leader opens another one, with the present secret.
                             () = admitted.expelled() => {}
                         }

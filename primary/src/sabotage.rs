@@ -16,12 +16,6 @@ pub(crate) fn forgets_requests() -> bool {
     false
 }
 
-/// The log reports as durable what it has not synced.
-pub(crate) fn forgets_fsync() -> bool {
-    fail_point!("sabotage::fsync", |_| true);
-    false
-}
-
 /// A leader answers reads without its lease.
 pub(crate) fn ignores_lease() -> bool {
     fail_point!("sabotage::lease", |_| true);

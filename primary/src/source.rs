@@ -5,13 +5,13 @@ use std::time::Duration;
 
 use async_trait::async_trait;
 use tidemark_archive::{ArchiveError, History};
+use tidemark_consensus::Consensus;
 use tidemark_engine::Database;
 use tidemark_protocol::{DatabaseId, NodeId, Position, Term, with_causes};
 use tidemark_replication::{OpenDatabase, Source};
 use tokio::sync::{Semaphore, watch};
 
 use crate::archive::Archive;
-use crate::consensus::Consensus;
 use crate::databases::Databases;
 use crate::pipeline::Line;
 

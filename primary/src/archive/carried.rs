@@ -13,6 +13,7 @@ use std::path::{Path, PathBuf};
 
 use tidemark_archive::image::{self, ImageHeader};
 use tidemark_archive::{Addition, Appender, ArchiveError, History, Later, Start, sync_directory};
+use tidemark_consensus::SEED_INDEX;
 use tidemark_engine::{Database, Options, genesis_position};
 use tidemark_protocol::{DatabaseId, PAGE_SIZE, PageNo, Position, Seq, with_causes};
 
@@ -20,7 +21,6 @@ use super::reach::{self, Reach};
 use super::retention::{note_deleted, noted_deleted};
 use super::root::{failed, folders};
 use super::{FOLDER, Folder, HistoryError, OWNER, PAGES, SCRATCH};
-use crate::consensus::FOUNDED;
 use crate::restored::{empty_position, read_catalogue};
 
 /// Gives the data directory of a restored cell the histories in the folders `sources`, which are only read.
@@ -86,7 +86,7 @@ pub fn carry_history(
     }
     let reach = Reach {
         since_ms: now_ms,
-        index: Some(FOUNDED),
+        index: Some(SEED_INDEX),
         is_whole: true,
     };
     // This syncs the folder too, with the names of all histories.

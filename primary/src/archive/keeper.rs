@@ -8,12 +8,12 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
 use tidemark_archive::{Appender, ArchiveError};
+use tidemark_consensus::LogIndex;
 use tidemark_protocol::env::Clock;
 use tidemark_protocol::{DatabaseId, Transaction};
 
 use super::root::failed;
 use super::{Common, room};
-use crate::consensus::LogIndex;
 
 /// Bytes of one database that wait in memory, at most: they are packed together.
 const DATABASE_BYTES_MAX: usize = 8 << 20;

@@ -68,11 +68,11 @@ pub use self::retention::history_is_of_deleted;
 
 use self::reach::Reach;
 pub(crate) use self::serve::routes;
+use tidemark_consensus::LogIndex;
 use tidemark_host::Environment;
 
 use self::spared::Spared;
 use crate::config::PrimaryConfig;
-use crate::consensus::LogIndex;
 use crate::databases::Databases;
 use crate::pipeline::Line;
 

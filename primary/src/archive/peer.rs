@@ -5,13 +5,12 @@ use std::time::Duration;
 use axum::http::{Method, StatusCode};
 use bytes::Bytes;
 use serde::de::DeserializeOwned;
+use tidemark_consensus::{INCARNATION, MemberStatus, VOTER};
 use tidemark_net::PeerClient;
 use tidemark_protocol::DatabaseId;
 
 use super::serve::{HISTORY_PATH, Histories, Listing};
 use crate::cell::Primary;
-use crate::consensus::MemberStatus;
-use crate::transport::{INCARNATION, VOTER};
 
 /// Time for a member to say which histories it has. Others are asked after it, so this is short.
 const FIRST_WAIT: Duration = Duration::from_secs(5);

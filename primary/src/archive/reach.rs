@@ -9,8 +9,7 @@ use std::io;
 use std::path::Path;
 
 use bytes::{Buf, BufMut};
-
-use crate::consensus::LogIndex;
+use tidemark_consensus::LogIndex;
 
 pub(super) const FILE: &str = "reach";
 const MAGIC: &[u8; 8] = b"TMRCH\0\0\x01";

@@ -1,7 +1,7 @@
 //! Taking over a peer's state, for a voter that the log no longer reaches: its copies are brought to
 //! where the peer's are, page by differing page.
 //!
-//! Consensus hands on the peer's manifest: the chain (see [`crate::chain`]), which says of each database
+//! Consensus hands on the peer's manifest: the chain (see [`tidemark_consensus::Manifest`]), which says of each database
 //! where it stood behind one entry of the log. [`Installer::take_over`] sees to it that every database is
 //! there or further, durably:
 //!
@@ -66,9 +66,9 @@ use tidemark_protocol::{DatabaseId, NodeId, Position};
 pub(crate) use error::InstallError;
 pub(crate) use serve::routes;
 
-use crate::chain::Chain;
+use tidemark_consensus::{Consensus, Manifest};
+
 use crate::config::PrimaryConfig;
-use crate::consensus::Consensus;
 use crate::databases::{Databases, DatabasesError};
 use crate::pipeline::PipelineContext;
 
@@ -101,8 +101,8 @@ impl Installer {
     /// the peer at the base URL `source`. `before` is the chain so far.
     pub(crate) async fn take_over(
         &self,
-        chain: &Chain,
-        before: &Chain,
+        chain: &Manifest,
+        before: &Manifest,
         source: &str,
     ) -> Result<(), InstallError> {
         let source = &self.route(source);
@@ -158,7 +158,7 @@ impl Installer {
     /// Databases that the chain so far has and the new one lacks. Only the chains tell: files that are
     /// in neither may be of an earlier try, from a peer whose manifest was newer than this one, and the log
     /// behind this one goes on with them. Of any other the catalogue says whether it was deleted.
-    fn remove_deleted(&self, chain: &Chain, before: &Chain) {
+    fn remove_deleted(&self, chain: &Manifest, before: &Manifest) {
         for database in before.positions.keys() {
             if *database != DatabaseId::CATALOGUE && !chain.positions.contains_key(database) {
                 self.remove(*database);

@@ -5,7 +5,7 @@
 //! refuses requests for that database.
 //!
 //! - A follower fetches the pages that differ from the leader, or else from another voter. That happens in step with the log
-//!   (see [`crate::consensus`]), so the new copy has everything that was handed to the old one.
+//!   (see [`tidemark_consensus`]), so the new copy has everything that was handed to the old one.
 //! - A leader hands over, and is a follower then.
 //! - A lone voter rebuilds the database from its history ([`super::from_history`]). So does a leader that could not hand over,
 //!   or that leads again before it was repaired: every voter may be damaged.

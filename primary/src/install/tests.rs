@@ -12,6 +12,7 @@ use axum::http::StatusCode;
 use axum::response::IntoResponse;
 use parking_lot::Mutex;
 use prometheus_client::registry::Registry;
+use tidemark_consensus::{LogIndex, Manifest};
 use tidemark_engine::{Options, Prepared, Rebuild};
 use tidemark_host::{Environment, TcpConnector, Threads};
 use tidemark_protocol::env::{Clock, Random};
@@ -23,9 +24,7 @@ use tokio::sync::{Notify, watch};
 
 use super::Installer;
 use super::serve::DELETED;
-use crate::chain::Chain;
 use crate::config::PrimaryConfig;
-use crate::consensus::LogIndex;
 use crate::databases::{Databases, DatabasesError};
 use crate::metrics::Metrics;
 use crate::pipeline::{OpenTransactions, PipelineContext, Room, keep_fetched};
@@ -206,8 +205,8 @@ fn at(seq: u64, like: Position) -> Position {
     }
 }
 
-fn chain(index: u64, positions: &[(DatabaseId, Position)]) -> Chain {
-    Chain {
+fn chain(index: u64, positions: &[(DatabaseId, Position)]) -> Manifest {
+    Manifest {
         index: Some(LogIndex(index)),
         positions: positions.iter().copied().collect::<HashMap<_, _>>(),
     }

@@ -12,6 +12,7 @@ use std::future::Future;
 use std::sync::Arc;
 use std::time::Duration;
 
+use tidemark_consensus::{Member, MembershipError};
 use tidemark_protocol::cell::{
     CellMember, CellRefusal, CellRefusalCode, JoinAnswer, JoinRequest, JoinState, RemoveAnswer,
     RemoveRequest, TransferAnswer, TransferRequest,
@@ -21,7 +22,6 @@ use tokio::sync::MutexGuard;
 use tokio::time::timeout;
 
 use crate::cell::Primary;
-use crate::consensus::{Member, MembersError as ChangeError};
 
 /// Voters of a cell at most.
 const VOTERS_MAX: usize = 5;
@@ -324,14 +324,14 @@ async fn to_the_end<A: Send + 'static>(
     })
 }
 
-fn refusal(error: &ChangeError) -> CellRefusal {
+fn refusal(error: &MembershipError) -> CellRefusal {
     let code = match error {
-        ChangeError::NotLeader { .. } => CellRefusalCode::NotLeader,
-        ChangeError::UnderWay => CellRefusalCode::Changing,
-        ChangeError::UnknownNode { .. } => CellRefusalCode::NoMember,
-        ChangeError::OtherMember { .. } => CellRefusalCode::IdUsed,
-        ChangeError::NobodyElse => CellRefusalCode::LastVoter,
-        ChangeError::NoQuorum { .. } | ChangeError::Unknown | ChangeError::Stopped => {
+        MembershipError::NotLeader { .. } => CellRefusalCode::NotLeader,
+        MembershipError::UnderWay => CellRefusalCode::Changing,
+        MembershipError::UnknownNode { .. } => CellRefusalCode::NoMember,
+        MembershipError::OtherMember { .. } => CellRefusalCode::IdUsed,
+        MembershipError::NobodyElse => CellRefusalCode::LastVoter,
+        MembershipError::NoQuorum { .. } | MembershipError::Unknown | MembershipError::Stopped => {
             CellRefusalCode::TimedOut
         }
     };

@@ -12,13 +12,13 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use futures_util::future::join_all;
+use tidemark_consensus::Member;
 use tidemark_protocol::cell::{CellIntroduction, CellVoter};
 use tidemark_protocol::{Incarnation, NodeId};
 use tokio::time::{MissedTickBehavior, interval};
 
 use super::MembersError;
 use crate::cell::Primary;
-use crate::consensus::Member;
 
 /// Time between two rounds of questions.
 const ASK_EVERY: Duration = Duration::from_millis(250);

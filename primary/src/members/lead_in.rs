@@ -11,12 +11,12 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
+use tidemark_consensus::LogIndex;
 use tidemark_protocol::cell::{CellMember, CellRefusal};
 use tidemark_protocol::{NodeId, Term};
 use tokio::time::{Instant, sleep};
 
 use crate::cell::Primary;
-use crate::consensus::LogIndex;
 
 /// Time between two looks at the voters. A voter that is silent for as long does not keep up.
 const LOOK_EVERY: Duration = Duration::from_secs(1);

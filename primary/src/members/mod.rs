@@ -42,6 +42,7 @@ mod watch;
 use std::sync::Arc;
 use std::sync::atomic::AtomicBool;
 
+use tidemark_consensus::Member;
 use tidemark_host::Connector;
 use tidemark_net::PeerClient;
 use tidemark_protocol::NodeId;
@@ -50,7 +51,6 @@ use tokio::sync::{Mutex, RwLock, watch as channel};
 
 use crate::cell::Primary;
 use crate::config::PrimaryConfig;
-use crate::consensus::Member;
 
 pub use self::error::MembersError;
 pub(crate) use self::record::first_members;

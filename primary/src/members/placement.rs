@@ -16,6 +16,7 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
+use tidemark_consensus::MemberStatus;
 use tidemark_protocol::cell::{
     CellIntroduction, CellLocation, CellRefusal, CellRefusalCode, JoinRequest,
 };
@@ -26,7 +27,6 @@ use tokio::time::sleep;
 use super::MembersError;
 use super::record::set_region;
 use crate::cell::Primary;
-use crate::consensus::MemberStatus;
 
 /// Time between two surveys. Far shorter than a connection is kept.
 const SURVEY_EVERY: Duration = Duration::from_secs(2);

@@ -4,13 +4,13 @@
 //! writes the first members with the catalogue itself; later a row comes before the membership has the
 //! node, and `left_at` before it lacks the node. A member's region is a setting, see [`super::placement`].
 
+use tidemark_consensus::MemberStatus;
 use tidemark_host::timestamp;
 use tidemark_protocol::catalogue::REGION;
 use tidemark_protocol::cell::{CellRefusal, CellRefusalCode, JoinRequest};
 use tidemark_protocol::{Failure, Incarnation, NodeId, Region, Statement, Term, Value};
 
 use crate::cell::Primary;
-use crate::consensus::MemberStatus;
 use crate::error::PrimaryError;
 
 const INSERT: &str = "INSERT INTO members(node, incarnation, url, joined_at) VALUES (?, ?, ?, ?)";

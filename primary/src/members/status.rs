@@ -1,10 +1,10 @@
 //! What operators and other nodes see of the cell.
 
+use tidemark_consensus::LogIndex;
 use tidemark_protocol::NodeId;
 use tidemark_protocol::cell::{CellIntroduction, CellMember, CellStatus};
 
 use crate::cell::Primary;
-use crate::consensus::LogIndex;
 
 impl Primary {
     /// The cell as this node sees it.

@@ -8,12 +8,12 @@ use std::time::Duration;
 
 use futures_util::future::join_all;
 use parking_lot::{Mutex, MutexGuard};
+use tidemark_consensus::MemberStatus;
 use tidemark_protocol::cell::{CellIntroduction, CellLocation, RoundTrip};
 use tidemark_protocol::{NodeId, Region};
 use tokio::time::{Instant, timeout};
 
 use crate::cell::Primary;
-use crate::consensus::MemberStatus;
 
 /// Time for a member to answer, also on a new connection with TLS.
 const ANSWER_WAIT: Duration = Duration::from_secs(1);

@@ -111,7 +111,7 @@ impl Primary {
             None => {
                 line.caught_up().await;
                 let bytes = usize::try_from(line.database().file_size());
-                if self.consensus.is_spread(bytes.unwrap_or(usize::MAX)) {
+                if self.consensus.is_interleaved(bytes.unwrap_or(usize::MAX)) {
                     // Before the parent goes on: then no page has to be looked for in the history.
                     base = self.pin(source).await;
                 }
@@ -152,7 +152,10 @@ impl Primary {
         pages: u32,
         base: Option<Base>,
     ) -> Result<Option<Arc<dyn StatePages>>, Failure> {
-        if !self.consensus.is_spread(transaction_bytes(pages as usize)) {
+        if !self
+            .consensus
+            .is_interleaved(transaction_bytes(pages as usize))
+        {
             return Ok(None);
         }
         let Ok(place) = Arc::clone(&self.branches.places).try_acquire_owned() else {

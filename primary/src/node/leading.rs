@@ -3,6 +3,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use tidemark_consensus::ConfirmError;
 use tidemark_host::Deadline;
 use tidemark_protocol::catalogue::lost_bookmark;
 use tidemark_protocol::node::Answer;
@@ -18,7 +19,6 @@ use tokio::time::{Instant, timeout_at};
 use super::reading::{Read, read_outcome};
 use super::unfilled::{is_empty, is_unfilled};
 use crate::cell::Primary;
-use crate::consensus::ConfirmError;
 use crate::failures::{deadline, no_database, not_leading, shut_down};
 use crate::pipeline::{Line, Written};
 

@@ -44,8 +44,9 @@ use tokio::time::Instant;
 
 pub(crate) use self::branch::{Branches, routes};
 pub(crate) use self::making::Makings;
+use tidemark_consensus::LeaderInfo;
+
 use crate::cell::Primary;
-use crate::consensus::Leader;
 use crate::failures::{no_database, not_leading, shut_down};
 
 /// How long to stay away when no majority can be reached.
@@ -334,7 +335,7 @@ impl tidemark_protocol::Leader for Primary {
 
 impl Primary {
     /// Who leads instead of this node, under the address that the cell knows.
-    pub(crate) fn other_leader(&self) -> Option<Leader> {
+    pub(crate) fn other_leader(&self) -> Option<LeaderInfo> {
         // A leader that has been silent for longer than an election takes is none any more.
         if self.serves() || self.contact.patience().is_zero() {
             return None;

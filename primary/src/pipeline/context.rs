@@ -2,6 +2,7 @@
 
 use std::sync::{Arc, OnceLock};
 
+use tidemark_consensus::Consensus;
 use tidemark_host::Environment;
 use tidemark_protocol::Term;
 use tidemark_protocol::render::{AnswerBounds, ServedBy};
@@ -10,7 +11,6 @@ use tokio::sync::{Notify, watch};
 
 use super::open::OpenTransactions;
 use super::room::Room;
-use crate::consensus::Consensus;
 use crate::metrics::Metrics;
 
 /// What all writers of a node share.

@@ -8,12 +8,12 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Weak};
 use std::time::{Duration, Instant};
 
+use tidemark_consensus::{Command, Proposed, Refusal};
 use tidemark_protocol::{Position, Term, Transaction};
 use tracing::Span;
 
 use super::line::Line;
 use super::spans;
-use crate::consensus::{Command, Proposed, Refusal};
 use crate::pipeline::PipelineContext;
 
 /// Transactions that are proposed together at most: the first of them waits for the others.

@@ -1,12 +1,12 @@
 //! The stages of one write as spans, for a log or a collector that asks for them. Else they are nothing: a write
 //! spends a comparison on each.
 
+use tidemark_consensus::LogIndex;
 use tidemark_protocol::trace::TARGET;
 use tidemark_protocol::{DatabaseId, Position, RequestId, Term};
 use tracing::field::{Empty, display};
 use tracing::{Span, debug, debug_span};
 
-use crate::consensus::LogIndex;
 use crate::metrics::Stage;
 
 /// The spans of one write: one around all of it, which ends when this goes, and in that the stage that it is in.

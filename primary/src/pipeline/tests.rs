@@ -10,6 +10,8 @@ use std::time::Duration;
 
 use prometheus_client::registry::Registry;
 use tempfile::TempDir;
+use tidemark_consensus::testing::{close_fence, depose, wait_until};
+use tidemark_consensus::{Command, Proposed};
 use tidemark_host::{Deadline, Environment, TcpConnector, Threads};
 use tidemark_protocol::env::{Clock, Random};
 use tidemark_protocol::node::CreateDatabase;
@@ -28,7 +30,6 @@ use tokio::time::Instant;
 use super::{Line, Start};
 use crate::cell::Primary;
 use crate::config::{COMMITTED_BYTES_MAX, PrimaryConfig};
-use crate::consensus::{Command, Proposed, close_fence, depose, wait_until};
 use crate::error::PrimaryError;
 use crate::install::tests::Gate;
 

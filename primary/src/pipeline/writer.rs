@@ -396,7 +396,7 @@ impl Writer {
                 let bytes = transaction.encoded().len();
                 self.held().push(term, up_to, transaction, stage);
                 let consensus = self.context.consensus.get();
-                if consensus.is_some_and(|consensus| consensus.is_spread(bytes)) {
+                if consensus.is_some_and(|consensus| consensus.is_interleaved(bytes)) {
                     self.wait_for_large(up_to);
                 }
             }

@@ -1,5 +1,6 @@
 //! Files that a voter reads at its start, and images of databases that voters send each other.
 
+use tidemark_consensus::fuzzing as consensus;
 use tidemark_primary::fuzzing;
 
 use crate::memory::bounded;
@@ -21,16 +22,16 @@ pub fn check(bytes: &[u8]) {
     };
     bounded(bytes.len(), 64, || match which % 5 {
         CHAIN => {
-            fuzzing::chain(bytes);
-            fuzzing::chain(&sealed::at_the_end(bytes));
+            consensus::manifest(bytes);
+            consensus::manifest(&sealed::at_the_end(bytes));
         }
         REQUESTS => {
             fuzzing::requests(bytes);
             fuzzing::requests(&sealed::at_the_end(bytes));
         }
         APPLIED => {
-            fuzzing::applied(bytes);
-            fuzzing::applied(&sealed::behind(APPLIED_CRC_AT, bytes));
+            consensus::applied(bytes);
+            consensus::applied(&sealed::behind(APPLIED_CRC_AT, bytes));
         }
         IMAGE => image(bytes),
         _ => image(&messages(bytes)),

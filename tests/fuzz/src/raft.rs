@@ -1,6 +1,6 @@
 //! What voters say to each other and keep in their logs.
 
-use tidemark_primary::fuzzing;
+use tidemark_consensus::fuzzing;
 
 use crate::Check;
 use crate::memory::bounded;

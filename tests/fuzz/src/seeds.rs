@@ -1,5 +1,6 @@
 //! Where targets begin: what encoders and people write.
 
+use tidemark_consensus::fuzzing as consensus;
 use tidemark_primary::fuzzing;
 use tidemark_replication::stream::ENVELOPE_BYTES;
 
@@ -247,7 +248,7 @@ pub fn seeds() -> Vec<(&'static str, String, Vec<u8>)> {
         }
     }
     let which = |name| raft::DECODERS.iter().position(|(known, _)| *known == name);
-    for (number, (name, bytes)) in fuzzing::samples().into_iter().enumerate() {
+    for (number, (name, bytes)) in consensus::samples().into_iter().enumerate() {
         if let Some(which) = which(name) {
             let which = u8::try_from(which).expect("a few decoders");
             add(
@@ -259,7 +260,7 @@ pub fn seeds() -> Vec<(&'static str, String, Vec<u8>)> {
             add("files", name, [&[files::APPLIED], &bytes[..]].concat());
         }
     }
-    for (number, chain) in fuzzing::chains().into_iter().enumerate() {
+    for (number, chain) in consensus::manifests().into_iter().enumerate() {
         add(
             "files",
             &format!("chain-{number}"),

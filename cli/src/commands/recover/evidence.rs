@@ -3,8 +3,8 @@
 use std::collections::{BTreeMap, HashSet};
 
 use tidemark_archive::Salvage;
+use tidemark_consensus::{LoggedTransaction, Replay};
 use tidemark_engine::{Stored, genesis_position};
-use tidemark_primary::{Logged, Replay};
 use tidemark_protocol::{DatabaseId, Epoch, Position, Seq, StateChecksum};
 
 use super::Source;
@@ -44,7 +44,7 @@ pub(super) struct Logs<'s> {
 #[derive(Debug)]
 pub(super) struct DatabaseLogs<'s> {
     pub(super) logs: &'s Logs<'s>,
-    pub(super) transactions: &'s [Logged],
+    pub(super) transactions: &'s [LoggedTransaction],
     positions: &'s [Position],
 }
 
@@ -121,7 +121,7 @@ impl<'s> Evidence<'s> {
             let base = age(all[first].header.base);
             let committed = self.committed().filter(|position| age(*position) > base);
             let committed: Vec<_> = committed.collect();
-            let is_replaced = |Logged { header, .. }: &Logged| {
+            let is_replaced = |LoggedTransaction { header, .. }: &LoggedTransaction| {
                 let mut within = committed.iter().filter(|at| !header.base.reached(at));
                 within.any(|at| header.next.reached(at) && header.next != *at)
             };
@@ -146,7 +146,7 @@ impl<'s> Evidence<'s> {
         self.committed().chain(chains).chain(logged)
     }
 
-    pub(super) fn logged(&self) -> impl Iterator<Item = &'s Logged> {
+    pub(super) fn logged(&self) -> impl Iterator<Item = &'s LoggedTransaction> {
         self.logs.iter().flat_map(|part| part.transactions)
     }
 
@@ -222,7 +222,7 @@ impl<'s> Evidence<'s> {
                 followed_later.insert(base);
             }
         };
-        for Logged { header, .. } in self.logged() {
+        for LoggedTransaction { header, .. } in self.logged() {
             step(header.base, header.next, header.proposed_at_ms);
         }
         for (_, history) in &self.histories {

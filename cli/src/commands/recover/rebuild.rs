@@ -17,8 +17,8 @@ use std::path::Path;
 use anyhow::Context as _;
 use tidemark_archive::image::Image;
 use tidemark_archive::{ArchiveError, Salvaged};
+use tidemark_consensus::LoggedTransaction;
 use tidemark_engine::{Owner, Stored, genesis_position, page_hash};
-use tidemark_primary::Logged;
 use tidemark_protocol::{PAGE_SIZE, PageNo, Position, StateChecksum, with_causes};
 
 use super::evidence::{Age, Evidence, age, begins_with};
@@ -113,7 +113,7 @@ struct Rebuild<'p> {
     workspace: &'p Workspace,
     epochs: Vec<Position>,
     /// The transactions of the logs by the position at which they begin, each with the name of its logs.
-    logged: HashMap<Position, (&'p str, &'p Logged)>,
+    logged: HashMap<Position, (&'p str, &'p LoggedTransaction)>,
     /// The blocks that have failed.
     failed: HashSet<*const Salvaged>,
 }
@@ -122,7 +122,7 @@ struct Rebuild<'p> {
 #[derive(Clone, Copy)]
 enum Step<'p> {
     Block(&'p Salvaged),
-    Logged(&'p Logged),
+    Logged(&'p LoggedTransaction),
 }
 
 impl<'p> Rebuild<'p> {

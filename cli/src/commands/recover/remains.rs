@@ -11,8 +11,8 @@ use std::path::Path;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context as _, bail, ensure};
+use tidemark_consensus::Replay;
 use tidemark_engine::{Control, Database, Prepared, genesis_position};
-use tidemark_primary::Replay;
 use tidemark_protocol::catalogue::CatalogueReading;
 use tidemark_protocol::{Catalogue, CatalogueReader, DatabaseId, Epoch, Position, Seq};
 

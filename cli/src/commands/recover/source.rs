@@ -10,10 +10,9 @@ use std::path::{Path, PathBuf};
 
 use anyhow::{Context as _, bail, ensure};
 use tidemark_archive::Salvage;
+use tidemark_consensus::SalvagedLog;
 use tidemark_engine::Stored;
-use tidemark_primary::{
-    Fetch, FoundCopy, Gap, Offsite, SalvagedLog, history_is_whole, restore_is_unfinished,
-};
+use tidemark_primary::{Fetch, FoundCopy, Gap, Offsite, history_is_whole, restore_is_unfinished};
 use tidemark_protocol::{Catalogue, DatabaseId, Epoch, Position};
 use tidemark_server::config::JurisdictionStore;
 use tokio::runtime::Handle;

@@ -21,8 +21,8 @@ use std::time::Duration;
 
 use anyhow::{Context as _, bail};
 use tidemark_client::{NodeStatus, Role};
+use tidemark_consensus::VoterFiles;
 use tidemark_engine::{Depth, Finding, Inspection, Severity};
-use tidemark_primary::VoterFiles;
 use tidemark_protocol::{DatabaseId, NodeId, Position, Seq};
 use tidemark_server::{Identity, IdleDirectory};
 use tokio::time::timeout;
@@ -111,7 +111,7 @@ impl Inspected {
 
 fn inspect(directory: &Path, identity: Identity, depth: Depth) -> anyhow::Result<Inspected> {
     let voter = (identity.role == Role::Primary)
-        .then(|| tidemark_primary::inspect(directory, identity.node));
+        .then(|| tidemark_consensus::inspect(directory, identity.node));
     let findings = match &voter {
         Some(_) => Vec::new(),
         None => tidemark_replica::inspect(directory),

@@ -221,7 +221,7 @@ impl Filling<'_> {
         for member in consensus.members().members {
             let known = catalogue.member(member.node);
             if let Some(known) = known.filter(|known| known.joined_at < entry.created_at) {
-                consensus.note_reads_parts(known.incarnation);
+                consensus.note_supports_interleaving(known.incarnation);
             }
         }
         Ok(())

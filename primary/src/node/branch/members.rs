@@ -13,16 +13,15 @@ use axum::http::{Method, StatusCode};
 use axum::response::{IntoResponse, Response};
 use axum::routing::post;
 use futures_util::future::join_all;
+use tidemark_consensus::{INCARNATION, MemberStatus, VOTER};
 use tidemark_net::{PeerClient, unauthorized};
 use tidemark_protocol::catalogue::Origin;
 use tidemark_protocol::{Catalogue, Failure, FailureKind, NodeId};
 use tokio::time::{sleep, timeout};
 
 use crate::cell::Primary;
-use crate::consensus::MemberStatus;
 use crate::failures::not_leading;
 use crate::routes::meant_for;
-use crate::transport::{INCARNATION, VOTER};
 
 const ORIGINS_PATH: &str = "/tidemark/v1/cell/origins";
 /// Time for a member to answer.

@@ -1,0 +1,191 @@
+//! Writes records to the segments, and makes them durable.
+//!
+//! A sync of a file that has grown also commits the file system's journal, which doubles its time. So records are written
+//! over bytes that the file has already:
+//!
+//! - A purged segment is kept as a *spare*, and becomes a later segment under a new [`Salt`].
+//! - Without a spare, small writes that reach the end of the file put zeros ahead of themselves.
+//!
+//! # What is on disk when
+//!
+//! - All records are durable when [`Files::write`] returns.
+//! - A segment is cut to its records and synced before the next one has its name. So only the last segment can be torn, or
+//!   have other bytes after its records. [`super::tail`] cuts both off at the next start.
+//! - A spare's first record is replaced and synced before it gets a segment's name. So its old records are never read.
+//! - A segment loses its name only after the record that purges it is durable. That is durable too before the file changes.
+//!
+//! After an error nobody knows what the files hold: the log has to be opened again.
+
+use std::fs::File;
+use std::io;
+use std::os::unix::fs::FileExt;
+use std::path::{Path, PathBuf};
+
+use tidemark_host::sync_directory;
+
+use super::contents::{Changes, Step};
+use super::record::{LogState, Record, Salt};
+use super::synced::Synced;
+use super::{disposal, segment};
+
+/// Spares that are kept: what one cut of the log frees, by default.
+const SPARES_MAX: usize = 6;
+/// Bytes of records that are collected for one call.
+const BUFFER_BYTES: usize = 1 << 20;
+/// Zeros ahead of the records: as many as the file has bytes, within these bounds. The flush that writes them takes longer.
+const AHEAD_BYTES: (u64, u64) = (16 << 10, 128 << 10);
+/// Zeros for one call. Linux caches a file in pieces as large as its writes, and each later write dirties a whole piece.
+static ZEROS: [u8; 16 << 10] = [0; _];
+/// From this size on a write gains less than its zeros would cost.
+const LARGE_BYTES: usize = 64 << 10;
+
+pub(crate) struct Files {
+    directory: PathBuf,
+    open: Open,
+    /// Encoded records that come after those in the file.
+    buffer: Vec<u8>,
+    spares: Vec<PathBuf>,
+    synced: Synced,
+    /// Keeps other processes out of the directory.
+    _lock: File,
+}
+
+/// The last segment.
+struct Open {
+    file: File,
+    /// Its offset in the log.
+    begins: u64,
+    salt: Salt,
+    /// Bytes of its records.
+    used: u64,
+    /// Bytes of the file.
+    length: u64,
+}
+
+impl Files {
+    /// Continues the last segment, which is durable and holds nothing but whole records.
+    pub(super) fn open(directory: &Path, begins: u64, salt: Salt, lock: File) -> io::Result<Self> {
+        let path = segment::path(directory, begins);
+        let file = File::options().write(true).open(path)?;
+        let length = file.metadata()?.len();
+        Ok(Self {
+            directory: directory.to_owned(),
+            open: Open {
+                file,
+                begins,
+                salt,
+                used: length,
+                length,
+            },
+            buffer: Vec::new(),
+            spares: Vec::new(),
+            synced: Synced::begin(directory, begins + length)?,
+            _lock: lock,
+        })
+    }
+
+    /// Makes the changes durable. Blocks.
+    pub(crate) fn write(&mut self, changes: Changes) -> io::Result<()> {
+        let Changes { steps, purged } = changes;
+        for step in steps {
+            match step {
+                Step::Write(record) => record.encode(self.open.salt, &mut self.buffer)?,
+                Step::Begin(state) => self.begin_segment(state)?,
+            }
+            if self.buffer.len() >= BUFFER_BYTES {
+                self.write_buffer()?;
+            }
+        }
+        self.write_buffer()?;
+        self.open.file.sync_data()?;
+        self.synced.note(self.end());
+        if purged.is_empty() {
+            return Ok(());
+        }
+        self.remove(&purged)
+    }
+
+    /// Offset after the last record.
+    pub(crate) fn end(&self) -> u64 {
+        self.open.begins + self.open.used
+    }
+
+    fn write_buffer(&mut self) -> io::Result<()> {
+        let Self { open, buffer, .. } = self;
+        let used = open.used + buffer.len() as u64;
+        open.file.write_all_at(buffer, open.used)?;
+        if used > open.length {
+            open.length = used;
+            let ahead = used.clamp(AHEAD_BYTES.0, AHEAD_BYTES.1);
+            while buffer.len() < LARGE_BYTES && open.length < used + ahead {
+                open.file.write_all_at(&ZEROS, open.length)?;
+                open.length += ZEROS.len() as u64;
+            }
+        }
+        open.used = used;
+        buffer.clear();
+        Ok(())
+    }
+
+    fn begin_segment(&mut self, state: LogState) -> io::Result<()> {
+        self.write_buffer()?;
+        self.trim()?;
+        fail::fail_point!("log::before_segment");
+        let begins = self.end();
+        let path = segment::path(&self.directory, begins);
+        let spare = self.spares.pop();
+        let (file, salt) = match &spare {
+            Some(spare) => {
+                let salt = getrandom::u32().map_err(|error| io::Error::other(error.to_string()))?;
+                (File::options().write(true).open(spare)?, Salt(salt.max(1)))
+            }
+            None => (File::create_new(&path)?, Salt::default()),
+        };
+        self.open = Open {
+            length: file.metadata()?.len(),
+            file,
+            begins,
+            salt,
+            used: 0,
+        };
+        Record::State(state).encode(salt, &mut self.buffer)?;
+        if let Some(spare) = spare {
+            self.write_buffer()?;
+            self.open.file.sync_data()?;
+            std::fs::rename(spare, &path)?;
+        }
+        fail::fail_point!("log::after_segment");
+        sync_directory(&self.directory)
+    }
+
+    /// Cuts the open segment to its records, durably.
+    fn trim(&mut self) -> io::Result<()> {
+        let open = &mut self.open;
+        open.file.set_len(open.used)?;
+        open.length = open.used;
+        open.file.sync_all()
+    }
+
+    fn remove(&mut self, purged: &[u64]) -> io::Result<()> {
+        let mut unnamed = Vec::new();
+        for &begins in purged {
+            let path = segment::path(&self.directory, begins);
+            if self.spares.len() < SPARES_MAX && !disposal::has_other_names(&path)? {
+                let spare = path.with_extension(segment::SPARE);
+                std::fs::rename(path, &spare)?;
+                self.spares.push(spare);
+            } else {
+                disposal::unlink(&path, &mut unnamed)?;
+            }
+        }
+        sync_directory(&self.directory)?;
+        disposal::free(unnamed);
+        Ok(())
+    }
+
+    /// Leaves nothing but records in the directory. Blocks.
+    pub(crate) fn close(mut self) -> io::Result<()> {
+        self.trim()?;
+        self.spares.iter().try_for_each(std::fs::remove_file)
+    }
+}

@@ -1,0 +1,25 @@
+//! Settings of the log.
+
+use std::path::PathBuf;
+
+use tidemark_protocol::NodeId;
+
+/// Smallest segment: each is a file.
+pub(crate) const SEGMENT_BYTES_MIN: u64 = 1 << 20;
+
+/// How the log is opened.
+#[derive(Clone, Debug)]
+pub(crate) struct LogOptions {
+    /// Its directory, created if missing.
+    pub(crate) directory: PathBuf,
+    /// Whose log it is.
+    pub(crate) node: NodeId,
+    /// Payloads kept in memory, in bytes, besides those that are not durable yet.
+    pub(crate) cache_bytes: u64,
+    /// Payloads kept in memory, in number, besides those that are not durable yet.
+    pub(crate) cache_entries: u64,
+    /// Size at which a segment is closed.
+    pub(crate) segment_bytes: u64,
+    /// Whether something tells of entries that were in it: then it is not made anew if it is missing.
+    pub(crate) is_used: bool,
+}

@@ -1,0 +1,272 @@
+//! Makes the end of the log sound and durable before anybody relies on it.
+//!
+//! # What was never synced
+//!
+//! When the power fails, any part of what was written since the last fsync may be missing. In its place the file shows zeros
+//! or older bytes, by whole sectors, with later parts after them. And after any crash, the last segment has such bytes after
+//! its records ([`super::files`]).
+//!
+//! Up to which byte the log was synced is known at least ([`super::synced`]). So the tail is cut off from the first record
+//! that is not whole, if it begins there or later: nobody was told of any of that, be it an entry or a vote. If a record
+//! before that byte is not whole, or the log ends before it, it has lost what others were told of. It is refused, and so is
+//! a log that is not there at all. Where nothing tells how far it was synced, only unused bytes are cut off, and a record that
+//! the end of the file cuts short.
+//!
+//! # What may not have been synced
+//!
+//! Whatever the log holds when it is opened counts as flushed: a voter tells the leader that it has it, and a
+//! leader counts itself. But what the process before wrote last may be in the operating system's memory
+//! alone, because it was killed before its fsync, or because its fsync failed. After a failed one the kernel
+//! takes the pages for clean: it still shows them to readers, and the next fsync succeeds without having
+//! written them. So the last segment is written over with its own bytes, which makes every page dirty again,
+//! and then synced.
+//!
+//! The last is enough: a segment is written only after the one before it was synced. If nothing of the last one is whole, it
+//! is removed, and the one before it is the last. The first 0.1.0 created a segment before it had synced that one.
+//!
+//! In place: a crash on the way leaves the same bytes, and a full disk is no obstacle. Costs reading and
+//! writing one segment per start.
+
+use std::fs::OpenOptions;
+use std::io;
+use std::os::unix::fs::FileExt;
+use std::path::Path;
+
+use tidemark_host::sync_directory;
+
+use super::segment;
+use crate::records::damaged;
+
+/// Bytes read and written at a time.
+const STEP_BYTES: usize = 1 << 20;
+
+/// What is known of a log before it is looked at.
+#[derive(Clone, Copy, Debug, Default)]
+pub(super) struct Known {
+    /// Up to which offset it was synced, at least. `None`: nothing tells.
+    pub(super) synced: Option<u64>,
+    /// Whether something tells of entries that were in it.
+    pub(super) is_used: bool,
+}
+
+/// Makes what the segments in `directory` hold durable, but for what was never synced and is torn. Blocks.
+pub(super) fn settle(directory: &Path, known: Known) -> io::Result<()> {
+    let mut is_empty = true;
+    let mut empty = Vec::new();
+    for (begins, segment) in segment::list(directory)?.into_iter().rev() {
+        cut_torn(&segment, begins, known.synced)?;
+        if rewrite(&segment)? > 0 {
+            is_empty = false;
+            break;
+        }
+        empty.push(segment);
+    }
+    if is_empty && (known.is_used || known.synced.is_some()) {
+        return Err(damaged("there is nothing in it, and there was"));
+    }
+    empty.iter().try_for_each(std::fs::remove_file)?;
+    sync_directory(directory)
+}
+
+/// Cuts off what follows the whole records, if it was never synced. Refuses to lose anything that was.
+fn cut_torn(segment: &Path, begins: u64, synced: Option<u64>) -> io::Result<()> {
+    let bytes = std::fs::read(segment)?;
+    let stopped = segment::records(&bytes).find_map(|(at, record)| Some((at, record.err()?)));
+    let (sound, stopped) = stopped.map_or((bytes.len(), None), |(at, error)| (at, Some(error)));
+    let (path, rest) = (segment.display(), &bytes[sound..]);
+    let is_short = |error: &io::Error| error.kind() == io::ErrorKind::UnexpectedEof;
+    let lost = match synced {
+        Some(synced) if begins + (sound as u64) < synced => Some(format!(
+            "the log was synced up to byte {synced} of all segments"
+        )),
+        None if !stopped.as_ref().is_some_and(is_short)
+            && !segment::is_unused(rest, segment::salt(&bytes)) =>
+        {
+            Some("nothing tells how far the log was synced".to_owned())
+        }
+        Some(_) | None => None,
+    };
+    if let Some(lost) = lost {
+        let found = stopped.map_or_else(|| "it ends".to_owned(), |error| error.to_string());
+        return Err(damaged(format!(
+            "byte {sound} of {path}: {found}, where {lost}"
+        )));
+    }
+    if rest.is_empty() {
+        return Ok(());
+    }
+    let bytes = bytes.len();
+    tracing::info!(segment = %path, bytes, sound, "the log was not closed: what follows its last record is cut off");
+    let file = OpenOptions::new().write(true).open(segment)?;
+    file.set_len(sound as u64)?;
+    file.sync_all()
+}
+
+/// Writes the file over with its own bytes and syncs it. Returns their number.
+fn rewrite(segment: &Path) -> io::Result<u64> {
+    let file = OpenOptions::new().read(true).write(true).open(segment)?;
+    let mut buffer = vec![0; STEP_BYTES];
+    let mut offset = 0;
+    loop {
+        let read = file.read_at(&mut buffer, offset)?;
+        if read == 0 {
+            break;
+        }
+        file.write_all_at(&buffer[..read], offset)?;
+        offset += read as u64;
+    }
+    file.sync_data()?;
+    Ok(offset)
+}
+
+#[cfg(test)]
+mod tests {
+    use openraft::EntryPayload;
+
+    use super::*;
+    use crate::Command;
+    use crate::log::{Record, Salt};
+    use crate::records::{StoredLogId, StoredPayload};
+    use crate::testing::transaction;
+
+    fn name(offset: u64) -> String {
+        segment::path(Path::new(""), offset).display().to_string()
+    }
+
+    #[test]
+    fn segments_keep_their_bytes_and_other_files_are_left_alone() {
+        let directory = tempfile::tempdir().expect("temporary directory");
+        let bytes = entries(300);
+        assert!(bytes.len() > STEP_BYTES);
+        let files = [
+            (name(0), bytes.clone()),
+            (name(77), bytes),
+            ("LOCK".to_owned(), b"lock".to_vec()),
+        ];
+        for (name, content) in &files {
+            std::fs::write(directory.path().join(name), content).expect("written");
+        }
+        settle(directory.path(), Known::default()).expect("settled");
+        for (name, content) in files {
+            let found = std::fs::read(directory.path().join(&name)).expect("still there");
+            assert!(found == content, "{name} changed");
+        }
+    }
+
+    /// What a disk writes whole or not at all.
+    const SECTOR_BYTES: usize = 512;
+
+    fn id(index: u64) -> StoredLogId {
+        StoredLogId { term: 1, index }
+    }
+
+    /// Entries as they lie in a segment, of a page each.
+    fn entries(count: u64) -> Vec<u8> {
+        let mut bytes = Vec::new();
+        for index in 0..count {
+            let command = Command::Transaction(transaction(index, 1));
+            let payload = StoredPayload(EntryPayload::Normal(command.into()));
+            let record = Record::Entry(id(index), payload);
+            record.encode(Salt::default(), &mut bytes).expect("encodes");
+        }
+        bytes
+    }
+
+    /// Settles segments that hold these bytes; returns what they hold then, or the refusal. One that is removed holds nothing.
+    fn settled(
+        segments: &[(u64, &[u8])],
+        synced: Option<u64>,
+        is_used: bool,
+    ) -> Result<Vec<Vec<u8>>, String> {
+        let directory = tempfile::tempdir().expect("temporary directory");
+        let path = |begins: u64| directory.path().join(name(begins));
+        for (begins, bytes) in segments {
+            std::fs::write(path(*begins), bytes).expect("written");
+        }
+        let known = Known { synced, is_used };
+        let result = settle(directory.path(), known).map_err(|error| error.to_string());
+        let left = segments.iter().map(|(begins, bytes)| {
+            let left = std::fs::read(path(*begins)).unwrap_or_default();
+            assert!(result.is_ok() || left == *bytes, "refused and changed");
+            left
+        });
+        let left = left.collect();
+        result.map(|()| left)
+    }
+
+    /// Where the segment begins.
+    const BEGINS: u64 = 5000;
+
+    #[test]
+    fn what_is_torn_behind_the_last_sync_is_cut_off_and_what_was_synced_is_refused() {
+        let (synced, all) = (entries(2), entries(4));
+        assert!(all.starts_with(&synced));
+        let mark = Some(BEGINS + synced.len() as u64);
+        let sound = |bytes: &[u8]| settled(&[(BEGINS, bytes)], mark, true);
+        assert_eq!(sound(&all), Ok(vec![all.clone()]), "nothing is wrong");
+        for lost in 0..all.len() / SECTOR_BYTES {
+            let mut torn = all.clone();
+            torn[lost * SECTOR_BYTES..(lost + 1) * SECTOR_BYTES].fill(0);
+            if lost * SECTOR_BYTES < synced.len() {
+                let refused = sound(&torn).expect_err("it was synced");
+                assert!(refused.contains(&name(BEGINS)), "sector {lost}: {refused}");
+                continue;
+            }
+            let left = sound(&torn).expect("never synced").remove(0);
+            assert!(left.len() >= synced.len() && left.len() < (lost + 1) * SECTOR_BYTES);
+            assert!(all.starts_with(&left), "sector {lost}");
+            let unknown = settled(&[(BEGINS, &torn)], None, true);
+            assert!(unknown.is_err(), "nobody knows what was synced");
+        }
+    }
+
+    /// A length that changed may point behind the end of the file, as that of a record does that was being written.
+    #[test]
+    fn no_bit_of_what_was_synced_may_change_and_no_byte_of_it_be_missing() {
+        let synced = entries(2);
+        let mark = Some(BEGINS + synced.len() as u64);
+        // The whole of the header and of the end of the last entry, and a sample of its page.
+        let last = synced.len() / 2..synced.len();
+        let bytes = last.filter(|at| at % (synced.len() / 2) < 200 || at % 97 == 0);
+        for at in bytes {
+            for bit in 0..8 {
+                let mut rotten = synced.clone();
+                rotten[at] ^= 1 << bit;
+                let settled = settled(&[(BEGINS, &rotten)], mark, true);
+                assert!(settled.is_err(), "bit {bit} of byte {at}");
+            }
+        }
+        for cut in [0, 1, synced.len() / 2, synced.len() - 1] {
+            let settled = settled(&[(BEGINS, &synced[..cut])], mark, true);
+            assert!(settled.is_err(), "cut at {cut}");
+        }
+        let settled = settled(&[(0, &synced)], mark, true);
+        assert!(settled.is_err(), "the last segment is missing");
+    }
+
+    #[test]
+    fn a_new_segment_of_which_nothing_was_synced_gives_way_to_the_one_before() {
+        let (before, mut torn) = (entries(2), entries(2));
+        torn[..SECTOR_BYTES].fill(0);
+        let begins = before.len() as u64;
+        for synced in [begins, begins / 2] {
+            let segments: [(u64, &[u8]); 2] = [(0, &before), (begins, &torn)];
+            let left = settled(&segments, Some(synced), true);
+            assert_eq!(left, Ok(vec![before.clone(), Vec::new()]));
+        }
+        let segments: [(u64, &[u8]); 2] = [(0, &before[..before.len() - 1]), (begins, &[])];
+        let left = settled(&segments, Some(begins / 2), true).expect("the second was never synced");
+        assert_eq!(left[0], before[..before.len() / 2]);
+        assert!(settled(&segments, Some(begins), true).is_err());
+    }
+
+    #[test]
+    fn a_new_log_has_nothing_to_settle_and_one_that_was_there_is_missed() {
+        assert_eq!(settled(&[], None, false), Ok(Vec::new()));
+        assert!(settled(&[], None, true).is_err());
+        assert!(settled(&[], Some(9), false).is_err());
+        assert!(settled(&[(0, &[])], None, true).is_err());
+        let directory = tempfile::tempdir().expect("temporary directory");
+        assert!(settle(&directory.path().join("absent"), Known::default()).is_err());
+    }
+}

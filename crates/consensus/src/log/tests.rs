@@ -1,0 +1,280 @@
+//! Files that are reused hold old records with good CRCs. No crash may bring one of them back.
+
+#![allow(clippy::unwrap_used)]
+
+use std::collections::BTreeMap;
+use std::path::{Path, PathBuf};
+
+use openraft::EntryPayload;
+use tempfile::TempDir;
+use tidemark_engine::Severity;
+use tidemark_protocol::NodeId;
+
+use super::*;
+use crate::Command;
+use crate::inspect::inspect_log;
+use crate::records::{StoredLogId, StoredPayload};
+use crate::testing::transaction;
+
+/// What a disk writes whole or not at all.
+const SECTOR_BYTES: usize = 512;
+
+/// A log with small segments, in a node's directory.
+struct Log {
+    contents: Contents,
+    files: Files,
+    home: TempDir,
+}
+
+/// All files in a node's directory.
+type Disk = BTreeMap<PathBuf, Vec<u8>>;
+
+impl Log {
+    fn on(disk: &Disk) -> Self {
+        let home = tempfile::tempdir().unwrap();
+        std::fs::create_dir(home.path().join("log")).unwrap();
+        for (name, bytes) in disk {
+            std::fs::write(home.path().join(name), bytes).unwrap();
+        }
+        let mut found = inspect_log(home.path(), NodeId(1)).findings;
+        // There is no `applied`, which would say that entries may be purged.
+        found
+            .retain(|found| found.severity == Severity::Damage && !found.path.ends_with("applied"));
+        assert_eq!(found, []);
+        let (contents, files) = open(&LogOptions {
+            directory: home.path().join("log"),
+            node: NodeId(1),
+            cache_bytes: 10_000,
+            cache_entries: 100,
+            segment_bytes: 30_000,
+            is_used: false,
+        })
+        .unwrap();
+        Self {
+            contents,
+            files,
+            home,
+        }
+    }
+
+    fn disk(&self) -> Disk {
+        let home = self.home.path();
+        let files = std::fs::read_dir(home.join("log")).unwrap();
+        let files = files.map(|file| Path::new("log").join(file.unwrap().file_name()));
+        let read = |name: PathBuf| (name.clone(), std::fs::read(home.join(name)).unwrap());
+        files.chain(["log.synced".into()]).map(read).collect()
+    }
+
+    fn append(&mut self, term: u64, pages: u32) {
+        let index = self.contents.state().last.map_or(0, |last| last.index + 1);
+        let id = StoredLogId { term, index };
+        self.write(Record::Entry(id, payload(id, pages)));
+    }
+
+    fn write(&mut self, record: Record) {
+        self.contents.write(record).unwrap();
+    }
+
+    fn flush(&mut self) {
+        self.files.write(self.contents.take()).unwrap();
+        self.contents.note_synced(self.files.end());
+    }
+
+    fn entries(&mut self) -> Vec<(StoredLogId, StoredPayload)> {
+        self.contents
+            .read(0, u64::MAX)
+            .map(Result::unwrap)
+            .collect()
+    }
+
+    /// The salt of the open segment.
+    fn salt(&self) -> Salt {
+        let (_, last) = segment::list(&self.home.path().join("log"))
+            .unwrap()
+            .pop()
+            .unwrap();
+        segment::salt(&std::fs::read(last).unwrap()).unwrap()
+    }
+
+    /// One whose open segment is a reused file, in which new records line up with old ones.
+    fn reused() -> Self {
+        let mut log = Self::on(&Disk::new());
+        // From here on all state records are of one size.
+        log.write(Record::Purged(StoredLogId { term: 1, index: 0 }));
+        while log.salt() == Salt::default() || log.entries().len() < 2 {
+            log.append(1, 1);
+            if log.contents.segments() == 3 {
+                log.write(Record::Purged(log.contents.state().last.unwrap()));
+            }
+            log.flush();
+        }
+        log
+    }
+}
+
+fn payload(id: StoredLogId, pages: u32) -> StoredPayload {
+    let command = Command::Transaction(transaction(id.term * 1000 + id.index, pages));
+    StoredPayload(EntryPayload::Normal(command.into()))
+}
+
+#[test]
+fn old_records_after_the_last_one_of_a_reused_file_are_not_read() {
+    let mut log = Log::reused();
+    for _ in 0..3 {
+        let disk = log.disk();
+        let mut segments = disk
+            .iter()
+            .filter_map(|(n, b)| Some((segment::begins(n)?, b)));
+        let (begins, bytes) = segments.next_back().unwrap();
+        let after = &bytes[usize::try_from(log.files.end() - begins).unwrap()..];
+        assert!(
+            Record::decode(after, &mut None).is_ok(),
+            "an old record is next"
+        );
+        assert!(Log::on(&disk).entries() == log.entries());
+        log.append(1, 1);
+        log.flush();
+    }
+}
+
+/// `tidemark verify --repair` removes a `log.synced` that is damaged.
+#[test]
+fn without_the_synced_offset_old_bytes_are_still_told_from_a_damaged_record() {
+    let mut log = Log::reused();
+    log.append(1, 2);
+    log.flush();
+    let mut disk = log.disk();
+    disk.remove(Path::new("log.synced"));
+    assert!(Log::on(&disk).entries() == log.entries());
+
+    let directory = log.home.path().join("log");
+    let (begins, last) = segment::list(&directory).unwrap().pop().unwrap();
+    let mut bytes = std::fs::read(&last).unwrap();
+    bytes[usize::try_from(log.files.end() - begins).unwrap() - 100] ^= 1;
+    std::fs::write(last, bytes).unwrap();
+    let refused = tail::settle(&directory, tail::Known::default()).unwrap_err();
+    assert!(refused.to_string().contains("nothing tells"), "{refused}");
+}
+
+/// Each flush is cut short by a power failure in several ways, and some lives go on from one of them.
+#[test]
+fn whatever_sectors_of_a_flush_reach_the_disk_the_log_keeps_what_was_durable() {
+    let seed = std::env::var("TIDEMARK_SEED").map_or(7, |seed| seed.parse().unwrap());
+    eprintln!("TIDEMARK_SEED={seed}");
+    let mut random = fastrand::Rng::with_seed(seed);
+    let mut log = Log::on(&Disk::new());
+    let (mut term, mut in_reused) = (1, 0);
+    for _ in 0..300 {
+        let held = log.entries();
+        if held.len() > 6 {
+            let (id, _) = held[random.usize(1..held.len())];
+            match random.u8(..4) {
+                0 => log.write(Record::Truncated(Some(id))),
+                _ => log.write(Record::Purged(id)),
+            }
+            term += 1;
+            log.flush();
+        }
+        let (before, durable) = (log.disk(), log.entries());
+        for _ in 0..random.u8(1..4) {
+            log.append(term, random.u32(1..3));
+        }
+        log.flush();
+        let (after, written) = (log.disk(), log.entries());
+        assert!(written.starts_with(&durable));
+        assert!(
+            Log::on(&after).entries() == written,
+            "the process is killed"
+        );
+        if !before.keys().eq(after.keys()) {
+            // A segment began: that flush had several syncs.
+            continue;
+        }
+        in_reused += usize::from(log.salt() != Salt::default());
+        let mut torn = before;
+        for (name, bytes) in torn.iter_mut().filter(|(name, _)| name.starts_with("log/")) {
+            bytes.resize(after[name].len(), 0);
+            let sectors = bytes.chunks_mut(SECTOR_BYTES);
+            for (old, new) in sectors.zip(after[name].chunks(SECTOR_BYTES)) {
+                if random.u8(..12) > 0 {
+                    old.copy_from_slice(new);
+                }
+            }
+        }
+        let mut survivor = Log::on(&torn);
+        let kept = survivor.entries();
+        assert!(kept.starts_with(&durable) && written.starts_with(&kept));
+        if random.u8(..16) == 0 {
+            (log, term) = (survivor, term + 1);
+        }
+    }
+    assert!(
+        in_reused > 20,
+        "only {in_reused} failures met a reused file"
+    );
+}
+
+#[test]
+fn a_closed_log_leaves_nothing_but_its_records() {
+    let Log {
+        contents,
+        files,
+        home,
+    } = Log::reused();
+    files.close().unwrap();
+    let files = std::fs::read_dir(home.path().join("log")).unwrap();
+    let bytes = files.map(|file| file.unwrap().metadata().unwrap().len());
+    assert_eq!(bytes.sum::<u64>(), contents.bytes());
+}
+
+/// A backup may be made of hard links.
+#[test]
+fn a_segment_with_another_name_is_not_reused() {
+    let mut log = Log::on(&Disk::new());
+    (0..10).for_each(|_| log.append(1, 1));
+    log.flush();
+    let backup = log.home.path().join("backup");
+    std::fs::hard_link(segment::path(&log.home.path().join("log"), 0), &backup).unwrap();
+    let bytes = std::fs::read(&backup).unwrap();
+    log.write(Record::Purged(StoredLogId { term: 1, index: 9 }));
+    log.flush();
+    (0..20).for_each(|_| log.append(1, 1));
+    log.flush();
+    assert!(std::fs::read(&backup).unwrap() == bytes);
+}
+
+/// A reused segment as a file: read for ever, and written the same under the same salt.
+#[test]
+fn the_golden_segment_of_version_2_is_read_and_written_the_same() {
+    const SALT: Salt = Salt(0x5a17_ed01);
+    let golden = Path::new(env!("CARGO_MANIFEST_DIR")).join("testdata/log-2.wal");
+    let id = |index| StoredLogId { term: 3, index };
+    let state = LogState {
+        last: Some(id(8)),
+        purged: Some(id(8)),
+        ..Log::on(&Disk::new()).contents.state().clone()
+    };
+    let blank = StoredPayload(EntryPayload::Blank);
+    let mut written = Vec::new();
+    for (record, salt) in [
+        (Record::State(state), SALT),
+        (Record::Entry(id(9), blank.clone()), SALT),
+        (Record::Committed(id(9)), SALT),
+        // What the file held before.
+        (Record::Entry(id(10), blank.clone()), Salt::default()),
+    ] {
+        record.encode(salt, &mut written).unwrap();
+    }
+    assert!(written == std::fs::read(golden).unwrap());
+
+    let scratch = tempfile::tempdir().unwrap();
+    synced::Synced::begin(&scratch.path().join("log"), 5000).unwrap();
+    let synced = std::fs::read(scratch.path().join("log.synced")).unwrap();
+    let mut log = Log::on(&Disk::from([
+        (segment::path(Path::new("log"), 5000), written),
+        ("log.synced".into(), synced),
+    ]));
+    assert_eq!(log.entries(), [(id(9), blank)]);
+    assert_eq!(log.contents.state().committed, Some(id(9)));
+    assert_eq!(log.salt(), SALT);
+}

@@ -1,0 +1,154 @@
+//! The metrics of consensus. Their names start with `tidemark_log_`.
+
+use std::time::Duration;
+
+use prometheus_client::collector::Collector;
+use prometheus_client::encoding::{DescriptorEncoder, EncodeMetric};
+use prometheus_client::metrics::counter::ConstCounter;
+use prometheus_client::metrics::gauge::ConstGauge;
+
+use crate::{Consensus, LogIndex};
+
+/// What consensus says of itself, asked for when somebody looks.
+#[derive(Debug)]
+pub struct ConsensusCollector(pub Consensus);
+
+impl Collector for ConsensusCollector {
+    fn encode(&self, mut encoder: DescriptorEncoder<'_>) -> Result<(), std::fmt::Error> {
+        let now = self.0.metrics();
+        let encoder = &mut encoder;
+        let index = |index: Option<LogIndex>| gauge(index.map_or(0, |index| index.0));
+        let leading = self.0.leadership().borrow().leading;
+        put(
+            encoder,
+            "leading",
+            "Whether this node leads its cell: 1 or 0",
+            &gauge(leading.into()),
+        )?;
+        put(encoder, "term", "Newest term known", &gauge(now.term.0))?;
+        put(
+            encoder,
+            "appended_index",
+            "Last entry appended, flushed or not",
+            &index(now.appended),
+        )?;
+        put(
+            encoder,
+            "committed_index",
+            "Last entry known to be committed",
+            &index(now.committed),
+        )?;
+        put(
+            encoder,
+            "applied_index",
+            "Last entry handed to the databases",
+            &index(now.applied),
+        )?;
+        put(
+            encoder,
+            "durable_index",
+            "Last entry durable without the log",
+            &index(now.durable),
+        )?;
+        put(
+            encoder,
+            "purged_index",
+            "Last entry removed from the log",
+            &index(now.purged),
+        )?;
+        put(
+            encoder,
+            "in_flight",
+            "Proposals without an outcome",
+            &gauge(now.in_flight),
+        )?;
+        put(
+            encoder,
+            "in_flight_bytes",
+            "Bytes of proposals without an outcome",
+            &gauge(now.in_flight_bytes),
+        )?;
+        put(
+            encoder,
+            "unflushed_bytes",
+            "Bytes appended and not yet flushed",
+            &gauge(now.unflushed_bytes),
+        )?;
+        put(
+            encoder,
+            "size_bytes",
+            "Size of the log on disk",
+            &gauge(now.log_bytes),
+        )?;
+        put(
+            encoder,
+            "segments",
+            "Segments of the log",
+            &gauge(now.log_segments),
+        )?;
+        put(
+            encoder,
+            "cache_bytes",
+            "Payloads in memory",
+            &gauge(now.log_cache_bytes),
+        )?;
+        put(
+            encoder,
+            "fsyncs",
+            "Fsyncs of the log",
+            &ConstCounter::new(now.fsyncs),
+        )?;
+        let flushes = self.0.flushes();
+        put(
+            encoder,
+            "flush_entries",
+            "Entries that one flush of the log made durable",
+            &flushes.entries,
+        )?;
+        put(
+            encoder,
+            "flush_duration_seconds",
+            "Time from when a flush of the log was asked for to when it was done",
+            &flushes.seconds,
+        )?;
+        put(
+            encoder,
+            "written_bytes",
+            "Bytes written to the log",
+            &ConstCounter::new(now.written_bytes),
+        )?;
+        put(
+            encoder,
+            "cache_misses",
+            "Entries that had to be read from disk",
+            &ConstCounter::new(now.log_cache_misses),
+        )?;
+        let seconds = |duration: Duration| ConstGauge::new(duration.as_secs_f64());
+        put(
+            encoder,
+            "fsync_p50_seconds",
+            "Median time of an fsync",
+            &seconds(now.fsync_p50),
+        )?;
+        put(
+            encoder,
+            "fsync_p99_seconds",
+            "99th percentile of the time of an fsync",
+            &seconds(now.fsync_p99),
+        )
+    }
+}
+
+fn gauge(value: u64) -> ConstGauge<i64> {
+    ConstGauge::new(i64::try_from(value).unwrap_or(i64::MAX))
+}
+
+fn put(
+    encoder: &mut DescriptorEncoder<'_>,
+    name: &str,
+    help: &str,
+    metric: &impl EncodeMetric,
+) -> std::fmt::Result {
+    let name = format!("tidemark_log_{name}");
+    metric.encode(encoder.encode_descriptor(&name, help, None, metric.metric_type())?)
+}

@@ -1,0 +1,17 @@
+//! Guarantees that a test can make this crate break, to see that the checkers notice.
+//!
+//! Each function returns `false` unless a test has turned its fail point on. Other builds have no fail points.
+
+use fail::fail_point;
+
+/// The log reports as durable what it has not synced.
+pub(crate) fn forgets_fsync() -> bool {
+    fail_point!("sabotage::fsync", |_| true);
+    false
+}
+
+/// A leader answers reads without its lease.
+pub(crate) fn ignores_lease() -> bool {
+    fail_point!("sabotage::lease", |_| true);
+    false
+}

@@ -1,0 +1,77 @@
+//! Helpers for the tests of this crate and of its users (feature `testing`).
+
+#![allow(clippy::unwrap_used)]
+
+use std::time::Duration;
+
+use openraft::raft::VoteRequest;
+use tidemark_protocol::{
+    DatabaseId, Epoch, PAGE_SIZE, PageNo, Position, Seq, StateChecksum, Term, Transaction,
+    TransactionBuilder, TransactionHeader,
+};
+
+use crate::Consensus;
+use crate::cell::{CellVote, CommittedLeaderId, LogId};
+use crate::wire::{Answer, Request};
+
+/// Longest that anything here may take.
+pub(crate) const DEADLINE: Duration = Duration::from_secs(20);
+
+/// A transaction from `seq` to the next, of `pages` pages.
+pub fn transaction(seq: u64, pages: u32) -> Transaction {
+    let mut builder = TransactionBuilder::new();
+    for page in 1..=pages {
+        let byte = u8::try_from((seq + u64::from(page)) % 251).unwrap();
+        builder.push(PageNo(page), &[byte; PAGE_SIZE]);
+    }
+    let position = |seq| Position {
+        epoch: Epoch::FIRST,
+        seq: Seq(seq),
+        checksum: StateChecksum(seq),
+    };
+    let header = TransactionHeader {
+        database: DatabaseId::CATALOGUE,
+        base: position(seq),
+        next: position(seq + 1),
+        request: None,
+        proposed_at_ms: 0,
+        pages_after: pages,
+    };
+    builder.finish(header, b"").unwrap()
+}
+
+/// Nothing of an earlier term is let in any more, as if a newer one had been heard of.
+pub fn close_fence(consensus: &Consensus, newer: Term) {
+    consensus.fence().observe(newer);
+}
+
+/// Lets the only voter of a cell give its vote to another candidate in `term`. It goes on in a later one.
+pub async fn depose(consensus: &Consensus, term: Term) {
+    let log_id = |index| LogId::new(CommittedLeaderId::new(term.0), index);
+    let request = Request::Vote(VoteRequest {
+        vote: CellVote::new(term.0, 77),
+        last_log_id: Some(log_id(u64::MAX / 2)),
+        leadership_transfer: true,
+    });
+    let answer = consensus.answer(&request.encode().unwrap()).await.unwrap();
+    let answer = Answer::decode(&answer).unwrap();
+    let Answer::Vote(vote) = answer else {
+        panic!("{answer:?}");
+    };
+    assert!(vote.vote_granted, "{vote:?}");
+}
+
+/// Polls `condition` until it returns a value.
+pub async fn wait_until<T>(mut condition: impl FnMut() -> Option<T>) -> T {
+    let wait = async {
+        loop {
+            if let Some(met) = condition() {
+                return met;
+            }
+            tokio::time::sleep(Duration::from_millis(5)).await;
+        }
+    };
+    tokio::time::timeout(DEADLINE, wait)
+        .await
+        .expect("the condition is met in time")
+}

@@ -1,0 +1,201 @@
+//! A machine that remembers, and a cell of one around it.
+
+use std::path::Path;
+use std::sync::Arc;
+
+use bytes::Bytes;
+use futures_util::FutureExt;
+use parking_lot::Mutex;
+use tidemark_host::Threads;
+use tidemark_protocol::{Incarnation, NodeId, Term};
+use tokio::sync::{oneshot, watch};
+use tokio_util::sync::CancellationToken;
+
+use crate::applied::Applied;
+use crate::failure::Failure;
+use crate::parts::AtHand;
+use crate::state_machine::{Persists, Signals, StateMachine};
+use crate::*;
+
+pub(super) use crate::testing::{DEADLINE, transaction, wait_until};
+
+pub(super) fn command(seq: u64) -> Command {
+    Command::Transaction(transaction(seq, 1))
+}
+
+/// The sequence number that [`command`] was given.
+pub(super) fn seq_of(command: &Command) -> u64 {
+    let Command::Transaction(transaction) = command;
+    transaction.header().base.seq.0
+}
+
+/// A machine that remembers what it was given.
+#[derive(Clone, Default)]
+pub(super) struct Recorder(pub(super) Arc<Recorded>);
+
+#[derive(Default)]
+pub(super) struct Recorded {
+    pub(super) applied: Mutex<Vec<Committed>>,
+    pub(super) persists: Mutex<u64>,
+    pub(super) fail: Mutex<bool>,
+    pub(super) fail_persist: Mutex<bool>,
+    /// Persisting takes until this is over.
+    pub(super) hold_persist: watch::Sender<bool>,
+    /// Where states were installed from, or would have been.
+    pub(super) installs: Mutex<Vec<String>>,
+    pub(super) fail_install: Mutex<bool>,
+    /// Installing takes until this is over.
+    pub(super) hold_install: watch::Sender<bool>,
+}
+
+impl Recorder {
+    pub(super) fn applied(&self) -> Vec<Committed> {
+        self.0.applied.lock().clone()
+    }
+
+    pub(super) fn seqs(&self) -> Vec<u64> {
+        self.applied()
+            .iter()
+            .map(|entry| seq_of(&entry.command))
+            .collect()
+    }
+}
+
+impl Machine for Recorder {
+    async fn apply(&mut self, entries: Vec<Committed>) -> Result<(), MachineError> {
+        if *self.0.fail.lock() {
+            return Err(MachineError::new("apply transaction", "told to fail"));
+        }
+        self.0.applied.lock().extend(entries);
+        Ok(())
+    }
+
+    fn persist(&mut self) -> Persisting {
+        *self.0.persists.lock() += 1;
+        if *self.0.fail_persist.lock() {
+            let refused = MachineError::new("persist databases", "told to fail");
+            return std::future::ready(Err(refused)).boxed();
+        }
+        // All of it: index, term and number of each entry.
+        let line = |entry: Committed| {
+            let seq = seq_of(&entry.command);
+            format!("{} {} {seq}\n", entry.index, entry.term.0)
+        };
+        let manifest: String = self.applied().into_iter().map(line).collect();
+        let mut held = self.0.hold_persist.subscribe();
+        Box::pin(async move {
+            held.wait_for(|held| !held).await.unwrap();
+            Ok(Bytes::from(manifest))
+        })
+    }
+
+    async fn install(&mut self, manifest: Bytes, source: &str) -> Result<(), MachineError> {
+        self.0.installs.lock().push(source.to_owned());
+        let mut held = self.0.hold_install.subscribe();
+        held.wait_for(|held| !held).await.unwrap();
+        if *self.0.fail_install.lock() {
+            return Err(MachineError::new("fetch databases", "told to fail"));
+        }
+        let manifest = String::from_utf8(manifest.into()).unwrap();
+        let entry = |line: &str| {
+            let mut numbers = line.split(' ').map(|number| number.parse().unwrap());
+            Committed {
+                index: LogIndex(numbers.next().unwrap()),
+                term: Term(numbers.next().unwrap()),
+                command: command(numbers.next().unwrap()),
+            }
+        };
+        *self.0.applied.lock() = manifest.lines().map(entry).collect();
+        Ok(())
+    }
+}
+
+/// Below the handle, with what it keeps in this directory.
+pub(super) fn state_machine(directory: &Path, machine: impl Machine) -> StateMachine {
+    StateMachine::new(
+        NodeId(1),
+        machine,
+        Applied::default(),
+        directory.join("applied"),
+        disk(),
+        Signals {
+            applied_term: watch::Sender::new(Term(0)),
+            persists: watch::Sender::new(Persists::default()),
+            at_hand: AtHand::default(),
+            stopping: CancellationToken::new(),
+            failure: Failure::new(),
+        },
+    )
+}
+
+pub(super) fn config(directory: &Path) -> ConsensusConfig {
+    ConsensusConfig::new(directory.to_owned(), NodeId(1), incarnation(NodeId(1)))
+}
+
+/// Files as they are, worked on by this runtime's threads.
+pub(super) fn disk() -> Disk {
+    struct Blocking;
+    impl Threads for Blocking {
+        fn run(&self, job: Box<dyn FnOnce() + Send>) {
+            drop(tokio::task::spawn_blocking(job));
+        }
+    }
+    Disk {
+        threads: Arc::new(Blocking),
+        slow: None,
+    }
+}
+
+/// The incarnation of a voter whose disk was never lost.
+pub(super) fn incarnation(node: NodeId) -> Incarnation {
+    Incarnation(u128::from(node.0) << 64 | 7)
+}
+
+/// A voter as the membership has it.
+pub(super) fn member(node: NodeId) -> Member {
+    Member {
+        address: format!("http://voter-{node}"),
+        incarnation: incarnation(node),
+    }
+}
+
+pub(super) async fn start(directory: &Path) -> (Consensus, Recorder, Term) {
+    start_with(config(directory)).await
+}
+
+pub(super) async fn start_with(config: ConsensusConfig) -> (Consensus, Recorder, Term) {
+    let recorder = Recorder::default();
+    let node = config.node;
+    let consensus = Consensus::start(config, disk(), Arc::new(NoTransport), recorder.clone())
+        .await
+        .unwrap();
+    let members = vec![(node, member(node))];
+    consensus.initialize(members).await.unwrap();
+    let term = leading(&consensus).await;
+    (consensus, recorder, term)
+}
+
+/// Waits until it leads; answers the term.
+pub(super) async fn leading(consensus: &Consensus) -> Term {
+    let mut leadership = consensus.leadership();
+    let leading = leadership.wait_for(|leadership| leadership.leading);
+    let led = tokio::time::timeout(DEADLINE, leading).await.unwrap();
+    led.unwrap().term
+}
+
+pub(super) async fn propose(consensus: &Consensus, term: Term, command: Command) -> Proposed {
+    let (done, outcome) = oneshot::channel();
+    consensus.propose(term, command, move |proposed| done.send(proposed).unwrap());
+    tokio::time::timeout(DEADLINE, outcome)
+        .await
+        .unwrap()
+        .unwrap()
+}
+
+#[track_caller]
+pub(super) fn index(proposed: &Proposed) -> LogIndex {
+    match proposed {
+        Proposed::Committed { index } => *index,
+        Proposed::Refused(_) | Proposed::Unknown => panic!("{proposed:?}"),
+    }
+}

@@ -1,0 +1,160 @@
+//! A follower whose disk hangs: the leader keeps its lease, and nothing counts as written that is not.
+
+use std::collections::BTreeMap;
+use std::path::Path;
+use std::sync::Arc;
+use std::time::Duration;
+
+use openraft::raft::{AppendEntriesRequest, AppendEntriesResponse};
+use tidemark_host::{Flush, SlowDisk};
+use tidemark_protocol::{NodeId, Term};
+use tokio::runtime::Handle;
+use tokio::sync::{oneshot, watch};
+use tokio::time::{Instant, timeout};
+
+use super::harness::*;
+use super::wires::*;
+use crate::cell::{CellVote, CommittedLeaderId, LogId};
+use crate::wire::{Answer, Request};
+use crate::*;
+
+/// A disk that flushes nothing while it is held.
+struct HeldDisk {
+    runtime: Handle,
+    held: watch::Sender<bool>,
+}
+
+impl SlowDisk for HeldDisk {
+    fn flush(&self, flush: Flush) {
+        let mut held = self.held.subscribe();
+        let runtime = self.runtime.clone();
+        self.runtime.spawn(async move {
+            // The disk is gone with the test.
+            if held.wait_for(|held| !held).await.is_ok() {
+                runtime.spawn_blocking(move || flush()());
+            }
+        });
+    }
+}
+
+type Disks = BTreeMap<NodeId, Arc<HeldDisk>>;
+
+async fn cell_on_disks(root: &Path) -> (Wires, Disks) {
+    let nodes = [1, 2, 3].map(NodeId);
+    let wires = Wires::default();
+    let mut disks = Disks::new();
+    for node in nodes {
+        let held = Arc::new(HeldDisk {
+            runtime: Handle::current(),
+            held: watch::Sender::new(false),
+        });
+        let disk = Disk {
+            slow: Some(held.clone()),
+            ..disk()
+        };
+        start_voter_on(&wires, voter_config(root, node), disk).await;
+        disks.insert(node, held);
+    }
+    let members = nodes.map(|node| (node, member(node))).to_vec();
+    wires.voter(nodes[0]).initialize(members).await.unwrap();
+    (wires, disks)
+}
+
+/// What the leader has in flight to the one follower that it reaches, whose disk hangs.
+struct Hanging {
+    wires: Wires,
+    disk: Arc<HeldDisk>,
+    leader: (NodeId, Consensus, Term),
+    follower: Consensus,
+    outcome: oneshot::Receiver<Proposed>,
+    /// The last entry that the follower has on its disk.
+    on_disk: LogIndex,
+}
+
+impl Hanging {
+    async fn begin(root: &Path) -> Self {
+        let (wires, disks) = cell_on_disks(root).await;
+        let first = commit(&wires, 1).await;
+        let leader = wires.leader().await;
+        let mut others = disks.into_iter().filter(|(node, _)| *node != leader.0);
+        let (cut_off, _) = others.next().unwrap();
+        let (follower, disk) = others.next().unwrap();
+        let follower = wires.voter(follower);
+        let has_first = || {
+            let metrics = follower.metrics();
+            (metrics.committed >= Some(first) && metrics.unflushed_bytes == 0).then_some(())
+        };
+        wait_until(has_first).await;
+        wires.cut_off(cut_off);
+        disk.held.send_replace(true);
+        let (done, outcome) = oneshot::channel();
+        let propose = move |outcome| done.send(outcome).unwrap();
+        leader.1.propose(leader.2, command(2), propose);
+        let has_second = || (follower.metrics().appended > Some(first)).then_some(());
+        wait_until(has_second).await;
+        Self {
+            wires,
+            disk,
+            leader,
+            follower,
+            outcome,
+            on_disk: first,
+        }
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_disk_that_hangs_costs_no_lease_and_nothing_is_committed_on_it() {
+    let root = tempfile::tempdir().unwrap();
+    let mut hanging = Hanging::begin(root.path()).await;
+    let (_, leader, term) = &hanging.leader;
+    let lease = voter_config(root.path(), NodeId(1)).election_max;
+    let begun = Instant::now();
+    while begun.elapsed() < 6 * lease {
+        leader.confirm(lease).await.unwrap();
+        leader.confirm_by_lease(lease).await.unwrap();
+    }
+    assert_eq!(hanging.wires.leader().await.2, *term, "no election");
+    assert!(hanging.outcome.try_recv().is_err(), "one disk of three");
+    hanging.disk.held.send_replace(false);
+    index(&timeout(DEADLINE, hanging.outcome).await.unwrap().unwrap());
+    stop(&hanging.wires).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_heartbeat_is_answered_once_the_entry_that_it_names_is_on_disk() {
+    let root = tempfile::tempdir().unwrap();
+    let hanging = Hanging::begin(root.path()).await;
+    let (node, _, term) = &hanging.leader;
+    let heartbeat = |at: LogIndex| {
+        let before = LogId::new(CommittedLeaderId::new(term.0), at.0);
+        let append = Request::Append(AppendEntriesRequest {
+            vote: CellVote::new_committed(term.0, node.0),
+            prev_log_id: Some(before),
+            entries: Vec::new(),
+            leader_commit: None,
+        });
+        let follower = hanging.follower.clone();
+        async move {
+            let answer = follower.answer(&append.encode().unwrap()).await.unwrap();
+            Answer::decode(&answer).unwrap()
+        }
+    };
+    let is_success = |answer| matches!(answer, Answer::Append(AppendEntriesResponse::Success));
+
+    let known = timeout(DEADLINE, heartbeat(hanging.on_disk)).await;
+    assert!(is_success(known.unwrap()));
+    let accepted = hanging.follower.metrics().appended.unwrap();
+    assert!(accepted > hanging.on_disk);
+    let mut early = std::pin::pin!(heartbeat(accepted));
+    let waited = timeout(Duration::from_millis(200), &mut early).await;
+    assert!(waited.is_err(), "{waited:?}: it is not on disk");
+    let missing = timeout(DEADLINE, heartbeat(LogIndex(accepted.0 + 1))).await;
+    assert!(matches!(
+        missing.unwrap(),
+        Answer::Append(AppendEntriesResponse::Conflict)
+    ));
+    hanging.disk.held.send_replace(false);
+    assert!(is_success(timeout(DEADLINE, early).await.unwrap()));
+    stop(&hanging.wires).await;
+}
