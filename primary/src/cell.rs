@@ -30,12 +30,12 @@ pub(crate) use self::catalogue::read_with;
 use tidemark_consensus::{
     Consensus, ConsensusCollector, ConsensusConfig, Disk, HttpTransport, ManifestFile,
 };
+use tidemark_history::Archive;
 use tidemark_host::Environment;
 use tidemark_replication::embedded::EmbeddedReplicas;
 use tidemark_replication::read::EXPORTS_MAX;
 use tidemark_replication::{Feed, Shipper, ShipperConfig};
 
-use crate::archive::Archive;
 use crate::catching_up::CaughtUp;
 use crate::config::PrimaryConfig;
 use crate::contact::Contact;
@@ -47,10 +47,9 @@ use crate::machine::CellMachine;
 use crate::members::Members;
 use crate::metrics::Metrics;
 use crate::node::{Branches, Makings};
-use crate::offsite::{self};
 use crate::pipeline::{Line, OpenTransactions, PipelineContext, Room};
-use crate::restored;
 use crate::source::VoterSource;
+use crate::{history, restored};
 
 /// How often the growth of the log is looked at.
 const PERSIST_CHECK: Duration = Duration::from_secs(1);
@@ -145,16 +144,7 @@ impl Primary {
         let chain = ManifestFile::load(&config.directory).map_err(PrimaryError::Chain)?;
         databases.recover(&chain.1.positions).await?;
         let installer = Installer::new(Arc::clone(&databases), &config, Arc::clone(&context));
-        let archive = if config.history.is_zero() {
-            None
-        } else {
-            let opened = Archive::open(&config, chain.1.index, environment.clone(), registry);
-            let archive = opened.map_err(PrimaryError::History)?;
-            if let Some(offsite) = &config.offsite {
-                offsite::admit(&archive, offsite).await?;
-            }
-            Some(archive)
-        };
+        let archive = history::open(&config, chain.1.index, &environment, registry).await?;
         let machine = CellMachine::new(
             chain,
             Arc::clone(&databases),
@@ -178,7 +168,6 @@ impl Primary {
             consensus: consensus.clone(),
             databases: Arc::clone(&databases),
             archive: archive.clone(),
-            lookups: Arc::new(Semaphore::new(crate::source::LOOKUPS_MAX)),
         });
         let shipping = ShipperConfig {
             node: config.node,
@@ -243,20 +232,7 @@ impl Primary {
         let (idle_wait, open_max) = (self.config.idle_wait, self.config.open_max);
         let close_idle = databases().close_idle(idle_wait, open_max, stop());
         self.spawn("close idle databases", close_idle);
-        let Some(archive) = &self.archive else { return };
-        self.spawn(
-            "keep the history",
-            Arc::clone(archive).run(databases(), stop()),
-        );
-        let (primary, history) = (this(), Arc::clone(archive));
-        self.spawn("fetch missed history", async move {
-            let fetch = history.fetch_regularly(&primary);
-            primary.stop.run_until_cancelled(fetch).await;
-        });
-        if let Some(offsite) = &self.config.offsite {
-            let copy = offsite::run(this(), Arc::clone(archive), offsite.clone(), stop());
-            self.spawn("copy the history", copy);
-        }
+        history::spawn_tasks(self, &self.stop);
     }
 
     /// Runs a background task until this node stops. If it panics, the node has [failed](Self::failed).

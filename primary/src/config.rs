@@ -6,11 +6,10 @@ use std::time::Duration;
 
 use tidemark_consensus::{LOG_BYTES_KEPT, LOG_ENTRIES_KEPT, LOG_SEGMENT_BYTES};
 use tidemark_engine::Options;
+use tidemark_history::backup::BackupStore;
 use tidemark_net::ClusterSecret;
 use tidemark_protocol::render::AnswerBounds;
 use tidemark_protocol::{Incarnation, NodeId, Region, Regions};
-
-use crate::offsite::Offsite;
 
 /// Bytes of recent transactions kept in memory for replicas that are a little behind.
 pub const RECENT_BYTES_MAX: usize = 64 << 20;
@@ -30,7 +29,7 @@ pub const OPEN_MAX: usize = 1024;
 /// How long past states of databases are kept.
 pub const HISTORY: Duration = Duration::from_secs(30 * 24 * 3600);
 /// Bytes a day that a voter downloads to test the copy of its history, on average.
-pub const OFFSITE_TEST_BYTES: u64 = 512 << 20;
+pub const BACKUP_TEST_BYTES: u64 = 512 << 20;
 /// How long a voter in the region `lead_in` must have lacked nothing before the leader hands over to it.
 const LEAD_IN_WAIT: Duration = Duration::from_secs(30);
 /// VM steps a read may take on the thread that received it, before it is moved to a SQL thread.
@@ -118,9 +117,9 @@ pub struct PrimaryConfig {
     /// Folder for them, of this node alone. `None`: `archive` in its directory.
     pub archive: Option<PathBuf>,
     /// Where else they are copied to. `None`: nowhere.
-    pub offsite: Option<Offsite>,
-    /// See [`OFFSITE_TEST_BYTES`]. Zero: the copy is not tested.
-    pub offsite_test_bytes: u64,
+    pub backup: Option<BackupStore>,
+    /// See [`BACKUP_TEST_BYTES`]. Zero: the copy is not tested.
+    pub backup_test_bytes: u64,
 }
 
 impl PrimaryConfig {
@@ -161,8 +160,8 @@ impl PrimaryConfig {
             open_max: OPEN_MAX,
             history: HISTORY,
             archive: None,
-            offsite: None,
-            offsite_test_bytes: OFFSITE_TEST_BYTES,
+            backup: None,
+            backup_test_bytes: BACKUP_TEST_BYTES,
         }
     }
 }

@@ -3,11 +3,11 @@
 use std::sync::Arc;
 
 use tidemark_consensus::ConsensusError;
+use tidemark_history::backup::BackupError;
 use tidemark_host::TaskFailure;
 
 use crate::databases::DatabasesError;
 use crate::members::MembersError;
-use crate::offsite::OffsiteError;
 
 /// A primary cannot start, or cannot go on.
 #[derive(Debug, thiserror::Error)]
@@ -24,7 +24,7 @@ pub enum PrimaryError {
     History(#[source] std::io::Error),
     /// No copy of them is safe there.
     #[error("copy the history elsewhere")]
-    Offsite(#[source] OffsiteError),
+    Backup(#[source] BackupError),
     /// The file that says where the databases stood when the log began.
     #[error("read the file chain")]
     Chain(#[source] std::io::Error),

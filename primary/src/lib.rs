@@ -7,12 +7,10 @@
 //! - `install`: how a voter that the log no longer reaches takes over a peer's state;
 //! - `members`: how the cell begins, who is in it, and how leadership is handed over;
 //! - `source`: what shipping to replicas needs from a voter;
-//! - `archive`: what was committed, kept so that past states can be had again;
-//! - `offsite`: a copy of that elsewhere;
-//! - `restored`: a cell that begins with such states;
+//! - `history`: how the voter is connected to the archive of past states and its backup;
+//! - `restored`: a cell that begins with past states;
 //! - `cell`: a voter's life from recovery to a graceful stop.
 
-mod archive;
 mod catching_up;
 mod cell;
 mod certified;
@@ -23,29 +21,27 @@ mod error;
 mod failures;
 #[cfg(feature = "fuzzing")]
 pub mod fuzzing;
+mod history;
 mod inspect;
 mod install;
 mod machine;
 mod members;
 mod metrics;
 mod node;
-mod offsite;
 mod pipeline;
 mod restored;
 mod routes;
 mod sabotage;
 mod source;
 
-pub use archive::{carry_history, history_is_of_deleted, history_is_whole};
 pub use cell::Primary;
 pub use config::{
-    COMMITTED_BYTES_MAX, HEARTBEAT, HISTORY, IDLE_WAIT, INLINE_STEPS_MAX, Join, OFFSITE_TEST_BYTES,
+    BACKUP_TEST_BYTES, COMMITTED_BYTES_MAX, HEARTBEAT, HISTORY, IDLE_WAIT, INLINE_STEPS_MAX, Join,
     OPEN_MAX, PERSIST_EVERY_BYTES, PrimaryConfig, RECENT_BYTES_MAX, Voter, WRITES_IN_FLIGHT_MAX,
 };
 pub use databases::DatabasesError;
 pub use error::PrimaryError;
 pub use inspect::inspect_requests;
 pub use members::MembersError;
-pub use offsite::{Fetch, FoundCopy, Gap, Offsite, OffsiteError};
 pub use pipeline::RestoredRequests;
-pub use restored::{begin_restore, end_restore, restore_is_unfinished};
+pub use restored::{begin_restore, end_restore, inherit_history, restore_is_unfinished};

@@ -23,11 +23,11 @@ use tidemark_consensus::{
     Command, Committed, LogIndex, Machine, MachineError, Manifest, ManifestFile, Persisting,
 };
 use tidemark_engine::genesis_position;
+use tidemark_history::Archive;
 use tidemark_host::{Threads, on_thread};
 use tidemark_protocol::{DatabaseId, Position, Transaction};
 use tidemark_replication::Feed;
 
-use crate::archive::Archive;
 use crate::databases::{Databases, DatabasesError};
 use crate::install::Installer;
 use crate::pipeline::Line;
@@ -129,7 +129,7 @@ impl CellMachine {
             .insert(header.database, header.next);
         if let Some(archive) = &self.archive {
             // Before the files change, which may hold a state that is kept nowhere yet.
-            archive.keep(&line, &transaction).await;
+            archive.record(&line, &transaction).await;
         }
         // The writer first: whoever hears of the transaction from a replica finds that it knows.
         line.committed(transaction.clone()).await;
@@ -215,7 +215,9 @@ impl Machine for CellMachine {
         save(Arc::clone(&self.file), threads, chain.index, manifest).await?;
         self.committed = chain;
         if let Some(archive) = &self.archive {
-            archive.jumped(self.committed.index).await;
+            archive
+                .skip_to(self.committed.index.map(|index| index.0))
+                .await;
         }
         Ok(())
     }
@@ -262,7 +264,7 @@ impl Machine for CellMachine {
             let answers = in_turns(each, at_once).await;
             // After the databases, for it may sync the whole disk. Also if one of them failed: the node may be stopping.
             if let Some(archive) = archive {
-                archive.sync(committed.index).await;
+                archive.sync(committed.index.map(|index| index.0)).await;
             }
             if let Some(missing) = missing {
                 return Err(MachineError::new(PERSIST, missing));

@@ -20,11 +20,12 @@
 
 use std::collections::HashMap;
 use std::io;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 
 use bytes::Bytes;
 use tidemark_consensus::{ConsensusConfig, Disk, Manifest, ManifestFile, SEED_INDEX, seed_log};
 use tidemark_engine::{Database, Opened, Options, Owner, Rebuild, genesis_position};
+use tidemark_history::RestoredCell;
 use tidemark_protocol::catalogue::{CatalogueReading, EpochEnd, READ_WHOLE_AGAIN};
 use tidemark_protocol::{
     Catalogue, CatalogueReader, DatabaseId, Epoch, PageNo, Position, Seq, Statement, Term, Value,
@@ -95,8 +96,31 @@ pub fn end_restore(
     )
 }
 
+/// Gives a restored cell the histories in the folders `sources`. See [`tidemark_history::inherit_history`].
+///
+/// Call it after the databases are in `data`, and before [`end_restore`]. `old_positions` is what that function takes as `old`.
+pub fn inherit_history(
+    data: &Path,
+    sources: &[PathBuf],
+    old_positions: &HashMap<DatabaseId, Position>,
+    now_ms: u64,
+) -> io::Result<Vec<String>> {
+    let files = data
+        .join("databases")
+        .join(DatabaseId::CATALOGUE.to_string());
+    let (begins, catalogue) = read_catalogue(&files)?;
+    let cell = RestoredCell {
+        data,
+        catalogue: &catalogue,
+        old_positions,
+        empty: empty_position(begins.epoch),
+        index: SEED_INDEX.0,
+    };
+    tidemark_history::inherit_history(&cell, sources, now_ms)
+}
+
 /// Reads the catalogue of a directory in which no node runs. Returns its position too.
-pub(crate) fn read_catalogue(directory: &Path) -> io::Result<(Position, Catalogue)> {
+fn read_catalogue(directory: &Path) -> io::Result<(Position, Catalogue)> {
     let opened = Database::open(directory, DatabaseId::CATALOGUE, &Options::default());
     let Opened { database, owner } = opened.map_err(io::Error::other)?;
     let read = read_with(&database, CatalogueReader::default());
@@ -111,7 +135,7 @@ pub(crate) fn read_catalogue(directory: &Path) -> io::Result<(Position, Catalogu
 }
 
 /// Where a database without content stands when a restored cell begins.
-pub(crate) fn empty_position(epoch: Epoch) -> Position {
+fn empty_position(epoch: Epoch) -> Position {
     Position {
         epoch,
         seq: Seq(1),

@@ -11,19 +11,17 @@ use axum::http::header::{HeaderName, HeaderValue};
 use axum::http::{HeaderMap, StatusCode};
 use axum::response::{IntoResponse, Response};
 use axum::routing::{get, post};
-use tidemark_consensus::{
-    APPEND_PATH, INCARNATION, MESSAGE_BYTES_MAX, RAFT_PATH, RpcError, VOTER, serve_appends,
-};
+use tidemark_consensus::{APPEND_PATH, MESSAGE_BYTES_MAX, RAFT_PATH, RpcError, serve_appends};
 use tidemark_host::eager::eager;
 use tidemark_net::unauthorized;
-use tidemark_protocol::headers::{LEADER, LEADER_NODE};
+use tidemark_protocol::headers::{INCARNATION, LEADER, LEADER_NODE, VOTER};
 use tidemark_protocol::with_causes;
 use tidemark_replication::stream::STREAM_PATH;
 use tidemark_replication::stream::ancestry::PATH_SUFFIX;
 use tokio::time::timeout;
 
 use crate::cell::Primary;
-use crate::{archive, certified, install, members, node};
+use crate::{certified, history, install, members, node};
 
 /// Time for a voter's message to come in whole.
 const MESSAGE_WAIT: Duration = Duration::from_secs(20);
@@ -37,7 +35,7 @@ impl Primary {
             .route(RAFT_PATH, post(raft))
             .route(APPEND_PATH, get(appends))
             .merge(members::routes_of_nodes())
-            .merge(archive::routes())
+            .merge(history::routes(self))
             .merge(install::routes())
             .merge(node::routes());
         let of_nodes = if self.config.node_certificates {

@@ -26,6 +26,10 @@ pub const GUARD: &str = "tidemark-guard";
 pub const FAILURE: &str = "tidemark-failure";
 /// `true` when the answer of an earlier try of the same request is repeated.
 pub const REPEATED: &str = "tidemark-repeated";
+/// On a request between voters: the voter that it is meant for.
+pub const VOTER: &str = "tidemark-voter";
+/// On a request between voters: that voter's incarnation, as the sender's membership has it.
+pub const INCARNATION: &str = "tidemark-incarnation";
 /// Who answered: `<region>/<primary|replica>/<node id>`.
 pub const SERVED_BY: &str = "tidemark-served-by";
 /// On the answer of a node that is ready: which cluster it is of, as [`crate::ClusterId`] has it. Also on a request

@@ -19,6 +19,7 @@
 //! The crate knows `protocol` alone: what a page's hash is, its callers say ([`Pages`]).
 
 mod addition;
+mod ancestry;
 pub mod block;
 mod error;
 mod files;
@@ -34,7 +35,6 @@ mod retention;
 mod salvage;
 pub mod segment;
 mod state;
-mod way;
 
 pub use addition::Addition;
 pub use block::Point;

@@ -102,5 +102,5 @@ use network::NoTransport;
 pub use network::{Transport, TransportError};
 pub use replay::{LoggedTransaction, Replay};
 pub use salvage::SalvagedLog;
-pub use transport::{HttpTransport, INCARNATION, MESSAGE_BYTES_MAX, RAFT_PATH, VOTER};
+pub use transport::{HttpTransport, MESSAGE_BYTES_MAX, RAFT_PATH};
 pub use voter_files::{VoterFiles, inspect, inspect_file};

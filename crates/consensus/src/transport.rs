@@ -21,16 +21,13 @@ use parking_lot::Mutex;
 use tidemark_host::Connector;
 use tidemark_net::{ClusterSecret, PeerClient};
 use tidemark_protocol::NodeId;
+use tidemark_protocol::headers::{INCARNATION, VOTER};
 use tokio::time::timeout;
 
 use crate::{Channel, Member, Transport, TransportError, append_socket};
 
 /// Where voters talk to each other.
 pub const RAFT_PATH: &str = "/tidemark/v1/raft";
-/// Header that names the voter a message is meant for.
-pub const VOTER: &str = "tidemark-voter";
-/// Header that names its incarnation, as the sender's membership has it.
-pub const INCARNATION: &str = "tidemark-incarnation";
 /// Largest message: one entry of the log, or several small ones, or a manifest, and what is around them.
 pub const MESSAGE_BYTES_MAX: usize = (64 << 20) + (8 << 20);
 /// Kept connections per voter. Appends, heartbeats and votes may be on their way at once.

@@ -245,7 +245,7 @@ impl Default for Config {
             archive: None,
             archive_jurisdictions: Vec::new(),
             archive_key: None,
-            archive_test_bytes: tidemark_primary::OFFSITE_TEST_BYTES,
+            archive_test_bytes: tidemark_primary::BACKUP_TEST_BYTES,
             stream_compression: StreamCompression::default(),
             sql_limits: SqlLimits::default(),
             answer_rows: answer.rows_max,

@@ -12,9 +12,10 @@ use prometheus_client::metrics::info::Info;
 use prometheus_client::registry::Registry;
 use tidemark_engine::Options;
 use tidemark_gateway::{AuditTrail, Dispatch, GatewayConfig, ServeConfig, Spool};
+use tidemark_history::backup::BackupStore;
 use tidemark_host::Environment;
 use tidemark_net::Listen;
-use tidemark_primary::{Join, Offsite, Primary, PrimaryConfig, Voter};
+use tidemark_primary::{Join, Primary, PrimaryConfig, Voter};
 use tidemark_protocol::Node;
 use tidemark_protocol::node::Role;
 use tidemark_replica::{Replica, ReplicaConfig};
@@ -190,15 +191,15 @@ impl Setup<'_> {
             replace: config.replace,
         });
         // `archive` names either the folder of the history, or the store of its backup.
-        let (archive, offsite) = match &config.archive {
-            Some(store) if Offsite::is_url(store) => {
+        let (archive, backup) = match &config.archive {
+            Some(store) if BackupStore::is_url(store) => {
                 let jurisdictions = &config.archive_jurisdictions;
                 let jurisdictions = jurisdictions.iter().map(JurisdictionStore::parts);
                 let key = config.archive_key.as_deref();
                 let tls_ca = config.tls_ca.as_deref();
                 (
                     None,
-                    Some(Offsite::open(store, jurisdictions, key, tls_ca)?),
+                    Some(BackupStore::open(store, jurisdictions, key, tls_ca)?),
                 )
             }
             folder => (folder.clone(), None),
@@ -220,8 +221,8 @@ impl Setup<'_> {
             open_max: config.open_databases,
             history: config.history,
             archive,
-            offsite,
-            offsite_test_bytes: config.archive_test_bytes,
+            backup,
+            backup_test_bytes: config.archive_test_bytes,
             ..PrimaryConfig::new(
                 config.data.clone(),
                 identity.node,

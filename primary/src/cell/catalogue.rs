@@ -96,7 +96,7 @@ impl Primary {
         let Adopted { new, gone, listed } = self.adopt_catalogue(reading);
         *read_at = Some(position);
         if let Some(archive) = &self.archive {
-            archive.spared.follow(&new);
+            archive.pins.set_branches(new.origins().collect());
         }
         for database in gone {
             self.drop_database(database);

@@ -9,11 +9,10 @@
 
 use std::io;
 
-use tidemark_archive::{History, State};
 use tidemark_engine::Prepared;
+use tidemark_history::HistoryError;
 use tidemark_protocol::{DatabaseId, Position};
 
-use crate::archive::{HistoryError, PAGES, room};
 use crate::cell::Primary;
 use crate::databases::DatabasesError;
 use crate::pipeline::keep_fetched;
@@ -57,18 +56,7 @@ impl Primary {
         drop(line);
 
         let directory = self.databases.directory(database);
-        let folder = directory.clone();
-        let turn = archive.turn().await;
-        let built = archive.read(database, move |history: &History| {
-            let _turn = turn;
-            let stretches = history.stretches();
-            if stretches.iter().any(|kept| !position.reached(&kept.last)) {
-                return Ok(None);
-            }
-            room::check(&folder, history.state_bytes_max())?;
-            State::build(history, position, &Prepared::path_in(&folder), PAGES)?.sync()?;
-            Ok(Some(arrival))
-        });
+        let built = archive.prepare_newest(database, position, directory.clone(), arrival);
         let failed = move |source: HistoryError| FromHistoryError::History { position, source };
         let arrival = built.await.map_err(failed)?;
         let arrival = arrival.ok_or(FromHistoryError::Unknown)?;

@@ -3,7 +3,8 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use tidemark_archive::{ArchiveError, Found, History, State};
+use tidemark_archive::{ArchiveError, History, State};
+use tidemark_history::{Archive, Gap, HistoryError, PastState};
 use tidemark_host::timestamp;
 use tidemark_protocol::node::{Past, Restore, Restored};
 use tidemark_protocol::{
@@ -12,29 +13,12 @@ use tidemark_protocol::{
 use tokio::time::{Instant, timeout_at};
 
 use super::unfilled::is_unfilled;
-use crate::archive::{Archive, Copy, HistoryError, PAGES, room};
 use crate::cell::Primary;
 use crate::failures::{deadline, no_database, not_leading, shut_down};
 use crate::pipeline::Line;
 
 /// How long to stay away while an image cannot be begun.
 const BUSY_WAIT: Duration = Duration::from_secs(1);
-
-/// Where a database stood at a time.
-enum Stood {
-    At(Position),
-    /// Nobody kept that.
-    Unknown(Kept),
-}
-
-/// What is kept beside the state that is not.
-#[derive(Default)]
-struct Kept {
-    /// The newest state before it.
-    before: Option<Position>,
-    /// The oldest one after it.
-    after: Option<Position>,
-}
 
 /// What the failures of a database's history name its states by.
 struct Names<'c> {
@@ -56,11 +40,11 @@ impl Names<'_> {
     }
 
     /// Says that `what` was not kept, and what was.
-    fn not_kept(&self, what: &str, kept: &Kept) -> Failure {
+    fn not_kept(&self, what: &str, kept: &Gap) -> Failure {
         if self.is_fetching {
             return still_fetching(&format!("{what} of database {}", self.database));
         }
-        let Kept { before, after } = kept;
+        let Gap { before, after } = kept;
         let before = before.map(|before| format!("up to bookmark {}", self.bookmark(before)));
         let after = after.map(|after| format!("from bookmark {} on", self.bookmark(after)));
         let kept = match (before, after) {
@@ -82,10 +66,10 @@ impl Names<'_> {
     fn failure(&self, what: &str, error: HistoryError) -> Failure {
         match error {
             HistoryError::Archive(ArchiveError::Gap { before, after, .. }) => {
-                self.not_kept(what, &Kept { before, after })
+                self.not_kept(what, &Gap { before, after })
             }
             HistoryError::Archive(ArchiveError::Unknown { .. }) => {
-                self.not_kept(what, &Kept::default())
+                self.not_kept(what, &Gap::default())
             }
             HistoryError::Stopped => shut_down(),
             error @ (HistoryError::Archive(_)
@@ -251,7 +235,7 @@ impl Primary {
         present: Position,
     ) -> Result<(), Failure> {
         let archive = self.history()?;
-        let kept = archive.begin_idle(&self.databases, database, present);
+        let kept = archive.ensure_recorded(self, database, present);
         match kept.await {
             Err(error @ HistoryError::Busy) => {
                 Err(Failure::new(FailureKind::Unavailable, error.to_string())
@@ -284,19 +268,8 @@ impl Primary {
         database: DatabaseId,
         position: Position,
     ) -> Result<State, Failure> {
-        let archive = self.history()?;
-        let scratch = archive.scratch(database);
-        let folder = archive.folder().to_owned();
-        let turn = archive.turn().await;
-        let build = move |history: &History| {
-            let _turn = turn;
-            room::check(&folder, history.state_bytes_max())?;
-            let state = State::build(history, position, &scratch, PAGES)?;
-            state.unlink()?;
-            Ok(state)
-        };
         let names = self.names(catalogue, database);
-        let built = archive.read(database, build).await;
+        let built = self.history()?.build_state(database, position).await;
         built.map_err(|error| names.of_position(position, error))
     }
 
@@ -306,10 +279,13 @@ impl Primary {
         catalogue: &Catalogue,
         database: DatabaseId,
         position: Position,
-    ) -> Result<Arc<Copy>, Failure> {
+    ) -> Result<Arc<PastState>, Failure> {
         let options = self.config.engine.clone();
         let names = self.names(catalogue, database);
-        let copy = self.history()?.copy(database, position, options).await;
+        let copy = self
+            .history()?
+            .past_state(database, position, options)
+            .await;
         copy.map_err(|error| names.of_position(position, error))
     }
 
@@ -333,20 +309,16 @@ impl Primary {
         let since_ms = archive.since_ms();
         line.caught_up().await;
         let present = (database == line.id()).then_some(present(line)?);
-        let stood = archive.read(database, move |history| {
-            // Under a former UUID nothing comes after what is kept.
-            match present.or_else(|| Some(history.stretches().last()?.last)) {
-                Some(newest) => stood(history, time_ms, since_ms, newest),
-                None => Ok(Stood::Unknown(Kept::default())),
-            }
-        });
-        match stood.await {
-            Ok(Stood::At(position)) => match catalogue.origin(database) {
+        match archive
+            .position_at(database, time_ms, since_ms, present)
+            .await
+        {
+            Ok(Ok(position)) => match catalogue.origin(database) {
                 // A branch had its first state from the moment it was made, though the transaction came later.
                 Some(origin) if position.seq == Seq::ZERO => Ok((database, origin.first())),
                 Some(_) | None => Ok((database, position)),
             },
-            Ok(Stood::Unknown(kept)) => Err(names.not_kept(&what, &kept)),
+            Ok(Err(kept)) => Err(names.not_kept(&what, &kept)),
             Err(error) => Err(names.failure(&what, error)),
         }
     }
@@ -381,41 +353,5 @@ pub(super) fn present(line: &Line) -> Result<Position, Failure> {
     line.database().position().ok_or_else(|| {
         let text = format!("the copy of database {} on this node is damaged", line.id());
         Failure::new(FailureKind::Damaged, text)
-    })
-}
-
-/// Since `since_ms` every transaction was kept: a database whose history ends elsewhere than it stands was at `present`
-/// all that time.
-fn stood(
-    history: &History,
-    time_ms: u64,
-    since_ms: u64,
-    present: Position,
-) -> Result<Stood, ArchiveError> {
-    let first = || {
-        let stretches = history.stretches();
-        stretches.iter().find_map(|stretch| stretch.restorable)
-    };
-    Ok(match history.at_time(time_ms)? {
-        Found::At(position) => Stood::At(position),
-        Found::Last(position) if position.reached(&present) => Stood::At(position),
-        Found::Last(_) if time_ms >= since_ms => Stood::At(present),
-        Found::Last(position) => Stood::Unknown(Kept {
-            before: Some(position),
-            after: Some(present),
-        }),
-        Found::Gap { before, after } => Stood::Unknown(Kept {
-            before: Some(before),
-            after: Some(after),
-        }),
-        Found::Before if history.database().is_none() && time_ms >= since_ms => Stood::At(present),
-        Found::Before => match first().unwrap_or(present) {
-            // It was empty from the time it was made, whenever this voter came to know of it.
-            first if first.seq == Seq::ZERO => Stood::At(first),
-            first => Stood::Unknown(Kept {
-                before: None,
-                after: Some(first),
-            }),
-        },
     })
 }

@@ -203,7 +203,9 @@ impl Primary {
             ));
         };
         let options = self.config.engine.clone();
-        let copy = archive.copy(DatabaseId::CATALOGUE, then, options).await;
+        let copy = archive
+            .past_state(DatabaseId::CATALOGUE, then, options)
+            .await;
         let copy = copy.map_err(|error| unreadable(&error))?;
         let read =
             self.on_sql_thread(move || read_with(copy.database(), CatalogueReader::default()));

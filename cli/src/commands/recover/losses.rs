@@ -14,7 +14,7 @@
 //! No source can show that a later write never existed. A source that is merely old gives an old state without a loss.
 
 use tidemark_engine::genesis_position;
-use tidemark_primary::Gap;
+use tidemark_history::backup::BatchGap;
 use tidemark_protocol::catalogue::Fate;
 use tidemark_protocol::{Catalogue, DatabaseId, Epoch, Position, Seq, StateChecksum};
 
@@ -226,8 +226,8 @@ impl Remains<'_> {
         damage
     }
 
-    fn is_gap_excused(&self, backup: &Source, gap: &Gap, evidence: &Evidence<'_>) -> bool {
-        let is_open = |gap: &Gap| !gap.continued.contains(&evidence.database);
+    fn is_gap_excused(&self, backup: &Source, gap: &BatchGap, evidence: &Evidence<'_>) -> bool {
+        let is_open = |gap: &BatchGap| !gap.continued.contains(&evidence.database);
         if !is_open(gap) {
             return true;
         }

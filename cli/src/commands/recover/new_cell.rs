@@ -137,7 +137,7 @@ fn fill(remains: &Remains<'_>, recovery: Recovery<'_>, data: &Path) -> anyhow::R
     let mut histories = complete_histories(remains)?;
     histories.push(target.replayed);
     let left_out =
-        tidemark_primary::carry_history(data, &histories, &positions, SystemClock.unix_ms());
+        tidemark_primary::inherit_history(data, &histories, &positions, SystemClock.unix_ms());
     for reason in left_out.context("carry the history over")? {
         workspace.note(format!("left out of the history: {reason}"));
     }

@@ -12,7 +12,9 @@ use anyhow::{Context as _, bail, ensure};
 use tidemark_archive::Salvage;
 use tidemark_consensus::SalvagedLog;
 use tidemark_engine::Stored;
-use tidemark_primary::{Fetch, FoundCopy, Gap, Offsite, history_is_whole, restore_is_unfinished};
+use tidemark_history::backup::{BackupStore, BatchGap, Download, FoundBackup};
+use tidemark_history::history_is_whole;
+use tidemark_primary::restore_is_unfinished;
 use tidemark_protocol::{Catalogue, DatabaseId, Epoch, Position};
 use tidemark_server::config::JurisdictionStore;
 use tokio::runtime::Handle;
@@ -35,7 +37,7 @@ pub(crate) struct Source {
     pub(super) history: Option<PathBuf>,
     pub(super) log: Option<SalvagedLog>,
     /// The batches that a backup has lost.
-    pub(super) gaps: Vec<Gap>,
+    pub(super) gaps: Vec<BatchGap>,
     /// The newest epoch of its catalogue. Each restore begins a later one.
     pub(super) epoch: Option<Epoch>,
     /// The newest catalogue that it proves by itself.
@@ -52,7 +54,7 @@ pub(crate) struct Source {
 
 #[derive(Debug)]
 struct Backup {
-    fetch: Fetch,
+    fetch: Download,
     fetched: RefCell<HashMap<DatabaseId, Fetched>>,
 }
 
@@ -65,7 +67,7 @@ enum Fetched {
 
 /// The folder of this machine that a source names, if it names one.
 pub(super) fn local_folder(given: &Path) -> Option<&Path> {
-    if !Offsite::is_url(given) {
+    if !BackupStore::is_url(given) {
         return Some(given);
     }
     given.to_str()?.strip_prefix("file://").map(Path::new)
@@ -112,7 +114,7 @@ impl Source {
             // Opening a store would create its folder.
             std::fs::read_dir(folder)?;
         }
-        if Offsite::is_url(given) {
+        if BackupStore::is_url(given) {
             return Self::backups(given, options, workspace);
         }
         if is_data_directory(given) {
@@ -171,16 +173,16 @@ impl Source {
 
     fn backups(url: &Path, options: &Options, workspace: &Workspace) -> anyhow::Result<Vec<Self>> {
         let jurisdictions = options.archive_jurisdiction.iter();
-        let store = Offsite::open(
+        let store = BackupStore::open(
             url,
             jurisdictions.map(JurisdictionStore::parts),
             options.archive_key.as_deref(),
             options.tls_ca.as_deref(),
         )?;
-        let found = Handle::current().block_on(Fetch::all(&store, &workspace.new_path()))?;
+        let found = Handle::current().block_on(Download::all(&store, &workspace.new_path()))?;
         let is_readable = found.iter().any(|backup| backup.fetch.is_ok());
         let mut sources = Vec::new();
-        for FoundCopy { name, epoch, fetch } in found {
+        for FoundBackup { name, epoch, fetch } in found {
             let name = url.join(name).display().to_string();
             let mut source = Self {
                 name: name.trim_end_matches('/').to_owned(),
@@ -191,7 +193,7 @@ impl Source {
                 Err(error) if !is_readable => bail!(error),
                 Err(error) => {
                     source.epoch = Some(epoch);
-                    source.gaps.push(Gap {
+                    source.gaps.push(BatchGap {
                         text: error.to_string(),
                         until_ms: None,
                         continued: BTreeSet::new(),
@@ -206,7 +208,7 @@ impl Source {
         Ok(sources)
     }
 
-    fn set_backup(&mut self, fetch: Fetch, workspace: &Workspace) {
+    fn set_backup(&mut self, fetch: Download, workspace: &Workspace) {
         for jurisdiction in fetch.elsewhere() {
             workspace.note(format!(
                 "{}: databases of jurisdiction {jurisdiction} are copied to a place of its own, where there is none of this \

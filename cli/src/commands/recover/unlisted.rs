@@ -13,7 +13,7 @@
 use std::collections::HashSet;
 
 use tidemark_engine::{Control, Database, genesis_position};
-use tidemark_primary::history_is_of_deleted;
+use tidemark_history::history_is_of_deleted;
 use tidemark_protocol::render::{AnswerLimit, ResultSink, StatementStatistics};
 use tidemark_protocol::{Catalogue, DatabaseId, Position, Seq, Statement, ValueRef};
 

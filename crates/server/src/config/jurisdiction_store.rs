@@ -4,7 +4,7 @@ use std::path::{Path, PathBuf};
 use std::str::FromStr;
 
 use serde::Deserialize;
-use tidemark_primary::Offsite;
+use tidemark_history::backup::BackupStore;
 
 /// The store of one jurisdiction, such as `eu=s3://eu-backups/tidemark`.
 #[derive(Clone, PartialEq, Eq, Debug, Deserialize)]
@@ -39,7 +39,7 @@ impl FromStr for JurisdictionStore {
             name: name.to_owned(),
             url: url.into(),
         });
-        let store = store.filter(|store| !store.name.is_empty() && Offsite::is_url(&store.url));
+        let store = store.filter(|store| !store.name.is_empty() && BackupStore::is_url(&store.url));
         store.ok_or_else(|| JurisdictionStoreError {
             text: text.to_owned(),
         })

@@ -5,7 +5,7 @@ use std::net::SocketAddr;
 use std::time::Duration;
 
 use tidemark_gateway::Origin;
-use tidemark_primary::Offsite;
+use tidemark_history::backup::BackupStore;
 use tidemark_protocol::NodeId;
 use tidemark_protocol::contract::DEADLINE_MAX;
 use tidemark_protocol::node::Role;
@@ -273,7 +273,7 @@ impl Config {
 
     fn validate_archive(&self, problems: &mut Vec<Problem>) {
         let stores = &self.archive_jurisdictions;
-        if !self.archive.as_deref().is_some_and(Offsite::is_url) {
+        if !self.archive.as_deref().is_some_and(BackupStore::is_url) {
             let given = [
                 ("archive-jurisdiction", !stores.is_empty()),
                 ("archive-key", self.archive_key.is_some()),

@@ -12,11 +12,11 @@ use std::sync::Arc;
 use parking_lot::Mutex;
 use tidemark_archive::{ArchiveError, History, Picked, State};
 use tidemark_engine::{Database, EngineError, Snapshot, StatePages, page_hash};
+use tidemark_history::PAGES;
 use tidemark_protocol::catalogue::Origin;
 use tidemark_protocol::{Catalogue, DatabaseId, Failure, PAGE_SIZE, PageNo, Position};
 use tokio::sync::OwnedSemaphorePermit;
 
-use crate::archive::PAGES;
 use crate::cell::Primary;
 
 /// Old pages that are kept in memory, at most: 64 MiB.

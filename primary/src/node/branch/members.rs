@@ -13,9 +13,10 @@ use axum::http::{Method, StatusCode};
 use axum::response::{IntoResponse, Response};
 use axum::routing::post;
 use futures_util::future::join_all;
-use tidemark_consensus::{INCARNATION, MemberStatus, VOTER};
+use tidemark_consensus::MemberStatus;
 use tidemark_net::{PeerClient, unauthorized};
 use tidemark_protocol::catalogue::Origin;
+use tidemark_protocol::headers::{INCARNATION, VOTER};
 use tidemark_protocol::{Catalogue, Failure, FailureKind, NodeId};
 use tokio::time::{sleep, timeout};
 
@@ -39,7 +40,7 @@ impl Primary {
         origin: Origin,
     ) -> Result<u32, Failure> {
         let Origin { database, position } = origin;
-        self.history()?.spared.ask(origin);
+        self.history()?.pins.request(origin);
         if self.databases.position(database) == Some(position) {
             // Nobody may have written to it since history is kept.
             self.keep_present(catalogue, database, position).await?;

@@ -6,6 +6,7 @@ use std::path::Path;
 use std::time::Duration;
 
 use serde_json::{Value as Json, json};
+use tidemark_history::FOLDER;
 use tidemark_protocol::node::{Past, Undelete};
 use tidemark_protocol::{
     Bookmark, DatabaseId, Execute, Executed, FailureKind, Freshness, Leader, Node, Position,
@@ -13,7 +14,6 @@ use tidemark_protocol::{
 };
 
 use super::*;
-use crate::archive::FOLDER;
 use crate::pipeline::tests::{Ticking, database, request, serving_after, start_by, write};
 
 const LIMIT: Duration = Duration::from_secs(20);
@@ -168,10 +168,8 @@ async fn origin_outlives_its_parent_and_its_age_until_the_branch_has_it() {
     let folder = home.path().join(FOLDER).join(parent.to_string());
     let sweep = async |primary: &Primary| {
         let archive = primary.archive.as_ref().unwrap();
-        archive.spared.forget_asked();
-        archive
-            .sweep_older(&primary.databases, Duration::ZERO)
-            .await;
+        archive.pins.forget_requests();
+        archive.sweep_older(primary, Duration::ZERO).await;
         folder.exists()
     };
     let (kept, making) = held_back(&primary, branch(parent, "kept", None)).await;

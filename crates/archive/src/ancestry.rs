@@ -1,0 +1,56 @@
+//! Whether one state of a history led to another.
+
+use tidemark_protocol::Position;
+
+use crate::error::ArchiveError;
+use crate::history::History;
+use crate::segment::Segment;
+
+impl History {
+    /// Whether `state` is one of the states that can be rebuilt. `None` means that it lies outside of them, or that the files
+    /// cannot be read.
+    pub fn contains(&self, state: Position) -> Option<bool> {
+        let covers = self.stretches().iter().any(|stretch| {
+            let first = stretch.restorable;
+            first.is_some_and(|first| state.reached(&first)) && stretch.last.reached(&state)
+        });
+        match self.page_count(state) {
+            Ok(_) => Some(true),
+            Err(ArchiveError::Unknown { .. }) if covers => Some(false),
+            Err(_) => None,
+        }
+    }
+
+    /// Whether the transactions that led to `end` went through `state`, an earlier one of the same epoch. `None`: they were not
+    /// kept back to there. Reads two blocks at most.
+    pub fn went_through(
+        &self,
+        state: Position,
+        end: Position,
+    ) -> Result<Option<bool>, ArchiveError> {
+        for range in self.ranges() {
+            let run = &self.segments[range];
+            if in_place_of(run, end)? == Some(end) {
+                return Ok(in_place_of(run, state)?.map(|found| found == state));
+            }
+        }
+        Ok(None)
+    }
+}
+
+/// Returns the state that these segments have at the epoch and sequence number of `at`.
+fn in_place_of(run: &[Segment], at: Position) -> Result<Option<Position>, ArchiveError> {
+    for segment in run {
+        let base = segment.start.base;
+        if base.reached(&at) {
+            return Ok(base.age(&at).is_eq().then_some(base));
+        }
+        let mut blocks = segment.blocks.iter();
+        if let Some(placed) = blocks.find(|placed| placed.header.last.reached(&at)) {
+            let block = segment.read(placed)?;
+            let mut states = block.points().iter().map(|point| point.position);
+            return Ok(states.find(|state| state.age(&at).is_eq()));
+        }
+    }
+    Ok(None)
+}

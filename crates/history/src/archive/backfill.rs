@@ -1,0 +1,422 @@
+//! A voter fetches the history that it lacks from the other members, in the background.
+//!
+//! It lacks some after it was sent whole databases, and after any other gap. It then asks each member in turn:
+//!
+//! 1. It compares the member's files of each database with the holes of its own history.
+//! 2. It downloads the files that reach into a hole, and cuts out what fits ([`Addition`]).
+//! 3. It restores the new states, and compares their checksums.
+//! 4. It syncs the new files and renames them into its history. A crash before that leaves only a scratch folder.
+//!
+//! A member that does not answer, or runs a version without these routes, is asked again until it does or has left. When all
+//! have answered, the file `fetched` says so, and the next start asks nobody.
+
+use std::collections::HashSet;
+use std::io::{self, Write as _};
+use std::path::Path;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicUsize, Ordering};
+use std::time::Duration;
+
+use futures_util::future::BoxFuture;
+use prometheus_client::metrics::gauge::Gauge;
+use prometheus_client::registry::Registry;
+use tidemark_archive::{Addition, ArchiveError, History, Hole, Later, Part};
+use tidemark_protocol::{DatabaseId, Incarnation, Position, with_causes};
+use tokio::time::{Instant, sleep, timeout};
+use tokio_util::sync::CancellationToken;
+
+use super::base_image::markers;
+use super::coverage::Reach;
+use super::files::failed;
+use super::peer::{Peer, PeerError};
+use super::restore_test::is_unproved;
+use super::retention::{note_deleted, noted_deleted};
+use super::routes::Listing;
+use super::{Archive, Folder, HistoryError, PAGES, disk_space};
+use crate::Databases;
+
+/// File with the time of the last gap that all members were asked about, in milliseconds since 1970.
+const FETCHED: &str = "fetched";
+/// Pause before the members are asked again: at first, and at most.
+const AGAIN_MIN: Duration = Duration::from_millis(200);
+const AGAIN_MAX: Duration = Duration::from_secs(60);
+/// Stands for a number of gaps that was never reached.
+const NEVER: usize = usize::MAX;
+
+type Peers = dyn Fn() -> Option<Vec<Peer>> + Send + Sync;
+
+/// How far the fetching is.
+#[derive(Debug)]
+pub(super) struct Fetching {
+    /// The number of gaps since the start for which each member was asked once, whether or not it answered.
+    tried: AtomicUsize,
+    is_pending: Gauge,
+}
+
+impl Fetching {
+    /// `is_new`: the log has everything from the beginning of the cell, so no member can have more.
+    pub(super) fn open(root: &Path, reach: Reach, is_new: bool, registry: &mut Registry) -> Self {
+        let noted = std::fs::read_to_string(root.join(FETCHED)).ok();
+        let is_done = is_new || noted.is_some_and(|text| text.trim().parse() == Ok(reach.since_ms));
+        let is_pending = Gauge::default();
+        is_pending.set(i64::from(!is_done));
+        registry.register(
+            "fetching",
+            "1 while this voter may lack history that another member has",
+            is_pending.clone(),
+        );
+        Self {
+            tried: AtomicUsize::new(if is_done { 0 } else { NEVER }),
+            is_pending,
+        }
+    }
+}
+
+/// Why the history of a database was not fetched.
+#[derive(Debug, thiserror::Error)]
+enum FetchError {
+    #[error(transparent)]
+    Peer(#[from] PeerError),
+    #[error(transparent)]
+    History(#[from] HistoryError),
+    /// Another try would find the same.
+    #[error(transparent)]
+    Unsound(ArchiveError),
+    #[error("the history here changed meanwhile")]
+    Changed,
+}
+
+impl From<ArchiveError> for FetchError {
+    fn from(error: ArchiveError) -> Self {
+        if matches!(error, ArchiveError::Io { .. }) {
+            Self::History(error.into())
+        } else {
+            Self::Unsound(error)
+        }
+    }
+}
+
+impl Archive {
+    /// Whether this voter has a gap about which it has not yet asked each member.
+    pub fn is_fetching(&self) -> bool {
+        let gaps = self.common.gaps.load(Ordering::Acquire);
+        self.fetching.tried.load(Ordering::Acquire) != gaps
+            && !self.common.paused.load(Ordering::Acquire)
+    }
+
+    /// Fetches what this voter lacks, at its start and after each gap, until `stop`.
+    ///
+    /// `peers` returns the other members of the cell, or `None` while this voter is not a member yet.
+    #[inline(never)]
+    pub fn backfill(
+        self: Arc<Self>,
+        databases: Arc<dyn Databases>,
+        peers: Box<Peers>,
+        stop: CancellationToken,
+    ) -> BoxFuture<'static, ()> {
+        Box::pin(async move {
+            stop.run_until_cancelled(self.fetch_regularly(&*databases, &*peers))
+                .await;
+        })
+    }
+
+    async fn fetch_regularly(&self, databases: &dyn Databases, peers: &Peers) {
+        let gaps = || self.common.gaps.load(Ordering::Acquire);
+        let mut done = self.fetching.tried.load(Ordering::Acquire);
+        let mut since_ms = self.common.reach().since_ms;
+        loop {
+            if done == gaps() {
+                self.note_fetched(since_ms).await;
+                self.fetching.is_pending.set(0);
+                while done == gaps() {
+                    self.common.gapped.notified().await;
+                }
+            }
+            self.fetching.is_pending.set(1);
+            let seen = gaps();
+            since_ms = self.common.reach().since_ms;
+            let mut answered = HashSet::new();
+            let mut again = AGAIN_MIN;
+            // Gaps may follow each other quickly, so the task rests for as long as it has worked.
+            while seen == gaps() {
+                let begun = Instant::now();
+                if self
+                    .ask_members(databases, peers(), seen, &mut answered, again)
+                    .await
+                {
+                    done = seen;
+                    if seen != gaps() {
+                        sleep(begun.elapsed().min(AGAIN_MAX)).await;
+                    }
+                    break;
+                }
+                sleep(begun.elapsed().clamp(AGAIN_MIN, AGAIN_MAX)).await;
+                let _ = timeout(again, self.common.gapped.notified()).await;
+                again = (again * 2).min(AGAIN_MAX);
+            }
+        }
+    }
+
+    async fn note_fetched(&self, since_ms: u64) {
+        let (path, text) = (self.root.join(FETCHED), since_ms.to_string());
+        let noted = self.on_thread(move || match std::fs::read_to_string(&path) {
+            Ok(noted) if noted == text => Ok(()),
+            Ok(_) | Err(_) => tidemark_host::replace_file(&path, text.as_bytes()),
+        });
+        if let Ok(Err(error)) = noted.await {
+            // The next start asks the members again.
+            tracing::warn!(%error, "cannot note that the history was fetched");
+        }
+    }
+
+    /// Fetches from the members that have not `answered` yet. Returns whether all have now.
+    async fn ask_members(
+        &self,
+        databases: &dyn Databases,
+        peers: Option<Vec<Peer>>,
+        gaps: usize,
+        answered: &mut HashSet<Incarnation>,
+        again: Duration,
+    ) -> bool {
+        let is_paused = self.common.paused.load(Ordering::Acquire);
+        let Some(mut members) = peers.filter(|_| !is_paused) else {
+            // This node is still joining, or has no room.
+            return false;
+        };
+        members.retain(|member| !answered.contains(&member.incarnation));
+        let mut have_all = true;
+        for member in members {
+            let (node, incarnation) = (member.node, member.incarnation);
+            match self.fetch_from(databases, &member).await {
+                Ok(true) => drop(answered.insert(incarnation)),
+                Ok(false) => have_all = false,
+                Err(error) => {
+                    have_all = false;
+                    let error = with_causes(&error);
+                    if again == AGAIN_MAX {
+                        tracing::warn!(%node, error, "cannot fetch the history of a member");
+                    } else {
+                        tracing::debug!(%node, error, "cannot fetch the history of a member yet");
+                    }
+                }
+            }
+        }
+        self.fetching.tried.store(gaps, Ordering::Release);
+        have_all
+    }
+
+    /// Fetches all that one member has. Returns whether that is all it will have.
+    async fn fetch_from(&self, databases: &dyn Databases, peer: &Peer) -> Result<bool, FetchError> {
+        let mut histories = peer.histories().await?;
+        // The catalogue first: it says what the deleted databases were.
+        histories
+            .databases
+            .sort_by_key(|database| *database != DatabaseId::CATALOGUE);
+        let mut outcome = Ok(!histories.fetching);
+        for database in histories.databases {
+            let mut fetched = self.fetch_one(databases, peer, database).await;
+            if matches!(fetched, Err(FetchError::Changed)) {
+                // The first write since the gap has come. The holes stay as they are from now on.
+                fetched = self.fetch_one(databases, peer, database).await;
+            }
+            match fetched {
+                Ok(()) => {}
+                Err(FetchError::Unsound(error)) => {
+                    tracing::error!(%database, %error, "history that a member sent is not kept");
+                }
+                Err(error @ FetchError::Peer(_)) if peer.histories().await.is_err() => {
+                    return Err(error);
+                }
+                // The other databases need not wait for this one.
+                Err(error) => outcome = Err(error),
+            }
+        }
+        outcome
+    }
+
+    async fn fetch_one(
+        &self,
+        databases: &dyn Databases,
+        peer: &Peer,
+        database: DatabaseId,
+    ) -> Result<(), FetchError> {
+        let removals = self.removals();
+        let horizon_ms = self.now_ms().saturating_sub(self.kept_ms());
+        let is_joined = self.common.joined().contains(&database);
+        let own = self.read(database, move |own| {
+            let directory = own.directory();
+            if is_unproved(directory).map_err(|error| failed("read", directory, error))? {
+                // Its files stay as they are, for the operator.
+                return Ok((own.clone(), Vec::new()));
+            }
+            let is_open = !is_joined && !is_beginning(directory)?;
+            let later = if is_open { Later::All } else { Later::None };
+            Ok((own.clone(), own.holes(horizon_ms, later)))
+        });
+        let (own, holes) = own.await?;
+        if holes.is_empty() {
+            return Ok(());
+        }
+        let listing = peer.listing(database).await?;
+        let is_wanted = |part: &Part| {
+            let last = part.last;
+            last.is_some_and(|last| holes.iter().any(|hole| hole.overlaps(part.first, last)))
+        };
+        let segments: Vec<_> = listing.parts().filter(is_wanted).collect();
+        if segments.is_empty() || listing.deleted_ms.is_some_and(|ms| ms <= horizon_ms) {
+            return Ok(());
+        }
+        let ended = end(&own);
+        let scratch = Folder::new(self.scratch(database));
+        let wanted = (database, &listing, segments);
+        let addition = self
+            .stage(peer, wanted, (own, holes), scratch.path())
+            .await?;
+        let history = Arc::new(addition.history().clone());
+        if let Some(newest) = end(&history).filter(|newest| Some(*newest) != ended) {
+            // The next transaction would build on it.
+            history.check_newest(newest)?;
+        }
+        for goal in addition.goals() {
+            self.make_again(Arc::clone(&history), goal).await??;
+        }
+        let deleted_ms = listing.deleted_ms;
+        let deleted_ms = deleted_ms.filter(|_| !databases.has(database));
+        self.install(database, addition, (ended, removals), deleted_ms)
+            .await?;
+        self.on_thread(move || drop(scratch)).await?;
+        Ok(())
+    }
+
+    /// Downloads segments, and the images that they need. Returns what they add to the history `own`, synced.
+    async fn stage(
+        &self,
+        peer: &Peer,
+        (database, listing, segments): (DatabaseId, &Listing, Vec<Part>),
+        (own, holes): (History, Vec<Hole>),
+        scratch: &Path,
+    ) -> Result<Addition, FetchError> {
+        let (theirs, staging) = (scratch.join("theirs"), scratch.join("staging"));
+        self.download(peer, database, segments, &theirs).await?;
+        let folder = theirs.clone();
+        let added = self.piece(move || {
+            let source = History::open(&folder)?;
+            let mut addition = Addition::begin(own, &staging, PAGES)?;
+            for hole in holes {
+                addition.add_segments(&source, hole)?;
+            }
+            Ok::<_, ArchiveError>(addition)
+        });
+        let mut addition = added.await??;
+        for image in listing.parts().filter(|part| part.last.is_none()) {
+            if !addition.needs_image(image.first) {
+                continue;
+            }
+            self.download(peer, database, vec![image], &theirs).await?;
+            let folder = theirs.clone();
+            let added = self.piece(move || {
+                addition.add_images(&History::open(&folder)?)?;
+                Ok::<_, ArchiveError>(addition)
+            });
+            addition = added.await??;
+        }
+        let synced = self.piece(move || {
+            for error in addition.take_losses() {
+                tracing::error!(%database, %error, "a part of a member's history is not kept");
+            }
+            addition.sync().map(|()| addition)
+        });
+        Ok(synced.await??)
+    }
+
+    async fn download(
+        &self,
+        peer: &Peer,
+        database: DatabaseId,
+        parts: Vec<Part>,
+        folder: &Path,
+    ) -> Result<(), FetchError> {
+        // Once as it comes, and once as it is kept.
+        let bytes = parts.iter().map(|part| part.bytes.saturating_mul(2));
+        let bytes = bytes.fold(0, u64::saturating_add);
+        let root = self.root.clone();
+        let room = self.on_thread(move || disk_space::check_spare(&root, bytes));
+        room.await??;
+        for part in parts {
+            let name = part.name();
+            let mut from = 0;
+            while from < part.bytes {
+                let mut piece = peer.piece(database, &name, from).await?;
+                // The file may have grown since it was listed.
+                piece.truncate(usize::try_from(part.bytes - from).unwrap_or(usize::MAX));
+                from += piece.len() as u64;
+                let path = folder.join(&name);
+                let written = self.on_thread(move || {
+                    append(&path, &piece).map_err(|error| failed("write", &path, error))
+                });
+                written.await??;
+            }
+        }
+        Ok(())
+    }
+
+    /// Puts fetched files in place. `ended` and `removals` are of the time when the holes were found.
+    async fn install(
+        &self,
+        database: DatabaseId,
+        addition: Addition,
+        (ended, removals): (Option<Position>, usize),
+        deleted_ms: Option<u64>,
+    ) -> Result<(), FetchError> {
+        // In this order: the log waits for the second lock.
+        let reading = Arc::clone(&self.reading).read_owned().await;
+        let is_longer = end(addition.history()) != ended;
+        let _alone = match is_longer {
+            true => Some(self.beginning.lock().await),
+            false => None,
+        };
+        let is_joined = self.common.joined().contains(&database);
+        if self.removals() != removals || (is_longer && is_joined) {
+            return Err(FetchError::Changed);
+        }
+        let common = Arc::clone(&self.common);
+        let installed = self.on_thread(move || {
+            let _reading = reading;
+            let directory = addition.history().directory();
+            if is_longer && (is_beginning(directory)? || end(&History::open(directory)?) != ended) {
+                return Err(FetchError::Changed);
+            }
+            let paths = addition.install()?;
+            paths.iter().for_each(|path| common.is_on_disk(path));
+            if let Some(deleted_ms) = deleted_ms.filter(|_| !paths.is_empty()) {
+                let noted = noted_deleted(directory).and_then(|own| {
+                    note_deleted(directory, own.unwrap_or(u64::MAX).min(deleted_ms))
+                });
+                noted.map_err(|error| failed("write to", directory, error))?;
+            }
+            tracing::info!(%database, files = paths.len(), "history was fetched from a member");
+            Ok(())
+        });
+        installed.await?
+    }
+}
+
+/// The newest state of a history.
+fn end(history: &History) -> Option<Position> {
+    history.stretches().last().map(|stretch| stretch.last)
+}
+
+/// Whether the history in this folder is about to begin anew with an image. Nothing may be added to its end then.
+fn is_beginning(directory: &Path) -> Result<bool, ArchiveError> {
+    Ok(directory.exists() && !markers(directory)?.is_empty())
+}
+
+fn append(path: &Path, bytes: &[u8]) -> io::Result<()> {
+    path.parent().map(std::fs::create_dir_all).transpose()?;
+    let mut options = std::fs::OpenOptions::new();
+    options
+        .create(true)
+        .append(true)
+        .open(path)?
+        .write_all(bytes)
+}

@@ -1,0 +1,236 @@
+//! The history that a restored cell begins with: that of the cell that was lost.
+//!
+//! [`inherit_history`] fills the folder `archive` of the new data directory. Each history gets all that the sources have of
+//! earlier epochs, and then an image of the restored state. That includes states after the restored one, which a restore to
+//! an earlier time abandons: they can be read and brought back like any other.
+//!
+//! Everything is synced before `carry_history` returns, and so before the restore is marked as complete. The folder has no
+//! `owner` yet. A node that keeps its history elsewhere moves it there at its first start ([`move_carried`]).
+
+use std::collections::{BTreeSet, HashMap};
+use std::io;
+use std::path::{Path, PathBuf};
+
+use tidemark_archive::image::{self, ImageHeader};
+use tidemark_archive::{Addition, Appender, ArchiveError, History, Later, Start, sync_directory};
+use tidemark_engine::{Database, Options, genesis_position};
+use tidemark_protocol::{Catalogue, DatabaseId, PAGE_SIZE, PageNo, Position, Seq, with_causes};
+
+use super::coverage::{self, Reach};
+use super::files::{failed, folders};
+use super::retention::{note_deleted, noted_deleted};
+use super::{FOLDER, Folder, HistoryError, OWNER, PAGES, SCRATCH};
+
+/// The data directory of a restored cell, with its databases in place.
+#[derive(Debug)]
+pub struct RestoredCell<'a> {
+    /// The data directory.
+    pub data: &'a Path,
+    /// The restored catalogue.
+    pub catalogue: &'a Catalogue,
+    /// The position that each database had in the lost cell, the catalogue included.
+    pub old_positions: &'a HashMap<DatabaseId, Position>,
+    /// The position of an empty database in the new epoch.
+    pub empty: Position,
+    /// The index after which the log of the new cell begins.
+    pub index: u64,
+}
+
+/// Gives a restored cell the histories in the folders `sources`, which are only read.
+///
+/// Returns a sentence for each part of the past that is left out because no source has it intact. The restored states do not
+/// depend on these parts.
+pub fn inherit_history(
+    cell: &RestoredCell<'_>,
+    sources: &[PathBuf],
+    now_ms: u64,
+) -> io::Result<Vec<String>> {
+    let &RestoredCell {
+        data,
+        catalogue,
+        old_positions,
+        empty,
+        index,
+    } = cell;
+    let root = data.join(FOLDER);
+    std::fs::create_dir_all(&root)?;
+    let files_of = |database: DatabaseId| data.join("databases").join(database.to_string());
+
+    let mut stood = old_positions.clone();
+    stood.retain(|_, at| at.seq != Seq::ZERO);
+    for database in catalogue.finished().map(|entry| entry.uuid) {
+        if catalogue.origin(database).is_none() {
+            stood.entry(database).or_insert_with(genesis_position);
+        }
+    }
+    let mut left_out = Vec::new();
+    let mut all: BTreeSet<_> = stood.keys().copied().collect();
+    for source in sources {
+        match folders(source) {
+            Ok(found) => all.extend(found),
+            Err(error) => left_out.push(format!("cannot list {}: {error}", source.display())),
+        }
+    }
+    for database in all {
+        let stood = stood.get(&database).copied();
+        if stood.is_none() && catalogue.get(database).is_some() {
+            // It still waits for its first state, in the first epoch. Abandoned states would have the positions of new ones.
+            continue;
+        }
+        let name = database.to_string();
+        let from: Vec<_> = sources.iter().map(|source| source.join(&name)).collect();
+        let directory = root.join(name);
+        let lost = merge(&from, &directory, stood, Later::Before(empty.epoch));
+        let lost = lost.map_err(io::Error::other)?.into_iter();
+        left_out.extend(lost.map(|error| format!("database {database}: {}", with_causes(&error))));
+        let Some(stood) = stood else {
+            keep_deletion(&from, &directory)?;
+            continue;
+        };
+        let begun = if stood.seq == Seq::ZERO {
+            let header = ImageHeader {
+                database,
+                position: empty,
+                pages: 1,
+            };
+            begin_epoch(&directory, header, stood, now_ms, |_, into| {
+                *into = *PAGES.empty;
+                Ok(())
+            })
+        } else {
+            begin_restored(&directory, (database, &files_of(database)), stood, now_ms)
+        };
+        begun.map_err(io::Error::other)?;
+    }
+    let reach = Reach {
+        since_ms: now_ms,
+        index: Some(index),
+        is_whole: true,
+    };
+    // This syncs the folder too, with the names of all histories.
+    reach.save(&root)?;
+    sync_directory(data).map_err(io::Error::other)?;
+    Ok(left_out)
+}
+
+/// Adds to the history in `directory` what those in `from` have. Sources that have the state `stood` go first, so another
+/// line cannot take its place. Returns why some states are missing.
+fn merge(
+    from: &[PathBuf],
+    directory: &Path,
+    stood: Option<Position>,
+    later: Later,
+) -> Result<Vec<ArchiveError>, ArchiveError> {
+    let (mut sources, mut lost) = (Vec::new(), Vec::new());
+    for folder in from {
+        match History::open(folder) {
+            Ok(source) => sources.push(source),
+            Err(error) => lost.push(error),
+        }
+    }
+    sources.sort_by_cached_key(|source| stood.is_some_and(|at| source.page_count(at).is_err()));
+    let staging = Folder::new(directory.with_extension(SCRATCH));
+    let mut addition = Addition::begin(History::open(directory)?, staging.path(), PAGES)?;
+    for source in &sources {
+        for hole in addition.history().holes(0, later) {
+            addition.add_segments(source, hole)?;
+        }
+    }
+    for source in &sources {
+        addition.add_images(source)?;
+    }
+    lost.extend(addition.take_losses());
+    addition.sync()?;
+    addition.install()?;
+    Ok(lost)
+}
+
+/// Begins the new epoch of a history with the database whose files are in `files`.
+fn begin_restored(
+    directory: &Path,
+    (database, files): (DatabaseId, &Path),
+    stood: Position,
+    now_ms: u64,
+) -> Result<(), HistoryError> {
+    let opened = Database::open(files, database, &Options::default())?;
+    let mut state = opened.database.snapshot()?;
+    let header = ImageHeader {
+        database,
+        position: state.position(),
+        pages: state.page_count(),
+    };
+    begin_epoch(directory, header, stood, now_ms, |page, into| {
+        Ok(state.page(page, into)?)
+    })?;
+    drop((state, opened.database));
+    opened.owner.close();
+    Ok(())
+}
+
+/// Begins the new epoch of a history with an image. The database had that content at `stood` in the lost cell.
+fn begin_epoch(
+    directory: &Path,
+    header: ImageHeader,
+    stood: Position,
+    now_ms: u64,
+    mut page: impl FnMut(PageNo, &mut [u8; PAGE_SIZE]) -> Result<(), HistoryError>,
+) -> Result<(), HistoryError> {
+    let database = header.database;
+    let newest = History::open(directory)?.stretches().pop();
+    let clock_ms = newest.map_or(now_ms, |newest| newest.last_ms.max(now_ms));
+    // A log or a replica may have had a later state than any history. Its bookmark stays valid too.
+    let is_later = newest.is_none_or(|newest| !newest.last.reached(&stood));
+    let earlier = (is_later && stood.checksum == header.position.checksum).then_some(stood);
+    for position in earlier.into_iter().chain([header.position]) {
+        let header = ImageHeader { position, ..header };
+        image::write(directory, &header, PAGES, &mut page)?;
+        let start = Start {
+            database,
+            base: position,
+            clock_ms,
+        };
+        let end = Appender::begin(directory, start)?;
+        let synced = std::fs::File::open(end.path()).and_then(|file| file.sync_all());
+        synced.map_err(|error| failed("sync", end.path(), error))?;
+    }
+    Ok(sync_directory(directory)?)
+}
+
+/// Keeps the time at which a database was deleted, so that its history goes when it would have gone.
+fn keep_deletion(from: &[PathBuf], directory: &Path) -> io::Result<()> {
+    // Without a readable note the history stays longer.
+    let noted = from.iter().filter_map(|from| noted_deleted(from).ok()?);
+    match noted.min() {
+        Some(deleted_ms) if directory.is_dir() => note_deleted(directory, deleted_ms),
+        Some(_) | None => Ok(()),
+    }
+}
+
+/// Moves a history that a restore left in the data directory to `root`, which this node has claimed. Each history is durable
+/// in `root` before it is removed, so the next start continues after a crash.
+pub(super) fn move_carried(data: &Path, root: &Path) -> io::Result<()> {
+    let carried = data.join(FOLDER);
+    // If `root` is that folder, it has an owner by now.
+    if !carried.join(coverage::FILE).try_exists()? || carried.join(OWNER).try_exists()? {
+        return Ok(());
+    }
+    tracing::info!(to = %root.display(), "moving the restored history to its folder");
+    for database in folders(&carried)? {
+        let name = database.to_string();
+        let (from, directory) = ([carried.join(&name)], root.join(name));
+        let lost = merge(&from, &directory, None, Later::All).map_err(io::Error::other)?;
+        if let Some(error) = lost.into_iter().next() {
+            return Err(io::Error::other(error));
+        }
+        keep_deletion(&from, &directory)?;
+        std::fs::remove_dir_all(&from[0])?;
+    }
+    let reach = std::fs::read(carried.join(coverage::FILE))?;
+    tidemark_host::replace_file(&root.join(coverage::FILE), &reach)?;
+    // Durably: a later start must not put this `reach` over a newer one.
+    std::fs::remove_file(carried.join(coverage::FILE))?;
+    sync_directory(&carried).map_err(io::Error::other)?;
+    // `root` may lie inside it.
+    let _ = std::fs::remove_dir(&carried);
+    Ok(())
+}

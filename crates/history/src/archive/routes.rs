@@ -1,0 +1,171 @@
+//! Gives this voter's history to another member that lacks some of it ([`super::backfill`]).
+//!
+//! | `GET /tidemark/v1/cell/history` + | answer |
+//! |---|---|
+//! | nothing | [`Histories`], as JSON |
+//! | `/UUID` | [`Listing`], as JSON |
+//! | `/UUID/FILE/FROM` | the bytes of a file from that offset, [`PIECE_BYTES_MAX`] at most |
+
+use std::io::{Read as _, Seek as _, SeekFrom};
+use std::sync::Arc;
+
+use axum::Router;
+use axum::extract::{Path, State};
+use axum::http::{HeaderMap, StatusCode};
+use axum::response::{IntoResponse, Response};
+use axum::routing::get;
+use serde::{Deserialize, Serialize};
+use tidemark_archive::{History, Part};
+use tidemark_protocol::{DatabaseId, Position, with_causes};
+
+use super::files::failed;
+use super::retention::noted_deleted;
+use super::{Archive, HistoryError};
+
+pub(super) const HISTORY_PATH: &str = "/tidemark/v1/cell/history";
+/// The most bytes of a file in one answer.
+pub(super) const PIECE_BYTES_MAX: u64 = 4 << 20;
+
+/// The histories that a voter has.
+#[derive(Debug, Default, Serialize, Deserialize)]
+pub(super) struct Histories {
+    pub(super) databases: Vec<DatabaseId>,
+    /// The voter is fetching history itself, so it may soon have more.
+    pub(super) fetching: bool,
+}
+
+/// The files of one history.
+#[derive(Debug, Serialize, Deserialize)]
+pub(super) struct Listing {
+    files: Vec<Listed>,
+    /// When the voter found the database deleted, in milliseconds since 1970.
+    pub(super) deleted_ms: Option<u64>,
+}
+
+/// A [`Part`] as it is sent.
+#[derive(Debug, Serialize, Deserialize)]
+struct Listed {
+    first: Position,
+    last: Option<Position>,
+    bytes: u64,
+}
+
+impl Listing {
+    pub(super) fn parts(&self) -> impl Iterator<Item = Part> {
+        let files = self.files.iter();
+        files.map(|&Listed { first, last, bytes }| Part { first, last, bytes })
+    }
+}
+
+type Refuse = dyn Fn(&HeaderMap) -> Option<Response> + Send + Sync;
+
+struct Server {
+    archive: Option<Arc<Archive>>,
+    refuse: Box<Refuse>,
+}
+
+/// Returns the routes by which other members read this voter's history. `archive` is `None` if it keeps none.
+///
+/// `refuse` returns the answer to a request that lacks the cluster secret or is meant for another voter.
+pub fn routes<S>(archive: Option<Arc<Archive>>, refuse: Box<Refuse>) -> Router<S> {
+    let of_database = format!("{HISTORY_PATH}/{{database}}");
+    Router::new()
+        .route(HISTORY_PATH, get(histories))
+        .route(&of_database, get(listing))
+        .route(&format!("{of_database}/{{file}}/{{from}}"), get(piece))
+        .with_state(Arc::new(Server { archive, refuse }))
+}
+
+async fn histories(State(server): State<Arc<Server>>, headers: HeaderMap) -> Response {
+    let histories = async {
+        let Some(archive) = &server.archive else {
+            return Ok(Some(json(&Histories::default())));
+        };
+        Ok(Some(json(&Histories {
+            fetching: archive.is_fetching(),
+            databases: archive.histories().await?,
+        })))
+    };
+    answer(&server, &headers, histories).await
+}
+
+async fn listing(
+    State(server): State<Arc<Server>>,
+    Path(database): Path<DatabaseId>,
+    headers: HeaderMap,
+) -> Response {
+    let list = |history: &History| {
+        let directory = history.directory();
+        let deleted = noted_deleted(directory).map_err(|error| failed("read", directory, error));
+        let files = history.parts()?.into_iter();
+        let files = files.map(|Part { first, last, bytes }| Listed { first, last, bytes });
+        Ok(json(&Listing {
+            files: files.collect(),
+            deleted_ms: deleted?,
+        }))
+    };
+    let listing = async {
+        match &server.archive {
+            Some(archive) => archive.read(database, list).await.map(Some),
+            None => Ok(None),
+        }
+    };
+    answer(&server, &headers, listing).await
+}
+
+async fn piece(
+    State(server): State<Arc<Server>>,
+    Path((database, file, from)): Path<(DatabaseId, String, u64)>,
+    headers: HeaderMap,
+) -> Response {
+    let piece = async {
+        match &server.archive {
+            Some(archive) if Part::is_name(&file) => {
+                archive.read_piece(database, &file, from).await.map(Some)
+            }
+            Some(_) | None => Ok(None),
+        }
+    };
+    answer(&server, &headers, piece).await
+}
+
+/// Answers a member that knows the secret. A `body` of `None` means that there is no such thing.
+async fn answer(
+    server: &Server,
+    headers: &HeaderMap,
+    body: impl Future<Output = Result<Option<Vec<u8>>, HistoryError>>,
+) -> Response {
+    if let Some(refusal) = (server.refuse)(headers) {
+        return refusal;
+    }
+    match body.await {
+        Ok(Some(body)) => body.into_response(),
+        Ok(None) => (StatusCode::NOT_FOUND, "this voter keeps no such history").into_response(),
+        Err(error) => (StatusCode::CONFLICT, with_causes(&error)).into_response(),
+    }
+}
+
+fn json(value: &impl Serialize) -> Vec<u8> {
+    serde_json::to_vec(value).expect("plain fields")
+}
+
+impl Archive {
+    async fn read_piece(
+        &self,
+        database: DatabaseId,
+        file: &str,
+        from: u64,
+    ) -> Result<Vec<u8>, HistoryError> {
+        let path = self.directory(database).join(file);
+        let read = self.on_thread(move || {
+            let mut piece = Vec::new();
+            let read = std::fs::File::open(&path).and_then(|mut file| {
+                file.seek(SeekFrom::Start(from))?;
+                file.take(PIECE_BYTES_MAX).read_to_end(&mut piece)
+            });
+            read.map_err(|error| failed("read", &path, error))
+                .map(|_| piece)
+        });
+        Ok(read.await??)
+    }
+}

@@ -1,0 +1,60 @@
+//! The archive beside databases of the engine. Tests that need a whole voter are in `tidemark-primary`.
+
+#![allow(clippy::unwrap_used)]
+
+use std::sync::atomic::Ordering;
+
+use futures_util::FutureExt;
+use tidemark_engine::Options;
+use tidemark_protocol::Incarnation;
+
+use super::{FOLDER, history_is_whole};
+use crate::test_voter::{TABLE, Voter, open_archive};
+
+/// What is at stake: when all nodes are lost, a database that nobody wrote to lately is in its image alone.
+#[tokio::test(flavor = "multi_thread")]
+async fn database_that_nobody_writes_to_is_in_the_history_as_well() {
+    let home = tempfile::tempdir().unwrap();
+    let folder = home.path().join(FOLDER);
+    let voter = Voter::start(home.path()).await;
+    let orders = voter.create(None).await;
+    let (id, stood) = (orders.id(), voter.write(&orders, TABLE).await);
+    voter.archive.sync(Some(3)).await;
+    // A directory of a version that kept no history has none.
+    std::fs::remove_dir_all(&folder).unwrap();
+    let archive = open_archive(home.path(), Some(3));
+    assert!(!history_is_whole(&folder).unwrap());
+    archive.begin_all(&*voter).await;
+    assert!(history_is_whole(&folder).unwrap());
+    let newest = archive.read(id, |history| Ok(history.stretches().last().copied()));
+    assert_eq!(newest.await.unwrap().unwrap().restorable, Some(stood));
+}
+
+/// At stake: a state that takes longer to make than a query may wait could never be read.
+#[tokio::test(flavor = "multi_thread")]
+async fn past_state_is_made_once_although_its_first_reader_gave_up() {
+    let home = tempfile::tempdir().unwrap();
+    let voter = Voter::start(home.path()).await;
+    let orders = voter.create(None).await;
+    let past = voter.write(&orders, TABLE).await;
+    let archive = &voter.archive;
+    let begun = || archive.scratches.load(Ordering::Relaxed);
+    let before = begun();
+    let copy = || archive.past_state(orders.id(), past, Options::default());
+    drop(copy().now_or_never());
+    assert_eq!(copy().await.unwrap().database().position(), Some(past));
+    assert_eq!(begun() - before, 1);
+}
+
+#[test]
+fn folder_of_another_node_is_refused_and_left_alone() {
+    let home = tempfile::tempdir().unwrap();
+    super::claim(home.path(), Incarnation(1)).unwrap();
+    super::claim(home.path(), Incarnation(1)).unwrap();
+    let refused = super::claim(home.path(), Incarnation(2)).unwrap_err();
+    assert!(
+        refused.to_string().contains("a folder of its own"),
+        "{refused}"
+    );
+    super::claim(home.path(), Incarnation(1)).unwrap();
+}

@@ -1,0 +1,196 @@
+//! Makes the client of an S3 bucket from the `AWS_…` variables.
+//!
+//! A jurisdiction's variables end with its name, such as `AWS_REGION_EU`. Each replaces the general setting under all names of
+//! that setting: `AWS_ENDPOINT_URL_EU` also replaces `AWS_ENDPOINT_URL_S3`. An empty value means that the setting is not set.
+
+use std::collections::{BTreeMap, HashMap};
+use std::path::Path;
+use std::sync::Arc;
+use std::time::Duration;
+
+use object_store::aws::{AmazonS3Builder, AmazonS3ConfigKey as Key, Checksum};
+use object_store::{ClientConfigKey, ClientOptions, ObjectStore, RetryConfig};
+use reqwest::Url;
+use tidemark_protocol::with_causes;
+
+use super::OBJECT_WAIT;
+use super::http_client::Authorities;
+
+/// Longest that the client retries by itself. Its callers retry too, and log that they do.
+const RETRY_WAIT: Duration = Duration::from_secs(5);
+/// The variable that names a file of authorities. `object_store` does not know it.
+const CA_BUNDLE: &str = "AWS_CA_BUNDLE";
+/// Pairs of names that `object_store` keeps apart, though they set the same thing.
+const SYNONYMS: [[Key; 2]; 2] = [
+    [Key::Endpoint, Key::S3Endpoint],
+    [Key::Region, Key::DefaultRegion],
+];
+
+/// Environment variables by name.
+pub(super) type Variables = BTreeMap<String, String>;
+
+/// The `AWS_…` variables of this process.
+pub(super) fn variables() -> Variables {
+    let all = std::env::vars_os();
+    let all =
+        all.filter_map(|(name, value)| Some((name.into_string().ok()?, value.into_string().ok()?)));
+    all.filter(|(name, _)| name.starts_with("AWS_")).collect()
+}
+
+/// The clients of one bucket.
+pub(super) struct Bucket {
+    pub(super) store: Arc<dyn ObjectStore>,
+    /// Sends a checksum with each upload. Some stores demand that, and others reject it.
+    pub(super) checksummed: Arc<dyn ObjectStore>,
+    /// `None`: the bucket is at AWS.
+    pub(super) endpoint: Option<String>,
+}
+
+impl Bucket {
+    /// Sends no request. The error says which setting is wrong.
+    pub(super) fn open(
+        name: &str,
+        variables: &Variables,
+        jurisdiction: Option<&str>,
+        tls_ca: Option<&Path>,
+    ) -> Result<Self, String> {
+        let own = jurisdiction.map(|name| own_variables(variables, name));
+        let own = own.unwrap_or_default();
+        let settings = settings(variables, &own);
+        // Without keys the crate would ask the cloud's metadata address, which may be anybody's outside that cloud.
+        for key in [Key::AccessKeyId, Key::SecretAccessKey] {
+            if !settings.contains_key(&key) {
+                let name = key.as_ref().to_ascii_uppercase();
+                return Err(format!("the variable {name} is not set"));
+            }
+        }
+        let endpoint = endpoint(&settings)?;
+
+        tidemark_net::choose_cryptography();
+        let mut authorities = Authorities::default();
+        if let Some(path) = tls_ca {
+            authorities.add("--tls-ca", path.to_owned())?;
+        }
+        let bundle = own.get(CA_BUNDLE).or_else(|| variables.get(CA_BUNDLE));
+        if let Some(path) = bundle.filter(|path| !path.is_empty()) {
+            authorities.add(CA_BUNDLE, path.into())?;
+        }
+
+        // These are defaults, which the variables override. The scheme of the endpoint says whether it has TLS.
+        let options = ClientOptions::new()
+            .with_timeout(OBJECT_WAIT)
+            .with_allow_http(true);
+        let mut builder = AmazonS3Builder::new().with_client_options(options);
+        for (key, value) in settings {
+            builder = builder.with_config(key, value);
+        }
+        let builder = builder
+            .with_bucket_name(name)
+            .with_http_connector(authorities)
+            .with_retry(RetryConfig {
+                max_retries: 3,
+                retry_timeout: RETRY_WAIT,
+                ..RetryConfig::default()
+            });
+        let build = |builder: AmazonS3Builder| {
+            let built = builder.build().map(Arc::new);
+            built.map_err(|error| format!("an AWS_… variable is wrong: {}", with_causes(&error)))
+        };
+        Ok(Self {
+            store: build(builder.clone())?,
+            checksummed: build(builder.with_checksum_algorithm(Checksum::SHA256))?,
+            endpoint,
+        })
+    }
+}
+
+/// The variables of a jurisdiction, without its name at their end.
+fn own_variables(all: &Variables, jurisdiction: &str) -> Variables {
+    let end = format!("_{}", jurisdiction.to_ascii_uppercase().replace('-', "_"));
+    let own = all.iter().filter_map(|(name, value)| {
+        let name = name.strip_suffix(&end)?;
+        Some((name.to_owned(), value.clone()))
+    });
+    own.collect()
+}
+
+/// The settings of a place that has its `own` variables beside the general ones.
+fn settings(general: &Variables, own: &Variables) -> HashMap<Key, String> {
+    let parse = |variables: &Variables| -> HashMap<Key, String> {
+        // Unknown names are for other programs.
+        let known = variables.iter().filter_map(|(name, value)| {
+            Some((name.to_ascii_lowercase().parse().ok()?, value.clone()))
+        });
+        known.collect()
+    };
+    let (mut settings, own) = (parse(general), parse(own));
+    for names in SYNONYMS {
+        if names.iter().any(|name| own.contains_key(name)) {
+            settings.retain(|name, _| !names.contains(name));
+        }
+    }
+    // A session token belongs to one key, and must not be sent with another.
+    let own_key = own.get(&Key::AccessKeyId);
+    if own_key.is_some() && own_key != settings.get(&Key::AccessKeyId) {
+        settings.remove(&Key::Token);
+    }
+    settings.extend(own);
+    settings.retain(|_, value| !value.is_empty());
+    settings
+}
+
+/// The endpoint that the settings name, if it is one that the client can use.
+fn endpoint(settings: &HashMap<Key, String>) -> Result<Option<String>, String> {
+    let endpoint = settings.get(&Key::S3Endpoint);
+    let Some(endpoint) = endpoint.or_else(|| settings.get(&Key::Endpoint)) else {
+        return Ok(None);
+    };
+    let url = Url::parse(endpoint).ok();
+    let url = url.filter(|_| !endpoint.contains(char::is_whitespace));
+    let allow_http = settings.get(&Key::Client(ClientConfigKey::AllowHttp));
+    let is_off = |value: &String| {
+        ["false", "0", "off", "no", "n"].contains(&value.to_ascii_lowercase().as_str())
+    };
+    match url.as_ref().map(Url::scheme) {
+        Some("http") if allow_http.is_some_and(is_off) => Err(format!(
+            "the endpoint '{endpoint}' has no TLS, and AWS_ALLOW_HTTP forbids that"
+        )),
+        Some("http" | "https") => Ok(Some(endpoint.clone())),
+        _ => Err(format!(
+            "the endpoint '{endpoint}' is no URL: set AWS_ENDPOINT_URL to one like https://s3.example.com"
+        )),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// At stake: rows or keys of a jurisdiction go to the general store.
+    #[test]
+    fn setting_of_a_jurisdiction_wins_under_every_name() {
+        for (variables, expected) in [
+            ("ENDPOINT_URL_S3=us ENDPOINT_URL_EU=eu", "aws_endpoint=eu"),
+            ("ENDPOINT_URL=us ENDPOINT_EU=eu", "aws_endpoint=eu"),
+            (
+                "ENDPOINT_URL=us ENDPOINT_URL_S3_EU=eu",
+                "aws_endpoint_url_s3=eu",
+            ),
+            ("ENDPOINT_URL_S3=us ENDPOINT_URL_EU=", ""),
+            ("REGION=us DEFAULT_REGION_EU=eu", "aws_default_region=eu"),
+            ("TOKEN=us SESSION_TOKEN_EU=eu", "aws_session_token=eu"),
+            (
+                "ACCESS_KEY_ID=us SESSION_TOKEN=us ACCESS_KEY_ID_EU=eu",
+                "aws_access_key_id=eu",
+            ),
+            ("TIMEOUT=5s REGION_FEDRAMP=us", "timeout=5s"),
+        ] {
+            let all = variables.split(' ').filter_map(|pair| pair.split_once('='));
+            let all = all.map(|(name, value)| (format!("AWS_{name}"), value.to_owned()));
+            let all: Variables = all.collect();
+            let found = settings(&all, &own_variables(&all, "eu")).into_iter();
+            let found = found.map(|(key, value)| format!("{}={value}", key.as_ref()));
+            assert_eq!(found.collect::<String>(), expected, "{variables}");
+        }
+    }
+}

@@ -1,0 +1,220 @@
+//! Encryption of a copy: who reads the store learns which objects there are, their sizes and times, and nothing of their
+//! content.
+//!
+//! Little-endian: magic `TMHE`, version `u16`, flags `u16` (0), a salt of 32 random bytes, the content encrypted with
+//! AES-256-GCM, its tag of 16 bytes.
+//!
+//! - Each object has a key of its own, derived with HKDF-SHA-256 from the operator's key and the salt. That key encrypts once,
+//!   so its nonce is zero. The salt is drawn anew for each try to create an object.
+//! - The associated data is the object's name in the place, the name of the copy included: an object does not open under the
+//!   name of another one.
+//! - The last part of an object's name ends with the name of the key, so a list of the objects says which keys they need.
+
+use std::path::Path;
+use std::sync::Arc;
+
+use bytes::{BufMut, Bytes};
+use ring::aead::{AES_256_GCM, Aad, LessSafeKey, NONCE_LEN, Nonce};
+use ring::hkdf::{HKDF_SHA256, Salt};
+use ring::rand::{SecureRandom, SystemRandom};
+
+use super::{BackupError, io};
+
+const MAGIC: [u8; 4] = *b"TMHE";
+const VERSION: u16 = 1;
+const SALT_BYTES: usize = 32;
+const HEADER_BYTES: usize = 8 + SALT_BYTES;
+/// Bytes of a key.
+const KEY_BYTES: usize = 32;
+/// What keys of objects are derived for.
+const OBJECT: &[u8] = b"tidemark: object of a copy";
+/// What the names of keys are derived for.
+const NAME: &[u8] = b"tidemark: name of a key";
+
+/// The keys of a copy. The first one encrypts, all of them decrypt.
+#[derive(Clone, Debug)]
+pub(super) struct ArchiveKeys(Arc<[Key]>);
+
+struct Key {
+    name: String,
+    secret: [u8; KEY_BYTES],
+}
+
+impl std::fmt::Debug for Key {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.debug_tuple("Key").field(&self.name).finish()
+    }
+}
+
+impl ArchiveKeys {
+    /// The keys of a file: 64 hexadecimal digits a line. Lines that are empty or start with `#` do not count.
+    pub(super) fn read(path: &Path) -> Result<Self, BackupError> {
+        let text = std::fs::read_to_string(path).map_err(io("read", path))?;
+        Self::parse(&text).map_err(|reason| BackupError::KeyFile {
+            path: path.to_owned(),
+            reason,
+        })
+    }
+
+    /// The error says what is wrong, and nothing of the keys.
+    pub(super) fn parse(text: &str) -> Result<Self, String> {
+        let lines = text.lines().map(str::trim).enumerate();
+        let lines = lines.filter(|(_, line)| !line.is_empty() && !line.starts_with('#'));
+        let keys = lines.map(|(index, line)| {
+            let secret = secret(line).ok_or_else(|| {
+                format!(
+                    "line {} has {} characters, expected 64 hexadecimal digits, as `openssl rand -hex 32` prints them",
+                    index + 1,
+                    line.chars().count()
+                )
+            });
+            secret.map(Key::new)
+        });
+        let keys = keys.collect::<Result<Arc<[_]>, _>>()?;
+        if keys.is_empty() {
+            return Err("it has no key".to_owned());
+        }
+        Ok(Self(keys))
+    }
+
+    /// The name of the key that encrypts.
+    pub(super) fn name(&self) -> &str {
+        &self.0[0].name
+    }
+
+    /// The names of all keys.
+    pub(super) fn names(&self) -> impl Iterator<Item = &str> {
+        self.0.iter().map(|key| &*key.name)
+    }
+
+    /// Encrypts the content of an object that has this name in its place.
+    pub(super) fn seal(&self, name: &str, content: &[u8]) -> Bytes {
+        let mut salt = [0; SALT_BYTES];
+        // Of the system itself: a salt that comes again would give two contents away.
+        let drawn = SystemRandom::new().fill(&mut salt);
+        drawn.expect("the system has random numbers");
+        let mut to = Vec::with_capacity(HEADER_BYTES + content.len() + AES_256_GCM.tag_len());
+        to.put_slice(&MAGIC);
+        to.put_u16_le(VERSION);
+        to.put_u16_le(0); // flags
+        to.put_slice(&salt);
+        to.put_slice(content);
+        let key = self.0[0].of_object(&salt);
+        let name = Aad::from(name);
+        let sealed = key.seal_in_place_separate_tag(once(), name, &mut to[HEADER_BYTES..]);
+        to.put_slice(sealed.expect("objects have some MiB").as_ref());
+        to.into()
+    }
+
+    /// Decrypts an object, by the key of this name. The error says what is wrong.
+    pub(super) fn open(&self, key: &str, name: &str, sealed: Bytes) -> Result<Bytes, String> {
+        let key = self.0.iter().find(|known| known.name == key);
+        let key = key.ok_or("its key is not given")?;
+        let mut bytes = Vec::from(sealed);
+        let Some((header, content)) = bytes.split_at_mut_checked(HEADER_BYTES) else {
+            return Err("it is too short".to_owned());
+        };
+        let (kind, salt) = header.split_at(8);
+        let version = u16::from_le_bytes([kind[4], kind[5]]);
+        let flags = u16::from_le_bytes([kind[6], kind[7]]);
+        if kind[..4] != MAGIC || (version, flags) != (VERSION, 0) {
+            return Err(format!(
+                "it begins with {:02x?}, version {version} and flags {flags:04x}; this build reads {MAGIC:02x?}, version \
+                 {VERSION} without any",
+                &kind[..4]
+            ));
+        }
+        let opened = key
+            .of_object(salt)
+            .open_in_place(once(), Aad::from(name), content);
+        let length = opened.map(|content| content.len()).map_err(|_| {
+            "it does not decrypt: it was changed, or was created under another name".to_owned()
+        })?;
+        Ok(Bytes::from(bytes).slice(HEADER_BYTES..HEADER_BYTES + length))
+    }
+}
+
+impl Key {
+    fn new(secret: [u8; KEY_BYTES]) -> Self {
+        let named = Salt::new(HKDF_SHA256, &[]).extract(&secret);
+        let mut name = [0; 32];
+        let derived = named.expand(&[NAME], HKDF_SHA256);
+        let derived = derived.and_then(|derived| derived.fill(&mut name));
+        derived.expect("as long as the hash");
+        let name = name[..8].iter().map(|byte| format!("{byte:02x}")).collect();
+        Self { name, secret }
+    }
+
+    fn of_object(&self, salt: &[u8]) -> LessSafeKey {
+        let derived = Salt::new(HKDF_SHA256, salt).extract(&self.secret);
+        let derived = derived.expand(&[OBJECT], &AES_256_GCM);
+        LessSafeKey::new(derived.expect("as long as the hash").into())
+    }
+}
+
+/// The nonce of a key that encrypts once.
+fn once() -> Nonce {
+    Nonce::assume_unique_for_key([0; NONCE_LEN])
+}
+
+fn secret(line: &str) -> Option<[u8; KEY_BYTES]> {
+    let fits = line.len() == 2 * KEY_BYTES && line.bytes().all(|digit| digit.is_ascii_hexdigit());
+    let mut secret = [0; KEY_BYTES];
+    for (index, byte) in secret.iter_mut().enumerate().filter(|_| fits) {
+        *byte = u8::from_str_radix(&line[2 * index..2 * index + 2], 16).ok()?;
+    }
+    fits.then_some(secret)
+}
+
+#[cfg(test)]
+mod tests {
+    #![allow(clippy::unwrap_used)]
+
+    use super::*;
+
+    fn keys(text: &str) -> ArchiveKeys {
+        ArchiveKeys::parse(text).unwrap()
+    }
+
+    #[test]
+    fn object_opens_with_its_key_and_under_its_name_alone() {
+        let (first, second) = ("1f".repeat(32), "2e".repeat(32));
+        let old = keys(&first);
+        let sealed = old.seal("copy/a", b"content");
+        let again = old.seal("copy/a", b"content");
+        assert_ne!(sealed, again, "drawn anew");
+        // The key was changed since, and the old one kept.
+        let both = keys(&format!("# new\n{second}\n\n{first}\n"));
+        let opened = both.open(old.name(), "copy/a", sealed.clone());
+        assert_eq!(opened.unwrap(), "content");
+        let refused = both.open(old.name(), "copy/b", sealed.clone());
+        assert!(refused.unwrap_err().contains("another name"));
+        both.open(both.name(), "copy/a", sealed.clone())
+            .unwrap_err();
+        keys(&second)
+            .open(old.name(), "copy/a", sealed.clone())
+            .unwrap_err();
+        for at in 0..sealed.len() {
+            old.open(old.name(), "copy/a", sealed.slice(..at))
+                .unwrap_err();
+            let mut turned = sealed.to_vec();
+            turned[at] ^= 4;
+            old.open(old.name(), "copy/a", turned.into()).unwrap_err();
+        }
+    }
+
+    #[test]
+    fn file_without_a_good_key_is_refused_and_no_key_is_shown() {
+        let good = "0123456789abcdef".repeat(4);
+        for (text, said) in [
+            ("# nothing\n", "no key"),
+            ("secret", "line 1 has 6 characters"),
+            (&format!("{good}\n{}", "+f".repeat(32)), "line 2 has 64"),
+            (&format!("{good}0"), "line 1 has 65"),
+        ] {
+            let error = ArchiveKeys::parse(text).unwrap_err();
+            assert!(error.contains(said), "{text}: {error}");
+        }
+        assert!(!format!("{:?}", keys(&good)).contains("0123456789abcdef"));
+    }
+}

@@ -1,0 +1,196 @@
+//! Finds the batches of a copy that are damaged or missing, and what they may have held.
+//!
+//! A batch has the newest bytes of any number of databases. If it held the last write of one, nothing else in the copy shows
+//! that this write is gone. So a lost batch puts every database in doubt, except where something later makes up for it:
+//!
+//! - a later batch has bytes of the database, so its files show what they lack;
+//! - a later run of the copier has finished a pass, which copies everything again. Each pass ends with a batch that has `reach`.
+//!
+//! A run numbers its batches without gaps, and removes the oldest first. So only a batch between two others is known to be missing.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use bytes::Bytes;
+use tidemark_archive::block::{self, BlockHeader};
+use tidemark_archive::segment;
+use tidemark_protocol::DatabaseId;
+
+use super::batch::{self, Piece};
+use super::object_names::{BATCHES, REACH, database_of, is_image, split_jurisdiction};
+
+/// A batch that is damaged, or several in a row that are missing.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub struct BatchGap {
+    /// Says which batch, and what is wrong with it.
+    pub text: String,
+    /// It held nothing that was committed after this time, in milliseconds since 1970. `None`: that is not known.
+    pub until_ms: Option<u64>,
+    /// The databases that later batches have bytes of.
+    pub continued: BTreeSet<DatabaseId>,
+}
+
+/// What was read of the batches of one copy, by run and number.
+#[derive(Debug, Default)]
+pub(super) struct Batches(BTreeMap<(String, u64), Seen>);
+
+#[derive(Debug)]
+struct Seen {
+    damage: Option<String>,
+    /// When its newest transaction was committed. Zero if it has none; `None` if that cannot be told.
+    newest_ms: Option<u64>,
+    databases: BTreeSet<DatabaseId>,
+    has_reach: bool,
+}
+
+impl Batches {
+    /// Takes note of a batch, or of why the store did not give it. Returns its pieces, none if it is damaged.
+    pub(super) fn read(&mut self, name: &str, content: Result<Bytes, String>) -> Vec<Piece> {
+        let (pieces, damage, newest_ms) = match content.clone().and_then(batch::read) {
+            Ok(pieces) => {
+                let newest_ms = pieces.iter().filter_map(newest_ms).max();
+                (pieces, None, newest_ms)
+            }
+            Err(reason) => {
+                let pieces = content.ok().and_then(|bytes| batch::read_damaged(&bytes));
+                let newest_ms = pieces.and_then(|pieces| {
+                    let mut all = pieces.iter().map(newest_ms);
+                    all.try_fold(0, |newest: u64, next| Some(newest.max(next?)))
+                });
+                let damage = format!("'{name}' is damaged: {reason}");
+                (Vec::new(), Some(damage), newest_ms)
+            }
+        };
+        let segments = pieces.iter().filter(|piece| !is_image(&piece.file));
+        let seen = Seen {
+            damage,
+            newest_ms,
+            databases: segments.filter_map(|it| database_of(&it.file)).collect(),
+            has_reach: pieces.iter().any(|piece| piece.file == REACH),
+        };
+        self.0.insert(run_and_number(name), seen);
+        pieces
+    }
+
+    /// When the newest transaction in a sound batch was committed.
+    pub(super) fn newest_ms(&self) -> u64 {
+        let sound = self.0.values().filter(|seen| seen.damage.is_none());
+        sound.filter_map(|seen| seen.newest_ms).max().unwrap_or(0)
+    }
+
+    /// The gaps that nothing makes up for. Missing numbers count only if `has_all_places`.
+    pub(super) fn gaps(&self, has_all_places: bool) -> Vec<BatchGap> {
+        let passed = self.0.iter().rfind(|(_, seen)| seen.has_reach);
+        let passed = passed.map(|((run, _), _)| run);
+        let mut gaps = Vec::new();
+        // From the newest to the oldest.
+        let (mut continued, mut later_ms) = (BTreeSet::new(), None);
+        let mut later: Option<&(String, u64)> = None;
+        for (key @ (run, number), seen) in self.0.iter().rev() {
+            if passed.is_some_and(|passed| run < passed) {
+                break;
+            }
+            let mut add = |text, until_ms| {
+                let continued = continued.clone();
+                gaps.push(BatchGap {
+                    text,
+                    until_ms,
+                    continued,
+                });
+            };
+            if let Some((later_run, later)) = later.replace(key)
+                && has_all_places
+                && later_run == run
+                && *later > number + 1
+            {
+                let (first, last) = (number + 1, later - 1);
+                let text =
+                    format!("it lacks the batches {first:08x} to {last:08x} of '{BATCHES}{run}'");
+                add(text, later_ms);
+            }
+            match &seen.damage {
+                // It had no transaction.
+                Some(_) if seen.newest_ms == Some(0) => {}
+                Some(damage) => add(damage.clone(), seen.newest_ms.or(later_ms)),
+                None => {
+                    continued.extend(&seen.databases);
+                    later_ms = seen.newest_ms.filter(|newest| *newest > 0).or(later_ms);
+                }
+            }
+        }
+        gaps
+    }
+}
+
+/// The run of the copier that wrote a batch, and its number there. Runs sort by age.
+fn run_and_number(name: &str) -> (String, u64) {
+    let (_, name) = split_jurisdiction(name);
+    let name = name.strip_prefix(BATCHES).unwrap_or(name);
+    let (name, _key) = name.split_once('.').unwrap_or((name, ""));
+    let (run, number) = name.rsplit_once('-').unwrap_or((name, ""));
+    let number = u32::from_str_radix(number, 16).unwrap_or(0);
+    (run.to_owned(), number.into())
+}
+
+/// When the newest transaction in a piece was committed, or zero. `None`: the piece is not made of sound headers and their bodies.
+fn newest_ms(Piece { file, from, bytes }: &Piece) -> Option<u64> {
+    if file == REACH {
+        return Some(0);
+    }
+    database_of(file).filter(|_| !is_image(file))?;
+    let (mut rest, mut newest) = (&bytes[..], 0);
+    if *from == 0 {
+        let (start, blocks) = rest.split_first_chunk()?;
+        (rest, newest) = (blocks, segment::Start::decode(start).ok()?.clock_ms);
+    }
+    while !rest.is_empty() {
+        let header = BlockHeader::decode(rest.first_chunk()?).ok()?;
+        rest = rest.get(block::HEADER_BYTES + header.packed as usize..)?;
+        newest = header.clock_ms;
+    }
+    Some(newest)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::backup::batch::Batch;
+
+    fn batch_of(file: &str) -> Bytes {
+        let mut batch = Batch::new();
+        batch.push(&Piece {
+            file: file.to_owned(),
+            from: 60,
+            bytes: Bytes::from_static(b"bytes"),
+        });
+        batch.finish()
+    }
+
+    /// What is at stake: the last write of a database is gone with a batch, and the copy looks complete.
+    #[test]
+    fn lost_batch_is_a_gap_until_a_later_run_has_copied_everything() {
+        let database = DatabaseId::from_bytes([1; 16]);
+        let segment = batch_of(&format!("{database}/00000001-0000000000000000.log"));
+        let mut batches = Batches::default();
+        batches.read("log/01-aa-00000003", Ok(segment.clone()));
+        assert_eq!(batches.gaps(true), [], "the oldest ones are removed");
+
+        batches.read("log/01-aa-00000005.0f", Ok(segment.clone()));
+        let gaps = batches.gaps(true);
+        assert!(gaps[0].text.contains("00000004 to 00000004"), "{gaps:?}");
+        assert_eq!(gaps[0].continued, [database].into());
+        assert_eq!(batches.gaps(false), []);
+        batches.read("jurisdictions/eu/log/01-aa-00000004", Ok(segment.clone()));
+        assert_eq!(batches.gaps(true), []);
+
+        assert_eq!(
+            batches.read("log/01-aa-00000006", Ok(segment.slice(1..))),
+            []
+        );
+        batches.read("log/01-aa-00000007", Ok(batch_of(REACH)));
+        batches.read("log/02-bb-00000000", Ok(batch_of("other")));
+        let gaps = batches.gaps(true);
+        assert_eq!((gaps.len(), gaps[0].continued.len()), (1, 0), "{gaps:?}");
+        batches.read("log/02-bb-00000001", Ok(batch_of(REACH)));
+        assert_eq!(batches.gaps(true), []);
+    }
+}

@@ -1,0 +1,103 @@
+//! A copy of the history elsewhere: in an S3 bucket, or under a folder that outlives the machine.
+//!
+//! The local folder stays the first place: it is written and read as if there were no copy, and no request waits for the
+//! store. Files of a history only grow, so a copy is made of ranges of their bytes:
+//!
+//! | object, in the folder of a copy | content |
+//! |---|---|
+//! | `files/<uuid>/<file>/<from>-<to>` | those bytes of the file |
+//! | `log/<when>-<number>` | a `batch` of small ranges of many files: what was added within some seconds |
+//! | `complete` | says that the first upload of every database has ended |
+//! | `elsewhere/<jurisdiction>` | says that databases of this jurisdiction are in a place of its own |
+//!
+//! - `uploader` writes them. Objects are created and never replaced, and [`BackupStore::check`] tests that.
+//! - `bucket` and `http_client` make the client of an S3 store. `refusal` tells its refusals from passing failures.
+//! - `download` makes the files again, for `tidemark restore`. `gaps` finds the batches that are damaged or missing.
+//! - `restore_test` restores databases out of the copy, again and again, and compares.
+//! - `encryption` encrypts them, if there is a key. `<object>.<key>` is the name of an encrypted one, and `keys/<key>` in the place
+//!   says that some were encrypted with it ([`BackupStore::check`]).
+
+mod batch;
+mod bucket;
+mod download;
+mod encryption;
+mod error;
+mod gaps;
+mod http_client;
+mod object_names;
+mod refusal;
+mod restore_test;
+mod store;
+#[cfg(test)]
+mod tests;
+mod uploader;
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use futures_util::future::BoxFuture;
+use tokio::task::spawn_blocking;
+use tokio_util::sync::CancellationToken;
+
+pub use self::download::{Download, FoundBackup};
+pub use self::error::BackupError;
+use self::error::io;
+pub use self::gaps::BatchGap;
+pub use self::store::BackupStore;
+use crate::{Archive, Databases};
+
+/// Longest that one object takes. At 8 MiB that is 140 KB a second.
+const OBJECT_WAIT: Duration = Duration::from_secs(60);
+
+/// Decides whether a node may start with this store for its backup. The outer error is one of the local folder.
+///
+/// A store that refuses stops the first start with it: the operator has just named it, and is there to correct it. It does not
+/// stop a later start, or an expired key would take down each voter that restarts, and in the end the cell. The uploader reports
+/// the refusal then. Only a missing encryption key always stops a start, as that is a mistake in the node's own files.
+#[inline(never)]
+pub fn admit<'a>(
+    archive: &'a Archive,
+    store: &'a BackupStore,
+) -> BoxFuture<'a, std::io::Result<Result<(), BackupError>>> {
+    Box::pin(async move {
+        let places = store.addresses();
+        let has_run = archive.has_copied_to(&places)?;
+        Ok(match store.admit(archive.unique()).await {
+            Err(error) if !has_run || matches!(error, BackupError::Key { .. }) => Err(error),
+            Ok(()) | Err(_) => {
+                // A full disk must not stop a start either. The next start then judges by the former note.
+                if let Err(error) = archive.note_places(&places) {
+                    tracing::warn!(%error, "cannot note where the history is copied to");
+                }
+                Ok(())
+            }
+        })
+    })
+}
+
+/// Uploads the history and tests the backup, until `stop`. The tests download about `test_bytes` a day; zero turns them off.
+#[inline(never)]
+pub fn run(
+    databases: Arc<dyn Databases>,
+    archive: Arc<Archive>,
+    store: BackupStore,
+    test_bytes: u64,
+    stop: CancellationToken,
+) -> BoxFuture<'static, ()> {
+    Box::pin(async move {
+        tokio::join!(
+            uploader::copy(databases, Arc::clone(&archive), store.clone(), stop.clone()),
+            restore_test::prove(archive, store, test_bytes, stop),
+        );
+    })
+}
+
+/// Works on the content of an object, which takes some milliseconds, beside what serves requests.
+async fn apart<T: Send + 'static>(
+    doing: &'static str,
+    name: &str,
+    work: impl FnOnce() -> T + Send + 'static,
+) -> Result<T, BackupError> {
+    let done = spawn_blocking(work).await;
+    done.map_err(|error| io(doing, name.as_ref())(error.into()))
+}

@@ -1,0 +1,201 @@
+//! An object store in memory that misbehaves in one chosen way.
+
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
+use std::time::Duration;
+
+use async_trait::async_trait;
+use futures_util::stream::BoxStream;
+use futures_util::{StreamExt, TryStreamExt};
+use object_store::memory::InMemory;
+use object_store::path::Path;
+use object_store::{
+    CopyOptions, Error, GetOptions, GetResult, ListResult, MultipartUpload, ObjectMeta,
+    ObjectStore, ObjectStoreExt, PutMode, PutMultipartOptions, PutOptions, PutPayload, PutResult,
+    Result,
+};
+use parking_lot::Mutex;
+use tokio_util::sync::CancellationToken;
+
+use crate::backup::BackupStore;
+
+/// What is wrong with a store.
+#[derive(Debug)]
+pub(super) enum Fault {
+    /// Nothing.
+    None,
+    /// Every other request fails, is late, or succeeds without an answer.
+    Shaky(Mutex<fastrand::Rng>),
+    /// It takes no notice of conditions.
+    Replaces,
+    /// It takes so many objects. Then it takes one more, never answers, and has its client killed.
+    Kills(AtomicUsize, CancellationToken),
+    /// All that it lists is from 1970. It removes so many objects, and then has its client killed.
+    KillsAtRemoval(Arc<AtomicUsize>, CancellationToken),
+    /// All that it lists is from 1970. It refuses to remove batches.
+    LocksBatches,
+    /// It has no conditional writes.
+    LacksConditions,
+    /// It takes no object while this is true.
+    Full(Arc<AtomicBool>),
+    /// Its objects come one after the other, each in this time.
+    Slow(tokio::sync::Mutex<Duration>),
+}
+
+#[derive(Debug)]
+struct Faulty {
+    store: Arc<InMemory>,
+    fault: Fault,
+    requests: Arc<AtomicUsize>,
+}
+
+impl std::fmt::Display for Faulty {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.write_str("Faulty")
+    }
+}
+
+fn failure() -> Error {
+    Error::Generic {
+        store: "Faulty",
+        source: "503".into(),
+    }
+}
+
+impl Faulty {
+    /// Whether a request is done, and then whether its answer is lost.
+    async fn luck(&self) -> Result<bool> {
+        self.requests.fetch_add(1, Ordering::Relaxed);
+        let Fault::Shaky(random) = &self.fault else {
+            return Ok(false);
+        };
+        let drawn = random.lock().u8(0..8);
+        match drawn {
+            0 | 1 => Err(failure()),
+            2 => {
+                tokio::time::sleep(Duration::from_millis(5)).await;
+                Ok(false)
+            }
+            drawn => Ok(drawn == 3),
+        }
+    }
+}
+
+#[async_trait]
+impl ObjectStore for Faulty {
+    async fn put_opts(
+        &self,
+        location: &Path,
+        payload: PutPayload,
+        mut options: PutOptions,
+    ) -> Result<PutResult> {
+        if matches!(self.fault, Fault::Replaces) {
+            options.mode = PutMode::Overwrite;
+        }
+        if matches!(self.fault, Fault::LacksConditions) && options.mode == PutMode::Create {
+            return Err(Error::NotImplemented {
+                operation: "a condition".to_owned(),
+                implementer: self.to_string(),
+            });
+        }
+        let is_lost = self.luck().await?;
+        if matches!(&self.fault, Fault::Full(is_full) if is_full.load(Ordering::Relaxed)) {
+            return Err(failure());
+        }
+        let put = self.store.put_opts(location, payload, options).await;
+        if let Fault::Kills(left, kill) = &self.fault
+            && left.fetch_sub(1, Ordering::Relaxed) == 0
+        {
+            kill.cancel();
+            std::future::pending::<()>().await;
+        }
+        if is_lost { Err(failure()) } else { put }
+    }
+
+    async fn put_multipart_opts(
+        &self,
+        location: &Path,
+        options: PutMultipartOptions,
+    ) -> Result<Box<dyn MultipartUpload>> {
+        self.store.put_multipart_opts(location, options).await
+    }
+
+    async fn get_opts(&self, location: &Path, options: GetOptions) -> Result<GetResult> {
+        self.luck().await?;
+        if let Fault::Slow(link) = &self.fault {
+            let each = link.lock().await;
+            tokio::time::sleep(*each).await;
+        }
+        self.store.get_opts(location, options).await
+    }
+
+    fn delete_stream(
+        &self,
+        locations: BoxStream<'static, Result<Path>>,
+    ) -> BoxStream<'static, Result<Path>> {
+        self.requests.fetch_add(1, Ordering::Relaxed);
+        if matches!(self.fault, Fault::LocksBatches) {
+            let unlocked = locations.and_then(async |location: Path| {
+                let is_batch = location.as_ref().contains("/log/");
+                if is_batch {
+                    Err(failure())
+                } else {
+                    Ok(location)
+                }
+            });
+            return self.store.delete_stream(unlocked.boxed());
+        }
+        let Fault::KillsAtRemoval(left, kill) = &self.fault else {
+            return self.store.delete_stream(locations);
+        };
+        let (store, left, kill) = (Arc::clone(&self.store), Arc::clone(left), kill.clone());
+        let remove = move |location: Path| {
+            let (store, kill) = (Arc::clone(&store), kill.clone());
+            let is_killed = left.fetch_sub(1, Ordering::Relaxed) == 0;
+            async move {
+                if is_killed {
+                    kill.cancel();
+                    std::future::pending::<()>().await;
+                }
+                store.delete(&location).await.map(|()| location)
+            }
+        };
+        locations.and_then(remove).boxed()
+    }
+
+    fn list(&self, prefix: Option<&Path>) -> BoxStream<'static, Result<ObjectMeta>> {
+        self.requests.fetch_add(1, Ordering::Relaxed);
+        let is_old = matches!(self.fault, Fault::KillsAtRemoval(..) | Fault::LocksBatches);
+        let aged = move |mut object: ObjectMeta| {
+            if is_old {
+                object.last_modified = std::time::UNIX_EPOCH.into();
+            }
+            object
+        };
+        self.store.list(prefix).map_ok(aged).boxed()
+    }
+
+    async fn list_with_delimiter(&self, prefix: Option<&Path>) -> Result<ListResult> {
+        self.store.list_with_delimiter(prefix).await
+    }
+
+    async fn copy_opts(&self, from: &Path, to: &Path, options: CopyOptions) -> Result<()> {
+        self.store.copy_opts(from, to, options).await
+    }
+}
+
+pub(super) fn place(store: &Arc<InMemory>, fault: Fault) -> BackupStore {
+    counted(store, fault).0
+}
+
+/// With the number of requests that it had.
+pub(super) fn counted(store: &Arc<InMemory>, fault: Fault) -> (BackupStore, Arc<AtomicUsize>) {
+    let requests = Arc::default();
+    let faulty = Faulty {
+        store: Arc::clone(store),
+        fault,
+        requests: Arc::clone(&requests),
+    };
+    let place = BackupStore::of(Arc::new(faulty), Path::from("a/prefix"));
+    (place, requests)
+}

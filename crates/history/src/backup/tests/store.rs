@@ -1,0 +1,85 @@
+//! Single requests to stores that lack features, stall or fail.
+
+use super::*;
+
+#[tokio::test]
+async fn store_without_conditions_has_nothing_replaced() {
+    let place = place(&Arc::new(InMemory::new()), Fault::LacksConditions);
+    place.check([1; 16]).await.unwrap();
+    for _ in 0..2 {
+        place.create("x", "one".into()).await.unwrap();
+    }
+    let taken = place.create("x", "two".into()).await;
+    assert!(matches!(taken, Err(BackupError::Taken { .. })), "{taken:?}");
+    assert_eq!(place.get("x").await.unwrap(), "one");
+}
+
+/// What is at stake: one request that the store never answers ends the copy.
+#[tokio::test(start_paused = true)]
+async fn store_that_stalls_is_given_up_on_and_asked_again() {
+    let store = Arc::new(InMemory::new());
+    let stalls = place(&store, Fault::Kills(0.into(), CancellationToken::new()));
+    let silent = stalls.create("x", "one".into()).await;
+    assert!(
+        matches!(silent, Err(BackupError::Silent { .. })),
+        "{silent:?}"
+    );
+    stalls.create("x", "one".into()).await.unwrap();
+}
+
+#[tokio::test]
+async fn store_that_replaces_what_is_there_is_refused_at_the_start() {
+    let store = Arc::new(InMemory::new());
+    let refused = place(&store, Fault::Replaces).admit([1; 16]).await;
+    assert!(
+        matches!(refused, Err(BackupError::Replaces { .. })),
+        "{refused:?}"
+    );
+    let good = BackupStore::of(store, Path::default());
+    good.check([2; 16]).await.unwrap();
+    good.create("x", "one".into()).await.unwrap();
+    good.create("x", "one".into()).await.unwrap();
+    let taken = good.create("x", "two".into()).await;
+    assert!(matches!(taken, Err(BackupError::Taken { .. })), "{taken:?}");
+}
+
+/// A place that no copy can be in is told from the beginning.
+#[test]
+fn place_that_is_none_is_refused_by_its_name() {
+    for (url, why) in [
+        ("ftp://x/y", "neither file:/// nor s3://"),
+        ("file://x/y", "file:///srv/tidemark"),
+        ("s3:///y", "no bucket"),
+    ] {
+        let refused = BackupStore::open(Folder::new(url), [], None, None)
+            .unwrap_err()
+            .to_string();
+        assert!(refused.contains(url) && refused.contains(why), "{refused}");
+    }
+    assert!(!BackupStore::is_url(Folder::new("/mnt/archive")));
+}
+
+/// At stake: when all nodes are lost, a restore of hours ends at the first object that is late, and keeps nothing.
+#[tokio::test(start_paused = true)]
+async fn objects_come_from_a_shaky_store_and_over_a_slow_link() {
+    let store = Arc::new(InMemory::new());
+    let sound = sound(&store, None);
+    sound.create("one", "content".into()).await.unwrap();
+    let eight_from = async |fault| {
+        let objects = Objects::new(place(&store, fault));
+        try_join_all([(); 8].map(|()| objects.get("one"))).await
+    };
+    let shaky = Fault::Shaky(Mutex::new(fastrand::Rng::with_seed(1)));
+    for fault in [shaky, Fault::Slow((OBJECT_WAIT * 2 / 3).into())] {
+        assert_eq!(eight_from(fault).await.unwrap(), ["content"; 8]);
+    }
+    let never = eight_from(Fault::Slow((OBJECT_WAIT * 2).into())).await;
+    assert!(
+        matches!(never, Err(BackupError::Silent { .. })),
+        "{never:?}"
+    );
+
+    let (place, requests) = counted(&store, Fault::None);
+    Objects::new(place).get("missing").await.unwrap_err();
+    assert_eq!(requests.load(Ordering::Relaxed), 1);
+}

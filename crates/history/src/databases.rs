@@ -1,0 +1,39 @@
+//! What the history needs to know about a voter's databases.
+
+use std::sync::Arc;
+
+use async_trait::async_trait;
+use tidemark_engine::Database;
+use tidemark_protocol::{DatabaseId, Failure, Position};
+
+/// The databases of a voter, open or asleep.
+#[async_trait]
+pub trait Databases: Send + Sync + 'static {
+    /// Whether the voter has this database. It does not have a deleted one.
+    fn has(&self, database: DatabaseId) -> bool;
+
+    /// Returns the position of a database without waking it. `None` means that it is absent or damaged.
+    fn position(&self, database: DatabaseId) -> Option<Position>;
+
+    /// Returns every position that is known, in any order.
+    fn positions(&self) -> Vec<(DatabaseId, Position)>;
+
+    /// Returns a database, and opens it if it sleeps. `None` means that it is absent or cannot be opened now.
+    async fn wake(&self, database: DatabaseId) -> Option<Arc<dyn OpenDatabase>>;
+
+    /// Returns the jurisdiction of a database, even of a deleted one. It decides which store gets the backup.
+    async fn jurisdiction(&self, database: DatabaseId) -> Result<Option<String>, Failure>;
+}
+
+/// A database whose files stay open while this handle exists.
+#[async_trait]
+pub trait OpenDatabase: Send + Sync + 'static {
+    /// Returns the database, for reading.
+    fn database(&self) -> &Arc<Database>;
+
+    /// Resolves when all transactions that are committed by now are applied.
+    async fn caught_up(&self);
+
+    /// Whether the voter waits for this handle to be dropped, because it deletes or replaces the files.
+    fn is_leaving(&self) -> bool;
+}

@@ -1,0 +1,18 @@
+//! The history of a voter's databases, and its backup.
+//!
+//! - [`Archive`] records every committed transaction, and rebuilds past states. `tidemark_archive` has the file formats.
+//! - [`backup`] uploads these files to an object store, and downloads them for a restore.
+//!
+//! The crate knows nothing of consensus or of a leader. It sees the voter through [`Databases`].
+
+mod archive;
+pub mod backup;
+mod databases;
+#[cfg(test)]
+mod test_voter;
+
+pub use archive::{
+    Archive, ArchiveConfig, FOLDER, Gap, HistoryError, PAGES, PastState, Peer, RestoredCell,
+    RetentionPins, history_is_of_deleted, history_is_whole, inherit_history, routes,
+};
+pub use databases::{Databases, OpenDatabase};

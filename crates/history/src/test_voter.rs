@@ -1,0 +1,210 @@
+//! A stand-in for a voter: databases of the engine, whose transactions are committed at once and recorded in an archive.
+
+#![allow(clippy::unwrap_used)]
+
+use std::collections::HashMap;
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::time::{Duration, Instant};
+
+use async_trait::async_trait;
+use parking_lot::Mutex;
+use prometheus_client::registry::Registry;
+use tidemark_engine::{Control, Database, Opened, Options, Owner, Stamp};
+use tidemark_host::{Environment, Pool, TcpConnector};
+use tidemark_protocol::env::{Clock, Random};
+use tidemark_protocol::render::{AnswerLimit, ResultSink, StatementStatistics};
+use tidemark_protocol::{DatabaseId, Failure, Incarnation, Position, Seq, Statement, ValueRef};
+
+use crate::{Archive, ArchiveConfig, Databases, OpenDatabase};
+
+pub(crate) const TABLE: &str = "CREATE TABLE t(n)";
+pub(crate) const INSERT: &str = "INSERT INTO t VALUES (1)";
+
+/// A clock and a source of numbers that never give the same answer twice.
+#[derive(Default)]
+struct Counter(AtomicU64);
+
+impl Clock for Counter {
+    fn unix_ms(&self) -> u64 {
+        1_000_000_000_000 + self.0.fetch_add(1, Ordering::Relaxed)
+    }
+}
+
+impl Random for Counter {
+    fn bytes16(&self) -> [u8; 16] {
+        let drawn = u128::from(self.0.fetch_add(1, Ordering::Relaxed) + 1);
+        (drawn << 96 | drawn << 64 | drawn).to_le_bytes()
+    }
+}
+
+/// Opens the archive of a data directory whose log begins after `index`.
+pub(crate) fn open_archive(directory: &Path, index: Option<u64>) -> Arc<Archive> {
+    let config = ArchiveConfig {
+        directory: directory.to_owned(),
+        folder: None,
+        incarnation: Incarnation(1),
+        retention: Duration::from_secs(30 * 24 * 3600),
+    };
+    let environment = Environment {
+        threads: Arc::new(Pool::new(8)),
+        clock: Arc::new(Counter::default()),
+        random: Arc::new(Counter::default()),
+        connector: Arc::new(TcpConnector),
+        slow_disk: None,
+    };
+    let archive = Archive::open(&config, index, environment, &mut Registry::default()).unwrap();
+    archive.pins.set_branches(Vec::new());
+    archive
+}
+
+pub(crate) struct Voter {
+    pub(crate) archive: Arc<Archive>,
+    directory: PathBuf,
+    databases: Mutex<HashMap<DatabaseId, Arc<TestDatabase>>>,
+    /// Deleted databases stay in this map.
+    jurisdictions: Mutex<HashMap<DatabaseId, Option<String>>>,
+}
+
+pub(crate) struct TestDatabase {
+    database: Arc<Database>,
+    owner: Mutex<Owner>,
+}
+
+impl TestDatabase {
+    pub(crate) fn id(&self) -> DatabaseId {
+        self.database.id()
+    }
+}
+
+impl Voter {
+    /// Starts with a catalogue. That is a plain database here, which gets a row for each creation and deletion.
+    pub(crate) async fn start(directory: &Path) -> Arc<Self> {
+        let voter = Self {
+            archive: open_archive(directory, None),
+            directory: directory.join("databases"),
+            databases: Mutex::default(),
+            jurisdictions: Mutex::default(),
+        };
+        voter.write(&voter.open(DatabaseId::CATALOGUE), TABLE).await;
+        Arc::new(voter)
+    }
+
+    pub(crate) async fn create(&self, jurisdiction: Option<&str>) -> Arc<TestDatabase> {
+        let id = DatabaseId::from_bytes(self.archive.unique());
+        self.jurisdictions
+            .lock()
+            .insert(id, jurisdiction.map(str::to_owned));
+        self.change_catalogue().await;
+        self.open(id)
+    }
+
+    pub(crate) async fn delete(&self, database: DatabaseId) {
+        self.change_catalogue().await;
+        self.databases.lock().remove(&database);
+    }
+
+    /// Executes a statement, records its transaction, and then applies it. Returns the new position.
+    pub(crate) async fn write(&self, to: &Arc<TestDatabase>, sql: &str) -> Position {
+        let statements = [Statement {
+            sql: sql.to_owned(),
+            params: Vec::new(),
+        }];
+        let stamp = Stamp {
+            request: None,
+            proposed_at_ms: self.archive.now_ms(),
+            after: Seq::ZERO,
+        };
+        let control = Control::until(Instant::now() + Duration::from_secs(60));
+        let executed = to
+            .owner
+            .lock()
+            .execute(&statements, &stamp, &control, &mut NoAnswer);
+        let transaction = executed.unwrap().unwrap();
+        // A real commit lets other tasks run.
+        tokio::task::yield_now().await;
+        self.archive.record(to, &transaction).await;
+        let position = transaction.header().next;
+        to.owner.lock().acknowledge(position.seq).unwrap();
+        position
+    }
+
+    fn open(&self, id: DatabaseId) -> Arc<TestDatabase> {
+        let opened = Database::open(
+            &self.directory.join(id.to_string()),
+            id,
+            &Options::default(),
+        );
+        let Opened { database, owner } = opened.unwrap();
+        let owner = Mutex::new(owner);
+        let open = Arc::new(TestDatabase { database, owner });
+        self.databases.lock().insert(id, Arc::clone(&open));
+        open
+    }
+
+    async fn change_catalogue(&self) {
+        let catalogue = Arc::clone(&self.databases.lock()[&DatabaseId::CATALOGUE]);
+        self.write(&catalogue, INSERT).await;
+    }
+}
+
+#[async_trait]
+impl Databases for Voter {
+    fn has(&self, database: DatabaseId) -> bool {
+        self.databases.lock().contains_key(&database)
+    }
+
+    fn position(&self, database: DatabaseId) -> Option<Position> {
+        self.databases.lock().get(&database)?.database.position()
+    }
+
+    fn positions(&self) -> Vec<(DatabaseId, Position)> {
+        let all = self.databases.lock();
+        all.iter()
+            .map(|(id, open)| (*id, open.database.position().unwrap()))
+            .collect()
+    }
+
+    async fn wake(&self, database: DatabaseId) -> Option<Arc<dyn OpenDatabase>> {
+        Some(self.databases.lock().get(&database)?.clone())
+    }
+
+    async fn jurisdiction(&self, database: DatabaseId) -> Result<Option<String>, Failure> {
+        Ok(self.jurisdictions.lock()[&database].clone())
+    }
+}
+
+#[async_trait]
+impl OpenDatabase for TestDatabase {
+    fn database(&self) -> &Arc<Database> {
+        &self.database
+    }
+
+    async fn caught_up(&self) {}
+
+    fn is_leaving(&self) -> bool {
+        false
+    }
+}
+
+struct NoAnswer;
+
+impl ResultSink for NoAnswer {
+    fn begin_statement(&mut self) {}
+    fn columns(&mut self, _: &[&str]) -> Result<(), AnswerLimit> {
+        Ok(())
+    }
+    fn begin_row(&mut self) {}
+    fn cell(&mut self, _: usize, _: ValueRef<'_>) {}
+    fn end_row(&mut self) -> Result<(), AnswerLimit> {
+        Ok(())
+    }
+    fn end_statement(&mut self, _: &StatementStatistics) -> Result<(), AnswerLimit> {
+        Ok(())
+    }
+    fn reset(&mut self) {}
+    fn recorded(&self) -> &[u8] {
+        &[]
+    }
+}

@@ -1,0 +1,142 @@
+//! The history of a whole voter: gaps, damage, restores and retention.
+
+#![allow(clippy::unwrap_used)]
+
+mod epochs;
+mod window;
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use tidemark_history::{Archive, Databases, FOLDER};
+use tidemark_protocol::node::{Past, Restore};
+use tidemark_protocol::{Bookmark, FailureKind, Leader, Position};
+
+use crate::cell::Primary;
+use crate::pipeline::Line;
+use crate::pipeline::tests::{
+    INSERT, TABLE, database, database_in, serving_after, start, start_in_time, write,
+};
+
+fn archive(primary: &Primary) -> &Arc<Archive> {
+    primary.archive.as_ref().unwrap()
+}
+
+async fn restored(
+    primary: &Primary,
+    line: &Line,
+    to: Position,
+) -> Result<(), (FailureKind, String)> {
+    let catalogue = primary.catalogue().unwrap();
+    let bookmark = Bookmark::issue(catalogue.bookmark_key(), line.id(), to);
+    let restore = Restore {
+        database: line.id(),
+        to: Past::Bookmark(bookmark),
+        request: None,
+        deadline: Duration::from_secs(20),
+    };
+    let restored = primary.restore(restore).await;
+    restored
+        .map(drop)
+        .map_err(|failure| (failure.kind, failure.message))
+}
+
+/// While the disk is full nothing is kept: what is lost by that is refused by its ends, and no more than that.
+#[tokio::test(flavor = "multi_thread")]
+async fn pause_is_a_gap_in_the_history_and_ends_with_it() {
+    let home = tempfile::tempdir().unwrap();
+    let primary = start(home.path()).await;
+    let line = database(&primary).await;
+    let term = serving_after(&primary, Default::default()).await;
+    let before = write(&line, TABLE, term).await.unwrap();
+    archive(&primary).pause();
+    let missed = write(&line, INSERT, term).await.unwrap();
+    let after = write(&line, INSERT, term).await.unwrap();
+    assert_eq!(
+        archive(&primary).since_ms(),
+        u64::MAX,
+        "nothing is kept now"
+    );
+    archive(&primary).resume().await;
+    write(&line, INSERT, term).await.unwrap();
+
+    let (kind, said) = restored(&primary, &line, missed).await.unwrap_err();
+    assert_eq!(kind, FailureKind::BadRequest, "{said}");
+    let name = |position| {
+        let catalogue = primary.catalogue().unwrap();
+        Bookmark::issue(catalogue.bookmark_key(), line.id(), position).to_string()
+    };
+    assert!(
+        said.contains(&name(before)) && said.contains(&name(after)),
+        "{said}"
+    );
+    restored(&primary, &line, before).await.unwrap();
+    restored(&primary, &line, after).await.unwrap();
+    drop(line);
+    primary.stop().await;
+}
+
+/// What is at stake: damage that nobody notices until the state is needed, when all that could have replaced it was removed
+/// for its age.
+#[tokio::test(flavor = "multi_thread")]
+async fn damage_is_found_by_the_next_proof_and_nothing_is_removed_until_it_is_mended() {
+    let home = tempfile::tempdir().unwrap();
+    let primary = start(home.path()).await;
+    let line = database(&primary).await;
+    let term = serving_after(&primary, Default::default()).await;
+    write(&line, TABLE, term).await.unwrap();
+    write(&line, INSERT, term).await.unwrap();
+    let archive = archive(&primary);
+    let prove = async || archive.restore_test(&*primary, line.id()).await;
+    let sweep = async || {
+        let swept = archive.sweep_older(&*primary, Duration::ZERO);
+        swept.await;
+    };
+    assert_eq!(prove().await, Some(true));
+
+    let folder = home.path().join(FOLDER).join(line.id().to_string());
+    let segments = std::fs::read_dir(folder).unwrap();
+    let mut segments = segments.map(|entry| entry.unwrap().path());
+    let segment = segments.find(|path| path.extension().is_some_and(|kind| kind == "log"));
+    let segment = segment.unwrap();
+    let good = std::fs::read(&segment).unwrap();
+    let mut damaged = good.clone();
+    *damaged.last_mut().unwrap() ^= 1;
+    std::fs::write(&segment, &damaged).unwrap();
+    assert_eq!(prove().await, Some(false));
+
+    // What is written from now on does not rest on that.
+    let after = write(&line, INSERT, term).await.unwrap();
+    write(&line, INSERT, term).await.unwrap();
+    restored(&primary, &line, after).await.unwrap();
+    assert_eq!(prove().await, Some(false));
+    sweep().await;
+    assert!(segment.exists(), "nothing is removed");
+
+    std::fs::write(&segment, &good).unwrap();
+    assert_eq!(prove().await, Some(true));
+    sweep().await;
+    assert!(!segment.exists(), "it is too old");
+    assert_eq!(prove().await, Some(true));
+    drop(line);
+    primary.stop().await;
+}
+
+/// At stake: the history of a deleted database is uploaded to a store outside its jurisdiction.
+#[tokio::test(flavor = "multi_thread")]
+async fn backup_learns_the_jurisdiction_of_listed_and_deleted_databases() {
+    let home = tempfile::tempdir().unwrap();
+    let primary = start_in_time(home.path()).await;
+    let term = serving_after(&primary, Default::default()).await;
+    for (name, jurisdiction) in [("free", None), ("bound", Some("us"))] {
+        let line = database_in(&primary, name, jurisdiction).await;
+        write(&line, TABLE, term).await.unwrap();
+        let id = line.id();
+        drop(line);
+        let found = async || Databases::jurisdiction(&*primary, id).await.unwrap();
+        assert_eq!(found().await.as_deref(), jurisdiction);
+        primary.delete(id, None).await.unwrap();
+        assert_eq!(found().await.as_deref(), jurisdiction);
+    }
+    primary.stop().await;
+}

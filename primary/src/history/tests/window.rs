@@ -1,0 +1,133 @@
+//! A model of databases that are written to, restored, branched, deleted and undeleted while the window passes over them.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use tidemark_protocol::env::Clock;
+use tidemark_protocol::node::{Branch, Past, Restore, Undelete};
+use tidemark_protocol::{
+    Bookmark, DatabaseId, Execute, Executed, Failure, Freshness, Leader, Node,
+};
+
+use super::archive;
+use crate::cell::Primary;
+use crate::pipeline::tests::{TABLE, Ticking, database, request, start_by};
+
+const LIMIT: Duration = Duration::from_secs(20);
+/// Time between two rounds of changes: more than a segment is written to.
+const DAY: Duration = Duration::from_secs(25 * 3600);
+const WINDOW: Duration = Duration::from_secs(3 * 24 * 3600);
+
+/// A state that a database had.
+struct State {
+    bookmark: Bookmark,
+    /// A moment at which it was the newest.
+    seen_ms: u64,
+}
+
+async fn run(primary: &Primary, request: Execute) -> Result<Bookmark, Failure> {
+    match primary.execute(request).await? {
+        Executed::Answer(answer) => Ok(answer.bookmark),
+        Executed::Forward(_) => panic!("the only voter forwards to nobody"),
+    }
+}
+
+async fn restore(primary: &Primary, database: DatabaseId, to: Bookmark) -> Bookmark {
+    let restore = Restore {
+        database,
+        to: Past::Bookmark(to),
+        request: None,
+        deadline: LIMIT,
+    };
+    let restored = primary.restore(restore).await;
+    let restored = restored.unwrap_or_else(|failure| panic!("{to}: {failure}"));
+    // The schema never changes, so not even its version differs.
+    assert_eq!(restored.bookmark.claimed().checksum, to.claimed().checksum);
+    restored.previous
+}
+
+/// What is at stake: retention removes what a state of the window needs, on either side of a branch or a deletion.
+#[tokio::test(flavor = "multi_thread")]
+async fn every_bookmark_of_the_window_restores_to_its_checksum() {
+    let home = tempfile::tempdir().unwrap();
+    let clock = Arc::new(Ticking::default());
+    let primary = start_by(home.path(), Arc::clone(&clock)).await;
+    let mut random = fastrand::Rng::with_seed(17);
+    let state = async |database, sql| State {
+        bookmark: run(&primary, request(database, sql)).await.unwrap(),
+        seen_ms: clock.unix_ms(),
+    };
+    let root = database(&primary).await.id();
+    let first = state(root, TABLE).await;
+    let oldest = first.bookmark;
+    let mut databases = vec![(root, vec![first])];
+    let (insert, look) = ("INSERT INTO t SELECT randomblob(3000)", "SELECT 1");
+    let mut undeleted = 0;
+    for day in 0..9 {
+        clock.pass(DAY);
+        let horizon_ms = clock.unix_ms() - u64::try_from(WINDOW.as_millis()).unwrap();
+        archive(&primary).pins.forget_requests();
+        let swept = archive(&primary).sweep_older(&*primary, WINDOW);
+        swept.await;
+        for (id, states) in &mut databases {
+            states.retain(|state| state.seen_ms > horizon_ms + 1000);
+            states.push(state(*id, insert).await);
+        }
+        for step in 0..5 {
+            let chosen = random.usize(..databases.len());
+            let (id, states) = &mut databases[chosen];
+            let past = states[random.usize(..states.len())].bookmark;
+            match random.u8(..6) {
+                0 => {
+                    let branch = Branch {
+                        source: *id,
+                        at: Some(Past::Bookmark(past)),
+                        name: format!("branch-{day}-{step}"),
+                        request: None,
+                        deadline: LIMIT,
+                    };
+                    let branch = primary.branch(branch).await.unwrap().uuid;
+                    let first = state(branch, look).await;
+                    assert_eq!(first.bookmark.claimed().checksum, past.claimed().checksum);
+                    databases.push((branch, vec![first]));
+                    continue;
+                }
+                1 if *id != root => {
+                    primary.delete(*id, None).await.unwrap();
+                    let undelete = Undelete {
+                        database: *id,
+                        new_name: None,
+                        request: None,
+                        deadline: LIMIT,
+                    };
+                    *id = primary.undelete(undelete).await.unwrap().uuid;
+                    undeleted += 1;
+                }
+                2 => _ = restore(&primary, *id, past).await,
+                3 => {
+                    let previous = restore(&primary, *id, past).await;
+                    restore(&primary, *id, previous).await;
+                }
+                _ => _ = state(*id, insert).await,
+            }
+            states.push(state(*id, look).await);
+        }
+    }
+    assert!(
+        databases.len() > 2 && undeleted > 1,
+        "{} databases, {undeleted} undeleted",
+        databases.len()
+    );
+    for (id, states) in &databases {
+        for state in states {
+            restore(&primary, *id, state.bookmark).await;
+        }
+    }
+    let too_old = Execute {
+        freshness: Freshness::At(Past::Bookmark(oldest)),
+        ..request(root, look)
+    };
+    let refused = run(&primary, too_old).await.unwrap_err();
+    assert!(refused.message.contains("not in its history"), "{refused}");
+    primary.stop().await;
+}
