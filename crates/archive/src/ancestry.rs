@@ -46,8 +46,8 @@ fn in_place_of(run: &[Segment], at: Position) -> Result<Option<Position>, Archiv
             return Ok(base.age(&at).is_eq().then_some(base));
         }
         let mut blocks = segment.blocks.iter();
-        if let Some(placed) = blocks.find(|placed| placed.header.last.reached(&at)) {
-            let block = segment.read(placed)?;
+        if let Some(located) = blocks.find(|located| located.header.last.reached(&at)) {
+            let block = segment.read(located)?;
             let mut states = block.points().iter().map(|point| point.position);
             return Ok(states.find(|state| state.age(&at).is_eq()));
         }

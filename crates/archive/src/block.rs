@@ -1,8 +1,8 @@
-//! Transactions of one database that follow each other, packed together.
+//! A block holds consecutive transactions of one database, compressed together.
 //!
-//! Pages are sorted by number, then by age, and each is kept as the difference (XOR) to the one before it if that
-//! is of the same number. The parts that an update leaves alone are left out, so the packer does not go through them. A
-//! block needs no other block to be read. Both ways are streams: neither holds more than one page, and a few bytes for each.
+//! Pages are sorted by number, then by age. A later version of a page is stored as its difference (XOR) to the version
+//! before. Unchanged parts are left out, so the compressor does not go through them. A block can be read without any other
+//! block. Reading and writing both stream: they hold one page, and a few bytes for each other page.
 //!
 //! The byte table is in `docs/internals/formats/history.md`.
 
@@ -15,44 +15,44 @@ use tidemark_protocol::transaction::{
 use tidemark_protocol::{PAGE_SIZE, PageNo, Position, RequestId, Transaction};
 
 const MAGIC: [u8; 4] = *b"TMHC";
-/// Of a block whose differences have all their parts. Such blocks are only read.
+/// This magic marks a block whose differences have all their parts. Such blocks are read, but no longer written.
 const MAGIC_ALL_PARTS: [u8; 4] = *b"TMHB";
-/// Bytes before the packed ones.
+/// The size of a block's header.
 pub const HEADER_BYTES: usize = 72;
-/// Transactions of a block at most.
+/// A block has at most this many transactions.
 pub const TRANSACTIONS_MAX: usize = 1 << 16;
-/// Pages of a block at most: those of the largest transaction, and of what waited before it.
+/// A block has at most this many pages: those of the largest transaction, and of those that waited before it.
 pub const PAGES_MAX: usize = 2 * (RECORD_BYTES_MAX / PAGE_SIZE);
-/// Differences are mostly zeros: more effort finds little more in them.
+/// Differences are mostly zeros, so a higher level gains little.
 const LEVEL: i32 = 1;
 
-/// A state that was kept.
+/// The state after a recorded transaction.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Point {
-    /// Which.
+    /// The position of the state.
     pub position: Position,
     /// When it was committed, in milliseconds since 1970, by a clock that never goes back within a database.
     pub clock_ms: u64,
-    /// Pages of the database.
+    /// The number of pages in the database.
     pub pages: u32,
     /// The client's name for the request that led there.
     pub request: Option<RequestId>,
 }
 
-/// What a block says in front of its packed bytes.
+/// The header before a block's compressed bytes.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct BlockHeader {
-    /// Bytes that follow.
+    /// The number of compressed bytes.
     pub packed: u32,
-    /// Their CRC.
+    /// The CRC of the compressed bytes.
     pub packed_crc: u32,
     /// The state that its first transaction was made on.
     pub base: Position,
     /// The state that its last one leads to.
     pub last: Position,
-    /// When that was.
+    /// When `last` was committed.
     pub clock_ms: u64,
-    /// Pages of the database there.
+    /// The number of pages in the database at `last`.
     pub pages: u32,
     /// How many transactions there are.
     pub count: u32,
@@ -60,19 +60,19 @@ pub struct BlockHeader {
     pub has_all_parts: bool,
 }
 
-/// Bytes that are no block.
+/// The bytes are not a valid block.
 #[derive(Debug, thiserror::Error)]
 #[non_exhaustive]
 pub enum BlockError {
-    /// What is in front is not what a block begins with.
+    /// The header is invalid.
     #[error("no header of a block")]
     Header,
     /// The packed bytes are not those that were written.
     #[error("CRC {got:08x}, expected {expected:08x}")]
     Crc {
-        /// What the bytes give.
+        /// The CRC of the bytes.
         got: u32,
-        /// What the header says.
+        /// The CRC in the header.
         expected: u32,
     },
     /// The content contradicts the header, or itself.
@@ -84,8 +84,8 @@ pub enum BlockError {
 }
 
 impl BlockError {
-    /// Whether the disk failed, whatever it holds.
-    pub(crate) fn of_disk(self) -> Result<io::Error, Self> {
+    /// Returns the disk's error if the disk failed, and `self` if the content is at fault.
+    pub(crate) fn into_disk_error(self) -> Result<io::Error, Self> {
         if let Self::Packing(error) = self {
             let is_of_disk = error.raw_os_error().is_some();
             return if is_of_disk {
@@ -98,13 +98,13 @@ impl BlockError {
     }
 }
 
-/// The clock behind a transaction, `before` being the one in front of it.
+/// Returns the history's clock after a transaction. `before` is the clock before it.
 pub fn clock_after(before: u64, header: &TransactionHeader) -> u64 {
     before.max(header.proposed_at_ms)
 }
 
-/// Writes the block of transactions that follow each other, the first of which came after `clock_ms`, where `to` stands.
-/// Its header comes last: without it there is no block. Returns its length. Panics if there is no transaction.
+/// Writes a block of consecutive transactions at the position of `to`, and returns its length. `clock_ms` is the clock
+/// before the first one. The header is written last, so an unfinished block is no block. Panics if there is no transaction.
 pub fn write(
     transactions: &[Transaction],
     mut clock_ms: u64,
@@ -223,10 +223,9 @@ fn pack(
     Ok(HEADER_BYTES as u64 + bytes)
 }
 
-/// Bytes written or read at once.
 const BUFFER_BYTES: usize = 64 << 10;
 
-/// Counts what goes through it, and takes its CRC.
+/// Counts the bytes that pass through it, and computes their CRC.
 struct Counted<W> {
     of: W,
     crc: crc32fast::Hasher,
@@ -253,10 +252,10 @@ impl<W: Write> Write for Counted<W> {
     }
 }
 
-/// A page is compared in parts of so many bytes: one for each bit of a mask.
+/// Pages are compared in parts of this size, one for each bit of a mask.
 const PART: usize = PAGE_SIZE / u32::BITS as usize;
 
-/// What changed between two versions of a page, written to `to`: the mask of the parts that differ, then the XOR of each.
+/// Writes the difference between two versions of a page to `to`: the mask of the parts that differ, then the XOR of each.
 fn difference<'t>(new: &[u8; PAGE_SIZE], old: &[u8; PAGE_SIZE], to: &'t mut Vec<u8>) -> &'t [u8] {
     let mut mask = 0_u32;
     to.clear();
@@ -289,11 +288,11 @@ fn change(image: &mut [u8; PAGE_SIZE], mask: u32, from: &mut impl Read) -> io::R
     Ok(())
 }
 
-/// Bytes of a [`Point`] before they are packed.
+/// The bytes of a [`Point`] before they are packed.
 const POINT_BYTES: usize = POSITION_BYTES + 8 + 4 + 16;
 
 impl BlockHeader {
-    /// Its bytes.
+    /// Encodes the header.
     pub fn encode(&self) -> [u8; HEADER_BYTES] {
         let Self {
             packed,
@@ -357,7 +356,7 @@ pub type Written<'b> = (PageNo, usize, &'b [u8; PAGE_SIZE]);
 /// A block that is being read, from a file or from memory.
 pub struct Block<R> {
     points: Vec<Point>,
-    /// Number of each page, and which transaction it is of, in the order of the images.
+    /// This has the number of each page and the index of its transaction, in the order of the contents.
     pages: std::vec::IntoIter<(PageNo, u32)>,
     from: zstd::stream::read::Decoder<'static, BufReader<io::Take<R>>>,
     before: PageNo,
@@ -375,7 +374,8 @@ impl<R> std::fmt::Debug for Block<R> {
 }
 
 impl<R: Read + Seek> Block<R> {
-    /// Reads the packed bytes behind a header, where `packed` stands: all of them for their CRC, then as far as the images.
+    /// Opens a block whose compressed bytes begin at the position of `packed`. It checks their CRC, and then reads up to the
+    /// first page.
     pub fn open(header: &BlockHeader, mut packed: R) -> Result<Self, BlockError> {
         let begin = packed.stream_position()?;
         let length = u64::from(header.packed);
@@ -390,13 +390,13 @@ impl<R: Read + Seek> Block<R> {
         Self::skim(header, packed)
     }
 
-    /// As [`Block::open`] without the CRC, which takes all bytes. For a caller that proves the pages in another way.
+    /// Like [`Block::open`], but skips the CRC, which reads all bytes. The caller must verify the pages in another way.
     pub(crate) fn skim(header: &BlockHeader, packed: R) -> Result<Self, BlockError> {
         let length = u64::from(header.packed);
         let packed = BufReader::with_capacity(BUFFER_BYTES, packed.take(length));
         let mut from = zstd::stream::read::Decoder::with_buffer(packed)?;
         let count = (header.count as usize).min(TRANSACTIONS_MAX);
-        // Not made in advance: what is claimed may not be there.
+        // Do not allocate in advance, because the count may be wrong.
         let mut points = Vec::new();
         let mut previous = header.base;
         for _ in 0..count {

@@ -1,20 +1,20 @@
-//! Why a past state cannot be had, or kept.
+//! Why a past state cannot be stored or rebuilt.
 
 use std::io;
 use std::path::{Path, PathBuf};
 
 use tidemark_protocol::{Position, StateChecksum};
 
-/// A past state cannot be had, or kept.
+/// A past state cannot be stored or rebuilt.
 #[derive(Debug, thiserror::Error)]
 #[non_exhaustive]
 pub enum ArchiveError {
     /// A file operation failed.
     #[error("cannot {doing} {path}", path = path.display())]
     Io {
-        /// What was being done.
+        /// The action that failed.
         doing: &'static str,
-        /// To what.
+        /// The path of the file or folder.
         path: PathBuf,
         /// Why it failed.
         #[source]
@@ -23,7 +23,7 @@ pub enum ArchiveError {
     /// A file does not hold what it should.
     #[error("{path} is damaged: {reason}", path = path.display())]
     Damaged {
-        /// Which.
+        /// The path of the file.
         path: PathBuf,
         /// What is wrong with it.
         reason: String,
@@ -34,7 +34,7 @@ pub enum ArchiveError {
         /// The position.
         at: Position,
     },
-    /// The position was kept, but no image before it from which the way leads there.
+    /// No image and transactions lead to the position, but the history has states before or after it.
     #[error(
         "position {at} lies in a gap: states were kept up to {before:?}, and again from {after:?} on"
     )]
@@ -43,15 +43,15 @@ pub enum ArchiveError {
         at: Position,
         /// The last state before the gap, if there is one.
         before: Option<Position>,
-        /// The first one behind it, if there is one.
+        /// The first state after the gap, if there is one.
         after: Option<Position>,
     },
-    /// The pages that came together are not the state that was asked for.
+    /// The rebuilt pages do not have the checksum of the position.
     #[error("the pages kept for position {at} give the checksum {computed}")]
     Checksum {
         /// The position.
         at: Position,
-        /// What the pages give.
+        /// The checksum of the pages.
         computed: StateChecksum,
     },
 }
@@ -64,7 +64,7 @@ impl ArchiveError {
     }
 }
 
-/// Makes an [`ArchiveError::Io`] of what failed.
+/// Returns a function that makes an [`ArchiveError::Io`].
 pub(crate) fn at<'a>(
     doing: &'static str,
     path: &'a Path,

@@ -1,26 +1,25 @@
-//! Names of files, and putting them in place.
+//! The names of a history's files.
 
-use std::fs::File;
 use std::path::{Path, PathBuf};
 
 use tidemark_protocol::{Epoch, Position, Seq};
 
 use crate::error::{ArchiveError, at};
 
-/// Extension of an image.
+/// The extension of an image.
 pub(crate) const IMAGE: &str = "image";
-/// Extension of a segment.
+/// The extension of a segment.
 pub(crate) const SEGMENT: &str = "log";
-/// Extension of a file under construction.
+/// The extension of a file under construction.
 pub(crate) const NEW: &str = "new";
 
-/// The file of this kind that begins at `position`. Names sort by age.
+/// Returns the path of the file of this kind that begins at `position`. Names sort by age.
 pub(crate) fn path(directory: &Path, position: &Position, kind: &str) -> PathBuf {
     let Position { epoch, seq, .. } = position;
     directory.join(format!("{:08x}-{:016x}.{kind}", epoch.0, seq.0))
 }
 
-/// The age in the name of a file of this kind. `None`: it is something else.
+/// Returns the epoch and sequence number in the name of a file of this kind, or `None` for any other file.
 pub(crate) fn age(path: &Path, kind: &str) -> Option<(Epoch, Seq)> {
     if path.extension()? != kind {
         return None;
@@ -32,7 +31,7 @@ pub(crate) fn age(path: &Path, kind: &str) -> Option<(Epoch, Seq)> {
     Some((Epoch(epoch), Seq(seq)))
 }
 
-/// The files of this kind in a directory, oldest first. None if there is no directory.
+/// Lists the files of this kind in a directory, oldest first. A missing directory has none.
 pub(crate) fn list(directory: &Path, kind: &str) -> Result<Vec<PathBuf>, ArchiveError> {
     let entries = match std::fs::read_dir(directory) {
         Err(error) if error.kind() == std::io::ErrorKind::NotFound => return Ok(Vec::new()),
@@ -45,10 +44,4 @@ pub(crate) fn list(directory: &Path, kind: &str) -> Result<Vec<PathBuf>, Archive
     }
     found.sort_unstable();
     Ok(found.into_iter().map(|(_, path)| path).collect())
-}
-
-/// Makes the names in a directory durable.
-pub fn sync_directory(directory: &Path) -> Result<(), ArchiveError> {
-    let opened = File::open(directory).map_err(at("open", directory))?;
-    opened.sync_all().map_err(at("sync", directory))
 }

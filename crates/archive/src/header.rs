@@ -1,18 +1,17 @@
-//! What files of a database's history begin with: what they are, in which version, of which database, fields of their own, and
-//! a CRC of all that.
+//! The header of images and segments: magic, version, database, the fields of that kind of file, and a CRC of all that.
 
 use bytes::{Buf, BufMut};
 use tidemark_protocol::DatabaseId;
 
-/// What a kind of file is told by.
+/// The magic and version of a kind of file.
 #[derive(Clone, Copy, Debug)]
-pub(crate) struct Kind {
+pub(crate) struct FileKind {
     pub(crate) magic: [u8; 4],
     pub(crate) version: u16,
 }
 
-impl Kind {
-    /// A header of `N` bytes, whose own fields `put` adds: as many as are missing.
+impl FileKind {
+    /// Encodes a header of `N` bytes. `put` adds the fields of this kind, which must fill it exactly.
     pub(crate) fn header<const N: usize>(
         self,
         database: DatabaseId,
@@ -29,7 +28,7 @@ impl Kind {
         to.try_into().expect("the sum of its fields")
     }
 
-    /// Reads it back: the database, and the fields that were added. The error says what is wrong.
+    /// Decodes a header into the database and the fields of this kind. The error says what is wrong.
     pub(crate) fn read<const N: usize>(
         self,
         bytes: &[u8; N],

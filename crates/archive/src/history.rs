@@ -1,4 +1,4 @@
-//! What a folder holds of one database.
+//! The images and segments in the folder of one database, and the states that they lead to.
 
 use std::collections::BTreeSet;
 use std::ops::Range;
@@ -10,7 +10,7 @@ use crate::block::{BlockHeader, Point};
 use crate::error::ArchiveError;
 use crate::files::{self, IMAGE, SEGMENT};
 use crate::image::{Image, ImageHeader};
-use crate::making::Plan;
+use crate::replay::Plan;
 use crate::segment::Segment;
 
 /// The past of one database, as far as it was kept.
@@ -19,7 +19,7 @@ pub struct History {
     directory: PathBuf,
     pub(crate) images: Vec<(PathBuf, ImageHeader)>,
     pub(crate) segments: Vec<Segment>,
-    /// Images that say nothing of themselves: what needs them is lost, and no more than that.
+    /// These images have damaged headers. Only the states that need them are lost.
     damaged: Vec<(PathBuf, String)>,
 }
 
@@ -30,7 +30,7 @@ pub struct Stretch {
     pub first: Position,
     /// A moment at which that was the newest one, in milliseconds since 1970.
     pub first_ms: u64,
-    /// The oldest state that can be made again: that of its first image. `None`: none can.
+    /// The oldest state that can be rebuilt, which is that of the first image. Without an image it is `None`.
     pub restorable: Option<Position>,
     /// The newest state.
     pub last: Position,
@@ -41,23 +41,23 @@ pub struct Stretch {
 /// The state that was the newest at some moment.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Found {
-    /// This one.
+    /// It was this state.
     At(Position),
-    /// This one, unless more was committed since that this history does not have: it ends here.
+    /// The history ends with this state. It was the newest one, unless the history lacks later commits.
     Last(Position),
     /// The moment is before everything that was kept.
     Before,
-    /// Nothing was kept of it, between these two.
+    /// The moment lies in a gap.
     Gap {
-        /// The last state before.
+        /// The last state before the gap.
         before: Position,
-        /// The first one after.
+        /// The first state after the gap.
         after: Position,
     },
 }
 
 impl History {
-    /// Looks at the files of a folder. Nothing there is an empty history.
+    /// Reads the headers of the files in a folder. A missing or empty folder is an empty history.
     pub fn open(directory: &Path) -> Result<Self, ArchiveError> {
         let (mut images, mut damaged) = (Vec::new(), Vec::new());
         for path in files::list(directory, IMAGE)? {
@@ -84,18 +84,18 @@ impl History {
         })
     }
 
-    /// Its folder.
+    /// Returns the folder of the history.
     pub fn directory(&self) -> &Path {
         &self.directory
     }
 
-    /// Whose past it is. `None`: there is none.
+    /// Returns the database, or `None` if the history is empty.
     pub fn database(&self) -> Option<DatabaseId> {
         let of_segment = self.segments.first().map(|segment| segment.start.database);
         of_segment.or_else(|| self.images.first().map(|(_, header)| header.database))
     }
 
-    /// Fails if a file is not what it should be, as far as that is known without reading all of it.
+    /// Fails if the header of an image is damaged.
     pub(crate) fn check_headers(&self) -> Result<(), ArchiveError> {
         match self.damaged.first() {
             Some((path, reason)) => Err(crate::error::damaged(path, reason)),
@@ -103,7 +103,7 @@ impl History {
         }
     }
 
-    /// Bytes that any of the states may have, at most.
+    /// Returns the size of the largest state, in bytes.
     pub fn state_bytes_max(&self) -> u64 {
         let images = self.images.iter().map(|(_, image)| image.pages);
         let blocks = self.segments.iter().flat_map(|segment| &segment.blocks);
@@ -111,18 +111,18 @@ impl History {
         u64::from(pages.unwrap_or(1)) * PAGE_SIZE as u64
     }
 
-    /// What was kept, oldest first.
+    /// Returns the stretches of the history, oldest first.
     pub fn stretches(&self) -> Vec<Stretch> {
         self.runs().map(|run| self.stretch(run)).collect()
     }
 
-    /// Segments that join each other.
+    /// Groups the segments into runs without a gap.
     fn runs(&self) -> impl Iterator<Item = &[Segment]> {
         self.segments
             .chunk_by(|before, after| before.last() == after.start.base)
     }
 
-    /// The same, by the numbers of the segments.
+    /// Returns the runs as ranges of indexes of segments.
     pub(crate) fn ranges(&self) -> impl Iterator<Item = Range<usize>> {
         self.runs().scan(0, |next, run| {
             let first = *next;
@@ -145,7 +145,7 @@ impl History {
         }
     }
 
-    /// The newest state at this moment.
+    /// Returns the state that was the newest at this moment.
     pub fn at_time(&self, clock_ms: u64) -> Result<Found, ArchiveError> {
         let runs: Vec<_> = self.runs().collect();
         let index = runs.partition_point(|run| run[0].start.clock_ms <= clock_ms);
@@ -180,7 +180,7 @@ impl History {
         Ok(Found::At(last.unwrap_or(block.header.base)))
     }
 
-    /// Every state that a kept transaction led to, oldest first, with those that no image leads to.
+    /// Returns the state after each recorded transaction, oldest first, even if no image leads to it.
     pub fn points(&self) -> Result<Vec<Point>, ArchiveError> {
         let mut all = Vec::new();
         for segment in &self.segments {
@@ -191,8 +191,8 @@ impl History {
         Ok(all)
     }
 
-    /// The pages that were written on the way from one state to a later one. `None`: not all of that way was kept, or
-    /// more than `packed_max` bytes would have to be read.
+    /// Returns the pages that were written between one state and a later one. Returns `None` if the history lacks some of
+    /// these transactions, or if more than `packed_max` bytes would have to be read.
     pub fn written(
         &self,
         from: Position,
@@ -206,8 +206,8 @@ impl History {
             .segments
             .iter()
             .flat_map(|segment| segment.blocks.iter().map(move |block| (segment, block)));
-        for (segment, placed) in blocks {
-            let header = &placed.header;
+        for (segment, located) in blocks {
+            let header = &located.header;
             if from.reached(&header.last) {
                 continue;
             }
@@ -218,9 +218,9 @@ impl History {
             if packed > packed_max {
                 return Ok(None);
             }
-            let block = segment.read(placed)?;
+            let block = segment.read(located)?;
             let points = block.points();
-            // The transactions behind `from`, up to `to`.
+            // These are the transactions after `from`, up to `to`.
             let first = points.partition_point(|point| from.reached(&point.position));
             let end = points.partition_point(|point| to.reached(&point.position));
             let base = first
@@ -236,7 +236,7 @@ impl History {
         Ok((reached == to).then_some(pages))
     }
 
-    /// How the state at this position comes about.
+    /// Plans how to rebuild the state at this position.
     pub(crate) fn plan(&self, at: Position) -> Result<Plan, ArchiveError> {
         let mut ranges = self.ranges();
         let range = ranges.find(|range| {
@@ -254,13 +254,13 @@ impl History {
             from.map(|_| (None, first))
         };
         let Some(begins) = image.or_else(empty) else {
-            return Err(self.lacking(at));
+            return Err(self.missing_error(at));
         };
-        Ok(self.way(begins, at, range.unwrap_or_default()))
+        Ok(self.plan_from(begins, at, range.unwrap_or_default()))
     }
 
-    /// From an image, or the empty database, through these segments.
-    pub(crate) fn way(
+    /// Plans a replay from an image, or from the empty database, through these segments.
+    pub(crate) fn plan_from(
         &self,
         (image, from): (Option<&Path>, Position),
         to: Position,
@@ -282,8 +282,8 @@ impl History {
         }
     }
 
-    /// Why a position has no way that leads to it.
-    fn lacking(&self, at: Position) -> ArchiveError {
+    /// Returns the error for a position that no replay leads to.
+    fn missing_error(&self, at: Position) -> ArchiveError {
         let stretches = self.stretches();
         let restorable = stretches
             .iter()

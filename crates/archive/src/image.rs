@@ -1,6 +1,6 @@
-//! Files that hold all pages of one state.
+//! An image is a file with all pages of one state.
 //!
-//! An image is written beside its place, synced, and renamed: one that has its name is whole. Its pages give the
+//! It is written under a temporary name, synced, and renamed, so an image that has its name is whole. Its pages give the
 //! checksum of its position, or it is damaged.
 
 use std::collections::BTreeSet;
@@ -9,41 +9,42 @@ use std::io::{BufReader, BufWriter, Read, Write};
 use std::path::{Path, PathBuf};
 
 use bytes::{Buf, BufMut};
+use tidemark_host::rename_durably;
 use tidemark_protocol::transaction::{get_position, put_position};
 use tidemark_protocol::{DatabaseId, PAGE_SIZE, PageNo, Position, StateChecksum};
 
-use crate::Pages;
+use crate::PageFormat;
 use crate::error::{ArchiveError, at, damaged};
 use crate::files::{self, IMAGE, NEW};
-use crate::header::Kind;
+use crate::header::FileKind;
 
-const KIND: Kind = Kind {
+const KIND: FileKind = FileKind {
     magic: *b"TMHI",
     version: 1,
 };
-/// Bytes before the first frame.
+/// The bytes before the first frame.
 pub const HEADER_BYTES: usize = 52;
-/// Pages that are packed together.
+/// The pages that are packed together.
 const FRAME_PAGES: u32 = 64;
-/// Bytes of a packed frame at most: what cannot be packed grows by less than this.
+/// A compressed frame has at most this size. Pages that cannot be compressed grow by less.
 const FRAME_BYTES_MAX: usize = 2 * FRAME_PAGES as usize * PAGE_SIZE;
 const LEVEL: i32 = 3;
-/// Bytes written after which the file is synced: whatever else syncs on the same disk never waits for more than these.
+/// The file is synced after this many bytes, so other syncs on the same disk never wait for more.
 const SYNCED_BYTES: usize = 2 << 20;
 
-/// What an image is of.
+/// The header of an image.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct ImageHeader {
-    /// Of which database it is.
+    /// The database of the state.
     pub database: DatabaseId,
-    /// The state.
+    /// The position of the state.
     pub position: Position,
-    /// Pages of it.
+    /// The number of pages.
     pub pages: u32,
 }
 
 impl ImageHeader {
-    /// Its bytes.
+    /// Encodes the header.
     pub fn encode(&self) -> [u8; HEADER_BYTES] {
         let Self {
             database,
@@ -67,24 +68,21 @@ impl ImageHeader {
     }
 }
 
-/// Writes the image of a state into the folder of its database. `page` gives the content of each page in turn, and
-/// may fail in its own way. Nothing is left behind by a failure.
+/// Writes the image of a state durably into the folder of its database. `page` supplies each page in order, and may fail
+/// with its own error. A failure leaves no temporary file.
 pub fn write<E: From<ArchiveError>>(
     directory: &Path,
     header: &ImageHeader,
-    pages: Pages,
+    pages: PageFormat,
     page: impl FnMut(PageNo, &mut [u8; PAGE_SIZE]) -> Result<(), E>,
 ) -> Result<PathBuf, E> {
     std::fs::create_dir_all(directory).map_err(at("create", directory))?;
     let path = files::path(directory, &header.position, IMAGE);
     let beside = path.with_extension(NEW);
-    let written = write_beside(&beside, header, pages, page).and_then(|()| {
-        std::fs::rename(&beside, &path).map_err(at("put in place", &path))?;
-        files::sync_directory(directory)?;
-        Ok(())
-    });
+    let written = write_beside(&beside, header, pages, page)
+        .and_then(|()| Ok(rename_durably(&beside, &path).map_err(at("put in place", &path))?));
     if written.is_err() {
-        // The next one of this state would replace it all the same.
+        // If this fails too, the next image of this state overwrites the file.
         let _ = std::fs::remove_file(&beside);
     }
     written.map(|()| path)
@@ -93,7 +91,7 @@ pub fn write<E: From<ArchiveError>>(
 fn write_beside<E: From<ArchiveError>>(
     path: &Path,
     header: &ImageHeader,
-    pages: Pages,
+    pages: PageFormat,
     mut page: impl FnMut(PageNo, &mut [u8; PAGE_SIZE]) -> Result<(), E>,
 ) -> Result<(), E> {
     let failed = at("write", path);
@@ -130,10 +128,7 @@ fn write_beside<E: From<ArchiveError>>(
             computed: checksum,
         }));
     }
-    let file = file
-        .into_inner()
-        .map_err(|error| failed(error.into_error()))?;
-    file.sync_all().map_err(at("sync", path))?;
+    file.flush().map_err(&failed)?;
     Ok(())
 }
 
@@ -163,22 +158,22 @@ impl Image {
         })
     }
 
-    /// What it is of.
+    /// Returns the header.
     pub fn header(&self) -> &ImageHeader {
         &self.header
     }
 
-    /// Hands over each page, by number.
+    /// Passes each page to `page`, in order.
     pub fn read(
         mut self,
         mut page: impl FnMut(PageNo, &[u8; PAGE_SIZE]) -> Result<(), ArchiveError>,
     ) -> Result<(), ArchiveError> {
-        while self.read_on(&mut page)? {}
+        while self.read_frame(&mut page)? {}
         Ok(())
     }
 
     /// Reads all of it. Fails unless its pages give the checksum of its position.
-    pub(crate) fn check(self, pages: Pages) -> Result<(), ArchiveError> {
+    pub(crate) fn check(self, pages: PageFormat) -> Result<(), ArchiveError> {
         let (path, position) = (self.path.clone(), self.header.position);
         let mut sum = 0;
         self.read(|page, content| {
@@ -191,8 +186,8 @@ impl Image {
         Ok(())
     }
 
-    /// Hands over the next few pages, by number. `false`: there are no more.
-    pub(crate) fn read_on(
+    /// Passes the pages of the next frame to `page`. Returns false if there are no more.
+    pub(crate) fn read_frame(
         &mut self,
         mut page: impl FnMut(PageNo, &[u8; PAGE_SIZE]) -> Result<(), ArchiveError>,
     ) -> Result<bool, ArchiveError> {
@@ -208,8 +203,8 @@ impl Image {
         Ok(true)
     }
 
-    /// Hands over these pages, by number. Frames without any of them are skipped.
-    pub(crate) fn pick(
+    /// Passes the wanted pages to `page`, in order. Skips frames without any of them.
+    pub(crate) fn read_pages(
         mut self,
         wanted: &BTreeSet<PageNo>,
         mut page: impl FnMut(PageNo, &[u8; PAGE_SIZE]),
@@ -221,7 +216,7 @@ impl Image {
                 self.skip_frame()?;
                 continue;
             }
-            self.read_on(|number, content| {
+            self.read_frame(|number, content| {
                 if wanted.contains(&number) {
                     page(number, content);
                 }

@@ -1,26 +1,28 @@
-//! What was there when a history was proved last.
+//! Lists the files of a history, and remembers which were there at its last restore test.
 //!
-//! A history with a hole looks like one that was paused. So the file `proved` has a line for each file that states rest on:
-//! its name, how many bytes of it were whole, and the newest moment that needs it. They are synced before they are listed,
-//! and taken off the list before they are removed.
+//! A history that has lost a file looks like one that was paused. So the file `proved` has a line for each file that states
+//! depend on: its name, how many of its bytes were whole, and the newest moment that needs it. Files are synced before they
+//! are listed, and taken off the list before they are removed.
 
 use std::collections::HashMap;
 use std::fmt::Write as _;
 use std::fs::File;
-use std::io::{ErrorKind, Write as _};
-use std::path::{Path, PathBuf};
+use std::io::ErrorKind;
+use std::path::Path;
+
+use tidemark_protocol::Position;
 
 use crate::error::{ArchiveError, at, damaged};
-use crate::files::{self, NEW};
+use crate::files::{self, IMAGE, SEGMENT};
 use crate::history::History;
 
-/// Name of the list.
-const PROVED: &str = "proved";
+/// The name of the list.
+const INVENTORY: &str = "proved";
 
-/// A file that was there.
+/// An entry of the list.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 struct Item {
-    /// How much of it was whole.
+    /// This many bytes of the file were whole.
     bytes: u64,
     /// When the newest state was committed that needs it, in milliseconds since 1970.
     needed_ms: u64,
@@ -28,8 +30,44 @@ struct Item {
 
 type Items = HashMap<String, Item>;
 
+/// A file of a history, and the states that it covers.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub struct FileInfo {
+    /// The first state. The file is named by it.
+    pub first: Position,
+    /// The last state of a segment. `None`: the file is an image.
+    pub last: Option<Position>,
+    /// How many of its bytes are whole.
+    pub bytes: u64,
+}
+
+impl FileInfo {
+    /// The name of the file.
+    pub fn name(&self) -> String {
+        let kind = self.last.map_or(IMAGE, |_| SEGMENT);
+        let path = files::path("".as_ref(), &self.first, kind);
+        path.to_string_lossy().into_owned()
+    }
+
+    /// Whether a file of a history can have this name.
+    pub fn is_name(name: &str) -> bool {
+        let is_of = |kind| files::age(name.as_ref(), kind).is_some();
+        !name.contains('/') && (is_of(IMAGE) || is_of(SEGMENT))
+    }
+}
+
 impl History {
-    /// Its files, and how many bytes of each are whole.
+    /// Lists its segments, then its images, each oldest first.
+    pub fn file_infos(&self) -> Result<Vec<FileInfo>, ArchiveError> {
+        let segments = self.segments.iter();
+        let segments = segments.map(|segment| (segment.start.base, Some(segment.last())));
+        let images = self.images.iter().map(|(_, image)| (image.position, None));
+        let parts = segments.chain(images).zip(self.files()?);
+        let parts = parts.map(|((first, last), (_, bytes))| FileInfo { first, last, bytes });
+        Ok(parts.collect())
+    }
+
+    /// Returns the name of each file, and how many of its bytes are whole.
     pub fn files(&self) -> Result<Vec<(String, u64)>, ArchiveError> {
         let segments = self.segments.iter();
         let segments =
@@ -39,7 +77,7 @@ impl History {
         segments.chain(images).collect()
     }
 
-    /// Fails if less is whole of one of these files of another history, which this is a copy of.
+    /// Fails unless this history has at least these bytes of these files. It checks a backup against its original.
     pub fn check_has(&self, files: &[(String, u64)]) -> Result<(), ArchiveError> {
         self.check_headers()?;
         let here: HashMap<_, _> = self.files()?.into_iter().collect();
@@ -53,8 +91,9 @@ impl History {
         Ok(())
     }
 
-    /// Notes that all of it was proved: from now on [`History::check_files`] finds out if a part of it is missing.
-    pub fn note_proved(&self) -> Result<(), ArchiveError> {
+    /// Notes that all files passed a restore test. From now on [`History::check_files`] notices if a part of them is
+    /// missing.
+    pub fn mark_tested(&self) -> Result<(), ArchiveError> {
         let known = read(self.directory())?;
         let mut items = Items::new();
         for stretch in self.stretches() {
@@ -93,8 +132,7 @@ impl History {
         write(self.directory(), &items)
     }
 
-    /// Fails if something is missing that was there when the history was proved last, and that states since `horizon_ms`
-    /// need.
+    /// Fails if bytes are missing that were there at the last test, and that states since `horizon_ms` need.
     pub fn check_files(&self, horizon_ms: u64) -> Result<(), ArchiveError> {
         self.check_headers()?;
         let segments = self.segments.iter();
@@ -105,7 +143,7 @@ impl History {
             let path = self.directory().join(&name);
             let got = match segments.get(&name) {
                 Some(whole) => *whole,
-                None if files::age(&path, files::SEGMENT).is_some() => 0,
+                None if files::age(&path, SEGMENT).is_some() => 0,
                 None => length(&path)?,
             };
             if got < bytes && needed_ms >= horizon_ms {
@@ -117,14 +155,14 @@ impl History {
     }
 }
 
-/// The files that were there at the last proof, each with the number of its bytes that were whole.
-pub(crate) fn proved_files(directory: &Path) -> Result<Vec<(String, u64)>, ArchiveError> {
+/// Returns the files that were there at the last test, each with the number of its bytes that were whole.
+pub(crate) fn tested_files(directory: &Path) -> Result<Vec<(String, u64)>, ArchiveError> {
     let items = read(directory)?.into_iter();
     Ok(items.map(|(name, item)| (name, item.bytes)).collect())
 }
 
 /// Takes files off the list that are about to be removed.
-pub(crate) fn let_go<'p>(
+pub(crate) fn unlist<'p>(
     directory: &Path,
     removed: impl Iterator<Item = &'p Path>,
 ) -> Result<(), ArchiveError> {
@@ -144,7 +182,7 @@ fn name(path: &Path) -> String {
     name.to_string_lossy().into_owned()
 }
 
-/// Bytes of a file. None if it is not there.
+/// Returns the length of a file, or zero if it is missing.
 fn length(path: &Path) -> Result<u64, ArchiveError> {
     match std::fs::metadata(path) {
         Err(error) if error.kind() == ErrorKind::NotFound => Ok(0),
@@ -153,7 +191,7 @@ fn length(path: &Path) -> Result<u64, ArchiveError> {
 }
 
 fn read(directory: &Path) -> Result<Items, ArchiveError> {
-    let path = directory.join(PROVED);
+    let path = directory.join(INVENTORY);
     let text = match std::fs::read_to_string(&path) {
         Err(error) if error.kind() == ErrorKind::NotFound => return Ok(Items::new()),
         Err(error) if error.kind() == ErrorKind::InvalidData => {
@@ -174,7 +212,7 @@ fn read(directory: &Path) -> Result<Items, ArchiveError> {
     items.collect()
 }
 
-/// Replaces the list whole.
+/// Replaces the list durably.
 fn write(directory: &Path, items: &Items) -> Result<(), ArchiveError> {
     let mut lines: Vec<_> = items.iter().collect();
     lines.sort_unstable_by_key(|(name, _)| *name);
@@ -182,13 +220,6 @@ fn write(directory: &Path, items: &Items) -> Result<(), ArchiveError> {
     for (name, Item { bytes, needed_ms }) in lines {
         writeln!(text, "{name} {bytes} {needed_ms}").expect("a string takes all");
     }
-    let path: PathBuf = directory.join(PROVED);
-    let beside = path.with_extension(NEW);
-    let written = File::create(&beside).and_then(|mut file| {
-        file.write_all(text.as_bytes())?;
-        file.sync_all()
-    });
-    written.map_err(at("write", &beside))?;
-    std::fs::rename(&beside, &path).map_err(at("put in place", &path))?;
-    files::sync_directory(directory)
+    let path = directory.join(INVENTORY);
+    tidemark_host::replace_file(&path, text.as_bytes()).map_err(at("write", &path))
 }

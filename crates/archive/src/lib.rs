@@ -1,59 +1,58 @@
-//! Past states of databases.
+//! The file formats for past states of databases.
 //!
 //! Each database has a folder of its own ([`History`]) with
 //!
-//! * images: all pages of one state ([`image`]);
-//! * segments: the transactions that followed, one after the other, in packed blocks ([`segment`], [`block`]).
+//! * images, which hold all pages of one state ([`image`]);
+//! * segments, which hold the following transactions in compressed blocks ([`segment`], [`block`]).
 //!
-//! Any state between an image and the end of the transactions that join it can be made again ([`State`]). Its
-//! pages must give the checksum of its position: a state comes out as it was, or not at all.
+//! Any state between an image and the end of the transactions that follow it can be rebuilt ([`State`]). Its pages must give
+//! the checksum of its position, so a state comes out as it was, or not at all.
 //!
-//! Whether that is so can be tried at any time, without writing anything ([`Proof`]). What is left of a damaged history
-//! is found by [`Salvage`].
+//! [`RestoreTest`] checks that without writing anything. [`Salvage`] finds what is left of a damaged history. [`Merge`] adds
+//! to a history what it lacks, from other histories of the same database.
 //!
-//! A history can take what it lacks from other histories of the same database ([`Addition`]).
+//! Written bytes never change: segments only grow, and images are put in place whole. Only [`History::prune_before`] removes
+//! files, after an image of the state that they led to was written, synced and read back.
 //!
-//! A file never changes what it says: segments are appended to, images are put in place whole. Files of a history go
-//! only in [`History::forget_before`], once an image that holds what they led to was written, synced and read again.
-//!
-//! The crate knows `protocol` alone: what a page's hash is, its callers say ([`Pages`]).
+//! The crate does not know the engine. Its callers supply the hash of a page ([`PageFormat`]).
 
-mod addition;
 mod ancestry;
 pub mod block;
 mod error;
 mod files;
 mod header;
 mod history;
-mod holes;
 pub mod image;
 mod inventory;
-mod making;
-mod picking;
-mod proof;
+mod merge;
+mod missing;
+mod page_lookup;
+mod replay;
+mod restore_test;
 mod retention;
 mod salvage;
 pub mod segment;
 mod state;
 
-pub use addition::Addition;
 pub use block::Point;
 pub use error::ArchiveError;
-pub use files::sync_directory;
+pub use merge::Merge;
+
 pub use history::{Found, History, Stretch};
-pub use holes::{Hole, Later, Part};
-pub use picking::Picked;
-pub use proof::{Goal, Proof};
+pub use inventory::FileInfo;
+pub use missing::{MissingRange, MissingTail};
+pub use page_lookup::PageMap;
+pub use restore_test::{RestoreTest, Target};
 pub use salvage::{Salvage, Salvaged, TornEnd};
 pub use segment::{Appender, Start};
 pub use state::State;
 
 use tidemark_protocol::{PAGE_SIZE, PageNo};
 
-/// What the archive is told of pages.
+/// What this crate must know about the engine's pages.
 #[derive(Clone, Copy, Debug)]
-pub struct Pages {
-    /// The hash of a page, as state checksums are made of.
+pub struct PageFormat {
+    /// Computes the hash of a page. A state's checksum is the XOR of these.
     pub hash: fn(PageNo, &[u8; PAGE_SIZE]) -> u64,
     /// Page 1 of the empty database, at sequence number 0, which needs no image.
     pub empty: &'static [u8; PAGE_SIZE],

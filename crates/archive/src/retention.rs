@@ -1,8 +1,7 @@
-//! Letting go of what nobody can ask for any more.
+//! Removes the files that only expired states need.
 //!
-//! The order is what keeps this safe: the state at which the rest begins is made again, which proves it by its
-//! checksum; it is written as an image, synced, and read back; only then the files before it go. Whatever fails or
-//! is killed on the way leaves too much, never too little.
+//! The order makes this safe. The new first state is rebuilt, which checks its checksum. It is written as an image, synced,
+//! and read back. Only then are the files before it removed. A failure or a kill leaves too much, never too little.
 
 use std::path::{Path, PathBuf};
 
@@ -13,28 +12,28 @@ use crate::files::{self, NEW, SEGMENT};
 use crate::history::History;
 use crate::image::{self, Image, ImageHeader};
 use crate::state::State;
-use crate::{Pages, inventory, segment};
+use crate::{PageFormat, inventory, segment};
 
-/// An image is rewritten once what could go has this share of its bytes.
-const WORTH: u64 = 4;
-/// Below this it always is, in bytes.
+/// A new image is written once the expired segments have a quarter of the old image's size.
+const REWRITE_DIVISOR: u64 = 4;
+/// An image of up to this many bytes is always replaced.
 const SMALL_BYTES: u64 = 16 << 20;
 
 impl History {
-    /// Whether [`History::forget_before`] may find something to remove in this folder: a look at two files.
+    /// Whether [`History::prune_before`] may find something to remove in this folder. It reads only one header.
     pub fn is_due(directory: &Path, horizon_ms: u64) -> Result<bool, ArchiveError> {
         let segments = files::list(directory, SEGMENT)?;
         let second = segments.get(1).map(|path| segment::start_of(path));
         match second.transpose() {
             Ok(second) => Ok(second.is_some_and(|start| start.clock_ms <= horizon_ms)),
-            // A crash came before its header was on disk; those behind it tell.
+            // A crash came before its header was on disk. Later segments may be due.
             Err(ArchiveError::Damaged { .. }) => Ok(segments.len() > 2),
             Err(error) => Err(error),
         }
     }
 
-    /// This horizon, or an earlier one with which [`History::forget_before`] leaves the state at a position.
-    pub fn sparing(&self, at: Position, horizon_ms: u64) -> u64 {
+    /// Returns this horizon, or an earlier one with which [`History::prune_before`] keeps the state `at`.
+    pub fn horizon_keeping(&self, at: Position, horizon_ms: u64) -> u64 {
         let starts = self.segments.iter().map(|segment| &segment.start);
         let later = starts.filter(|start| !at.reached(&start.base));
         later.fold(horizon_ms, |horizon_ms, start| {
@@ -42,15 +41,15 @@ impl History {
         })
     }
 
-    /// Removes the files that only states older than `horizon_ms` need. Returns the position at which the
-    /// history begins from now on, if it moved. `scratch` is the path of a file for the time that it takes.
-    pub fn forget_before(
+    /// Removes the files that only states older than `horizon_ms` need. Returns the new first position of the history, if it
+    /// changed. `scratch` is the path for a temporary file.
+    pub fn prune_before(
         &self,
         horizon_ms: u64,
         scratch: &Path,
-        pages: Pages,
+        pages: PageFormat,
     ) -> Result<Option<Position>, ArchiveError> {
-        // The newest segment that begins with a state which is older than that.
+        // Find the newest segment whose first state is older than the horizon.
         let mut later = self.segments.iter().enumerate().skip(1).rev();
         let Some((index, first)) = later.find(|(_, segment)| segment.start.clock_ms <= horizon_ms)
         else {
@@ -63,12 +62,14 @@ impl History {
         let image_bytes = image
             .next()
             .and_then(|(path, _)| Some(std::fs::metadata(path).ok()?.len()));
-        if image_bytes.is_some_and(|bytes| bytes > SMALL_BYTES && old_bytes < bytes / WORTH) {
+        if image_bytes
+            .is_some_and(|bytes| bytes > SMALL_BYTES && old_bytes < bytes / REWRITE_DIVISOR)
+        {
             return Ok(None);
         }
-        match self.renew(begin, scratch, pages) {
+        match self.ensure_image(begin, scratch, pages) {
             Ok(()) => {}
-            // Nothing leads there from before, so nothing before it leads into the window.
+            // No replay leads to `begin`, so no state in the window needs the files before it.
             Err(ArchiveError::Gap { .. } | ArchiveError::Unknown { .. }) => {}
             Err(error) => return Err(error),
         }
@@ -76,9 +77,14 @@ impl History {
         Ok(Some(begin))
     }
 
-    /// Sees to it that there is an image at `begin`, and proves it by what is on disk. One that is there already may have
-    /// been damaged since, or be that of a try which failed here.
-    fn renew(&self, begin: Position, scratch: &Path, pages: Pages) -> Result<(), ArchiveError> {
+    /// Makes sure that there is an image at `begin`, and checks it on disk. An existing one may have been damaged since, or
+    /// be left by a try that failed here.
+    fn ensure_image(
+        &self,
+        begin: Position,
+        scratch: &Path,
+        pages: PageFormat,
+    ) -> Result<(), ArchiveError> {
         let there = self
             .images
             .iter()
@@ -94,7 +100,7 @@ impl History {
         &self,
         begin: Position,
         scratch: &Path,
-        pages: Pages,
+        pages: PageFormat,
     ) -> Result<PathBuf, ArchiveError> {
         let state = State::build(self, begin, scratch, pages)?;
         let header = ImageHeader {
@@ -111,20 +117,21 @@ impl History {
         Ok(path)
     }
 
-    /// Images first: a segment without its image says what it is, an image without its segments nothing wrong.
+    /// Removes the images first. Neither a segment without its image nor an image without its segments can yield a wrong
+    /// state.
     fn remove_before(&self, begin: Position, index: usize) -> Result<(), ArchiveError> {
         let images = self.images.iter();
         let images = images.filter(|(_, image)| !image.position.reached(&begin));
         let images = images.map(|(path, _)| path.as_path());
         let segments = self.segments[..index].iter();
         let old = images.chain(segments.map(|segment| segment.path.as_path()));
-        inventory::let_go(self.directory(), old.clone())?;
-        // Images that a kill cut short. One of a later state may be on its way.
+        inventory::unlist(self.directory(), old.clone())?;
+        // Remove images that a kill cut short. One of a later state may be in progress, and stays.
         let mut begun = files::list(self.directory(), NEW)?;
         begun.retain(|path| files::age(path, NEW) < Some((begin.epoch, begin.seq)));
         for path in begun.iter().map(PathBuf::as_path).chain(old) {
             std::fs::remove_file(path).map_err(at("remove", path))?;
         }
-        files::sync_directory(self.directory())
+        tidemark_host::sync_directory(self.directory()).map_err(at("sync", self.directory()))
     }
 }

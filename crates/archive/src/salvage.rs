@@ -27,7 +27,7 @@ use crate::image::Image;
 use crate::{inventory, segment};
 
 const HEADER_BYTES: u64 = block::HEADER_BYTES as u64;
-/// Bytes that are searched at a time.
+/// This many bytes are searched at a time.
 const CHUNK_BYTES: u64 = 1 << 20;
 /// Packed bytes do not have so many zeros in a row. A sector that never reached the disk does.
 const ZEROS_WITHIN: usize = 256;
@@ -53,7 +53,7 @@ pub struct Salvage {
     pub torn_end: Option<TornEnd>,
 }
 
-/// Bytes behind the last whole block of a history.
+/// The bytes behind the last whole block of a history.
 #[derive(Debug)]
 pub struct TornEnd {
     /// A sentence that says where they are.
@@ -86,7 +86,7 @@ impl Salvage {
     pub fn open(directory: &Path) -> Result<Self, ArchiveError> {
         let mut salvage = Self::default();
         // The list is read first: a voter that runs lists bytes only after it has written them.
-        let proved = inventory::proved_files(directory).unwrap_or_else(|error| {
+        let proved = inventory::tested_files(directory).unwrap_or_else(|error| {
             salvage.damage.push(error.to_string());
             Vec::new()
         });

@@ -1,10 +1,10 @@
-//! Files of blocks that follow each other.
+//! A segment is a file of consecutive blocks.
 //!
-//! A segment is only ever appended to. What a crash leaves behind its last whole block stays there and is never
-//! read: the next block goes into a new file, which begins where the whole ones end.
+//! A segment only grows. Bytes that a crash leaves after its last whole block stay there and are never read. The next block
+//! goes into a new file, which begins where the whole blocks end.
 //!
-//! Durable: what [`Appender`]'s user syncs by the paths that it is given. Everything else may be gone after a loss of
-//! power, from any byte on.
+//! The user of an [`Appender`] syncs the files, by the paths that it returns. After a loss of power, unsynced bytes may be
+//! gone from any offset on.
 
 use std::fs::{File, OpenOptions};
 use std::io::{BufReader, Read, Seek, SeekFrom};
@@ -17,19 +17,19 @@ use tidemark_protocol::{DatabaseId, Position, Transaction};
 use crate::block::{self, Block, BlockHeader};
 use crate::error::{ArchiveError, at, damaged};
 use crate::files::{self, SEGMENT};
-use crate::header::Kind;
+use crate::header::FileKind;
 
-const KIND: Kind = Kind {
+const KIND: FileKind = FileKind {
     magic: *b"TMHS",
     version: 1,
 };
-/// Bytes before the first block.
+/// The bytes before the first block.
 pub const HEADER_BYTES: usize = 60;
 
 /// Where a segment begins.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Start {
-    /// Of which database it is.
+    /// The database of the segment.
     pub database: DatabaseId,
     /// The state that its first transaction was made on.
     pub base: Position,
@@ -38,7 +38,7 @@ pub struct Start {
 }
 
 impl Start {
-    /// Its bytes.
+    /// Encodes the header of the segment.
     pub fn encode(&self) -> [u8; HEADER_BYTES] {
         let Self {
             database,
@@ -65,8 +65,8 @@ impl Start {
 
 /// A block, and where it lies.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub(crate) struct Placed {
-    /// Of its header in the file.
+pub(crate) struct LocatedBlock {
+    /// This is the offset of the block's header in the file.
     offset: u64,
     pub(crate) header: BlockHeader,
 }
@@ -76,27 +76,27 @@ pub(crate) struct Placed {
 pub(crate) struct Segment {
     pub(crate) path: PathBuf,
     pub(crate) start: Start,
-    pub(crate) blocks: Vec<Placed>,
-    /// Bytes behind the last whole block.
+    pub(crate) blocks: Vec<LocatedBlock>,
+    /// This many bytes follow the last whole block.
     pub(crate) torn: u64,
     pub(crate) bytes: u64,
 }
 
 impl Segment {
-    /// Reads where its blocks lie, up to the first that is not whole. Their content is looked at when it is read.
+    /// Reads the headers of the blocks, up to the first that is not whole. A block's content is checked when it is read.
     pub(crate) fn open(path: &Path) -> Result<Self, ArchiveError> {
         let file = File::open(path).map_err(at("open", path))?;
         let bytes = file.metadata().map_err(at("measure", path))?.len();
         let mut from = BufReader::with_capacity(block::HEADER_BYTES, file);
         let start = read_start(&mut from, path)?;
         let mut offset = HEADER_BYTES as u64;
-        let mut blocks: Vec<Placed> = Vec::new();
+        let mut blocks: Vec<LocatedBlock> = Vec::new();
         while let Some(header) = next_header(&mut from, offset, bytes).map_err(at("read", path))? {
             let before = blocks.last().map_or(start.base, |last| last.header.last);
             if header.base != before {
                 break;
             }
-            blocks.push(Placed { offset, header });
+            blocks.push(LocatedBlock { offset, header });
             offset += block::HEADER_BYTES as u64 + u64::from(header.packed);
         }
         Ok(Self {
@@ -108,14 +108,14 @@ impl Segment {
         })
     }
 
-    /// Where its transactions lead.
+    /// Returns the state after its last transaction.
     pub(crate) fn last(&self) -> Position {
         self.blocks
             .last()
             .map_or(self.start.base, |last| last.header.last)
     }
 
-    /// When that was.
+    /// Returns when the last state was committed.
     pub(crate) fn clock_ms(&self) -> u64 {
         self.blocks
             .last()
@@ -123,42 +123,42 @@ impl Segment {
     }
 
     /// Reads one of its blocks.
-    pub(crate) fn read(&self, placed: &Placed) -> Result<Block<File>, ArchiveError> {
-        self.read_by(placed, Block::open)
+    pub(crate) fn read(&self, located: &LocatedBlock) -> Result<Block<File>, ArchiveError> {
+        self.read_by(located, Block::open)
     }
 
-    /// The same by [`Block::skim`].
-    pub(crate) fn skim(&self, placed: &Placed) -> Result<Block<File>, ArchiveError> {
-        self.read_by(placed, Block::skim)
+    /// Reads one of its blocks with [`Block::skim`].
+    pub(crate) fn skim(&self, located: &LocatedBlock) -> Result<Block<File>, ArchiveError> {
+        self.read_by(located, Block::skim)
     }
 
     /// Writes one of its blocks to another file, as it is.
-    pub(crate) fn copy(&self, placed: &Placed, to: &mut File) -> std::io::Result<()> {
+    pub(crate) fn copy(&self, located: &LocatedBlock, to: &mut File) -> std::io::Result<()> {
         let mut file = File::open(&self.path)?;
-        file.seek(SeekFrom::Start(placed.offset))?;
-        let bytes = block::HEADER_BYTES as u64 + u64::from(placed.header.packed);
+        file.seek(SeekFrom::Start(located.offset))?;
+        let bytes = block::HEADER_BYTES as u64 + u64::from(located.header.packed);
         std::io::copy(&mut file.take(bytes), to).map(drop)
     }
 
     fn read_by(
         &self,
-        placed: &Placed,
+        located: &LocatedBlock,
         open: fn(&BlockHeader, File) -> Result<Block<File>, block::BlockError>,
     ) -> Result<Block<File>, ArchiveError> {
         let path = &self.path;
         let mut file = File::open(path).map_err(at("open", path))?;
-        let from = placed.offset + block::HEADER_BYTES as u64;
+        let from = located.offset + block::HEADER_BYTES as u64;
         file.seek(SeekFrom::Start(from)).map_err(at("read", path))?;
-        let opened = open(&placed.header, file);
-        opened.map_err(|error| match error.of_disk() {
+        let opened = open(&located.header, file);
+        opened.map_err(|error| match error.into_disk_error() {
             Ok(error) => at("read", path)(error),
-            Err(error) => damaged(path, format!("block at {}: {error}", placed.offset)),
+            Err(error) => damaged(path, format!("block at {}: {error}", located.offset)),
         })
     }
 
-    /// Forgets the blocks behind `durable` from the first on whose packed bytes are not what they were.
-    fn keep_sound(&mut self, durable: &Position) -> Result<(), ArchiveError> {
-        let known = |placed: &Placed| durable.reached(&placed.header.last);
+    /// Checks the blocks after `durable`, and forgets the first damaged one and all that follow it.
+    fn drop_damaged_tail(&mut self, durable: &Position) -> Result<(), ArchiveError> {
+        let known = |located: &LocatedBlock| durable.reached(&located.header.last);
         for index in self.blocks.partition_point(known)..self.blocks.len() {
             match self.read(&self.blocks[index]) {
                 Ok(_) => {}
@@ -221,8 +221,8 @@ pub struct Appender {
 }
 
 impl Appender {
-    /// Goes on behind what a folder holds. `None`: nothing that could be gone on with. What leads up to `durable` was
-    /// synced, and is not read again.
+    /// Continues the history in a folder. Returns `None` if it has no readable segment. The blocks up to `durable` were
+    /// synced, and are not read again.
     pub fn open(directory: &Path, durable: &Position) -> Result<Option<Self>, ArchiveError> {
         let mut is_whole = true;
         for path in files::list(directory, SEGMENT)?.into_iter().rev() {
@@ -234,7 +234,7 @@ impl Appender {
                 }
                 opened => opened?,
             };
-            segment.keep_sound(durable)?;
+            segment.drop_damaged_tail(durable)?;
             let appender = Self {
                 directory: directory.to_owned(),
                 last: segment.last(),
@@ -246,17 +246,17 @@ impl Appender {
             return if is_whole && segment.torn == 0 {
                 Ok(Some(appender))
             } else {
-                appender.cut().map(Some)
+                appender.rotate().map(Some)
             };
         }
         Ok(None)
     }
 
-    /// Begins at a state that joins nothing before it.
+    /// Begins a new stretch at `start`.
     pub fn begin(directory: &Path, start: Start) -> Result<Self, ArchiveError> {
         std::fs::create_dir_all(directory).map_err(at("create", directory))?;
         let path = files::path(directory, &start.base, SEGMENT);
-        // What was there, of the same age, led nowhere: else there would be something to go on with.
+        // This may overwrite a file of the same name. That one led nowhere, or the caller would have continued it.
         std::fs::write(&path, start.encode()).map_err(at("write", &path))?;
         Ok(Self {
             directory: directory.to_owned(),
@@ -268,8 +268,8 @@ impl Appender {
         })
     }
 
-    /// Goes on in a new file.
-    pub fn cut(self) -> Result<Self, ArchiveError> {
+    /// Continues in a new segment.
+    pub fn rotate(self) -> Result<Self, ArchiveError> {
         let start = Start {
             base: self.last,
             clock_ms: self.clock_ms,
@@ -309,27 +309,27 @@ impl Appender {
         Ok(())
     }
 
-    /// Where the history ends.
+    /// Returns the last state of the history.
     pub fn last(&self) -> Position {
         self.last
     }
 
-    /// When that was.
+    /// Returns when the last state was committed.
     pub fn clock_ms(&self) -> u64 {
         self.clock_ms
     }
 
-    /// When its file began.
+    /// Returns the time of the segment's first state.
     pub fn began_ms(&self) -> u64 {
         self.start.clock_ms
     }
 
-    /// Bytes of its file.
+    /// Returns the length of the segment.
     pub fn bytes(&self) -> u64 {
         self.bytes
     }
 
-    /// Its file, for who syncs it.
+    /// Returns the path of the segment, which the caller syncs.
     pub fn path(&self) -> &Path {
         &self.path
     }

@@ -1,4 +1,4 @@
-//! A past state, made again.
+//! A past state that was rebuilt in a file.
 
 use std::fs::{File, OpenOptions};
 use std::os::unix::fs::FileExt;
@@ -6,10 +6,10 @@ use std::path::{Path, PathBuf};
 
 use tidemark_protocol::{PAGE_SIZE, PageNo, Position};
 
-use crate::Pages;
+use crate::PageFormat;
 use crate::error::{ArchiveError, at};
 use crate::history::History;
-use crate::making::{Making, Plan};
+use crate::replay::{Plan, Replay};
 
 /// All pages of a past state, in a file as SQLite has it. They give the checksum of its position.
 ///
@@ -23,12 +23,12 @@ pub struct State {
 }
 
 impl State {
-    /// Makes the state at `position` again, as the file `path`, which is removed if that fails.
+    /// Rebuilds the state at `position` in the file `path`, which is removed if that fails.
     pub fn build(
         history: &History,
         position: Position,
         path: &Path,
-        pages: Pages,
+        pages: PageFormat,
     ) -> Result<Self, ArchiveError> {
         let plan = history.plan(position)?;
         let file = OpenOptions::new()
@@ -40,7 +40,7 @@ impl State {
             .map_err(at("create", path))?;
         let hashes = fill(&file, path, history, plan, pages);
         if hashes.is_err() {
-            // What is left of it is overwritten by the next.
+            // If this fails too, the next build overwrites the file.
             let _ = std::fs::remove_file(path);
         }
         Ok(Self {
@@ -51,7 +51,7 @@ impl State {
         })
     }
 
-    /// Which state.
+    /// Returns the position of the state.
     pub fn position(&self) -> Position {
         self.position
     }
@@ -61,7 +61,7 @@ impl State {
         &self.hashes
     }
 
-    /// Its file.
+    /// Returns the path of the file.
     pub fn path(&self) -> &Path {
         &self.path
     }
@@ -74,7 +74,7 @@ impl State {
             .map_err(at("read", &self.path))
     }
 
-    /// Takes the file's name away: it goes with this.
+    /// Removes the file's name, so that its space is freed when this value is dropped.
     pub fn unlink(&self) -> Result<(), ArchiveError> {
         std::fs::remove_file(&self.path).map_err(at("remove", &self.path))
     }
@@ -91,16 +91,16 @@ fn fill(
     path: &Path,
     history: &History,
     plan: Plan,
-    pages: Pages,
+    pages: PageFormat,
 ) -> Result<Vec<u64>, ArchiveError> {
-    let mut making = Making::begin(plan, pages)?;
+    let mut replay = Replay::begin(plan, pages)?;
     let write = |page: PageNo, content: &[u8; PAGE_SIZE]| {
         let offset = (u64::from(page.0) - 1) * PAGE_SIZE as u64;
         file.write_all_at(content, offset)
             .map_err(at("write", path))
     };
-    while making.go_on(history, write)? {}
-    let hashes = making.into_hashes();
+    while replay.advance(history, write)? {}
+    let hashes = replay.into_hashes();
     let bytes = hashes.len() as u64 * PAGE_SIZE as u64;
     file.set_len(bytes).map_err(at("size", path))?;
     Ok(hashes)

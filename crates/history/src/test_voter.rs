@@ -92,7 +92,7 @@ impl Voter {
     }
 
     pub(crate) async fn create(&self, jurisdiction: Option<&str>) -> Arc<TestDatabase> {
-        let id = DatabaseId::from_bytes(self.archive.unique());
+        let id = DatabaseId::from_bytes(self.archive.random_bytes());
         self.jurisdictions
             .lock()
             .insert(id, jurisdiction.map(str::to_owned));

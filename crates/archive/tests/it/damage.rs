@@ -1,5 +1,4 @@
-//! What others lost histories to: files that are missing, swapped, cut short or changed. None of it may pass unnoticed,
-//! nor cost what does not need the damaged file.
+//! Files that are missing, swapped, cut short or changed must be noticed, and must cost only the states that need them.
 
 use std::io::Cursor;
 use std::path::PathBuf;
@@ -16,7 +15,7 @@ fn files(model: &Model) -> Vec<PathBuf> {
     files
 }
 
-/// How many states come back. One that comes back wrong is a panic.
+/// Counts the states that can be rebuilt. Panics if one comes out wrong.
 fn sound(model: &Model) -> usize {
     match History::open(model.directory()) {
         Ok(history) => {
@@ -30,7 +29,7 @@ fn sound(model: &Model) -> usize {
     }
 }
 
-/// How many states the files tell of: one may rest on an image alone.
+/// Counts the states that the files mention. One may have only an image.
 fn known(model: &Model) -> usize {
     let history = History::open(model.directory());
     let points = history.and_then(|history| history.points());
@@ -60,7 +59,7 @@ fn damaged_files_cost_states_and_never_change_one() {
             std::fs::write(path, &turned).unwrap();
             // Only a segment that was just begun has nothing to lose.
             let noticed =
-                sound(&model) < all || known(&model) < all || model.prove(seed, 0).is_err();
+                sound(&model) < all || known(&model) < all || model.restore_test(seed, 0).is_err();
             assert!(
                 noticed || good.len() == segment::HEADER_BYTES,
                 "a turned bit of {} went unnoticed",
@@ -78,9 +77,9 @@ fn damaged_files_cost_states_and_never_change_one() {
     }
 }
 
-/// Whatever happens to a file: the next round of proof finds it, or no state is lost by it.
+/// Whatever happens to a file, the next restore test finds it, or no state is lost.
 #[test]
-fn proof_finds_in_one_round_what_costs_a_state() {
+fn restore_test_finds_in_one_round_what_costs_a_state() {
     for seed in 0..2 {
         let mut model = Model::new(seed);
         for stretch in 0..3 {
@@ -94,11 +93,11 @@ fn proof_finds_in_one_round_what_costs_a_state() {
         }
         let all = sound(&model);
         assert_eq!(all, model.past.len());
-        model.prove(seed, 0).unwrap().note_proved().unwrap();
+        model.restore_test(seed, 0).unwrap().mark_tested().unwrap();
         let mut random = fastrand::Rng::with_seed(seed);
         let files = files(&model);
         let mut found = 0;
-        let mut look = |what: &str, path: &PathBuf| match model.prove(seed, 0) {
+        let mut look = |what: &str, path: &PathBuf| match model.restore_test(seed, 0) {
             Ok(_) => assert_eq!(
                 sound(&model),
                 all,
@@ -126,14 +125,13 @@ fn proof_finds_in_one_round_what_costs_a_state() {
             std::fs::write(other, &others).unwrap();
         }
         assert!(found > files.len(), "{found} of {} files", files.len());
-        model.prove(seed, 0).unwrap();
+        model.restore_test(seed, 0).unwrap();
     }
 }
 
-/// A loss of power takes any tail of what was not synced. The history goes on from what is left, and what the log repeats
-/// joins it.
+/// A loss of power takes any unsynced tail. The history continues from what is left, with what the log replays.
 #[test]
-fn a_torn_end_is_gone_on_with() {
+fn a_torn_end_is_continued() {
     for seed in 0..12 {
         let mut model = Model::new(seed);
         for _ in 0..8 {
@@ -149,7 +147,7 @@ fn a_torn_end_is_gone_on_with() {
             assert!(cut < 60, "only a file without its header holds nothing");
             continue;
         };
-        model.go_on_from(left);
+        model.continue_from(left);
         for _ in 0..8 {
             model.step();
         }
@@ -157,7 +155,7 @@ fn a_torn_end_is_gone_on_with() {
     }
 }
 
-/// Whatever bytes are packed under a header whose checksums fit: they are read or refused, within bounds.
+/// Any bytes under a header with the right checksums are read or refused, within bounds.
 #[test]
 fn any_packed_bytes_are_read_or_refused() {
     let mut model = Model::new(5);

@@ -1,11 +1,11 @@
 //! What was kept comes back as it was, or is refused: never anything else.
 #![allow(clippy::unwrap_used)]
 
-mod addition;
 mod damage;
 mod golden;
+mod merge;
 mod model;
-mod picking;
+mod page_lookup;
 mod retention;
 mod salvage;
 
@@ -14,7 +14,7 @@ use tidemark_protocol::{Position, StateChecksum};
 
 use crate::model::{Model, PAGES};
 
-/// Whatever was written, cut, left off and gone on with: every state of the history has its pages again.
+/// Every state has its pages again, however the history was written, rotated, interrupted and continued.
 #[test]
 fn every_state_comes_back_with_its_pages() {
     for seed in 0..8 {
@@ -87,7 +87,7 @@ fn a_gap_is_refused_and_names_its_ends() {
     assert_eq!(found, gap);
 }
 
-/// What was written between two states is what the transactions between them have; and nothing is said of a way with a gap.
+/// The pages written between two states are those of the transactions between them. Across a gap there is no answer.
 #[test]
 fn pages_written_between_two_states_are_those_of_the_transactions() {
     let mut model = Model::new(3);

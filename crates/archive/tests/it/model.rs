@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use tempfile::TempDir;
 use tidemark_archive::image::{self, ImageHeader};
-use tidemark_archive::{Appender, ArchiveError, History, Pages, Proof, Start, State};
+use tidemark_archive::{Appender, ArchiveError, History, PageFormat, RestoreTest, Start, State};
 use tidemark_protocol::{
     DatabaseId, Epoch, PAGE_SIZE, PageNo, Position, Seq, StateChecksum, Transaction,
     TransactionBuilder, TransactionHeader,
@@ -16,13 +16,13 @@ pub(crate) type Page = [u8; PAGE_SIZE];
 const DATABASE: DatabaseId = DatabaseId::from_bytes([7; 16]);
 static EMPTY: Page = [1; PAGE_SIZE];
 
-/// As good as the engine's: any hash does that tells pages apart.
+/// Any hash that tells pages apart is as good as the engine's.
 fn hash(page: PageNo, image: &Page) -> u64 {
     let crc = u64::from(crc32fast::hash(image)) + 1;
     (crc << 32 | u64::from(page.0)).wrapping_mul(0x9E37_79B9_7F4A_7C15)
 }
 
-pub(crate) const PAGES: Pages = Pages {
+pub(crate) const PAGES: PageFormat = PageFormat {
     hash,
     empty: &EMPTY,
 };
@@ -39,7 +39,7 @@ pub(crate) struct Model {
     random: fastrand::Rng,
     end: Appender,
     waiting: Vec<Transaction>,
-    /// All that were written: what the log has.
+    /// These are all transactions, as the log has them.
     log: Vec<Transaction>,
     home: TempDir,
 }
@@ -87,7 +87,7 @@ impl Model {
         }
         self.write();
         match self.random.u8(0..8) {
-            0 => self.end = self.end.clone().cut().unwrap(),
+            0 => self.end = self.end.clone().rotate().unwrap(),
             1 => {
                 let durable = self.log[self.random.usize(0..self.log.len())].header().next;
                 self.end = Appender::open(self.directory(), &durable).unwrap().unwrap();
@@ -97,8 +97,8 @@ impl Model {
         }
     }
 
-    /// Goes on behind what is left: the log repeats the rest.
-    pub(crate) fn go_on_from(&mut self, end: Appender) {
+    /// Continues after what is left, and replays the rest from the log.
+    pub(crate) fn continue_from(&mut self, end: Appender) {
         let left = end.last();
         self.end = end;
         let log = self.log.iter();
@@ -120,7 +120,7 @@ impl Model {
         self.past.pop().unwrap()
     }
 
-    /// The history goes on from another state than it ended with.
+    /// Restarts the history at another state than it ended with.
     pub(crate) fn begin_anew(&mut self) {
         let last = self.past.last().unwrap();
         let next = Past {
@@ -222,16 +222,20 @@ impl Model {
         Ok(())
     }
 
-    /// One round of proof, of all that states since `horizon_ms` rest on.
-    pub(crate) fn prove(&self, number: u64, horizon_ms: u64) -> Result<History, ArchiveError> {
+    /// Tests all files that states since `horizon_ms` depend on.
+    pub(crate) fn restore_test(
+        &self,
+        number: u64,
+        horizon_ms: u64,
+    ) -> Result<History, ArchiveError> {
         let history = Arc::new(History::open(self.directory())?);
         history.check_newest(self.past.last().unwrap().position)?;
         history.check_files(horizon_ms)?;
-        let mut goals = history.goals(horizon_ms);
-        goals.extend(history.any_goal(&goals, number)?);
-        for goal in goals {
-            let mut proof = Proof::begin(Arc::clone(&history), goal, PAGES)?;
-            while proof.go_on()? {}
+        let mut targets = history.targets(horizon_ms);
+        targets.extend(history.random_target(&targets, number)?);
+        for target in targets {
+            let mut proof = RestoreTest::begin(Arc::clone(&history), target, PAGES)?;
+            while proof.advance()? {}
         }
         Ok(Arc::unwrap_or_clone(history))
     }

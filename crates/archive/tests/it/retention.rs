@@ -1,4 +1,4 @@
-//! What is removed is what nobody can ask for any more, and nothing else.
+//! Retention removes what only expired states need, and nothing else.
 
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
@@ -17,15 +17,21 @@ fn what_is_in_the_window_comes_back_after_each_removal() {
                 model.step();
             }
             let horizon = model.past[model.past.len() / 2].clock_ms;
-            model.prove(seed, horizon).unwrap().note_proved().unwrap();
+            model
+                .restore_test(seed, horizon)
+                .unwrap()
+                .mark_tested()
+                .unwrap();
             let history = History::open(model.directory()).unwrap();
             let due = History::is_due(model.directory(), horizon).unwrap();
             let begins = history
-                .forget_before(horizon, &model.scratch(), PAGES)
+                .prune_before(horizon, &model.scratch(), PAGES)
                 .unwrap();
             assert!(due || begins.is_none(), "nothing was due");
             removed += usize::from(begins.is_some());
-            model.prove(seed, horizon).expect("what is gone was let go");
+            model
+                .restore_test(seed, horizon)
+                .expect("what is gone was let go");
             let history = History::open(model.directory()).unwrap();
             // The newest state of before is still that of the moment at which the window begins.
             let first = model.past.iter().rposition(|past| past.clock_ms <= horizon);
@@ -44,9 +50,9 @@ fn what_is_in_the_window_comes_back_after_each_removal() {
     }
 }
 
-/// What is at stake: the state that a branch begins with goes for its age, or keeps everything before it.
+/// At stake: the state that a branch begins with goes for its age, or keeps everything before it.
 #[test]
-fn spared_state_stays_and_older_ones_go() {
+fn pinned_state_stays_and_older_ones_go() {
     let mut model = Model::new(5);
     for _ in 0..24 {
         model.step();
@@ -54,9 +60,9 @@ fn spared_state_stays_and_older_ones_go() {
     let open = || History::open(model.directory()).unwrap();
     for spared in model.past.iter().step_by(7) {
         let history = open();
-        let horizon = history.sparing(spared.position, u64::MAX);
+        let horizon = history.horizon_keeping(spared.position, u64::MAX);
         history
-            .forget_before(horizon, &model.scratch(), PAGES)
+            .prune_before(horizon, &model.scratch(), PAGES)
             .unwrap();
         let checked = model.check(&open(), spared);
         checked.unwrap_or_else(|error| panic!("{}: {error}", spared.position));
@@ -72,7 +78,7 @@ fn files_in(directory: &Path) -> BTreeMap<PathBuf, Vec<u8>> {
         .collect()
 }
 
-/// What is at stake: a removal that is killed costs a state of the window, raises a false alarm, or leaves files for ever.
+/// At stake: a removal that is killed costs a state of the window, raises a false alarm, or leaves files for ever.
 #[test]
 fn removal_that_is_killed_at_any_step_loses_nothing_and_is_completed() {
     let mut model = Model::new(5);
@@ -88,11 +94,15 @@ fn removal_that_is_killed_at_any_step_loses_nothing_and_is_completed() {
         if History::is_due(directory, horizon).unwrap() {
             let history = History::open(directory).unwrap();
             history
-                .forget_before(horizon, &model.scratch(), PAGES)
+                .prune_before(horizon, &model.scratch(), PAGES)
                 .unwrap();
         }
     };
-    model.prove(0, horizon).unwrap().note_proved().unwrap();
+    model
+        .restore_test(0, horizon)
+        .unwrap()
+        .mark_tested()
+        .unwrap();
     let before = files_in(directory);
     forget(horizon);
     let after = files_in(directory);
@@ -133,9 +143,9 @@ fn removal_that_is_killed_at_any_step_loses_nothing_and_is_completed() {
             for (path, bytes) in left {
                 std::fs::write(path, bytes).unwrap();
             }
-            let proved = model.prove(0, horizon);
+            let proved = model.restore_test(0, horizon);
             let history = proved.unwrap_or_else(|error| panic!("step {step}: {error}"));
-            history.note_proved().unwrap();
+            history.mark_tested().unwrap();
             for past in window {
                 let checked = model.check(&history, past);
                 checked.unwrap_or_else(|error| panic!("step {step}, {}: {error}", past.position));
@@ -143,14 +153,14 @@ fn removal_that_is_killed_at_any_step_loses_nothing_and_is_completed() {
             forget(due);
             let there: Vec<_> = files_in(directory).into_keys().collect();
             assert!(there.iter().eq(expected.keys()), "step {step}: {there:?}");
-            model.prove(0, due).unwrap();
+            model.restore_test(0, due).unwrap();
         }
     }
 }
 
 /// The image that everything rests on is damaged: nothing goes.
 #[test]
-fn nothing_is_removed_that_cannot_be_proved() {
+fn nothing_is_removed_that_cannot_be_verified() {
     let mut model = Model::new(3);
     model.miss();
     model.begin_anew();
@@ -172,14 +182,14 @@ fn nothing_is_removed_that_cannot_be_proved() {
     }
     assert!(images > 0);
     let (before, horizon) = (files(), model.past.last().unwrap().clock_ms);
-    let result = history.forget_before(horizon, &model.scratch(), PAGES);
+    let result = history.prune_before(horizon, &model.scratch(), PAGES);
     assert!(result.is_err(), "{result:?}");
     assert_eq!(files(), before);
 }
 
 /// A removal was cut short after its image was written, and the image was damaged since.
 #[test]
-fn image_of_an_earlier_try_is_proved_before_anything_is_removed() {
+fn image_of_an_earlier_try_is_verified_before_anything_is_removed() {
     let mut model = Model::new(3);
     for _ in 0..30 {
         model.step();
@@ -187,7 +197,7 @@ fn image_of_an_earlier_try_is_proved_before_anything_is_removed() {
     let files = || files_in(model.directory());
     let forget = || {
         let history = History::open(model.directory()).unwrap();
-        history.forget_before(model.past.last().unwrap().clock_ms, &model.scratch(), PAGES)
+        history.prune_before(model.past.last().unwrap().clock_ms, &model.scratch(), PAGES)
     };
     let before = files();
     assert!(forget().unwrap().is_some());

@@ -1,4 +1,4 @@
-//! What is at stake: damage that passes for a torn end gives an old state for the newest one.
+//! At stake: damage that passes for a torn end gives an old state for the newest one.
 
 use std::path::PathBuf;
 
@@ -47,7 +47,7 @@ fn flipped_bit_never_hides_the_newest_position() {
 }
 
 #[test]
-fn torn_end_is_no_damage_unless_it_was_proved() {
+fn torn_end_is_no_damage_unless_it_was_verified() {
     let (model, path, ends) = three_blocks();
     let good = std::fs::read(&path).unwrap();
     let (last, body) = (ends[1], ends[1] + block::HEADER_BYTES);
@@ -72,7 +72,7 @@ fn torn_end_is_no_damage_unless_it_was_proved() {
             assert_eq!(salvage.damaged_end.is_some(), is_proved, "case {case}");
         }
         std::fs::write(&path, &good).unwrap();
-        model.prove(0, 0).unwrap().note_proved().unwrap();
+        model.restore_test(0, 0).unwrap().mark_tested().unwrap();
     }
     std::fs::remove_file(&path).unwrap();
     let salvage = Salvage::open(model.directory()).unwrap();

@@ -1,14 +1,14 @@
 //! A voter fetches the history that it lacks from the other members, in the background.
 //!
-//! It lacks some after it was sent whole databases, and after any other gap. It then asks each member in turn:
+//! It lacks some after it was sent whole databases, and after any other gap. It then asks one member after the other:
 //!
-//! 1. It compares the member's files of each database with the holes of its own history.
-//! 2. It downloads the files that reach into a hole, and cuts out what fits ([`Addition`]).
+//! 1. It compares the member's files of each database with the ranges that its own history lacks.
+//! 2. It downloads the files that overlap such a range, and cuts out what fits ([`Merge`]).
 //! 3. It restores the new states, and compares their checksums.
 //! 4. It syncs the new files and renames them into its history. A crash before that leaves only a scratch folder.
 //!
-//! A member that does not answer, or runs a version without these routes, is asked again until it does or has left. When all
-//! have answered, the file `fetched` says so, and the next start asks nobody.
+//! The voter keeps asking a member that does not answer or lacks these routes, until that member answers or leaves. When all
+//! have answered, the file `fetched` records that, and the next start asks no member.
 
 use std::collections::HashSet;
 use std::io::{self, Write as _};
@@ -20,44 +20,51 @@ use std::time::Duration;
 use futures_util::future::BoxFuture;
 use prometheus_client::metrics::gauge::Gauge;
 use prometheus_client::registry::Registry;
-use tidemark_archive::{Addition, ArchiveError, History, Hole, Later, Part};
+use tidemark_archive::{ArchiveError, FileInfo, History, Merge, MissingRange, MissingTail};
+use tidemark_host::Backoff;
 use tidemark_protocol::{DatabaseId, Incarnation, Position, with_causes};
 use tokio::time::{Instant, sleep, timeout};
 use tokio_util::sync::CancellationToken;
 
 use super::base_image::markers;
-use super::coverage::Reach;
+use super::coverage::Coverage;
 use super::files::failed;
 use super::peer::{Peer, PeerError};
-use super::restore_test::is_unproved;
+use super::restore_test::has_failed_test;
 use super::retention::{note_deleted, noted_deleted};
 use super::routes::Listing;
-use super::{Archive, Folder, HistoryError, PAGES, disk_space};
+use super::{Archive, HistoryError, PAGES, ScratchFolder, disk_space};
 use crate::Databases;
 
-/// File with the time of the last gap that all members were asked about, in milliseconds since 1970.
+/// This file holds the time of the last gap that all members were asked about, in milliseconds since 1970.
 const FETCHED: &str = "fetched";
-/// Pause before the members are asked again: at first, and at most.
+/// The pause before the members are asked again grows from the first value to the second.
 const AGAIN_MIN: Duration = Duration::from_millis(200);
 const AGAIN_MAX: Duration = Duration::from_secs(60);
-/// Stands for a number of gaps that was never reached.
+/// The count of gaps never reaches this value.
 const NEVER: usize = usize::MAX;
 
 type Peers = dyn Fn() -> Option<Vec<Peer>> + Send + Sync;
 
-/// How far the fetching is.
+/// The progress of the backfill.
 #[derive(Debug)]
-pub(super) struct Fetching {
+pub(super) struct BackfillState {
     /// The number of gaps since the start for which each member was asked once, whether or not it answered.
     tried: AtomicUsize,
     is_pending: Gauge,
 }
 
-impl Fetching {
-    /// `is_new`: the log has everything from the beginning of the cell, so no member can have more.
-    pub(super) fn open(root: &Path, reach: Reach, is_new: bool, registry: &mut Registry) -> Self {
+impl BackfillState {
+    /// `is_new` means that the log has everything from the beginning of the cell, so no member can have more.
+    pub(super) fn open(
+        root: &Path,
+        coverage: Coverage,
+        is_new: bool,
+        registry: &mut Registry,
+    ) -> Self {
         let noted = std::fs::read_to_string(root.join(FETCHED)).ok();
-        let is_done = is_new || noted.is_some_and(|text| text.trim().parse() == Ok(reach.since_ms));
+        let is_done =
+            is_new || noted.is_some_and(|text| text.trim().parse() == Ok(coverage.since_ms));
         let is_pending = Gauge::default();
         is_pending.set(i64::from(!is_done));
         registry.register(
@@ -79,7 +86,7 @@ enum FetchError {
     Peer(#[from] PeerError),
     #[error(transparent)]
     History(#[from] HistoryError),
-    /// Another try would find the same.
+    /// The member's files are damaged or of another line. Another try would find the same.
     #[error(transparent)]
     Unsound(ArchiveError),
     #[error("the history here changed meanwhile")]
@@ -99,9 +106,9 @@ impl From<ArchiveError> for FetchError {
 impl Archive {
     /// Whether this voter has a gap about which it has not yet asked each member.
     pub fn is_fetching(&self) -> bool {
-        let gaps = self.common.gaps.load(Ordering::Acquire);
-        self.fetching.tried.load(Ordering::Acquire) != gaps
-            && !self.common.paused.load(Ordering::Acquire)
+        let gaps = self.shared.gaps.load(Ordering::Acquire);
+        self.backfill.tried.load(Ordering::Acquire) != gaps
+            && !self.shared.paused.load(Ordering::Acquire)
     }
 
     /// Fetches what this voter lacks, at its start and after each gap, until `stop`.
@@ -121,25 +128,25 @@ impl Archive {
     }
 
     async fn fetch_regularly(&self, databases: &dyn Databases, peers: &Peers) {
-        let gaps = || self.common.gaps.load(Ordering::Acquire);
-        let mut done = self.fetching.tried.load(Ordering::Acquire);
-        let mut since_ms = self.common.reach().since_ms;
+        let gaps = || self.shared.gaps.load(Ordering::Acquire);
+        let mut done = self.backfill.tried.load(Ordering::Acquire);
+        let mut since_ms = self.shared.coverage.lock().since_ms;
         loop {
             if done == gaps() {
                 self.note_fetched(since_ms).await;
-                self.fetching.is_pending.set(0);
+                self.backfill.is_pending.set(0);
                 while done == gaps() {
-                    self.common.gapped.notified().await;
+                    self.shared.gap_opened.notified().await;
                 }
             }
-            self.fetching.is_pending.set(1);
+            self.backfill.is_pending.set(1);
             let seen = gaps();
-            since_ms = self.common.reach().since_ms;
+            since_ms = self.shared.coverage.lock().since_ms;
             let mut answered = HashSet::new();
-            let mut again = AGAIN_MIN;
+            let mut backoff = Backoff::new(AGAIN_MIN, AGAIN_MAX);
             // Gaps may follow each other quickly, so the task rests for as long as it has worked.
             while seen == gaps() {
-                let begun = Instant::now();
+                let (begun, again) = (Instant::now(), backoff.pause());
                 if self
                     .ask_members(databases, peers(), seen, &mut answered, again)
                     .await
@@ -151,8 +158,7 @@ impl Archive {
                     break;
                 }
                 sleep(begun.elapsed().clamp(AGAIN_MIN, AGAIN_MAX)).await;
-                let _ = timeout(again, self.common.gapped.notified()).await;
-                again = (again * 2).min(AGAIN_MAX);
+                let _ = timeout(again, self.shared.gap_opened.notified()).await;
             }
         }
     }
@@ -178,9 +184,9 @@ impl Archive {
         answered: &mut HashSet<Incarnation>,
         again: Duration,
     ) -> bool {
-        let is_paused = self.common.paused.load(Ordering::Acquire);
+        let is_paused = self.shared.paused.load(Ordering::Acquire);
         let Some(mut members) = peers.filter(|_| !is_paused) else {
-            // This node is still joining, or has no room.
+            // This node is still joining, or has no disk space.
             return false;
         };
         members.retain(|member| !answered.contains(&member.incarnation));
@@ -201,11 +207,11 @@ impl Archive {
                 }
             }
         }
-        self.fetching.tried.store(gaps, Ordering::Release);
+        self.backfill.tried.store(gaps, Ordering::Release);
         have_all
     }
 
-    /// Fetches all that one member has. Returns whether that is all it will have.
+    /// Fetches all that one member has. Returns false if the member is itself fetching, and may have more later.
     async fn fetch_from(&self, databases: &dyn Databases, peer: &Peer) -> Result<bool, FetchError> {
         let mut histories = peer.histories().await?;
         // The catalogue first: it says what the deleted databases were.
@@ -216,7 +222,7 @@ impl Archive {
         for database in histories.databases {
             let mut fetched = self.fetch_one(databases, peer, database).await;
             if matches!(fetched, Err(FetchError::Changed)) {
-                // The first write since the gap has come. The holes stay as they are from now on.
+                // The first write since the gap has arrived. The missing ranges do not change after that.
                 fetched = self.fetch_one(databases, peer, database).await;
             }
             match fetched {
@@ -241,48 +247,56 @@ impl Archive {
         database: DatabaseId,
     ) -> Result<(), FetchError> {
         let removals = self.removals();
-        let horizon_ms = self.now_ms().saturating_sub(self.kept_ms());
-        let is_joined = self.common.joined().contains(&database);
+        let horizon_ms = self.horizon_ms();
+        let is_recording = self.shared.recording.lock().contains(&database);
         let own = self.read(database, move |own| {
             let directory = own.directory();
-            if is_unproved(directory).map_err(|error| failed("read", directory, error))? {
+            if has_failed_test(directory).map_err(|error| failed("read", directory, error))? {
                 // Its files stay as they are, for the operator.
                 return Ok((own.clone(), Vec::new()));
             }
-            let is_open = !is_joined && !is_beginning(directory)?;
-            let later = if is_open { Later::All } else { Later::None };
-            Ok((own.clone(), own.holes(horizon_ms, later)))
+            let is_open = !is_recording && !is_beginning(directory)?;
+            let later = if is_open {
+                MissingTail::All
+            } else {
+                MissingTail::None
+            };
+            Ok((own.clone(), own.missing_ranges(horizon_ms, later)))
         });
-        let (own, holes) = own.await?;
-        if holes.is_empty() {
+        let (own, missing_ranges) = own.await?;
+        if missing_ranges.is_empty() {
             return Ok(());
         }
         let listing = peer.listing(database).await?;
-        let is_wanted = |part: &Part| {
+        let is_wanted = |part: &FileInfo| {
             let last = part.last;
-            last.is_some_and(|last| holes.iter().any(|hole| hole.overlaps(part.first, last)))
+            last.is_some_and(|last| {
+                missing_ranges
+                    .iter()
+                    .any(|missing| missing.overlaps(part.first, last))
+            })
         };
-        let segments: Vec<_> = listing.parts().filter(is_wanted).collect();
+        let segments: Vec<_> = listing.file_infos().filter(is_wanted).collect();
         if segments.is_empty() || listing.deleted_ms.is_some_and(|ms| ms <= horizon_ms) {
             return Ok(());
         }
         let ended = end(&own);
-        let scratch = Folder::new(self.scratch(database));
+        let scratch = ScratchFolder::new(self.scratch(database));
         let wanted = (database, &listing, segments);
-        let addition = self
-            .stage(peer, wanted, (own, holes), scratch.path())
+        let merge = self
+            .stage(peer, wanted, (own, missing_ranges), scratch.path())
             .await?;
-        let history = Arc::new(addition.history().clone());
+        let history = Arc::new(merge.history().clone());
         if let Some(newest) = end(&history).filter(|newest| Some(*newest) != ended) {
             // The next transaction would build on it.
             history.check_newest(newest)?;
         }
-        for goal in addition.goals() {
-            self.make_again(Arc::clone(&history), goal).await??;
+        for target in merge.targets() {
+            self.test_restore(Arc::clone(&history), target).await??;
         }
         let deleted_ms = listing.deleted_ms;
         let deleted_ms = deleted_ms.filter(|_| !databases.has(database));
-        self.install(database, addition, (ended, removals), deleted_ms)
+        self.install(database, merge, (ended, removals), deleted_ms)
             .await?;
         self.on_thread(move || drop(scratch)).await?;
         Ok(())
@@ -292,39 +306,39 @@ impl Archive {
     async fn stage(
         &self,
         peer: &Peer,
-        (database, listing, segments): (DatabaseId, &Listing, Vec<Part>),
-        (own, holes): (History, Vec<Hole>),
+        (database, listing, segments): (DatabaseId, &Listing, Vec<FileInfo>),
+        (own, missing_ranges): (History, Vec<MissingRange>),
         scratch: &Path,
-    ) -> Result<Addition, FetchError> {
+    ) -> Result<Merge, FetchError> {
         let (theirs, staging) = (scratch.join("theirs"), scratch.join("staging"));
         self.download(peer, database, segments, &theirs).await?;
         let folder = theirs.clone();
-        let added = self.piece(move || {
+        let added = self.on_thread_reading(move || {
             let source = History::open(&folder)?;
-            let mut addition = Addition::begin(own, &staging, PAGES)?;
-            for hole in holes {
-                addition.add_segments(&source, hole)?;
+            let mut merge = Merge::begin(own, &staging, PAGES)?;
+            for missing in missing_ranges {
+                merge.add_segments(&source, missing)?;
             }
-            Ok::<_, ArchiveError>(addition)
+            Ok::<_, ArchiveError>(merge)
         });
-        let mut addition = added.await??;
-        for image in listing.parts().filter(|part| part.last.is_none()) {
-            if !addition.needs_image(image.first) {
+        let mut merge = added.await??;
+        for image in listing.file_infos().filter(|part| part.last.is_none()) {
+            if !merge.needs_image(image.first) {
                 continue;
             }
             self.download(peer, database, vec![image], &theirs).await?;
             let folder = theirs.clone();
-            let added = self.piece(move || {
-                addition.add_images(&History::open(&folder)?)?;
-                Ok::<_, ArchiveError>(addition)
+            let added = self.on_thread_reading(move || {
+                merge.add_images(&History::open(&folder)?)?;
+                Ok::<_, ArchiveError>(merge)
             });
-            addition = added.await??;
+            merge = added.await??;
         }
-        let synced = self.piece(move || {
-            for error in addition.take_losses() {
+        let synced = self.on_thread_reading(move || {
+            for error in merge.take_losses() {
                 tracing::error!(%database, %error, "a part of a member's history is not kept");
             }
-            addition.sync().map(|()| addition)
+            merge.sync().map(|()| merge)
         });
         Ok(synced.await??)
     }
@@ -333,10 +347,10 @@ impl Archive {
         &self,
         peer: &Peer,
         database: DatabaseId,
-        parts: Vec<Part>,
+        parts: Vec<FileInfo>,
         folder: &Path,
     ) -> Result<(), FetchError> {
-        // Once as it comes, and once as it is kept.
+        // The bytes are on disk twice: as downloaded and as merged.
         let bytes = parts.iter().map(|part| part.bytes.saturating_mul(2));
         let bytes = bytes.fold(0, u64::saturating_add);
         let root = self.root.clone();
@@ -360,34 +374,34 @@ impl Archive {
         Ok(())
     }
 
-    /// Puts fetched files in place. `ended` and `removals` are of the time when the holes were found.
+    /// Puts fetched files in place. `ended` and `removals` are the values from when the missing ranges were found.
     async fn install(
         &self,
         database: DatabaseId,
-        addition: Addition,
+        merge: Merge,
         (ended, removals): (Option<Position>, usize),
         deleted_ms: Option<u64>,
     ) -> Result<(), FetchError> {
-        // In this order: the log waits for the second lock.
+        // Take the locks in this order, because the state machine waits for the second.
         let reading = Arc::clone(&self.reading).read_owned().await;
-        let is_longer = end(addition.history()) != ended;
+        let is_longer = end(merge.history()) != ended;
         let _alone = match is_longer {
             true => Some(self.beginning.lock().await),
             false => None,
         };
-        let is_joined = self.common.joined().contains(&database);
-        if self.removals() != removals || (is_longer && is_joined) {
+        let is_recording = self.shared.recording.lock().contains(&database);
+        if self.removals() != removals || (is_longer && is_recording) {
             return Err(FetchError::Changed);
         }
-        let common = Arc::clone(&self.common);
+        let shared = Arc::clone(&self.shared);
         let installed = self.on_thread(move || {
             let _reading = reading;
-            let directory = addition.history().directory();
+            let directory = merge.history().directory();
             if is_longer && (is_beginning(directory)? || end(&History::open(directory)?) != ended) {
                 return Err(FetchError::Changed);
             }
-            let paths = addition.install()?;
-            paths.iter().for_each(|path| common.is_on_disk(path));
+            let paths = merge.install()?;
+            paths.iter().for_each(|path| shared.report_synced(path));
             if let Some(deleted_ms) = deleted_ms.filter(|_| !paths.is_empty()) {
                 let noted = noted_deleted(directory).and_then(|own| {
                     note_deleted(directory, own.unwrap_or(u64::MAX).min(deleted_ms))
@@ -401,12 +415,12 @@ impl Archive {
     }
 }
 
-/// The newest state of a history.
+/// Returns the newest state of a history.
 fn end(history: &History) -> Option<Position> {
     history.stretches().last().map(|stretch| stretch.last)
 }
 
-/// Whether the history in this folder is about to begin anew with an image. Nothing may be added to its end then.
+/// Whether the history in this folder is about to restart with an image. Nothing may be added to its end then.
 fn is_beginning(directory: &Path) -> Result<bool, ArchiveError> {
     Ok(directory.exists() && !markers(directory)?.is_empty())
 }

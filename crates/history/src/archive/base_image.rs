@@ -1,9 +1,8 @@
-//! Where the history of a database begins: with an image of the state that its first kept transaction finds, or of the one
-//! that it rests in.
+//! Begins the history of a database with an image of its present state.
 //!
-//! That state is pinned, by a reader's snapshot, before the transaction reaches the database's files; the image is written
-//! meanwhile. Until it is in place a marker lies in the folder, and a history that a crash left with its marker is begun
-//! anew. The empty database needs no image.
+//! A snapshot holds that state before the first recorded transaction is applied, and a thread writes the image meanwhile.
+//! Until the image is in place, the folder has a marker file. If a crash leaves the marker, the history restarts. The empty
+//! database needs no image.
 
 use std::fs::File;
 use std::path::{Path, PathBuf};
@@ -12,37 +11,42 @@ use std::time::Duration;
 
 use futures_util::future::BoxFuture;
 use tidemark_archive::image::{self, ImageHeader};
-use tidemark_archive::{Appender, ArchiveError, Start, sync_directory};
+use tidemark_archive::{Appender, ArchiveError, Start};
 use tidemark_engine::{Snapshot, genesis_position};
+use tidemark_host::sync_directory;
 use tidemark_protocol::{DatabaseId, Position};
 use tokio::sync::OwnedSemaphorePermit;
 use tokio::time::timeout;
 
+use super::files::{failed, remove_if_present};
 use super::{Archive, HistoryError, PAGES, disk_space};
 use crate::OpenDatabase;
 
-/// Images of large databases that are written at a time. Each keeps a thread, and the WAL of its database from starting
-/// over.
+/// At most this many images of large databases are written at a time. Each occupies a thread, and keeps the WAL of its
+/// database from starting over.
 pub(super) const IMAGES_MAX: usize = 16;
-/// Up to this size a database's first transaction waits for the image, a few milliseconds: thousands of them may begin at
-/// once, after an upgrade, and would keep as many files open.
+/// Up to this size, a database's first transaction waits a few milliseconds for the image. After an upgrade, thousands of
+/// histories may begin at once, and would otherwise keep as many files open.
 const SMALL_BYTES_MAX: u64 = 1 << 20;
-/// Longest wait for the database's files to have what was committed before.
+/// The longest wait for the database to apply what was committed before.
 const BEHIND_WAIT: Duration = Duration::from_millis(100);
-/// Extension of the marker.
-const IMAGELESS: &str = "imageless";
+/// The extension of the marker file.
+const MARKER: &str = "imageless";
 
-/// What a folder holds as a transaction comes.
-pub(super) enum Found {
-    /// What it joins, or repeats.
-    Joined(Appender),
-    /// Something else, and the newest of that is as old as this.
-    Apart { clock_ms: u64 },
+/// Whether a transaction continues the history on disk.
+pub(super) enum Continuity {
+    /// The transaction follows the end of the history, or is in it already.
+    Continues(Appender),
+    /// The history ends elsewhere, at this time.
+    Broken { clock_ms: u64 },
 }
 
 impl Archive {
-    /// Begins the history of a database, or goes on with it, for a transaction from `base` to `next`. Where these are the
-    /// same, it is for none. `base` was the newest state at `newest_ms` or before: a new voter repeats the log much later.
+    /// Begins or continues the history of a database, for a transaction from `base` to `next`. If the two are equal, there
+    /// is no transaction.
+    ///
+    /// `base` was the newest state at `newest_ms` or before. The present time will not do: a new voter replays the log much
+    /// later.
     // Boxed: it is rare and large, and `record` is awaited for every transaction.
     #[inline(never)]
     pub(super) fn begin(
@@ -64,49 +68,54 @@ impl Archive {
     ) -> Result<(), HistoryError> {
         let _alone = self.beginning.lock().await;
         let database = open.database().id();
-        if self.common.joined().contains(&database) {
+        if self.shared.recording.lock().contains(&database) {
             return Ok(());
         }
         let directory = self.directory(database);
-        let since_ms = self.common.reach().since_ms.min(newest_ms);
+        let since_ms = self.shared.coverage.lock().since_ms.min(newest_ms);
         let start = move |clock_ms: u64| Start {
             database,
             base,
             clock_ms: clock_ms.max(since_ms),
         };
-        let found = self.on_thread(move || match look(&directory, base, next)? {
-            Found::Apart { clock_ms } if base == genesis_position() => {
-                Appender::begin(&directory, start(clock_ms)).map(Found::Joined)
+        let found = self.on_thread(move || match continuity(&directory, base, next)? {
+            Continuity::Broken { clock_ms } if base == genesis_position() => {
+                Appender::begin(&directory, start(clock_ms)).map(Continuity::Continues)
             }
-            found @ (Found::Joined(_) | Found::Apart { .. }) => Ok(found),
+            found @ (Continuity::Continues(_) | Continuity::Broken { .. }) => Ok(found),
         });
         let clock_ms = match found.await?? {
-            Found::Joined(end) => {
-                self.adopt(database, end);
+            Continuity::Continues(end) => {
+                self.continue_at(database, end);
                 return Ok(());
             }
-            Found::Apart { clock_ms } => clock_ms,
+            Continuity::Broken { clock_ms } => clock_ms,
         };
         let is_small = open.database().file_size() <= SMALL_BYTES_MAX;
         let permit = match Arc::clone(&self.images).try_acquire_owned() {
             Err(_) if !is_small => return Err(HistoryError::Busy),
             permit => permit.ok().filter(|_| !is_small),
         };
-        // A busy database is always a little behind. What the writer is at may take long, though, and the log waits here.
+        // A busy database is always a little behind. The wait is short, because its writer may be slow and the state machine
+        // waits here.
         let _ = timeout(BEHIND_WAIT, open.caught_up()).await;
         let source = Arc::clone(open.database());
         let (directory, root) = (self.directory(database), self.root.clone());
-        let common = Arc::clone(&self.common);
+        let shared = Arc::clone(&self.shared);
         let begun = self.on_thread(move || {
-            // Packed it takes less.
+            // The compressed image is smaller than this.
             disk_space::check(&root, source.file_size()).map_err(HistoryError::Large)?;
             let pinned = source.snapshot()?;
             if !pinned.position().reached(&base) {
-                // What is between is on its way to the files: a later transaction finds it there.
+                // Earlier transactions are not applied yet. A later transaction tries again.
                 return Err(HistoryError::Busy);
             }
-            if common.imaging().contains(&(database, pinned.position())) {
-                // Both would write one file.
+            if shared
+                .images_in_progress
+                .lock()
+                .contains(&(database, pinned.position()))
+            {
+                // Two threads would write the same file.
                 return Err(HistoryError::Busy);
             }
             let marker = mark(&directory, base)?;
@@ -115,9 +124,9 @@ impl Archive {
         });
         let (pinned, marker, end) = begun.await??;
         tracing::info!(%database, position = %pinned.position(), "history begins with an image");
-        // Before the image, which takes it back if it fails.
-        self.adopt(database, end);
-        let write = self.image(open, pinned, marker, permit);
+        // This comes before the image is written, because a failed image undoes it.
+        self.continue_at(database, end);
+        let write = self.image_job(open, pinned, marker, permit);
         if is_small {
             self.on_thread(write).await?;
         } else {
@@ -126,9 +135,9 @@ impl Archive {
         Ok(())
     }
 
-    /// Has the history of a database begin anew, with its next transaction or a little later: its newest state, at this
-    /// position, is lost.
-    pub(super) async fn begin_anew(
+    /// Makes the history of a database restart, with its next transaction or a little later. Call it when the newest state,
+    /// `at`, is lost.
+    pub(super) async fn restart(
         &self,
         database: DatabaseId,
         at: Position,
@@ -136,19 +145,22 @@ impl Archive {
         let _alone = self.beginning.lock().await;
         let directory = self.directory(database);
         self.on_thread(move || mark(&directory, at)).await??;
-        // One that is gone has said so.
-        let _ = self.ask(move |keeper| keeper.break_off(database)).await;
+        // A writer that panicked has logged that.
+        let _ = self.ask(move |writer| writer.interrupt(database)).await;
         Ok(())
     }
 
-    fn adopt(&self, database: DatabaseId, end: Appender) {
-        // The keeper first: what is joined is handed over to it at once. One that is gone has said so.
-        let _ = self.keeper.post(move |keeper| keeper.adopt(database, end));
-        self.common.joined().insert(database);
+    fn continue_at(&self, database: DatabaseId, end: Appender) {
+        // The writer must know first, because `record` sends it transactions as soon as the database is in the set. A writer
+        // that panicked has logged that.
+        let _ = self
+            .writer
+            .post(move |writer| writer.continue_at(database, end));
+        self.shared.recording.lock().insert(database);
     }
 
-    /// The job of writing an image.
-    fn image(
+    /// Returns the job that writes an image.
+    fn image_job(
         &self,
         open: Arc<dyn OpenDatabase>,
         mut of: Snapshot,
@@ -157,10 +169,10 @@ impl Archive {
     ) -> impl FnOnce() + Send + use<> {
         let database = open.database().id();
         let directory = self.directory(database);
-        let common = Arc::clone(&self.common);
+        let shared = Arc::clone(&self.shared);
         let clock = Arc::clone(&self.environment.clock);
         let state = (database, of.position());
-        common.imaging().push(state);
+        shared.images_in_progress.lock().push(state);
         move || {
             let _held = permit;
             let header = ImageHeader {
@@ -170,89 +182,86 @@ impl Archive {
             };
             let page = |page, into: &mut _| {
                 if open.is_leaving() {
-                    // Who lets go of the files waits for this.
+                    // The voter waits for this job before it deletes or replaces the files.
                     return Err(HistoryError::Busy);
                 }
                 of.page(page, into).map_err(HistoryError::from)
             };
             let written = image::write(&directory, &header, PAGES, page).and_then(|path| {
-                common.is_on_disk(&path);
+                shared.report_synced(&path);
                 Ok(unmark(&marker)?)
             });
             if let Err(error) = written {
                 tracing::error!(%database, %error, "no image for the history of a database");
-                // Its next transaction finds the marker, and begins anew.
-                common.missed(database, clock.unix_ms());
+                // The next transaction finds the marker, and restarts the history.
+                shared.record_gap(database, clock.unix_ms());
             }
             drop(open);
-            common.imaging().retain(|other| *other != state);
-            common.imaged.notify_waiters();
+            shared
+                .images_in_progress
+                .lock()
+                .retain(|other| *other != state);
+            shared.image_done.notify_waiters();
         }
     }
 }
 
-/// Whatever led to `base` was synced before the log was cut there, or written by this process.
-pub(super) fn look(
+/// Compares a transaction with the end of a history. All that led to `base` was synced before the log was purged, or was
+/// written by this process.
+pub(super) fn continuity(
     directory: &Path,
     base: Position,
     next: Position,
-) -> Result<Found, ArchiveError> {
+) -> Result<Continuity, ArchiveError> {
     let Some(end) = Appender::open(directory, &base)? else {
-        return Ok(Found::Apart { clock_ms: 0 });
+        return Ok(Continuity::Broken { clock_ms: 0 });
     };
-    // What the log repeats after a restart may be there already.
+    // After a restart the log replays transactions that the history may have already.
     let joins = end.last() == base || end.last().reached(&next);
     Ok(if joins && markers(directory)?.is_empty() {
-        Found::Joined(end)
+        Continuity::Continues(end)
     } else {
-        Found::Apart {
+        Continuity::Broken {
             clock_ms: end.clock_ms(),
         }
     })
 }
 
-/// Leaves a durable marker for the history that begins at `base`. Those of earlier tries go: their histories have ended.
+/// Leaves a durable marker for the history that begins at `base`. Removes the markers of earlier tries, whose histories have
+/// ended.
 fn mark(directory: &Path, base: Position) -> Result<PathBuf, ArchiveError> {
-    std::fs::create_dir_all(directory).map_err(|error| io("create", directory, error))?;
-    let marker = directory.join(format!("{}.{IMAGELESS}", base.seq));
+    std::fs::create_dir_all(directory).map_err(|error| failed("create", directory, error))?;
+    let marker = directory.join(format!("{}.{MARKER}", base.seq));
     let made = File::create(&marker).and_then(|file| file.sync_all());
-    made.map_err(|error| io("create", &marker, error))?;
+    made.map_err(|error| failed("create", &marker, error))?;
     for old in markers(directory)?.iter().filter(|old| **old != marker) {
         unmark(old)?;
     }
-    sync_directory(directory)?;
+    sync_directory(directory).map_err(|error| failed("sync", directory, error))?;
     Ok(marker)
 }
 
-/// After a gap two images may be written at once. Whichever comes first removes the older marker: its image, or the later [`mark`].
+/// Removes a marker, if it is still there. After a gap two images may be written at once: then both the earlier image and
+/// the later [`mark`] remove the older marker.
 fn unmark(marker: &Path) -> Result<(), ArchiveError> {
-    match std::fs::remove_file(marker) {
-        Err(error) if error.kind() == std::io::ErrorKind::NotFound => Ok(()),
-        removed => removed.map_err(|error| io("remove", marker, error)),
-    }
+    remove_if_present(marker).map_err(|error| failed("remove", marker, error))
 }
 
 pub(super) fn markers(directory: &Path) -> Result<Vec<PathBuf>, ArchiveError> {
     let mut found = Vec::new();
-    let entries = std::fs::read_dir(directory).map_err(|error| io("list", directory, error))?;
+    let entries = std::fs::read_dir(directory).map_err(|error| failed("list", directory, error))?;
     for entry in entries {
-        let path = entry.map_err(|error| io("list", directory, error))?.path();
+        let path = entry
+            .map_err(|error| failed("list", directory, error))?
+            .path();
         if path
             .extension()
-            .is_some_and(|extension| extension == IMAGELESS)
+            .is_some_and(|extension| extension == MARKER)
         {
             found.push(path);
         }
     }
     Ok(found)
-}
-
-fn io(doing: &'static str, path: &Path, source: std::io::Error) -> ArchiveError {
-    ArchiveError::Io {
-        doing,
-        path: path.to_owned(),
-        source,
-    }
 }
 
 #[cfg(test)]
@@ -262,7 +271,7 @@ mod tests {
     use super::*;
     use crate::test_voter::{INSERT, TABLE, Voter};
 
-    /// At stake: each image that ends would have another one begin, for as long as the database is written to.
+    /// At stake: the end of each image would start another one, for as long as the database is written to.
     #[tokio::test(flavor = "multi_thread")]
     async fn an_image_that_ends_leaves_a_later_beginning_alone() {
         let home = tempfile::tempdir().unwrap();
@@ -273,21 +282,21 @@ mod tests {
             let base = voter.write(&orders, sql).await;
             let marker = mark(&archive.directory(id), base).unwrap();
             let pinned = orders.database().snapshot().unwrap();
-            archive.image(orders.clone(), pinned, marker, None)
+            archive.image_job(orders.clone(), pinned, marker, None)
         };
         let (earlier, later) = (begin_after(TABLE).await, begin_after(INSERT).await);
         earlier();
-        assert!(archive.common.joined().contains(&id));
+        assert!(archive.shared.recording.lock().contains(&id));
         let newest = orders.database().position().unwrap();
-        assert_eq!(*archive.common.imaging(), [(id, newest)]);
+        assert_eq!(*archive.shared.images_in_progress.lock(), [(id, newest)]);
 
-        archive.common.joined().clear();
+        archive.shared.recording.lock().clear();
         let twice = archive
             .begin(orders.clone(), newest, newest, u64::MAX)
             .await;
         assert!(matches!(twice, Err(HistoryError::Busy)), "{twice:?}");
         later();
-        assert!(archive.common.imaging().is_empty());
+        assert!(archive.shared.images_in_progress.lock().is_empty());
         assert!(markers(&archive.directory(id)).unwrap().is_empty());
     }
 }

@@ -1,9 +1,9 @@
-//! Since when no committed transaction was missed: what tells a database that nobody wrote to from one whose past was
-//! not kept.
+//! Records since when the history has missed no committed transaction. That distinguishes an idle database from one whose
+//! past was not recorded.
 //!
-//! File `reach`, little-endian: magic, that moment, the index of the entry up to which everything is in the history,
-//! plus one, whether every database is in it, then the CRC-32 of all that. Replaced whole, before the log is cut. A manifest that stands
-//! behind a later entry says that the log was cut while nothing was kept.
+//! The file `reach` is little-endian. It has the magic, that time, the index of the last covered log entry plus one, whether
+//! every database is covered, and the CRC-32 of all that. The archive replaces it before the log is purged. So if the
+//! voter's manifest has a later index, the log was purged while no history was recorded.
 
 use std::io;
 use std::path::Path;
@@ -13,29 +13,30 @@ use bytes::{Buf, BufMut};
 pub(super) const FILE: &str = "reach";
 const MAGIC: &[u8; 8] = b"TMRCH\0\0\x01";
 
-/// What was seen without a gap.
+/// The part of the log that the history has without a gap.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub(super) struct Reach {
-    /// Since when, in milliseconds since 1970.
+pub(super) struct Coverage {
+    /// It begins at this time, in milliseconds since 1970.
     pub(super) since_ms: u64,
-    /// Up to which entry.
+    /// It ends with this log entry.
     pub(super) index: Option<u64>,
-    /// The newest state of every database is in the history: one that has none is empty.
+    /// The history has the newest state of every database. A database without a history is empty.
     pub(super) is_whole: bool,
 }
 
-/// Whether the history in this folder has every database: one that it does not know is empty. No, if nothing says so.
+/// Whether the history in this folder has every database, so that one which it lacks is empty. Without a readable file
+/// `reach`, the answer is no.
 pub fn history_is_whole(directory: &Path) -> io::Result<bool> {
     let bytes = match std::fs::read(directory.join(FILE)) {
         Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(false),
         read => read?,
     };
-    Ok(Reach::decode(&bytes).is_some_and(|reach| reach.is_whole))
+    Ok(Coverage::decode(&bytes).is_some_and(|coverage| coverage.is_whole))
 }
 
-impl Reach {
-    /// Reads the file, if it tells of everything before the log that is left, which begins behind `index`. Else the history
-    /// begins now.
+impl Coverage {
+    /// Reads the file, if it covers all entries up to `index`, after which the log begins. Otherwise the coverage begins
+    /// now.
     pub(super) fn open(directory: &Path, index: Option<u64>, now_ms: u64) -> io::Result<Self> {
         let found = match std::fs::read(directory.join(FILE)) {
             Err(error) if error.kind() != io::ErrorKind::NotFound => return Err(error),
@@ -51,13 +52,13 @@ impl Reach {
             is_whole: index.is_none(),
         };
         if let Err(error) = new.save(directory) {
-            // Without the file the history begins again at the next start.
+            // Without the file, the coverage begins again at the next start.
             tracing::warn!(%error, "cannot note since when history is kept");
         }
         Ok(new)
     }
 
-    /// Makes it durable.
+    /// Replaces the file durably.
     pub(super) fn save(&self, directory: &Path) -> io::Result<()> {
         tidemark_host::replace_file(&directory.join(FILE), &self.encode())
     }
@@ -96,11 +97,11 @@ mod tests {
 
     use super::*;
 
-    /// What is at stake: a history that was off while the log was cut must not pass for one that has everything.
+    /// At stake: a history that was off while the log was cut must not pass for one that has everything.
     #[test]
-    fn reach_is_kept_unless_the_log_was_cut_behind_it() {
+    fn coverage_is_kept_unless_the_log_was_cut_behind_it() {
         let directory = tempfile::tempdir().unwrap();
-        let open = |index, now| Reach::open(directory.path(), Some(index), now).unwrap();
+        let open = |index, now| Coverage::open(directory.path(), Some(index), now).unwrap();
         assert_eq!(open(5, 100).since_ms, 100);
         assert_eq!(open(5, 200).since_ms, 100);
         assert_eq!(open(6, 300).since_ms, 300, "entry 6 went by");

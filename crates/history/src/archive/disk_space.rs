@@ -1,4 +1,4 @@
-//! The history leaves room on its disk: the log and the databases need it more.
+//! The history leaves space on its disk, because the log and the databases need it more.
 
 use std::io;
 use std::path::Path;
@@ -7,20 +7,20 @@ use tidemark_archive::ArchiveError;
 
 use super::files::failed;
 
-/// What fails if there is no room.
+/// Errors name this action.
 const DOING: &str = "write the history in";
-/// Bytes that stay free, or this part of a small disk.
+/// This many bytes stay free, or this fraction of a small disk.
 const FREE_BYTES_MIN: u64 = 1 << 30;
 const FREE_PART_MIN: u64 = 20;
 
-/// What a disk has, in bytes.
+/// The space on a disk, in bytes.
 struct Room {
     free: u64,
-    /// What of it the history leaves to others.
+    /// The history leaves this much to the log and the databases.
     reserved: u64,
 }
 
-/// Fails if there is no room in this folder for so many bytes more.
+/// Fails unless this folder has space for `bytes` more.
 pub(crate) fn check(folder: &Path, bytes: u64) -> Result<(), ArchiveError> {
     let Room { free, reserved } = look(folder)?;
     let wanted = bytes.saturating_add(reserved);
@@ -34,12 +34,12 @@ pub(crate) fn check(folder: &Path, bytes: u64) -> Result<(), ArchiveError> {
     Err(failed(DOING, folder, full))
 }
 
-/// The same, if old history would have to make room for these bytes afterwards.
+/// Like [`check`], but also fails if old history would have to be removed afterwards to make space.
 pub(super) fn check_spare(folder: &Path, bytes: u64) -> Result<(), ArchiveError> {
     check(folder, bytes.saturating_add(look(folder)?.reserved))
 }
 
-/// Whether so little is free that old history has to make room, before none can be kept.
+/// Whether so little is free that old history must be removed, so that recording can continue.
 pub(crate) fn is_scarce(folder: &Path) -> Result<bool, ArchiveError> {
     let Room { free, reserved } = look(folder)?;
     Ok(free < 2 * reserved)

@@ -1,12 +1,72 @@
-//! The folder that holds all histories: which ones it has, and what failed in it.
+//! Lists the folders and files of the archive, and removes scratch folders.
 
 use std::io;
-use std::path::Path;
+use std::path::{Path, PathBuf};
+use std::sync::atomic::Ordering;
 
+use parking_lot::Mutex;
 use tidemark_archive::ArchiveError;
 use tidemark_protocol::DatabaseId;
 
-/// The databases that have a history.
+use super::writer::Writer;
+use super::{Archive, HistoryError, SyncedFiles};
+
+impl Archive {
+    /// Returns the databases that have a history.
+    pub(crate) async fn histories(&self) -> Result<Vec<DatabaseId>, HistoryError> {
+        let root = self.root.clone();
+        let found = self.on_thread(move || folders(&root)).await?;
+        found.map_err(|error| failed("list", &self.root, error).into())
+    }
+
+    /// Returns the files of a history with their lengths, oldest first. All of these bytes are durable.
+    pub(crate) async fn files_of(
+        &self,
+        database: DatabaseId,
+    ) -> Result<Vec<(String, u64)>, HistoryError> {
+        let files = self.ask(move |writer| writer.files_of(database)).await;
+        Ok(files.map_err(|_| HistoryError::Stopped)??)
+    }
+
+    /// Syncs what was recorded, and returns the files that were synced since the last call. The first call returns none, so
+    /// the caller must list all files after it.
+    pub(crate) async fn take_synced_files(&self) -> Result<SyncedFiles, HistoryError> {
+        let flushed = self.ask(Writer::write_and_sync).await;
+        flushed.map_err(|_| HistoryError::Stopped)?;
+        let fresh = self.shared.synced_files.get_or_init(Mutex::default);
+        let mut fresh = fresh.lock();
+        Ok(std::mem::take(&mut *fresh))
+    }
+
+    /// Counts the sweeps that removed files.
+    pub(crate) fn removals(&self) -> usize {
+        self.shared.removals.load(Ordering::Acquire)
+    }
+}
+
+/// A folder that is removed when this value is dropped.
+#[derive(Debug)]
+pub(crate) struct ScratchFolder(PathBuf);
+
+impl ScratchFolder {
+    /// The folder need not exist yet.
+    pub(crate) fn new(path: PathBuf) -> Self {
+        Self(path)
+    }
+
+    pub(crate) fn path(&self) -> &Path {
+        &self.0
+    }
+}
+
+impl Drop for ScratchFolder {
+    fn drop(&mut self) {
+        // The next start removes what is left.
+        let _ = std::fs::remove_dir_all(&self.0);
+    }
+}
+
+/// Returns the databases that have a folder in `root`.
 pub(super) fn folders(root: &Path) -> io::Result<Vec<DatabaseId>> {
     let mut found: Vec<DatabaseId> = Vec::new();
     for entry in std::fs::read_dir(root)? {
@@ -14,7 +74,7 @@ pub(super) fn folders(root: &Path) -> io::Result<Vec<DatabaseId>> {
             found.push(database);
         }
     }
-    // In an order that does not depend on the disk.
+    // The order must not depend on the file system.
     found.sort_unstable_by_key(|database| database.to_bytes());
     Ok(found)
 }
@@ -24,5 +84,12 @@ pub(super) fn failed(doing: &'static str, path: &Path, source: io::Error) -> Arc
         doing,
         path: path.to_owned(),
         source,
+    }
+}
+
+pub(crate) fn remove_if_present(path: &Path) -> io::Result<()> {
+    match std::fs::remove_file(path) {
+        Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(()),
+        removed => removed,
     }
 }

@@ -1,26 +1,26 @@
-//! Databases that nobody writes to have a history as well: when every node is lost, it is all that is left of them.
+//! Gives idle databases a history too. When every node is lost, it is all that is left of them.
 //!
-//! Those that were there before history was kept, and those that were taken over from a peer, get an image without
-//! waiting for a transaction: one after the other, some minutes after the start, each once.
+//! A database that is older than the history, or was installed from a peer, gets an image without waiting for a transaction.
+//! The archive writes these images one after the other, some minutes after the start.
 
 use std::sync::atomic::Ordering;
 
 use tidemark_protocol::{DatabaseId, Position, Seq};
 
-use super::base_image::{Found, look};
+use super::base_image::{Continuity, continuity};
 use super::{Archive, HistoryError};
 use crate::Databases;
 
 impl Archive {
-    /// Begins the history of all databases whose newest state is in none, if there are any.
-    pub(super) async fn begin_all(&self, databases: &dyn Databases) {
-        if self.common.reach().is_whole {
+    /// Begins the history of each database whose newest state is not recorded.
+    pub(super) async fn record_idle_databases(&self, databases: &dyn Databases) {
+        if self.shared.coverage.lock().is_whole {
             return;
         }
-        let gaps = self.common.gaps.load(Ordering::Acquire);
+        let gaps = self.shared.gaps.load(Ordering::Acquire);
         let mut is_whole = true;
-        for (database, at) in standing(databases) {
-            if self.common.paused.load(Ordering::Acquire) {
+        for (database, at) in written_databases(databases) {
+            if self.shared.paused.load(Ordering::Acquire) {
                 return;
             }
             if let Err(error) = self.ensure_recorded(databases, database, at).await {
@@ -28,22 +28,22 @@ impl Archive {
                 is_whole = false;
             }
         }
-        // What was missed meanwhile may be of one that was looked at before.
-        if is_whole && self.common.gaps.load(Ordering::Acquire) == gaps {
-            self.common.reach().is_whole = true;
+        // A gap that opened meanwhile may concern a database that the loop had passed.
+        if is_whole && self.shared.gaps.load(Ordering::Acquire) == gaps {
+            self.shared.coverage.lock().is_whole = true;
             self.sync(None).await;
         }
     }
 
-    /// Begins the history of a database, unless that leads to its newest state, which is at this position.
+    /// Begins the history of a database, unless it already leads to the newest state, `at`.
     pub async fn ensure_recorded(
         &self,
         databases: &dyn Databases,
         database: DatabaseId,
         at: Position,
     ) -> Result<(), HistoryError> {
-        let is_joined = || self.common.joined().contains(&database);
-        if is_joined() || self.is_kept(database, at).await? {
+        let is_recording = || self.shared.recording.lock().contains(&database);
+        if is_recording() || self.is_recorded(database, at).await? {
             return Ok(());
         }
         let Some(open) = databases.wake(database).await else {
@@ -51,22 +51,24 @@ impl Archive {
         };
         match open.database().position() {
             Some(at) => self.begin(open, at, at, u64::MAX).await,
-            // Damaged: another voter has it.
+            // This copy is damaged. Another voter has the state.
             None => Ok(()),
         }
     }
 
     /// Whether the history on disk leads to this state.
-    async fn is_kept(&self, database: DatabaseId, at: Position) -> Result<bool, HistoryError> {
+    async fn is_recorded(&self, database: DatabaseId, at: Position) -> Result<bool, HistoryError> {
         let _alone = self.beginning.lock().await;
         let directory = self.directory(database);
-        let found = self.on_thread(move || look(&directory, at, at)).await?;
-        Ok(matches!(found?, Found::Joined(_)))
+        let found = self
+            .on_thread(move || continuity(&directory, at, at))
+            .await?;
+        Ok(matches!(found?, Continuity::Continues(_)))
     }
 }
 
-/// Where each database stands that was ever written to, in an order that is the same each time.
-pub(super) fn standing(databases: &dyn Databases) -> Vec<(DatabaseId, Position)> {
+/// Returns the position of each database that was ever written to, in a fixed order.
+pub(super) fn written_databases(databases: &dyn Databases) -> Vec<(DatabaseId, Position)> {
     let mut written = databases.positions();
     written.retain(|(_, at)| at.seq != Seq::ZERO);
     written.sort_unstable_by_key(|(database, _)| database.to_bytes());

@@ -1,25 +1,26 @@
-//! The history that a restored cell begins with: that of the cell that was lost.
+//! A restored cell inherits the history of the cell that was lost.
 //!
 //! [`inherit_history`] fills the folder `archive` of the new data directory. Each history gets all that the sources have of
 //! earlier epochs, and then an image of the restored state. That includes states after the restored one, which a restore to
 //! an earlier time abandons: they can be read and brought back like any other.
 //!
-//! Everything is synced before `carry_history` returns, and so before the restore is marked as complete. The folder has no
-//! `owner` yet. A node that keeps its history elsewhere moves it there at its first start ([`move_carried`]).
+//! Everything is synced before that function returns, and so before the restore is marked as complete. The folder has no
+//! `owner` yet. A node that keeps its history elsewhere moves it there at its first start ([`move_inherited`]).
 
 use std::collections::{BTreeSet, HashMap};
 use std::io;
 use std::path::{Path, PathBuf};
 
 use tidemark_archive::image::{self, ImageHeader};
-use tidemark_archive::{Addition, Appender, ArchiveError, History, Later, Start, sync_directory};
+use tidemark_archive::{Appender, ArchiveError, History, Merge, MissingTail, Start};
 use tidemark_engine::{Database, Options, genesis_position};
+use tidemark_host::sync_directory;
 use tidemark_protocol::{Catalogue, DatabaseId, PAGE_SIZE, PageNo, Position, Seq, with_causes};
 
-use super::coverage::{self, Reach};
+use super::coverage::{self, Coverage};
 use super::files::{failed, folders};
 use super::retention::{note_deleted, noted_deleted};
-use super::{FOLDER, Folder, HistoryError, OWNER, PAGES, SCRATCH};
+use super::{FOLDER, HistoryError, OWNER, PAGES, SCRATCH, ScratchFolder};
 
 /// The data directory of a restored cell, with its databases in place.
 #[derive(Debug)]
@@ -56,15 +57,15 @@ pub fn inherit_history(
     std::fs::create_dir_all(&root)?;
     let files_of = |database: DatabaseId| data.join("databases").join(database.to_string());
 
-    let mut stood = old_positions.clone();
-    stood.retain(|_, at| at.seq != Seq::ZERO);
+    let mut positions = old_positions.clone();
+    positions.retain(|_, at| at.seq != Seq::ZERO);
     for database in catalogue.finished().map(|entry| entry.uuid) {
         if catalogue.origin(database).is_none() {
-            stood.entry(database).or_insert_with(genesis_position);
+            positions.entry(database).or_insert_with(genesis_position);
         }
     }
     let mut left_out = Vec::new();
-    let mut all: BTreeSet<_> = stood.keys().copied().collect();
+    let mut all: BTreeSet<_> = positions.keys().copied().collect();
     for source in sources {
         match folders(source) {
             Ok(found) => all.extend(found),
@@ -72,54 +73,65 @@ pub fn inherit_history(
         }
     }
     for database in all {
-        let stood = stood.get(&database).copied();
-        if stood.is_none() && catalogue.get(database).is_some() {
-            // It still waits for its first state, in the first epoch. Abandoned states would have the positions of new ones.
+        let old_position = positions.get(&database).copied();
+        if old_position.is_none() && catalogue.get(database).is_some() {
+            // This branch still waits for its first state, in the first epoch. Abandoned states would have the positions of
+            // new ones.
             continue;
         }
         let name = database.to_string();
         let from: Vec<_> = sources.iter().map(|source| source.join(&name)).collect();
         let directory = root.join(name);
-        let lost = merge(&from, &directory, stood, Later::Before(empty.epoch));
+        let lost = merge_histories(
+            &from,
+            &directory,
+            old_position,
+            MissingTail::Before(empty.epoch),
+        );
         let lost = lost.map_err(io::Error::other)?.into_iter();
         left_out.extend(lost.map(|error| format!("database {database}: {}", with_causes(&error))));
-        let Some(stood) = stood else {
-            keep_deletion(&from, &directory)?;
+        let Some(old_position) = old_position else {
+            copy_deletion_mark(&from, &directory)?;
             continue;
         };
-        let begun = if stood.seq == Seq::ZERO {
+        let begun = if old_position.seq == Seq::ZERO {
             let header = ImageHeader {
                 database,
                 position: empty,
                 pages: 1,
             };
-            begin_epoch(&directory, header, stood, now_ms, |_, into| {
+            begin_epoch(&directory, header, old_position, now_ms, |_, into| {
                 *into = *PAGES.empty;
                 Ok(())
             })
         } else {
-            begin_restored(&directory, (database, &files_of(database)), stood, now_ms)
+            begin_restored(
+                &directory,
+                (database, &files_of(database)),
+                old_position,
+                now_ms,
+            )
         };
         begun.map_err(io::Error::other)?;
     }
-    let reach = Reach {
+    let coverage = Coverage {
         since_ms: now_ms,
         index: Some(index),
         is_whole: true,
     };
     // This syncs the folder too, with the names of all histories.
-    reach.save(&root)?;
-    sync_directory(data).map_err(io::Error::other)?;
+    coverage.save(&root)?;
+    sync_directory(data)?;
     Ok(left_out)
 }
 
-/// Adds to the history in `directory` what those in `from` have. Sources that have the state `stood` go first, so another
-/// line cannot take its place. Returns why some states are missing.
-fn merge(
+/// Adds to the history in `directory` what those in `from` have. Sources that have `old_position` go first, so another line
+/// cannot take its place. Returns why some states are missing.
+fn merge_histories(
     from: &[PathBuf],
     directory: &Path,
-    stood: Option<Position>,
-    later: Later,
+    old_position: Option<Position>,
+    later: MissingTail,
 ) -> Result<Vec<ArchiveError>, ArchiveError> {
     let (mut sources, mut lost) = (Vec::new(), Vec::new());
     for folder in from {
@@ -128,20 +140,21 @@ fn merge(
             Err(error) => lost.push(error),
         }
     }
-    sources.sort_by_cached_key(|source| stood.is_some_and(|at| source.page_count(at).is_err()));
-    let staging = Folder::new(directory.with_extension(SCRATCH));
-    let mut addition = Addition::begin(History::open(directory)?, staging.path(), PAGES)?;
+    sources
+        .sort_by_cached_key(|source| old_position.is_some_and(|at| source.page_count(at).is_err()));
+    let staging = ScratchFolder::new(directory.with_extension(SCRATCH));
+    let mut merge = Merge::begin(History::open(directory)?, staging.path(), PAGES)?;
     for source in &sources {
-        for hole in addition.history().holes(0, later) {
-            addition.add_segments(source, hole)?;
+        for missing in merge.history().missing_ranges(0, later) {
+            merge.add_segments(source, missing)?;
         }
     }
     for source in &sources {
-        addition.add_images(source)?;
+        merge.add_images(source)?;
     }
-    lost.extend(addition.take_losses());
-    addition.sync()?;
-    addition.install()?;
+    lost.extend(merge.take_losses());
+    merge.sync()?;
+    merge.install()?;
     Ok(lost)
 }
 
@@ -149,7 +162,7 @@ fn merge(
 fn begin_restored(
     directory: &Path,
     (database, files): (DatabaseId, &Path),
-    stood: Position,
+    old_position: Position,
     now_ms: u64,
 ) -> Result<(), HistoryError> {
     let opened = Database::open(files, database, &Options::default())?;
@@ -159,7 +172,7 @@ fn begin_restored(
         position: state.position(),
         pages: state.page_count(),
     };
-    begin_epoch(directory, header, stood, now_ms, |page, into| {
+    begin_epoch(directory, header, old_position, now_ms, |page, into| {
         Ok(state.page(page, into)?)
     })?;
     drop((state, opened.database));
@@ -167,11 +180,11 @@ fn begin_restored(
     Ok(())
 }
 
-/// Begins the new epoch of a history with an image. The database had that content at `stood` in the lost cell.
+/// Begins the new epoch of a history with an image. The database had that content at `old_position` in the lost cell.
 fn begin_epoch(
     directory: &Path,
     header: ImageHeader,
-    stood: Position,
+    old_position: Position,
     now_ms: u64,
     mut page: impl FnMut(PageNo, &mut [u8; PAGE_SIZE]) -> Result<(), HistoryError>,
 ) -> Result<(), HistoryError> {
@@ -179,8 +192,9 @@ fn begin_epoch(
     let newest = History::open(directory)?.stretches().pop();
     let clock_ms = newest.map_or(now_ms, |newest| newest.last_ms.max(now_ms));
     // A log or a replica may have had a later state than any history. Its bookmark stays valid too.
-    let is_later = newest.is_none_or(|newest| !newest.last.reached(&stood));
-    let earlier = (is_later && stood.checksum == header.position.checksum).then_some(stood);
+    let is_later = newest.is_none_or(|newest| !newest.last.reached(&old_position));
+    let earlier =
+        (is_later && old_position.checksum == header.position.checksum).then_some(old_position);
     for position in earlier.into_iter().chain([header.position]) {
         let header = ImageHeader { position, ..header };
         image::write(directory, &header, PAGES, &mut page)?;
@@ -193,11 +207,11 @@ fn begin_epoch(
         let synced = std::fs::File::open(end.path()).and_then(|file| file.sync_all());
         synced.map_err(|error| failed("sync", end.path(), error))?;
     }
-    Ok(sync_directory(directory)?)
+    Ok(sync_directory(directory).map_err(|error| failed("sync", directory, error))?)
 }
 
-/// Keeps the time at which a database was deleted, so that its history goes when it would have gone.
-fn keep_deletion(from: &[PathBuf], directory: &Path) -> io::Result<()> {
+/// Keeps the time at which a database was deleted, so that its history expires when it would have in the lost cell.
+fn copy_deletion_mark(from: &[PathBuf], directory: &Path) -> io::Result<()> {
     // Without a readable note the history stays longer.
     let noted = from.iter().filter_map(|from| noted_deleted(from).ok()?);
     match noted.min() {
@@ -208,29 +222,30 @@ fn keep_deletion(from: &[PathBuf], directory: &Path) -> io::Result<()> {
 
 /// Moves a history that a restore left in the data directory to `root`, which this node has claimed. Each history is durable
 /// in `root` before it is removed, so the next start continues after a crash.
-pub(super) fn move_carried(data: &Path, root: &Path) -> io::Result<()> {
-    let carried = data.join(FOLDER);
+pub(super) fn move_inherited(data: &Path, root: &Path) -> io::Result<()> {
+    let inherited = data.join(FOLDER);
     // If `root` is that folder, it has an owner by now.
-    if !carried.join(coverage::FILE).try_exists()? || carried.join(OWNER).try_exists()? {
+    if !inherited.join(coverage::FILE).try_exists()? || inherited.join(OWNER).try_exists()? {
         return Ok(());
     }
     tracing::info!(to = %root.display(), "moving the restored history to its folder");
-    for database in folders(&carried)? {
+    for database in folders(&inherited)? {
         let name = database.to_string();
-        let (from, directory) = ([carried.join(&name)], root.join(name));
-        let lost = merge(&from, &directory, None, Later::All).map_err(io::Error::other)?;
+        let (from, directory) = ([inherited.join(&name)], root.join(name));
+        let lost =
+            merge_histories(&from, &directory, None, MissingTail::All).map_err(io::Error::other)?;
         if let Some(error) = lost.into_iter().next() {
             return Err(io::Error::other(error));
         }
-        keep_deletion(&from, &directory)?;
+        copy_deletion_mark(&from, &directory)?;
         std::fs::remove_dir_all(&from[0])?;
     }
-    let reach = std::fs::read(carried.join(coverage::FILE))?;
-    tidemark_host::replace_file(&root.join(coverage::FILE), &reach)?;
-    // Durably: a later start must not put this `reach` over a newer one.
-    std::fs::remove_file(carried.join(coverage::FILE))?;
-    sync_directory(&carried).map_err(io::Error::other)?;
+    let coverage = std::fs::read(inherited.join(coverage::FILE))?;
+    tidemark_host::replace_file(&root.join(coverage::FILE), &coverage)?;
+    // The removal must be durable: a later start must not put this `reach` over a newer one.
+    std::fs::remove_file(inherited.join(coverage::FILE))?;
+    sync_directory(&inherited)?;
     // `root` may lie inside it.
-    let _ = std::fs::remove_dir(&carried);
+    let _ = std::fs::remove_dir(&inherited);
     Ok(())
 }

@@ -7,7 +7,7 @@ use tidemark_protocol::{DatabaseId, Position, Seq, with_causes};
 
 use super::{Archive, HistoryError};
 
-/// Histories that are read at a time to look up states from before a restore.
+/// At most this many histories are read at a time to look up states from before a restore.
 pub(super) const ANCESTRY_LOOKUPS_MAX: usize = 2;
 
 /// The recorded states on both sides of a state that the history lacks.
@@ -67,8 +67,8 @@ impl Archive {
     }
 }
 
-/// Since `since_ms` every transaction was kept: a database whose history ends elsewhere than it stands was at `present`
-/// all that time.
+/// Every transaction since `since_ms` was recorded. So a database whose history ends before `present` was at `present` all
+/// that time.
 fn position_at(
     history: &History,
     time_ms: u64,
@@ -93,7 +93,7 @@ fn position_at(
         }),
         Found::Before if history.database().is_none() && time_ms >= since_ms => Ok(present),
         Found::Before => match first().unwrap_or(present) {
-            // It was empty from the time it was made, whenever this voter came to know of it.
+            // The database was empty from its creation, whenever this voter learned of it.
             first if first.seq == Seq::ZERO => Ok(first),
             first => Err(Gap {
                 before: None,

@@ -1,26 +1,27 @@
-//! History: every committed transaction is kept for a while, so that each past state can be had again.
+//! The archive records every committed transaction for a while, so that each past state can be rebuilt.
 //!
-//! A consumer of the committed log, as `ship` is, on every voter by itself: whoever leads next has the same past. It
-//! is never asked what a database holds now.
+//! Every voter records the committed log by itself, so the next leader has the same past. No read of the present state uses
+//! the archive.
 //!
-//! 1. The state machine hands over each transaction in log order ([`Archive::record`]), before the database's files
-//!    change: the first of a database that has a past nobody kept pins that state, and an image of it is written.
-//! 2. [`writer`] packs them, a few seconds' worth at once, into the files of `tidemark_archive`.
-//! 3. Before the log is cut, they are synced ([`Archive::sync`]): what a crash takes away the log repeats.
-//! 4. [`retention`] removes what is older than is asked for, and more where the disk gets full.
-//! 5. [`restore_test`] restores what there is, again and again, and compares.
+//! 1. The state machine passes each transaction in log order ([`Archive::record`]), before it is applied. If the history
+//!    lacks the state before it, [`base_image`] writes an image of that state.
+//! 2. The [`writer`] compresses some seconds of transactions at once into the files of `tidemark_archive`.
+//! 3. The files are synced before the log is purged ([`Archive::sync`]). After a crash, the log replays the rest.
+//! 4. [`retention`] removes what is too old, and more when the disk gets full.
+//! 5. [`restore_test`] regularly rebuilds the states and compares their checksums.
 //! 6. [`backfill`] gets from other members what this voter missed. A restored cell begins with the history of the lost one
 //!    ([`inherit`]).
 //!
-//! Transactions wait for none of it, but the first of a database for its pin, and for the image of a small one. When the
-//! disk has no room to spare, or the files fail, transactions go by without being kept. That is a gap: the moment since
-//! which nothing was missed ([`coverage`]) moves, and a database's next transaction begins anew with an image.
+//! Transactions wait for none of this. Only the first one of a database waits for a snapshot, and for the image if the
+//! database is small. When the disk is full or the files fail, transactions are not recorded. That is a gap: the
+//! [`coverage`] begins again, and the next transaction of each database restarts its history with an image.
 
 mod backfill;
 mod backup_status;
 mod base_image;
 mod coverage;
 pub(crate) mod disk_space;
+mod error;
 mod files;
 mod idle;
 mod inherit;
@@ -31,175 +32,66 @@ mod pins;
 mod restore_test;
 mod retention;
 mod routes;
+mod shared;
 #[cfg(test)]
 mod tests;
 mod writer;
 
-use std::collections::HashSet;
 use std::io;
 use std::path::{Path, PathBuf};
 use std::pin::pin;
-use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
-use std::sync::{Arc, OnceLock};
+use std::sync::Arc;
+use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
 
 use futures_util::future::BoxFuture;
-use parking_lot::{Mutex, MutexGuard};
-use prometheus_client::metrics::counter::Counter;
-use prometheus_client::metrics::gauge::Gauge;
+use parking_lot::Mutex;
 use prometheus_client::registry::Registry;
-use tidemark_archive::{ArchiveError, History, Pages};
-use tidemark_engine::{EngineError, OpenError, Owner, RebuildError, page_hash};
+use tidemark_archive::{ArchiveError, History, PageFormat};
+use tidemark_engine::{Owner, page_hash};
 use tidemark_host::{Environment, Strand, on_thread};
-use tidemark_protocol::{DatabaseId, Incarnation, Position, Transaction};
-use tokio::sync::{Notify, OwnedMutexGuard, RwLock, Semaphore, oneshot};
+use tidemark_protocol::{DatabaseId, Incarnation, Transaction};
+use tokio::sync::{OwnedMutexGuard, RwLock, Semaphore, oneshot};
 use tokio::time::{MissedTickBehavior, interval};
 use tokio_util::sync::CancellationToken;
 
-use self::backfill::Fetching;
-use self::backup_status::Copying;
-pub(crate) use self::backup_status::Written;
+use self::backfill::BackfillState;
+use self::backup_status::BackupStatus;
 use self::base_image::IMAGES_MAX;
-use self::coverage::Reach;
+use self::coverage::Coverage;
 pub use self::coverage::history_is_whole;
+pub use self::error::HistoryError;
+pub(crate) use self::files::{ScratchFolder, remove_if_present};
 pub use self::inherit::{RestoredCell, inherit_history};
 pub use self::lookup::Gap;
-pub(crate) use self::past_states::Folder;
-use self::past_states::Known;
+use self::past_states::CachedState;
 pub use self::past_states::PastState;
 pub use self::peer::Peer;
 pub use self::pins::RetentionPins;
-use self::restore_test::Proofs;
+use self::restore_test::RestoreTestMetrics;
 pub use self::retention::history_is_of_deleted;
 pub use self::routes::routes;
-use self::writer::Keeper;
+use self::shared::Shared;
+pub(crate) use self::shared::SyncedFiles;
+use self::writer::Writer;
 use crate::{Databases, OpenDatabase};
 
-/// What the files are told of pages.
-pub const PAGES: Pages = Pages {
+/// The engine's page format, for the functions of `tidemark_archive`.
+pub const PAGES: PageFormat = PageFormat {
     hash: page_hash,
     empty: Owner::EMPTY_PAGE,
 };
 
-/// The folder's name in a node's directory.
+/// The name of the archive's folder in a data directory.
 pub const FOLDER: &str = "archive";
-/// File in it that says whose it is.
+/// This file names the incarnation that owns the folder.
 const OWNER: &str = "owner";
-/// Extension of a past state that is being made again. Worthless after a crash.
+/// The extension of temporary files and folders. A start removes them.
 const SCRATCH: &str = "scratch";
-/// Longest that a transaction waits in memory until it is written.
+/// A transaction waits in memory at most this long until it is written.
 const WRITE_EVERY: Duration = Duration::from_secs(10);
-/// Bytes of transactions in memory on their way to [`writer`]. Beyond that they go by.
+/// At most this many bytes of transactions wait for the [`writer`]. Further transactions are not recorded.
 const QUEUED_BYTES_MAX: usize = 256 << 20;
-
-/// A past state cannot be had, or kept.
-#[derive(Debug, thiserror::Error)]
-pub enum HistoryError {
-    /// The files.
-    #[error(transparent)]
-    Archive(#[from] ArchiveError),
-    /// The database that an image is of.
-    #[error(transparent)]
-    Engine(#[from] EngineError),
-    /// A past state, as a database.
-    #[error(transparent)]
-    Open(#[from] OpenError),
-    /// The same, being put in place.
-    #[error(transparent)]
-    Rebuild(#[from] RebuildError),
-    /// An image cannot be begun now.
-    #[error("too many images are being written, or the database's files are behind")]
-    Busy,
-    /// This database is too large for an image.
-    #[error("no room for an image")]
-    Large(#[source] ArchiveError),
-    /// The thread that did it is gone.
-    #[error("the node is shutting down")]
-    Stopped,
-}
-
-/// What the keeper and those who hand over share.
-#[derive(Debug)]
-struct Common {
-    /// Databases whose next transaction joins what was kept.
-    joined: Mutex<HashSet<DatabaseId>>,
-    /// Databases whose history could not begin: tried again a little later.
-    refused: Mutex<HashSet<DatabaseId>>,
-    /// States of which an image is being written.
-    imaging: Mutex<Vec<(DatabaseId, Position)>>,
-    /// Told when one was written, or not.
-    imaged: Notify,
-    /// Since when no transaction was missed.
-    reach: Mutex<Reach>,
-    /// Transactions that were missed, or so many at once, since the start.
-    gaps: AtomicUsize,
-    /// Told after each gap.
-    gapped: Notify,
-    /// Times that files were removed.
-    removals: AtomicUsize,
-    /// Bytes on their way to the keeper, or waiting there.
-    queued: AtomicUsize,
-    /// Nothing is kept for the moment.
-    paused: AtomicBool,
-    written: Counter,
-    is_paused: Gauge,
-    /// Files that were written and synced since who copies them asked. Not set: nobody does.
-    fresh: OnceLock<Mutex<Written>>,
-}
-
-impl Common {
-    fn joined(&self) -> MutexGuard<'_, HashSet<DatabaseId>> {
-        self.joined.lock()
-    }
-
-    fn refused(&self) -> MutexGuard<'_, HashSet<DatabaseId>> {
-        self.refused.lock()
-    }
-
-    fn imaging(&self) -> MutexGuard<'_, Vec<(DatabaseId, Position)>> {
-        self.imaging.lock()
-    }
-
-    fn reach(&self) -> MutexGuard<'_, Reach> {
-        self.reach.lock()
-    }
-
-    /// A file was written and synced.
-    fn is_on_disk(&self, path: &Path) {
-        let Some(fresh) = self.fresh.get() else {
-            return;
-        };
-        let name = |path: &Path| Some(path.file_name()?.to_str()?.to_owned());
-        let database = path.parent().and_then(name);
-        let database = database.and_then(|name| name.parse().ok());
-        // One that is gone was old.
-        let length = std::fs::metadata(path).ok().map(|file| file.len());
-        if let (Some(database), Some(name), Some(length)) = (database, name(path), length) {
-            let mut fresh = fresh.lock();
-            fresh.insert((database, name), length);
-        }
-    }
-
-    /// Something was committed that is not kept.
-    fn missed(&self, database: DatabaseId, now_ms: u64) {
-        self.joined().remove(&database);
-        self.begins_again(now_ms);
-    }
-
-    /// Not everything before this moment is kept.
-    fn begins_again(&self, now_ms: u64) {
-        let mut reach = self.reach();
-        self.gaps.fetch_add(1, Ordering::AcqRel);
-        self.gapped.notify_one();
-        reach.since_ms = reach.since_ms.max(now_ms);
-        reach.is_whole = false;
-    }
-
-    fn pause(&self, paused: bool) {
-        self.paused.store(paused, Ordering::Release);
-        self.is_paused.set(i64::from(paused));
-    }
-}
 
 /// Where a voter keeps its history, and for how long.
 #[derive(Clone, Debug)]
@@ -214,30 +106,29 @@ pub struct ArchiveConfig {
     pub retention: Duration,
 }
 
-/// The history of a node's databases.
+/// The histories of all databases of a voter.
 pub struct Archive {
     root: PathBuf,
-    kept_for: Duration,
+    retention: Duration,
     environment: Environment,
-    keeper: Strand<Keeper>,
-    common: Arc<Common>,
+    writer: Strand<Writer>,
+    shared: Arc<Shared>,
     images: Arc<Semaphore>,
     ancestry_lookups: Arc<Semaphore>,
-    /// Held while the history of a database is begun, or gone on with.
+    /// This lock is held while the history of a database is begun or continued.
     beginning: tokio::sync::Mutex<()>,
-    /// Past states that were begun to be made again.
+    /// Counts the scratch paths that were given out.
     scratches: AtomicUsize,
-    /// Held by who reads files, and alone by who removes some.
+    /// Readers of files share this lock. A sweep holds it exclusively.
     reading: Arc<RwLock<()>>,
-    /// Past states that are read.
-    copies: Mutex<Vec<Known>>,
-    /// Held while a past state is made again.
-    building: Arc<tokio::sync::Mutex<()>>,
-    proofs: Proofs,
-    fetching: Fetching,
-    /// What is known of the copy elsewhere.
-    copying: Copying,
-    /// States that branches need.
+    /// These past states are open for reading.
+    past_states: Mutex<Vec<CachedState>>,
+    /// This lock is held while a past state is rebuilt.
+    rebuilding: Arc<tokio::sync::Mutex<()>>,
+    tests: RestoreTestMetrics,
+    backfill: BackfillState,
+    backup: BackupStatus,
+    /// Retention spares these states, because branches need them.
     pub pins: RetentionPins,
 }
 
@@ -245,13 +136,13 @@ impl std::fmt::Debug for Archive {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         f.debug_struct("Archive")
             .field("root", &self.root)
-            .field("common", &self.common)
+            .field("common", &self.shared)
             .finish_non_exhaustive()
     }
 }
 
 impl Archive {
-    /// The history of a node, in a folder that is made if need be. The log repeats what came after `index`.
+    /// Opens the archive, and creates its folder if need be. The log replays the entries after `index`.
     pub fn open(
         config: &ArchiveConfig,
         index: Option<u64>,
@@ -275,185 +166,177 @@ impl Archive {
                 }
             }
         }
-        inherit::move_carried(&config.directory, &root)?;
+        inherit::move_inherited(&config.directory, &root)?;
         let now_ms = environment.clock.unix_ms();
-        let common = Arc::new(Common {
-            joined: Mutex::default(),
-            refused: Mutex::default(),
-            imaging: Mutex::default(),
-            imaged: Notify::new(),
-            reach: Mutex::new(Reach::open(&root, index, now_ms)?),
-            gaps: AtomicUsize::new(0),
-            gapped: Notify::new(),
-            removals: AtomicUsize::new(0),
-            queued: AtomicUsize::new(0),
-            paused: AtomicBool::new(false),
-            written: Counter::default(),
-            is_paused: Gauge::default(),
-            fresh: OnceLock::new(),
-        });
+        let shared = Arc::new(Shared::new(Coverage::open(&root, index, now_ms)?));
         let registry = registry.sub_registry_with_prefix("tidemark_history");
         registry.register(
             "written_bytes",
             "Bytes of transactions written to the history, packed",
-            common.written.clone(),
+            shared.written.clone(),
         );
         registry.register(
             "paused",
             "1 while transactions are not kept in the history, for lack of room or because its files failed",
-            common.is_paused.clone(),
+            shared.is_paused.clone(),
         );
-        let copying = Copying::default();
-        copying.register(registry);
-        let proofs = Proofs::default();
-        proofs.register(registry);
-        let reach = *common.reach();
-        let fetching = Fetching::open(&root, reach, index.is_none() && reach.is_whole, registry);
+        let backup = BackupStatus::default();
+        backup.register(registry);
+        let tests = RestoreTestMetrics::default();
+        tests.register(registry);
+        let coverage = *shared.coverage.lock();
+        let backfill = BackfillState::open(
+            &root,
+            coverage,
+            index.is_none() && coverage.is_whole,
+            registry,
+        );
         let clock = Arc::clone(&environment.clock);
-        let keeper = Keeper::new(root.clone(), clock, Arc::clone(&common));
+        let writer = Writer::new(root.clone(), clock, Arc::clone(&shared));
         Ok(Arc::new(Self {
             root,
-            kept_for: config.retention,
-            keeper: Strand::new(keeper, Arc::clone(&environment.threads), usize::MAX),
+            retention: config.retention,
+            writer: Strand::new(writer, Arc::clone(&environment.threads), usize::MAX),
             environment,
-            common,
+            shared,
             images: Arc::new(Semaphore::new(IMAGES_MAX)),
             beginning: tokio::sync::Mutex::default(),
             scratches: AtomicUsize::new(0),
             reading: Arc::default(),
-            copies: Mutex::default(),
-            building: Arc::default(),
-            proofs,
-            fetching,
-            copying,
+            past_states: Mutex::default(),
+            rebuilding: Arc::default(),
+            tests,
+            backfill,
+            backup,
             pins: RetentionPins::default(),
             ancestry_lookups: Arc::new(Semaphore::new(lookup::ANCESTRY_LOOKUPS_MAX)),
         }))
     }
 
-    /// Since when no transaction was missed, in milliseconds since 1970. Never, while none is kept.
+    /// Returns since when no transaction was missed, in milliseconds since 1970. While recording is paused, that is
+    /// `u64::MAX`.
     pub fn since_ms(&self) -> u64 {
-        if self.common.paused.load(Ordering::Acquire) {
+        if self.shared.paused.load(Ordering::Acquire) {
             return u64::MAX;
         }
-        self.common.reach().since_ms
+        self.shared.coverage.lock().since_ms
     }
 
-    /// Keeps a committed transaction. To be called in log order, before the database's files change.
+    /// Records a committed transaction. Call it in log order, before the transaction is applied.
     pub async fn record(&self, open: &Arc<impl OpenDatabase>, transaction: &Transaction) {
-        if self.common.paused.load(Ordering::Acquire) {
+        if self.shared.paused.load(Ordering::Acquire) {
             return;
         }
         let header = transaction.header();
         let database = header.database;
-        if self.common.joined().contains(&database) {
-            return self.hand_over(transaction.clone());
+        if self.shared.recording.lock().contains(&database) {
+            return self.enqueue(transaction.clone());
         }
-        if self.common.refused().contains(&database) {
-            return self.common.missed(database, self.now_ms());
+        if self.shared.deferred.lock().contains(&database) {
+            return self.shared.record_gap(database, self.now_ms());
         }
         let open = Arc::clone(open);
         let begun = self.begin(open, header.base, header.next, header.proposed_at_ms);
         match begun.await {
-            Ok(()) => self.hand_over(transaction.clone()),
+            Ok(()) => self.enqueue(transaction.clone()),
             Err(error) => {
                 tracing::warn!(%database, %error, "a transaction is not kept in the history");
-                self.common.missed(database, self.now_ms());
+                self.shared.record_gap(database, self.now_ms());
                 if matches!(error, HistoryError::Archive(_)) {
-                    // The disk is the same for all of them.
-                    self.common.pause(true);
+                    // All databases share the disk that failed.
+                    self.shared.pause(true);
                 } else {
-                    self.common.refused().insert(database);
+                    self.shared.deferred.lock().insert(database);
                 }
             }
         }
     }
 
-    fn hand_over(&self, transaction: Transaction) {
+    fn enqueue(&self, transaction: Transaction) {
         let bytes = transaction.memory_bytes();
-        let queued = self.common.queued.fetch_add(bytes, Ordering::AcqRel);
-        let goes_by = queued > 0 && queued + bytes > QUEUED_BYTES_MAX;
-        let posted = if goes_by {
-            self.keeper.post(move |keeper| keeper.skip(&transaction))
+        let queued = self.shared.queued.fetch_add(bytes, Ordering::AcqRel);
+        let is_skipped = queued > 0 && queued + bytes > QUEUED_BYTES_MAX;
+        let posted = if is_skipped {
+            self.writer.post(move |writer| writer.skip(&transaction))
         } else {
-            // Another thread is woken only to write.
-            let strand = self.keeper.clone();
-            self.keeper.post_here(move |keeper| {
-                keeper.keep(transaction);
-                if keeper.is_due() {
-                    // It has not panicked: this job runs.
-                    let _ = strand.post(Keeper::write_due);
-                }
-            })
+            self.writer.post(move |writer| writer.push(transaction))
         };
         if posted.is_err() {
-            // It panicked, and said so.
-            self.common.pause(true);
+            // The writer has panicked, and logged that.
+            self.shared.pause(true);
         }
     }
 
-    /// Makes durable what was handed over so far, all that was committed up to `index`. Never fails: what cannot be kept is a gap.
+    /// Makes all recorded transactions durable, which are those committed up to `index`. It never fails: what cannot be kept
+    /// is a gap.
     pub async fn sync(&self, index: Option<u64>) {
-        // One that is gone has said so.
-        let _ = self.ask(move |keeper| keeper.sync(index)).await;
+        // A writer that panicked has logged that.
+        let _ = self.ask(move |writer| writer.sync(index)).await;
     }
 
-    /// The databases jumped to where a peer had them, at `index`: what led there is not known here.
+    /// Notes a gap: the voter has installed the databases of a peer at `index`, without the transactions that led there.
     pub async fn skip_to(&self, index: Option<u64>) {
         let now_ms = self.now_ms();
-        let forgotten = self.ask(move |keeper| {
-            keeper.forget_all(now_ms);
-            keeper.sync(index);
+        let forgotten = self.ask(move |writer| {
+            writer.interrupt_all(now_ms);
+            writer.sync(index);
         });
-        // One that is gone has said so.
+        // A writer that panicked has logged that.
         let _ = forgotten.await;
     }
 
-    /// Reads the history of a database, with all that was committed before.
+    /// Runs `read` on the history of a database, which then has all transactions that were recorded before the call.
     pub async fn read<T: Send + 'static>(
         &self,
         database: DatabaseId,
         read: impl FnOnce(&History) -> Result<T, ArchiveError> + Send + 'static,
     ) -> Result<T, HistoryError> {
         let reading = Arc::clone(&self.reading).read_owned().await;
-        let written = self.ask(move |keeper| keeper.write(database));
+        let written = self.ask(move |writer| writer.write(database));
         written.await.map_err(|_| HistoryError::Stopped)?;
-        // Perhaps all of it rests on that.
+        // Every state may depend on that image.
         self.image_written(database).await;
         let directory = self.directory(database);
         let read = self.on_thread(move || {
-            // By the thread, which goes on if the caller gives up.
+            // The thread holds the lock, because it continues if the caller gives up.
             let _reading = reading;
             read(&History::open(&directory)?)
         });
         Ok(read.await??)
     }
 
-    /// Waits for the turn to make a past state again: that takes the room of a whole database, and a thread for long.
-    async fn turn(&self) -> OwnedMutexGuard<()> {
-        Arc::clone(&self.building).lock_owned().await
+    /// Waits for the permit to rebuild a past state. There is only one, because a rebuild takes the space of a whole
+    /// database and occupies a thread for long.
+    async fn rebuild_permit(&self) -> OwnedMutexGuard<()> {
+        Arc::clone(&self.rebuilding).lock_owned().await
     }
 
     /// Resolves when no image of this database is being written.
     async fn image_written(&self, database: DatabaseId) {
         loop {
-            let mut written = pin!(self.common.imaged.notified());
+            let mut written = pin!(self.shared.image_done.notified());
             written.as_mut().enable();
-            if self.common.imaging().iter().all(|(of, _)| *of != database) {
+            if self
+                .shared
+                .images_in_progress
+                .lock()
+                .iter()
+                .all(|(of, _)| *of != database)
+            {
                 return;
             }
             written.await;
         }
     }
 
-    /// Where a past state of a database is made again: a file of its own each time, for who gave up on the last one may
-    /// have left it at work.
+    /// Returns a new path for a temporary file or folder. It is never reused, because the thread of a caller that gave up
+    /// may still use the last one.
     pub(crate) fn scratch(&self, database: DatabaseId) -> PathBuf {
         let number = self.scratches.fetch_add(1, Ordering::Relaxed);
         self.root.join(format!("{database}-{number}.{SCRATCH}"))
     }
 
-    /// The folder of all histories.
+    /// Returns the folder of all histories.
     pub(crate) fn folder(&self) -> &Path {
         &self.root
     }
@@ -466,6 +349,21 @@ impl Archive {
         self.environment.clock.unix_ms()
     }
 
+    pub(crate) fn random_bytes(&self) -> [u8; 16] {
+        self.environment.random.bytes16()
+    }
+
+    /// Returns how long history is kept, in milliseconds.
+    pub(crate) fn retention_ms(&self) -> u64 {
+        u64::try_from(self.retention.as_millis()).unwrap_or(u64::MAX)
+    }
+
+    /// Returns the oldest time of which states are kept, in milliseconds since 1970.
+    pub(crate) fn horizon_ms(&self) -> u64 {
+        self.now_ms().saturating_sub(self.retention_ms())
+    }
+
+    /// Runs a job that blocks.
     pub async fn on_thread<T: Send + 'static>(
         &self,
         job: impl FnOnce() -> T + Send + 'static,
@@ -476,18 +374,18 @@ impl Archive {
 
     fn ask<A: Send + 'static>(
         &self,
-        question: impl FnOnce(&mut Keeper) -> A + Send + 'static,
+        question: impl FnOnce(&mut Writer) -> A + Send + 'static,
     ) -> oneshot::Receiver<A> {
         let (done, answer) = oneshot::channel();
-        // Posted in vain, the answer breaks off.
-        let _ = self.keeper.post(move |keeper| {
-            // Whoever is gone wants no answer.
-            let _ = done.send(question(keeper));
+        // If the writer has panicked, the job is dropped and the receiver fails.
+        let _ = self.writer.post(move |writer| {
+            // The caller may have given up.
+            let _ = done.send(question(writer));
         });
         answer
     }
 
-    /// Writes what waits, goes on after a pause, removes what is too old, and proves the rest, until `stop`.
+    /// Writes waiting transactions, resumes after a pause, removes what is too old and tests the rest, until `stop`.
     #[inline(never)]
     pub fn run(
         self: Arc<Self>,
@@ -497,8 +395,8 @@ impl Archive {
         let work = async move {
             tokio::join!(
                 self.write_regularly(),
-                self.look_after(&*databases),
-                self.prove_regularly(&*databases),
+                self.maintain(&*databases),
+                self.test_regularly(&*databases),
             )
         };
         Box::pin(async move {
@@ -511,44 +409,44 @@ impl Archive {
         tick.set_missed_tick_behavior(MissedTickBehavior::Delay);
         loop {
             tick.tick().await;
-            self.common.refused().clear();
-            self.drop_copies().await;
-            if self.common.paused.load(Ordering::Acquire) {
+            self.shared.deferred.lock().clear();
+            self.evict_past_states().await;
+            if self.shared.paused.load(Ordering::Acquire) {
                 self.resume().await;
             }
-            if self.common.queued.load(Ordering::Acquire) > 0 {
-                // One that is gone has said so.
-                let _ = self.ask(Keeper::write_all).await;
+            if self.shared.queued.load(Ordering::Acquire) > 0 {
+                // A writer that panicked has logged that.
+                let _ = self.ask(Writer::write_all).await;
             }
         }
     }
 
     /// Stops recording, as a full disk does. It is for tests.
     pub fn pause(&self) {
-        self.common.pause(true);
+        self.shared.pause(true);
     }
 
-    /// Keeps transactions again, if there is room for them.
+    /// Resumes recording, if the disk has space.
     pub async fn resume(&self) {
         let root = self.root.clone();
         let room = self.on_thread(move || disk_space::check(&root, 0)).await;
-        if self.keeper.is_poisoned() || !matches!(room, Ok(Ok(()))) {
+        if self.writer.is_poisoned() || !matches!(room, Ok(Ok(()))) {
             return;
         }
         let now_ms = self.now_ms();
-        // All that was committed meanwhile went by.
+        // No transaction was recorded during the pause.
         if self
-            .ask(move |keeper| keeper.forget_all(now_ms))
+            .ask(move |writer| writer.interrupt_all(now_ms))
             .await
             .is_ok()
         {
             tracing::info!("transactions are kept in the history again");
-            self.common.pause(false);
+            self.shared.pause(false);
         }
     }
 }
 
-/// Takes the folder for this life of a node's directory. Two that write to it would destroy each other's history.
+/// Claims the folder for this incarnation. Two nodes that wrote to it would destroy each other's history.
 fn claim(root: &Path, own: Incarnation) -> io::Result<()> {
     let path = root.join(OWNER);
     let read = std::fs::read(&path);

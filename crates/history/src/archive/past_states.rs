@@ -1,56 +1,36 @@
-//! Past states that are read: each is a database of its own, for as long as somebody uses it.
+//! Rebuilds past states. A state that is queried is a database of its own, which stays in a cache while it is used.
 
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
 use parking_lot::Mutex;
-use tidemark_archive::{ArchiveError, State};
+use tidemark_archive::State;
 use tidemark_engine::{Database, Opened, Options, Owner, Prepared};
 use tidemark_protocol::{DatabaseId, Position};
 use tokio::time::Instant;
 
+use super::files::{ScratchFolder, failed};
 use super::{Archive, HistoryError, PAGES, disk_space};
 
-/// Past states that are there at a time, but for those that are being read. Each takes the room of a whole database.
-const COPIES_MAX: usize = 4;
-/// How long one stays after its last use.
+/// The cache holds at most this many states. Evicted ones live on while they are read. Each takes the space of a whole
+/// database.
+const CACHED_MAX: usize = 4;
+/// A state stays in the cache this long after its last use.
 const UNUSED_MAX: Duration = Duration::from_secs(60);
 
 /// A past state, open for reading.
 #[derive(Debug)]
 pub struct PastState {
     database: Arc<Database>,
-    /// Never locked: the files are open as long as it is there.
+    /// It is never locked. It keeps the files open.
     _owner: Mutex<Owner>,
-    // Last: it goes when the files are closed.
-    _folder: Folder,
-}
-
-/// A folder that goes with this.
-#[derive(Debug)]
-pub(crate) struct Folder(PathBuf);
-
-impl Folder {
-    /// This one, whether or not it is there yet.
-    pub(crate) fn new(path: PathBuf) -> Self {
-        Self(path)
-    }
-
-    pub(crate) fn path(&self) -> &Path {
-        &self.0
-    }
-}
-
-impl Drop for Folder {
-    fn drop(&mut self) {
-        // What is left of it goes at the next start.
-        let _ = std::fs::remove_dir_all(&self.0);
-    }
+    // This field is last, so that the folder is removed after the files are closed.
+    _folder: ScratchFolder,
 }
 
 impl PastState {
-    /// For who reads it.
+    /// Returns the database that has this state.
     pub fn database(&self) -> &Arc<Database> {
         &self.database
     }
@@ -58,38 +38,38 @@ impl PastState {
 
 /// A past state that may be asked for again.
 #[derive(Debug)]
-pub(super) struct Known {
+pub(super) struct CachedState {
     database: DatabaseId,
     position: Position,
     used: Instant,
-    copy: Arc<PastState>,
+    state: Arc<PastState>,
 }
 
 impl Archive {
-    /// The state at a position of a database, to be read. Once begun it is made whether or not the caller waits, so that
-    /// a query which took too long finds it the next time.
+    /// Opens the state at a position for reading. A rebuild continues if the caller gives up, so a query that took too long
+    /// finds the state the next time.
     pub async fn past_state(
         self: &Arc<Self>,
         database: DatabaseId,
         position: Position,
         options: Options,
     ) -> Result<Arc<PastState>, HistoryError> {
-        if let Some(copy) = self.known_copy(database, position) {
-            return Ok(copy);
+        if let Some(state) = self.cached_state(database, position) {
+            return Ok(state);
         }
-        // Not in its turn, which others wait for.
+        // Wait without the permit, which other callers need.
         self.image_written(database).await;
-        let turn = self.turn().await;
-        // Perhaps the turn before was for the same.
-        if let Some(copy) = self.known_copy(database, position) {
-            return Ok(copy);
+        let permit = self.rebuild_permit().await;
+        // The last holder of the permit may have rebuilt the same state.
+        if let Some(state) = self.cached_state(database, position) {
+            return Ok(state);
         }
         let archive = Arc::clone(self);
-        let making = tokio::spawn(async move {
-            let _turn = turn;
-            archive.make_copy(database, position, options).await
+        let rebuilding = tokio::spawn(async move {
+            let _permit = permit;
+            archive.open_past_state(database, position, options).await
         });
-        making.await.map_err(|_| HistoryError::Stopped)?
+        rebuilding.await.map_err(|_| HistoryError::Stopped)?
     }
 
     /// Rebuilds a past state in a file that has no name, and checks its checksum.
@@ -99,7 +79,7 @@ impl Archive {
         position: Position,
     ) -> Result<State, HistoryError> {
         let (scratch, root) = (self.scratch(database), self.root.clone());
-        let permit = self.turn().await;
+        let permit = self.rebuild_permit().await;
         let built = self.read(database, move |history| {
             let _permit = permit;
             disk_space::check(&root, history.state_bytes_max())?;
@@ -121,7 +101,7 @@ impl Archive {
         folder: PathBuf,
         guard: G,
     ) -> Result<Option<G>, HistoryError> {
-        let permit = self.turn().await;
+        let permit = self.rebuild_permit().await;
         let built = self.read(database, move |history| {
             let _permit = permit;
             let stretches = history.stretches();
@@ -135,7 +115,7 @@ impl Archive {
         built.await
     }
 
-    async fn make_copy(
+    async fn open_past_state(
         &self,
         database: DatabaseId,
         position: Position,
@@ -145,67 +125,56 @@ impl Archive {
         let root = self.folder().to_owned();
         let made = self.read(database, move |history| {
             disk_space::check(&root, history.state_bytes_max())?;
-            let folder = Folder(folder);
-            make(&folder.0)?;
-            State::build(history, position, &Prepared::path_in(&folder.0), PAGES)?;
+            let folder = ScratchFolder::new(folder);
+            let made = std::fs::create_dir_all(folder.path());
+            made.map_err(|error| failed("make", folder.path(), error))?;
+            State::build(history, position, &Prepared::path_in(folder.path()), PAGES)?;
             Ok(folder)
         });
         let folder = made.await?;
         let opened = self.on_thread(move || {
-            Prepared::verified(&folder.0, database, position)?.install()?;
-            let Opened { database, owner } = Database::open(&folder.0, database, &options)?;
+            Prepared::verified(folder.path(), database, position)?.install()?;
+            let Opened { database, owner } = Database::open(folder.path(), database, &options)?;
             Ok::<_, HistoryError>(PastState {
                 database,
                 _owner: Mutex::new(owner),
                 _folder: folder,
             })
         });
-        let copy = Arc::new(opened.await??);
-        self.copies().push(Known {
+        let state = Arc::new(opened.await??);
+        self.past_states.lock().push(CachedState {
             database,
             position,
             used: Instant::now(),
-            copy: Arc::clone(&copy),
+            state: Arc::clone(&state),
         });
-        self.drop_copies().await;
-        Ok(copy)
+        self.evict_past_states().await;
+        Ok(state)
     }
 
-    fn copies(&self) -> parking_lot::MutexGuard<'_, Vec<Known>> {
-        self.copies.lock()
-    }
-
-    fn known_copy(&self, database: DatabaseId, position: Position) -> Option<Arc<PastState>> {
-        let mut copies = self.copies();
-        let wanted = |known: &&mut Known| {
-            // A damaged one is made again.
-            (known.database, known.position) == (database, position)
-                && known.copy.database.damage().is_none()
+    fn cached_state(&self, database: DatabaseId, position: Position) -> Option<Arc<PastState>> {
+        let mut past_states = self.past_states.lock();
+        let wanted = |cached: &&mut CachedState| {
+            // A damaged one is rebuilt.
+            (cached.database, cached.position) == (database, position)
+                && cached.state.database.damage().is_none()
         };
-        let known = copies.iter_mut().find(wanted)?;
-        known.used = Instant::now();
-        Some(Arc::clone(&known.copy))
+        let cached = past_states.iter_mut().find(wanted)?;
+        cached.used = Instant::now();
+        Some(Arc::clone(&cached.state))
     }
 
-    /// Lets go of what nobody has used for a while, and of what was used longest ago if there are too many.
-    pub(super) async fn drop_copies(&self) {
+    /// Evicts the states that were not used for a while, and the least recently used ones if there are too many.
+    pub(super) async fn evict_past_states(&self) {
         let dropped: Vec<_> = {
-            let mut copies = self.copies();
-            copies.sort_by_key(|known| std::cmp::Reverse(known.used));
-            let fresh = copies.partition_point(|known| known.used.elapsed() < UNUSED_MAX);
-            copies.drain(fresh.min(COPIES_MAX)..).collect()
+            let mut past_states = self.past_states.lock();
+            past_states.sort_by_key(|cached| std::cmp::Reverse(cached.used));
+            let fresh = past_states.partition_point(|cached| cached.used.elapsed() < UNUSED_MAX);
+            past_states.drain(fresh.min(CACHED_MAX)..).collect()
         };
         if !dropped.is_empty() {
-            // Closing files takes a thread. One that is gone needs none.
+            // Closing files blocks. If the threads have ended, the job is dropped, which closes them too.
             let _ = self.on_thread(move || drop(dropped)).await;
         }
     }
-}
-
-fn make(folder: &Path) -> Result<(), ArchiveError> {
-    std::fs::create_dir_all(folder).map_err(|source| ArchiveError::Io {
-        doing: "make",
-        path: folder.to_owned(),
-        source,
-    })
 }

@@ -9,13 +9,13 @@ use tidemark_net::PeerClient;
 use tidemark_protocol::headers::{INCARNATION, VOTER};
 use tidemark_protocol::{DatabaseId, Incarnation, NodeId};
 
-use super::routes::{HISTORY_PATH, Histories, Listing};
+use super::routes::{HISTORY_PATH, HistoryList, Listing};
 
-/// Time for a member to say which histories it has. Others are asked after it, so this is short.
+/// A member has this long to say which histories it has. It is short, because other members are asked afterwards.
 const FIRST_WAIT: Duration = Duration::from_secs(5);
-/// Time for any other answer.
+/// A member has this long for any other answer.
 const ANSWER_WAIT: Duration = Duration::from_secs(60);
-/// Largest answer: the UUIDs of all databases.
+/// The largest answer lists the UUIDs of all databases.
 const ANSWER_BYTES_MAX: usize = 64 << 20;
 
 /// A member did not give what was asked for.
@@ -44,7 +44,7 @@ impl Peer {
         }
     }
 
-    pub(super) async fn histories(&self) -> Result<Histories, PeerError> {
+    pub(super) async fn histories(&self) -> Result<HistoryList, PeerError> {
         parse(&self.get("", FIRST_WAIT).await?)
     }
 
@@ -52,7 +52,7 @@ impl Peer {
         parse(&self.get(&format!("/{database}"), ANSWER_WAIT).await?)
     }
 
-    /// Some bytes of a file, from an offset on.
+    /// Downloads some bytes of a file, from an offset on.
     pub(super) async fn piece(
         &self,
         database: DatabaseId,

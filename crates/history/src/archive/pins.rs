@@ -1,4 +1,4 @@
-//! States that are not removed, whatever their age: a branch that lacks its content begins with them.
+//! Pins states against retention, whatever their age. A branch that still lacks its content needs its origin.
 
 use std::collections::VecDeque;
 use std::time::Duration;
@@ -11,33 +11,33 @@ use tokio::time::{Instant, timeout};
 
 use crate::Databases;
 
-/// How long a state is spared for a branch that the catalogue does not list yet: longer than a request may take.
-const ASKED_FOR: Duration = Duration::from_secs(600);
-/// Such states at most. Beyond that the oldest request is forgotten, which so many others have overtaken.
-const ASKED_MAX: usize = 65_536;
-/// Longest wait for the catalogue after a start.
+/// A state stays pinned this long for a branch that the catalogue does not list yet. No request takes longer.
+const REQUEST_LIFETIME: Duration = Duration::from_secs(600);
+/// At most this many requests are remembered. Beyond that the oldest is forgotten.
+const REQUESTS_MAX: usize = 65_536;
+/// The longest wait for the catalogue after a start.
 const CATALOGUE_WAIT: Duration = Duration::from_secs(60);
 
-/// See the module.
+/// The states that retention must not remove.
 #[derive(Debug, Default)]
 pub struct RetentionPins {
-    /// For branches that are about to be made, each until when. The oldest first.
-    asked: Mutex<VecDeque<(Origin, Instant)>>,
-    /// The branches that the catalogue lists. `None`: it was not read yet.
+    /// These are the origins of branches that are about to be created, each with its expiry, oldest first.
+    requested: Mutex<VecDeque<(Origin, Instant)>>,
+    /// These are the branches that the catalogue lists. It is `None` until the catalogue was read.
     listed: watch::Sender<Option<Vec<(DatabaseId, Origin)>>>,
 }
 
 impl RetentionPins {
-    /// A branch of this state is about to be made.
+    /// Pins the origin of a branch that is about to be created.
     pub fn request(&self, origin: Origin) {
-        let mut asked = self.asked();
-        if asked.len() == ASKED_MAX {
-            asked.pop_front();
+        let mut requested = self.requested();
+        if requested.len() == REQUESTS_MAX {
+            requested.pop_front();
         }
-        asked.push_back((origin, Instant::now() + ASKED_FOR));
+        requested.push_back((origin, Instant::now() + REQUEST_LIFETIME));
     }
 
-    /// Takes note of the branches in a newer catalogue.
+    /// Sets the branches that the newest catalogue lists. Their origins stay pinned until they have their content.
     pub fn set_branches(&self, branches: Vec<(DatabaseId, Origin)>) {
         self.listed.send_replace(Some(branches));
     }
@@ -49,15 +49,15 @@ impl RetentionPins {
         known.await.is_ok()
     }
 
-    /// The oldest state of a database that is spared now.
+    /// Returns the oldest pinned state of a database.
     pub(super) fn oldest(
         &self,
         database: DatabaseId,
         databases: &dyn Databases,
     ) -> Option<Position> {
-        let (asked, listed) = (self.asked(), self.listed.borrow());
-        let asked = asked.iter().map(|(origin, _)| origin);
-        let asked = asked.filter(|origin| origin.database == database);
+        let (requested, listed) = (self.requested(), self.listed.borrow());
+        let requested = requested.iter().map(|(origin, _)| origin);
+        let requested = requested.filter(|origin| origin.database == database);
         let is_empty = |branch| {
             databases
                 .position(branch)
@@ -66,21 +66,21 @@ impl RetentionPins {
         let listed = listed.iter().flatten();
         let listed =
             listed.filter(|(branch, origin)| origin.database == database && is_empty(*branch));
-        let all = asked.chain(listed.map(|(_, origin)| origin));
+        let all = requested.chain(listed.map(|(_, origin)| origin));
         all.map(|origin| origin.position).min_by(Position::age)
     }
 
-    /// As if the time had passed in which branches were expected.
+    /// Lets all requests expire at once. It is for tests.
     pub fn forget_requests(&self) {
-        self.asked().clear();
+        self.requested().clear();
     }
 
-    /// Those whose time has not passed.
-    fn asked(&self) -> MutexGuard<'_, VecDeque<(Origin, Instant)>> {
-        let mut asked = self.asked.lock();
+    /// Drops the expired requests, and returns the others.
+    fn requested(&self) -> MutexGuard<'_, VecDeque<(Origin, Instant)>> {
+        let mut requested = self.requested.lock();
         let now = Instant::now();
-        let over = asked.partition_point(|(_, until)| *until <= now);
-        asked.drain(..over);
-        asked
+        let over = requested.partition_point(|(_, until)| *until <= now);
+        requested.drain(..over);
+        requested
     }
 }

@@ -1,16 +1,15 @@
-//! Continuous proof: every history is restored again and again, and what comes out is compared with the checksum of its
-//! position.
+//! Regularly restores every history, and compares the result with the checksum of its position.
 //!
-//! 1. The newest state must be the database's own, and is made again out of the files.
-//! 2. So is all else of the window: from each image to the next one, the oldest state on the way; and any one in between.
-//! 3. What was there when the history was proved last must still be there.
+//! 1. The newest state must be the database's own, and is rebuilt from the files.
+//! 2. So is the rest of the retention window: from each image to the next one, and one random state in between.
+//! 3. The files that were there at the last test must still be there.
 //!
-//! One database at a time, the one that waited longest first. The way is that of a restore, but for the file at its end: a
-//! proof takes a part of one core, eight bytes of memory for each page of the database, and no room on the disk. Between
-//! pieces it holds nothing that others wait for.
+//! The task tests one database at a time, first the one that has waited longest. A test reads what a restore reads, but
+//! writes no file. It takes a part of one core, eight bytes of memory for each page, and no disk space. Between slices it
+//! holds no lock.
 //!
-//! Where a proof fails, nothing of that history is removed until it succeeds: file `unproved`. If the newest state was lost,
-//! the history begins anew with an image of the present one. What is damaged leaves the window in the end.
+//! After a failed test the folder has a file `unproved`, and nothing of that history is removed until a test passes. If the
+//! newest state is lost, the history restarts with an image of the present one. The damage leaves the window in the end.
 
 use std::collections::{HashMap, HashSet};
 use std::io::{self, ErrorKind};
@@ -22,43 +21,43 @@ use std::time::Duration;
 use prometheus_client::metrics::counter::Counter;
 use prometheus_client::metrics::gauge::Gauge;
 use prometheus_client::registry::Registry;
-use tidemark_archive::{ArchiveError, Goal, History, Proof};
+use tidemark_archive::{ArchiveError, History, RestoreTest, Target};
 use tidemark_host::timestamp;
 use tidemark_protocol::{DatabaseId, Position, Seq};
 use tokio::time::{Instant, sleep};
 
-use super::files::folders;
-use super::idle::standing;
+use super::files::{folders, remove_if_present};
+use super::idle::written_databases;
 use super::{Archive, HistoryError, PAGES};
 use crate::Databases;
 
-/// File in the folder of a history that cannot be proved. It says why.
-const UNPROVED: &str = "unproved";
-/// A start has enough to do without proofs.
+/// This file is in the folder of a history that failed its test, and says why.
+const FAILED_FILE: &str = "unproved";
+/// The first tests wait this long, because a start has enough to do.
 const FIRST_WAIT: Duration = Duration::from_secs(600);
-/// Time between two proofs of a history, in milliseconds.
+/// The time between two tests of a history, in milliseconds.
 const EVERY_MS: u64 = 6 * 3600 * 1000;
-/// The same for one that failed, or could not be looked at.
+/// The time until the next test after one that failed or was inconclusive, in milliseconds.
 const AGAIN_MS: u64 = 3600 * 1000;
-/// How often it is looked which are due.
+/// The task looks this often for tests that are due.
 const LOOK_EVERY: Duration = Duration::from_secs(60);
-/// Pause between two of them at least.
+/// The shortest pause between two tests.
 const PAUSE: Duration = Duration::from_millis(20);
-/// Pieces that are read before the thread is given back.
+/// One job on a thread reads this many frames or blocks.
 const SLICE: usize = 8;
-/// A pause is so many times as long as the work before it.
+/// A pause is this many times as long as the work before it.
 const REST: u32 = 4;
 
-/// What proofs come to.
+/// The results of the tests.
 #[derive(Debug, Default)]
-pub(super) struct Proofs {
+pub(super) struct RestoreTestMetrics {
     done: Counter,
     failures: Counter,
     unproved: Gauge,
     oldest: Gauge,
 }
 
-impl Proofs {
+impl RestoreTestMetrics {
     pub(super) fn register(&self, registry: &mut Registry) {
         let Self {
             done,
@@ -89,10 +88,10 @@ impl Proofs {
     }
 }
 
-/// A history is not what it should be.
+/// The reason why a history failed its test.
 #[derive(Debug)]
 struct Finding {
-    /// Which state does not come back, and when it was the newest. `None`: that is not known.
+    /// This is the state that cannot be rebuilt, and when it was the newest, if that is known.
     state: Option<(Position, u64)>,
     /// The newest state is lost.
     is_newest: bool,
@@ -100,8 +99,8 @@ struct Finding {
 }
 
 impl Finding {
-    fn of(goal: &Goal, is_newest: bool) -> impl FnOnce(ArchiveError) -> Self + use<> {
-        let state = Some((goal.position(), goal.clock_ms()));
+    fn of(target: &Target, is_newest: bool) -> impl FnOnce(ArchiveError) -> Self + use<> {
+        let state = Some((target.position(), target.clock_ms()));
         move |error| Self {
             state,
             is_newest,
@@ -110,154 +109,166 @@ impl Finding {
     }
 }
 
-/// Why there is no proof.
+/// Why a test did not pass.
 #[derive(Debug)]
-enum Unproved {
-    Found(Finding),
-    /// It could not be looked at.
-    Unknown(HistoryError),
+enum TestError {
+    Failed(Finding),
+    /// The history could not be examined.
+    Inconclusive(HistoryError),
 }
 
-impl From<HistoryError> for Unproved {
+impl From<HistoryError> for TestError {
     fn from(error: HistoryError) -> Self {
-        Self::Unknown(error)
+        Self::Inconclusive(error)
     }
 }
 
-impl From<Finding> for Unproved {
+impl From<Finding> for TestError {
     fn from(finding: Finding) -> Self {
-        // Of what the system refuses, only these say something of the files.
+        // Only a missing file or EIO shows damage. Other errors of the system say nothing about the files.
         let broken = Some(rustix::io::Errno::IO.raw_os_error());
         if let ArchiveError::Io { source, .. } = &finding.error
             && source.kind() != ErrorKind::NotFound
             && source.raw_os_error() != broken
         {
-            return Self::Unknown(finding.error.into());
+            return Self::Inconclusive(finding.error.into());
         }
-        Self::Found(finding)
+        Self::Failed(finding)
     }
 }
 
-/// When a history was proved, or was first there, and when it is its turn again: in milliseconds since 1970.
+/// When a history last passed a test or was first seen, and when its next test is due, in milliseconds since 1970.
 #[derive(Clone, Copy, Debug)]
-struct Turn {
-    proved_ms: u64,
+struct Schedule {
+    passed_ms: u64,
     due_ms: u64,
     failed: bool,
 }
 
 impl Archive {
-    /// Proves every history in turn, for ever.
-    pub(super) async fn prove_regularly(&self, databases: &dyn Databases) {
-        let mut turns = HashMap::new();
-        self.list(databases, &mut turns).await;
+    /// Tests every history when it is due, for ever.
+    pub(super) async fn test_regularly(&self, databases: &dyn Databases) {
+        let mut schedules = HashMap::new();
+        self.refresh_schedules(databases, &mut schedules).await;
         sleep(FIRST_WAIT).await;
         loop {
-            self.list(databases, &mut turns).await;
+            self.refresh_schedules(databases, &mut schedules).await;
             let now_ms = self.now_ms();
-            let mut due: Vec<_> = turns.iter().map(|(id, turn)| (turn.due_ms, *id)).collect();
+            let mut due: Vec<_> = schedules
+                .iter()
+                .map(|(id, schedule)| (schedule.due_ms, *id))
+                .collect();
             due.retain(|(due_ms, _)| *due_ms <= now_ms);
             due.sort_unstable_by_key(|(due_ms, database)| (*due_ms, database.to_bytes()));
             for (_, database) in due {
-                let proved = self.restore_test(databases, database).await;
+                let passed = self.restore_test(databases, database).await;
                 let now_ms = self.now_ms();
-                if let Some(turn) = turns.get_mut(&database) {
-                    *turn = match proved {
-                        Some(true) => Turn {
-                            proved_ms: now_ms,
+                if let Some(schedule) = schedules.get_mut(&database) {
+                    *schedule = match passed {
+                        Some(true) => Schedule {
+                            passed_ms: now_ms,
                             due_ms: now_ms + EVERY_MS,
                             failed: false,
                         },
-                        proved => Turn {
+                        passed => Schedule {
                             due_ms: now_ms + AGAIN_MS,
-                            failed: proved.is_some() || turn.failed,
-                            ..*turn
+                            failed: passed.is_some() || schedule.failed,
+                            ..*schedule
                         },
                     };
                 }
-                self.tell(&turns);
+                self.update_metrics(&schedules);
                 sleep(PAUSE).await;
             }
             sleep(LOOK_EVERY).await;
         }
     }
 
-    /// Takes in new histories, and lets go of those that are gone.
-    async fn list(&self, databases: &dyn Databases, turns: &mut HashMap<DatabaseId, Turn>) {
+    /// Schedules new histories, and forgets those that were removed.
+    async fn refresh_schedules(
+        &self,
+        databases: &dyn Databases,
+        schedules: &mut HashMap<DatabaseId, Schedule>,
+    ) {
         let root = self.root.clone();
-        let known: HashSet<_> = turns.keys().copied().collect();
-        // Those too whose whole folder is lost.
-        let standing = if self.common.reach().is_whole {
-            standing(databases)
+        let known: HashSet<_> = schedules.keys().copied().collect();
+        // A database whose whole folder is lost must be tested too.
+        let written_databases = if self.shared.coverage.lock().is_whole {
+            written_databases(databases)
         } else {
             Vec::new()
         };
         let found = self.on_thread(move || {
-            let standing = standing.into_iter().map(|(database, _)| database);
-            let all = folders(&root)?.into_iter().chain(standing);
-            let failed = |id: &DatabaseId| is_unproved(&root.join(id.to_string()));
+            let written_databases = written_databases.into_iter().map(|(database, _)| database);
+            let all = folders(&root)?.into_iter().chain(written_databases);
+            let failed = |id: &DatabaseId| has_failed_test(&root.join(id.to_string()));
             let found = all.map(|id| Ok((id, !known.contains(&id) && failed(&id)?)));
             found.collect::<io::Result<HashMap<_, _>>>()
         });
         match found.await {
             Ok(Ok(found)) => {
                 let now_ms = self.now_ms();
-                turns.retain(|database, _| found.contains_key(database));
+                schedules.retain(|database, _| found.contains_key(database));
                 for (database, failed) in found {
-                    turns.entry(database).or_insert(Turn {
-                        proved_ms: now_ms,
+                    schedules.entry(database).or_insert(Schedule {
+                        passed_ms: now_ms,
                         due_ms: now_ms,
                         failed,
                     });
                 }
             }
             Ok(Err(error)) => tracing::warn!(%error, "cannot look through the history"),
-            // The node ends.
+            // The node is stopping.
             Err(_) => {}
         }
-        self.tell(turns);
+        self.update_metrics(schedules);
     }
 
-    fn tell(&self, turns: &HashMap<DatabaseId, Turn>) {
-        let oldest_ms = turns.values().map(|turn| turn.proved_ms).min();
+    fn update_metrics(&self, schedules: &HashMap<DatabaseId, Schedule>) {
+        let oldest_ms = schedules.values().map(|schedule| schedule.passed_ms).min();
         let oldest_ms = oldest_ms.unwrap_or_else(|| self.now_ms());
         let seconds = i64::try_from(oldest_ms / 1000).unwrap_or(i64::MAX);
-        self.proofs.oldest.set(seconds);
-        let failed = turns.values().filter(|turn| turn.failed).count();
-        self.proofs
+        self.tests.oldest.set(seconds);
+        let failed = schedules
+            .values()
+            .filter(|schedule| schedule.failed)
+            .count();
+        self.tests
             .unproved
             .set(i64::try_from(failed).unwrap_or(i64::MAX));
     }
 
-    /// Whether the history of a database is what it says. `None`: nobody knows.
+    /// Tests the history of a database, and returns whether it passed. `None` means that the test was inconclusive.
     pub async fn restore_test(
         &self,
         databases: &dyn Databases,
         database: DatabaseId,
     ) -> Option<bool> {
-        let removals = self.common.removals.load(Ordering::Acquire);
+        let removals = self.removals();
         let directory = self.directory(database);
-        let noted = match self.look_at(databases, database).await {
+        let noted = match self.check(databases, database).await {
             Ok(()) => {
-                self.proofs.done.inc();
-                let noted = self.on_thread(move || note(&directory, None)).await;
+                self.tests.done.inc();
+                let noted = self.on_thread(move || note_result(&directory, None)).await;
                 noted.map(|noted| noted.map(|()| true))
             }
-            // What was looked for may have been removed since.
-            Err(_) if self.common.removals.load(Ordering::Acquire) != removals => return None,
-            Err(Unproved::Unknown(error)) => {
+            // A sweep may have removed the files during the test.
+            Err(_) if self.removals() != removals => return None,
+            Err(TestError::Inconclusive(error)) => {
                 tracing::warn!(%database, %error, "the history of a database cannot be proved now");
                 return None;
             }
-            Err(Unproved::Found(finding)) => {
-                self.proofs.failures.inc();
-                tell_of(database, &finding);
+            Err(TestError::Failed(finding)) => {
+                self.tests.failures.inc();
+                log_failure(database, &finding);
                 let why = finding.error.to_string();
-                let noted = self.on_thread(move || note(&directory, Some(&why))).await;
+                let noted = self
+                    .on_thread(move || note_result(&directory, Some(&why)))
+                    .await;
                 if let Some((at, _)) = finding.state
                     && finding.is_newest
                     && databases.has(database)
-                    && let Err(error) = self.begin_anew(database, at).await
+                    && let Err(error) = self.restart(database, at).await
                 {
                     tracing::warn!(%database, %error, "the history of a database cannot begin anew");
                 }
@@ -265,38 +276,38 @@ impl Archive {
             }
         };
         match noted {
-            Ok(Ok(proved)) => Some(proved),
+            Ok(Ok(passed)) => Some(passed),
             Ok(Err(error)) => {
                 tracing::warn!(%database, %error, "cannot note whether a history was proved");
                 None
             }
-            // The node ends.
+            // The node is stopping.
             Err(_) => None,
         }
     }
 
-    async fn look_at(
+    async fn check(
         &self,
         databases: &dyn Databases,
         database: DatabaseId,
-    ) -> Result<(), Unproved> {
-        let removals = self.common.removals.load(Ordering::Acquire);
-        let gaps = self.common.gaps.load(Ordering::Acquire);
-        let is_whole = self.common.reach().is_whole && !self.common.paused.load(Ordering::Acquire);
-        // Whatever a database holds was handed over before.
+    ) -> Result<(), TestError> {
+        let removals = self.removals();
+        let gaps = self.shared.gaps.load(Ordering::Acquire);
+        let is_whole =
+            self.shared.coverage.lock().is_whole && !self.shared.paused.load(Ordering::Acquire);
+        // Every applied transaction was recorded before, so the history that is read next has this state.
         let present = databases.position(database);
         let present = present.filter(|present| is_whole && present.seq != Seq::ZERO);
         let history = self.read(database, |history| Ok(Arc::new(history.clone())));
         let history = history.await?;
-        let kept_ms = u64::try_from(self.kept_for.as_millis()).unwrap_or(u64::MAX);
-        let horizon_ms = self.now_ms().saturating_sub(kept_ms);
+        let horizon_ms = self.horizon_ms();
         if let Some(present) = present
             && let Err(error) = history.check_newest(present)
-            && self.common.gaps.load(Ordering::Acquire) == gaps
+            && self.shared.gaps.load(Ordering::Acquire) == gaps
         {
             let state = Some((present, self.now_ms()));
             let is_newest = true;
-            return Err(Unproved::from(Finding {
+            return Err(TestError::from(Finding {
                 state,
                 is_newest,
                 error,
@@ -307,54 +318,59 @@ impl Archive {
             is_newest: false,
             error,
         };
-        let goals = history.goals(horizon_ms);
-        for (index, goal) in goals.iter().enumerate() {
-            let made = self.make_again(Arc::clone(&history), goal.clone());
-            made.await?.map_err(Finding::of(goal, index == 0))?;
+        let targets = history.targets(horizon_ms);
+        for (index, target) in targets.iter().enumerate() {
+            let made = self.test_restore(Arc::clone(&history), target.clone());
+            made.await?.map_err(Finding::of(target, index == 0))?;
         }
         let number = self.environment.random.bytes16();
         let number = number
             .iter()
             .fold(0, |sum, byte| sum << 8 | u64::from(*byte));
         let picked = Arc::clone(&history);
-        let any = self.piece(move || picked.any_goal(&goals, number)).await?;
-        if let Some(goal) = any.map_err(unknown)? {
-            let made = self.make_again(Arc::clone(&history), goal.clone());
-            made.await?.map_err(Finding::of(&goal, false))?;
+        let any = self
+            .on_thread_reading(move || picked.random_target(&targets, number))
+            .await?;
+        if let Some(target) = any.map_err(unknown)? {
+            let made = self.test_restore(Arc::clone(&history), target.clone());
+            made.await?.map_err(Finding::of(&target, false))?;
         }
-        let common = Arc::clone(&self.common);
-        let noted = self.piece(move || {
+        let shared = Arc::clone(&self.shared);
+        let noted = self.on_thread_reading(move || {
             history.check_files(horizon_ms)?;
-            if common.removals.load(Ordering::Acquire) == removals {
-                history.note_proved()?;
+            if shared.removals.load(Ordering::Acquire) == removals {
+                history.mark_tested()?;
             }
             Ok::<_, ArchiveError>(())
         });
         Ok(noted.await?.map_err(unknown)?)
     }
 
-    /// Makes a state again, piece by piece.
-    pub(crate) async fn make_again(
+    /// Rebuilds a state in slices, without writing it, and compares its checksum.
+    pub(crate) async fn test_restore(
         &self,
         history: Arc<History>,
-        goal: Goal,
+        target: Target,
     ) -> Result<Result<(), ArchiveError>, HistoryError> {
-        let mut proof = match self.piece(|| Proof::begin(history, goal, PAGES)).await? {
-            Ok(proof) => proof,
+        let mut test = match self
+            .on_thread_reading(|| RestoreTest::begin(history, target, PAGES))
+            .await?
+        {
+            Ok(test) => test,
             Err(error) => return Ok(Err(error)),
         };
         loop {
             let begun = Instant::now();
-            let read = self.piece(move || {
+            let read = self.on_thread_reading(move || {
                 for _ in 0..SLICE {
-                    if !proof.go_on()? {
+                    if !test.advance()? {
                         return Ok(None);
                     }
                 }
-                Ok::<_, ArchiveError>(Some(proof))
+                Ok::<_, ArchiveError>(Some(test))
             });
-            proof = match read.await? {
-                Ok(Some(proof)) => proof,
+            test = match read.await? {
+                Ok(Some(test)) => test,
                 Ok(None) => return Ok(Ok(())),
                 Err(error) => return Ok(Err(error)),
             };
@@ -362,8 +378,8 @@ impl Archive {
         }
     }
 
-    /// Reads files that stay meanwhile.
-    pub(super) async fn piece<T: Send + 'static>(
+    /// Runs a job that reads files. No sweep removes any meanwhile.
+    pub(super) async fn on_thread_reading<T: Send + 'static>(
         &self,
         read: impl FnOnce() -> T + Send + 'static,
     ) -> Result<T, HistoryError> {
@@ -376,7 +392,7 @@ impl Archive {
     }
 }
 
-fn tell_of(database: DatabaseId, finding: &Finding) {
+fn log_failure(database: DatabaseId, finding: &Finding) {
     let Finding { state, error, .. } = finding;
     let moment = state.map(|(_, clock_ms)| timestamp(clock_ms));
     let expected = state.map(|(position, _)| tracing::field::display(position.checksum));
@@ -391,22 +407,19 @@ fn tell_of(database: DatabaseId, finding: &Finding) {
     );
 }
 
-/// Whether the history in this folder failed its last proof.
-pub(super) fn is_unproved(directory: &Path) -> io::Result<bool> {
-    directory.join(UNPROVED).try_exists()
+/// Whether the history in this folder failed its last test.
+pub(super) fn has_failed_test(directory: &Path) -> io::Result<bool> {
+    directory.join(FAILED_FILE).try_exists()
 }
 
-/// Notes what the last proof said.
-fn note(directory: &Path, why_not: Option<&str>) -> io::Result<()> {
-    let path = directory.join(UNPROVED);
+/// Records the result of the last test.
+fn note_result(directory: &Path, why_not: Option<&str>) -> io::Result<()> {
+    let path = directory.join(FAILED_FILE);
     match why_not {
         Some(why) => {
             std::fs::create_dir_all(directory)?;
             tidemark_host::replace_file(&path, format!("{why}\n").as_bytes())
         }
-        None => match std::fs::remove_file(&path) {
-            Err(error) if error.kind() == ErrorKind::NotFound => Ok(()),
-            removed => removed,
-        },
+        None => remove_if_present(&path),
     }
 }

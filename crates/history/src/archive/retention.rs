@@ -1,7 +1,8 @@
-//! What is older than is asked for goes, an hour late at most; nothing of a history that failed its last proof
-//! ([`super::restore_test`]), and no state that a branch needs ([`super::pins`]). Databases that were deleted keep their history for as
-//! long as others. Where the disk gets full, the time for which history is kept is halved until there is room: it may
-//! take what nobody else needs, and no more.
+//! Removes history that is older than the retention period, at most an hour late.
+//!
+//! A sweep removes nothing of a history that failed its last test ([`super::restore_test`]), and no state that a branch
+//! needs ([`super::pins`]). Deleted databases keep their history as long as others. When the disk gets full, the sweep
+//! halves the period until there is space: the history may only take what the log and the databases do not need.
 
 use std::io;
 use std::path::Path;
@@ -9,37 +10,38 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
-use tidemark_archive::{ArchiveError, History, sync_directory};
+use tidemark_archive::History;
+use tidemark_host::rename_durably;
 use tidemark_protocol::{DatabaseId, Position};
 use tokio::time::{MissedTickBehavior, interval};
 
-use super::files::folders;
-use super::restore_test::is_unproved;
-use super::{Archive, Folder, HistoryError, PAGES, disk_space};
+use super::files::{failed, folders, remove_if_present};
+use super::restore_test::has_failed_test;
+use super::{Archive, HistoryError, PAGES, ScratchFolder, disk_space};
 use crate::Databases;
 
-/// File in the folder of a deleted database that says since when it is known to be deleted.
+/// This file is in the folder of a deleted database, and says when the voter noticed the deletion.
 const DELETED: &str = "deleted";
-/// How often it is looked whether the disk gets full.
+/// The task checks this often whether the disk gets full.
 const LOOK_EVERY: Duration = Duration::from_secs(600);
-/// Looks between two sweeps: an hour.
+/// A sweep follows every sixth check, so once an hour.
 const LOOKS_PER_SWEEP: u64 = 6;
-/// The least time for which history is kept, however full the disk is.
+/// History is kept at least this long, however full the disk is.
 const KEPT_MIN: Duration = Duration::from_secs(3600);
 
 impl Archive {
-    /// Removes what is too old, and begins what has not begun, for ever.
-    pub(super) async fn look_after(&self, databases: &dyn Databases) {
+    /// Removes what is too old, and records idle databases, for ever.
+    pub(super) async fn maintain(&self, databases: &dyn Databases) {
         let mut tick = interval(LOOK_EVERY);
         tick.set_missed_tick_behavior(MissedTickBehavior::Delay);
         for look in 0_u64.. {
             tick.tick().await;
-            // Not at once: a start has enough to do.
+            // The first sweep waits for the second check, because a start has enough to do.
             if look % LOOKS_PER_SWEEP == 1 || self.is_scarce().await {
                 self.sweep(databases).await;
             }
             if look > 0 {
-                self.begin_all(databases).await;
+                self.record_idle_databases(databases).await;
             }
         }
     }
@@ -51,7 +53,7 @@ impl Archive {
     }
 
     async fn sweep(&self, databases: &dyn Databases) {
-        let mut kept_for = self.kept_for;
+        let mut kept_for = self.retention;
         self.sweep_older(databases, kept_for).await;
         while kept_for > KEPT_MIN && self.is_scarce().await {
             kept_for = (kept_for / 2).max(KEPT_MIN);
@@ -60,7 +62,7 @@ impl Archive {
         }
     }
 
-    /// Looks at all databases, one after the other.
+    /// Removes what is older than `kept_for` from all histories, one after the other.
     pub async fn sweep_older(&self, databases: &dyn Databases, kept_for: Duration) {
         if !self.pins.are_known().await {
             return;
@@ -78,8 +80,8 @@ impl Archive {
         for database in folders {
             let is_listed = databases.has(database);
             if !is_listed {
-                // One that is gone has said so.
-                let _ = self.ask(move |keeper| keeper.close(database)).await;
+                // A writer that panicked has logged that.
+                let _ = self.ask(move |writer| writer.close(database)).await;
             }
             let swept = self
                 .sweep_one(databases, database, is_listed, kept_for)
@@ -99,24 +101,24 @@ impl Archive {
     ) -> Result<(), HistoryError> {
         let directory = self.directory(database);
         let scratch = self.scratch(database);
-        let kept_ms = u64::try_from(kept_for.as_millis()).unwrap_or(u64::MAX);
+        let retention_ms = u64::try_from(kept_for.as_millis()).unwrap_or(u64::MAX);
         let now_ms = self.now_ms();
-        // Who reads files wants them to stay.
+        // Files must stay while they are read.
         let alone = Arc::clone(&self.reading).write_owned().await;
-        // Under the lock: a request for a branch asks first, and reads afterwards.
-        let spared = self.pins.oldest(database, databases);
-        let common = Arc::clone(&self.common);
+        // Read the pins under the lock: a request for a branch pins first, and reads afterwards.
+        let pinned = self.pins.oldest(database, databases);
+        let shared = Arc::clone(&self.shared);
         let swept = self.on_thread(move || {
-            // Declared first: it is removed when the lock is released, or else at the next start.
-            let scratch = Folder::new(scratch);
+            // It is declared first, so it is removed after the lock is released, or else at the next start.
+            let scratch = ScratchFolder::new(scratch);
             let _alone = alone;
             let moment = Moment {
                 now_ms,
-                horizon_ms: now_ms.saturating_sub(kept_ms),
+                horizon_ms: now_ms.saturating_sub(retention_ms),
             };
-            let swept = sweep_folder(&directory, scratch.path(), is_listed, spared, moment);
+            let swept = sweep_folder(&directory, scratch.path(), is_listed, pinned, moment);
             if !matches!(swept, Ok(None)) || !directory.exists() {
-                common.removals.fetch_add(1, Ordering::AcqRel);
+                shared.removals.fetch_add(1, Ordering::AcqRel);
             }
             swept
         });
@@ -130,42 +132,38 @@ impl Archive {
 #[derive(Clone, Copy)]
 struct Moment {
     now_ms: u64,
-    /// What is older than this can go.
+    /// States older than this may be removed.
     horizon_ms: u64,
 }
 
-/// Where the history of the folder begins from now on, if that moved. A folder that has to go altogether is moved to `scratch`.
+/// Prunes one history, and returns its new first position if that changed. A folder that has expired as a whole is moved to
+/// `scratch`.
 fn sweep_folder(
     directory: &Path,
     scratch: &Path,
     is_listed: bool,
-    spared: Option<Position>,
+    pinned: Option<Position>,
     Moment { now_ms, horizon_ms }: Moment,
 ) -> Result<Option<Position>, HistoryError> {
-    let io = |source| ArchiveError::Io {
-        doing: "look after",
-        path: directory.to_owned(),
-        source,
-    };
+    let io = |source| failed("look after", directory, source);
     if is_listed {
-        remove(&directory.join(DELETED)).map_err(io)?;
-    } else if deleted_ms(directory, now_ms).map_err(io)? <= horizon_ms && spared.is_none() {
-        // In one step: a part of the files would pass for the whole history of a database that ended earlier.
-        std::fs::rename(directory, scratch).map_err(io)?;
-        directory.parent().map(sync_directory).transpose()?;
+        remove_if_present(&directory.join(DELETED)).map_err(io)?;
+    } else if deleted_ms(directory, now_ms).map_err(io)? <= horizon_ms && pinned.is_none() {
+        // Move it atomically: a part of the files would pass for the whole history of a database that ended earlier.
+        rename_durably(directory, scratch).map_err(io)?;
         return Ok(None);
     }
-    if is_unproved(directory).map_err(io)? || !History::is_due(directory, horizon_ms)? {
+    if has_failed_test(directory).map_err(io)? || !History::is_due(directory, horizon_ms)? {
         return Ok(None);
     }
     let history = History::open(directory)?;
-    let horizon_ms = spared.map_or(horizon_ms, |at| history.sparing(at, horizon_ms));
-    // The state at which the rest begins is made again, and then its image.
+    let horizon_ms = pinned.map_or(horizon_ms, |at| history.horizon_keeping(at, horizon_ms));
+    // Pruning rebuilds the new first state, and then writes its image.
     disk_space::check(directory, 2 * history.state_bytes_max())?;
-    Ok(history.forget_before(horizon_ms, scratch, PAGES)?)
+    Ok(history.prune_before(horizon_ms, scratch, PAGES)?)
 }
 
-/// Since when it is known that the database is deleted, which may be now.
+/// Returns when the voter noticed that the database is deleted. If it had not yet, this notes the present time.
 fn deleted_ms(directory: &Path, now_ms: u64) -> io::Result<u64> {
     let noted = noted_deleted(directory)?;
     if noted.is_none() {
@@ -178,7 +176,7 @@ fn deleted_ms(directory: &Path, now_ms: u64) -> io::Result<u64> {
 pub(super) fn noted_deleted(directory: &Path) -> io::Result<Option<u64>> {
     match std::fs::read_to_string(directory.join(DELETED)) {
         Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(None),
-        // A kill may have left it empty. Then the history stays longer, and not for ever.
+        // A kill may have left the file empty. It is then written again, so the history stays longer, but not for ever.
         text => Ok(text?.trim().parse().ok()),
     }
 }
@@ -192,20 +190,13 @@ pub(super) fn note_deleted(directory: &Path, deleted_ms: u64) -> io::Result<()> 
     tidemark_host::replace_file(&directory.join(DELETED), deleted_ms.to_string().as_bytes())
 }
 
-fn remove(path: &Path) -> io::Result<()> {
-    match std::fs::remove_file(path) {
-        Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(()),
-        removed => removed,
-    }
-}
-
 #[cfg(test)]
 mod tests {
     #![allow(clippy::unwrap_used)]
 
     use super::*;
 
-    /// What is at stake: a database that was deleted by mistake is in its history alone.
+    /// At stake: the history is all that is left of a database that was deleted by mistake.
     #[test]
     fn folder_of_a_deleted_database_stays_for_as_long_as_others_keep_theirs() {
         let home = tempfile::tempdir().unwrap();
@@ -228,7 +219,8 @@ mod tests {
         assert!(!sweep(false, 1400));
     }
 
-    /// What is at stake: a kill leaves a history that never goes, or a part of one, from which an undeletion brings an older state.
+    /// At stake: a kill leaves a history that never expires, or a part of one, from which an undeletion brings an older
+    /// state.
     #[test]
     fn folder_of_a_deleted_database_goes_in_one_step_though_a_kill_left_its_marker_empty() {
         let home = tempfile::tempdir().unwrap();

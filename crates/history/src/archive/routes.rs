@@ -2,7 +2,7 @@
 //!
 //! | `GET /tidemark/v1/cell/history` + | answer |
 //! |---|---|
-//! | nothing | [`Histories`], as JSON |
+//! | nothing | [`HistoryList`], as JSON |
 //! | `/UUID` | [`Listing`], as JSON |
 //! | `/UUID/FILE/FROM` | the bytes of a file from that offset, [`PIECE_BYTES_MAX`] at most |
 
@@ -15,7 +15,7 @@ use axum::http::{HeaderMap, StatusCode};
 use axum::response::{IntoResponse, Response};
 use axum::routing::get;
 use serde::{Deserialize, Serialize};
-use tidemark_archive::{History, Part};
+use tidemark_archive::{FileInfo, History};
 use tidemark_protocol::{DatabaseId, Position, with_causes};
 
 use super::files::failed;
@@ -28,7 +28,7 @@ pub(super) const PIECE_BYTES_MAX: u64 = 4 << 20;
 
 /// The histories that a voter has.
 #[derive(Debug, Default, Serialize, Deserialize)]
-pub(super) struct Histories {
+pub(super) struct HistoryList {
     pub(super) databases: Vec<DatabaseId>,
     /// The voter is fetching history itself, so it may soon have more.
     pub(super) fetching: bool,
@@ -42,7 +42,7 @@ pub(super) struct Listing {
     pub(super) deleted_ms: Option<u64>,
 }
 
-/// A [`Part`] as it is sent.
+/// A [`FileInfo`] as it is sent.
 #[derive(Debug, Serialize, Deserialize)]
 struct Listed {
     first: Position,
@@ -51,9 +51,9 @@ struct Listed {
 }
 
 impl Listing {
-    pub(super) fn parts(&self) -> impl Iterator<Item = Part> {
+    pub(super) fn file_infos(&self) -> impl Iterator<Item = FileInfo> {
         let files = self.files.iter();
-        files.map(|&Listed { first, last, bytes }| Part { first, last, bytes })
+        files.map(|&Listed { first, last, bytes }| FileInfo { first, last, bytes })
     }
 }
 
@@ -79,9 +79,9 @@ pub fn routes<S>(archive: Option<Arc<Archive>>, refuse: Box<Refuse>) -> Router<S
 async fn histories(State(server): State<Arc<Server>>, headers: HeaderMap) -> Response {
     let histories = async {
         let Some(archive) = &server.archive else {
-            return Ok(Some(json(&Histories::default())));
+            return Ok(Some(json(&HistoryList::default())));
         };
-        Ok(Some(json(&Histories {
+        Ok(Some(json(&HistoryList {
             fetching: archive.is_fetching(),
             databases: archive.histories().await?,
         })))
@@ -97,8 +97,8 @@ async fn listing(
     let list = |history: &History| {
         let directory = history.directory();
         let deleted = noted_deleted(directory).map_err(|error| failed("read", directory, error));
-        let files = history.parts()?.into_iter();
-        let files = files.map(|Part { first, last, bytes }| Listed { first, last, bytes });
+        let files = history.file_infos()?.into_iter();
+        let files = files.map(|FileInfo { first, last, bytes }| Listed { first, last, bytes });
         Ok(json(&Listing {
             files: files.collect(),
             deleted_ms: deleted?,
@@ -120,7 +120,7 @@ async fn piece(
 ) -> Response {
     let piece = async {
         match &server.archive {
-            Some(archive) if Part::is_name(&file) => {
+            Some(archive) if FileInfo::is_name(&file) => {
                 archive.read_piece(database, &file, from).await.map(Some)
             }
             Some(_) | None => Ok(None),

@@ -11,28 +11,28 @@ use tidemark_protocol::Incarnation;
 use super::{FOLDER, history_is_whole};
 use crate::test_voter::{TABLE, Voter, open_archive};
 
-/// What is at stake: when all nodes are lost, a database that nobody wrote to lately is in its image alone.
+/// At stake: when all nodes are lost, an image is all that is left of an idle database.
 #[tokio::test(flavor = "multi_thread")]
-async fn database_that_nobody_writes_to_is_in_the_history_as_well() {
+async fn idle_database_is_in_the_history_as_well() {
     let home = tempfile::tempdir().unwrap();
     let folder = home.path().join(FOLDER);
     let voter = Voter::start(home.path()).await;
     let orders = voter.create(None).await;
-    let (id, stood) = (orders.id(), voter.write(&orders, TABLE).await);
+    let (id, position) = (orders.id(), voter.write(&orders, TABLE).await);
     voter.archive.sync(Some(3)).await;
-    // A directory of a version that kept no history has none.
+    // A version without history left no such folder.
     std::fs::remove_dir_all(&folder).unwrap();
     let archive = open_archive(home.path(), Some(3));
     assert!(!history_is_whole(&folder).unwrap());
-    archive.begin_all(&*voter).await;
+    archive.record_idle_databases(&*voter).await;
     assert!(history_is_whole(&folder).unwrap());
     let newest = archive.read(id, |history| Ok(history.stretches().last().copied()));
-    assert_eq!(newest.await.unwrap().unwrap().restorable, Some(stood));
+    assert_eq!(newest.await.unwrap().unwrap().restorable, Some(position));
 }
 
 /// At stake: a state that takes longer to make than a query may wait could never be read.
 #[tokio::test(flavor = "multi_thread")]
-async fn past_state_is_made_once_although_its_first_reader_gave_up() {
+async fn past_state_is_rebuilt_once_although_its_first_reader_gave_up() {
     let home = tempfile::tempdir().unwrap();
     let voter = Voter::start(home.path()).await;
     let orders = voter.create(None).await;

@@ -1,5 +1,5 @@
-//! Who writes the history: one for all databases. It knows the end of each history that it wrote to, and holds no file
-//! open.
+//! Writes the recorded transactions of all databases. The writer knows the end of each history that it wrote to, and holds
+//! no file open.
 
 use std::collections::{HashMap, HashSet};
 use std::io;
@@ -12,226 +12,197 @@ use tidemark_protocol::env::Clock;
 use tidemark_protocol::{DatabaseId, Transaction};
 
 use super::files::failed;
-use super::{Common, disk_space};
+use super::{Shared, disk_space};
 
-/// Bytes of one database that wait in memory, at most: they are packed together.
+/// At most this many bytes of one database wait in memory. They are compressed together.
 const DATABASE_BYTES_MAX: usize = 8 << 20;
-/// Transactions of it, at most.
+/// At most this many transactions of one database wait.
 const DATABASE_COUNT_MAX: usize = 16_384;
-/// Bytes of all databases that wait, at most.
+/// At most this many bytes of all databases wait.
 const WAITING_BYTES_MAX: usize = 32 << 20;
-/// A segment is followed by another at this size, or after this time: what is removed later is removed by segment.
+/// A new segment begins at this size or age, because retention removes whole segments.
 const SEGMENT_BYTES_MAX: u64 = 64 << 20;
 const SEGMENT_MS_MAX: u64 = 24 * 3600 * 1000;
-/// Files that are synced one by one. More are synced with all else on their disk, which holds up the log meanwhile.
+/// Up to this many files are synced one by one. For more, the writer syncs the whole file system, which holds up the log.
 const SYNCED_ALONE_MAX: usize = 256;
 
-/// The history of one database, and what is to be written to it.
+/// The end of one history, and the transactions that wait to be written there.
 #[derive(Debug)]
-struct Kept {
+struct Tail {
     end: Appender,
     waiting: Vec<Transaction>,
     bytes: usize,
 }
 
-/// What has waited long enough.
-#[derive(Clone, Copy, Debug)]
-enum Due {
-    Database(DatabaseId),
-    All,
-}
-
-/// Who writes the history. Lives in a strand.
-#[derive(Debug)]
-pub(super) struct Keeper {
+/// The writer of all histories. It runs in a strand.
+pub(super) struct Writer {
     root: PathBuf,
-    clock: ClockHandle,
-    common: Arc<Common>,
-    kept: HashMap<DatabaseId, Kept, foldhash::fast::FixedState>,
+    clock: Arc<dyn Clock>,
+    shared: Arc<Shared>,
+    tails: HashMap<DatabaseId, Tail, foldhash::fast::FixedState>,
     waiting_bytes: usize,
-    due: Option<Due>,
-    /// Written since the last sync.
+
+    /// These files were written since the last sync.
     unsynced: HashSet<PathBuf>,
 }
 
-struct ClockHandle(Arc<dyn Clock>);
-
-impl std::fmt::Debug for ClockHandle {
-    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.write_str("Clock")
-    }
-}
-
-impl Keeper {
-    pub(super) fn new(root: PathBuf, clock: Arc<dyn Clock>, common: Arc<Common>) -> Self {
+impl Writer {
+    pub(super) fn new(root: PathBuf, clock: Arc<dyn Clock>, shared: Arc<Shared>) -> Self {
         Self {
             root,
-            clock: ClockHandle(clock),
-            common,
-            kept: HashMap::default(),
+            clock,
+            shared,
+            tails: HashMap::default(),
             waiting_bytes: 0,
-            due: None,
+
             unsynced: HashSet::new(),
         }
     }
 
-    /// Transactions of this database go on from here.
-    pub(super) fn adopt(&mut self, database: DatabaseId, end: Appender) {
+    /// Continues the history of a database at `end`.
+    pub(super) fn continue_at(&mut self, database: DatabaseId, end: Appender) {
         self.unsynced.insert(end.path().to_owned());
-        let kept = Kept {
+        let tail = Tail {
             end,
             waiting: Vec::new(),
             bytes: 0,
         };
-        if let Some(old) = self.kept.insert(database, kept) {
-            // Its image could not be written: nothing leads there.
+        if let Some(old) = self.tails.insert(database, tail) {
+            // The image of the old tail failed, so its transactions build on nothing.
             self.waiting_bytes -= old.bytes;
-            self.freed(old.bytes);
+            self.release(old.bytes);
         }
     }
 
-    /// Takes a transaction of a database that was adopted. Writes only what was due before, or ends at a gap.
-    pub(super) fn keep(&mut self, transaction: Transaction) {
-        self.write_due();
+    /// Takes a transaction of a database that has a tail. It writes when enough waits, or before a gap.
+    pub(super) fn push(&mut self, transaction: Transaction) {
         let header = *transaction.header();
         let database = header.database;
         let bytes = transaction.memory_bytes();
-        let Some(kept) = self.kept.get_mut(&database) else {
-            // A gap began after it was handed over.
-            self.freed(bytes);
+        let Some(tail) = self.tails.get_mut(&database) else {
+            // A gap began after the transaction was queued.
+            self.release(bytes);
             return;
         };
-        let last = kept.waiting.last();
-        let last = last.map_or(kept.end.last(), |last| last.header().next);
+        let last = tail.waiting.last();
+        let last = last.map_or(tail.end.last(), |last| last.header().next);
         if last.reached(&header.next) {
-            // The log repeats it.
-            self.freed(bytes);
+            // The log replays a transaction that the history has.
+            self.release(bytes);
             return;
         }
         if last != header.base {
             tracing::warn!(%database, %last, base = %header.base, "a gap in the history of a database");
             return self.skip(&transaction);
         }
-        // One that is kept in a file takes disk as long as it waits, and fills a block.
+        // A transaction that was spilled to a file takes disk space while it waits, and fills a block by itself.
         let is_large = transaction.encoded().len() >= DATABASE_BYTES_MAX;
-        kept.waiting.push(transaction);
-        kept.bytes += bytes;
+        tail.waiting.push(transaction);
+        tail.bytes += bytes;
         self.waiting_bytes += bytes;
-        let is_full = kept.bytes >= DATABASE_BYTES_MAX || kept.waiting.len() >= DATABASE_COUNT_MAX;
+        let is_full = tail.bytes >= DATABASE_BYTES_MAX || tail.waiting.len() >= DATABASE_COUNT_MAX;
         if is_large || is_full {
-            self.due = Some(Due::Database(database));
+            self.write(database);
         } else if self.waiting_bytes >= WAITING_BYTES_MAX {
-            self.due = Some(Due::All);
+            self.write_all();
         }
     }
 
-    /// Whether so much waits that [`Keeper::write_due`] is to be called.
-    pub(super) fn is_due(&self) -> bool {
-        self.due.is_some()
-    }
-
-    pub(super) fn write_due(&mut self) {
-        match self.due.take() {
-            Some(Due::Database(database)) => self.write(database),
-            Some(Due::All) => self.write_all(),
-            None => {}
-        }
-    }
-
-    /// A transaction is not kept: what was before it is, and what comes after begins anew.
+    /// Drops a transaction. Those before it are written, and the next one restarts the history.
     pub(super) fn skip(&mut self, transaction: &Transaction) {
-        self.freed(transaction.memory_bytes());
-        self.break_off(transaction.header().database);
+        self.release(transaction.memory_bytes());
+        self.interrupt(transaction.header().database);
     }
 
-    /// What comes next of a database begins anew.
-    pub(super) fn break_off(&mut self, database: DatabaseId) {
+    /// Writes what waits. The next transaction of the database restarts its history.
+    pub(super) fn interrupt(&mut self, database: DatabaseId) {
         self.write(database);
-        self.let_go(database);
+        self.abandon(database);
     }
 
-    fn let_go(&mut self, database: DatabaseId) {
-        if let Some(kept) = self.kept.remove(&database) {
-            self.waiting_bytes -= kept.bytes;
-            self.freed(kept.bytes);
+    fn discard(&mut self, database: DatabaseId) {
+        if let Some(tail) = self.tails.remove(&database) {
+            self.waiting_bytes -= tail.bytes;
+            self.release(tail.bytes);
         }
-        self.common.missed(database, self.clock.0.unix_ms());
     }
 
-    /// Lets go of a database that was deleted.
+    fn abandon(&mut self, database: DatabaseId) {
+        self.discard(database);
+        self.shared.record_gap(database, self.clock.unix_ms());
+    }
+
+    /// Writes what waits of a deleted database, and forgets it.
     pub(super) fn close(&mut self, database: DatabaseId) {
         self.write(database);
-        if let Some(kept) = self.kept.remove(&database) {
-            self.waiting_bytes -= kept.bytes;
-            self.freed(kept.bytes);
-        }
-        self.common.joined().remove(&database);
+        self.discard(database);
+        self.shared.recording.lock().remove(&database);
     }
 
-    fn freed(&self, bytes: usize) {
-        self.common.queued.fetch_sub(bytes, Ordering::AcqRel);
+    fn release(&self, bytes: usize) {
+        self.shared.queued.fetch_sub(bytes, Ordering::AcqRel);
     }
 
-    /// Writes what waits of a database.
+    /// Writes the waiting transactions of a database.
     pub(super) fn write(&mut self, database: DatabaseId) {
-        let Some(kept) = self.kept.get_mut(&database) else {
+        let Some(tail) = self.tails.get_mut(&database) else {
             return;
         };
-        if kept.waiting.is_empty() {
+        if tail.waiting.is_empty() {
             return;
         }
-        let now_ms = self.clock.0.unix_ms();
-        let written = disk_space::check(&self.root, 0).and_then(|()| append(kept, now_ms));
+        let now_ms = self.clock.unix_ms();
+        let written = disk_space::check(&self.root, 0).and_then(|()| append(tail, now_ms));
         match written {
             Ok(bytes) => {
-                self.common.written.inc_by(bytes);
-                self.unsynced.insert(kept.end.path().to_owned());
-                kept.waiting.clear();
-                let bytes = std::mem::take(&mut kept.bytes);
+                self.shared.written.inc_by(bytes);
+                self.unsynced.insert(tail.end.path().to_owned());
+                tail.waiting.clear();
+                let bytes = std::mem::take(&mut tail.bytes);
                 self.waiting_bytes -= bytes;
-                self.freed(bytes);
+                self.release(bytes);
             }
             Err(error) => {
                 tracing::error!(%database, %error, "transactions are not kept in the history");
-                self.let_go(database);
-                self.common.pause(true);
+                self.abandon(database);
+                self.shared.pause(true);
             }
         }
     }
 
-    /// Writes all that waits.
+    /// Writes all waiting transactions.
     pub(super) fn write_all(&mut self) {
         let waiting = self
-            .kept
+            .tails
             .iter()
-            .filter(|(_, kept)| !kept.waiting.is_empty());
+            .filter(|(_, tail)| !tail.waiting.is_empty());
         let waiting: Vec<_> = waiting.map(|(database, _)| *database).collect();
         for database in waiting {
             self.write(database);
         }
     }
 
-    /// Writes and syncs what was kept.
-    pub(super) fn flush(&mut self) {
+    /// Writes all waiting transactions, and syncs the files.
+    pub(super) fn write_and_sync(&mut self) {
         self.write_all();
         if let Err(error) = self.sync_files() {
             tracing::error!(%error, "the history cannot be synced");
-            // Nobody knows what is on disk. A state that rests on what is not there is refused by its checksum.
-            self.forget_all(self.clock.0.unix_ms());
+            // The content of the files is unknown now. A state that depends on lost bytes fails its checksum.
+            self.interrupt_all(self.clock.unix_ms());
         }
     }
 
-    /// Makes durable what was kept, all that was committed up to `index`.
+    /// Makes all recorded transactions durable, and notes that the history covers the log up to `index`.
     pub(super) fn sync(&mut self, index: Option<u64>) {
-        self.flush();
-        if self.common.paused.load(Ordering::Acquire) {
-            // Of what was committed up to there, some went by.
-            self.common.begins_again(self.clock.0.unix_ms());
+        self.write_and_sync();
+        if self.shared.paused.load(Ordering::Acquire) {
+            // Some of these entries were not recorded.
+            self.shared.restart_coverage(self.clock.unix_ms());
         }
-        let mut reach = self.common.reach();
-        reach.index = reach.index.max(index);
-        if let Err(error) = reach.save(&self.root) {
-            // Without it the history begins anew at the next start.
+        let mut coverage = self.shared.coverage.lock();
+        coverage.index = coverage.index.max(index);
+        if let Err(error) = coverage.save(&self.root) {
+            // Without the file, the coverage begins again at the next start.
             tracing::warn!(%error, "cannot note how far the history reaches");
         }
     }
@@ -245,7 +216,7 @@ impl Keeper {
             rustix::fs::syncfs(&root).map_err(|error| failed(&self.root, error.into()))?;
             unsynced
                 .iter()
-                .for_each(|path| self.common.is_on_disk(path));
+                .for_each(|path| self.shared.report_synced(path));
             return Ok(());
         }
         let sync = |path| {
@@ -256,7 +227,7 @@ impl Keeper {
         let mut directories = HashSet::new();
         for path in &unsynced {
             match sync(path) {
-                // It was old enough to be removed since.
+                // Retention has removed the file.
                 Err(error) if error.kind() == io::ErrorKind::NotFound => {}
                 synced => synced.map_err(|error| failed(path, error))?,
             }
@@ -266,15 +237,15 @@ impl Keeper {
             directories.insert(&self.root);
         }
         for directory in directories {
-            tidemark_archive::sync_directory(directory)?;
+            tidemark_host::sync_directory(directory).map_err(|error| failed(directory, error))?;
         }
         unsynced
             .iter()
-            .for_each(|path| self.common.is_on_disk(path));
+            .for_each(|path| self.shared.report_synced(path));
         Ok(())
     }
 
-    /// The files of a history, the oldest first, and how long they are. All of that is on disk.
+    /// Returns the files of a history with their lengths, oldest first. All of these bytes are durable.
     pub(super) fn files_of(
         &self,
         database: DatabaseId,
@@ -289,7 +260,7 @@ impl Keeper {
                     continue;
                 }
                 let file = match std::fs::File::open(&path) {
-                    // It was old.
+                    // Retention has removed the file.
                     Err(error) if error.kind() == io::ErrorKind::NotFound => continue,
                     opened => opened?,
                 };
@@ -309,25 +280,25 @@ impl Keeper {
         }
     }
 
-    /// Nothing that comes joins what was kept, as far as is known.
-    pub(super) fn forget_all(&mut self, now_ms: u64) {
+    /// Writes what waits, and notes a gap for all databases. Each must find the end of its history again.
+    pub(super) fn interrupt_all(&mut self, now_ms: u64) {
         self.write_all();
-        for (_, kept) in std::mem::take(&mut self.kept) {
-            self.freed(kept.bytes);
+        for (_, tail) in std::mem::take(&mut self.tails) {
+            self.release(tail.bytes);
         }
         self.waiting_bytes = 0;
-        self.common.joined().clear();
-        self.common.begins_again(now_ms);
+        self.shared.recording.lock().clear();
+        self.shared.restart_coverage(now_ms);
     }
 }
 
-/// Writes what waits of a database. Returns the bytes that it took.
-fn append(kept: &mut Kept, now_ms: u64) -> Result<u64, ArchiveError> {
-    let is_old = now_ms.saturating_sub(kept.end.began_ms()) > SEGMENT_MS_MAX;
-    if kept.end.bytes() >= SEGMENT_BYTES_MAX || is_old {
-        kept.end = kept.end.clone().cut()?;
+/// Writes the waiting transactions of a database. Returns their size on disk.
+fn append(tail: &mut Tail, now_ms: u64) -> Result<u64, ArchiveError> {
+    let is_old = now_ms.saturating_sub(tail.end.began_ms()) > SEGMENT_MS_MAX;
+    if tail.end.bytes() >= SEGMENT_BYTES_MAX || is_old {
+        tail.end = tail.end.clone().rotate()?;
     }
-    let before = kept.end.bytes();
-    kept.end.append(&kept.waiting)?;
-    Ok(kept.end.bytes() - before)
+    let before = tail.end.bytes();
+    tail.end.append(&tail.waiting)?;
+    Ok(tail.end.bytes() - before)
 }

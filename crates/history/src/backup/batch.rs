@@ -1,8 +1,9 @@
-//! Small ranges of many files in one object: what a store costs does not depend on how many databases there are.
+//! A batch holds small ranges of many files in one object, so the cost of a store does not depend on the number of
+//! databases.
 //!
-//! Little-endian: magic `TMHC`, version `u16`, flags `u16` (0); then for each range the length of the file's name `u16`, the
-//! name below the folder of the history, where the range begins `u64`, its length `u32`, and the bytes; then the CRC-32 of
-//! all that.
+//! It is little-endian: magic `TMHC`, version `u16`, flags `u16` (0); then for each range the length of the file's name
+//! `u16`, the name below the folder of the history, where the range begins `u64`, its length `u32`, and the bytes; then the
+//! CRC-32 of all that.
 
 use bytes::{Buf, BufMut, Bytes};
 
@@ -57,7 +58,7 @@ impl Batch {
     }
 }
 
-/// Reads what a [`Batch`] became. The error says what is wrong.
+/// Decodes a batch. The error says what is wrong.
 pub(crate) fn read(mut from: Bytes) -> Result<Vec<Piece>, String> {
     let end = from.len().checked_sub(4);
     let end = end.filter(|end| *end >= HEADER_BYTES);

@@ -16,7 +16,7 @@ use tidemark_protocol::with_causes;
 use super::OBJECT_WAIT;
 use super::http_client::Authorities;
 
-/// Longest that the client retries by itself. Its callers retry too, and log that they do.
+/// The client retries by itself at most this long. Its callers retry too, and log that they do.
 const RETRY_WAIT: Duration = Duration::from_secs(5);
 /// The variable that names a file of authorities. `object_store` does not know it.
 const CA_BUNDLE: &str = "AWS_CA_BUNDLE";
@@ -39,7 +39,7 @@ pub(super) fn variables() -> Variables {
 
 /// The clients of one bucket.
 pub(super) struct Bucket {
-    pub(super) store: Arc<dyn ObjectStore>,
+    pub(super) client: Arc<dyn ObjectStore>,
     /// Sends a checksum with each upload. Some stores demand that, and others reject it.
     pub(super) checksummed: Arc<dyn ObjectStore>,
     /// `None`: the bucket is at AWS.
@@ -97,7 +97,7 @@ impl Bucket {
             built.map_err(|error| format!("an AWS_… variable is wrong: {}", with_causes(&error)))
         };
         Ok(Self {
-            store: build(builder.clone())?,
+            client: build(builder.clone())?,
             checksummed: build(builder.with_checksum_algorithm(Checksum::SHA256))?,
             endpoint,
         })
@@ -114,7 +114,7 @@ fn own_variables(all: &Variables, jurisdiction: &str) -> Variables {
     own.collect()
 }
 
-/// The settings of a place that has its `own` variables beside the general ones.
+/// The settings of a store that has its `own` variables beside the general ones.
 fn settings(general: &Variables, own: &Variables) -> HashMap<Key, String> {
     let parse = |variables: &Variables| -> HashMap<Key, String> {
         // Unknown names are for other programs.

@@ -1,9 +1,11 @@
-//! Makes the files of a history again out of a copy: the folder that `tidemark restore` and `tidemark recover` read.
+//! Downloads a backup into a folder of histories, which `tidemark restore` and `tidemark recover` then read.
 //!
-//! The times of objects decide nothing: they change when a copy is moved. The caller compares copies by the positions in them.
+//! The times of objects decide nothing, because they change when a backup is moved. The caller compares backups by the
+//! positions in them.
 
 use std::collections::{BTreeMap, BTreeSet, HashSet};
 use std::fs::{File, OpenOptions};
+use std::iter::{once, repeat_with};
 use std::ops::Range;
 use std::os::unix::fs::FileExt;
 use std::path::{Path, PathBuf};
@@ -12,124 +14,131 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use futures_util::{StreamExt, TryStreamExt, stream};
+use tidemark_host::Backoff;
 use tidemark_protocol::{DatabaseId, Epoch};
 use tokio::sync::RwLock;
 use tokio::time::sleep;
 
 use super::gaps::{BatchGap, Batches};
 use super::object_names::{
-    ELSEWHERE, OBJECT_BYTES_MAX, REACH, database_of, front, is_batch, is_image, missing, part_of,
-    split_jurisdiction,
+    COVERAGE_FILE, ELSEWHERE, OBJECT_BYTES_MAX, database_of, is_batch, is_image, missing,
+    name_prefix, part_of, split_jurisdiction,
 };
-use super::{BackupError, BackupStore, apart, batch, io};
+use super::{BackupError, BackupStore, batch, blocking, io};
+use crate::archive::remove_if_present;
 
-/// Objects that are on their way at a time.
+/// This many objects are downloaded at a time.
 const AT_ONCE: usize = 8;
-/// Pauses, in seconds, before an object that did not come is asked for again. A download of hours meets hiccups.
-const PAUSES: [u64; 6] = [0, 1, 2, 4, 8, 16];
+/// An object is retried this often, the first time without a pause. A download of hours meets passing failures.
+const RETRIES_MAX: usize = 6;
+const PAUSE_MIN: Duration = Duration::from_secs(1);
+const PAUSE_MAX: Duration = Duration::from_secs(16);
 
-/// Fills the bytes that a copy lacks. Zeros would pass for an end that a crash has torn.
+/// Fills the bytes that a backup lacks. Zeros would pass for an end that a crash has torn.
 const FILLER: [u8; 4096] = [0xff; 4096];
 
-/// A copy, and the folder that it comes to.
+/// The download of one backup into a folder.
 #[derive(Debug)]
 pub struct Download {
-    copy: Arc<Objects>,
+    backup: Arc<ObjectReader>,
     folder: PathBuf,
-    /// Of each file, what is in objects, and what was in batches and is in the folder by now.
+    /// For each file, these are the ranges in the store, and those that came in batches and are in the folder already.
     files: BTreeMap<String, Ranges>,
-    /// Jurisdictions whose databases are in places that are not given.
+    /// Jurisdictions whose databases are in stores that are not given.
     elsewhere: Vec<String>,
     batches: Batches,
 }
 
-/// One of the copies in a place.
+/// One of the backups in a store.
 #[derive(Debug)]
 pub struct FoundBackup {
-    /// Its name. Empty if the place is that of this copy alone.
+    /// The name is empty if the store holds only this backup.
     pub name: String,
     /// The newest epoch in the names of the catalogue's files.
     pub epoch: Epoch,
-    /// The copy, or which key it needs.
+    /// The error says which key the backup needs.
     pub fetch: Result<Download, BackupError>,
 }
 
-/// The objects of a copy.
+/// Reads the objects of a backup, with retries.
 #[derive(Debug)]
-pub(super) struct Objects {
-    place: BackupStore,
-    /// Shared by first tries. The link may be too slow for [`AT_ONCE`] objects, so later tries have it to themselves.
-    /// True once an object has used up its tries: no other gets any then.
+pub(super) struct ObjectReader {
+    store: BackupStore,
+    /// First tries share this lock. A retry holds it exclusively, because the link may be too slow for [`AT_ONCE`] objects.
+    /// The value turns true when an object has used up its retries; no other object is retried then.
     link: RwLock<bool>,
 }
 
-impl Objects {
-    pub(super) fn new(place: BackupStore) -> Self {
+impl ObjectReader {
+    pub(super) fn new(store: BackupStore) -> Self {
         let link = RwLock::new(false);
-        Self { place, link }
+        Self { store, link }
     }
 
     pub(super) async fn get(&self, name: &str) -> Result<Bytes, BackupError> {
-        let may_pass = |got: &Result<_, _>| got.as_ref().is_err_and(BackupError::may_pass);
+        let is_transient = |got: &Result<_, _>| got.as_ref().is_err_and(BackupError::is_transient);
         let mut got = {
             let _shared = self.link.read().await;
-            self.place.get(name).await
+            self.store.get(name).await
         };
-        if !may_pass(&got) {
+        if !is_transient(&got) {
             return got;
         }
-        let mut is_hopeless = self.link.write().await;
-        for pause in PAUSES {
-            if *is_hopeless || !may_pass(&got) {
+        let mut has_given_up = self.link.write().await;
+        let mut backoff = Backoff::new(PAUSE_MIN, PAUSE_MAX);
+        let pauses = once(Duration::ZERO).chain(repeat_with(move || backoff.pause()));
+        for pause in pauses.take(RETRIES_MAX) {
+            if *has_given_up || !is_transient(&got) {
                 return got;
             }
-            sleep(Duration::from_secs(pause)).await;
-            got = self.place.get(name).await;
+            sleep(pause).await;
+            got = self.store.get(name).await;
         }
-        *is_hopeless = may_pass(&got);
+        *has_given_up = is_transient(&got);
         got
     }
 }
 
 #[derive(Clone, Debug, Default)]
 struct Ranges {
-    /// Each with the name of its object.
-    there: Vec<(Range<u64>, String)>,
-    here: Vec<Range<u64>>,
+    /// Each range has the name of its object.
+    remote: Vec<(Range<u64>, String)>,
+    local: Vec<Range<u64>>,
 }
 
-/// What the listing says of one copy.
+/// What the listing says of one backup.
 #[derive(Debug, Default)]
 struct Listed {
-    /// The newest epoch of the catalogue: a cluster that was restored has a later one than that before it.
+    /// This is the newest epoch of the catalogue. A restored cluster has a later one than its predecessor.
     epoch: u32,
     files: BTreeMap<String, Ranges>,
     batches: Vec<String>,
-    /// Jurisdictions that have a place of their own, and those whose places have something of this copy.
+    /// These jurisdictions have a store of their own. Those in `found` have objects of this backup in the stores that were
+    /// given.
     elsewhere: BTreeSet<String>,
     found: BTreeSet<String>,
 }
 
-/// The copies in a place that have any file, each with its name.
-async fn copies_in(place: &BackupStore) -> Result<Vec<(String, Listed)>, BackupError> {
-    let mut copies: BTreeMap<String, Listed> = BTreeMap::new();
-    for (name, _) in place.list().await? {
+/// Lists the backups in a store that have any file, with their names.
+async fn list_backups(store: &BackupStore) -> Result<Vec<(String, Listed)>, BackupError> {
+    let mut backups: BTreeMap<String, Listed> = BTreeMap::new();
+    for (name, _) in store.list().await? {
         let (jurisdiction, name) = split_jurisdiction(&name);
         let is_inside = part_of(name).is_some() || is_batch(name) || name.starts_with(ELSEWHERE);
-        let (copy, name) = match name.split_once('/') {
-            Some((copy, name)) if !is_inside => (copy, name),
-            // The place is that of one copy.
+        let (backup, name) = match name.split_once('/') {
+            Some((backup, name)) if !is_inside => (backup, name),
+            // The URL names one backup.
             _ => ("", name),
         };
-        let listed = copies.entry(copy.to_owned()).or_default();
-        // As the copy itself has it.
-        let full = format!("{}{name}", front(jurisdiction));
+        let listed = backups.entry(backup.to_owned()).or_default();
+        // This is the name relative to the backup.
+        let full = format!("{}{name}", name_prefix(jurisdiction));
         if let Some((file, range)) = part_of(name) {
             if database_of(file) == Some(DatabaseId::CATALOGUE) {
                 listed.epoch = listed.epoch.max(epoch_of(file));
             }
             let ranges = listed.files.entry(file.to_owned()).or_default();
-            ranges.there.push((range, full));
+            ranges.remote.push((range, full));
         } else if is_batch(name) {
             listed.batches.push(full);
         } else if let Some(name) = name.strip_prefix(ELSEWHERE) {
@@ -141,64 +150,68 @@ async fn copies_in(place: &BackupStore) -> Result<Vec<(String, Listed)>, BackupE
         }
         listed.found.extend(jurisdiction.map(str::to_owned));
     }
-    copies.retain(|_, listed| !listed.files.is_empty() || !listed.batches.is_empty());
-    Ok(copies.into_iter().collect())
+    backups.retain(|_, listed| !listed.files.is_empty() || !listed.batches.is_empty());
+    Ok(backups.into_iter().collect())
 }
 
 impl Download {
-    /// Opens every copy in a place. Each gets a folder below `folder`, with what was added to it of late; the rest comes by
-    /// database. Nothing is read of a copy without all of its keys.
-    pub async fn all(place: &BackupStore, folder: &Path) -> Result<Vec<FoundBackup>, BackupError> {
+    /// Opens every backup in a store. Each gets a folder below `folder`, with the content of its batches.
+    /// [`Download::database`] gets the rest. A backup is not read at all unless all of its keys are given.
+    pub async fn all(store: &BackupStore, folder: &Path) -> Result<Vec<FoundBackup>, BackupError> {
         let mut found = Vec::new();
-        for (name, listed) in copies_in(place).await? {
+        for (name, listed) in list_backups(store).await? {
             let (epoch, folder) = (Epoch(listed.epoch), folder.join(found.len().to_string()));
-            let fetch = match Self::open(place, &name, listed, &folder, None).await {
+            let download = match Self::open(store, &name, listed, &folder, None).await {
                 Err(error) if !matches!(error, BackupError::Key { .. }) => return Err(error),
-                fetch => fetch,
+                download => download,
             };
-            found.push(FoundBackup { name, epoch, fetch });
+            found.push(FoundBackup {
+                name,
+                epoch,
+                fetch: download,
+            });
         }
         Ok(found)
     }
 
-    /// Opens the copy in a place that has only one.
+    /// Opens the backup in a store that has only one.
     #[cfg(test)]
-    pub(crate) async fn begin(place: &BackupStore, folder: &Path) -> Result<Self, BackupError> {
-        Self::some(place, folder, None).await
+    pub(crate) async fn begin(store: &BackupStore, folder: &Path) -> Result<Self, BackupError> {
+        Self::open_only(store, folder, None).await
     }
 
-    /// Opens the copy in a place that has only one, for the `wanted` files if they are given.
-    pub(crate) async fn some(
-        place: &BackupStore,
+    /// Opens the backup in a store that has only one, for the `wanted` files if they are given.
+    pub(crate) async fn open_only(
+        store: &BackupStore,
         folder: &Path,
         wanted: Option<&HashSet<String>>,
     ) -> Result<Self, BackupError> {
-        let Some((name, listed)) = copies_in(place).await?.pop() else {
-            let place = place.to_string();
-            return Err(BackupError::Empty { place });
+        let Some((name, listed)) = list_backups(store).await?.pop() else {
+            let store = store.to_string();
+            return Err(BackupError::Empty { store });
         };
-        Self::open(place, &name, listed, folder, wanted).await
+        Self::open(store, &name, listed, folder, wanted).await
     }
 
     async fn open(
-        place: &BackupStore,
+        store: &BackupStore,
         name: &str,
         listed: Listed,
         folder: &Path,
         wanted: Option<&HashSet<String>>,
     ) -> Result<Self, BackupError> {
-        let copy = if name.is_empty() {
-            place.clone()
+        let backup = if name.is_empty() {
+            store.clone()
         } else {
-            place.within(name)
+            store.within(name)
         };
-        let parts = listed.files.values().flat_map(|ranges| &ranges.there);
+        let parts = listed.files.values().flat_map(|ranges| &ranges.remote);
         let parts = parts.map(|(_, name)| name);
-        copy.check_keys(parts.chain(&listed.batches).map(String::as_str))?;
+        backup.check_keys(parts.chain(&listed.batches).map(String::as_str))?;
         let is_wanted = |file: &str| wanted.is_none_or(|wanted| wanted.contains(file));
         let files = listed.files.into_iter();
-        let mut fetch = Self {
-            copy: Arc::new(Objects::new(copy)),
+        let mut download = Self {
+            backup: Arc::new(ObjectReader::new(backup)),
             folder: folder.to_owned(),
             files: files.filter(|(file, _)| is_wanted(file)).collect(),
             elsewhere: listed
@@ -208,29 +221,29 @@ impl Download {
                 .collect(),
             batches: Batches::default(),
         };
-        fetch.add_batches(listed.batches, &is_wanted).await?;
-        Ok(fetch)
+        download.add_batches(listed.batches, &is_wanted).await?;
+        Ok(download)
     }
 
-    /// The folder that the files come to.
+    /// Returns the folder that receives the files.
     pub fn folder(&self) -> &Path {
         &self.folder
     }
 
-    /// The databases of which the copy has any file.
+    /// The databases of which the backup has any file.
     pub fn databases(&self) -> BTreeSet<DatabaseId> {
         let files = self.files.keys();
         files.filter_map(|file| database_of(file)).collect()
     }
 
-    /// Jurisdictions whose databases are missing: they are in places of their own, which were not given, or are others.
+    /// Returns the jurisdictions whose databases are missing, because their stores were not given or are the wrong ones.
     pub fn elsewhere(&self) -> &[String] {
         &self.elsewhere
     }
 
     /// The batches that are damaged or missing.
     pub fn gaps(&self) -> Vec<BatchGap> {
-        // The batches of all places are numbered together.
+        // The batches of all stores are numbered together.
         self.batches.gaps(self.elsewhere.is_empty())
     }
 
@@ -245,11 +258,11 @@ impl Download {
         is_wanted: &(dyn Fn(&str) -> bool + Sync),
     ) -> Result<(), BackupError> {
         names.sort_unstable();
-        let copy = Arc::clone(&self.copy);
+        let backup = Arc::clone(&self.backup);
         let read = |name: String| {
-            let copy = &copy;
+            let backup = &backup;
             async move {
-                match copy.get(&name).await {
+                match backup.get(&name).await {
                     Err(BackupError::Damaged { reason, .. }) => Ok((name, Err(reason))),
                     content => content.map(|content| (name, Ok(content))),
                 }
@@ -259,11 +272,11 @@ impl Download {
         while let Some((name, content)) = read.try_next().await? {
             let mut pieces = self.batches.read(&name, content);
             pieces.retain(|piece| {
-                let is_ours = piece.file == REACH || database_of(&piece.file).is_some();
+                let is_ours = piece.file == COVERAGE_FILE || database_of(&piece.file).is_some();
                 is_ours && is_wanted(&piece.file)
             });
             let folder = self.folder.clone();
-            let written = apart("write what is in", &name, move || {
+            let written = blocking("write what is in", &name, move || {
                 for batch::Piece { file, from, bytes } in &pieces {
                     write(&folder.join(file), *from, bytes)?;
                 }
@@ -271,14 +284,13 @@ impl Download {
             });
             for batch::Piece { file, from, bytes } in written.await?? {
                 let ranges = self.files.entry(file).or_default();
-                ranges.here.push(from..from + bytes.len() as u64);
+                ranges.local.push(from..from + bytes.len() as u64);
             }
         }
         Ok(())
     }
 
-    /// Gets the history of a database into the folder. Returns what is missing of it, which is nothing unless the copy is
-    /// damaged.
+    /// Downloads the history of a database. Returns what is missing of it, which is nothing unless the backup is damaged.
     pub async fn database(&self, database: DatabaseId) -> Result<Vec<String>, BackupError> {
         let mut lacking = Vec::new();
         for (file, ranges) in self.files_of(database) {
@@ -287,7 +299,7 @@ impl Download {
         Ok(lacking)
     }
 
-    /// Gets only the last segment of a database, which tells how far the copy goes. Returns its path, if there is one.
+    /// Gets only the last segment of a database, which tells how far the backup goes. Returns its path, if there is one.
     pub async fn last_segment(&self, database: DatabaseId) -> Result<Option<PathBuf>, BackupError> {
         let mut files = self.files_of(database).into_iter();
         let Some((file, ranges)) = files.rfind(|(file, _)| !is_image(file)) else {
@@ -309,16 +321,16 @@ impl Download {
     /// Gets one file. Returns what is missing of it.
     async fn file(&self, file: &str, ranges: &Ranges) -> Result<Vec<String>, BackupError> {
         let path = self.folder.join(file);
-        let there = ranges.there.iter().map(|(range, _)| range);
-        let all = there.chain(&ranges.here);
+        let remote = ranges.remote.iter().map(|(range, _)| range);
+        let all = remote.chain(&ranges.local);
         let length = all.clone().map(|range| range.end).max().unwrap_or(0);
         if is_image(file) && all.clone().all(|range| range.start > 0) {
-            // It was on its way.
-            remove(&path)?;
+            // The upload of this image had not finished.
+            remove_if_present(&path).map_err(io("remove", &path))?;
             return Ok(Vec::new());
         }
         let read = |(range, name): (Range<u64>, String)| async move {
-            match self.copy.get(&name).await {
+            match self.backup.get(&name).await {
                 Ok(content) if content.len() as u64 == range.end - range.start => {
                     Ok(Ok((range, content)))
                 }
@@ -329,15 +341,15 @@ impl Download {
                 Err(error) => Err(error),
             }
         };
-        let mut read = stream::iter(ranges.there.clone())
+        let mut read = stream::iter(ranges.remote.clone())
             .map(read)
             .buffer_unordered(AT_ONCE);
-        let (mut have, mut lacking) = (ranges.here.clone(), Vec::new());
+        let (mut have, mut lacking) = (ranges.local.clone(), Vec::new());
         while let Some(part) = read.try_next().await? {
             match part {
                 Ok((range, content)) => {
                     let (path, from) = (path.clone(), range.start);
-                    apart("write", file, move || write(&path, from, &content)).await??;
+                    blocking("write", file, move || write(&path, from, &content)).await??;
                     have.push(range);
                 }
                 Err(damaged) => lacking.push(damaged),
@@ -346,13 +358,13 @@ impl Download {
         for hole in missing(&have, length) {
             lacking.push(format!("bytes {} to {} of {file}", hole.start, hole.end));
             let path = path.clone();
-            apart("write", file, move || fill(&path, hole)).await??;
+            blocking("write", file, move || fill(&path, hole)).await??;
         }
         Ok(lacking)
     }
 }
 
-/// Marks bytes that the copy lacks. What follows them may still help another source.
+/// Marks bytes that the backup lacks. What follows them may still help another source.
 fn fill(path: &Path, hole: Range<u64>) -> Result<(), BackupError> {
     let end = hole.end.min(hole.start.saturating_add(OBJECT_BYTES_MAX));
     for from in (hole.start..end).step_by(FILLER.len()) {
@@ -384,11 +396,4 @@ fn write(path: &Path, from: u64, bytes: &[u8]) -> Result<(), BackupError> {
         .open(path);
     file.and_then(|file| file.write_all_at(bytes, from))
         .map_err(io("write", path))
-}
-
-fn remove(path: &Path) -> Result<(), BackupError> {
-    match std::fs::remove_file(path) {
-        Err(error) if error.kind() == std::io::ErrorKind::NotFound => Ok(()),
-        removed => removed.map_err(io("remove", path)),
-    }
 }

@@ -1,4 +1,4 @@
-//! Encryption of a copy: who reads the store learns which objects there are, their sizes and times, and nothing of their
+//! Encryption of a backup: a reader of the store learns which objects there are, their sizes and times, and nothing of their
 //! content.
 //!
 //! Little-endian: magic `TMHE`, version `u16`, flags `u16` (0), a salt of 32 random bytes, the content encrypted with
@@ -6,7 +6,7 @@
 //!
 //! - Each object has a key of its own, derived with HKDF-SHA-256 from the operator's key and the salt. That key encrypts once,
 //!   so its nonce is zero. The salt is drawn anew for each try to create an object.
-//! - The associated data is the object's name in the place, the name of the copy included: an object does not open under the
+//! - The associated data is the object's name in the store, the name of the backup included: an object does not open under the
 //!   name of another one.
 //! - The last part of an object's name ends with the name of the key, so a list of the objects says which keys they need.
 
@@ -24,16 +24,16 @@ const MAGIC: [u8; 4] = *b"TMHE";
 const VERSION: u16 = 1;
 const SALT_BYTES: usize = 32;
 const HEADER_BYTES: usize = 8 + SALT_BYTES;
-/// Bytes of a key.
+/// The bytes of a key.
 const KEY_BYTES: usize = 32;
-/// What keys of objects are derived for.
+/// The HKDF context for the key of an object.
 const OBJECT: &[u8] = b"tidemark: object of a copy";
-/// What the names of keys are derived for.
+/// The HKDF context for the name of a key.
 const NAME: &[u8] = b"tidemark: name of a key";
 
-/// The keys of a copy. The first one encrypts, all of them decrypt.
+/// The keys of a backup. The first one encrypts, all of them decrypt.
 #[derive(Clone, Debug)]
-pub(super) struct ArchiveKeys(Arc<[Key]>);
+pub(super) struct EncryptionKeys(Arc<[Key]>);
 
 struct Key {
     name: String,
@@ -46,7 +46,7 @@ impl std::fmt::Debug for Key {
     }
 }
 
-impl ArchiveKeys {
+impl EncryptionKeys {
     /// The keys of a file: 64 hexadecimal digits a line. Lines that are empty or start with `#` do not count.
     pub(super) fn read(path: &Path) -> Result<Self, BackupError> {
         let text = std::fs::read_to_string(path).map_err(io("read", path))?;
@@ -56,7 +56,7 @@ impl ArchiveKeys {
         })
     }
 
-    /// The error says what is wrong, and nothing of the keys.
+    /// The error says what is wrong, and reveals nothing of the keys.
     pub(super) fn parse(text: &str) -> Result<Self, String> {
         let lines = text.lines().map(str::trim).enumerate();
         let lines = lines.filter(|(_, line)| !line.is_empty() && !line.starts_with('#'));
@@ -87,10 +87,10 @@ impl ArchiveKeys {
         self.0.iter().map(|key| &*key.name)
     }
 
-    /// Encrypts the content of an object that has this name in its place.
-    pub(super) fn seal(&self, name: &str, content: &[u8]) -> Bytes {
+    /// Encrypts the content of an object that has this name in its store.
+    pub(super) fn encrypt(&self, name: &str, content: &[u8]) -> Bytes {
         let mut salt = [0; SALT_BYTES];
-        // Of the system itself: a salt that comes again would give two contents away.
+        // The salt comes from the system, never from a simulation: a repeated salt would reveal both contents.
         let drawn = SystemRandom::new().fill(&mut salt);
         drawn.expect("the system has random numbers");
         let mut to = Vec::with_capacity(HEADER_BYTES + content.len() + AES_256_GCM.tag_len());
@@ -101,16 +101,16 @@ impl ArchiveKeys {
         to.put_slice(content);
         let key = self.0[0].of_object(&salt);
         let name = Aad::from(name);
-        let sealed = key.seal_in_place_separate_tag(once(), name, &mut to[HEADER_BYTES..]);
-        to.put_slice(sealed.expect("objects have some MiB").as_ref());
+        let encrypted = key.seal_in_place_separate_tag(zero_nonce(), name, &mut to[HEADER_BYTES..]);
+        to.put_slice(encrypted.expect("objects have some MiB").as_ref());
         to.into()
     }
 
     /// Decrypts an object, by the key of this name. The error says what is wrong.
-    pub(super) fn open(&self, key: &str, name: &str, sealed: Bytes) -> Result<Bytes, String> {
+    pub(super) fn decrypt(&self, key: &str, name: &str, encrypted: Bytes) -> Result<Bytes, String> {
         let key = self.0.iter().find(|known| known.name == key);
         let key = key.ok_or("its key is not given")?;
-        let mut bytes = Vec::from(sealed);
+        let mut bytes = Vec::from(encrypted);
         let Some((header, content)) = bytes.split_at_mut_checked(HEADER_BYTES) else {
             return Err("it is too short".to_owned());
         };
@@ -126,7 +126,7 @@ impl ArchiveKeys {
         }
         let opened = key
             .of_object(salt)
-            .open_in_place(once(), Aad::from(name), content);
+            .open_in_place(zero_nonce(), Aad::from(name), content);
         let length = opened.map(|content| content.len()).map_err(|_| {
             "it does not decrypt: it was changed, or was created under another name".to_owned()
         })?;
@@ -153,7 +153,7 @@ impl Key {
 }
 
 /// The nonce of a key that encrypts once.
-fn once() -> Nonce {
+fn zero_nonce() -> Nonce {
     Nonce::assume_unique_for_key([0; NONCE_LEN])
 }
 
@@ -172,34 +172,35 @@ mod tests {
 
     use super::*;
 
-    fn keys(text: &str) -> ArchiveKeys {
-        ArchiveKeys::parse(text).unwrap()
+    fn keys(text: &str) -> EncryptionKeys {
+        EncryptionKeys::parse(text).unwrap()
     }
 
     #[test]
     fn object_opens_with_its_key_and_under_its_name_alone() {
         let (first, second) = ("1f".repeat(32), "2e".repeat(32));
         let old = keys(&first);
-        let sealed = old.seal("copy/a", b"content");
-        let again = old.seal("copy/a", b"content");
-        assert_ne!(sealed, again, "drawn anew");
+        let encrypted = old.encrypt("copy/a", b"content");
+        let again = old.encrypt("copy/a", b"content");
+        assert_ne!(encrypted, again, "drawn anew");
         // The key was changed since, and the old one kept.
         let both = keys(&format!("# new\n{second}\n\n{first}\n"));
-        let opened = both.open(old.name(), "copy/a", sealed.clone());
+        let opened = both.decrypt(old.name(), "copy/a", encrypted.clone());
         assert_eq!(opened.unwrap(), "content");
-        let refused = both.open(old.name(), "copy/b", sealed.clone());
+        let refused = both.decrypt(old.name(), "copy/b", encrypted.clone());
         assert!(refused.unwrap_err().contains("another name"));
-        both.open(both.name(), "copy/a", sealed.clone())
+        both.decrypt(both.name(), "copy/a", encrypted.clone())
             .unwrap_err();
         keys(&second)
-            .open(old.name(), "copy/a", sealed.clone())
+            .decrypt(old.name(), "copy/a", encrypted.clone())
             .unwrap_err();
-        for at in 0..sealed.len() {
-            old.open(old.name(), "copy/a", sealed.slice(..at))
+        for at in 0..encrypted.len() {
+            old.decrypt(old.name(), "copy/a", encrypted.slice(..at))
                 .unwrap_err();
-            let mut turned = sealed.to_vec();
+            let mut turned = encrypted.to_vec();
             turned[at] ^= 4;
-            old.open(old.name(), "copy/a", turned.into()).unwrap_err();
+            old.decrypt(old.name(), "copy/a", turned.into())
+                .unwrap_err();
         }
     }
 
@@ -212,7 +213,7 @@ mod tests {
             (&format!("{good}\n{}", "+f".repeat(32)), "line 2 has 64"),
             (&format!("{good}0"), "line 1 has 65"),
         ] {
-            let error = ArchiveKeys::parse(text).unwrap_err();
+            let error = EncryptionKeys::parse(text).unwrap_err();
             assert!(error.contains(said), "{text}: {error}");
         }
         assert!(!format!("{:?}", keys(&good)).contains("0123456789abcdef"));

@@ -5,67 +5,67 @@ use std::path::PathBuf;
 use super::OBJECT_WAIT;
 use super::refusal::{Reason, Refusal};
 
-/// Something is wrong with the place of a copy.
+/// A backup cannot be written or read.
 #[derive(Debug, thiserror::Error)]
 #[non_exhaustive]
 pub enum BackupError {
-    /// It is no place for one.
+    /// The URL names no usable store.
     #[error("'{url}' is no place for a copy of the history: {reason}")]
     Url {
-        /// What was given.
+        /// The URL as it was given.
         url: String,
         /// What is wrong with it.
         reason: String,
     },
     /// The store refuses, and will do so until the operator acts.
-    #[error("cannot {doing} '{name}' in {place}: {because}")]
+    #[error("cannot {doing} '{name}' in {store}: {because}")]
     Refused {
-        /// What was being done.
+        /// The action that failed.
         doing: &'static str,
-        /// To what.
+        /// The name of the object.
         name: String,
-        /// The URL of the place, with its endpoint.
-        place: String,
+        /// The URL of the store, with its endpoint.
+        store: String,
         /// The answer, and what to do.
         because: Box<Refusal>,
     },
     /// The store failed, or was not reached.
     #[error("cannot {doing} '{name}' in the store: {because}")]
     Store {
-        /// What was being done.
+        /// The action that failed.
         doing: &'static str,
-        /// To what.
+        /// The name of the object.
         name: String,
-        /// Why it failed. It tells its own causes.
+        /// The client's error, whose text includes its causes.
         because: object_store::Error,
     },
-    /// The store was silent for too long.
+    /// The store did not answer in time.
     #[error("the store did not {doing} '{name}' within {OBJECT_WAIT:?}")]
-    Silent {
-        /// What was being done.
+    Timeout {
+        /// The action that timed out.
         doing: &'static str,
-        /// To what.
+        /// The name of the object.
         name: String,
     },
-    /// It replaces what is there though it is told not to.
+    /// The store overwrites objects although the request forbids it.
     #[error(
         "the store replaced '{name}' when told to create it (If-None-Match: *): old copies would not be safe in it. \
          With AWS_CONDITIONAL_PUT=disabled the node looks for each object before it creates it"
     )]
-    Replaces {
-        /// What was there.
+    Overwrites {
+        /// The name of the object.
         name: String,
     },
-    /// There is something else under the name.
+    /// An object of this name exists with another content.
     #[error("'{name}' is in the store with another content: somebody else writes there")]
-    Taken {
-        /// Which.
+    Conflict {
+        /// The name of the object.
         name: String,
     },
     /// An object does not hold what it should.
     #[error("'{name}' in the store is damaged: {reason}")]
     Damaged {
-        /// Which.
+        /// The name of the object.
         name: String,
         /// What is wrong with it.
         reason: String,
@@ -73,33 +73,33 @@ pub enum BackupError {
     /// A file of keys cannot be used.
     #[error("'{path}' is no file of keys for a copy: {reason}", path = path.display())]
     KeyFile {
-        /// Which.
+        /// The path of the file.
         path: PathBuf,
         /// What is wrong with it.
         reason: String,
     },
-    /// What is in the store was encrypted with another key than is given.
-    #[error("{place} is encrypted with key {needed}, and {given}")]
+    /// The backup was encrypted with a key that is not given.
+    #[error("{store} is encrypted with key {needed}, and {given}")]
     Key {
-        /// Which place, or copy.
-        place: String,
+        /// The store or backup that needs the key.
+        store: String,
         /// The names of its keys.
         needed: String,
         /// What is given instead.
         given: String,
     },
-    /// There is no copy.
-    #[error("there is no copy of a history in '{place}'")]
+    /// The store has no backup.
+    #[error("there is no copy of a history in '{store}'")]
     Empty {
-        /// Where.
-        place: String,
+        /// The address of the store.
+        store: String,
     },
     /// A local file failed.
     #[error("cannot {doing} {path}", path = path.display())]
     Io {
-        /// What was being done.
+        /// The action that failed.
         doing: &'static str,
-        /// To what.
+        /// The path of the file.
         path: PathBuf,
         /// Why it failed.
         #[source]
@@ -108,11 +108,11 @@ pub enum BackupError {
 }
 
 impl BackupError {
-    /// Another try may do better: the store was not reached, was slow, or failed without saying why.
-    pub(super) fn may_pass(&self) -> bool {
+    /// Whether another try may succeed: the store was not reached, was slow, or failed without saying why.
+    pub(super) fn is_transient(&self) -> bool {
         matches!(
             self,
-            Self::Silent { .. }
+            Self::Timeout { .. }
                 | Self::Store {
                     because: object_store::Error::Generic { .. },
                     ..
@@ -120,11 +120,14 @@ impl BackupError {
         )
     }
 
-    /// No copy can be made until the operator acts.
-    pub(super) fn is_lasting(&self) -> bool {
+    /// Whether no backup can be made until the operator acts.
+    pub(super) fn is_permanent(&self) -> bool {
         matches!(
             self,
-            Self::Refused { .. } | Self::Replaces { .. } | Self::Taken { .. } | Self::Key { .. }
+            Self::Refused { .. }
+                | Self::Overwrites { .. }
+                | Self::Conflict { .. }
+                | Self::Key { .. }
         )
     }
 
@@ -144,8 +147,8 @@ impl BackupError {
         is_disabled.then_some(Reason::NotImplemented)
     }
 
-    /// An object of this name exists.
-    pub(super) fn is_there(&self) -> bool {
+    /// Whether an object of this name exists.
+    pub(super) fn already_exists(&self) -> bool {
         let Self::Store { because, .. } = self else {
             return false;
         };

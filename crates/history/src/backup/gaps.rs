@@ -1,10 +1,10 @@
-//! Finds the batches of a copy that are damaged or missing, and what they may have held.
+//! Finds the batches of a backup that are damaged or missing, and what they may have held.
 //!
-//! A batch has the newest bytes of any number of databases. If it held the last write of one, nothing else in the copy shows
+//! A batch has the newest bytes of any number of databases. If it held the last write of one, nothing else in the backup shows
 //! that this write is gone. So a lost batch puts every database in doubt, except where something later makes up for it:
 //!
 //! - a later batch has bytes of the database, so its files show what they lack;
-//! - a later run of the copier has finished a pass, which copies everything again. Each pass ends with a batch that has `reach`.
+//! - a later run of the uploader has finished a pass, which uploads everything again. Each pass ends with a batch that has `reach`.
 //!
 //! A run numbers its batches without gaps, and removes the oldest first. So only a batch between two others is known to be missing.
 
@@ -16,7 +16,7 @@ use tidemark_archive::segment;
 use tidemark_protocol::DatabaseId;
 
 use super::batch::{self, Piece};
-use super::object_names::{BATCHES, REACH, database_of, is_image, split_jurisdiction};
+use super::object_names::{BATCHES, COVERAGE_FILE, database_of, is_image, split_jurisdiction};
 
 /// A batch that is damaged, or several in a row that are missing.
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -29,7 +29,7 @@ pub struct BatchGap {
     pub continued: BTreeSet<DatabaseId>,
 }
 
-/// What was read of the batches of one copy, by run and number.
+/// What was read of the batches of one backup, by run and number.
 #[derive(Debug, Default)]
 pub(super) struct Batches(BTreeMap<(String, u64), Seen>);
 
@@ -39,11 +39,11 @@ struct Seen {
     /// When its newest transaction was committed. Zero if it has none; `None` if that cannot be told.
     newest_ms: Option<u64>,
     databases: BTreeSet<DatabaseId>,
-    has_reach: bool,
+    has_coverage: bool,
 }
 
 impl Batches {
-    /// Takes note of a batch, or of why the store did not give it. Returns its pieces, none if it is damaged.
+    /// Notes a batch, or why the store did not return it. Returns its pieces, or none if it is damaged.
     pub(super) fn read(&mut self, name: &str, content: Result<Bytes, String>) -> Vec<Piece> {
         let (pieces, damage, newest_ms) = match content.clone().and_then(batch::read) {
             Ok(pieces) => {
@@ -65,7 +65,7 @@ impl Batches {
             damage,
             newest_ms,
             databases: segments.filter_map(|it| database_of(&it.file)).collect(),
-            has_reach: pieces.iter().any(|piece| piece.file == REACH),
+            has_coverage: pieces.iter().any(|piece| piece.file == COVERAGE_FILE),
         };
         self.0.insert(run_and_number(name), seen);
         pieces
@@ -77,9 +77,9 @@ impl Batches {
         sound.filter_map(|seen| seen.newest_ms).max().unwrap_or(0)
     }
 
-    /// The gaps that nothing makes up for. Missing numbers count only if `has_all_places`.
-    pub(super) fn gaps(&self, has_all_places: bool) -> Vec<BatchGap> {
-        let passed = self.0.iter().rfind(|(_, seen)| seen.has_reach);
+    /// Returns the gaps that no later batch makes up for. Missing numbers count only if `has_all_stores`.
+    pub(super) fn gaps(&self, has_all_stores: bool) -> Vec<BatchGap> {
+        let passed = self.0.iter().rfind(|(_, seen)| seen.has_coverage);
         let passed = passed.map(|((run, _), _)| run);
         let mut gaps = Vec::new();
         // From the newest to the oldest.
@@ -98,7 +98,7 @@ impl Batches {
                 });
             };
             if let Some((later_run, later)) = later.replace(key)
-                && has_all_places
+                && has_all_stores
                 && later_run == run
                 && *later > number + 1
             {
@@ -121,7 +121,7 @@ impl Batches {
     }
 }
 
-/// The run of the copier that wrote a batch, and its number there. Runs sort by age.
+/// The run of the uploader that wrote a batch, and its number there. Runs sort by age.
 fn run_and_number(name: &str) -> (String, u64) {
     let (_, name) = split_jurisdiction(name);
     let name = name.strip_prefix(BATCHES).unwrap_or(name);
@@ -133,7 +133,7 @@ fn run_and_number(name: &str) -> (String, u64) {
 
 /// When the newest transaction in a piece was committed, or zero. `None`: the piece is not made of sound headers and their bodies.
 fn newest_ms(Piece { file, from, bytes }: &Piece) -> Option<u64> {
-    if file == REACH {
+    if file == COVERAGE_FILE {
         return Some(0);
     }
     database_of(file).filter(|_| !is_image(file))?;
@@ -165,9 +165,9 @@ mod tests {
         batch.finish()
     }
 
-    /// What is at stake: the last write of a database is gone with a batch, and the copy looks complete.
+    /// At stake: the last write of a database is gone with a batch, and the backup looks complete.
     #[test]
-    fn lost_batch_is_a_gap_until_a_later_run_has_copied_everything() {
+    fn lost_batch_is_a_gap_until_a_later_run_has_uploaded_everything() {
         let database = DatabaseId::from_bytes([1; 16]);
         let segment = batch_of(&format!("{database}/00000001-0000000000000000.log"));
         let mut batches = Batches::default();
@@ -186,11 +186,11 @@ mod tests {
             batches.read("log/01-aa-00000006", Ok(segment.slice(1..))),
             []
         );
-        batches.read("log/01-aa-00000007", Ok(batch_of(REACH)));
+        batches.read("log/01-aa-00000007", Ok(batch_of(COVERAGE_FILE)));
         batches.read("log/02-bb-00000000", Ok(batch_of("other")));
         let gaps = batches.gaps(true);
         assert_eq!((gaps.len(), gaps[0].continued.len()), (1, 0), "{gaps:?}");
-        batches.read("log/02-bb-00000001", Ok(batch_of(REACH)));
+        batches.read("log/02-bb-00000001", Ok(batch_of(COVERAGE_FILE)));
         assert_eq!(batches.gaps(true), []);
     }
 }

@@ -18,7 +18,7 @@ use tidemark_net::Content;
 
 use super::refusal::Refusal;
 
-/// Longest error document that is read.
+/// The longest error document that is read.
 const ERROR_BYTES_MAX: usize = 64 << 10;
 
 /// Files of authorities in PEM, with what they contained at the start.

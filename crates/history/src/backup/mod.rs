@@ -1,21 +1,22 @@
-//! A copy of the history elsewhere: in an S3 bucket, or under a folder that outlives the machine.
+//! The backup of the history, in an S3 bucket or in a folder that outlives the machine.
 //!
-//! The local folder stays the first place: it is written and read as if there were no copy, and no request waits for the
-//! store. Files of a history only grow, so a copy is made of ranges of their bytes:
+//! The local folder stays the original. The archive writes and reads it as if there were no backup, and no request waits for
+//! the store. Files of a history only grow, so a backup consists of ranges of their bytes:
 //!
-//! | object, in the folder of a copy | content |
+//! | object, in the folder of a backup | content |
 //! |---|---|
 //! | `files/<uuid>/<file>/<from>-<to>` | those bytes of the file |
-//! | `log/<when>-<number>` | a `batch` of small ranges of many files: what was added within some seconds |
+//! | `log/<when>-<number>` | a batch of small ranges of many files: what was added within some seconds |
 //! | `complete` | says that the first upload of every database has ended |
-//! | `elsewhere/<jurisdiction>` | says that databases of this jurisdiction are in a place of its own |
+//! | `elsewhere/<jurisdiction>` | says that databases of this jurisdiction are in a store of its own |
 //!
-//! - `uploader` writes them. Objects are created and never replaced, and [`BackupStore::check`] tests that.
-//! - `bucket` and `http_client` make the client of an S3 store. `refusal` tells its refusals from passing failures.
-//! - `download` makes the files again, for `tidemark restore`. `gaps` finds the batches that are damaged or missing.
-//! - `restore_test` restores databases out of the copy, again and again, and compares.
-//! - `encryption` encrypts them, if there is a key. `<object>.<key>` is the name of an encrypted one, and `keys/<key>` in the place
-//!   says that some were encrypted with it ([`BackupStore::check`]).
+//! - `uploader` writes the objects. It creates them and never overwrites one; [`BackupStore::check`] tests that the store
+//!   agrees.
+//! - `bucket` and `http_client` make the client of an S3 store. `refusal` distinguishes its refusals from passing failures.
+//! - `download` rebuilds the files, for `tidemark restore`. `gaps` finds the batches that are damaged or missing.
+//! - `restore_test` regularly restores databases from the backup, and compares their checksums.
+//! - `encryption` encrypts the objects, if there is a key. An encrypted object is named `<object>.<key>`, and `keys/<key>`
+//!   in the store says that this key was used.
 
 mod batch;
 mod bucket;
@@ -46,7 +47,7 @@ pub use self::gaps::BatchGap;
 pub use self::store::BackupStore;
 use crate::{Archive, Databases};
 
-/// Longest that one object takes. At 8 MiB that is 140 KB a second.
+/// One request may take this long. For 8 MiB that is 140 KB a second.
 const OBJECT_WAIT: Duration = Duration::from_secs(60);
 
 /// Decides whether a node may start with this store for its backup. The outer error is one of the local folder.
@@ -60,13 +61,13 @@ pub fn admit<'a>(
     store: &'a BackupStore,
 ) -> BoxFuture<'a, std::io::Result<Result<(), BackupError>>> {
     Box::pin(async move {
-        let places = store.addresses();
-        let has_run = archive.has_copied_to(&places)?;
-        Ok(match store.admit(archive.unique()).await {
+        let stores = store.addresses();
+        let has_run = archive.has_used_stores(&stores)?;
+        Ok(match store.admit(archive.random_bytes()).await {
             Err(error) if !has_run || matches!(error, BackupError::Key { .. }) => Err(error),
             Ok(()) | Err(_) => {
                 // A full disk must not stop a start either. The next start then judges by the former note.
-                if let Err(error) = archive.note_places(&places) {
+                if let Err(error) = archive.note_stores(&stores) {
                     tracing::warn!(%error, "cannot note where the history is copied to");
                 }
                 Ok(())
@@ -86,14 +87,14 @@ pub fn run(
 ) -> BoxFuture<'static, ()> {
     Box::pin(async move {
         tokio::join!(
-            uploader::copy(databases, Arc::clone(&archive), store.clone(), stop.clone()),
-            restore_test::prove(archive, store, test_bytes, stop),
+            uploader::run(databases, Arc::clone(&archive), store.clone(), stop.clone()),
+            restore_test::run(archive, store, test_bytes, stop),
         );
     })
 }
 
-/// Works on the content of an object, which takes some milliseconds, beside what serves requests.
-async fn apart<T: Send + 'static>(
+/// Runs work on the content of an object on a blocking thread. It takes some milliseconds, and must not hold up requests.
+async fn blocking<T: Send + 'static>(
     doing: &'static str,
     name: &str,
     work: impl FnOnce() -> T + Send + 'static,

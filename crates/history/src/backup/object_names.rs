@@ -1,30 +1,30 @@
-//! How objects of a copy are called, and files of a history in them.
+//! The names of a backup's objects, and the ranges of files that they hold.
 
 use std::ops::Range;
 
 use tidemark_protocol::DatabaseId;
 
-/// In front of what is of files.
+/// The prefix of objects that hold a range of one file.
 const FILES: &str = "files/";
-/// In front of batches.
+/// The prefix of batches.
 pub(super) const BATCHES: &str = "log/";
-/// In front of what says that databases of a jurisdiction are in a place of its own.
+/// The prefix of markers which say that a jurisdiction has a store of its own.
 pub(super) const ELSEWHERE: &str = "elsewhere/";
-/// In front of the names of jurisdictions, and with them of all that is in their places.
+/// This prefix and the name of a jurisdiction stand for that jurisdiction's store.
 pub(super) const JURISDICTIONS: &str = "jurisdictions/";
-/// The object that says that a copy has had every database.
+/// This object says that the first upload of every database has ended.
 pub(super) const COMPLETE: &str = "complete";
-/// The file that says since when nothing was missed.
-pub(super) const REACH: &str = "reach";
-/// Bytes of an object at most, about.
+/// This file says since when the history has missed no transaction.
+pub(super) const COVERAGE_FILE: &str = "reach";
+/// An object has at most about this many bytes.
 pub(super) const OBJECT_BYTES_MAX: u64 = 8 << 20;
 
-/// The object that has these bytes of a file.
+/// Returns the name of the object that holds this range of a file.
 pub(super) fn part_name(file: &str, Range { start, end }: &Range<u64>) -> String {
     format!("{FILES}{file}/{start:016x}-{end:016x}")
 }
 
-/// The jurisdiction in whose place an object is, and its name there.
+/// Splits a name into the jurisdiction whose store has the object, and its name there.
 pub(super) fn split_jurisdiction(name: &str) -> (Option<&str>, &str) {
     let inside = name.strip_prefix(JURISDICTIONS);
     let inside = inside.and_then(|name| name.split_once('/'));
@@ -33,10 +33,10 @@ pub(super) fn split_jurisdiction(name: &str) -> (Option<&str>, &str) {
     })
 }
 
-/// What the names of all objects begin with that are in the place of this jurisdiction.
-pub(super) fn front(jurisdiction: Option<&str>) -> String {
-    let front = |jurisdiction| format!("{JURISDICTIONS}{jurisdiction}/");
-    jurisdiction.map(front).unwrap_or_default()
+/// Returns the prefix of all objects in the store of this jurisdiction.
+pub(super) fn name_prefix(jurisdiction: Option<&str>) -> String {
+    let name_prefix = |jurisdiction| format!("{JURISDICTIONS}{jurisdiction}/");
+    jurisdiction.map(name_prefix).unwrap_or_default()
 }
 
 pub(super) fn is_batch(name: &str) -> bool {
@@ -48,7 +48,7 @@ pub(super) fn says_complete(name: &str) -> bool {
     name.split('.').next() == Some(COMPLETE)
 }
 
-/// The file and the bytes of it that an object has. `None`: it is something else.
+/// Returns the file and the range that an object holds, or `None` for any other object.
 pub(super) fn part_of(name: &str) -> Option<(&str, Range<u64>)> {
     let (_, name) = split_jurisdiction(name);
     let (file, range) = name.strip_prefix(FILES)?.rsplit_once('/')?;
@@ -64,7 +64,7 @@ pub(super) fn key_of(name: &str) -> Option<&str> {
     last.split_once('.').map(|(_, key)| key)
 }
 
-/// Whose file of a history this is. `None`: it is none, and does not belong into a folder.
+/// Returns the database that a file belongs to. `None` means that no history has such a file, and it must not be written.
 pub(super) fn database_of(file: &str) -> Option<DatabaseId> {
     let (database, name) = file.split_once('/')?;
     let plain = |byte: u8| byte.is_ascii_alphanumeric() || byte == b'-';
@@ -77,8 +77,8 @@ pub(super) fn is_image(file: &str) -> bool {
     file.ends_with(".image")
 }
 
-/// The objects that these bytes of a file become, in the order in which they are made. The beginning of an image is its end:
-/// one that has it is whole. Any beginning of a segment is as good as a segment.
+/// Cuts ranges of a file into objects, in the order of their upload. An image is uploaded backwards, so one that has its
+/// first bytes is whole. A segment is uploaded forwards, because any prefix of it is a valid segment.
 pub(super) fn in_order(
     file: &str,
     ranges: impl IntoIterator<Item = Range<u64>>,
@@ -101,7 +101,7 @@ fn parts(range: Range<u64>, bytes_max: u64) -> impl Iterator<Item = Range<u64>> 
     })
 }
 
-/// What of `0..length` none of these has.
+/// Returns the parts of `0..length` that none of these ranges covers.
 pub(super) fn missing<'r>(
     have: impl IntoIterator<Item = &'r Range<u64>>,
     length: u64,
@@ -147,7 +147,7 @@ mod tests {
         let encrypted = format!("{name}.0f");
         assert_eq!(part_of(&encrypted), Some(("a/b.log", 3..10)));
         assert_eq!(key_of(&encrypted), Some("0f"));
-        let european = format!("{}{name}", front(Some("eu")));
+        let european = format!("{}{name}", name_prefix(Some("eu")));
         assert_eq!(part_of(&european), Some(("a/b.log", 3..10)));
         assert_eq!(split_jurisdiction(&european), (Some("eu"), &*name));
     }

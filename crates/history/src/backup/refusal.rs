@@ -1,4 +1,4 @@
-//! Tells a store that refuses a request from one that fails for the moment, and says what the operator can do.
+//! Distinguishes a store that refuses a request from one that fails for the moment, and says what the operator can do.
 
 use std::error::Error;
 use std::io::{self, ErrorKind};
@@ -6,7 +6,7 @@ use std::io::{self, ErrorKind};
 use object_store::client::HttpError;
 use reqwest::StatusCode;
 
-/// Most characters of a store's own message that are repeated.
+/// An error repeats at most this many characters of the store's own message.
 const MESSAGE_CHARS_MAX: usize = 200;
 
 const RIGHTS: &str = "Check AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY, and the rights of that key: a voter needs \
@@ -21,7 +21,7 @@ pub struct Refusal {
     pub(super) reason: Reason,
 }
 
-/// Why a store refuses, as far as the copy can adapt to it.
+/// Why a store refuses, as far as the backup can adapt to it.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(super) enum Reason {
     /// The store does not implement a part of the request, such as its condition.

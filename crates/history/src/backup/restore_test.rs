@@ -1,18 +1,18 @@
-//! Continuous proof of the copy: some databases at a time are fetched from the store, as a restore does it, and their states are
-//! made again. Each must have the checksum of its position.
+//! Regularly downloads some databases from the backup, as a restore does, and rebuilds their states. Each state must have
+//! the checksum of its position.
 //!
-//! 1. What the local history has of these databases is listed, and it is waited until the copy has all of that.
-//! 2. The files are fetched, database by database, into a folder beside the history, which is removed after the round.
-//! 3. Each file must be there, whole as far as it was here. Every state that an image leads to is made again, the newest one first.
+//! 1. A round lists the local files of these databases, and waits until the backup has all of them.
+//! 2. It downloads the files into a scratch folder, one database after the other.
+//! 3. Each file must be there, and at least as long as it was locally. The round rebuilds every state that an image leads
+//!    to, the newest first.
 //!
-//! The catalogue is proved in every round, then those whose proof failed, then those that waited longest.
+//! Every round tests the catalogue, then the databases that failed their last test, then those that have waited longest.
 //!
-//! Stores charge for downloads, so rounds spend an [`Allowance`] that grows with time. A database that costs more than is saved
-//! keeps its turn until there is enough. A round also reads the batches since the last pass of the copier. If these would take
-//! over half of the allowance, the round waits: there are few of them after the next pass.
+//! Stores charge for downloads, so rounds spend an [`Allowance`] that grows with time. A database that costs more than is
+//! saved stays first in line until there is enough. A round also reads the batches since the uploader's last pass. If these
+//! would take over half of the allowance, the round waits: there are few of them after the next pass.
 //!
-//! While a proof fails, nothing is removed from the copy: file `copy-unproved` in the folder of the history
-//! ([`Archive::is_copy_unproved`]).
+//! While a test fails, the uploader removes nothing from the backup ([`Archive::failed_backups`]).
 
 use std::collections::{BTreeMap, HashMap, HashSet};
 use std::path::PathBuf;
@@ -24,21 +24,22 @@ use tidemark_protocol::{DatabaseId, with_causes};
 use tokio::time::{Instant, sleep, timeout};
 use tokio_util::sync::CancellationToken;
 
-use super::uploader::CopyError;
+use super::uploader::TaskError;
 use super::{BackupError, BackupStore, Download};
-use crate::archive::{Archive, Folder, HistoryError, disk_space};
+use crate::archive::{Archive, HistoryError, ScratchFolder, disk_space};
 
-/// A start has enough to do without proofs, and its first pass may have much to copy.
+/// The first round waits this long, because a start has enough to do and its first pass may have much to upload.
 const FIRST_WAIT: Duration = Duration::from_secs(3600);
-/// Time between two rounds.
+/// The time between two rounds.
 const ROUND_EVERY: Duration = Duration::from_secs(6 * 3600);
-/// The same after a round that was broken off, or put off.
+/// The time until the next round after one that was aborted or postponed.
 const AGAIN: Duration = Duration::from_secs(3600);
-/// Longest that a round takes.
+/// A round is aborted after this time.
 const ROUND_MAX: Duration = Duration::from_secs(2 * 3600);
-/// Databases of a round, at most.
+/// A round tests at most this many databases.
 const DATABASES_MAX: usize = 64;
-/// Bytes that can be saved for one round, unless the allowance of one day is more. A larger history is not proved here.
+/// At most this many bytes can be saved for one round, unless the allowance of one day is more. A larger history is not
+/// tested here.
 const SAVED_BYTES_MAX: u64 = 4 << 30;
 const DAY: Duration = Duration::from_secs(24 * 3600);
 
@@ -75,51 +76,51 @@ impl Allowance {
     }
 }
 
-/// Why there is no proof.
+/// Why a test did not pass.
 #[derive(Debug)]
-enum Unproved {
-    /// The copy is not what it should be. Says why.
-    Found(String),
-    /// It could not be looked at. Says why.
-    Unknown(String),
+enum TestError {
+    /// The backup is damaged or incomplete.
+    Failed(String),
+    /// The backup could not be examined.
+    Inconclusive(String),
 }
 
-impl From<BackupError> for Unproved {
+impl From<BackupError> for TestError {
     fn from(error: BackupError) -> Self {
         let why = with_causes(&error);
         if matches!(error, BackupError::Damaged { .. }) {
-            Self::Found(why)
+            Self::Failed(why)
         } else {
-            Self::Unknown(why)
+            Self::Inconclusive(why)
         }
     }
 }
 
-impl From<ArchiveError> for Unproved {
+impl From<ArchiveError> for TestError {
     fn from(error: ArchiveError) -> Self {
         let why = with_causes(&error);
         if matches!(error, ArchiveError::Io { .. }) {
-            // Of the folder here, not of the store.
-            Self::Unknown(why)
+            // The local folder failed, not the store.
+            Self::Inconclusive(why)
         } else {
-            Self::Found(why)
+            Self::Failed(why)
         }
     }
 }
 
-impl From<HistoryError> for Unproved {
+impl From<HistoryError> for TestError {
     fn from(error: HistoryError) -> Self {
-        Self::Unknown(with_causes(&error))
+        Self::Inconclusive(with_causes(&error))
     }
 }
 
-/// The files of a history here, and how many bytes of each are whole.
+/// The local files of a history, each with the number of its bytes that are whole.
 type Files = Vec<(String, u64)>;
 
-/// Proves the copy until `stop`, and downloads about `daily_bytes` a day for that. With zero it proves nothing.
-pub(super) async fn prove(
+/// Tests the backup until `stop`, and downloads about `daily_bytes` a day for that. With zero it tests nothing.
+pub(super) async fn run(
     archive: Arc<Archive>,
-    offsite: BackupStore,
+    store: BackupStore,
     daily_bytes: u64,
     stop: CancellationToken,
 ) {
@@ -127,12 +128,12 @@ pub(super) async fn prove(
         return;
     }
     let work = async {
-        archive.copy_proofs().begin(archive.now_ms());
+        archive.backup_tests().begin(archive.now_ms());
         // Nothing is saved at a start, so restarts add no downloads.
-        let mut prover = Prover::new(archive, offsite, Allowance::new(daily_bytes, 0));
+        let mut tester = RestoreTester::new(archive, store, Allowance::new(daily_bytes, 0));
         sleep(FIRST_WAIT).await;
         loop {
-            let why = match timeout(ROUND_MAX, prover.round()).await {
+            let why = match timeout(ROUND_MAX, tester.round()).await {
                 Ok(Ok(true)) => {
                     sleep(ROUND_EVERY).await;
                     continue;
@@ -144,7 +145,7 @@ pub(super) async fn prove(
                     sleep(AGAIN).await;
                     continue;
                 }
-                Ok(Err(CopyError::History(HistoryError::Stopped))) => return,
+                Ok(Err(TaskError::History(HistoryError::Stopped))) => return,
                 Ok(Err(error)) => with_causes(&error),
                 Err(_) => format!("it took longer than {ROUND_MAX:?}"),
             };
@@ -155,52 +156,52 @@ pub(super) async fn prove(
     stop.run_until_cancelled(work).await;
 }
 
-/// Who proves.
+/// Runs the rounds of restore tests.
 #[derive(Debug)]
-pub(super) struct Prover {
+pub(super) struct RestoreTester {
     archive: Arc<Archive>,
-    offsite: BackupStore,
+    store: BackupStore,
     allowance: Allowance,
-    /// When the copy of each database was proved last, in milliseconds since 1970.
-    proved: HashMap<DatabaseId, u64>,
-    /// Databases whose copy failed its last proof, and why.
-    unproved: BTreeMap<String, String>,
+    /// When the backup of each database was last tested, in milliseconds since 1970.
+    tested: HashMap<DatabaseId, u64>,
+    /// The backup of these databases failed its last test, for these reasons.
+    failures: BTreeMap<String, String>,
 }
 
-impl Prover {
-    pub(super) fn new(archive: Arc<Archive>, offsite: BackupStore, allowance: Allowance) -> Self {
+impl RestoreTester {
+    pub(super) fn new(archive: Arc<Archive>, store: BackupStore, allowance: Allowance) -> Self {
         Self {
             archive,
-            offsite,
+            store,
             allowance,
-            proved: HashMap::new(),
-            unproved: BTreeMap::new(),
+            tested: HashMap::new(),
+            failures: BTreeMap::new(),
         }
     }
 
-    /// Proves some databases. Returns false if the allowance suffices for none.
-    pub(super) async fn round(&mut self) -> Result<bool, CopyError> {
-        self.unproved = self.archive.unproved_copies().await?;
+    /// Tests some databases. Returns false if the allowance suffices for none.
+    pub(super) async fn round(&mut self) -> Result<bool, TaskError> {
+        self.failures = self.archive.failed_backups().await?;
         let removals = self.archive.removals();
         let (chosen, cost) = self.choose().await?;
         if chosen.is_empty() {
             return Ok(false);
         }
-        self.archive.is_copied().await;
-        // A round that is broken off has downloaded too.
+        self.archive.uploaded().await;
+        // Charge first, because a round that is aborted has downloaded too.
         self.allowance.saved_bytes -= cost;
         let files = chosen.iter().flat_map(|(database, files)| {
             let full = move |(name, _): &(String, u64)| format!("{database}/{name}");
             files.iter().map(full)
         });
         let files: HashSet<_> = files.collect();
-        let mut copy = self.offsite.within(&self.archive.copy_name().await?);
-        copy.first_batch = self.archive.copy_status().batches.borrow().first.clone();
-        let folder = Folder::new(self.archive.scratch(DatabaseId::CATALOGUE));
-        let fetch = match Download::some(&copy, folder.path(), Some(&files)).await {
+        let mut backup = self.store.within(&self.archive.backup_name().await?);
+        backup.first_batch = self.archive.upload_status().batches.borrow().first.clone();
+        let folder = ScratchFolder::new(self.archive.scratch(DatabaseId::CATALOGUE));
+        let download = match Download::open_only(&backup, folder.path(), Some(&files)).await {
             Err(error @ BackupError::Empty { .. }) => {
-                // The catalogue stands for all of it.
-                let found = Unproved::Found(with_causes(&error));
+                // The failure of the whole backup is recorded under the catalogue.
+                let found = TestError::Failed(with_causes(&error));
                 self.note(DatabaseId::CATALOGUE, Err(found)).await?;
                 return Ok(true);
             }
@@ -208,38 +209,38 @@ impl Prover {
         };
         for (database, files) in chosen {
             let directory = folder.path().join(database.to_string());
-            let looked = self.look_at(&fetch, database, files, directory).await;
-            // What was looked for may have been too old, and was never copied.
-            if looked.is_err() && self.archive.removals() != removals {
+            let checked = self.check(&download, database, files, directory).await;
+            // Retention may have removed the files before they were uploaded.
+            if checked.is_err() && self.archive.removals() != removals {
                 continue;
             }
-            self.note(database, looked).await?;
+            self.note(database, checked).await?;
         }
         self.archive.on_thread(move || drop(folder)).await?;
         Ok(true)
     }
 
-    /// The databases of this round, with their files, and the bytes that the round downloads.
-    async fn choose(&mut self) -> Result<(Vec<(DatabaseId, Files)>, u64), CopyError> {
+    /// Returns the databases of this round with their files, and the bytes that the round downloads.
+    async fn choose(&mut self) -> Result<(Vec<(DatabaseId, Files)>, u64), TaskError> {
         let available = self.allowance.available();
-        let batch_bytes = self.archive.copy_status().batches.borrow().bytes;
+        let batch_bytes = self.archive.upload_status().batches.borrow().bytes;
         if batch_bytes > available / 2 {
             return Ok((Vec::new(), 0));
         }
         let mut all = self.archive.histories().await?;
         let known: HashSet<_> = all.iter().copied().collect();
-        self.proved.retain(|database, _| known.contains(database));
+        self.tested.retain(|database, _| known.contains(database));
         let known: HashSet<_> = known.iter().map(ToString::to_string).collect();
-        self.unproved.retain(|database, _| known.contains(database));
+        self.failures.retain(|database, _| known.contains(database));
         all.sort_by_cached_key(|database| {
-            let proved_ms = self.proved.get(database).copied().unwrap_or(0);
-            let failed = self.unproved.contains_key(&database.to_string());
-            // Those that are equal in another order each time: a node that starts often proves all of them in the end.
-            let random = self.archive.unique();
+            let tested_ms = self.tested.get(database).copied().unwrap_or(0);
+            let failed = self.failures.contains_key(&database.to_string());
+            // Ties are broken at random, so a node that restarts often still tests all databases in the end.
+            let random = self.archive.random_bytes();
             (
                 *database != DatabaseId::CATALOGUE,
                 !failed,
-                proved_ms,
+                tested_ms,
                 random,
             )
         });
@@ -250,7 +251,7 @@ impl Prover {
                 Ok(files) => files,
                 Err(HistoryError::Stopped) => return Err(HistoryError::Stopped.into()),
                 Err(error) => {
-                    // The proof of the history itself says more.
+                    // The restore test of the local history reports the details.
                     tracing::warn!(%database, %error, "a history cannot be compared with its copy");
                     continue;
                 }
@@ -258,8 +259,8 @@ impl Prover {
             let bytes: u64 = files.iter().map(|(_, bytes)| bytes).sum();
             if bytes > self.allowance.bytes_max() {
                 tracing::info!(%database, bytes, "the copy of a database is too large to be proved");
-                self.proved.insert(database, self.archive.now_ms());
-                self.unproved.remove(&database.to_string());
+                self.tested.insert(database, self.archive.now_ms());
+                self.failures.remove(&database.to_string());
             } else if cost + bytes <= available {
                 cost += bytes;
                 chosen.push((database, files));
@@ -276,15 +277,15 @@ impl Prover {
         Ok((chosen, cost))
     }
 
-    async fn look_at(
+    async fn check(
         &self,
-        fetch: &Download,
+        download: &Download,
         database: DatabaseId,
         files: Files,
         directory: PathBuf,
-    ) -> Result<(), Unproved> {
-        if let Some(lacking) = fetch.database(database).await?.first() {
-            return Err(Unproved::Found(format!("the copy lacks {lacking}")));
+    ) -> Result<(), TestError> {
+        if let Some(lacking) = download.database(database).await?.first() {
+            return Err(TestError::Failed(format!("the copy lacks {lacking}")));
         }
         let opened = self.archive.on_thread(move || {
             let history = History::open(&directory)?;
@@ -292,9 +293,9 @@ impl Prover {
             Ok::<_, ArchiveError>(Arc::new(history))
         });
         let history = opened.await??;
-        let horizon_ms = self.archive.now_ms().saturating_sub(self.archive.kept_ms());
-        for goal in history.goals(horizon_ms) {
-            let made = self.archive.make_again(Arc::clone(&history), goal);
+        let horizon_ms = self.archive.horizon_ms();
+        for target in history.targets(horizon_ms) {
+            let made = self.archive.test_restore(Arc::clone(&history), target);
             made.await??;
         }
         Ok(())
@@ -303,31 +304,34 @@ impl Prover {
     async fn note(
         &mut self,
         database: DatabaseId,
-        looked: Result<(), Unproved>,
-    ) -> Result<(), CopyError> {
-        let proofs = self.archive.copy_proofs();
+        checked: Result<(), TestError>,
+    ) -> Result<(), TaskError> {
+        let metrics = self.archive.backup_tests();
         let now_ms = self.archive.now_ms();
-        match looked {
+        match checked {
             Ok(()) => {
-                proofs.succeeded(now_ms);
-                self.proved.insert(database, now_ms);
-                self.unproved.remove(&database.to_string());
+                metrics.succeeded(now_ms);
+                self.tested.insert(database, now_ms);
+                self.failures.remove(&database.to_string());
             }
-            Err(Unproved::Unknown(error)) => {
+            Err(TestError::Inconclusive(error)) => {
                 tracing::warn!(%database, error, "the copy of a database cannot be proved now");
                 return Ok(());
             }
-            Err(Unproved::Found(error)) => {
-                proofs.failed();
+            Err(TestError::Failed(error)) => {
+                metrics.failed();
                 tracing::error!(
                     %database, error,
                     "the copy of a database cannot be restored: nothing is removed from the copy until it can"
                 );
-                self.proved.insert(database, now_ms);
-                self.unproved.insert(database.to_string(), error);
+                self.tested.insert(database, now_ms);
+                self.failures.insert(database.to_string(), error);
             }
         }
-        Ok(self.archive.note_copies(self.unproved.clone()).await?)
+        Ok(self
+            .archive
+            .note_failed_backups(self.failures.clone())
+            .await?)
     }
 }
 

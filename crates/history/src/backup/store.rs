@@ -1,7 +1,7 @@
-//! Where copies are: a store, a name in front of all others in it, keys, and other such places for jurisdictions.
+//! The store of backups: an object store, a prefix in it, encryption keys, and further stores for jurisdictions.
 //!
-//! Objects of databases whose jurisdiction has a place of its own are in that place alone. Here their names begin with
-//! `jurisdictions/<jurisdiction>/`, which their names there lack.
+//! If a jurisdiction has a store of its own, the objects of its databases are only there. Callers name them with the prefix
+//! `jurisdictions/<jurisdiction>/`, which the names in that store lack.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -17,34 +17,34 @@ use object_store::{ObjectMeta, ObjectStore, ObjectStoreExt, PutMode};
 use tokio::time::timeout;
 
 use super::bucket::{self, Bucket, Variables};
-use super::encryption::ArchiveKeys;
+use super::encryption::EncryptionKeys;
 use super::object_names::{JURISDICTIONS, is_batch, key_of, split_jurisdiction};
 use super::refusal::{Reason, Refusal, WRITABLE, is_not_writable};
-use super::{BackupError, OBJECT_WAIT, apart};
+use super::{BackupError, OBJECT_WAIT, blocking};
 
-/// Longest that a start waits for the store.
+/// A start waits at most this long for the store.
 const ADMIT_WAIT: Duration = Duration::from_secs(5);
-/// Longest that a check waits for the removal of its probe.
+/// A check waits at most this long for the removal of its probe.
 const PROBE_REMOVAL_WAIT: Duration = Duration::from_secs(1);
-/// What an upload is called in errors.
+/// Errors call an upload by this word.
 const CREATE: &str = "create";
-/// In front of the names of keys that objects of a place were encrypted with.
+/// This folder has a marker for each key that objects of the store were encrypted with.
 const KEYS: &str = "keys";
 
-/// Where copies are.
+/// A bucket or folder that holds backups.
 #[derive(Clone, Debug)]
 pub struct BackupStore {
-    pub(super) store: Arc<dyn ObjectStore>,
-    /// In front of all names.
+    pub(super) client: Arc<dyn ObjectStore>,
+    /// All names of objects begin with this.
     pub(super) prefix: Path,
-    /// The same of the place in which this one is.
+    /// This is the prefix before [`BackupStore::within`] added to it.
     pub(super) root: Path,
-    /// The last part of the place's own name, by which encrypted objects know their copy.
+    /// This is the last part of the prefix. Encryption binds each object to it.
     pub(super) name: String,
-    pub(super) keys: Option<ArchiveKeys>,
-    /// Places of jurisdictions.
+    pub(super) keys: Option<EncryptionKeys>,
+    /// These jurisdictions have stores of their own.
     pub(super) jurisdictions: BTreeMap<String, BackupStore>,
-    /// The URL of the place with its endpoint, for messages.
+    /// The URL of the store with its endpoint, for messages.
     pub(super) address: String,
     pub(super) uploads: Arc<Uploads>,
     /// Listings leave out the batches whose names sort before this one.
@@ -58,13 +58,13 @@ pub(super) struct Uploads {
     lacks_conditions: AtomicBool,
     /// The store demands a checksum with each upload.
     needs_checksum: AtomicBool,
-    /// The client that sends one. Folders have none.
+    /// This client sends checksums. A folder has none.
     checksummed: Option<Arc<dyn ObjectStore>>,
 }
 
 /// The objects that a removal left in the store.
 #[derive(Debug, Default)]
-pub(super) struct Left {
+pub(super) struct Remaining {
     pub(super) count: usize,
     /// Why the first of them stayed.
     pub(super) error: Option<BackupError>,
@@ -72,22 +72,22 @@ pub(super) struct Left {
 
 impl std::fmt::Display for BackupStore {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        write!(f, "{}/{}", self.store, self.prefix)
+        write!(f, "{}/{}", self.client, self.prefix)
     }
 }
 
 impl BackupStore {
-    /// Whether this names such a place, and no plain folder.
-    pub fn is_url(place: &std::path::Path) -> bool {
-        place.to_str().is_some_and(|text| text.contains("://"))
+    /// Whether this is the URL of a store, and not a plain folder.
+    pub fn is_url(store: &std::path::Path) -> bool {
+        store.to_str().is_some_and(|text| text.contains("://"))
     }
 
-    /// The place at `file:///FOLDER` or `s3://BUCKET/PREFIX`, those of jurisdictions, and the file of their keys, if what is
-    /// created there is to be encrypted. Nothing is asked of them yet.
+    /// Opens the store at `file:///FOLDER` or `s3://BUCKET/PREFIX`, and those of jurisdictions. With a file of `keys`, new
+    /// objects are encrypted. It sends no request yet.
     ///
-    /// Endpoint, region and keys of a bucket come by the usual variables `AWS_…`. For the place of a jurisdiction those count
-    /// first that end with its name, such as `AWS_REGION_EU`. `tls_ca` is a file of authorities that stores may have their
-    /// certificates from, beside those of the system and of `AWS_CA_BUNDLE`.
+    /// The usual variables `AWS_…` give the endpoint, region and keys of a bucket. For the store of a jurisdiction,
+    /// variables that end with its name win, such as `AWS_REGION_EU`. `tls_ca` is a file of authorities that are trusted
+    /// beside those of the system and of `AWS_CA_BUNDLE`.
     pub fn open<'a>(
         url: &std::path::Path,
         jurisdictions: impl IntoIterator<Item = (&'a str, &'a std::path::Path)>,
@@ -95,14 +95,14 @@ impl BackupStore {
         tls_ca: Option<&std::path::Path>,
     ) -> Result<Self, BackupError> {
         let variables = bucket::variables();
-        let keys = keys.map(ArchiveKeys::read).transpose()?;
-        let with_keys = |place| Self {
+        let keys = keys.map(EncryptionKeys::read).transpose()?;
+        let with_keys = |store| Self {
             keys: keys.clone(),
-            ..place
+            ..store
         };
         let jurisdictions = jurisdictions.into_iter().map(|(jurisdiction, url)| {
-            let place = Self::locate(url, &variables, Some(jurisdiction), tls_ca)?;
-            Ok((jurisdiction.to_owned(), with_keys(place)))
+            let store = Self::locate(url, &variables, Some(jurisdiction), tls_ca)?;
+            Ok((jurisdiction.to_owned(), with_keys(store)))
         });
         let jurisdictions = jurisdictions.collect::<Result<_, BackupError>>()?;
         Ok(Self {
@@ -132,18 +132,18 @@ impl BackupStore {
                 }
                 made => made.map_err(|error| refuse(&error.to_string()))?,
             }
-            let store = LocalFileSystem::new_with_prefix(folder);
-            let store = store.map_err(|error| refuse(&error.to_string()))?;
-            let mut place = Self::of(Arc::new(store.with_fsync(true)), Path::default());
+            let client = LocalFileSystem::new_with_prefix(folder);
+            let client = client.map_err(|error| refuse(&error.to_string()))?;
+            let mut store = Self::of(Arc::new(client.with_fsync(true)), Path::default());
             let name = std::path::Path::new(folder).file_name();
-            place.name = name.unwrap_or_default().to_string_lossy().into_owned();
-            place.address = format!("'{url}'");
-            return Ok(place);
+            store.name = name.unwrap_or_default().to_string_lossy().into_owned();
+            store.address = format!("'{url}'");
+            return Ok(store);
         }
-        let Some(place) = url.strip_prefix("s3://") else {
+        let Some(store) = url.strip_prefix("s3://") else {
             return Err(refuse("it begins with neither file:/// nor s3://"));
         };
-        let (bucket, prefix) = place.split_once('/').unwrap_or((place, ""));
+        let (bucket, prefix) = store.split_once('/').unwrap_or((store, ""));
         if bucket.is_empty() {
             return Err(refuse("it names no bucket"));
         }
@@ -158,17 +158,17 @@ impl BackupStore {
                 checksummed: Some(bucket.checksummed),
                 ..Uploads::default()
             }),
-            ..Self::of(bucket.store, prefix)
+            ..Self::of(bucket.client, prefix)
         })
     }
 
-    /// The place in any store.
-    pub fn of(store: Arc<dyn ObjectStore>, prefix: Path) -> Self {
+    /// Wraps a prefix of any object store.
+    pub fn of(client: Arc<dyn ObjectStore>, prefix: Path) -> Self {
         Self {
-            address: format!("'{store}/{prefix}'"),
+            address: format!("'{client}/{prefix}'"),
             uploads: Arc::default(),
             first_batch: String::new(),
-            store,
+            client,
             root: prefix.clone(),
             name: prefix.filename().unwrap_or_default().to_owned(),
             prefix,
@@ -177,13 +177,13 @@ impl BackupStore {
         }
     }
 
-    /// A place in this one.
+    /// Returns the folder `name` of this store and of those of jurisdictions.
     pub(crate) fn within(&self, name: &str) -> Self {
         let jurisdictions = self.jurisdictions.iter();
         let within =
-            |(jurisdiction, place): (&String, &Self)| (jurisdiction.clone(), place.within(name));
+            |(jurisdiction, store): (&String, &Self)| (jurisdiction.clone(), store.within(name));
         Self {
-            store: Arc::clone(&self.store),
+            client: Arc::clone(&self.client),
             prefix: self.prefix.clone().join(name),
             root: self.root.clone(),
             name: name.to_owned(),
@@ -195,22 +195,22 @@ impl BackupStore {
         }
     }
 
-    /// The addresses of this place and of those of jurisdictions, one a line.
+    /// The addresses of this store and of those of jurisdictions, one a line.
     pub(super) fn addresses(&self) -> String {
-        let lines = self.all().map(|place| format!("{}\n", place.address));
+        let lines = self.all().map(|store| format!("{}\n", store.address));
         lines.collect()
     }
 
-    /// This place, and those of jurisdictions.
+    /// This store, and those of jurisdictions.
     fn all(&self) -> impl Iterator<Item = &Self> {
         std::iter::once(self).chain(self.jurisdictions.values())
     }
 
-    /// Where an object is, and its name there.
-    fn place_of<'n>(&self, name: &'n str) -> (&Self, &'n str) {
+    /// Returns the store that has an object, and the object's name there.
+    fn store_of<'n>(&self, name: &'n str) -> (&Self, &'n str) {
         let (jurisdiction, inside) = split_jurisdiction(name);
-        let place = jurisdiction.and_then(|jurisdiction| self.jurisdictions.get(jurisdiction));
-        place.map_or((self, name), |place| (place, inside))
+        let store = jurisdiction.and_then(|jurisdiction| self.jurisdictions.get(jurisdiction));
+        store.map_or((self, name), |store| (store, inside))
     }
 
     fn path(&self, name: &str) -> Path {
@@ -218,22 +218,24 @@ impl BackupStore {
         parts.fold(self.prefix.clone(), |path, part| path.join(part))
     }
 
-    /// Finds out whether this node may write here, and in the places of jurisdictions.
+    /// Checks that this node may write to this store and to those of jurisdictions.
     ///
-    /// 1. Whether it has the key, if others wrote here with one. It need not have all of them: keys are changed on one node after
-    ///    the other.
-    /// 2. Whether the store keeps what is there: creates an object twice, under a name that nobody used before.
+    /// 1. If other nodes wrote here with keys, it must have one of them. It need not have all, because keys are changed on
+    ///    one node after the other.
+    /// 2. The store must not overwrite objects. The check creates an object twice, under a new name.
     pub async fn check(&self, unique: [u8; 16]) -> Result<(), BackupError> {
-        for place in self.all() {
-            place.check_here(unique).await?;
+        for store in self.all() {
+            store.check_here(unique).await?;
         }
         Ok(())
     }
 
     async fn check_here(&self, unique: [u8; 16]) -> Result<(), BackupError> {
         let keys = self.root.clone().join(KEYS);
-        let listed = self.store.list(Some(&keys)).map_ok(|key| key.location);
-        let used: Vec<_> = self.within_time("list", KEYS, listed.try_collect()).await?;
+        let listed = self.client.list(Some(&keys)).map_ok(|key| key.location);
+        let used: Vec<_> = self
+            .with_timeout("list", KEYS, listed.try_collect())
+            .await?;
         let used: Vec<_> = used.iter().filter_map(Path::filename).collect();
         let is_known = |key: &&str| self.has_key(key);
         if !used.is_empty() && !used.iter().any(is_known) {
@@ -244,36 +246,36 @@ impl BackupStore {
         self.put(&probe, Bytes::from_static(b"first")).await?;
         let again = self.put(&probe, Bytes::from_static(b"second")).await;
         // A store that refuses this keeps a few bytes.
-        let _ = timeout(PROBE_REMOVAL_WAIT, self.store.delete(&probe)).await;
+        let _ = timeout(PROBE_REMOVAL_WAIT, self.client.delete(&probe)).await;
         match again {
-            Ok(()) => return Err(BackupError::Replaces { name }),
-            Err(error) if error.is_there() => {}
+            Ok(()) => return Err(BackupError::Overwrites { name }),
+            Err(error) if error.already_exists() => {}
             // A locked bucket may refuse to overwrite before it looks at the condition.
             Err(BackupError::Refused { doing: CREATE, .. }) => {}
             Err(error) => return Err(error),
         }
-        let own = self.keys.as_ref().map(ArchiveKeys::name);
+        let own = self.keys.as_ref().map(EncryptionKeys::name);
         let Some(own) = own.filter(|own| !used.contains(own)) else {
             return Ok(());
         };
         match self.put(&keys.join(own), Bytes::from_static(b"used")).await {
-            Err(error) if !error.is_there() => Err(error),
+            Err(error) if !error.already_exists() => Err(error),
             _ => Ok(()),
         }
     }
 
-    /// Fails if [`BackupStore::check`] finds, within the time that a start has, that no copy can be made. A store that does not
-    /// answer, or fails for the moment, passes: the copier asks it again.
+    /// Fails if [`BackupStore::check`] finds, within the time that a start has, that no backup can be made. A store that
+    /// does not answer, or fails for the moment, passes: the uploader asks it again.
     pub(crate) async fn admit(&self, unique: [u8; 16]) -> Result<(), BackupError> {
-        // Two places may be the same one, so each has a probe of its own.
-        let checks = self.all().zip(0..).map(|(place, number)| {
+        // Two stores may be the same one, so each has a probe of its own.
+        let checks = self.all().zip(0..).map(|(store, number)| {
             let unique = u128::from_be_bytes(unique).wrapping_add(number);
-            timeout(ADMIT_WAIT, place.check_here(unique.to_be_bytes()))
+            timeout(ADMIT_WAIT, store.check_here(unique.to_be_bytes()))
         });
         let checks: Vec<_> = checks.collect();
         let answered = join_all(checks).await.into_iter().flatten();
         let mut errors = answered.filter_map(Result::err);
-        errors.find(BackupError::is_lasting).map_or(Ok(()), Err)
+        errors.find(BackupError::is_permanent).map_or(Ok(()), Err)
     }
 
     fn has_key(&self, name: &str) -> bool {
@@ -306,7 +308,7 @@ impl BackupStore {
             None => "--archive-key is not given".to_owned(),
         };
         BackupError::Key {
-            place: format!("what is in '{self}'"),
+            store: format!("what is in '{self}'"),
             needed: needed.join(", "),
             given,
         }
@@ -315,7 +317,7 @@ impl BackupStore {
     /// Creates an object unless it exists.
     ///
     /// A store without conditions is asked for the object first. That leaves a gap between the two requests, but only for two
-    /// writers of one name. Each history folder draws the name of its copy, so it is the only writer there, and a repeated
+    /// writers of one name. Each history folder draws the name of its backup, so it is the only writer there, and a repeated
     /// upload has the same content.
     async fn put(&self, path: &Path, content: Bytes) -> Result<(), BackupError> {
         let lacks_conditions = &self.uploads.lacks_conditions;
@@ -331,7 +333,7 @@ impl BackupStore {
             );
         }
         let look = async {
-            match self.store.get(path).await {
+            match self.client.get(path).await {
                 Err(object_store::Error::NotFound { .. }) => Ok(()),
                 Err(error) => Err(error),
                 Ok(_) => Err(object_store::Error::AlreadyExists {
@@ -340,7 +342,7 @@ impl BackupStore {
                 }),
             }
         };
-        self.within_time("look for", path.as_ref(), look).await?;
+        self.with_timeout("look for", path.as_ref(), look).await?;
         self.upload(path, content, PutMode::Overwrite).await
     }
 
@@ -353,10 +355,10 @@ impl BackupStore {
         } = &*self.uploads;
         loop {
             let has_checksum = needs_checksum.load(Ordering::Relaxed);
-            let store = checksummed.as_ref().filter(|_| has_checksum);
-            let store = store.unwrap_or(&self.store);
-            let put = store.put_opts(path, content.clone().into(), mode.clone().into());
-            match self.within_time(CREATE, path.as_ref(), put).await {
+            let client = checksummed.as_ref().filter(|_| has_checksum);
+            let client = client.unwrap_or(&self.client);
+            let put = client.put_opts(path, content.clone().into(), mode.clone().into());
+            match self.with_timeout(CREATE, path.as_ref(), put).await {
                 Err(error) if !has_checksum && error.reason() == Some(Reason::NoChecksum) => {
                     needs_checksum.store(true, Ordering::Relaxed);
                 }
@@ -365,11 +367,11 @@ impl BackupStore {
         }
     }
 
-    /// Creates an object, encrypted if there is a key. One that is there already must have the same content: the answer to an
-    /// earlier try was lost.
+    /// Creates an object, encrypted if there is a key. If the object exists, the answer to an earlier try was lost, and it
+    /// must have the same content.
     pub(crate) async fn create(&self, name: &str, content: Bytes) -> Result<(), BackupError> {
-        let (place, name) = self.place_of(name);
-        place.create_here(name, content).await
+        let (store, name) = self.store_of(name);
+        store.create_here(name, content).await
     }
 
     async fn create_here(&self, name: &str, content: Bytes) -> Result<(), BackupError> {
@@ -377,17 +379,18 @@ impl BackupStore {
             Some(keys) => {
                 let name = format!("{name}.{}", keys.name());
                 let (keys, full, plain) = (keys.clone(), self.full(&name), content.clone());
-                let sealed = apart("encrypt", &name, move || keys.seal(&full, &plain)).await?;
-                (name, sealed)
+                let encrypted =
+                    blocking("encrypt", &name, move || keys.encrypt(&full, &plain)).await?;
+                (name, encrypted)
             }
             None => (name.to_owned(), content.clone()),
         };
         match self.put(&self.path(&name), put).await {
-            Err(error) if error.is_there() => {
+            Err(error) if error.already_exists() => {
                 if self.get_here(&name).await? == content {
                     return Ok(());
                 }
-                Err(BackupError::Taken { name })
+                Err(BackupError::Conflict { name })
             }
             // A locked bucket may answer so to a repeated upload.
             Err(error @ BackupError::Refused { .. }) => match self.get_here(&name).await {
@@ -400,14 +403,14 @@ impl BackupStore {
 
     /// The content of an object, by the name that [`BackupStore::list`] has for it.
     pub(crate) async fn get(&self, name: &str) -> Result<Bytes, BackupError> {
-        let (place, name) = self.place_of(name);
-        place.get_here(name).await
+        let (store, name) = self.store_of(name);
+        store.get_here(name).await
     }
 
     async fn get_here(&self, name: &str) -> Result<Bytes, BackupError> {
         let path = self.path(name);
-        let read = async { self.store.get(&path).await?.bytes().await };
-        let content = self.within_time("read", name, read).await?;
+        let read = async { self.client.get(&path).await?.bytes().await };
+        let content = self.with_timeout("read", name, read).await?;
         let Some(key) = key_of(name) else {
             return Ok(content);
         };
@@ -415,23 +418,23 @@ impl BackupStore {
             return Err(self.lacks_key(&[key]));
         };
         let (key, full) = (key.to_owned(), self.full(name));
-        let opened = apart("decrypt", name, move || keys.open(&key, &full, content));
+        let opened = blocking("decrypt", name, move || keys.decrypt(&key, &full, content));
         opened.await?.map_err(|reason| BackupError::Damaged {
             name: name.to_owned(),
             reason,
         })
     }
 
-    /// What an encrypted object is bound to.
+    /// Returns the name that encryption binds an object to.
     fn full(&self, name: &str) -> String {
         format!("{}/{name}", self.name)
     }
 
-    /// All objects, each by its name.
+    /// Lists all objects with their names.
     pub(crate) async fn list(&self) -> Result<Vec<(String, ObjectMeta)>, BackupError> {
         let mut found = self.list_here().await?;
-        for (jurisdiction, place) in &self.jurisdictions {
-            let there = place.list_here().await?.into_iter();
+        for (jurisdiction, store) in &self.jurisdictions {
+            let there = store.list_here().await?.into_iter();
             found.extend(there.map(|(name, object)| {
                 let name = format!("{JURISDICTIONS}{jurisdiction}/{name}");
                 (name, object)
@@ -444,10 +447,10 @@ impl BackupStore {
     }
 
     async fn list_here(&self) -> Result<Vec<(String, ObjectMeta)>, BackupError> {
-        let mut listed = self.store.list(Some(&self.prefix));
+        let mut listed = self.client.list(Some(&self.prefix));
         let mut found = Vec::new();
         while let Some(object) = self
-            .within_time("list", "", listed.next().map(Option::transpose))
+            .with_timeout("list", "", listed.next().map(Option::transpose))
             .await?
         {
             let parts = object.location.prefix_match(&self.prefix);
@@ -458,21 +461,21 @@ impl BackupStore {
         Ok(found)
     }
 
-    /// Removes objects that are all in one place, as far as the store does so within [`OBJECT_WAIT`]. One that is gone already
+    /// Removes objects that are all in one store, as far as the store does so within [`OBJECT_WAIT`]. One that is gone already
     /// counts as removed.
-    pub(super) async fn remove(&self, names: &[String]) -> Left {
-        let mut left = Left {
+    pub(super) async fn remove(&self, names: &[String]) -> Remaining {
+        let mut left = Remaining {
             count: names.len(),
             error: None,
         };
         let Some(first) = names.first() else {
             return left;
         };
-        let (place, _) = self.place_of(first);
-        let paths = names.iter().map(|name| self.place_of(name).1);
-        let paths: Vec<_> = paths.map(|name| Ok(place.path(name))).collect();
+        let (store, _) = self.store_of(first);
+        let paths = names.iter().map(|name| self.store_of(name).1);
+        let paths: Vec<_> = paths.map(|name| Ok(store.path(name))).collect();
         let paths = futures_util::stream::iter(paths).boxed();
-        let mut answers = place.store.delete_stream(paths);
+        let mut answers = store.client.delete_stream(paths);
         let all = async {
             let mut first_error = Ok(());
             while let Some(answer) = answers.next().await {
@@ -485,11 +488,11 @@ impl BackupStore {
             }
             first_error
         };
-        let error = place.within_time("remove", "old objects", all).await.err();
-        Left { error, ..left }
+        let error = store.with_timeout("remove", "old objects", all).await.err();
+        Remaining { error, ..left }
     }
 
-    async fn within_time<T>(
+    async fn with_timeout<T>(
         &self,
         doing: &'static str,
         name: &str,
@@ -501,7 +504,7 @@ impl BackupStore {
                 Some(refusal) => BackupError::Refused {
                     doing,
                     name: name(),
-                    place: self.address.clone(),
+                    store: self.address.clone(),
                     because: Box::new(refusal),
                 },
                 None => BackupError::Store {
@@ -510,7 +513,7 @@ impl BackupStore {
                     because,
                 },
             }),
-            Err(_) => Err(BackupError::Silent {
+            Err(_) => Err(BackupError::Timeout {
                 doing,
                 name: name(),
             }),

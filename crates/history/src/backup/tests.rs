@@ -1,4 +1,4 @@
-//! A copy in stores that fail in every way, and in one that is none.
+//! Tests of the backup, and the helpers that they share.
 
 #![allow(clippy::unwrap_used)]
 
@@ -21,35 +21,35 @@ use parking_lot::Mutex;
 use tidemark_archive::History;
 use tokio_util::sync::CancellationToken;
 
-use self::faulty_store::{Fault, counted, place};
-use super::download::Objects;
-use super::encryption::ArchiveKeys;
-use super::restore_test::{Allowance, Prover};
-use super::uploader::Copier;
+use self::faulty_store::{Fault, counted, faulty};
+use super::download::ObjectReader;
+use super::encryption::EncryptionKeys;
+use super::restore_test::{Allowance, RestoreTester};
+use super::uploader::Uploader;
 use super::{BackupError, BackupStore, Download, OBJECT_WAIT};
 use crate::test_voter::{INSERT, TABLE, Voter};
 
-/// The same without any fault, and with this key.
-fn sound(store: &Arc<InMemory>, key: Option<&str>) -> BackupStore {
-    let store = Arc::clone(store) as Arc<dyn ObjectStore>;
+/// Returns a store without faults, with this key.
+fn sound(memory: &Arc<InMemory>, key: Option<&str>) -> BackupStore {
+    let memory = Arc::clone(memory) as Arc<dyn ObjectStore>;
     BackupStore {
         keys: key.map(key_of),
-        ..BackupStore::of(store, Path::from("a/prefix"))
+        ..BackupStore::of(memory, Path::from("a/prefix"))
     }
 }
 
-fn key_of(digit: &str) -> ArchiveKeys {
-    ArchiveKeys::parse(&digit.repeat(64)).unwrap()
+fn key_of(digit: &str) -> EncryptionKeys {
+    EncryptionKeys::parse(&digit.repeat(64)).unwrap()
 }
 
-/// Compares what a copy comes to with the folder that it is of.
-async fn is_the_same(place: &BackupStore, voter: &Voter, here: &Folder) {
+/// Downloads the backup, and compares it with the local folder.
+async fn assert_backup_matches(store: &BackupStore, voter: &Voter, here: &Folder) {
     let there = tempfile::tempdir().unwrap();
-    let fetch = Download::begin(place, there.path()).await.unwrap();
+    let download = Download::begin(store, there.path()).await.unwrap();
     let archive = &voter.archive;
     let mut files = vec!["reach".to_owned()];
     for database in archive.histories().await.unwrap() {
-        assert_eq!(fetch.database(database).await.unwrap(), [""; 0]);
+        assert_eq!(download.database(database).await.unwrap(), [""; 0]);
         let of_this = archive.files_of(database).await.unwrap();
         files.extend(of_this.iter().map(|(name, _)| format!("{database}/{name}")));
     }

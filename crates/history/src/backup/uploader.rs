@@ -1,12 +1,12 @@
-//! Writes the copy of a node's history, for as long as the node runs.
+//! Uploads a node's history to its backup, for as long as the node runs.
 //!
-//! 1. A *pass* compares all files with what the store has, and copies what is missing; then it removes what has been of no
-//!    use for a day ([`useless`]). One at the start, one each day.
-//! 2. Meanwhile and between them, what was written is copied every few seconds. It is synced before: what a power cut takes
-//!    away here must not be there.
+//! 1. A *pass* compares all files with the store and uploads what is missing. Then it removes what has been obsolete for a
+//!    day ([`obsolete_objects`]). There is one pass at the start, and one each day.
+//! 2. During and between passes, the uploader sends the new bytes every few seconds. It syncs them first: the backup must
+//!    not have bytes that a power cut takes from the local files.
 //!
-//! When the store does not answer, the copier stands where it is: what it has to copy lies on this disk, and waits. Nobody
-//! waits for the copier. A store that does not remove old objects stops nothing: the next pass asks it again.
+//! When the store does not answer, the uploader waits, and the bytes wait on the local disk. Nothing waits for the uploader.
+//! If the store does not remove old objects, the next pass asks it again.
 
 use std::collections::{BTreeMap, HashMap, HashSet};
 use std::io::ErrorKind;
@@ -18,68 +18,70 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use prometheus_client::metrics::gauge::Gauge;
+use tidemark_host::Backoff;
 use tidemark_protocol::{DatabaseId, with_causes};
 use tokio::time::{Instant, sleep, timeout};
 use tokio_util::sync::CancellationToken;
 
 use super::batch::{Batch, Piece};
 use super::object_names::{
-    BATCHES, COMPLETE, ELSEWHERE, OBJECT_BYTES_MAX, REACH, database_of, front, in_order, is_batch,
-    is_image, missing, part_name, part_of, says_complete, split_jurisdiction,
+    BATCHES, COMPLETE, COVERAGE_FILE, ELSEWHERE, OBJECT_BYTES_MAX, database_of, in_order, is_batch,
+    is_image, missing, name_prefix, part_name, part_of, says_complete, split_jurisdiction,
 };
-use super::store::Left;
+use super::store::Remaining;
 use super::{BackupError, BackupStore, io};
 use crate::Databases;
-use crate::archive::{Archive, HistoryError, Written};
+use crate::archive::{Archive, HistoryError, SyncedFiles};
 
-/// Time between two copies of what was written.
-const COPY_EVERY: Duration = Duration::from_secs(10);
-/// Time between two passes.
+/// The time between two uploads of new bytes.
+const UPLOAD_EVERY: Duration = Duration::from_secs(10);
+/// The time between two passes.
 const PASS_EVERY: Duration = Duration::from_secs(24 * 3600);
-/// The same while a database is not copied because its jurisdiction is not known.
+/// The time between two passes while a database is not uploaded because its jurisdiction is unknown.
 const AGAIN_EVERY: Duration = Duration::from_secs(3600);
-/// What is longer than this is an object of its own.
+/// A longer range becomes an object of its own.
 const PIECE_BYTES_MAX: u64 = 1 << 20;
-/// Pause after the store failed, and at most after it failed again and again.
+/// The pause after a failure of the store grows from the first value to the second.
 const WAIT_MIN: Duration = Duration::from_millis(50);
 const WAIT_MAX: Duration = Duration::from_secs(30);
-/// How long an object stays that is of no use any more, in milliseconds: a restore may be reading it.
+/// An obsolete object stays this many milliseconds, because a restore may be reading it.
 const MARGIN_MS: u64 = 24 * 3600 * 1000;
 
-/// Objects that are removed together. One request to S3 takes that many.
+/// This many objects are removed together. One request to S3 takes that many.
 const REMOVED_AT_ONCE: usize = 1000;
 
-/// Why a copy ends.
+/// Why the uploader or a round of restore tests has ended.
 #[derive(Debug, thiserror::Error)]
-pub(super) enum CopyError {
+pub(super) enum TaskError {
     #[error(transparent)]
     Store(#[from] BackupError),
     #[error(transparent)]
     History(#[from] HistoryError),
 }
 
-/// Copies the history until `stop`.
-pub(crate) async fn copy(
+/// Uploads the history until `stop`.
+pub(crate) async fn run(
     databases: Arc<dyn Databases>,
     archive: Arc<Archive>,
-    offsite: BackupStore,
+    store: BackupStore,
     stop: CancellationToken,
 ) {
     let work = async {
         loop {
-            let copier = Copier::new(Arc::clone(&databases), Arc::clone(&archive), &offsite).await;
-            let Err(error) = async { copier?.copy().await }.await;
+            let uploader =
+                Uploader::new(Arc::clone(&databases), Arc::clone(&archive), &store).await;
+            let Err(error) = async { uploader?.run().await }.await;
             let why = with_causes(&error);
-            if matches!(error, CopyError::History(HistoryError::Stopped)) {
+            if matches!(error, TaskError::History(HistoryError::Stopped)) {
                 return;
             }
-            archive.copy_status().stopped.set(1);
+            archive.upload_status().stopped.set(1);
             match error {
-                CopyError::Store(error) if error.is_lasting() => {
+                TaskError::Store(error) if error.is_permanent() => {
                     tracing::error!(error = why, "the history is not copied any more");
                     return;
                 }
-                CopyError::Store(_) | CopyError::History(_) => {
+                TaskError::Store(_) | TaskError::History(_) => {
                     tracing::warn!(error = why, "the copy of the history begins anew");
                     sleep(WAIT_MAX).await;
                 }
@@ -89,37 +91,37 @@ pub(crate) async fn copy(
     stop.run_until_cancelled(work).await;
 }
 
-/// Who copies.
-pub(super) struct Copier {
-    /// Knows the jurisdictions.
+/// One run of the uploader.
+pub(super) struct Uploader {
     databases: Arc<dyn Databases>,
     archive: Arc<Archive>,
-    offsite: BackupStore,
-    /// How much is copied of the files that are new, or may still grow.
-    copied: HashMap<DatabaseId, HashMap<String, u64>>,
-    /// Databases that the first pass has not come to yet. `None`: there was none yet.
+    store: BackupStore,
+    /// These are the uploaded lengths of the files that are new or may still grow.
+    uploaded: HashMap<DatabaseId, HashMap<String, u64>>,
+    /// The first pass has not reached these databases yet. It is `None` before that pass.
     ahead: Option<HashSet<DatabaseId>>,
-    /// What was written to these meanwhile.
-    waiting: Written,
-    /// Objects whose files were gone from here at the last pass.
+    /// These files of such databases were synced meanwhile.
+    waiting: SyncedFiles,
+    /// The local files of these objects were gone at the last pass.
     gone: HashSet<String>,
-    /// What names of objects of a database begin with: where they go. `None`: nobody knows its jurisdiction, and it is not copied.
-    fronts: HashMap<DatabaseId, Option<String>>,
-    /// What was copied of [`REACH`].
-    reach: Bytes,
-    /// What the names of batches begin with: they sort by age, and are nobody else's.
+    /// The prefix of a database's objects selects their store. It is `None` if the jurisdiction is unknown; the database is
+    /// not uploaded then.
+    name_prefixes: HashMap<DatabaseId, Option<String>>,
+    /// This is the content of [`COVERAGE_FILE`] that was uploaded last.
+    coverage: Bytes,
+    /// The names of this run's batches begin with this. They sort by age, and no other run has them.
     batch: String,
     batches: u64,
-    /// Bytes of all batches so far.
+    /// Counts the bytes of all batches so far.
     batch_bytes: u64,
     looked: Instant,
 }
 
-/// What the store has.
+/// The objects in the store.
 #[derive(Debug, Default)]
 struct Stored {
     files: BTreeMap<String, Vec<Part>>,
-    /// With the time at which each was written.
+    /// Each batch has the time at which it was written.
     batches: Vec<(String, u64)>,
     is_complete: bool,
 }
@@ -132,28 +134,28 @@ struct Part {
     written_ms: u64,
 }
 
-impl Copier {
+impl Uploader {
     pub(super) async fn new(
         databases: Arc<dyn Databases>,
         archive: Arc<Archive>,
-        offsite: &BackupStore,
-    ) -> Result<Self, CopyError> {
-        let name = archive.copy_name().await?;
+        store: &BackupStore,
+    ) -> Result<Self, TaskError> {
+        let name = archive.backup_name().await?;
         let began_ms = archive.now_ms();
-        let [a, b, c, d, ..] = archive.unique();
+        let [a, b, c, d, ..] = archive.random_bytes();
         let unique = u32::from_be_bytes([a, b, c, d]);
-        // What is written from now on is told; the pass has all before.
-        archive.written().await?;
-        archive.copied_until(began_ms, false);
+        // From now on the archive reports synced files. The first pass finds the earlier ones.
+        archive.take_synced_files().await?;
+        archive.note_uploaded(began_ms, false);
         Ok(Self {
             databases,
-            offsite: offsite.within(&name),
-            copied: HashMap::new(),
+            store: store.within(&name),
+            uploaded: HashMap::new(),
             ahead: None,
-            waiting: Written::new(),
+            waiting: SyncedFiles::new(),
             gone: HashSet::new(),
-            fronts: HashMap::new(),
-            reach: Bytes::new(),
+            name_prefixes: HashMap::new(),
+            coverage: Bytes::new(),
             batch: format!("{BATCHES}{began_ms:016x}-{unique:08x}"),
             batches: 0,
             batch_bytes: 0,
@@ -162,42 +164,43 @@ impl Copier {
         })
     }
 
-    async fn copy(&mut self) -> Result<std::convert::Infallible, CopyError> {
-        // It may have been away when the node started.
-        let mut patience = Patience::new(&self.archive);
-        while let Err(error) = self.offsite.check(self.archive.unique()).await {
-            patience.wait(error).await?;
+    async fn run(&mut self) -> Result<std::convert::Infallible, TaskError> {
+        // The store may have been unreachable when the node started.
+        let mut retry = Retry::new(&self.archive);
+        while let Err(error) = self.store.check(self.archive.random_bytes()).await {
+            retry.wait(error).await?;
         }
-        patience.end();
+        retry.end();
         loop {
             self.pass().await?;
             let passed = Instant::now();
             while passed.elapsed() < self.pass_after() {
-                sleep(COPY_EVERY).await;
-                self.copy_changes().await?;
+                sleep(UPLOAD_EVERY).await;
+                self.upload_changes().await?;
             }
         }
     }
 
     fn pass_after(&self) -> Duration {
-        let is_lacking = self.fronts.values().any(Option::is_none);
+        let is_lacking = self.name_prefixes.values().any(Option::is_none);
         if is_lacking { AGAIN_EVERY } else { PASS_EVERY }
     }
 
-    /// Compares everything.
-    pub(super) async fn pass(&mut self) -> Result<(), CopyError> {
+    /// Compares all files with the store, uploads what it lacks, and removes obsolete objects.
+    pub(super) async fn pass(&mut self) -> Result<(), TaskError> {
         let (first_batch, bytes_before) = (self.next_batch(), self.batch_bytes);
         let stored = self.stored().await?;
         let databases = self.archive.histories().await?;
         if self.ahead.is_none() {
             self.ahead = Some(databases.iter().copied().collect());
         }
-        // Perhaps it is known now.
-        self.fronts.retain(|_, front| front.is_some());
+        // An unknown jurisdiction may be known by now.
+        self.name_prefixes
+            .retain(|_, name_prefix| name_prefix.is_some());
         let mut here = HashSet::new();
         for database in databases {
-            let Some(front) = self.front(database).await? else {
-                // What the copy has of it stays.
+            let Some(name_prefix) = self.name_prefix(database).await? else {
+                // The database's objects must stay in the backup.
                 let stored = stored.files.keys();
                 here.extend(
                     stored
@@ -209,63 +212,67 @@ impl Copier {
             let mut files = self.archive.files_of(database).await?;
             let newest = files.iter().rfind(|(name, _)| !is_image(name));
             let newest = newest.map(|(name, _)| name.clone());
-            // The newest epoch first: until the copy is complete, its last state must not be one of a lost cell.
+            // The newest epoch goes first: until the backup is complete, its last state must not be one of a lost cell.
             files.sort_by(|(a, _), (b, _)| b.split('-').next().cmp(&a.split('-').next()));
-            let mut copied = HashMap::new();
+            let mut uploaded = HashMap::new();
             for (name, length) in files {
                 let file = format!("{database}/{name}");
                 let have = stored.files.get(&file).into_iter().flatten();
                 let lacking = missing(have.map(|part| &part.range), length);
                 for range in in_order(&file, lacking) {
-                    self.copy_part(&front, &file, range).await?;
-                    if self.looked.elapsed() >= COPY_EVERY {
-                        self.copy_changes().await?;
+                    self.upload_part(&name_prefix, &file, range).await?;
+                    if self.looked.elapsed() >= UPLOAD_EVERY {
+                        self.upload_changes().await?;
                     }
                 }
                 if is_image(&name) || newest.as_ref() == Some(&name) {
-                    copied.insert(name, length);
+                    uploaded.insert(name, length);
                 }
                 here.insert(file);
             }
-            self.copied.insert(database, copied);
+            self.uploaded.insert(database, uploaded);
             if let Some(ahead) = &mut self.ahead {
                 ahead.remove(&database);
             }
         }
         self.ahead = Some(HashSet::new());
-        self.archive.copy_status().batches.send_modify(|needed| {
+        self.archive.upload_status().batches.send_modify(|needed| {
             needed.first = first_batch;
             needed.bytes = self.batch_bytes - bytes_before;
         });
-        // What the old batches say of it goes with them.
-        self.reach = Bytes::new();
-        self.copy_changes().await?;
+        // Upload the coverage again, because the old batches that have it will be removed.
+        self.coverage = Bytes::new();
+        self.upload_changes().await?;
         if !stored.is_complete {
             self.create(COMPLETE, Bytes::new()).await?;
         }
-        self.tidy(stored, &here).await
+        self.remove_obsolete(stored, &here).await
     }
 
-    /// Removes what is in other objects by now, and what is too old. Nothing, while a database cannot be restored: what is too
-    /// much may be what helps.
-    async fn tidy(&mut self, stored: Stored, here: &HashSet<String>) -> Result<(), CopyError> {
-        if !self.archive.unproved_copies().await?.is_empty() {
+    /// Removes objects that are superseded or too old. It removes none while a database fails its restore test, because an
+    /// old object may be what saves it.
+    async fn remove_obsolete(
+        &mut self,
+        stored: Stored,
+        here: &HashSet<String>,
+    ) -> Result<(), TaskError> {
+        if !self.archive.failed_backups().await?.is_empty() {
             tracing::warn!(
                 "nothing is removed from the copy of the history: its last proof failed"
             );
             return Ok(());
         }
-        let moment = (self.archive.now_ms(), self.archive.kept_ms());
-        let old = useless(stored, here, &mut self.gone, moment);
-        let offsite = self.offsite.clone();
-        let mut removal = pin!(remove(&offsite, old));
-        let Left { count, error } = loop {
-            match timeout(COPY_EVERY, &mut removal).await {
+        let moment = (self.archive.now_ms(), self.archive.retention_ms());
+        let old = obsolete_objects(stored, here, &mut self.gone, moment);
+        let store = self.store.clone();
+        let mut removal = pin!(remove(&store, old));
+        let Remaining { count, error } = loop {
+            match timeout(UPLOAD_EVERY, &mut removal).await {
                 Ok(left) => break left,
-                Err(_) => self.copy_changes().await?,
+                Err(_) => self.upload_changes().await?,
             }
         };
-        let unremoved = &self.archive.copy_status().unremoved;
+        let unremoved = &self.archive.upload_status().unremoved;
         unremoved.set(i64::try_from(count).unwrap_or(i64::MAX));
         if let Some(error) = error {
             tracing::warn!(
@@ -278,14 +285,14 @@ impl Copier {
     }
 
     async fn stored(&self) -> Result<Stored, BackupError> {
-        let mut patience = Patience::new(&self.archive);
+        let mut retry = Retry::new(&self.archive);
         let listed = loop {
-            match self.offsite.list().await {
+            match self.store.list().await {
                 Ok(listed) => break listed,
-                Err(error) => patience.wait(error).await?,
+                Err(error) => retry.wait(error).await?,
             }
         };
-        patience.end();
+        retry.end();
         let mut stored = Stored::default();
         for (name, object) in listed {
             let written_ms = object.last_modified.timestamp_millis();
@@ -306,15 +313,15 @@ impl Copier {
         Ok(stored)
     }
 
-    /// Copies what was written since the last time.
-    pub(super) async fn copy_changes(&mut self) -> Result<(), CopyError> {
+    /// Uploads the bytes that were written since the last call.
+    pub(super) async fn upload_changes(&mut self) -> Result<(), TaskError> {
         self.looked = Instant::now();
         let now_ms = self.archive.now_ms();
         let mut batches: BTreeMap<String, Batch> = BTreeMap::new();
-        let written = self.archive.written().await?;
+        let written = self.archive.take_synced_files().await?;
         self.waiting.extend(written);
         for ((database, name), length) in std::mem::take(&mut self.waiting) {
-            let known = self.copied.get(&database);
+            let known = self.uploaded.get(&database);
             let is_ahead = |ahead: &HashSet<_>| ahead.contains(&database);
             if known.is_none() && self.ahead.as_ref().is_none_or(is_ahead) {
                 self.waiting.insert((database, name), length);
@@ -322,71 +329,73 @@ impl Copier {
             }
             let from = known.and_then(|files| files.get(&name)).copied();
             let from = from.unwrap_or(0);
-            let Some(front) = self.front(database).await? else {
+            let Some(name_prefix) = self.name_prefix(database).await? else {
                 continue;
             };
             let file = format!("{database}/{name}");
-            // By the names of the catalogue's files a restore tells which cluster is the newer one.
+            // A restore tells the newer cluster by the names of the catalogue's objects.
             let goes_alone = database == DatabaseId::CATALOGUE && from == 0;
             if goes_alone || length.saturating_sub(from) > PIECE_BYTES_MAX {
                 for range in in_order(&file, std::iter::once(from..length)) {
-                    self.copy_part(&front, &file, range).await?;
+                    self.upload_part(&name_prefix, &file, range).await?;
                 }
             } else if from < length
                 && let Some(bytes) = self.read(&file, from..length).await?
             {
-                let batch = batches.entry(front.clone()).or_insert_with(Batch::new);
+                let batch = batches
+                    .entry(name_prefix.clone())
+                    .or_insert_with(Batch::new);
                 batch.push(&Piece { file, from, bytes });
                 if batch.bytes() as u64 > OBJECT_BYTES_MAX {
                     let batch = std::mem::replace(batch, Batch::new());
-                    self.send(&front, batch).await?;
+                    self.send(&name_prefix, batch).await?;
                 }
             }
-            let files = self.copied.entry(database).or_default();
+            let files = self.uploaded.entry(database).or_default();
             files.insert(name, length.max(from));
         }
         let is_complete = self.ahead.as_ref().is_some_and(HashSet::is_empty);
         let mut own = batches.remove("").unwrap_or_else(Batch::new);
-        for (front, batch) in batches {
-            self.send(&front, batch).await?;
+        for (name_prefix, batch) in batches {
+            self.send(&name_prefix, batch).await?;
         }
-        // It says that every database is there, which is so after the first pass.
+        // This file says that every database is there, which is true only after the first pass.
         if is_complete
-            && let Some(reach) = self.read_all(REACH).await?
-            && reach != self.reach
+            && let Some(coverage) = self.read_all(COVERAGE_FILE).await?
+            && coverage != self.coverage
         {
             own.push(&Piece {
-                file: REACH.to_owned(),
+                file: COVERAGE_FILE.to_owned(),
                 from: 0,
-                bytes: reach.clone(),
+                bytes: coverage.clone(),
             });
-            self.reach = reach;
+            self.coverage = coverage;
         }
         self.send("", own).await?;
         if is_complete {
-            self.archive.copied_until(now_ms, true);
-            self.archive.copy_status().stopped.set(0);
+            self.archive.note_uploaded(now_ms, true);
+            self.archive.upload_status().stopped.set(0);
         }
         Ok(())
     }
 
-    /// What names of objects of this database begin with. `None`: it is not copied.
-    async fn front(&mut self, database: DatabaseId) -> Result<Option<String>, BackupError> {
-        if database == DatabaseId::CATALOGUE || self.offsite.jurisdictions.is_empty() {
+    /// Returns the prefix of a database's objects, or `None` if the database is not uploaded.
+    async fn name_prefix(&mut self, database: DatabaseId) -> Result<Option<String>, BackupError> {
+        if database == DatabaseId::CATALOGUE || self.store.jurisdictions.is_empty() {
             return Ok(Some(String::new()));
         }
-        if let Some(front) = self.fronts.get(&database) {
-            return Ok(front.clone());
+        if let Some(name_prefix) = self.name_prefixes.get(&database) {
+            return Ok(name_prefix.clone());
         }
         let found = match self.databases.jurisdiction(database).await {
             Ok(jurisdiction) => {
-                let places = &self.offsite.jurisdictions;
-                let own = jurisdiction.filter(|name| places.contains_key(name));
+                let stores = &self.store.jurisdictions;
+                let own = jurisdiction.filter(|name| stores.contains_key(name));
                 if let Some(name) = &own {
                     let content = Bytes::copy_from_slice(name.as_bytes());
                     self.create(&format!("{ELSEWHERE}{name}"), content).await?;
                 }
-                Some(front(own.as_deref()))
+                Some(name_prefix(own.as_deref()))
             }
             Err(failure) => {
                 let error = failure.message;
@@ -394,19 +403,19 @@ impl Copier {
                 None
             }
         };
-        self.fronts.insert(database, found.clone());
+        self.name_prefixes.insert(database, found.clone());
         Ok(found)
     }
 
-    async fn send(&mut self, front: &str, batch: Batch) -> Result<(), BackupError> {
+    async fn send(&mut self, name_prefix: &str, batch: Batch) -> Result<(), BackupError> {
         if batch.is_empty() {
             return Ok(());
         }
-        let name = format!("{front}{}", self.next_batch());
+        let name = format!("{name_prefix}{}", self.next_batch());
         let bytes = batch.bytes() as u64;
         self.batches += 1;
         self.batch_bytes += bytes;
-        let needed = &self.archive.copy_status().batches;
+        let needed = &self.archive.upload_status().batches;
         needed.send_modify(|needed| needed.bytes += bytes);
         self.create(&name, batch.finish()).await
     }
@@ -415,8 +424,13 @@ impl Copier {
         format!("{}-{:08x}", self.batch, self.batches)
     }
 
-    async fn copy_part(&self, front: &str, file: &str, range: Range<u64>) -> Result<(), CopyError> {
-        let name = format!("{front}{}", part_name(file, &range));
+    async fn upload_part(
+        &self,
+        name_prefix: &str,
+        file: &str,
+        range: Range<u64>,
+    ) -> Result<(), TaskError> {
+        let name = format!("{name_prefix}{}", part_name(file, &range));
         if let Some(bytes) = self.read(file, range).await? {
             self.create(&name, bytes).await?;
         }
@@ -425,16 +439,16 @@ impl Copier {
 
     /// Creates an object, however long that takes.
     async fn create(&self, name: &str, content: Bytes) -> Result<(), BackupError> {
-        let mut patience = Patience::new(&self.archive);
-        while let Err(error) = self.offsite.create(name, content.clone()).await {
-            patience.wait(error).await?;
+        let mut retry = Retry::new(&self.archive);
+        while let Err(error) = self.store.create(name, content.clone()).await {
+            retry.wait(error).await?;
         }
-        patience.end();
+        retry.end();
         Ok(())
     }
 
-    /// `None`: the file was removed, for its age.
-    async fn read(&self, file: &str, range: Range<u64>) -> Result<Option<Bytes>, CopyError> {
+    /// Reads a range of a local file. Returns `None` if retention has removed the file.
+    async fn read(&self, file: &str, range: Range<u64>) -> Result<Option<Bytes>, TaskError> {
         let path = self.archive.folder().join(file);
         let read = self.archive.on_thread(move || {
             let length = usize::try_from(range.end - range.start).expect("bounded by a part");
@@ -449,7 +463,7 @@ impl Copier {
         Ok(read.await??)
     }
 
-    async fn read_all(&self, file: &str) -> Result<Option<Bytes>, CopyError> {
+    async fn read_all(&self, file: &str) -> Result<Option<Bytes>, TaskError> {
         let path = self.archive.folder().join(file);
         let read = self.archive.on_thread(move || match std::fs::read(&path) {
             Err(error) if error.kind() == ErrorKind::NotFound => Ok(None),
@@ -461,16 +475,18 @@ impl Copier {
     }
 }
 
-/// What can go of a store, as of `now_ms`: batches that were there before this pass copied all that is in them, and objects
-/// of files that are not `here`, were not at the last pass either (`gone`), and are older than history is kept.
-fn useless(
+/// Returns the objects that may be removed at `now_ms`:
+///
+/// - batches from before this pass, which has uploaded all their content again;
+/// - objects that are older than the retention period, if their file is not `here` and was `gone` at the last pass too.
+fn obsolete_objects(
     stored: Stored,
     here: &HashSet<String>,
     gone: &mut HashSet<String>,
-    (now_ms, kept_ms): (u64, u64),
+    (now_ms, retention_ms): (u64, u64),
 ) -> Vec<String> {
     let margin_ms = now_ms.saturating_sub(MARGIN_MS);
-    let horizon_ms = margin_ms.saturating_sub(kept_ms);
+    let horizon_ms = margin_ms.saturating_sub(retention_ms);
     let batches = stored.batches.into_iter();
     let mut old: Vec<_> = batches
         .filter(|(_, written_ms)| *written_ms < margin_ms)
@@ -495,20 +511,20 @@ fn useless(
 
 /// Asks the store to remove objects, and returns what it left.
 ///
-/// A lock may hold the batches of the last weeks and no older object, and each place has its own rules. So the batches and
-/// the other objects of each place are tried apart, each kind until a request removes nothing.
-async fn remove(offsite: &BackupStore, names: Vec<String>) -> Left {
+/// A lock may hold the batches of the last weeks and no older object, and each store has its own rules. So the batches and
+/// the other objects of each store are tried apart, each kind until a request removes nothing.
+async fn remove(store: &BackupStore, names: Vec<String>) -> Remaining {
     let mut kinds: BTreeMap<_, Vec<String>> = BTreeMap::new();
     for name in names {
         let jurisdiction = split_jurisdiction(&name).0.map(str::to_owned);
         let kind = kinds.entry((!is_batch(&name), jurisdiction));
         kind.or_default().push(name);
     }
-    let mut left = Left::default();
+    let mut left = Remaining::default();
     for names in kinds.into_values() {
         left.count += names.len();
         for some in names.chunks(REMOVED_AT_ONCE) {
-            let Left { count, error } = offsite.remove(some).await;
+            let Remaining { count, error } = store.remove(some).await;
             left.count -= some.len() - count;
             left.error = left.error.or(error);
             if count == some.len() {
@@ -519,30 +535,32 @@ async fn remove(offsite: &BackupStore, names: Vec<String>) -> Left {
     left
 }
 
-/// Waits between tries, and reports that the copy has stopped meanwhile.
+/// Waits between tries, and reports that the backup has stopped meanwhile.
 #[derive(Debug)]
-struct Patience {
+struct Retry {
     tries: u32,
+    backoff: Backoff,
     /// Whether the store refused the last try, rather than failed.
     was_refused: bool,
     stopped: Gauge,
 }
 
-impl Patience {
+impl Retry {
     fn new(archive: &Archive) -> Self {
         Self {
             tries: 0,
+            backoff: Backoff::new(WAIT_MIN, WAIT_MAX),
             was_refused: false,
-            stopped: archive.copy_status().stopped.clone(),
+            stopped: archive.upload_status().stopped.clone(),
         }
     }
 
-    /// Fails if it is in vain to try again. A refusal can end: the operator grants the right, or makes the bucket.
+    /// Fails if another try is useless. A refusal is retried, because the operator may grant the right or create the bucket.
     async fn wait(&mut self, error: BackupError) -> Result<(), BackupError> {
         let is_refused = matches!(error, BackupError::Refused { .. });
         let has_failed = matches!(
             error,
-            BackupError::Store { .. } | BackupError::Silent { .. }
+            BackupError::Store { .. } | BackupError::Timeout { .. }
         );
         if !is_refused && !has_failed {
             return Err(error);
@@ -557,9 +575,9 @@ impl Patience {
             }
         }
         self.was_refused = is_refused;
-        let wait = WAIT_MIN.saturating_mul(2_u32.saturating_pow(self.tries));
+
         self.tries += 1;
-        sleep(wait.min(WAIT_MAX)).await;
+        sleep(self.backoff.pause()).await;
         Ok(())
     }
 
@@ -575,7 +593,7 @@ impl Patience {
 mod tests {
     use super::*;
 
-    /// What is at stake: the only copy of a file that was lost here.
+    /// At stake: the backup has the only copy of a file that was lost locally.
     #[test]
     fn object_goes_when_its_file_was_gone_for_a_day_and_is_older_than_history_is_kept() {
         let day = MARGIN_MS;
@@ -597,7 +615,7 @@ mod tests {
         };
         let here = HashSet::from(["here".to_owned()]);
         let mut gone = HashSet::new();
-        let mut look = || useless(stored(), &here, &mut gone, (10 * day, 3 * day));
+        let mut look = || obsolete_objects(stored(), &here, &mut gone, (10 * day, 3 * day));
         assert_eq!(look(), ["first"]);
         assert_eq!(look(), ["first".to_owned(), part_name("old", &(0..5))]);
     }

@@ -10,7 +10,7 @@ use std::io;
 use std::sync::Arc;
 
 use parking_lot::Mutex;
-use tidemark_archive::{ArchiveError, History, Picked, State};
+use tidemark_archive::{ArchiveError, History, PageMap, State};
 use tidemark_engine::{Database, EngineError, Snapshot, StatePages, page_hash};
 use tidemark_history::PAGES;
 use tidemark_protocol::catalogue::Origin;
@@ -42,7 +42,7 @@ impl Base {
 #[derive(Debug)]
 struct Difference {
     page_count: u32,
-    old: Picked,
+    old: PageMap,
     /// The pages of the base that are not those of the state.
     replaced: BTreeSet<PageNo>,
 }
@@ -126,7 +126,7 @@ impl Primary {
         if now == position {
             let same = Difference {
                 page_count: pages_now,
-                old: Picked::new(),
+                old: PageMap::new(),
                 replaced: BTreeSet::new(),
             };
             return Some((base, same));
@@ -166,7 +166,7 @@ impl Difference {
         }
         Ok(Some(Self {
             page_count,
-            old: history.pick(at, up_to(page_count).collect(), PAGES)?,
+            old: history.read_pages(at, up_to(page_count).collect(), PAGES)?,
             replaced: up_to(pages_now).collect(),
         }))
     }

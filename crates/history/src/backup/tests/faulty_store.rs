@@ -22,12 +22,12 @@ use crate::backup::BackupStore;
 /// What is wrong with a store.
 #[derive(Debug)]
 pub(super) enum Fault {
-    /// Nothing.
+    /// It works.
     None,
     /// Every other request fails, is late, or succeeds without an answer.
     Shaky(Mutex<fastrand::Rng>),
     /// It takes no notice of conditions.
-    Replaces,
+    Overwrites,
     /// It takes so many objects. Then it takes one more, never answers, and has its client killed.
     Kills(AtomicUsize, CancellationToken),
     /// All that it lists is from 1970. It removes so many objects, and then has its client killed.
@@ -44,7 +44,7 @@ pub(super) enum Fault {
 
 #[derive(Debug)]
 struct Faulty {
-    store: Arc<InMemory>,
+    memory: Arc<InMemory>,
     fault: Fault,
     requests: Arc<AtomicUsize>,
 }
@@ -64,7 +64,7 @@ fn failure() -> Error {
 
 impl Faulty {
     /// Whether a request is done, and then whether its answer is lost.
-    async fn luck(&self) -> Result<bool> {
+    async fn draw_fault(&self) -> Result<bool> {
         self.requests.fetch_add(1, Ordering::Relaxed);
         let Fault::Shaky(random) = &self.fault else {
             return Ok(false);
@@ -89,7 +89,7 @@ impl ObjectStore for Faulty {
         payload: PutPayload,
         mut options: PutOptions,
     ) -> Result<PutResult> {
-        if matches!(self.fault, Fault::Replaces) {
+        if matches!(self.fault, Fault::Overwrites) {
             options.mode = PutMode::Overwrite;
         }
         if matches!(self.fault, Fault::LacksConditions) && options.mode == PutMode::Create {
@@ -98,11 +98,11 @@ impl ObjectStore for Faulty {
                 implementer: self.to_string(),
             });
         }
-        let is_lost = self.luck().await?;
+        let is_lost = self.draw_fault().await?;
         if matches!(&self.fault, Fault::Full(is_full) if is_full.load(Ordering::Relaxed)) {
             return Err(failure());
         }
-        let put = self.store.put_opts(location, payload, options).await;
+        let put = self.memory.put_opts(location, payload, options).await;
         if let Fault::Kills(left, kill) = &self.fault
             && left.fetch_sub(1, Ordering::Relaxed) == 0
         {
@@ -117,16 +117,16 @@ impl ObjectStore for Faulty {
         location: &Path,
         options: PutMultipartOptions,
     ) -> Result<Box<dyn MultipartUpload>> {
-        self.store.put_multipart_opts(location, options).await
+        self.memory.put_multipart_opts(location, options).await
     }
 
     async fn get_opts(&self, location: &Path, options: GetOptions) -> Result<GetResult> {
-        self.luck().await?;
+        self.draw_fault().await?;
         if let Fault::Slow(link) = &self.fault {
             let each = link.lock().await;
             tokio::time::sleep(*each).await;
         }
-        self.store.get_opts(location, options).await
+        self.memory.get_opts(location, options).await
     }
 
     fn delete_stream(
@@ -143,21 +143,21 @@ impl ObjectStore for Faulty {
                     Ok(location)
                 }
             });
-            return self.store.delete_stream(unlocked.boxed());
+            return self.memory.delete_stream(unlocked.boxed());
         }
         let Fault::KillsAtRemoval(left, kill) = &self.fault else {
-            return self.store.delete_stream(locations);
+            return self.memory.delete_stream(locations);
         };
-        let (store, left, kill) = (Arc::clone(&self.store), Arc::clone(left), kill.clone());
+        let (memory, left, kill) = (Arc::clone(&self.memory), Arc::clone(left), kill.clone());
         let remove = move |location: Path| {
-            let (store, kill) = (Arc::clone(&store), kill.clone());
+            let (memory, kill) = (Arc::clone(&memory), kill.clone());
             let is_killed = left.fetch_sub(1, Ordering::Relaxed) == 0;
             async move {
                 if is_killed {
                     kill.cancel();
                     std::future::pending::<()>().await;
                 }
-                store.delete(&location).await.map(|()| location)
+                memory.delete(&location).await.map(|()| location)
             }
         };
         locations.and_then(remove).boxed()
@@ -172,30 +172,30 @@ impl ObjectStore for Faulty {
             }
             object
         };
-        self.store.list(prefix).map_ok(aged).boxed()
+        self.memory.list(prefix).map_ok(aged).boxed()
     }
 
     async fn list_with_delimiter(&self, prefix: Option<&Path>) -> Result<ListResult> {
-        self.store.list_with_delimiter(prefix).await
+        self.memory.list_with_delimiter(prefix).await
     }
 
     async fn copy_opts(&self, from: &Path, to: &Path, options: CopyOptions) -> Result<()> {
-        self.store.copy_opts(from, to, options).await
+        self.memory.copy_opts(from, to, options).await
     }
 }
 
-pub(super) fn place(store: &Arc<InMemory>, fault: Fault) -> BackupStore {
-    counted(store, fault).0
+pub(super) fn faulty(memory: &Arc<InMemory>, fault: Fault) -> BackupStore {
+    counted(memory, fault).0
 }
 
-/// With the number of requests that it had.
-pub(super) fn counted(store: &Arc<InMemory>, fault: Fault) -> (BackupStore, Arc<AtomicUsize>) {
+/// Like [`faulty`], with a counter of the requests.
+pub(super) fn counted(memory: &Arc<InMemory>, fault: Fault) -> (BackupStore, Arc<AtomicUsize>) {
     let requests = Arc::default();
     let faulty = Faulty {
-        store: Arc::clone(store),
+        memory: Arc::clone(memory),
         fault,
         requests: Arc::clone(&requests),
     };
-    let place = BackupStore::of(Arc::new(faulty), Path::from("a/prefix"));
-    (place, requests)
+    let store = BackupStore::of(Arc::new(faulty), Path::from("a/prefix"));
+    (store, requests)
 }

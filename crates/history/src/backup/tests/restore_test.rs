@@ -2,28 +2,28 @@
 
 use super::*;
 
-/// A round of proofs, while the history is copied.
-async fn prove(prover: &mut Prover, copier: &mut Copier) {
+/// Runs a round of tests while the uploader runs.
+async fn test_round(tester: &mut RestoreTester, uploader: &mut Uploader) {
     let copied = async {
         loop {
-            copier.copy_changes().await.unwrap();
+            uploader.upload_changes().await.unwrap();
         }
     };
     tokio::select! {
-        proved = prover.round() => assert!(proved.unwrap()),
+        proved = tester.round() => assert!(proved.unwrap()),
         () = copied => unreachable!("it goes on for ever"),
     }
 }
 
-/// The first thing in a folder.
+/// Returns the first entry of a folder.
 fn first(folder: &Folder) -> PathBuf {
     let mut entries = std::fs::read_dir(folder).unwrap();
     entries.next().unwrap().unwrap().path()
 }
 
-/// What is at stake: a copy that turns out to be worthless when it is all that is left, and the old objects that would have helped.
+/// At stake: a backup that turns out to be worthless when it is all that is left, and the old objects that would have helped.
 #[tokio::test(flavor = "multi_thread")]
-async fn damaged_copy_is_found_and_keeps_everything_until_it_is_mended() {
+async fn damaged_backup_is_found_and_keeps_everything_until_it_is_repaired() {
     let home = tempfile::tempdir().unwrap();
     let voter = Voter::start(home.path()).await;
     let orders = voter.create(None).await;
@@ -31,26 +31,26 @@ async fn damaged_copy_is_found_and_keeps_everything_until_it_is_mended() {
     let archive = &voter.archive;
     let there = tempfile::tempdir().unwrap();
     let url = format!("file://{}", there.path().display());
-    let place = BackupStore::open(Folder::new(&url), [], None, None).unwrap();
-    let copy = there.path().join(archive.copy_name().await.unwrap());
-    std::fs::create_dir_all(copy.join("log")).unwrap();
-    let old = copy.join("log/old");
+    let store = BackupStore::open(Folder::new(&url), [], None, None).unwrap();
+    let backup = there.path().join(archive.backup_name().await.unwrap());
+    std::fs::create_dir_all(backup.join("log")).unwrap();
+    let old = backup.join("log/old");
     let made = std::fs::File::create(&old).unwrap();
     made.set_modified(std::time::UNIX_EPOCH).unwrap();
 
-    let mut copier = Copier::new(voter.clone(), Arc::clone(archive), &place)
+    let mut uploader = Uploader::new(voter.clone(), Arc::clone(archive), &store)
         .await
         .unwrap();
-    let mut prover = Prover::new(Arc::clone(archive), place, Allowance::new(0, 1 << 30));
+    let mut tester = RestoreTester::new(Arc::clone(archive), store, Allowance::new(0, 1 << 30));
     // The first pass would remove it.
     let database = orders.id().to_string();
     let doubt = [(database.clone(), "as if".to_owned())];
-    archive.note_copies(doubt.into()).await.unwrap();
-    copier.pass().await.unwrap();
-    prove(&mut prover, &mut copier).await;
-    assert!(archive.unproved_copies().await.unwrap().is_empty());
+    archive.note_failed_backups(doubt.into()).await.unwrap();
+    uploader.pass().await.unwrap();
+    test_round(&mut tester, &mut uploader).await;
+    assert!(archive.failed_backups().await.unwrap().is_empty());
 
-    let object = first(&first(&copy.join("files").join(&database)));
+    let object = first(&first(&backup.join("files").join(&database)));
     let good = std::fs::read(&object).unwrap();
     let mut turned = good.clone();
     *turned.last_mut().unwrap() ^= 4;
@@ -59,22 +59,22 @@ async fn damaged_copy_is_found_and_keeps_everything_until_it_is_mended() {
             Some(content) => std::fs::write(&object, content).unwrap(),
             None => std::fs::remove_file(&object).unwrap(),
         }
-        prove(&mut prover, &mut copier).await;
-        let found = archive.unproved_copies().await.unwrap();
+        test_round(&mut tester, &mut uploader).await;
+        let found = archive.failed_backups().await.unwrap();
         assert!(found.keys().eq([&database]), "{found:?}");
-        copier.pass().await.unwrap();
+        uploader.pass().await.unwrap();
         assert!(old.exists(), "{found:?}");
     }
-    // What is lost altogether was copied again by that.
-    prove(&mut prover, &mut copier).await;
-    assert!(archive.unproved_copies().await.unwrap().is_empty());
-    copier.pass().await.unwrap();
+    // The last pass has uploaded the removed object again.
+    test_round(&mut tester, &mut uploader).await;
+    assert!(archive.failed_backups().await.unwrap().is_empty());
+    uploader.pass().await.unwrap();
     assert!(!old.exists());
 }
 
-/// What is at stake: the bill for downloads. A bucket that removes nothing has all batches that there ever were.
+/// At stake: the bill for downloads. A bucket that removes nothing has all batches that there ever were.
 #[tokio::test(flavor = "multi_thread")]
-async fn tests_of_the_copy_download_what_is_allowed_and_no_old_batch() {
+async fn tests_of_the_backup_download_what_is_allowed_and_no_old_batch() {
     let home = tempfile::tempdir().unwrap();
     let voter = Voter::start(home.path()).await;
     let orders = voter.create(None).await;
@@ -82,31 +82,31 @@ async fn tests_of_the_copy_download_what_is_allowed_and_no_old_batch() {
     let large = "INSERT INTO t SELECT randomblob(3000000)";
     voter.write(&orders, large).await;
     let archive = &voter.archive;
-    let store = Arc::new(InMemory::new());
-    let sound = sound(&store, None);
-    let copier = Copier::new(voter.clone(), Arc::clone(archive), &sound);
-    let mut copier = copier.await.unwrap();
-    copier.pass().await.unwrap();
-    let copy = sound.within(&archive.copy_name().await.unwrap());
+    let memory = Arc::new(InMemory::new());
+    let sound = sound(&memory, None);
+    let uploader = Uploader::new(voter.clone(), Arc::clone(archive), &sound);
+    let mut uploader = uploader.await.unwrap();
+    uploader.pass().await.unwrap();
+    let backup = sound.within(&archive.backup_name().await.unwrap());
     for number in 0..100 {
         let name = format!("log/0000000000000000-{number}");
-        copy.create(&name, "old".into()).await.unwrap();
+        backup.create(&name, "old".into()).await.unwrap();
     }
 
-    let (place, requests) = counted(&store, Fault::None);
-    let mut prover = Prover::new(Arc::clone(archive), place.clone(), Allowance::new(0, 0));
-    assert!(!prover.round().await.unwrap());
+    let (store, requests) = counted(&memory, Fault::None);
+    let mut tester = RestoreTester::new(Arc::clone(archive), store.clone(), Allowance::new(0, 0));
+    assert!(!tester.round().await.unwrap());
     assert_eq!(requests.load(Ordering::Relaxed), 0);
 
     // That is enough for the large database once. The second round has the catalogue alone.
-    let mut prover = Prover::new(Arc::clone(archive), place, Allowance::new(0, 5_000_000));
-    prove(&mut prover, &mut copier).await;
+    let mut tester = RestoreTester::new(Arc::clone(archive), store, Allowance::new(0, 5_000_000));
+    test_round(&mut tester, &mut uploader).await;
     let first = requests.swap(0, Ordering::Relaxed);
-    let listed = copy.list().await.unwrap().into_iter();
+    let listed = backup.list().await.unwrap().into_iter();
     for (name, _) in listed.filter(|(name, _)| name.contains(&orders.id().to_string())) {
-        assert_eq!(copy.remove(&[name]).await.count, 0);
+        assert_eq!(backup.remove(&[name]).await.count, 0);
     }
-    prove(&mut prover, &mut copier).await;
+    test_round(&mut tester, &mut uploader).await;
     assert!(first < 100, "{first} requests");
-    assert!(archive.unproved_copies().await.unwrap().is_empty());
+    assert!(archive.failed_backups().await.unwrap().is_empty());
 }

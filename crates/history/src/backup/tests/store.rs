@@ -4,48 +4,53 @@ use super::*;
 
 #[tokio::test]
 async fn store_without_conditions_has_nothing_replaced() {
-    let place = place(&Arc::new(InMemory::new()), Fault::LacksConditions);
-    place.check([1; 16]).await.unwrap();
+    let store = faulty(&Arc::new(InMemory::new()), Fault::LacksConditions);
+    store.check([1; 16]).await.unwrap();
     for _ in 0..2 {
-        place.create("x", "one".into()).await.unwrap();
+        store.create("x", "one".into()).await.unwrap();
     }
-    let taken = place.create("x", "two".into()).await;
-    assert!(matches!(taken, Err(BackupError::Taken { .. })), "{taken:?}");
-    assert_eq!(place.get("x").await.unwrap(), "one");
+    let taken = store.create("x", "two".into()).await;
+    assert!(
+        matches!(taken, Err(BackupError::Conflict { .. })),
+        "{taken:?}"
+    );
+    assert_eq!(store.get("x").await.unwrap(), "one");
 }
 
-/// What is at stake: one request that the store never answers ends the copy.
+/// At stake: one request that the store never answers ends the backup.
 #[tokio::test(start_paused = true)]
 async fn store_that_stalls_is_given_up_on_and_asked_again() {
-    let store = Arc::new(InMemory::new());
-    let stalls = place(&store, Fault::Kills(0.into(), CancellationToken::new()));
+    let memory = Arc::new(InMemory::new());
+    let stalls = faulty(&memory, Fault::Kills(0.into(), CancellationToken::new()));
     let silent = stalls.create("x", "one".into()).await;
     assert!(
-        matches!(silent, Err(BackupError::Silent { .. })),
+        matches!(silent, Err(BackupError::Timeout { .. })),
         "{silent:?}"
     );
     stalls.create("x", "one".into()).await.unwrap();
 }
 
 #[tokio::test]
-async fn store_that_replaces_what_is_there_is_refused_at_the_start() {
-    let store = Arc::new(InMemory::new());
-    let refused = place(&store, Fault::Replaces).admit([1; 16]).await;
+async fn store_that_replaces_objects_is_refused_at_the_start() {
+    let memory = Arc::new(InMemory::new());
+    let refused = faulty(&memory, Fault::Overwrites).admit([1; 16]).await;
     assert!(
-        matches!(refused, Err(BackupError::Replaces { .. })),
+        matches!(refused, Err(BackupError::Overwrites { .. })),
         "{refused:?}"
     );
-    let good = BackupStore::of(store, Path::default());
+    let good = BackupStore::of(memory, Path::default());
     good.check([2; 16]).await.unwrap();
     good.create("x", "one".into()).await.unwrap();
     good.create("x", "one".into()).await.unwrap();
     let taken = good.create("x", "two".into()).await;
-    assert!(matches!(taken, Err(BackupError::Taken { .. })), "{taken:?}");
+    assert!(
+        matches!(taken, Err(BackupError::Conflict { .. })),
+        "{taken:?}"
+    );
 }
 
-/// A place that no copy can be in is told from the beginning.
 #[test]
-fn place_that_is_none_is_refused_by_its_name() {
+fn invalid_url_is_refused_and_named() {
     for (url, why) in [
         ("ftp://x/y", "neither file:/// nor s3://"),
         ("file://x/y", "file:///srv/tidemark"),
@@ -62,11 +67,11 @@ fn place_that_is_none_is_refused_by_its_name() {
 /// At stake: when all nodes are lost, a restore of hours ends at the first object that is late, and keeps nothing.
 #[tokio::test(start_paused = true)]
 async fn objects_come_from_a_shaky_store_and_over_a_slow_link() {
-    let store = Arc::new(InMemory::new());
-    let sound = sound(&store, None);
+    let memory = Arc::new(InMemory::new());
+    let sound = sound(&memory, None);
     sound.create("one", "content".into()).await.unwrap();
     let eight_from = async |fault| {
-        let objects = Objects::new(place(&store, fault));
+        let objects = ObjectReader::new(faulty(&memory, fault));
         try_join_all([(); 8].map(|()| objects.get("one"))).await
     };
     let shaky = Fault::Shaky(Mutex::new(fastrand::Rng::with_seed(1)));
@@ -75,11 +80,11 @@ async fn objects_come_from_a_shaky_store_and_over_a_slow_link() {
     }
     let never = eight_from(Fault::Slow((OBJECT_WAIT * 2).into())).await;
     assert!(
-        matches!(never, Err(BackupError::Silent { .. })),
+        matches!(never, Err(BackupError::Timeout { .. })),
         "{never:?}"
     );
 
-    let (place, requests) = counted(&store, Fault::None);
-    Objects::new(place).get("missing").await.unwrap_err();
+    let (store, requests) = counted(&memory, Fault::None);
+    ObjectReader::new(store).get("missing").await.unwrap_err();
     assert_eq!(requests.load(Ordering::Relaxed), 1);
 }

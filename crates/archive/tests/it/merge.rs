@@ -4,7 +4,9 @@ use std::ops::Range;
 use std::path::Path;
 use std::sync::Arc;
 
-use tidemark_archive::{Addition, Appender, ArchiveError, Found, History, Later, Proof, Start};
+use tidemark_archive::{
+    Appender, ArchiveError, Found, History, Merge, MissingTail, RestoreTest, Start,
+};
 use tidemark_protocol::{Epoch, Position};
 
 use crate::model::{Model, PAGES};
@@ -30,26 +32,26 @@ fn keep(model: &Model, directory: &Path, transactions: Range<usize>) {
     }
 }
 
-/// Adds all that the sources have, and proves it. Returns what was lost.
+/// Adds all that the sources have, and tests it. Returns what was lost.
 fn add(directory: &Path, sources: &[&Path]) -> Vec<ArchiveError> {
     let staging = tempfile::tempdir().unwrap();
     let own = History::open(directory).unwrap();
-    let mut addition = Addition::begin(own, staging.path(), PAGES).unwrap();
+    let mut merge = Merge::begin(own, staging.path(), PAGES).unwrap();
     for source in sources {
         let source = History::open(source).unwrap();
-        for hole in addition.history().holes(0, Later::All) {
-            addition.add_segments(&source, hole).unwrap();
+        for missing in merge.history().missing_ranges(0, MissingTail::All) {
+            merge.add_segments(&source, missing).unwrap();
         }
-        addition.add_images(&source).unwrap();
+        merge.add_images(&source).unwrap();
     }
-    let history = Arc::new(addition.history().clone());
-    for goal in addition.goals() {
-        let mut proof = Proof::begin(Arc::clone(&history), goal, PAGES).unwrap();
-        while proof.go_on().unwrap() {}
+    let history = Arc::new(merge.history().clone());
+    for target in merge.targets() {
+        let mut proof = RestoreTest::begin(Arc::clone(&history), target, PAGES).unwrap();
+        while proof.advance().unwrap() {}
     }
-    addition.sync().unwrap();
-    addition.install().unwrap();
-    addition.take_losses()
+    merge.sync().unwrap();
+    merge.install().unwrap();
+    merge.take_losses()
 }
 
 /// The history has every state of the model, with its time.
@@ -64,7 +66,7 @@ fn check_whole(model: &Model, directory: &Path) {
 }
 
 #[test]
-fn holes_are_filled_wherever_they_end() {
+fn missing_ranges_are_filled_wherever_they_end() {
     for seed in 0..6 {
         let model = model(seed);
         let home = tempfile::tempdir().unwrap();

@@ -1,42 +1,48 @@
-//! Adds to a history what it lacks, out of other histories of the same database.
+//! Adds to a history what it lacks, from other histories of the same database.
 //!
-//! Voters keep the same transactions, but cut them into blocks and segments at different places. So an addition copies
-//! exactly the transactions that lie in a [`Hole`], and packs a block again if the hole ends inside it. Where a source
-//! overlaps the history, it must have the state at the edge of the hole, checksum included. Otherwise it is of another line.
+//! Voters keep the same transactions, but cut them into blocks and segments at different places. So a merge copies exactly
+//! the transactions that lie in a [`MissingRange`], and compresses a block again if the range ends inside it. Where a source
+//! overlaps the history, it must have the state at the edge of the range, checksum included. Otherwise it is of another
+//! line.
 //!
 //! The new files are written to a staging folder and synced. Then they are renamed into the history: images first, then
-//! segments from the newest to the oldest. A crash leaves a sound history with smaller holes. A source is only read.
+//! segments from the newest to the oldest. A crash leaves a sound history with smaller gaps. A source is only read.
 
 use std::collections::HashSet;
 use std::fs::File;
 use std::io::{Seek as _, SeekFrom, Write as _};
 use std::path::{Path, PathBuf};
 
+use tidemark_host::{rename_durably, sync_directory};
 use tidemark_protocol::Position;
 
 use crate::error::{ArchiveError, at, damaged};
 use crate::files::{self, IMAGE, SEGMENT};
 use crate::history::History;
-use crate::holes::Hole;
 use crate::image::Image;
-use crate::proof::Goal;
-use crate::segment::{self, Placed, Segment, Start};
-use crate::{Pages, block};
+use crate::missing::MissingRange;
+use crate::restore_test::Target;
+use crate::segment::{self, LocatedBlock, Segment, Start};
+use crate::{PageFormat, block};
 
 /// Files that are ready to become part of a history.
 #[derive(Debug)]
-pub struct Addition {
+pub struct Merge {
     /// The history as it will be. The new files are still in `staging`.
     history: History,
     staging: PathBuf,
-    pages: Pages,
-    /// What the sources could not give, each with a state that needs it.
+    pages: PageFormat,
+    /// These errors say what the sources could not supply, each with a state that needs it.
     skipped: Vec<(Position, ArchiveError)>,
 }
 
-impl Addition {
+impl Merge {
     /// Begins to add to `history`. The caller removes the folder `staging` afterwards; it must be on the same file system.
-    pub fn begin(history: History, staging: &Path, pages: Pages) -> Result<Self, ArchiveError> {
+    pub fn begin(
+        history: History,
+        staging: &Path,
+        pages: PageFormat,
+    ) -> Result<Self, ArchiveError> {
         std::fs::create_dir_all(staging).map_err(at("create", staging))?;
         Ok(Self {
             history,
@@ -51,42 +57,46 @@ impl Addition {
         &self.history
     }
 
-    /// Copies the transactions of `source` that lie in a hole. Skips blocks that are damaged.
-    pub fn add_segments(&mut self, source: &History, hole: Hole) -> Result<(), ArchiveError> {
+    /// Copies the transactions of `source` that lie in a missing range. Skips blocks that are damaged.
+    pub fn add_segments(
+        &mut self,
+        source: &History,
+        missing: MissingRange,
+    ) -> Result<(), ArchiveError> {
         for range in source.ranges() {
             let run = &source.segments[range];
             let (first, last) = (run[0].start.base, run[run.len() - 1].last());
-            if !hole.overlaps(first, last) {
+            if !missing.overlaps(first, last) {
                 continue;
             }
-            if let Err(error) = check_edges(run, hole) {
+            if let Err(error) = check_edges(run, missing) {
                 self.skipped.push((last, error));
             } else if first == last {
-                // Nobody wrote to the database: this says since when.
+                // The database was idle, and this segment says since when.
                 let (path, _) = self.create(&run[0].start)?;
                 self.take_segment(&path)?;
             } else {
                 for segment in run {
-                    self.add_blocks(segment, hole)?;
+                    self.add_blocks(segment, missing)?;
                 }
             }
         }
         Ok(())
     }
 
-    fn add_blocks(&mut self, segment: &Segment, hole: Hole) -> Result<(), ArchiveError> {
+    fn add_blocks(&mut self, segment: &Segment, missing: MissingRange) -> Result<(), ArchiveError> {
         let mut open: Option<(PathBuf, File)> = None;
         let mut clock_ms = segment.start.clock_ms;
-        for placed in &segment.blocks {
-            let header = &placed.header;
+        for located in &segment.blocks {
+            let header = &located.header;
             let before = (
                 header.base,
                 std::mem::replace(&mut clock_ms, header.clock_ms),
             );
-            if !hole.overlaps(header.base, header.last) {
+            if !missing.overlaps(header.base, header.last) {
                 continue;
             }
-            let read = match segment.read(placed) {
+            let read = match segment.read(located) {
                 Ok(read) => read,
                 Err(error) => {
                     self.skipped.push((header.last, error));
@@ -96,7 +106,9 @@ impl Addition {
                     continue;
                 }
             };
-            let after = hole.after.filter(|(after, _)| after.reached(&header.base));
+            let after = missing
+                .after
+                .filter(|(after, _)| after.reached(&header.base));
             let (base, clock_ms) = after.unwrap_or(before);
             let (path, file) = match &mut open {
                 Some(open) => open,
@@ -106,10 +118,10 @@ impl Addition {
                     ..segment.start
                 })?),
             };
-            let until = hole.until.filter(|until| header.last.reached(until));
+            let until = missing.until.filter(|until| header.last.reached(until));
             let last = until.unwrap_or(header.last);
             if (base, last) == (header.base, header.last) {
-                segment.copy(placed, file).map_err(at("copy to", path))?;
+                segment.copy(located, file).map_err(at("copy to", path))?;
             } else {
                 let written = block::write_part(read, (base, last), file);
                 let end = written.and_then(|_| file.seek(SeekFrom::End(0)));
@@ -171,11 +183,11 @@ impl Addition {
         Ok(())
     }
 
-    /// The states that prove the new files. The way to them reads every byte that a restore would read.
-    pub fn goals(&self) -> Vec<Goal> {
-        let mut goals = self.history.goals(0);
-        goals.retain(|goal| goal.reads(&self.history, |path| self.is_staged(path)));
-        goals
+    /// Returns the targets that test the new files. Rebuilding them reads every new byte that a restore would read.
+    pub fn targets(&self) -> Vec<Target> {
+        let mut targets = self.history.targets(0);
+        targets.retain(|target| target.reads(&self.history, |path| self.is_staged(path)));
+        targets
     }
 
     fn is_staged(&self, path: &Path) -> bool {
@@ -196,17 +208,16 @@ impl Addition {
                 return Err(damaged(&to, "it cannot be read, and is not replaced"));
             }
             std::fs::create_dir_all(directory).map_err(at("create", directory))?;
-            std::fs::rename(from, &to).map_err(at("put in place", &to))?;
-            files::sync_directory(directory)?;
+            rename_durably(from, &to).map_err(at("put in place", &to))?;
             installed.push(to);
         }
         if let Some(root) = directory.parent().filter(|_| !installed.is_empty()) {
-            files::sync_directory(root)?;
+            sync_directory(root).map_err(at("sync", root))?;
         }
         Ok(installed)
     }
 
-    /// Makes the staged files durable. Call it before [`Addition::install`]: it takes long, and needs no lock.
+    /// Makes the staged files durable. Call it before [`Merge::install`]: it takes long, and needs no lock.
     pub fn sync(&self) -> Result<(), ArchiveError> {
         for kind in [IMAGE, SEGMENT] {
             for path in files::list(&self.staging, kind)? {
@@ -217,7 +228,7 @@ impl Addition {
         Ok(())
     }
 
-    /// Takes the reasons for which states are still missing, once for each: no source had them sound.
+    /// Returns why states are still missing, once for each state that no source had intact.
     pub fn take_losses(&mut self) -> Vec<ArchiveError> {
         let mut skipped = std::mem::take(&mut self.skipped);
         let mut seen = HashSet::new();
@@ -226,27 +237,28 @@ impl Addition {
     }
 }
 
-/// Fails if a run passes an edge of a hole in another state than the history has there.
-fn check_edges(run: &[Segment], hole: Hole) -> Result<(), ArchiveError> {
+/// Fails if a run has another state at an edge of the missing range than the history has there.
+fn check_edges(run: &[Segment], missing: MissingRange) -> Result<(), ArchiveError> {
     let (first, last) = (run[0].start.base, run[run.len() - 1].last());
-    let edges = hole.after.map(|(after, _)| after).into_iter();
+    let edges = missing.after.map(|(after, _)| after).into_iter();
     edges
-        .chain(hole.until)
+        .chain(missing.until)
         .filter(|edge| edge.reached(&first) && last.reached(edge))
         .try_for_each(|edge| check_state(run, edge, &run[0].path))
 }
 
-/// Fails, in the name of the file `of`, unless these segments have exactly this state.
+/// Fails unless these segments have exactly this state. The error names the file `of`.
 fn check_state(segments: &[Segment], at: Position, of: &Path) -> Result<(), ArchiveError> {
     for segment in segments {
-        let mut ends = segment.blocks.iter().map(|placed| placed.header.last);
+        let mut ends = segment.blocks.iter().map(|located| located.header.last);
         if segment.start.base == at || ends.any(|end| end == at) {
             return Ok(());
         }
-        let is_around =
-            |placed: &&Placed| at.reached(&placed.header.base) && placed.header.last.reached(&at);
-        if let Some(placed) = segment.blocks.iter().find(is_around) {
-            let read = segment.read(placed)?;
+        let is_around = |located: &&LocatedBlock| {
+            at.reached(&located.header.base) && located.header.last.reached(&at)
+        };
+        if let Some(located) = segment.blocks.iter().find(is_around) {
+            let read = segment.read(located)?;
             if read.points().iter().any(|point| point.position == at) {
                 return Ok(());
             }

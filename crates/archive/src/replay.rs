@@ -1,62 +1,62 @@
-//! How a past state comes about: the pages of an image, then what was written since, block by block.
+//! Rebuilds a past state: first the pages of an image, then what was written since, block by block.
 //!
-//! Who restores a state and who only proves it take this same way.
+//! A restore and a restore test both use this code.
 
 use std::path::PathBuf;
 
 use tidemark_protocol::{PAGE_SIZE, PageNo, Position, StateChecksum};
 
-use crate::Pages;
+use crate::PageFormat;
 use crate::error::{ArchiveError, damaged};
 use crate::history::History;
 use crate::image::Image;
 
-/// The way to a state.
+/// The image and the blocks that lead to a state.
 #[derive(Clone, Debug)]
 pub(crate) struct Plan {
-    /// Where it begins. `None`: with the empty database.
+    /// The replay begins with this image, or with the empty database if it is `None`.
     pub(crate) image: Option<PathBuf>,
-    /// The state that is.
+    /// The state at which the replay begins.
     pub(crate) from: Position,
     /// The state that is wanted.
     pub(crate) to: Position,
-    /// What to read after the image: which segment, and which block of it.
+    /// These blocks follow the image. Each is the index of a segment and of a block in it.
     pub(crate) blocks: Vec<(usize, usize)>,
 }
 
-/// A state on its way. It takes eight bytes for each of its pages.
+/// A replay in progress. It takes eight bytes for each page.
 #[derive(Debug)]
-pub(crate) struct Making {
-    begins: Begins,
+pub(crate) struct Replay {
+    phase: Phase,
     from: Position,
     to: Position,
     reached: Position,
     blocks: std::vec::IntoIter<(usize, usize)>,
     hashes: Vec<u64>,
-    pages: Pages,
+    pages: PageFormat,
 }
 
 #[derive(Debug)]
-enum Begins {
+enum Phase {
     Empty,
     Image(Image),
-    Behind,
+    Blocks,
 }
 
-impl Making {
-    pub(crate) fn begin(plan: Plan, pages: Pages) -> Result<Self, ArchiveError> {
+impl Replay {
+    pub(crate) fn begin(plan: Plan, pages: PageFormat) -> Result<Self, ArchiveError> {
         let Plan {
             image,
             from,
             to,
             blocks,
         } = plan;
-        let begins = match image {
-            Some(image) => Begins::Image(Image::open(&image)?),
-            None => Begins::Empty,
+        let phase = match image {
+            Some(image) => Phase::Image(Image::open(&image)?),
+            None => Phase::Empty,
         };
         Ok(Self {
-            begins,
+            phase,
             from,
             to,
             reached: from,
@@ -66,9 +66,9 @@ impl Making {
         })
     }
 
-    /// Goes on by a piece of the image, or by a block, and hands over each page that is written. `false`: the state is
-    /// there, and its pages give its checksum.
-    pub(crate) fn go_on(
+    /// Reads one frame of the image or one block, and passes each page to `put`. Returns false when the state is complete
+    /// and has its checksum.
+    pub(crate) fn advance(
         &mut self,
         history: &History,
         mut put: impl FnMut(PageNo, &[u8; PAGE_SIZE]) -> Result<(), ArchiveError>,
@@ -83,14 +83,14 @@ impl Making {
             hashes[index] = (pages.hash)(page, content);
             Ok(())
         };
-        match &mut self.begins {
-            Begins::Empty => write(PageNo(1), pages.empty)?,
-            Begins::Image(image) => {
-                if image.read_on(write)? {
+        match &mut self.phase {
+            Phase::Empty => write(PageNo(1), pages.empty)?,
+            Phase::Image(image) => {
+                if image.read_frame(write)? {
                     return Ok(true);
                 }
             }
-            Begins::Behind => {
+            Phase::Blocks => {
                 let Some((segment, block)) = self.blocks.next() else {
                     return self.end();
                 };
@@ -102,7 +102,7 @@ impl Making {
                 return Ok(true);
             }
         }
-        self.begins = Begins::Behind;
+        self.phase = Phase::Blocks;
         self.check(self.from)?;
         Ok(true)
     }
@@ -132,8 +132,8 @@ impl Making {
     }
 }
 
-/// Hands over the newest version of each page that a block has, up to the state `to`. Returns the state that this leads to,
-/// and how many pages that has. `None`: it has nothing up to there.
+/// Passes the newest version of each page in a block to `write`, up to the state `to`. Returns the state that this leads to
+/// and its number of pages, or `None` if the whole block is later.
 fn read_block(
     history: &History,
     (segment, block): (usize, usize),
@@ -142,7 +142,7 @@ fn read_block(
 ) -> Result<Option<(Position, u32)>, ArchiveError> {
     let segment = &history.segments[segment];
     let mut block = segment.read(&segment.blocks[block])?;
-    // What came later is none of this state, what came before the image may be written again.
+    // Transactions after `to` are skipped. Those before the image do no harm: a later version of their pages follows.
     let points = block.points();
     let count = points.partition_point(|point| to.reached(&point.position));
     let Some(last) = count.checked_sub(1).map(|last| points[last]) else {

@@ -1,18 +1,18 @@
-//! A few pages of a past state, without making all of it.
+//! Reads a few pages of a past state, without rebuilding all of it.
 //!
-//! The caller has to compare the checksum of the state: that takes the other pages too. Nothing else proves these.
+//! Nothing here verifies these pages. The caller must compare the checksum of the state, which takes the other pages too.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use tidemark_protocol::{PAGE_SIZE, PageNo, Position};
 
-use crate::Pages;
+use crate::PageFormat;
 use crate::error::{ArchiveError, damaged};
 use crate::history::History;
 use crate::image::Image;
 
 /// Some pages of a state, by number.
-pub type Picked = BTreeMap<PageNo, Box<[u8; PAGE_SIZE]>>;
+pub type PageMap = BTreeMap<PageNo, Box<[u8; PAGE_SIZE]>>;
 
 impl History {
     /// How many pages the state at this position has. Fails unless the files lead to exactly that state.
@@ -26,11 +26,11 @@ impl History {
             }
             Some((segment, block)) => {
                 let segment = &self.segments[*segment];
-                let placed = &segment.blocks[*block];
-                if placed.header.last == at {
-                    return Ok(placed.header.pages);
+                let located = &segment.blocks[*block];
+                if located.header.last == at {
+                    return Ok(located.header.pages);
                 }
-                let block = segment.read(placed)?;
+                let block = segment.read(located)?;
                 let point = block.points().iter().find(|point| point.position == at);
                 point.map(|point| point.pages)
             }
@@ -38,26 +38,26 @@ impl History {
         found.ok_or(ArchiveError::Unknown { at })
     }
 
-    /// These pages as they were at a position, but for those that were never written. Reads from that state backwards, until it
-    /// has them all.
-    pub fn pick(
+    /// Returns these pages as they were at a position, except those that were never written. Reads backwards from that state
+    /// until it has them all.
+    pub fn read_pages(
         &self,
         at: Position,
         mut wanted: BTreeSet<PageNo>,
-        pages: Pages,
-    ) -> Result<Picked, ArchiveError> {
+        pages: PageFormat,
+    ) -> Result<PageMap, ArchiveError> {
         let plan = self.plan(at)?;
-        let mut picked = Picked::new();
+        let mut found = PageMap::new();
         for (segment, block) in plan.blocks.into_iter().rev() {
             if wanted.is_empty() {
-                return Ok(picked);
+                return Ok(found);
             }
             let segment = &self.segments[segment];
             let mut block = segment.skim(&segment.blocks[block])?;
             let points = block.points();
             let count = points.partition_point(|point| at.reached(&point.position));
             let is_wanted = |page, by| by < count && wanted.contains(&page);
-            // What lies behind the last of them need not be unpacked.
+            // The pages after the last wanted one need not be decompressed.
             let numbered = block.pages().zip(1..);
             let last = numbered
                 .filter(|((page, by), _)| is_wanted(*page, *by))
@@ -68,20 +68,20 @@ impl History {
                 // Versions of a page come oldest first.
                 if let Some((page, _, content)) = next.filter(|(page, by, _)| is_wanted(*page, *by))
                 {
-                    picked.insert(page, Box::new(*content));
+                    found.insert(page, Box::new(*content));
                 }
             }
-            wanted.retain(|page| !picked.contains_key(page));
+            wanted.retain(|page| !found.contains_key(page));
         }
         match plan.image {
-            Some(image) => Image::open(&image)?.pick(&wanted, |page, content| {
-                picked.insert(page, Box::new(*content));
+            Some(image) => Image::open(&image)?.read_pages(&wanted, |page, content| {
+                found.insert(page, Box::new(*content));
             })?,
             None if wanted.contains(&PageNo(1)) => {
-                picked.insert(PageNo(1), Box::new(*pages.empty));
+                found.insert(PageNo(1), Box::new(*pages.empty));
             }
             None => {}
         }
-        Ok(picked)
+        Ok(found)
     }
 }

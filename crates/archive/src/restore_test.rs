@@ -1,28 +1,28 @@
-//! Proving a history: what it says to have is made again. Nothing of that is written.
+//! Tests a history by rebuilding its states, without writing them.
 //!
-//! Every state begins with an image. So [`History::goals`] has each image, with all that leads on from it to the next one:
-//! that reads every byte on which a state rests, and what comes out must have the checksum of its position. The newest state
-//! is one of these goals, and the oldest one is on their way. [`History::any_goal`] is any state in between.
+//! Every replay begins with an image. So [`History::targets`] has each image with the transactions up to the next one. That
+//! reads every byte on which a state depends, and the result must have the checksum of its position. The newest state is one
+//! of these targets, and the replays pass through the oldest. [`History::random_target`] picks a state in between.
 
 use std::path::Path;
 use std::sync::Arc;
 
 use tidemark_protocol::Position;
 
-use crate::Pages;
+use crate::PageFormat;
 use crate::error::{ArchiveError, damaged};
 use crate::history::{History, is_empty};
-use crate::making::{Making, Plan};
+use crate::replay::{Plan, Replay};
 
-/// A state that should be there.
+/// A state that a test must be able to rebuild.
 #[derive(Clone, Debug)]
-pub struct Goal {
+pub struct Target {
     plan: Plan,
     clock_ms: u64,
 }
 
-impl Goal {
-    /// Which.
+impl Target {
+    /// Returns the position of the state.
     pub fn position(&self) -> Position {
         self.plan.to
     }
@@ -32,7 +32,7 @@ impl Goal {
         self.clock_ms
     }
 
-    /// Whether the way to it reads a file of `history` that `is_meant`.
+    /// Whether its replay reads a file of `history` for which `is_meant` is true.
     pub(crate) fn reads(&self, history: &History, is_meant: impl Fn(&Path) -> bool) -> bool {
         let blocks = self.plan.blocks.iter();
         let segments = blocks.map(|(segment, _)| &history.segments[*segment].path);
@@ -53,19 +53,18 @@ impl History {
         Err(damaged(self.directory(), reason))
     }
 
-    /// What is to be made again: all that leads to states since `horizon_ms`, and to the newest one in any case, which comes
-    /// first.
-    pub fn goals(&self, horizon_ms: u64) -> Vec<Goal> {
-        let mut goals = self.legs();
-        goals.reverse();
+    /// Returns the targets that cover all states since `horizon_ms`. The newest state is always the first of them.
+    pub fn targets(&self, horizon_ms: u64) -> Vec<Target> {
+        let mut targets = self.image_to_image();
+        targets.reverse();
         let mut is_first = true;
-        goals.retain(|goal| std::mem::take(&mut is_first) || goal.clock_ms >= horizon_ms);
-        goals
+        targets.retain(|target| std::mem::take(&mut is_first) || target.clock_ms >= horizon_ms);
+        targets
     }
 
-    /// The ways from each image to the next one, or to where its stretch ends. Oldest first.
-    fn legs(&self) -> Vec<Goal> {
-        let mut legs = Vec::new();
+    /// Returns a target for each image: the state of the next image, or the end of its stretch. The oldest comes first.
+    fn image_to_image(&self) -> Vec<Target> {
+        let mut targets = Vec::new();
         for range in self.ranges() {
             let stretch = self.stretch(&self.segments[range.clone()]);
             let images = self.images.iter();
@@ -76,21 +75,25 @@ impl History {
             let begins: Vec<(Option<&Path>, Position)> = empty.into_iter().chain(inside).collect();
             let ends = begins.iter().skip(1).map(|(_, position)| *position);
             for (begin, end) in begins.iter().zip(ends.chain([stretch.last])) {
-                let plan = self.way(*begin, end, range.clone());
+                let plan = self.plan_from(*begin, end, range.clone());
                 let last = plan.blocks.last();
                 let last = last.map(|(segment, block)| &self.segments[*segment].blocks[*block]);
-                legs.push(Goal {
+                targets.push(Target {
                     clock_ms: last.map_or(stretch.last_ms, |last| last.header.clock_ms),
                     plan,
                 });
             }
         }
-        legs
+        targets
     }
 
-    /// Some state on the way to one of these, picked by `number`. `None`: there is none.
-    pub fn any_goal(&self, goals: &[Goal], number: u64) -> Result<Option<Goal>, ArchiveError> {
-        let count: usize = goals.iter().map(|goal| goal.plan.blocks.len()).sum();
+    /// Picks by `number` a state that one of these replays passes through. Returns `None` if there is none.
+    pub fn random_target(
+        &self,
+        targets: &[Target],
+        number: u64,
+    ) -> Result<Option<Target>, ArchiveError> {
+        let count: usize = targets.iter().map(|target| target.plan.blocks.len()).sum();
         let pick = |count: usize, number: u64| {
             let index = number.checked_rem(count as u64)?;
             usize::try_from(index).ok()
@@ -98,7 +101,7 @@ impl History {
         let Some(mut index) = pick(count, number) else {
             return Ok(None);
         };
-        for Goal { plan, .. } in goals {
+        for Target { plan, .. } in targets {
             if let Some((segment, block)) = plan.blocks.get(index) {
                 let segment = &self.segments[*segment];
                 let read = segment.read(&segment.blocks[*block])?;
@@ -108,7 +111,7 @@ impl History {
                 });
                 let inside: Vec<_> = inside.collect();
                 let point = pick(inside.len(), number >> 32).map(|index| inside[index]);
-                return Ok(point.map(|point| Goal {
+                return Ok(point.map(|point| Target {
                     plan: Plan {
                         to: point.position,
                         blocks: plan.blocks[..=index].to_vec(),
@@ -123,22 +126,26 @@ impl History {
     }
 }
 
-/// A state that is being made again, only to see that it can be. It takes eight bytes for each of its pages.
+/// A replay that only checks that a state can be rebuilt. It takes eight bytes for each page.
 #[derive(Debug)]
-pub struct Proof {
+pub struct RestoreTest {
     history: Arc<History>,
-    making: Making,
+    replay: Replay,
 }
 
-impl Proof {
-    /// Begins with the image.
-    pub fn begin(history: Arc<History>, goal: Goal, pages: Pages) -> Result<Self, ArchiveError> {
-        let making = Making::begin(goal.plan, pages)?;
-        Ok(Self { history, making })
+impl RestoreTest {
+    /// Opens the image of the target.
+    pub fn begin(
+        history: Arc<History>,
+        target: Target,
+        pages: PageFormat,
+    ) -> Result<Self, ArchiveError> {
+        let replay = Replay::begin(target.plan, pages)?;
+        Ok(Self { history, replay })
     }
 
-    /// Goes on by 256 KiB of the image, or by a block of transactions. `false`: the state came out as it was.
-    pub fn go_on(&mut self) -> Result<bool, ArchiveError> {
-        self.making.go_on(&self.history, |_, _| Ok(()))
+    /// Reads 256 KiB of the image, or one block. Returns false when the state is complete and has its checksum.
+    pub fn advance(&mut self) -> Result<bool, ArchiveError> {
+        self.replay.advance(&self.history, |_, _| Ok(()))
     }
 }

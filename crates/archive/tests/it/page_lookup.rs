@@ -8,7 +8,7 @@ use tidemark_protocol::{PageNo, Position, StateChecksum};
 use crate::model::{Model, PAGES};
 
 #[test]
-fn picked_pages_are_those_of_the_state() {
+fn single_pages_are_those_of_the_state() {
     for seed in 0..4 {
         let mut model = Model::new(seed);
         let mut random = fastrand::Rng::with_seed(seed);
@@ -26,9 +26,9 @@ fn picked_pages_are_those_of_the_state() {
             for draws in [1, 3, count] {
                 let wanted = (0..draws).map(|_| PageNo(random.u32(1..=count)));
                 let wanted: BTreeSet<_> = wanted.collect();
-                let picked = history.pick(at, wanted.clone(), PAGES).unwrap();
-                assert!(picked.keys().eq(&wanted), "seed {seed}, {at}");
-                for (page, content) in picked {
+                let found = history.read_pages(at, wanted.clone(), PAGES).unwrap();
+                assert!(found.keys().eq(&wanted), "seed {seed}, {at}");
+                for (page, content) in found {
                     let expected = &past.pages[page.0 as usize - 1];
                     assert!(*content == *expected, "seed {seed}, page {page} of {at}");
                 }

@@ -1,0 +1,62 @@
+//! Finds the ranges of states that a history lacks.
+
+use tidemark_protocol::{Epoch, Position, Seq, StateChecksum};
+
+use crate::history::{History, is_empty};
+
+/// The states between two stretches of a history, before the first, or after the last.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub struct MissingRange {
+    /// This is the last state before the range, with its time. It is `None` if the history has nothing older.
+    pub(crate) after: Option<(Position, u64)>,
+    /// This is the first state after the range. It is `None` if the range has no end.
+    pub(crate) until: Option<Position>,
+}
+
+/// Which states after the newest one of a history count as missing.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum MissingTail {
+    /// No later state is missing, because the writer continues the history.
+    None,
+    /// The states of epochs before this one are missing.
+    Before(Epoch),
+    /// All later states are missing.
+    All,
+}
+
+impl MissingRange {
+    /// Whether some of the transactions from `first` to `last` lie in this range.
+    pub fn overlaps(&self, first: Position, last: Position) -> bool {
+        self.after.is_none_or(|(after, _)| !after.reached(&last))
+            && self.until.is_none_or(|until| !first.reached(&until))
+    }
+}
+
+impl History {
+    /// Returns what this history lacks of the time since `horizon_ms`, oldest first.
+    pub fn missing_ranges(&self, horizon_ms: u64, later: MissingTail) -> Vec<MissingRange> {
+        let mut missing_ranges = Vec::new();
+        let mut after: Option<(Position, u64)> = None;
+        for stretch in self.stretches() {
+            let is_apart = after.is_none_or(|(after, _)| !after.reached(&stretch.first));
+            if is_apart && !is_empty(&stretch.first) && stretch.first_ms > horizon_ms {
+                let until = Some(stretch.first);
+                missing_ranges.push(MissingRange { after, until });
+            }
+            if after.is_none_or(|(after, _)| stretch.last.reached(&after)) {
+                after = Some((stretch.last, stretch.last_ms));
+            }
+        }
+        let until = match later {
+            MissingTail::None => return missing_ranges,
+            MissingTail::Before(epoch) => Some(Position {
+                epoch,
+                seq: Seq::ZERO,
+                checksum: StateChecksum::default(),
+            }),
+            MissingTail::All => None,
+        };
+        missing_ranges.push(MissingRange { after, until });
+        missing_ranges
+    }
+}

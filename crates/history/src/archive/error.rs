@@ -1,0 +1,30 @@
+//! Why a state cannot be recorded or rebuilt.
+
+use tidemark_archive::ArchiveError;
+use tidemark_engine::{EngineError, OpenError, RebuildError};
+
+/// A state cannot be recorded or rebuilt.
+#[derive(Debug, thiserror::Error)]
+pub enum HistoryError {
+    /// The files of the history failed, or lack the state.
+    #[error(transparent)]
+    Archive(#[from] ArchiveError),
+    /// The database could not be read for an image.
+    #[error(transparent)]
+    Engine(#[from] EngineError),
+    /// A rebuilt state could not be opened as a database.
+    #[error(transparent)]
+    Open(#[from] OpenError),
+    /// A rebuilt state could not be put in place.
+    #[error(transparent)]
+    Rebuild(#[from] RebuildError),
+    /// An image cannot be begun now.
+    #[error("too many images are being written, or the database's files are behind")]
+    Busy,
+    /// This database is too large for an image.
+    #[error("no room for an image")]
+    Large(#[source] ArchiveError),
+    /// The thread that did the work has ended.
+    #[error("the node is shutting down")]
+    Stopped,
+}
