@@ -1,10 +1,10 @@
-//! What a primary is told at its start.
+//! The configuration of a voter.
 
 use std::collections::HashMap;
 use std::path::PathBuf;
 use std::time::Duration;
 
-use tidemark_consensus::{LOG_BYTES_KEPT, LOG_ENTRIES_KEPT, LOG_SEGMENT_BYTES};
+use tidemark_consensus::{LOG_BYTES_KEPT, LOG_ENTRIES_KEPT, LOG_SEGMENT_BYTES, Member};
 use tidemark_engine::Options;
 use tidemark_history::backup::BackupStore;
 use tidemark_net::ClusterSecret;
@@ -19,10 +19,9 @@ pub const PERSIST_EVERY_BYTES: u64 = 256 << 20;
 pub const HEARTBEAT: Duration = Duration::from_millis(500);
 /// Writes of one database that may be in flight at once; more wait, within their deadlines.
 pub const WRITES_IN_FLIGHT_MAX: usize = 1024;
-/// Bytes of committed transactions, of all databases, that their writers may have yet to deal with. At the bound the
-/// log is applied no further until they have.
+/// The most bytes, over all databases, that may be committed and not yet applied. At this bound the log waits.
 pub const COMMITTED_BYTES_MAX: u32 = 512 << 20;
-/// Time after which a small database that nobody uses closes its files.
+/// The time after which an unused small database closes its files.
 pub const IDLE_WAIT: Duration = Duration::from_secs(30);
 /// Databases that stay open though they are idle; beyond that the least recently used are closed first.
 pub const OPEN_MAX: usize = 1024;
@@ -30,7 +29,7 @@ pub const OPEN_MAX: usize = 1024;
 pub const HISTORY: Duration = Duration::from_secs(30 * 24 * 3600);
 /// Bytes a day that a voter downloads to test the copy of its history, on average.
 pub const BACKUP_TEST_BYTES: u64 = 512 << 20;
-/// How long a voter in the region `lead_in` must have lacked nothing before the leader hands over to it.
+/// How long a voter in the region `lead_in` must keep up before the leader hands over to it.
 const LEAD_IN_WAIT: Duration = Duration::from_secs(30);
 /// VM steps a read may take on the thread that received it, before it is moved to a SQL thread.
 pub const INLINE_STEPS_MAX: u64 = 2_000;
@@ -38,13 +37,12 @@ pub const INLINE_STEPS_MAX: u64 = 2_000;
 /// A voter of a cell.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Voter {
-    /// The node.
     pub node: NodeId,
     /// Base URL under which other nodes reach it.
     pub url: String,
 }
 
-/// How a node gets into a cell that goes on.
+/// How a node joins a running cell.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Join {
     /// Base URL of any of its members.
@@ -53,36 +51,33 @@ pub struct Join {
     pub replace: Option<NodeId>,
 }
 
-/// What a primary is told at its start.
+/// The configuration of a voter.
 #[derive(Clone, Debug)]
 pub struct PrimaryConfig {
     /// Root of the node's files.
     pub directory: PathBuf,
-    /// This node.
     pub node: NodeId,
-    /// Which life of its disk this is: drawn when `directory` was made, and kept there.
+    /// Identifies this life of the node's disk. It is drawn when `directory` is made, and stored there.
     pub incarnation: Incarnation,
-    /// Region of this node.
     pub region: Region,
     /// The region in which the leader should be. `None`: any.
     pub lead_in: Option<Region>,
-    /// How long a voter there must have lacked nothing before the leader hands over to it. Default 30 s.
+    /// How long a voter there must keep up before the leader hands over to it. The default is 30 s.
     pub lead_in_wait: Duration,
     /// Base URL under which other nodes reach this one.
     pub advertise: String,
-    /// First voters of the cell, this node among them, the same list on each of them. Empty: this node
-    /// alone. Counts only while the log is empty; later the log says who votes.
+    /// The first voters of the cell, including this node. All of them get the same list. If it is empty, this node begins
+    /// alone. The list counts only while the log is empty.
     pub voters: Vec<Voter>,
-    /// Which cell to join, instead of beginning one. Counts until this node votes.
+    /// The cell to join, instead of beginning one. It counts until this node votes.
     pub join: Option<Join>,
-    /// Other ways to some members than the addresses that the cell knows: tunnels, address translation.
+    /// URLs that replace the addresses of some members, for tunnels or address translation.
     pub via: HashMap<NodeId, String>,
-    /// What lies in which jurisdiction.
+    /// The regions of each jurisdiction.
     pub regions: Regions,
-    /// What replicas and voters must know to connect.
+    /// The secret that replicas and voters need to connect.
     pub cluster_secret: ClusterSecret,
-    /// Whether they must also show a certificate of this node's authorities, which takes a listener that asks for them.
-    /// Default: no.
+    /// Whether nodes must also show a certificate from this node's authorities. The listener must then ask for one.
     pub node_certificates: bool,
     /// How databases are opened.
     pub engine: Options,
@@ -94,11 +89,11 @@ pub struct PrimaryConfig {
     pub persist_every_bytes: u64,
     /// Size of a log segment, the unit in which the log is purged, in bytes. Default 64 MiB, at least 1.
     pub log_segment_bytes: u64,
-    /// Entries that stay in the log of a cell of several voters though they are durable without it, for
-    /// a voter that was away. Default 16,384.
+    /// How many entries a cell of several voters keeps in its log for a voter that was away, although they are durable
+    /// without it. The default is 16,384.
     pub log_entries_kept: u64,
-    /// Bytes of log that are kept for a voter that is further behind; beyond that it is sent the pages
-    /// that differ. Default 1 GiB.
+    /// How many bytes of log are kept for a voter that is further behind. Beyond that it fetches the pages that differ.
+    /// The default is 1 GiB.
     pub log_bytes_kept: u64,
     /// See [`HEARTBEAT`].
     pub heartbeat: Duration,
@@ -114,7 +109,7 @@ pub struct PrimaryConfig {
     pub open_max: usize,
     /// See [`HISTORY`]. Zero: none are kept.
     pub history: Duration,
-    /// Folder for them, of this node alone. `None`: `archive` in its directory.
+    /// The folder of the history, for this node alone. The default is `archive` in `directory`.
     pub archive: Option<PathBuf>,
     /// Where else they are copied to. `None`: nowhere.
     pub backup: Option<BackupStore>,
@@ -163,5 +158,20 @@ impl PrimaryConfig {
             backup: None,
             backup_test_bytes: BACKUP_TEST_BYTES,
         }
+    }
+
+    /// Whether the cell begins with this node alone.
+    pub(crate) fn begins_alone(&self) -> bool {
+        let others = |voter: &Voter| voter.node != self.node;
+        self.join.is_none() && !self.voters.iter().any(others)
+    }
+
+    /// This node as a first member of its cell.
+    pub(crate) fn this_member(&self) -> (NodeId, Member) {
+        let member = Member {
+            address: self.advertise.trim_end_matches('/').to_owned(),
+            incarnation: self.incarnation,
+        };
+        (self.node, member)
     }
 }

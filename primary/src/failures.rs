@@ -1,18 +1,20 @@
-//! Failures of requests that several parts of a voter report in the same words.
+//! Failures that several parts of a voter report in the same words.
 
 use std::time::Duration;
 
-use tidemark_protocol::{Failure, FailureKind, RequestId};
+use tidemark_engine::{EngineError, ReadError};
+use tidemark_host::Deadline;
+use tidemark_protocol::{DatabaseId, Failure, FailureKind, RequestId};
 
-/// A request ran out of time before anything came of it.
-pub(crate) fn deadline(limit: Duration) -> Failure {
+/// A request ran out of time and had no effect.
+pub(crate) fn timed_out(limit: Duration) -> Failure {
     Failure::new(
         FailureKind::Deadline,
         format!("the statements did not end within the deadline of {limit:?}; nothing happened"),
     )
 }
 
-pub(crate) fn no_database(name: &str) -> Failure {
+pub(crate) fn no_database(name: DatabaseId) -> Failure {
     Failure::new(
         FailureKind::NoDatabase,
         format!("The database {name} could not be found"),
@@ -40,4 +42,27 @@ pub(crate) fn unknown(request: Option<RequestId>, why: &str) -> Failure {
             "the outcome{name} is unknown: {why} after the write was sent to the cell; retry with the same request id"
         ),
     )
+}
+
+/// Waits for `future` until the deadline, and fails with [`timed_out`] then.
+pub(crate) async fn within<F: Future>(deadline: Deadline, future: F) -> Result<F::Output, Failure> {
+    let output = deadline.timeout(future).await;
+    output.map_err(|_| timed_out(deadline.limit))
+}
+
+/// Turns an error of a read into the client's failure.
+pub(crate) fn read_failure(error: ReadError, limit: Duration) -> Failure {
+    match error {
+        ReadError::Sql(error) => error.into(),
+        ReadError::Answer(limit) => limit.into(),
+        ReadError::Deadline => timed_out(limit),
+        error @ ReadError::Busy { .. } => Failure::new(FailureKind::Overloaded, error.to_string())
+            .retry_after(Duration::from_secs(1)),
+        error @ (ReadError::Damaged { .. } | ReadError::Storage(EngineError::Damaged { .. })) => {
+            Failure::new(FailureKind::Damaged, error.to_string())
+        }
+        error @ (ReadError::Storage(_) | _) => {
+            Failure::new(FailureKind::Internal, error.to_string())
+        }
+    }
 }

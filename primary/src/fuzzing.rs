@@ -1,17 +1,14 @@
-//! A door to the decoders that this crate keeps to itself, for fuzz targets alone (feature `fuzzing`).
+//! Gives fuzz targets the private decoders of this crate (feature `fuzzing`).
 //!
-//! Each function takes any bytes, and reads or refuses them. What was read must be written as bytes that are
-//! read as the same again; if not, the function panics. `samples` of each are what the encoders write.
+//! Each function decodes or refuses any bytes. It panics if a decoded value does not survive encoding and decoding.
 
-use bytes::Bytes;
+use tidemark_consensus::RequestTable;
 
-use crate::pipeline;
+pub use crate::databases::fuzzing::{image, images};
 
-pub use crate::install::fuzzing::{image, images};
-
-/// The file `requests`, which voters also send each other.
+/// Decodes a request table, which is both a file and a message between voters.
 pub fn requests(bytes: &[u8]) {
-    let again = |bytes: &[u8]| pipeline::requests_again(&Bytes::copy_from_slice(bytes));
+    let again = |bytes: &[u8]| RequestTable::decode(bytes).map(|table| table.encode());
     if let Some(written) = again(bytes) {
         assert_eq!(again(&written).as_ref(), Some(&written));
     }

@@ -1,47 +1,43 @@
-//! The cell that holds the primary copy: consensus, commit pipeline, catalogue, shipping.
+//! A voter of the cell that holds the primary copy of every database. [`Primary`] is that voter.
 //!
-//! [`Primary`] is a voter of a cell. Where to read on:
+//! Each module imports only modules below it in this list:
 //!
-//! - `pipeline`: how one write goes through, from request to answer, in six steps;
-//! - `machine`: where the committed log meets the databases, and the fence between;
-//! - `install`: how a voter that the log no longer reaches takes over a peer's state;
-//! - `members`: how the cell begins, who is in it, and how leadership is handed over;
-//! - `source`: what shipping to replicas needs from a voter;
-//! - `history`: how the voter is connected to the archive of past states and its backup;
-//! - `restored`: a cell that begins with past states;
-//! - `cell`: a voter's life from recovery to a graceful stop.
+//! - `voter` assembles the parts, starts and stops them, and takes the gateway's requests.
+//! - `leader` has what only the leader does. Its `query` is the path of a request.
+//! - `membership` begins the cell, and adds and removes members.
+//! - `history` finds past states, and `restored` begins a cell from them.
+//! - `catalogue` is the voter's view of the list of databases.
+//! - `state_machine` passes the committed log to the databases, and `source` connects them to replicas.
+//! - `databases` opens, closes, removes, installs and repairs the copies.
+//! - `leader_tracker` knows which node leads.
+//! - `pipeline` is the path of a write, and of an interactive transaction.
 
-mod catching_up;
-mod cell;
-mod certified;
+mod catalogue;
 mod config;
-mod contact;
 mod databases;
 mod error;
 mod failures;
 #[cfg(feature = "fuzzing")]
 pub mod fuzzing;
 mod history;
-mod inspect;
-mod install;
-mod machine;
-mod members;
+mod leader;
+mod leader_tracker;
+mod membership;
 mod metrics;
-mod node;
 mod pipeline;
 mod restored;
-mod routes;
 mod sabotage;
 mod source;
+mod state_machine;
+#[cfg(test)]
+mod testing;
+mod voter;
 
-pub use cell::Primary;
 pub use config::{
     BACKUP_TEST_BYTES, COMMITTED_BYTES_MAX, HEARTBEAT, HISTORY, IDLE_WAIT, INLINE_STEPS_MAX, Join,
     OPEN_MAX, PERSIST_EVERY_BYTES, PrimaryConfig, RECENT_BYTES_MAX, Voter, WRITES_IN_FLIGHT_MAX,
 };
 pub use databases::DatabasesError;
-pub use error::PrimaryError;
-pub use inspect::inspect_requests;
-pub use members::MembersError;
-pub use pipeline::RestoredRequests;
+pub use error::{MembershipError, PrimaryError};
 pub use restored::{begin_restore, end_restore, inherit_history, restore_is_unfinished};
+pub use voter::Primary;

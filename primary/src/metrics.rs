@@ -1,18 +1,18 @@
-//! What a primary counts. Names start with `tidemark_primary_`.
+//! A voter's metrics. Their names start with `tidemark_primary_`.
 //!
-//! Labels are of bounded cardinality: stages are fixed words, only the first [`METERED_DATABASES_MAX`] databases
-//! that are open get a counter of their own and the others share one.
+//! The number of labels is bounded. Only the first [`METERED_DATABASES_MAX`] open databases get their own counter, and
+//! the others share one.
 
 use std::collections::HashMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-use parking_lot::{Mutex, MutexGuard};
+use parking_lot::Mutex;
 use prometheus_client::metrics::counter::Counter;
 use prometheus_client::metrics::family::Family;
 use prometheus_client::metrics::gauge::Gauge;
 use prometheus_client::metrics::histogram::{Histogram, exponential_buckets};
-use prometheus_client::registry::Registry;
+use prometheus_client::registry::{Metric, Registry};
 use tidemark_protocol::DatabaseId;
 
 /// Databases with a counter of commits of their own.
@@ -20,43 +20,42 @@ const METERED_DATABASES_MAX: usize = 64;
 /// How a wait for a bookmark ended.
 const MET: &str = "met";
 const MISSED: &str = "missed";
-/// Where the databases beyond are counted.
+/// The label of all other databases.
 const OTHER_DATABASES: &str = "other";
 
 type DatabaseLabel = [(&'static str, String); 1];
 
-/// What a write waits for, one after the other.
+/// The stages of a write, in order.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) enum Stage {
-    /// Writes of the same database before it.
+    /// It waits for earlier writes to the same database.
     Queue,
-    /// Its own statements.
+    /// Its statements run.
     Execute,
-    /// A majority to have it on disk, and everything before it in the log.
+    /// It waits for its commit.
     Replicate,
-    /// The database's own WAL, together with what else was committed meanwhile.
-    Flush,
+    /// It is written to the WAL. Metrics and spans call this stage `flush`.
+    Apply,
 }
 
 impl Stage {
-    const ALL: [Self; 4] = [Self::Queue, Self::Execute, Self::Replicate, Self::Flush];
+    const ALL: [Self; 4] = [Self::Queue, Self::Execute, Self::Replicate, Self::Apply];
 
     fn name(self) -> &'static str {
         match self {
             Self::Queue => "queue",
             Self::Execute => "execute",
             Self::Replicate => "replicate",
-            Self::Flush => "flush",
+            Self::Apply => "flush",
         }
     }
 }
 
-/// What a primary counts.
 #[derive(Debug)]
 pub(crate) struct Metrics {
     commits: Counter,
     commit_seconds: Histogram,
-    /// One per [`Stage::ALL`], in that order: no look-up on the way of a write.
+    /// One for each of [`Stage::ALL`], in that order, so a write needs no lookup.
     stages: Vec<Histogram>,
     flush_batch: Histogram,
     metered: Arc<Metered>,
@@ -66,7 +65,7 @@ pub(crate) struct Metrics {
     overlay_bytes: Gauge,
     damaged: Counter,
     pub(crate) open_databases: Gauge,
-    taken_over: Counter,
+    installed: Counter,
     fetched_pages: Counter,
     kept_pages: Counter,
 }
@@ -75,7 +74,7 @@ pub(crate) struct Metrics {
 #[derive(Debug, Default)]
 struct Metered {
     commits: Family<DatabaseLabel, Counter>,
-    /// And how many meters each has: one that is opened anew may have two for a moment.
+    /// The number of meters of each database. One that is reopened can have two for a moment.
     meters: Mutex<HashMap<DatabaseId, u32>>,
 }
 
@@ -85,7 +84,7 @@ impl Metrics {
         let stages = Family::<[(&'static str, &'static str); 1], Histogram, fn() -> Histogram>::new_with_constructor(
             || Histogram::new(exponential_buckets(0.000_01, 2.0, 21)),
         );
-        let metrics = Self {
+        let this = Self {
             commits: Counter::default(),
             commit_seconds: Histogram::new(exponential_buckets(0.000_05, 2.0, 18)),
             stages: Stage::ALL
@@ -99,86 +98,55 @@ impl Metrics {
             overlay_bytes: Gauge::default(),
             damaged: Counter::default(),
             open_databases: Gauge::default(),
-            taken_over: Counter::default(),
+            installed: Counter::default(),
             fetched_pages: Counter::default(),
             kept_pages: Counter::default(),
         };
         let registry = registry.sub_registry_with_prefix("tidemark_primary");
-        registry.register(
-            "commits",
-            "Transactions answered as committed",
-            metrics.commits.clone(),
-        );
-        registry.register(
-            "commit_duration_seconds",
-            "Time from execution to the answer of a committed transaction",
-            metrics.commit_seconds.clone(),
-        );
-        registry.register(
-            "write_stage_duration_seconds",
-            "Time of a write in each stage: queue, execute, replicate, flush",
-            stages,
-        );
-        registry.register(
-            "flush_batch_transactions",
-            "Committed transactions that reached a database's files in one go",
-            metrics.flush_batch.clone(),
-        );
-        registry.register(
-            "database_commits",
-            "Transactions answered as committed, of the first databases; 'other': of all others",
-            metrics.metered.commits.clone(),
-        );
-        registry.register(
-            "queued_writes",
-            "Writes that were let in and have not begun",
-            metrics.queued.clone(),
-        );
         // A rate needs something to start from.
         for outcome in [MET, MISSED] {
-            let _ = metrics.waits.get_or_create(&[("outcome", outcome)]);
+            let _ = this.waits.get_or_create(&[("outcome", outcome)]);
         }
-        registry.register(
-            "waits",
-            "Reads that waited for a bookmark on a voter that does not lead, by outcome",
-            metrics.waits.clone(),
+        let help = "Transactions answered as committed";
+        add(registry, "commits", help, &this.commits);
+        let help = "Time from execution to the answer of a committed transaction";
+        add(
+            registry,
+            "commit_duration_seconds",
+            help,
+            &this.commit_seconds,
         );
-        registry.register(
-            "wait_duration_seconds",
-            "Time that reads waited for a bookmark there, whatever the outcome",
-            metrics.wait_seconds.clone(),
+        let help = "Time of a write in each stage: queue, execute, replicate, flush";
+        add(registry, "write_stage_duration_seconds", help, &stages);
+        let help = "Committed transactions that reached a database's files in one go";
+        add(
+            registry,
+            "flush_batch_transactions",
+            help,
+            &this.flush_batch,
         );
-        registry.register(
-            "overlay_bytes",
-            "Bytes of executed transactions that are not acknowledged, in memory",
-            metrics.overlay_bytes.clone(),
-        );
-        registry.register(
-            "damaged_databases",
-            "Times that the copy of a database was found damaged, or its files failed",
-            metrics.damaged.clone(),
-        );
-        registry.register(
-            "open_databases",
-            "Databases whose files are open, as of the last look, once a second",
-            metrics.open_databases.clone(),
-        );
-        registry.register(
-            "taken_over_databases",
-            "Databases whose copy another voter's took the place of",
-            metrics.taken_over.clone(),
-        );
-        registry.register(
-            "fetched_pages",
-            "Pages fetched from another voter for that",
-            metrics.fetched_pages.clone(),
-        );
-        registry.register(
-            "kept_pages",
-            "Pages that were the same and came from the old copy",
-            metrics.kept_pages.clone(),
-        );
-        metrics
+        let help =
+            "Transactions answered as committed, of the first databases; 'other': of all others";
+        add(registry, "database_commits", help, &this.metered.commits);
+        let help = "Writes that were let in and have not begun";
+        add(registry, "queued_writes", help, &this.queued);
+        let help = "Reads that waited for a bookmark on a voter that does not lead, by outcome";
+        add(registry, "waits", help, &this.waits);
+        let help = "Time that reads waited for a bookmark there, whatever the outcome";
+        add(registry, "wait_duration_seconds", help, &this.wait_seconds);
+        let help = "Bytes of executed transactions that are not acknowledged, in memory";
+        add(registry, "overlay_bytes", help, &this.overlay_bytes);
+        let help = "Times that the copy of a database was found damaged, or its files failed";
+        add(registry, "damaged_databases", help, &this.damaged);
+        let help = "Databases whose files are open, as of the last look, once a second";
+        add(registry, "open_databases", help, &this.open_databases);
+        let help = "Databases whose copy another voter's took the place of";
+        add(registry, "taken_over_databases", help, &this.installed);
+        let help = "Pages fetched from another voter for that";
+        add(registry, "fetched_pages", help, &this.fetched_pages);
+        let help = "Pages that were the same and came from the old copy";
+        add(registry, "kept_pages", help, &this.kept_pages);
+        this
     }
 
     pub(crate) fn committed(&self, took: Duration) {
@@ -186,18 +154,16 @@ impl Metrics {
         self.commit_seconds.observe(took.as_secs_f64());
     }
 
-    /// A write was so long in this stage.
     pub(crate) fn stage(&self, stage: Stage, took: Duration) {
         self.stages[stage as usize].observe(took.as_secs_f64());
     }
 
-    /// So many transactions reached the files in one go.
-    pub(crate) fn flushed(&self, transactions: usize, took: Duration) {
+    /// Records that this many transactions were applied together.
+    pub(crate) fn applied(&self, transactions: usize, took: Duration) {
         self.flush_batch.observe(transactions as f64);
-        self.stage(Stage::Flush, took);
+        self.stage(Stage::Apply, took);
     }
 
-    /// What one database adds to.
     pub(crate) fn meter(&self, database: DatabaseId) -> DatabaseMeter {
         let (slot, commits) = Metered::take(&self.metered, database);
         DatabaseMeter {
@@ -208,21 +174,20 @@ impl Metrics {
         }
     }
 
-    /// A write was let in. It has begun, or never will, when what this gives is dropped.
+    /// Counts a write as queued until the result is dropped.
     pub(crate) fn queue(&self) -> Queued {
         self.queued.inc();
         Queued(self.queued.clone())
     }
 
-    /// A read waited for a bookmark, in vain or not.
     pub(crate) fn waited(&self, is_met: bool, took: Duration) {
         let outcome = if is_met { MET } else { MISSED };
         self.waits.get_or_create(&[("outcome", outcome)]).inc();
         self.wait_seconds.observe(took.as_secs_f64());
     }
 
-    pub(crate) fn took_over(&self, fetched: u64, kept: u64) {
-        self.taken_over.inc();
+    pub(crate) fn installed_copy(&self, fetched: u64, kept: u64) {
+        self.installed.inc();
         self.fetched_pages.inc_by(fetched);
         self.kept_pages.inc_by(kept);
     }
@@ -232,10 +197,14 @@ impl Metrics {
     }
 }
 
+fn add(registry: &mut Registry, name: &str, help: &str, metric: &(impl Metric + Clone)) {
+    registry.register(name, help, metric.clone());
+}
+
 impl Metered {
-    /// A counter for a database: its own, while there is room.
+    /// Returns a counter for a database. It is the database's own if fewer than the maximum have one.
     fn take(metered: &Arc<Self>, database: DatabaseId) -> (Option<Slot>, Counter) {
-        let mut meters = metered.lock();
+        let mut meters = metered.meters.lock();
         let own = meters.contains_key(&database) || meters.len() < METERED_DATABASES_MAX;
         let slot = own.then(|| {
             *meters.entry(database).or_default() += 1;
@@ -251,13 +220,9 @@ impl Metered {
         let commits = metered.commits.get_or_create_owned(&[("database", label)]);
         (slot, commits)
     }
-
-    fn lock(&self) -> MutexGuard<'_, HashMap<DatabaseId, u32>> {
-        self.meters.lock()
-    }
 }
 
-/// The room that a database's own counter takes.
+/// A database's claim to its own counter.
 #[derive(Debug)]
 struct Slot {
     metered: Arc<Metered>,
@@ -266,7 +231,7 @@ struct Slot {
 
 impl Drop for Slot {
     fn drop(&mut self) {
-        let mut meters = self.metered.lock();
+        let mut meters = self.metered.meters.lock();
         let Some(count) = meters.get_mut(&self.database) else {
             return;
         };
@@ -279,7 +244,7 @@ impl Drop for Slot {
     }
 }
 
-/// One of the writes that were let in and have not begun.
+/// A write that was admitted and has not begun.
 #[derive(Debug)]
 pub(crate) struct Queued(Gauge);
 
@@ -289,8 +254,7 @@ impl Drop for Queued {
     }
 }
 
-/// What one database adds to the metrics of all. What it holds is taken off when it is closed, and its own counter
-/// goes.
+/// One database's part of the metrics. It is subtracted when the database closes.
 #[derive(Debug)]
 pub(crate) struct DatabaseMeter {
     commits: Counter,
@@ -304,7 +268,7 @@ impl DatabaseMeter {
         self.commits.inc();
     }
 
-    /// It holds so much now.
+    /// Sets the size of the database's overlay.
     pub(crate) fn overlay(&mut self, bytes: usize) {
         let bytes = i64::try_from(bytes).unwrap_or(i64::MAX);
         self.overlay.inc_by(bytes - self.overlay_bytes);
@@ -320,6 +284,7 @@ impl Drop for DatabaseMeter {
 
 #[cfg(test)]
 mod tests {
+
     use super::*;
 
     fn shown(registry: &Registry) -> String {
@@ -356,7 +321,7 @@ mod tests {
     }
 
     #[test]
-    fn write_that_never_has_its_turn_leaves_the_queue() {
+    fn write_that_never_begins_leaves_the_queue() {
         let mut registry = Registry::default();
         let metrics = Metrics::new(&mut registry);
         let (begun, dropped) = (metrics.queue(), metrics.queue());

@@ -1,22 +1,20 @@
-//! A cell that begins with databases: those of one that is lost.
+//! A cell that begins with the restored databases of a lost one.
 //!
-//! `tidemark restore` fills the directory of a new node, between [`begin_restore`] and [`end_restore`]. The file `restored`
-//! says where the databases stand, as `chain` does; empty, that they are not all there. The node's first start makes a cell
-//! of it, of this node alone, whose log begins behind that state ([`tidemark_consensus::seed_log`]); others join it.
+//! `tidemark restore` fills the directory of a new node, between [`begin_restore`] and [`end_restore`]. The file `restored` is a manifest of the databases. It is empty until all of them are there. The node's first start seeds a log that begins after this state, with this node as the only voter. Other nodes then join.
 //!
-//! It is a new line, and nothing of an earlier one can write into it, should one of its disks come back:
+//! The old cell cannot write into the new one, even if one of its disks comes back:
 //!
-//! - its epoch is the time of the restore in seconds, and its terms begin at a thousand times that. No cell holds a thousand
-//!   elections a second, so replicas and clients that have seen the new line take nothing from the old one;
-//! - its voters are other incarnations, which refuse the messages of voters that mean the old ones;
-//! - the first leader puts on record that all earlier members have left, so that none is taken in again.
+//! - The new epoch is the time of the restore in seconds, and the terms begin at a thousand times that. No cell holds a
+//!   thousand elections a second, so replicas and clients that have seen the new cell reject the old one.
+//! - The new voters are other incarnations, which refuse messages that are meant for the old ones.
+//! - The first leader records that all earlier members have left, so none of them can join.
 //!
-//! The file `restored-ends` has the positions that the databases had before. It is durable before `restored` is complete. The
-//! first leader copies it into the catalogue before it serves, and then removes both files. By that record every node knows the
-//! bookmarks of lost writes.
+//! The file `restored-ends` has the old positions of the databases. It is durable before `restored` is complete. The
+//! first leader copies it into the catalogue before it serves, and then removes both files. From that record every node
+//! recognises the bookmarks of lost writes.
 //!
-//! `chain` is written last of what the first start makes. Without it nothing was ever served from here, and the start
-//! begins again.
+//! The first start writes the voter's own manifest last. Without that, the node has never served, and the start begins
+//! again.
 
 use std::collections::HashMap;
 use std::io;
@@ -26,35 +24,31 @@ use bytes::Bytes;
 use tidemark_consensus::{ConsensusConfig, Disk, Manifest, ManifestFile, SEED_INDEX, seed_log};
 use tidemark_engine::{Database, Opened, Options, Owner, Rebuild, genesis_position};
 use tidemark_history::RestoredCell;
-use tidemark_protocol::catalogue::{CatalogueReading, EpochEnd, READ_WHOLE_AGAIN};
-use tidemark_protocol::{
-    Catalogue, CatalogueReader, DatabaseId, Epoch, PageNo, Position, Seq, Statement, Term, Value,
-};
+use tidemark_protocol::catalogue::{EpochEnd, READ_WHOLE_AGAIN};
+use tidemark_protocol::{Catalogue, DatabaseId, Epoch, PageNo, Position, Seq, Statement, Term};
 
-use crate::Primary;
-use crate::cell::read_with;
+use crate::catalogue::{read_whole, statement, text};
 use crate::config::PrimaryConfig;
-use crate::error::PrimaryError;
-use crate::members::MembersError;
+use crate::error::{MembershipError, PrimaryError};
 
-const FILE: &str = "restored";
-const ENDS_FILE: &str = "restored-ends";
+pub(crate) const RESTORED_FILE: &str = "restored";
+pub(crate) const ENDS_FILE: &str = "restored-ends";
 /// The first terms of two cells are this far apart if their epochs differ by one.
 const TERMS_PER_EPOCH: u64 = 1000;
 
 const RECORD_ENDS: &str =
     "INSERT OR REPLACE INTO settings(key, value) SELECT key, value FROM json_each(?)";
-/// Ends in one statement: about 90 KB.
+/// How many ends one statement records. That is about 90 KB.
 const ENDS_PER_STATEMENT: usize = 1000;
 
 /// Notes that a restore into this directory has begun. No node starts on it before [`end_restore`].
 pub fn begin_restore(directory: &Path) -> io::Result<()> {
-    tidemark_host::replace_file(&directory.join(FILE), b"")
+    tidemark_host::replace_file(&directory.join(RESTORED_FILE), b"")
 }
 
 /// Whether a restore into this directory has begun and not ended.
 pub fn restore_is_unfinished(directory: &Path) -> bool {
-    let mark = directory.join(FILE).metadata();
+    let mark = directory.join(RESTORED_FILE).metadata();
     mark.is_ok_and(|mark| mark.len() == 0)
 }
 
@@ -91,7 +85,7 @@ pub fn end_restore(
     };
     tidemark_host::replace_file(&directory.join(ENDS_FILE), &ends.encode())?;
     tidemark_host::replace_file(
-        &directory.join(FILE),
+        &directory.join(RESTORED_FILE),
         &Manifest { index, positions }.encode(),
     )
 }
@@ -123,15 +117,10 @@ pub fn inherit_history(
 fn read_catalogue(directory: &Path) -> io::Result<(Position, Catalogue)> {
     let opened = Database::open(directory, DatabaseId::CATALOGUE, &Options::default());
     let Opened { database, owner } = opened.map_err(io::Error::other)?;
-    let read = read_with(&database, CatalogueReader::default());
+    let read = read_whole(&database);
     drop(database);
     owner.close();
-    match read.map_err(io::Error::other)? {
-        (position, CatalogueReading::Whole(catalogue)) => Ok((position, catalogue)),
-        (_, CatalogueReading::Changes(_) | CatalogueReading::Lost) => {
-            unreachable!("the whole catalogue was asked for")
-        }
-    }
+    read.map_err(io::Error::other)
 }
 
 /// Where a database without content stands when a restored cell begins.
@@ -156,18 +145,18 @@ fn begin_empty(directory: &Path, database: DatabaseId, epoch: Epoch) -> io::Resu
     Ok(position)
 }
 
-/// Makes a cell of what was restored into a node's directory, unless that is done or nothing was.
-pub(crate) async fn found_cell(
+/// Begins a cell from the restored databases in a node's directory, unless there are none or the cell has begun.
+pub(crate) async fn seed_cell(
     config: &PrimaryConfig,
     group: &ConsensusConfig,
     disk: &Disk,
 ) -> Result<(), PrimaryError> {
     let directory = &config.directory;
-    let bytes = match std::fs::read(directory.join(FILE)) {
+    let bytes = match std::fs::read(directory.join(RESTORED_FILE)) {
         Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(()),
         read => Bytes::from(read.map_err(PrimaryError::Restored)?),
     };
-    let (file, begun) = ManifestFile::load(directory).map_err(PrimaryError::Chain)?;
+    let (file, begun) = ManifestFile::load(directory).map_err(PrimaryError::Manifest)?;
     if begun.index.is_some() {
         return Ok(());
     }
@@ -175,87 +164,51 @@ pub(crate) async fn found_cell(
         let text = "the restore into this directory did not end: empty it, and restore again";
         return Err(PrimaryError::Restored(io::Error::other(text)));
     }
-    let chain = Manifest::decode(&bytes).map_err(|error| {
-        let text = format!("{}: {error}", directory.join(FILE).display());
-        PrimaryError::Restored(io::Error::new(io::ErrorKind::InvalidData, text))
-    })?;
+    let manifest = decode(&bytes, &directory.join(RESTORED_FILE))?;
     if !config.begins_alone() {
         let directory = directory.clone();
-        let error = MembersError::RestoredAmongOthers { directory };
+        let error = MembershipError::RestoredAmongOthers { directory };
         return Err(PrimaryError::Members(error.into()));
     }
-    let epoch = chain.positions.values().map(|at| at.epoch).max();
+    let epoch = manifest.positions.values().map(|at| at.epoch).max();
     let epoch = epoch.unwrap_or(Epoch::FIRST);
-    tracing::info!(databases = chain.positions.len(), %epoch, "a cell begins with what was restored");
+    tracing::info!(databases = manifest.positions.len(), %epoch, "a cell begins with what was restored");
     let (_, member) = config.this_member();
     let term = Term(u64::from(epoch.0) * TERMS_PER_EPOCH);
     seed_log(group, disk, member, term, bytes.clone()).await?;
-    file.save(chain.index, &bytes).map_err(PrimaryError::Chain)
+    file.save(manifest.index, &bytes)
+        .map_err(PrimaryError::Manifest)
 }
 
-impl Primary {
-    /// The first leader of a new line puts on record where the old epochs ended, and that the members of earlier lines have
-    /// left.
-    pub(crate) async fn record_new_line(&self, term: Term) -> Result<(), PrimaryError> {
-        let path = self.config.directory.join(FILE);
-        if !path.try_exists().map_err(PrimaryError::Restored)? {
-            return Ok(());
-        }
-        self.record_ends(term).await?;
-        if !self
-            .catalogue()
-            .is_some_and(|known| self.is_member_in(&known))
-        {
-            self.record_alone(term).await?;
-        }
-        std::fs::remove_file(&path).map_err(PrimaryError::Restored)
+/// Reads the old positions of the restored databases, if their file exists.
+pub(crate) fn read_ends(path: &Path) -> Result<Option<Manifest>, PrimaryError> {
+    match std::fs::read(path) {
+        Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(None),
+        read => decode(&read.map_err(PrimaryError::Restored)?, path).map(Some),
     }
+}
 
-    /// Whether a catalogue lists this node. One that does has the ends of the restore that began this cell.
-    pub(crate) fn is_member_in(&self, catalogue: &Catalogue) -> bool {
-        let member = catalogue.member(self.config.node);
-        member.is_some_and(|member| member.incarnation == self.config.incarnation)
-    }
+/// The statements that record in the catalogue where each database stood before the epoch `next`.
+pub(crate) fn record_ends(old: Manifest, next: Epoch) -> Vec<Statement> {
+    let end = |(database, position)| EpochEnd {
+        database,
+        position,
+        next,
+    };
+    let ends = old.positions.into_iter().map(end);
+    let mut settings: Vec<_> = ends.map(|end| end.setting()).collect();
+    settings.sort_unstable();
+    let insert = |settings: &[(String, String)]| {
+        let object: serde_json::Value = settings.iter().cloned().collect();
+        statement(RECORD_ENDS, [text(object)])
+    };
+    let inserts = settings.chunks(ENDS_PER_STATEMENT).map(insert);
+    inserts.chain([statement(READ_WHOLE_AGAIN, [])]).collect()
+}
 
-    async fn record_ends(&self, term: Term) -> Result<(), PrimaryError> {
-        let path = self.config.directory.join(ENDS_FILE);
-        let bytes = match std::fs::read(&path) {
-            // They are on record, or an earlier version made the restore.
-            Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(()),
-            read => read.map_err(PrimaryError::Restored)?,
-        };
-        let old = Manifest::decode(&bytes).map_err(|error| {
-            let text = format!("{}: {error}", path.display());
-            PrimaryError::Restored(io::Error::new(io::ErrorKind::InvalidData, text))
-        })?;
-        let unknown = || PrimaryError::Catalogue("its position is not known".to_owned());
-        let next = self.context.feed.newest(DatabaseId::CATALOGUE);
-        let next = next.ok_or_else(unknown)?.epoch;
-        let setting = |(database, position)| {
-            let end = EpochEnd {
-                database,
-                position,
-                next,
-            };
-            end.setting()
-        };
-        let mut settings: Vec<_> = old.positions.into_iter().map(setting).collect();
-        settings.sort_unstable();
-        let insert = |settings: &[(String, String)]| {
-            let object: serde_json::Value = settings.iter().cloned().collect();
-            Statement {
-                sql: RECORD_ENDS.to_owned(),
-                params: vec![Value::Text(object.to_string())],
-            }
-        };
-        let mut statements: Vec<_> = settings.chunks(ENDS_PER_STATEMENT).map(insert).collect();
-        statements.push(Statement {
-            sql: READ_WHOLE_AGAIN.to_owned(),
-            params: vec![],
-        });
-        let written = self.write_catalogue(statements, None, term).await;
-        written.map_err(|failure| PrimaryError::Catalogue(failure.to_string()))?;
-        self.refresh_catalogue().await?;
-        std::fs::remove_file(&path).map_err(PrimaryError::Restored)
-    }
+fn decode(bytes: &[u8], path: &Path) -> Result<Manifest, PrimaryError> {
+    Manifest::decode(bytes).map_err(|error| {
+        let text = format!("{}: {error}", path.display());
+        PrimaryError::Restored(io::Error::new(io::ErrorKind::InvalidData, text))
+    })
 }

@@ -1,6 +1,6 @@
-//! Promises that a test can have this crate break, to see that the judges notice.
+//! Guarantees that a test can make this crate break, to see that the checkers notice.
 //!
-//! Each function returns `false` unless a test has turned its point on. Other builds have no points.
+//! Each function returns `false` unless a test has turned its fail point on. Other builds have no fail points.
 
 use fail::fail_point;
 

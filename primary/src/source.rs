@@ -12,7 +12,7 @@ use tidemark_replication::{OpenDatabase, Source};
 use tokio::sync::watch;
 
 use crate::databases::Databases;
-use crate::pipeline::Line;
+use crate::pipeline::DatabaseHandle;
 
 /// The parts of a voter that shipping needs.
 #[derive(Debug)]
@@ -61,7 +61,7 @@ impl Source for VoterSource {
     }
 }
 
-impl OpenDatabase for Line {
+impl OpenDatabase for DatabaseHandle {
     fn database(&self) -> &Arc<Database> {
         Self::database(self)
     }
@@ -71,6 +71,6 @@ impl OpenDatabase for Line {
     }
 
     fn is_leaving(&self) -> bool {
-        Self::is_leaving(self)
+        Self::is_closing(self)
     }
 }

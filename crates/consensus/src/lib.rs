@@ -67,6 +67,8 @@ mod proposing;
 mod records;
 mod repair;
 mod replay;
+mod request_table;
+mod rpc_server;
 mod runtime;
 mod sabotage;
 mod salvage;
@@ -101,6 +103,11 @@ pub use metrics::ConsensusCollector;
 use network::NoTransport;
 pub use network::{Transport, TransportError};
 pub use replay::{LoggedTransaction, Replay};
+pub use request_table::{
+    CommittedRequest, RequestTable, RestoredRequests, Saved, TABLE_BYTES_MAX, TableSnapshot,
+    adopt_fetched, inspect_requests, keep_fetched,
+};
+pub use rpc_server::RpcServer;
 pub use salvage::SalvagedLog;
 pub use transport::{HttpTransport, MESSAGE_BYTES_MAX, RAFT_PATH};
 pub use voter_files::{VoterFiles, inspect, inspect_file};

@@ -3,7 +3,6 @@
 //! Thousands of databases are open on a node and almost all are idle. A thread or a task each would
 //! cost memory and wake-ups; a [`Strand`] costs its value and an empty queue. It borrows a thread from
 //! [`Threads`] when a job arrives, runs a bounded number of jobs, and lets other strands have a turn.
-//! A short job that finds it at rest may run on the thread that brings it: to wake another takes longer than the job.
 //!
 //! Invariant: `scheduled` is true exactly while a turn is queued at `Threads` or running, so at most one
 //! thread has the value, and no job waits without a turn coming.
@@ -34,15 +33,6 @@ pub enum PostError {
     /// An earlier job panicked.
     #[error("an earlier job panicked")]
     Poisoned,
-}
-
-/// On which thread a job runs that finds the strand at rest.
-#[derive(Clone, Copy, PartialEq, Eq)]
-enum Where {
-    /// The caller's.
-    Here,
-    /// One of [`Threads`].
-    Threads,
 }
 
 type Job<T> = Box<dyn FnOnce(&mut T) + Send>;
@@ -122,23 +112,12 @@ impl<T: Send + 'static> Strand<T> {
     /// Queues a job whatever the length of the queue: for jobs that are bounded elsewhere and must not
     /// be refused, such as acknowledgements.
     pub fn post(&self, job: impl FnOnce(&mut T) + Send + 'static) -> Result<(), PostError> {
-        Inner::push(&self.inner, Box::new(job), usize::MAX, Where::Threads)
-    }
-
-    /// Runs a job right here, on the caller's thread, if the strand is at rest; else queues it as [`Strand::post`] does. For
-    /// jobs that are done sooner than another thread would be awake.
-    pub fn post_here(&self, job: impl FnOnce(&mut T) + Send + 'static) -> Result<(), PostError> {
-        Inner::push(&self.inner, Box::new(job), usize::MAX, Where::Here)
+        Inner::push(&self.inner, Box::new(job), usize::MAX)
     }
 
     /// Queues a job unless the queue is at its bound.
     pub fn try_post(&self, job: impl FnOnce(&mut T) + Send + 'static) -> Result<(), PostError> {
-        Inner::push(
-            &self.inner,
-            Box::new(job),
-            self.inner.jobs_max,
-            Where::Threads,
-        )
+        Inner::push(&self.inner, Box::new(job), self.inner.jobs_max)
     }
 
     /// Jobs queued.
@@ -169,7 +148,7 @@ impl<T> Inner<T> {
 }
 
 impl<T: Send + 'static> Inner<T> {
-    fn push(this: &Arc<Self>, job: Job<T>, max: usize, at: Where) -> Result<(), PostError> {
+    fn push(this: &Arc<Self>, job: Job<T>, max: usize) -> Result<(), PostError> {
         let mut state = this.state();
         if state.poisoned {
             return Err(PostError::Poisoned);
@@ -180,26 +159,22 @@ impl<T: Send + 'static> Inner<T> {
         state.jobs.push_back(job);
         if !std::mem::replace(&mut state.scheduled, true) {
             drop(state);
-            match at {
-                Where::Here => Self::turn(this, 1),
-                Where::Threads => Self::schedule(this),
-            }
+            Self::schedule(this);
         }
         Ok(())
     }
 
     fn schedule(this: &Arc<Self>) {
         let turn = this.clone();
-        this.threads
-            .run(Box::new(move || Self::turn(&turn, JOBS_PER_TURN)));
+        this.threads.run(Box::new(move || Self::turn(&turn)));
     }
 
     /// Runs some jobs, then either rests or queues up again.
-    fn turn(this: &Arc<Self>, jobs_max: usize) {
+    fn turn(this: &Arc<Self>) {
         let Some(mut value) = this.state().value.take() else {
             return;
         };
-        for _ in 0..jobs_max {
+        for _ in 0..JOBS_PER_TURN {
             let Some(job) = this.state().jobs.pop_front() else {
                 break;
             };

@@ -10,6 +10,7 @@ mod compression;
 mod file_watch;
 mod http;
 mod listen;
+mod node_certificates;
 mod peer;
 mod secret;
 mod tls;
@@ -18,6 +19,7 @@ pub use compression::{Packer, UnpackError, Unpacker};
 pub use file_watch::{Content, follow as follow_files};
 pub use http::{Answer, HttpClient, HttpError, HttpOptions, read_whole};
 pub use listen::Listen;
+pub use node_certificates::require_certificate;
 pub use peer::{PeerClient, PeerHttpError, unauthorized};
 pub use secret::{Admitted, ClusterSecret, ClusterSecretError};
 pub use tls::{

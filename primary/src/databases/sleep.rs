@@ -1,16 +1,16 @@
-//! Databases that nobody uses close their files, and open them for the next request or transaction.
+//! Idle databases close their files, and open them again for the next request or transaction.
 //!
-//! An open database costs a connection or more, their page caches, file handles and page hashes; one that
-//! sleeps its entry in a map. One look each [`LOOK`] for all of them; nothing per database waits or ticks.
+//! An open database costs connections, page caches, file handles and page hashes. A sleeping one costs an entry in a map.
+//! One scan per [`SCAN_EVERY`] covers all of them, so no database has a timer.
 //!
-//! What makes it safe: a line is let go of only under the write lock of the map, and only while the map has
-//! the one reference to it and its writer is at rest, so no request and no committed transaction is on its way to
-//! it; everything that was committed is durable in its own files by then. What its writer had executed for a client that is gone,
-//! and that is not committed, goes with the overlay, as when leadership is lost: the commit, should it come,
-//! opens the database again and is applied as another node's would be. The next line goes on from the same
-//! [`super::slot::HighestProposed`].
+//! A handle is dropped only under the write lock of the map, while the map has the only reference and the writer is idle.
+//! So no request or committed transaction is on its way to it, and all that was committed is durable in its files.
+//! Uncommitted writes of clients that are gone are discarded with the overlay, as when leadership is lost. If such a
+//! write commits later, the database opens again and applies it like another leader's. The next handle continues with the
+//! same [`HighestProposed`].
 
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use futures_util::{StreamExt, stream};
@@ -19,37 +19,37 @@ use tidemark_protocol::{DatabaseId, Position};
 use tokio::time::{MissedTickBehavior, interval};
 use tokio_util::sync::CancellationToken;
 
-use super::slot::{Asleep, Slot};
-use super::{CLOSE_CHECK, Databases, DatabasesError, READERS_WAIT};
-use crate::pipeline::Line;
+use super::error::DatabasesError;
+use super::{Asleep, CLOSE_CHECK, Databases, READERS_WAIT, Slot};
+use crate::pipeline::DatabaseHandle;
 
-/// How often it is looked which databases are idle.
-pub(crate) const LOOK: Duration = Duration::from_secs(1);
-/// How often to look whether a writer that has answered is at rest.
+/// The time between two scans for idle databases.
+const SCAN_EVERY: Duration = Duration::from_secs(1);
+/// How often to check whether a writer that has answered is idle.
 const REST_CHECKS: u32 = 5;
-/// Databases put to sleep at once: each may sync two files.
+/// How many databases close at once. Each may sync two files.
 const AT_ONCE: usize = 8;
 
 impl Databases {
-    /// Puts databases to sleep until `stop`: those that nobody has used for `idle_wait`, and those used least
-    /// recently while more than `open_max` are open.
+    /// Until `stop`, closes the databases that were not used for `idle_wait`. It also closes the least recently used ones
+    /// while more than `open_max` are open.
     pub(crate) async fn close_idle(
         self: Arc<Self>,
         idle_wait: Duration,
         open_max: usize,
         stop: CancellationToken,
     ) {
-        let looks_max = (idle_wait.as_millis() / LOOK.as_millis()).max(1);
+        let looks_max = (idle_wait.as_millis() / SCAN_EVERY.as_millis()).max(1);
         let rule = IdleRule {
             looks_max: u64::try_from(looks_max).unwrap_or(u64::MAX),
             open_max,
             files_max: self.options.files_max,
         };
-        let mut look = interval(LOOK);
-        look.set_missed_tick_behavior(MissedTickBehavior::Delay);
+        let mut scan = interval(SCAN_EVERY);
+        scan.set_missed_tick_behavior(MissedTickBehavior::Delay);
         loop {
             tokio::select! {
-                _ = look.tick() => {}
+                _ = scan.tick() => {}
                 () = stop.cancelled() => return,
             }
             let idle = self.idle(&rule);
@@ -63,13 +63,18 @@ impl Databases {
         }
     }
 
-    /// Those to be put to sleep now. Begins the next look.
+    /// Begins the next scan, and returns the databases to close.
     fn idle(&self, rule: &IdleRule) -> Vec<DatabaseId> {
-        let now = self.begin_look();
+        let now = self.scans.fetch_add(1, Ordering::Relaxed) + 1;
         let open: Vec<_> = self
             .all()
             .into_iter()
-            .map(|line| (line.used_at(), (line.id(), line.database().file_size())))
+            .map(|handle| {
+                (
+                    handle.used_at(),
+                    (handle.id(), handle.database().file_size()),
+                )
+            })
             .filter(|(_, (id, _))| *id != DatabaseId::CATALOGUE && !self.context.open.has(*id))
             .collect();
         let count = i64::try_from(open.len() + 1).unwrap_or(i64::MAX);
@@ -80,37 +85,36 @@ impl Databases {
                 return Some(id);
             }
             // To open it again, all of it would have to be read and hashed.
-            if let Some(line) = self.peek(id) {
-                line.database().close_idle_readers();
+            if let Some(handle) = self.peek(id) {
+                handle.database().close_idle_readers();
             }
             None
         })
         .collect()
     }
 
-    /// Closes the files of a database, if nobody uses it. True if they are closed.
+    /// Closes the files of a database unless it is in use. Returns whether they are closed.
     pub(crate) async fn put_to_sleep(&self, database: DatabaseId) -> Result<bool, DatabasesError> {
         let _changing = self.changing(database).lock().await;
-        let Some(line) = self.peek(database) else {
+        let Some(handle) = self.peek(database) else {
             return Ok(false);
         };
-        if line.is_damaged() || line.database().position().is_none() {
+        if handle.is_damaged() || handle.database().position().is_none() {
             return Ok(false);
         }
-        let durable = line.persist().await?;
-        // It has answered and is not at rest yet. Or it has more to do, and the next look is early enough.
+        let durable = handle.persist().await?;
+        // The writer may need a moment after its answer. If it has more work, the next scan tries again.
         for _ in 0..REST_CHECKS {
-            if line.is_at_rest() {
+            if handle.is_at_rest() {
                 break;
             }
             tokio::time::sleep(CLOSE_CHECK).await;
         }
-        let Some(line) = self.let_go(line, durable) else {
+        let Some(handle) = self.take_if_unused(handle, durable) else {
             return Ok(false);
         };
         let directory = self.directory(database);
-        // Closing is file work, too.
-        self.threads().run(Box::new(move || drop(line)));
+        self.release(handle);
         let directories = std::slice::from_ref(&directory);
         if !self.are_closed(directories, READERS_WAIT).await {
             tracing::error!(%database, "an idle database does not close");
@@ -119,25 +123,31 @@ impl Databases {
         Ok(true)
     }
 
-    /// Takes the line out of the map if `line` is the only reference beside it and has nothing to do.
-    fn let_go(&self, line: Arc<Line>, durable: Position) -> Option<Arc<Line>> {
-        let mut slots = self.slots_write();
-        let here = slots.get_mut(&line.id())?;
-        let same = matches!(here, Slot::Open(open) if Arc::ptr_eq(open, &line));
-        // The map's and this one.
-        let unused = Arc::strong_count(&line) == 2 && line.has_no_readers();
-        // A client may be gone and what it asked for run on: the files stay open until the end of that, and whoever
-        // opens them again, the log among them, would wait.
-        let unused = unused && line.is_at_rest() && !self.context.open.has(line.id());
-        let settled = line.database().position() == Some(durable)
-            && line.newest().is_none_or(|newest| durable.reached(&newest));
+    /// Takes the handle out of the map if it is unused and all its commits are durable.
+    fn take_if_unused(
+        &self,
+        handle: Arc<DatabaseHandle>,
+        durable: Position,
+    ) -> Option<Arc<DatabaseHandle>> {
+        let mut slots = self.slots.write();
+        let here = slots.get_mut(&handle.id())?;
+        let same = matches!(here, Slot::Open(open) if Arc::ptr_eq(open, &handle));
+        // The two references are the map's and this one.
+        let unused = Arc::strong_count(&handle) == 2 && handle.has_no_readers();
+        // A request can outlive its client. The files would stay open until it ends, and the log would wait to reopen
+        // them.
+        let unused = unused && handle.is_at_rest() && !self.context.open.has(handle.id());
+        let settled = handle.database().position() == Some(durable)
+            && handle
+                .newest()
+                .is_none_or(|newest| durable.reached(&newest));
         (same && unused && settled).then(|| {
             *here = Slot::Asleep(Asleep {
                 durable,
                 was_open: true,
-                proposed: line.proposed().clone(),
+                proposed: handle.proposed().clone(),
             });
-            line
+            handle
         })
     }
 }

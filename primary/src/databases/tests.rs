@@ -7,20 +7,18 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
 use tidemark_protocol::{Node, Position};
 
-use crate::pipeline::tests::{INSERT, TABLE, database, serving_after, start, write};
+use crate::testing::{INSERT, TABLE, start, start_with_database, write};
 
-/// Writers and a reader who hold the database only while they need it, and somebody who closes it whenever
-/// he can: every acknowledged write is there once, at a place of its own.
+/// Writers hold the database only while they need it, and another task closes it whenever it can. Every acknowledged write
+/// must be there once, at its own position.
 #[tokio::test(flavor = "multi_thread")]
 async fn database_that_is_closed_all_the_time_loses_no_write_and_uses_no_number_twice() {
     const WRITERS: usize = 4;
     const SLEEPS: u64 = 60;
-    let directory = tempfile::tempdir().unwrap();
-    let primary = start(directory.path()).await;
-    let line = database(&primary).await;
-    let (id, term) = (line.id(), serving_after(&primary, Default::default()).await);
-    write(&line, TABLE, term).await.unwrap();
-    drop(line);
+    let (_home, primary, handle, term) = start_with_database().await;
+    let id = handle.id();
+    write(&handle, TABLE, term).await.unwrap();
+    drop(handle);
 
     let ended = Arc::new(AtomicBool::new(false));
     let slept = Arc::new(AtomicU64::new(0));
@@ -31,12 +29,12 @@ async fn database_that_is_closed_all_the_time_loses_no_write_and_uses_no_number_
         tasks.push(tokio::spawn(async move {
             let mut written: Vec<Position> = Vec::new();
             while !ended.load(Ordering::Relaxed) {
-                let line = primary.line(id).await.unwrap();
-                let position = write(&line, INSERT, term).await.unwrap();
+                let handle = primary.databases.handle(id).await.unwrap();
+                let position = write(&handle, INSERT, term).await.unwrap();
                 assert!(written.last().is_none_or(|last| position.seq > last.seq));
                 written.push(position);
-                drop(line);
-                // Let it come to rest: no sleep without.
+                drop(handle);
+                // The database can only sleep while all writers pause.
                 let seen = slept.load(Ordering::Relaxed);
                 while slept.load(Ordering::Relaxed) == seen && !ended.load(Ordering::Relaxed) {
                     tokio::task::yield_now().await;
@@ -59,31 +57,29 @@ async fn database_that_is_closed_all_the_time_loses_no_write_and_uses_no_number_
     seqs.sort_unstable();
     seqs.dedup();
     assert_eq!(seqs.len(), acknowledged, "a number was used twice");
-    let line = primary.line(id).await.unwrap();
-    let one_more = write(&line, INSERT, term).await.unwrap();
+    let handle = primary.databases.handle(id).await.unwrap();
+    let one_more = write(&handle, INSERT, term).await.unwrap();
     // The first transaction made the table.
     assert_eq!(one_more.seq.0, acknowledged as u64 + 2);
     assert!(primary.verify(id).await.unwrap().intact);
-    drop(line);
+    drop(handle);
     primary.stop().await;
 }
 
 /// The log waits for the files of a database that it commits to, and they stay open as long as anything runs.
 #[tokio::test(flavor = "multi_thread")]
 async fn database_whose_writer_works_is_not_closed_though_its_client_is_gone() {
-    let directory = tempfile::tempdir().unwrap();
-    let primary = start(directory.path()).await;
-    let line = database(&primary).await;
-    let (id, term) = (line.id(), serving_after(&primary, Default::default()).await);
-    write(&line, TABLE, term).await.unwrap();
-    let held = line.hold_writer().await;
+    let (_home, primary, handle, term) = start_with_database().await;
+    let id = handle.id();
+    write(&handle, TABLE, term).await.unwrap();
+    let held = handle.hold_writer().await;
     let sleeping = {
         let primary = Arc::clone(&primary);
         tokio::spawn(async move { primary.databases.put_to_sleep(id).await.unwrap() })
     };
-    line.has_queued(1).await;
-    let busy = line.hold_writer_next();
-    drop(line);
+    handle.has_queued(1).await;
+    let busy = handle.hold_writer_next();
+    drop(handle);
     drop(held);
     assert!(!sleeping.await.unwrap());
     drop(busy);
@@ -94,23 +90,24 @@ async fn database_whose_writer_works_is_not_closed_though_its_client_is_gone() {
 /// A writer that loses its files in the middle of its work would take that for a broken disk, and end the node.
 #[tokio::test(flavor = "multi_thread")]
 async fn files_of_a_deleted_database_stay_until_its_writer_and_its_readers_are_done() {
-    let directory = tempfile::tempdir().unwrap();
-    let primary = start(directory.path()).await;
-    let line = database(&primary).await;
-    let (id, term) = (line.id(), serving_after(&primary, Default::default()).await);
-    write(&line, TABLE, term).await.unwrap();
+    let (_home, primary, handle, term) = start_with_database().await;
+    let id = handle.id();
+    write(&handle, TABLE, term).await.unwrap();
     let files = primary.databases.directory(id);
-    let snapshot = line.database().snapshot().unwrap();
-    let held = line.hold_writer().await;
+    let snapshot = handle.database().snapshot().unwrap();
+    let held = handle.hold_writer().await;
     // Writes the table of requests, the database file and the journal of positions.
-    let persisted = line.persist();
-    drop(line);
+    let persisted = handle.persist();
+    drop(handle);
 
     let removed = primary.databases.remove(id);
     while primary.databases.has(id) {
         tokio::task::yield_now().await;
     }
-    assert!(primary.line(id).await.is_err(), "nobody gets it any more");
+    assert!(
+        primary.databases.handle(id).await.is_err(),
+        "nobody gets it any more"
+    );
     drop(held);
     persisted.await.unwrap();
     assert!(files.join("main.db").exists(), "it is still read");
@@ -123,12 +120,10 @@ async fn files_of_a_deleted_database_stay_until_its_writer_and_its_readers_are_d
 
 #[tokio::test(flavor = "multi_thread")]
 async fn deletion_that_a_crash_broke_off_is_finished_at_the_next_start() {
-    let directory = tempfile::tempdir().unwrap();
-    let primary = start(directory.path()).await;
-    let line = database(&primary).await;
-    let (id, term) = (line.id(), serving_after(&primary, Default::default()).await);
-    write(&line, TABLE, term).await.unwrap();
-    drop(line);
+    let (directory, primary, handle, term) = start_with_database().await;
+    let id = handle.id();
+    write(&handle, TABLE, term).await.unwrap();
+    drop(handle);
     let files = primary.databases.directory(id);
     primary.stop().await;
     drop(primary);

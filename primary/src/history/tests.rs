@@ -10,27 +10,27 @@ use std::time::Duration;
 
 use tidemark_history::{Archive, Databases, FOLDER};
 use tidemark_protocol::node::{Past, Restore};
-use tidemark_protocol::{Bookmark, FailureKind, Leader, Position};
+use tidemark_protocol::{Bookmark, FailureKind, Leader as _, Position};
 
-use crate::cell::Primary;
-use crate::pipeline::Line;
-use crate::pipeline::tests::{
-    INSERT, TABLE, database, database_in, serving_after, start, start_in_time, write,
+use crate::pipeline::DatabaseHandle;
+use crate::testing::{
+    INSERT, TABLE, database_in, serving_after, start_in_time, start_with_database, write,
 };
+use crate::voter::Primary;
 
 fn archive(primary: &Primary) -> &Arc<Archive> {
-    primary.archive.as_ref().unwrap()
+    primary.history.archive.as_ref().unwrap()
 }
 
 async fn restored(
     primary: &Primary,
-    line: &Line,
+    handle: &DatabaseHandle,
     to: Position,
 ) -> Result<(), (FailureKind, String)> {
-    let catalogue = primary.catalogue().unwrap();
-    let bookmark = Bookmark::issue(catalogue.bookmark_key(), line.id(), to);
+    let catalogue = primary.catalogue.get().unwrap();
+    let bookmark = Bookmark::issue(catalogue.bookmark_key(), handle.id(), to);
     let restore = Restore {
-        database: line.id(),
+        database: handle.id(),
         to: Past::Bookmark(bookmark),
         request: None,
         deadline: Duration::from_secs(20),
@@ -44,57 +44,51 @@ async fn restored(
 /// While the disk is full nothing is kept: what is lost by that is refused by its ends, and no more than that.
 #[tokio::test(flavor = "multi_thread")]
 async fn pause_is_a_gap_in_the_history_and_ends_with_it() {
-    let home = tempfile::tempdir().unwrap();
-    let primary = start(home.path()).await;
-    let line = database(&primary).await;
-    let term = serving_after(&primary, Default::default()).await;
-    let before = write(&line, TABLE, term).await.unwrap();
+    let (_home, primary, handle, term) = start_with_database().await;
+    let before = write(&handle, TABLE, term).await.unwrap();
     archive(&primary).pause();
-    let missed = write(&line, INSERT, term).await.unwrap();
-    let after = write(&line, INSERT, term).await.unwrap();
+    let missed = write(&handle, INSERT, term).await.unwrap();
+    let after = write(&handle, INSERT, term).await.unwrap();
     assert_eq!(
         archive(&primary).since_ms(),
         u64::MAX,
         "nothing is kept now"
     );
     archive(&primary).resume().await;
-    write(&line, INSERT, term).await.unwrap();
+    write(&handle, INSERT, term).await.unwrap();
 
-    let (kind, said) = restored(&primary, &line, missed).await.unwrap_err();
+    let (kind, said) = restored(&primary, &handle, missed).await.unwrap_err();
     assert_eq!(kind, FailureKind::BadRequest, "{said}");
     let name = |position| {
-        let catalogue = primary.catalogue().unwrap();
-        Bookmark::issue(catalogue.bookmark_key(), line.id(), position).to_string()
+        let catalogue = primary.catalogue.get().unwrap();
+        Bookmark::issue(catalogue.bookmark_key(), handle.id(), position).to_string()
     };
     assert!(
         said.contains(&name(before)) && said.contains(&name(after)),
         "{said}"
     );
-    restored(&primary, &line, before).await.unwrap();
-    restored(&primary, &line, after).await.unwrap();
-    drop(line);
+    restored(&primary, &handle, before).await.unwrap();
+    restored(&primary, &handle, after).await.unwrap();
+    drop(handle);
     primary.stop().await;
 }
 
-/// What is at stake: damage that nobody notices until the state is needed, when all that could have replaced it was removed
+/// This guards against damage that nobody notices until the state is needed, when all that could have replaced it was removed
 /// for its age.
 #[tokio::test(flavor = "multi_thread")]
 async fn damage_is_found_by_the_next_proof_and_nothing_is_removed_until_it_is_mended() {
-    let home = tempfile::tempdir().unwrap();
-    let primary = start(home.path()).await;
-    let line = database(&primary).await;
-    let term = serving_after(&primary, Default::default()).await;
-    write(&line, TABLE, term).await.unwrap();
-    write(&line, INSERT, term).await.unwrap();
+    let (home, primary, handle, term) = start_with_database().await;
+    write(&handle, TABLE, term).await.unwrap();
+    write(&handle, INSERT, term).await.unwrap();
     let archive = archive(&primary);
-    let prove = async || archive.restore_test(&*primary, line.id()).await;
+    let prove = async || archive.restore_test(&*primary.history, handle.id()).await;
     let sweep = async || {
-        let swept = archive.sweep_older(&*primary, Duration::ZERO);
+        let swept = archive.sweep_older(&*primary.history, Duration::ZERO);
         swept.await;
     };
     assert_eq!(prove().await, Some(true));
 
-    let folder = home.path().join(FOLDER).join(line.id().to_string());
+    let folder = home.path().join(FOLDER).join(handle.id().to_string());
     let segments = std::fs::read_dir(folder).unwrap();
     let mut segments = segments.map(|entry| entry.unwrap().path());
     let segment = segments.find(|path| path.extension().is_some_and(|kind| kind == "log"));
@@ -106,9 +100,9 @@ async fn damage_is_found_by_the_next_proof_and_nothing_is_removed_until_it_is_me
     assert_eq!(prove().await, Some(false));
 
     // What is written from now on does not rest on that.
-    let after = write(&line, INSERT, term).await.unwrap();
-    write(&line, INSERT, term).await.unwrap();
-    restored(&primary, &line, after).await.unwrap();
+    let after = write(&handle, INSERT, term).await.unwrap();
+    write(&handle, INSERT, term).await.unwrap();
+    restored(&primary, &handle, after).await.unwrap();
     assert_eq!(prove().await, Some(false));
     sweep().await;
     assert!(segment.exists(), "nothing is removed");
@@ -118,7 +112,7 @@ async fn damage_is_found_by_the_next_proof_and_nothing_is_removed_until_it_is_me
     sweep().await;
     assert!(!segment.exists(), "it is too old");
     assert_eq!(prove().await, Some(true));
-    drop(line);
+    drop(handle);
     primary.stop().await;
 }
 
@@ -129,11 +123,15 @@ async fn backup_learns_the_jurisdiction_of_listed_and_deleted_databases() {
     let primary = start_in_time(home.path()).await;
     let term = serving_after(&primary, Default::default()).await;
     for (name, jurisdiction) in [("free", None), ("bound", Some("us"))] {
-        let line = database_in(&primary, name, jurisdiction).await;
-        write(&line, TABLE, term).await.unwrap();
-        let id = line.id();
-        drop(line);
-        let found = async || Databases::jurisdiction(&*primary, id).await.unwrap();
+        let handle = database_in(&primary, name, jurisdiction).await;
+        write(&handle, TABLE, term).await.unwrap();
+        let id = handle.id();
+        drop(handle);
+        let found = async || {
+            Databases::jurisdiction(&*primary.history, id)
+                .await
+                .unwrap()
+        };
         assert_eq!(found().await.as_deref(), jurisdiction);
         primary.delete(id, None).await.unwrap();
         assert_eq!(found().await.as_deref(), jurisdiction);

@@ -1,42 +1,87 @@
-//! What all writers of a node share.
+//! The state that all writers of a node share.
 
 use std::sync::{Arc, OnceLock};
 
 use tidemark_consensus::Consensus;
-use tidemark_host::Environment;
-use tidemark_protocol::Term;
+use tidemark_host::{Environment, on_thread};
 use tidemark_protocol::render::{AnswerBounds, ServedBy};
+use tidemark_protocol::{Failure, Term};
 use tidemark_replication::Feed;
+use tidemark_replication::read::Readers;
 use tokio::sync::{Notify, watch};
 
-use super::open::OpenTransactions;
-use super::room::Room;
+use super::interactive::OpenTransactions;
+use super::memory_budget::MemoryBudget;
+use crate::config::PrimaryConfig;
+use crate::failures::shut_down;
 use crate::metrics::Metrics;
 
-/// What all writers of a node share.
+/// The state that all writers of a node share.
 #[derive(Debug)]
 pub(crate) struct PipelineContext {
-    /// Set once consensus has started, which needs the databases first.
+    /// Consensus starts after the databases are open, and is set here then.
     pub(crate) consensus: OnceLock<Consensus>,
-    /// Rung when the catalogue changed.
+    /// Notified when the catalogue has changed.
     pub(crate) catalogue_changed: Notify,
-    /// Why this node's process has to exit and recover from its files, once it has to.
+    /// The reason why the process must exit and recover from its files, once there is one.
     pub(crate) fatal: watch::Sender<Option<String>>,
     pub(crate) feed: Arc<Feed>,
     pub(crate) environment: Environment,
     pub(crate) served_by: ServedBy,
     pub(crate) answer: AnswerBounds,
     pub(crate) writes_in_flight_max: usize,
-    /// VM steps that a write may take on the thread that brought it.
+    /// The VM steps that a read may take on the thread that received it.
     pub(crate) inline_steps_max: u64,
-    pub(crate) room: Room,
+    pub(crate) memory: MemoryBudget,
     pub(crate) open: Arc<OpenTransactions>,
-    pub(crate) metrics: Arc<Metrics>,
+    pub(crate) metrics: Metrics,
 }
 
 impl PipelineContext {
-    /// This node cannot go on: what it holds in memory and what is in its files may differ.
-    pub(crate) fn give_up(&self, reason: String) {
+    pub(crate) fn new(
+        config: &PrimaryConfig,
+        environment: Environment,
+        metrics: Metrics,
+    ) -> Arc<Self> {
+        Arc::new(Self {
+            consensus: OnceLock::new(),
+            catalogue_changed: Notify::new(),
+            fatal: watch::Sender::new(None),
+            feed: Arc::new(Feed::new(config.recent_bytes_max)),
+            environment,
+            served_by: ServedBy {
+                region: config.region.to_string(),
+                primary: true,
+            },
+            answer: config.answer,
+            writes_in_flight_max: config.writes_in_flight_max,
+            inline_steps_max: config.inline_steps_max,
+            memory: MemoryBudget::new(config.committed_bytes_max),
+            open: Arc::default(),
+            metrics,
+        })
+    }
+
+    pub(crate) fn readers<'a>(&'a self, served_by: &'a ServedBy) -> Readers<'a> {
+        Readers {
+            threads: &*self.environment.threads,
+            inline_steps_max: self.inline_steps_max,
+            bounds: self.answer,
+            served_by,
+        }
+    }
+
+    /// Runs a job that blocks on a SQL thread.
+    pub(crate) async fn on_sql_thread<A: Send + 'static>(
+        &self,
+        job: impl FnOnce() -> A + Send + 'static,
+    ) -> Result<A, Failure> {
+        let done = on_thread(&*self.environment.threads, job).await;
+        done.ok_or_else(shut_down)
+    }
+
+    /// Ends the node, because its memory and its files may differ.
+    pub(crate) fn fail(&self, reason: String) {
         tracing::error!(reason, "this node cannot go on");
         self.fatal.send_if_modified(|fatal| {
             let first = fatal.is_none();
@@ -45,7 +90,7 @@ impl PipelineContext {
         });
     }
 
-    /// The term in which this node leads, and knows everything committed before.
+    /// The term in which this node leads, according to consensus.
     pub(super) fn term(&self) -> Option<Term> {
         let consensus = self.consensus.get()?;
         let leadership = consensus.leadership();

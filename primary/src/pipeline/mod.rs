@@ -1,55 +1,41 @@
-//! The commit pipeline: how one write goes through a primary.
+//! The path of a write through the leader.
 //!
-//! 1. [`Line::write`] queues the request on its database's strand, within its deadline.
-//! 2. [`Writer::execute`] runs the statements on top of the newest state, acknowledged or not. The
-//!    overlay WAL yields the changed pages as an encoded transaction: base, next, pages, answer.
-//! 3. The transaction is proposed under the term in which it was made, and the writer goes on with the
-//!    next request: no write waits for the one before it. If that is there already, and short, both are
-//!    proposed together ([`held`]).
-//! 4. Consensus makes it durable on a majority and hands it to [`crate::machine`], which checks
-//!    `base == committed` and gives it to the database's line, which has [`room`] for so much. Replicas get it
-//!    at the same moment.
-//! 5. [`Writer::commit`] flushes all that has been committed meanwhile to the real WAL, in one go: from
-//!    then on readers see it.
-//! 6. Only then the answers leave: the output gate.
+//! 1. [`DatabaseHandle::write`] queues the request for the database's one [`Writer`], within the request's deadline.
+//! 2. [`Writer::execute`] runs the statements on the tip: the newest executed state, committed or not. The changed pages
+//!    stay in memory, in the overlay. The result is a transaction record: base position, next position, pages and answer.
+//! 3. The writer proposes the record in the term that admitted the request, and continues with the next request. Short
+//!    writes that run back to back are proposed together ([`proposal_batch`]).
+//! 4. Consensus commits the record. The state machine checks that its base is the committed position. It then passes the
+//!    record to the replicas and, within the [`memory_budget`], to [`DatabaseHandle::enqueue_committed`].
+//! 5. [`Writer::apply_committed`] writes all records that were committed meanwhile to the WAL at once. Readers now see
+//!    them.
+//! 6. Only then does the writer send the answers.
 //!
 //! ```text
-//! acknowledged <= committed <= proposed = tip        (per database, on the node that leads)
+//! applied <= committed <= proposed = tip        (per database, on the leader)
 //! ```
 //!
-//! Steps 2 and 5 run on a SQL thread. If nobody else writes to the database, and step 2 is short, it runs on the thread that
-//! has the work, for to wake another takes longer ([`Line::write`]). Not so step 5, which writes to files.
+//! Steps 2 and 5 run on a SQL thread. An [`interactive`] transaction takes the place of steps 1 and 2: its COMMIT
+//! continues at step 3.
 //!
-//! A transaction that stays open between requests holds the writer from its first write to its COMMIT, which is then
-//! a write from step 3 on ([`writer`]). Others wait in step 1. As long as it only reads it has a reader of its own, and
-//! nobody waits ([`reading`]).
-//!
-//! What a failure means: before step 3 nothing happened; from step 3 on the outcome is unknown until
-//! the log says otherwise. A refused proposal takes everything behind it along, because all of it was
-//! built on the refused state; the writer then waits for what was proposed before, discards the rest
-//! and starts again from what is committed.
+//! A write that fails before step 3 has no effect. From step 3 on, its outcome is unknown until the log decides it. If
+//! consensus refuses a proposal, all later writes fail too, because they were built on it. The writer then waits for the
+//! earlier proposals, discards the overlay and continues from the committed state.
 
+mod claim;
 mod context;
-mod held;
-mod line;
-mod open;
-mod proposed;
-mod reading;
-mod remembered;
-mod room;
+mod handle;
+mod highest_proposed;
+mod interactive;
+mod memory_budget;
+mod proposal_batch;
+
 mod spans;
 #[cfg(test)]
-pub(crate) mod tests;
+mod tests;
 mod writer;
 
-pub(crate) use context::PipelineContext;
-pub(crate) use line::{Finished, Line, Written};
-pub(crate) use open::OpenTransactions;
-pub(crate) use proposed::HighestProposed;
-pub(crate) use reading::{AtWork, Begun, Placed, Taken, lock};
-pub use remembered::RestoredRequests;
-#[cfg(feature = "fuzzing")]
-pub(crate) use remembered::again as requests_again;
-pub(crate) use remembered::{Remembered, TABLE_BYTES_MAX, adopt as adopt_fetched, keep_fetched};
-pub(crate) use room::Room;
-pub(crate) use writer::{Outcome, Start, check_unchanged};
+pub(crate) use self::context::PipelineContext;
+pub(crate) use self::handle::{DatabaseHandle, WriteResult};
+pub(crate) use self::highest_proposed::HighestProposed;
+pub(crate) use self::interactive::{StepOutcome, StepRunner};

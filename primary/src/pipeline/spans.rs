@@ -1,5 +1,4 @@
-//! The stages of one write as spans, for a log or a collector that asks for them. Else they are nothing: a write
-//! spends a comparison on each.
+//! The tracing spans of one write. Unless a log or a collector asks for them, each costs one comparison.
 
 use tidemark_consensus::LogIndex;
 use tidemark_protocol::trace::TARGET;
@@ -9,8 +8,7 @@ use tracing::{Span, debug, debug_span};
 
 use crate::metrics::Stage;
 
-/// The spans of one write: one around all of it, which ends when this goes, and in that the stage that it is in.
-/// Stages have the names that the metrics have.
+/// One span around the whole write, and one within it for the current stage. Stages are named as in the metrics.
 #[derive(Debug)]
 pub(crate) struct Spans {
     write: Span,
@@ -18,7 +16,7 @@ pub(crate) struct Spans {
 }
 
 impl Spans {
-    /// Of a write that queues from now on, in the current span.
+    /// Begins the spans of a write that enters the queue, within the current span.
     pub(crate) fn begin(database: DatabaseId, term: Term, request: Option<RequestId>) -> Self {
         let write = debug_span!(
             target: TARGET,
@@ -37,23 +35,23 @@ impl Spans {
         spans
     }
 
-    /// One stage ends, the next begins.
+    /// Ends the current stage and begins another.
     pub(crate) fn enter(&mut self, stage: Stage) {
         let write = &self.write;
         self.stage = match stage {
             Stage::Queue => debug_span!(target: TARGET, parent: write, "queue"),
             Stage::Execute => debug_span!(target: TARGET, parent: write, "execute"),
             Stage::Replicate => debug_span!(target: TARGET, parent: write, "replicate"),
-            Stage::Flush => debug_span!(target: TARGET, parent: write, "flush"),
+            Stage::Apply => debug_span!(target: TARGET, parent: write, "flush"),
         };
     }
 
-    /// The stage that it is in, to tell of what happens elsewhere meanwhile.
+    /// The span of the current stage, for events on other threads.
     pub(crate) fn stage(&self) -> Span {
         self.stage.clone()
     }
 
-    /// It is answered: by a state, or by a failure.
+    /// Records the answer: a position, or the kind of failure.
     pub(crate) fn answered(&mut self, outcome: Result<Position, &'static str>) {
         self.stage = Span::none();
         match outcome {
@@ -63,13 +61,13 @@ impl Spans {
         debug!(target: TARGET, parent: &self.write, "answered");
     }
 
-    /// An earlier try of the same request answers it.
+    /// Records that an earlier try of the same request supplies the answer.
     pub(crate) fn repeated(&self) {
         debug!(target: TARGET, parent: &self.write, "an earlier try of the same request answers");
     }
 }
 
-/// Tells that the log has it on a majority, and that it was handed to the databases.
+/// Records that the transaction is committed and was passed to its database.
 pub(crate) fn committed(stage: &Span, index: LogIndex) {
     debug!(target: TARGET, parent: stage, index = index.0, "committed");
 }

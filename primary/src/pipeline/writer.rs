@@ -1,10 +1,10 @@
-//! The one writer of a database: executes on top of the tip, flushes what is committed, answers.
+//! The one writer of a database. It executes on the tip, applies what is committed, and answers.
+//!
+//! The steps that the comments name are those of [`super`].
 
-mod checking;
+mod bulk;
 mod checkpoints;
-mod importing;
-mod interactive;
-mod restoring;
+mod invariants;
 
 use std::collections::VecDeque;
 use std::path::PathBuf;
@@ -12,83 +12,74 @@ use std::sync::{Arc, Weak};
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
-use parking_lot::{Mutex, MutexGuard};
+use parking_lot::Mutex;
+use tidemark_consensus::RequestTable;
 use tidemark_engine::{ApplyError, Control, Database, EngineError, ExecuteError, Owner, Stamp};
-use tidemark_host::eager;
-use tidemark_protocol::render::{Rendered, ResultSink, ScriptRenderer};
+use tidemark_host::{Deadline, eager};
+use tidemark_protocol::render::{Rendered, ScriptRenderer};
 use tidemark_protocol::{
-    DatabaseId, Execute, Failure, FailureKind, PAGE_SIZE, PageNo, Position, RequestId, Rules, Seq,
-    Term, Transaction,
+    DatabaseId, Execute, Failure, FailureKind, Position, RequestId, Rules, Seq, Term, Transaction,
 };
 use tokio::sync::{OwnedSemaphorePermit, oneshot};
 
 use self::checkpoints::Checkpoints;
-use self::interactive::Turns;
-pub(crate) use self::interactive::{Begin, Outcome, Start, check_unchanged, overdue};
-use super::held::Held;
-use super::line::{Arrived, Line, Written};
-use super::remembered::Remembered;
+use super::context::PipelineContext;
+use super::handle::{CommittedWrite, DatabaseHandle, WriteResult};
+use super::highest_proposed::HighestProposed;
+use super::interactive::{LockState, WriteLock};
+use super::proposal_batch::ProposalBatch;
 use super::spans::Spans;
-use crate::failures::{deadline, no_database, not_leading, unknown};
+use crate::failures::{no_database, not_leading, timed_out, unknown};
 use crate::metrics::{DatabaseMeter, Stage};
-use crate::pipeline::{HighestProposed, PipelineContext};
 use crate::sabotage;
 
 /// The `result` array of a repeated request whose first answer was too long to keep.
-const NOT_KEPT: Bytes = Bytes::from_static(b"[]");
-/// What an execution may take for another to be expected that takes no longer.
+pub(crate) const NOT_KEPT: Bytes = Bytes::from_static(b"[]");
+/// If an execution was shorter than this, the next one is expected to be short too.
 const SHORT_MAX: Duration = Duration::from_micros(500);
-/// Writes in flight up to which the writer's own thread sends their answers. More would keep it from the writes that wait.
+/// With up to this many writes in flight, the writer's thread sends the answers itself. More would delay the queue.
 const FEW_MAX: usize = 4;
-/// Wait before a client should retry what a moment will mend.
+/// The pause that a client should make before it retries after a passing failure.
 const SOON: Duration = Duration::from_millis(50);
 
-/// Who waits for the answer to a write, and the write's place among those of its database, free once it has it.
+/// A client that waits for the answer to a write.
 #[derive(Debug)]
 pub(crate) struct Waiter {
-    answer: oneshot::Sender<Result<Written, Failure>>,
-    /// `None`: it asks how an earlier one ended.
-    _permit: Option<OwnedSemaphorePermit>,
+    pub(super) answer: oneshot::Sender<Result<WriteResult, Failure>>,
+    /// The write's place in the queue. It is `None` if the client only asks how an earlier try ended.
+    pub(super) _permit: Option<OwnedSemaphorePermit>,
 }
 
 impl Waiter {
-    pub(crate) fn new(
-        answer: oneshot::Sender<Result<Written, Failure>>,
-        permit: OwnedSemaphorePermit,
-    ) -> Self {
-        Self {
-            answer,
-            _permit: Some(permit),
-        }
-    }
-
-    fn send(self, answer: Result<Written, Failure>) {
-        // Whoever is gone wants no answer.
+    fn send(self, answer: Result<WriteResult, Failure>) {
+        // The caller may be gone.
         let _ = self.answer.send(answer);
     }
 }
 
-/// How a write was let in.
-#[derive(Clone, Copy, Debug)]
-pub(crate) struct Admitted {
-    /// The highest sequence number seen in a valid bookmark.
-    pub(crate) after: Seq,
-    pub(crate) term: Term,
-    pub(crate) deadline: Instant,
-    /// VM steps after which it starts over on a SQL thread. `None`: it is on one.
-    pub(crate) steps_max: Option<u64>,
+/// A write on its way from the queue to its proposal.
+#[derive(Debug)]
+pub(crate) struct PendingWrite {
+    pub(super) request: Option<RequestId>,
+    /// The term in which the leader admitted it.
+    pub(super) term: Term,
+    pub(super) waiter: Waiter,
+    pub(super) spans: Spans,
 }
+
+/// The answer of an execution, and its transaction if it wrote anything.
+pub(crate) type Execution = (Rendered, Option<Transaction>);
 
 /// An executed request whose answer is held back until everything it saw is committed.
 #[derive(Debug)]
-struct InFlight {
-    /// Answered when this is acknowledged.
-    up_to: Position,
-    /// Whether it is a transaction of its own, rather than a request that wrote nothing.
-    proposed: bool,
-    request: Option<RequestId>,
-    /// Also a refusal by SQLite: it may rest on rows that are not committed.
-    answer: Result<Written, Failure>,
+pub(crate) struct InFlight {
+    /// The answer leaves when this position is applied.
+    pub(super) up_to: Position,
+    /// Whether the request made a transaction.
+    pub(super) proposed: bool,
+    pub(super) request: Option<RequestId>,
+    /// An error of SQLite is held back too, because it can depend on rows that are not committed.
+    answer: Result<WriteResult, Failure>,
     waiters: Vec<Waiter>,
     since: Instant,
     spans: Spans,
@@ -96,134 +87,128 @@ struct InFlight {
 
 /// Committed transactions did not reach the files.
 #[derive(Debug)]
-enum FlushError {
+enum ApplyFailure {
     /// A write failed.
     Files(EngineError),
-    /// They do not start from what the files hold, or do not lead where they say.
+    /// The transactions do not start from the content of the files, or do not lead to their position.
     Content(ApplyError),
 }
 
-impl From<EngineError> for FlushError {
+impl From<EngineError> for ApplyFailure {
     fn from(error: EngineError) -> Self {
         Self::Files(error)
     }
 }
 
-/// The one writer of a database. Lives in a strand.
+/// The one writer of a database. Its jobs run in order, on a strand.
 #[derive(Debug)]
 pub(crate) struct Writer {
-    line: Weak<Line>,
-    owner: Owner,
-    database: Arc<Database>,
+    pub(super) handle: Weak<DatabaseHandle>,
+    pub(super) owner: Owner,
+    pub(super) database: Arc<Database>,
     directory: PathBuf,
-    in_flight: VecDeque<InFlight>,
-    /// The last of those, which are proposed together. Shared with the pulse of the statements that run.
-    held: Arc<Mutex<Held>>,
-    /// A proposal was refused or lost: nothing new begins until what was proposed before it is
-    /// settled and the overlay is discarded.
-    stalled: bool,
-    /// Whoever waits while a transaction stays open.
-    turns: Turns,
+    pub(super) in_flight: VecDeque<InFlight>,
+    /// The newest transactions in flight, which are not proposed yet. A long statement proposes them as it runs.
+    batch: Arc<Mutex<ProposalBatch>>,
+    /// A proposal was refused or lost. No write begins until the earlier ones have ended and the overlay is discarded.
+    pub(super) stalled: bool,
+    pub(super) lock: LockState,
     deleted: bool,
-    /// A peer's copy takes the place of this one: its files are not written any more.
-    retired: bool,
+    /// Another copy replaces this one, whose files are no longer written.
+    replaced: bool,
     checkpoints: Checkpoints,
     proposed: HighestProposed,
-    remembered: Remembered,
+    pub(super) requests: RequestTable,
     meter: DatabaseMeter,
-    context: Arc<PipelineContext>,
+    pub(super) context: Arc<PipelineContext>,
 }
 
 impl Writer {
     pub(crate) fn new(
-        line: Weak<Line>,
+        handle: Weak<DatabaseHandle>,
         owner: Owner,
         database: Arc<Database>,
         directory: PathBuf,
-        remembered: Remembered,
+        requests: RequestTable,
         proposed: HighestProposed,
         context: Arc<PipelineContext>,
     ) -> Self {
-        let held = Held::new(line.clone(), Arc::clone(&context));
-        let held = Arc::new(Mutex::new(held));
-        let while_running = Arc::clone(&held);
-        owner.set_pulse(move || lock(&while_running).propose_if_overdue());
+        let batch = ProposalBatch::new(handle.clone(), Arc::clone(&context));
+        let batch = Arc::new(Mutex::new(batch));
+        let while_running = Arc::clone(&batch);
+        owner.set_pulse(move || while_running.lock().propose_if_overdue());
         Self {
-            line,
+            handle,
             owner,
             directory,
             in_flight: VecDeque::new(),
-            held,
+            batch,
             stalled: false,
-            turns: Turns::default(),
+            lock: LockState::default(),
             deleted: false,
-            retired: false,
+            replaced: false,
             checkpoints: Checkpoints::default(),
             proposed,
-            remembered,
+            requests,
             meter: context.metrics.meter(database.id()),
             database,
             context,
         }
     }
 
-    /// Step 2 of a write.
-    pub(crate) fn execute(
+    pub(super) fn write_lock(&mut self) -> WriteLock<'_> {
+        WriteLock { writer: self }
+    }
+
+    /// Step 2. `after` is the sequence number of the request's bookmark.
+    pub(super) fn execute(
         &mut self,
-        request: Execute,
-        admitted: Admitted,
-        waiter: Waiter,
-        spans: Spans,
+        request: &Execute,
+        after: Seq,
+        deadline: Deadline,
+        write: PendingWrite,
     ) {
-        // This may take long, and the next, and nobody knows how many there are.
-        self.held().propose_if_overdue();
-        let Some(waiter) = self.earlier_try(request.request, waiter) else {
-            spans.repeated();
+        // This execution may be long, and so may those that follow.
+        self.batch.lock().propose_if_overdue();
+        let Some(write) = self.unless_repeated(write) else {
             return;
         };
         let began = Instant::now();
-        let ran = self.run(&request, admitted);
+        let execution = self.run(request, after, write.term, deadline);
         let took = began.elapsed();
         self.context.metrics.stage(Stage::Execute, took);
-        match ran {
-            Ok(Some((rendered, transaction))) => {
-                let term = admitted.term;
-                self.propose(request.request, term, rendered, transaction, waiter, spans)
-            }
-            Ok(None) => return self.execute_at_leisure(request, admitted, waiter, spans),
-            Err(failure) => self.refuse(failure, waiter, spans),
-        }
-        self.meter.overlay(self.owner.overlay_bytes());
-        let held = self.held();
-        // With nothing before them in flight there is no time to gain.
-        let alone = held.len() >= self.in_flight.len();
-        let due = alone || held.is_full() || took > SHORT_MAX;
-        drop(held);
+        self.conclude(execution, write);
+        let batch = self.batch.lock();
+        // If no earlier proposal is in flight, waiting gains nothing.
+        let alone = batch.len() >= self.in_flight.len();
+        let due = alone || batch.is_full() || took > SHORT_MAX;
+        drop(batch);
         if due {
-            self.propose_held();
+            self.propose_batch();
         }
         self.check();
     }
 
-    /// Has a SQL thread do what takes longer than the thread that brought it has time for.
-    fn execute_at_leisure(
-        &mut self,
-        request: Execute,
-        admitted: Admitted,
-        waiter: Waiter,
-        spans: Spans,
-    ) {
-        let admitted = Admitted {
-            steps_max: None,
-            ..admitted
+    /// Returns the write, unless an earlier try of its request answers it.
+    fn unless_repeated(&mut self, write: PendingWrite) -> Option<PendingWrite> {
+        let Some(waiter) = self.earlier_try(write.request, write.waiter) else {
+            write.spans.repeated();
+            return None;
         };
-        let execute = move |writer: &mut Self| writer.execute(request, admitted, waiter, spans);
-        if let Some(line) = self.line.upgrade() {
-            line.post(move |writer| writer.in_turn(execute));
-        }
+        Some(PendingWrite { waiter, ..write })
     }
 
-    /// Answers a request that failed: once what it saw is committed, if it says anything about that.
+    /// Adds an executed write to the batch, or refuses one that failed.
+    fn conclude(&mut self, execution: Result<Execution, Failure>, write: PendingWrite) {
+        match execution {
+            Ok(execution) => self.propose(execution, write),
+            Err(failure) => self.refuse(failure, write.waiter, write.spans),
+        }
+        self.meter.overlay(self.owner.overlay_bytes());
+    }
+
+    /// Answers a request that failed. If the failure depends on the state that it saw, the answer waits for that state's
+    /// commit.
     fn refuse(&mut self, failure: Failure, waiter: Waiter, mut spans: Spans) {
         let tip = self
             .owner
@@ -248,14 +233,17 @@ impl Writer {
         }
     }
 
-    /// Answers from, or joins, an earlier try of the same request. Gives the waiter back if there is
-    /// none.
-    fn earlier_try(&mut self, request: Option<RequestId>, waiter: Waiter) -> Option<Waiter> {
+    /// Answers from an earlier try of the same request, or joins it. Returns the waiter if there is none.
+    pub(super) fn earlier_try(
+        &mut self,
+        request: Option<RequestId>,
+        waiter: Waiter,
+    ) -> Option<Waiter> {
         let Some(request) = request.filter(|_| !sabotage::forgets_requests()) else {
             return Some(waiter);
         };
-        if let Some(outcome) = self.remembered.get(&request) {
-            let written = Written {
+        if let Some(outcome) = self.requests.get(&request) {
+            let written = WriteResult {
                 rendered: Rendered {
                     results: outcome.answer.clone().unwrap_or(NOT_KEPT),
                     ..Rendered::default()
@@ -280,13 +268,13 @@ impl Writer {
         }
     }
 
-    /// Whether a write that was let in under `term` may begin now.
-    fn may_run(&self, term: Term) -> Result<(), Failure> {
+    /// Checks that a write that was admitted in `term` may begin now.
+    pub(super) fn may_run(&self, term: Term) -> Result<(), Failure> {
         if self.deleted {
-            return Err(no_database(&self.database.id().to_string()));
+            return Err(no_database(self.database.id()));
         }
-        if self.retired || self.context.term() != Some(term) {
-            // Let in under a leadership that is over; what it knew may be gone.
+        if self.replaced || self.context.term() != Some(term) {
+            // That term is over, and what the leader checked in it may no longer hold.
             return Err(not_leading());
         }
         if self.stalled {
@@ -299,7 +287,7 @@ impl Writer {
         Ok(())
     }
 
-    fn stamp(&self, request: Option<RequestId>, after: Seq) -> Stamp {
+    pub(super) fn stamp(&self, request: Option<RequestId>, after: Seq) -> Stamp {
         Stamp {
             request,
             proposed_at_ms: self.context.environment.clock.unix_ms(),
@@ -307,60 +295,45 @@ impl Writer {
         }
     }
 
-    /// `None`: it takes more steps than it may, and nothing happened.
     fn run(
         &mut self,
         request: &Execute,
-        admitted: Admitted,
-    ) -> Result<Option<(Rendered, Option<Transaction>)>, Failure> {
-        let Admitted {
-            after,
-            term,
-            deadline,
-            steps_max,
-        } = admitted;
+        after: Seq,
+        term: Term,
+        deadline: Deadline,
+    ) -> Result<Execution, Failure> {
         self.may_run(term)?;
         fail::fail_point!("primary::before_execute");
         let stamp = self.stamp(request.request, after);
-        let control = Control {
-            deadline,
-            steps_max,
-        };
-        let control = control.within(request.run_max);
-        let PipelineContext {
-            answer, served_by, ..
-        } = &*self.context;
-        let ran = match request.rules {
+        let control = Control::until(deadline.expires.into_std()).within(request.run_max);
+        let (owner, served_by) = (&mut self.owner, &self.context.served_by);
+        let (rules, rights, statements) = (request.rules, request.rights, &request.statements);
+        let ran = match rules {
             Rules::Request => {
-                let mut sink = request.renderer(*answer, served_by);
-                let ran = run_under(&mut self.owner, request, &stamp, &control, &mut sink);
+                let mut sink = request.renderer(self.context.answer, served_by);
+                let ran =
+                    owner.execute_under(rules, rights, statements, &stamp, &control, &mut sink);
                 ran.map(|transaction| (sink.finish(), transaction))
             }
             Rules::Script => {
                 let mut sink = ScriptRenderer::new(served_by).on(request.connection.clone());
-                let ran = run_under(&mut self.owner, request, &stamp, &control, &mut sink);
+                let ran =
+                    owner.execute_under(rules, rights, statements, &stamp, &control, &mut sink);
                 ran.map(|transaction| (sink.finish(), transaction))
             }
         };
-        match ran {
-            Ok(ran) => Ok(Some(ran)),
-            Err(ExecuteError::Budget { .. }) => Ok(None),
-            Err(error) => {
-                self.end_if_failed();
-                Err(execute_failure(error, request.time_max()))
-            }
-        }
+        ran.map_err(|error| self.failure(error, request.time_max()))
     }
 
-    fn propose(
-        &mut self,
-        request: Option<RequestId>,
-        term: Term,
-        rendered: Rendered,
-        transaction: Option<Transaction>,
-        waiter: Waiter,
-        mut spans: Spans,
-    ) {
+    /// Turns an error of the engine into the client's failure, and ends the node if the files have failed.
+    pub(super) fn failure(&self, error: ExecuteError, limit: Duration) -> Failure {
+        self.end_if_failed();
+        execute_failure(error, limit)
+    }
+
+    /// Holds the answer back, and adds the transaction to the batch.
+    pub(super) fn propose(&mut self, (rendered, transaction): Execution, write: PendingWrite) {
+        let (request, mut spans) = (write.request, write.spans);
         spans.enter(Stage::Replicate);
         let stage = spans.stage();
         let up_to = self
@@ -368,13 +341,13 @@ impl Writer {
             .tip()
             .expect("a database that executed has a position");
         let proposed = transaction.is_some();
-        let answer = Ok(Written {
+        let answer = Ok(WriteResult {
             rendered,
             position: up_to,
             wrote: proposed,
             repeated: false,
         });
-        let mut waiters = vec![waiter];
+        let mut waiters = vec![write.waiter];
         if sabotage::opens_gate_early() {
             for waiter in waiters.drain(..) {
                 waiter.send(answer.clone());
@@ -394,47 +367,44 @@ impl Writer {
             Some(transaction) => {
                 self.proposed.set(up_to.seq);
                 let bytes = transaction.encoded().len();
-                self.held().push(term, up_to, transaction, stage);
+                self.batch.lock().push(write.term, transaction, stage);
                 let consensus = self.context.consensus.get();
                 if consensus.is_some_and(|consensus| consensus.is_interleaved(bytes)) {
-                    self.wait_for_large(up_to);
+                    self.write_lock().hold_for_large(up_to);
                 }
             }
         }
     }
 
-    fn held(&self) -> MutexGuard<'_, Held> {
-        lock(&self.held)
-    }
-
-    /// Step 3. To be called before anything else than an execution, and before the writer rests.
-    pub(crate) fn propose_held(&mut self) {
+    /// Step 3. It runs before every job but an execution, and before the writer becomes idle.
+    pub(crate) fn propose_batch(&mut self) {
         eager::scope(|| {
-            let mut held = lock(&self.held);
-            // Nothing more is built on what is known to be refused; its own job comes later, and drops the rest.
-            self.stalled |= held.is_refused();
+            let mut batch = self.batch.lock();
+            // No write may build on a refused transaction. The job that reports the refusal comes later and fails the
+            // rest.
+            self.stalled |= batch.is_refused();
             if self.stalled {
-                held.drop_all();
+                batch.clear();
             } else {
-                held.propose();
-                self.stalled = held.is_refused();
+                batch.propose();
+                self.stalled = batch.is_refused();
             }
         });
     }
 
-    /// Step 5: everything that was committed meanwhile reaches the real WAL in one go.
-    pub(crate) fn commit(&mut self) {
-        let Some(line) = self.line.upgrade() else {
+    /// Step 5. Writes all transactions that were committed meanwhile to the WAL at once.
+    pub(crate) fn apply_committed(&mut self) {
+        let Some(handle) = self.handle.upgrade() else {
             return;
         };
-        let committed = line.take_committed();
+        let committed = handle.take_committed();
         if !committed.is_empty() {
-            // Nothing of this node's is on its way while a transaction is open: it is another leader's.
-            self.lose_lease();
+            // This node has no proposal in flight while the write lock is held, so these are another leader's.
+            self.write_lock().revoke();
         }
-        // Until they are in the files: given back at the end of this.
-        let mut shares = Vec::new();
-        if self.retired || line.is_deleted() {
+        // The memory is released when this function returns.
+        let mut reservations = Vec::new();
+        if self.replaced || handle.is_deleted() {
             return;
         }
         let mut acknowledged: Option<Seq> = None;
@@ -442,15 +412,19 @@ impl Writer {
         let mut mine = self.in_flight.iter_mut().filter(|entry| entry.proposed);
         let mut next_of_mine = mine.next();
         let transactions = committed.len();
-        for Arrived { transaction, share } in committed {
-            shares.push(share);
-            self.remembered.note(&transaction);
+        for CommittedWrite {
+            transaction,
+            reservation,
+        } in committed
+        {
+            reservations.push(reservation);
+            self.requests.note(&transaction);
             let next = transaction.header().next;
             match next_of_mine {
                 Some(entry) if foreign.is_empty() && entry.up_to == next => {
                     let metrics = &self.context.metrics;
                     metrics.stage(Stage::Replicate, entry.since.elapsed());
-                    entry.spans.enter(Stage::Flush);
+                    entry.spans.enter(Stage::Apply);
                     acknowledged = Some(next.seq);
                     next_of_mine = mine.next();
                 }
@@ -458,28 +432,28 @@ impl Writer {
             }
         }
         let began = Instant::now();
-        let outcome = self.flush(&line, acknowledged, &foreign);
-        self.context.metrics.flushed(transactions, began.elapsed());
+        let outcome = self.apply(&handle, acknowledged, &foreign);
+        self.context.metrics.applied(transactions, began.elapsed());
         self.meter.overlay(self.owner.overlay_bytes());
         if let Err(error) = outcome {
-            // The log has it; the files do not. Nothing more may be answered from them.
-            line.mark_damaged();
+            // The log has the transactions and the files do not, so no request may be answered from the files.
+            handle.mark_damaged();
             self.context.metrics.damaged();
             self.fail_all(|entry| unknown(entry.request, "the database's files failed"));
             let database = self.database.id();
             match error {
-                FlushError::Files(error) => self
-                    .context
-                    .give_up(format!("database {database}: {error}")),
-                // A new start would find the same.
-                FlushError::Content(error) => {
+                ApplyFailure::Files(error) => {
+                    self.context.fail(format!("database {database}: {error}"))
+                }
+                // A restart would not help.
+                ApplyFailure::Content(error) => {
                     tracing::error!(%database, %error, "committed transactions do not fit this copy");
                 }
             }
             return;
         }
         fail::fail_point!("primary::before_answer");
-        line.tell_readers();
+        handle.notify_readers();
         if self.in_flight.len() <= FEW_MAX {
             eager::scope(|| self.answer());
         } else {
@@ -492,12 +466,13 @@ impl Writer {
         self.checkpoint_if_due();
     }
 
-    fn flush(
+    /// Applies this leader's transactions up to `acknowledged`, and then those that other leaders made.
+    fn apply(
         &mut self,
-        line: &Line,
+        handle: &DatabaseHandle,
         acknowledged: Option<Seq>,
         foreign: &[Transaction],
-    ) -> Result<(), FlushError> {
+    ) -> Result<(), ApplyFailure> {
         if let Some(seq) = acknowledged {
             self.owner.acknowledge(seq)?;
         }
@@ -505,12 +480,12 @@ impl Writer {
             return Ok(());
         }
         if acknowledged.is_some() {
-            // Before the rest is given up, or what follows fails.
-            line.tell_readers();
+            // Answer these first: the other writes in flight fail below.
+            handle.notify_readers();
             self.answer();
         }
         if self.owner.tip() != self.owner.position() {
-            // Another leader's work takes the place of what this node had speculated.
+            // Another leader's transactions replace those that this node has executed but not committed.
             self.owner.discard()?;
             self.fail_all(|entry| unknown(entry.request, "another node leads"));
         }
@@ -521,7 +496,7 @@ impl Writer {
             }
             rest = others;
         }
-        // What the log repeats after a restart is in the files already.
+        // The files may already have what the log replays after a restart.
         let Some(current) = self.owner.position() else {
             return Ok(());
         };
@@ -530,12 +505,12 @@ impl Writer {
         match self.owner.apply(&rest[new..]) {
             Ok(_) => Ok(()),
             Err(ApplyError::Storage(error)) => Err(error.into()),
-            // The chain was checked in log order already: this copy is not what it seems.
-            Err(error) => Err(FlushError::Content(error)),
+            // The state machine has checked each base, so the fault is in this copy.
+            Err(error) => Err(ApplyFailure::Content(error)),
         }
     }
 
-    /// Step 6: the output gate.
+    /// Step 6. Sends the answers whose state is applied.
     fn answer(&mut self) {
         let Some(acknowledged) = self.owner.position() else {
             return;
@@ -561,7 +536,6 @@ impl Writer {
         self.end_stall();
     }
 
-    /// See [`Line::refused`].
     pub(crate) fn refused(&mut self, next: Position, why: &'static str) {
         self.drop_from(next, |_| {
             Failure::new(
@@ -572,50 +546,29 @@ impl Writer {
         });
     }
 
-    /// See [`Line::lost`].
     pub(crate) fn lost(&mut self, next: Position) {
         self.drop_from(next, |entry| {
             unknown(entry.request, "contact with the log was lost")
         });
     }
 
-    /// See [`Line::deleted`].
-    pub(crate) fn deleted(&mut self) {
+    pub(crate) fn mark_deleted(&mut self) {
         self.deleted = true;
-        self.lose_lease();
-        let database = self.database.id().to_string();
-        self.fail_all(|_| no_database(&database));
+        self.write_lock().revoke();
+        let database = self.database.id();
+        self.fail_all(|_| no_database(database));
     }
 
-    /// See [`Line::retire`].
-    pub(crate) fn retire(&mut self) {
-        self.retired = true;
-        self.lose_lease();
+    pub(crate) fn mark_replaced(&mut self) {
+        self.replaced = true;
+        self.write_lock().revoke();
         self.fail_all(|entry| {
             unknown(entry.request, "another voter's copy took the place of this")
         });
     }
 
-    /// The table of requests, as its file has it.
-    pub(crate) fn requests(&self) -> Bytes {
-        self.remembered.encode().into()
-    }
-
-    /// See [`Line::page_hashes`].
-    pub(crate) fn page_hashes(&self) -> Vec<u64> {
-        self.owner.page_hashes()
-    }
-
-    /// See [`Line::page`].
-    pub(crate) fn page(&mut self, page: PageNo) -> Result<Box<[u8; PAGE_SIZE]>, EngineError> {
-        let mut image = Box::new([0; PAGE_SIZE]);
-        self.owner.page(page, &mut image)?;
-        Ok(image)
-    }
-
-    /// See [`Line::step_down`].
     pub(crate) fn step_down(&mut self) {
-        self.lose_lease();
+        self.write_lock().revoke();
         self.fail_all(|entry| unknown(entry.request, "this node leads no more"));
         if self.owner.tip() != self.owner.position() {
             self.stalled = true;
@@ -637,7 +590,7 @@ impl Writer {
         self.fail_after(0, failure);
     }
 
-    /// Leaves the first `kept` as they are.
+    /// Fails all requests in flight but the first `kept`.
     fn fail_after(&mut self, kept: usize, failure: impl Fn(&InFlight) -> Failure) {
         for mut entry in self.in_flight.drain(kept..) {
             let failure = failure(&entry);
@@ -663,35 +616,13 @@ impl Writer {
         self.meter.overlay(self.owner.overlay_bytes());
     }
 
-    /// A database whose files failed takes no commits any more, nor lets the log be cut. The process ends
-    /// now, not when the next commit or checkpoint finds out.
-    fn end_if_failed(&self) {
+    /// Ends the node at once if the files have failed. The database could neither apply commits nor let the log be purged.
+    pub(super) fn end_if_failed(&self) {
         if let Some(failure) = self.owner.failure() {
             let database = self.database.id();
-            self.context
-                .give_up(format!("database {database}: {failure}"));
+            self.context.fail(format!("database {database}: {failure}"));
         }
     }
-}
-
-fn lock(held: &Mutex<Held>) -> MutexGuard<'_, Held> {
-    held.lock()
-}
-
-fn run_under<S: ResultSink>(
-    owner: &mut Owner,
-    request: &Execute,
-    stamp: &Stamp,
-    control: &Control,
-    sink: &mut S,
-) -> Result<Option<Transaction>, ExecuteError> {
-    let Execute {
-        rules,
-        rights,
-        statements,
-        ..
-    } = request;
-    owner.execute_under(*rules, *rights, statements, stamp, control, sink)
 }
 
 fn execute_failure(error: ExecuteError, limit: Duration) -> Failure {
@@ -699,8 +630,8 @@ fn execute_failure(error: ExecuteError, limit: Duration) -> Failure {
         ExecuteError::Sql(error) => error.into(),
         ExecuteError::Answer(limit) => limit.into(),
         ExecuteError::Forbidden { right } => Failure::lacks(right),
-        ExecuteError::Deadline => deadline(limit),
-        // The process is about to end; another voter, or its next start, will do it.
+        ExecuteError::Deadline => timed_out(limit),
+        // The process is about to end. Another voter, or this one after a restart, can run the request.
         error @ ExecuteError::Storage(EngineError::Poisoned { .. }) => {
             Failure::new(FailureKind::Unavailable, error.to_string()).retry_after(SOON)
         }
@@ -716,7 +647,7 @@ fn execute_failure(error: ExecuteError, limit: Duration) -> Failure {
                 "this node's copy of the database is damaged and waits for repair; nothing happened, try again",
             )
         }
-        error @ (ExecuteError::Budget { .. } | ExecuteError::Storage(_) | _) => {
+        error @ (ExecuteError::Storage(_) | _) => {
             Failure::new(FailureKind::Internal, error.to_string())
         }
     }

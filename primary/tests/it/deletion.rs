@@ -9,7 +9,7 @@ use tidemark_protocol::{FailureKind, Leader, Node, Value};
 use crate::harness::{create, request, run, start};
 
 #[tokio::test(flavor = "multi_thread")]
-async fn deletion_under_writes_reads_and_listings_harms_nobody_else() {
+async fn deletion_under_load_does_not_harm_other_databases() {
     let directory = tempfile::tempdir().unwrap();
     let primary = start(directory.path()).await;
     let other = create(&primary, "other").await;

@@ -86,7 +86,7 @@ pub(crate) async fn start_with(
     start_registered(config, random, &mut Registry::default()).await
 }
 
-/// The same, counting in `registry`.
+/// Starts a voter whose metrics are in `registry`.
 pub(crate) async fn start_registered(
     config: PrimaryConfig,
     random: u64,
@@ -136,7 +136,7 @@ pub(crate) fn request(database: DatabaseId, sql: &str, params: &[Value]) -> Exec
     }
 }
 
-/// The same under a client's name for it.
+/// Gives a request an id.
 pub(crate) fn named(number: u128, execute: Execute) -> Execute {
     Execute {
         request: Some(RequestId::from_bytes(number.to_be_bytes())),

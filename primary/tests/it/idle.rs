@@ -1,4 +1,4 @@
-//! Databases that nobody uses: their files are closed, and nobody can tell by the answers.
+//! Idle databases close their files, and their answers stay the same.
 
 use std::path::{Path, PathBuf};
 use std::sync::Arc;

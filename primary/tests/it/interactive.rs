@@ -121,7 +121,7 @@ async fn writes_wait_for_the_end_and_see_it() {
     open.answered(Action::Commit).await;
     write.await.unwrap().unwrap();
     assert_eq!(numbers(&primary, database).await, "1,5,6");
-    // Asked once more, whoever lost the answer is told the same.
+    // A client that lost the answer and asks again gets the same one.
     open.answered(Action::Commit).await;
     assert_eq!(
         open.take(Action::RollBack).await,
@@ -218,9 +218,10 @@ async fn insert(primary: &Primary, database: DatabaseId, number: u32) {
     run(primary, request(database, &insert, &[])).await.unwrap();
 }
 
-/// Whoever only reads is in nobody's way and sees one state; writing upon that would undo what others did meanwhile.
+/// A transaction that only reads blocks no other and sees one snapshot. A write on an old snapshot would undo later
+/// commits.
 #[tokio::test(flavor = "multi_thread")]
-async fn a_transaction_that_only_read_holds_up_nobody_and_writes_on_the_newest_state_alone() {
+async fn read_transaction_blocks_no_write_and_can_write_only_on_the_newest_state() {
     const COUNT: &str = "SELECT count(*) FROM t";
     let directory = tempfile::tempdir().unwrap();
     let (primary, database) = begun(directory.path()).await;

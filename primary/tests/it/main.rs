@@ -12,6 +12,7 @@ mod idle;
 mod install;
 mod interactive;
 mod large;
+mod layers;
 mod regions;
 mod repair;
 mod requests;

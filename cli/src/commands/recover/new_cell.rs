@@ -11,9 +11,9 @@ use std::time::Duration;
 
 use anyhow::{Context as _, bail, ensure};
 use tidemark_archive::{Appender, Start};
+use tidemark_consensus::RestoredRequests;
 use tidemark_engine::Prepared;
 use tidemark_host::SystemClock;
-use tidemark_primary::RestoredRequests;
 use tidemark_protocol::env::Clock;
 use tidemark_protocol::{Catalogue, DatabaseId, Epoch, Position, Seq};
 

@@ -132,7 +132,7 @@ fn inspect(directory: &Path, identity: Identity, depth: Depth) -> anyhow::Result
         let mut seen = tidemark_engine::inspect(&path, id, depth);
         if let Some(voter) = &voter {
             seen.findings
-                .extend(tidemark_primary::inspect_requests(&path));
+                .extend(tidemark_consensus::inspect_requests(&path));
             let durable = voter.durable.get(&id);
             seen.findings.extend(older(&path, seen.position, durable));
         }

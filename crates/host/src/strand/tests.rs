@@ -128,26 +128,19 @@ fn a_panic_poisons_and_drops_what_waits() {
 }
 
 #[test]
-fn a_job_runs_where_it_comes_from_if_the_strand_is_at_rest_and_else_in_its_turn() {
+fn a_job_that_another_job_posts_runs_after_it_and_then_the_strand_rests() {
     let threads = Arc::new(ByHand::default());
     let strand = Strand::new(Vec::new(), threads.clone(), 10);
-    strand.post_here(|list| list.push(1)).unwrap();
-    assert!(strand.is_at_rest() && !threads.run_one());
-    strand.post(|list| list.push(2)).unwrap();
-    strand.post_here(|list| list.push(3)).unwrap();
-    assert_eq!(strand.len(), 2);
-    while threads.run_one() {}
     let again = strand.clone();
     let both = move |list: &mut Vec<i32>| {
-        assert_eq!(*list, [1, 2, 3]);
-        // The strand is not at rest while a job of it runs.
-        again.post_here(|list| list.push(5)).unwrap();
-        list.push(4);
+        assert!(!again.is_at_rest());
+        again.post(|list| list.push(2)).unwrap();
+        list.push(1);
     };
-    strand.post_here(both).unwrap();
+    strand.post(both).unwrap();
+    assert_eq!(strand.len(), 1);
+    while threads.run_one() {}
+    strand.post(|list| assert_eq!(*list, [1, 2])).unwrap();
     assert!(threads.run_one());
-    strand
-        .post_here(|list| assert_eq!(*list, [1, 2, 3, 4, 5]))
-        .unwrap();
-    assert!(!strand.is_poisoned());
+    assert!(strand.is_at_rest() && !strand.is_poisoned());
 }

@@ -9,8 +9,8 @@ use tidemark_history::{FOLDER, PAGES};
 use tidemark_protocol::{DatabaseId, Epoch, Position};
 
 use super::archive;
-use crate::pipeline::tests::{INSERT, TABLE, database, serving_after, start, write};
 use crate::restored::{begin_restore, end_restore, inherit_history};
+use crate::testing::{INSERT, TABLE, database, serving_after, start, write};
 
 #[tokio::test(flavor = "multi_thread")]
 async fn history_of_two_epochs_is_proved_and_its_old_epoch_is_removed_in_time() {
@@ -19,14 +19,14 @@ async fn history_of_two_epochs_is_proved_and_its_old_epoch_is_removed_in_time() 
     for has_content in [true, false] {
         let (old, new) = (tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
         let primary = start(old.path()).await;
-        let line = database(&primary).await;
+        let handle = database(&primary).await;
         let term = serving_after(&primary, Default::default()).await;
-        let past = write(&line, TABLE, term).await.unwrap();
-        let last = write(&line, INSERT, term).await.unwrap();
-        let id = line.id();
+        let past = write(&handle, TABLE, term).await.unwrap();
+        let last = write(&handle, INSERT, term).await.unwrap();
+        let id = handle.id();
         let catalogue = primary.databases.position(DatabaseId::CATALOGUE).unwrap();
         let now_ms = archive(&primary).now_ms();
-        drop(line);
+        drop(handle);
         primary.stop().await;
 
         let source = old.path().join(FOLDER);
@@ -46,7 +46,7 @@ async fn history_of_two_epochs_is_proved_and_its_old_epoch_is_removed_in_time() 
         end_restore(new.path(), stood, epoch).unwrap();
 
         let primary = start(new.path()).await;
-        let (archive, databases) = (archive(&primary), &*primary);
+        let (archive, databases) = (archive(&primary), &*primary.history);
         let has_past = async || {
             let count = archive.read(id, move |history| history.page_count(past));
             count.await.is_ok()

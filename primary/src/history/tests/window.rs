@@ -6,12 +6,12 @@ use std::time::Duration;
 use tidemark_protocol::env::Clock;
 use tidemark_protocol::node::{Branch, Past, Restore, Undelete};
 use tidemark_protocol::{
-    Bookmark, DatabaseId, Execute, Executed, Failure, Freshness, Leader, Node,
+    Bookmark, DatabaseId, Execute, Executed, Failure, Freshness, Leader as _, Node,
 };
 
 use super::archive;
-use crate::cell::Primary;
-use crate::pipeline::tests::{TABLE, Ticking, database, request, start_by};
+use crate::testing::{TABLE, Ticking, database, request, start_by};
+use crate::voter::Primary;
 
 const LIMIT: Duration = Duration::from_secs(20);
 /// Time between two rounds of changes: more than a segment is written to.
@@ -46,7 +46,7 @@ async fn restore(primary: &Primary, database: DatabaseId, to: Bookmark) -> Bookm
     restored.previous
 }
 
-/// What is at stake: retention removes what a state of the window needs, on either side of a branch or a deletion.
+/// Retention must not remove what a state of the window needs, on either side of a branch or a deletion.
 #[tokio::test(flavor = "multi_thread")]
 async fn every_bookmark_of_the_window_restores_to_its_checksum() {
     let home = tempfile::tempdir().unwrap();
@@ -67,7 +67,7 @@ async fn every_bookmark_of_the_window_restores_to_its_checksum() {
         clock.pass(DAY);
         let horizon_ms = clock.unix_ms() - u64::try_from(WINDOW.as_millis()).unwrap();
         archive(&primary).pins.forget_requests();
-        let swept = archive(&primary).sweep_older(&*primary, WINDOW);
+        let swept = archive(&primary).sweep_older(&*primary.history, WINDOW);
         swept.await;
         for (id, states) in &mut databases {
             states.retain(|state| state.seen_ms > horizon_ms + 1000);

@@ -1,14 +1,14 @@
-//! Checkpoints: what the WAL holds goes to the database file, and the WAL starts over.
+//! Checkpoints copy the WAL to the database file, so that the WAL can start over.
 //!
-//! 1. A commit finds [`DUE_FRAMES`] more in the WAL than the last checkpoint did, or the log wants to be cut. For the log,
-//!    a SQL thread first writes the table of requests.
-//! 2. A SQL thread copies them to the database file and syncs that ([`tidemark_engine::Copier`]). Writes go on.
-//! 3. What came meanwhile is copied in the same way, until no more than [`REST_FRAMES`] are left.
-//! 4. The writer copies those itself, between two writes. Now the position is durable without the log, and the next commit
-//!    starts the WAL over. If a transaction is open, the log waits for its end as a write would.
+//! 1. A checkpoint begins when the WAL has grown by [`DUE_FRAMES`], or when the log is to be purged. For a purge, a SQL
+//!    thread first writes the request table.
+//! 2. A SQL thread copies the frames to the database file and syncs it ([`tidemark_engine::Copier`]). Writes continue.
+//! 3. Frames that came meanwhile are copied in the same way, until at most [`REST_FRAMES`] are left.
+//! 4. The writer copies those itself, between two writes. The position is now durable without the log, and the next apply
+//!    starts the WAL over. If a transaction holds the write lock, a purge waits for it as a write does.
 //!
-//! If writes come faster than the disk copies them, the WAL grows, by [`FRAMES_MAX`]. Then step 4 comes whatever is left, and
-//! writes wait for it.
+//! If writes come faster than the disk copies them, the WAL grows by up to [`FRAMES_MAX`]. Step 4 then copies all that is
+//! left, and writes wait for it.
 
 use std::collections::VecDeque;
 use std::io;
@@ -28,10 +28,10 @@ const FRAMES_MAX: u32 = 32_000;
 /// Frames in the WAL from which a checkpoint waits a little for readers, so that the WAL can start over.
 const RESTART_FRAMES: u32 = 8_000;
 
-/// Who is told once everything committed so far is durable in the database's own files.
+/// Receives the position once all committed transactions are durable in the database's own files.
 type Persisted = oneshot::Sender<Result<Position, EngineError>>;
 
-/// Where a database is with its checkpoints.
+/// The progress of a database's checkpoints.
 #[derive(Debug, Default)]
 pub(super) struct Checkpoints {
     /// Frames that the WAL had at the last one, if it did not start over since.
@@ -40,19 +40,19 @@ pub(super) struct Checkpoints {
     copying: bool,
     /// Most frames that the WAL's file has had.
     longest: u32,
-    /// Those whose table of requests is not durable yet. A SQL thread writes it for the first of them.
+    /// Callers whose request table is not durable yet. A SQL thread writes it for the first of them.
     saving: VecDeque<Persisted>,
-    /// Those who wait for step 4, with the position up to which the table is durable.
+    /// Callers that wait for step 4, each with the position up to which the table is durable.
     asked: Vec<(Persisted, Position)>,
 }
 
 impl Writer {
-    /// Step 1, behind a commit.
+    /// Step 1, after an apply.
     pub(super) fn checkpoint_if_due(&mut self) {
         let is_due = self.frames_since_last() >= DUE_FRAMES;
         if is_due && !self.checkpoints.copying && !self.owner.is_interactive() {
             fail::fail_point!("primary::before_checkpoint");
-            self.copy_on();
+            self.continue_copy();
         }
     }
 
@@ -65,7 +65,7 @@ impl Writer {
         frames - self.checkpoints.last
     }
 
-    /// Step 1, for the log. See [`Line::persist`](super::super::Line::persist).
+    /// Step 1, for a purge of the log.
     pub(crate) fn persist(&mut self, asked: Persisted) {
         self.checkpoints.saving.push_back(asked);
         if self.checkpoints.saving.len() == 1 {
@@ -77,26 +77,26 @@ impl Writer {
         fail::fail_point!("primary::before_requests");
         let at = self.owner.position().unwrap_or(self.owner.durable());
         let table = self
-            .remembered
+            .requests
             .unsaved()
-            .filter(|_| !self.retired && !self.deleted);
+            .filter(|_| !self.replaced && !self.deleted);
         let Some(table) = table else {
             return self.requests_saved(Ok(at));
         };
-        let Some(line) = self.line.upgrade() else {
+        let Some(handle) = self.handle.upgrade() else {
             return self.checkpoints.saving.clear();
         };
         let directory = self.directory.clone();
-        line.beside(
+        handle.run_in_background(
             move || table.save(&directory),
             move |writer, saved| {
-                let saved = saved.map(|saved| writer.remembered.note_saved(saved));
+                let saved = saved.map(|saved| writer.requests.note_saved(saved));
                 writer.requests_saved(saved.map(|()| at));
             },
         );
     }
 
-    /// The table is replaced whole, so one that found no room may be tried again later.
+    /// The table is replaced as a whole, so a write that found the disk full can be tried again later.
     fn requests_saved(&mut self, saved: io::Result<Position>) {
         let asked = self
             .checkpoints
@@ -107,11 +107,11 @@ impl Writer {
             Ok(at) => {
                 self.checkpoints.asked.push((asked, at));
                 if !self.checkpoints.copying {
-                    self.copy_on();
+                    self.continue_copy();
                 }
             }
             Err(source) => {
-                // A caller that is gone wants no answer.
+                // The caller may be gone.
                 let _ = asked.send(Err(EngineError::Io {
                     doing: "write the table of requests in",
                     path: self.directory.clone(),
@@ -125,17 +125,17 @@ impl Writer {
     }
 
     /// Step 2, or 4 if that is not worth it.
-    fn copy_on(&mut self) {
+    fn continue_copy(&mut self) {
         let is_worth_it = self.owner.frames_to_copy() > REST_FRAMES
             && self.frames_since_last() < FRAMES_MAX
-            && !self.retired
+            && !self.replaced
             && !self.deleted;
         if is_worth_it
-            && let Some(line) = self.line.upgrade()
+            && let Some(handle) = self.handle.upgrade()
             && let Some(copier) = self.owner.copier()
         {
             self.checkpoints.copying = true;
-            line.beside(move || copier.run(), Self::copied);
+            handle.run_in_background(move || copier.run(), Self::copied);
         } else {
             self.copy_rest();
         }
@@ -145,13 +145,13 @@ impl Writer {
     fn copied(&mut self, copied: Copied) {
         self.checkpoints.copying = false;
         match self.owner.copied(copied) {
-            Ok(true) => self.copy_on(),
+            Ok(true) => self.continue_copy(),
             // A reader needs the database file as it is, or no file can be opened: another try would not help.
             Ok(false) => self.copy_rest(),
             Err(error) => {
                 tracing::error!(database = %self.database.id(), %error, "copying the WAL failed");
                 self.end_if_failed();
-                self.answer_log();
+                self.finish_persist();
             }
         }
     }
@@ -162,27 +162,27 @@ impl Writer {
             self.checkpoint();
         } else if self.owner.is_interactive() && self.owner.position() != Some(self.owner.durable())
         {
-            self.in_turn(|writer| {
+            self.write_lock().when_free(|writer| {
                 if !writer.checkpoints.copying {
-                    writer.answer_log();
+                    writer.finish_persist();
                 }
             });
         } else {
-            self.answer_log();
+            self.finish_persist();
         }
     }
 
-    fn answer_log(&mut self) {
+    fn finish_persist(&mut self) {
         for (asked, saved) in std::mem::take(&mut self.checkpoints.asked) {
             // The requests of what was committed since the table was written are in the log alone.
             let older = |durable| std::cmp::min_by(saved, durable, Position::age);
-            // A caller that is gone wants no answer.
+            // The caller may be gone.
             let _ = asked.send(self.make_durable().map(older));
         }
     }
 
     fn checkpoint(&mut self) {
-        if self.retired || self.deleted || self.owner.is_interactive() {
+        if self.replaced || self.deleted || self.owner.is_interactive() {
             return;
         }
         let frames = self.owner.wal_frames();
@@ -191,7 +191,7 @@ impl Writer {
         } else {
             CheckpointMode::Passive
         };
-        // Also when a reader stays, such as an image on its way: it must not cost each commit a try.
+        // This counts even if a long reader blocks the checkpoint. Otherwise every commit would try again.
         self.checkpoints.last = frames;
         match self.owner.checkpoint(mode) {
             Ok(report) => self.note_readers(&report),
@@ -202,17 +202,17 @@ impl Writer {
         }
     }
 
-    /// Transactions that only read may have kept the checkpoint from its end. They may not do so for ever.
+    /// Reports whether read transactions blocked the checkpoint. They may not do so for ever.
     fn note_readers(&self, report: &CheckpointReport) {
-        if let Some(line) = self.line.upgrade() {
+        if let Some(handle) = self.handle.upgrade() {
             let is_held_up = report.busy || report.durable.is_none();
-            line.reading().note_checkpoint(is_held_up);
+            handle.read_transactions.note_checkpoint(is_held_up);
         }
     }
 
-    /// A checkpoint that fails, for lack of room too, ends the process: the file is half-way between two states.
+    /// A checkpoint that fails, even on a full disk, ends the node, because the file is between two states.
     fn make_durable(&mut self) -> Result<Position, EngineError> {
-        if self.retired || self.deleted {
+        if self.replaced || self.deleted {
             return Ok(self.owner.durable());
         }
         if self.owner.position() != Some(self.owner.durable()) {

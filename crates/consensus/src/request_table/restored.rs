@@ -1,0 +1,64 @@
+//! The request table that a restored database begins with. It is collected from histories, logs and the tables of voters.
+
+use std::collections::BTreeMap;
+use std::io;
+use std::path::Path;
+
+use tidemark_protocol::{Epoch, Position, RequestId, Seq, Transaction};
+
+use super::{AGE_MAX_MS, CommittedRequest, RequestTable};
+
+/// The last requests that led to the state of a restored database. They may be added in any order, and more than once.
+#[derive(Debug, Default)]
+pub struct RestoredRequests(BTreeMap<(Epoch, Seq, RequestId), CommittedRequest>);
+
+impl RestoredRequests {
+    /// The age up to which requests are needed, in milliseconds.
+    pub const AGE_MS: u64 = AGE_MAX_MS;
+
+    /// Adds a request whose answer is lost. `at_ms` is the time of its transaction, in milliseconds since 1970.
+    pub fn add(&mut self, request: RequestId, position: Position, at_ms: u64) {
+        let outcome = CommittedRequest {
+            position,
+            answer: None,
+            at_ms,
+        };
+        self.insert(request, outcome);
+    }
+
+    /// Adds the request of a transaction, with its answer.
+    pub fn add_transaction(&mut self, transaction: &Transaction) {
+        if let Some(request) = transaction.header().request {
+            self.insert(request, CommittedRequest::of(transaction));
+        }
+    }
+
+    /// Adds the request table in a voter's directory of a database.
+    pub fn add_table(&mut self, directory: &Path) -> io::Result<()> {
+        for (request, outcome) in RequestTable::load(directory)?.order.iter() {
+            self.insert(*request, outcome.clone());
+        }
+        Ok(())
+    }
+
+    fn insert(&mut self, request: RequestId, outcome: CommittedRequest) {
+        let key = (outcome.position.epoch, outcome.position.seq, request);
+        if outcome.answer.is_some() || !self.0.contains_key(&key) {
+            self.0.insert(key, outcome);
+        }
+    }
+
+    /// Keeps the requests that led to these positions.
+    pub fn retain(&mut self, keep: impl Fn(Position) -> bool) {
+        self.0.retain(|_, outcome| keep(outcome.position));
+    }
+
+    /// Makes them the durable table of the database in this directory.
+    pub fn save(self, directory: &Path) -> io::Result<()> {
+        let mut table = RequestTable::default();
+        for ((_, _, request), outcome) in self.0 {
+            table.add(request, outcome);
+        }
+        table.save(directory)
+    }
+}

@@ -1,0 +1,58 @@
+//! With `node-certificates = required`, a node must show a certificate besides the cluster secret. So a stolen secret is
+//! not enough to connect.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use axum::Router;
+use axum::extract::Request;
+use axum::http::StatusCode;
+use axum::middleware::{self, Next};
+use axum::response::{IntoResponse, Response};
+use parking_lot::Mutex;
+use tidemark_protocol::cell::{CELL_PATH, CellRefusal, CellRefusalCode};
+use tokio::time::Instant;
+
+use crate::{Uncertified, Way};
+
+/// The time between two log lines about refused nodes. Some ask ten times a second.
+const LOG_EVERY: Duration = Duration::from_secs(10);
+
+/// Restricts routes to clients that have shown a certificate from this node's authorities.
+pub fn require_certificate<S: Clone + Send + Sync + 'static>(routes: Router<S>) -> Router<S> {
+    let logged = Arc::new(Mutex::new(None));
+    routes.route_layer(middleware::from_fn(move |request: Request, next: Next| {
+        let logged = Arc::clone(&logged);
+        async move {
+            let way = request.extensions().get::<Way>();
+            let certified = way.map_or(Err(Uncertified::Plain), Way::certified);
+            match certified {
+                Ok(()) => next.run(request).await,
+                Err(why) => {
+                    log_refusal(&logged, way, &why);
+                    refuse(request.uri().path(), &why)
+                }
+            }
+        }
+    }))
+}
+
+fn log_refusal(logged: &Mutex<Option<Instant>>, way: Option<&Way>, why: &Uncertified) {
+    let now = Instant::now();
+    let mut logged = logged.lock();
+    if logged.is_none_or(|logged| now - logged >= LOG_EVERY) {
+        *logged = Some(now);
+        let peer = way.map(|way| way.peer().to_string());
+        tracing::warn!(peer, %why, "a node was refused for its certificate");
+    }
+}
+
+/// Refuses in the format that the client of this path expects.
+fn refuse(path: &str, why: &Uncertified) -> Response {
+    let text = format!("node-certificates is set to 'required' here, and {why}");
+    if !path.starts_with(CELL_PATH) {
+        return (StatusCode::UNAUTHORIZED, text).into_response();
+    }
+    let refusal = CellRefusal::new(CellRefusalCode::Unauthenticated, text);
+    (StatusCode::UNAUTHORIZED, axum::Json(refusal)).into_response()
+}

@@ -1,0 +1,254 @@
+//! A voter's view of the catalogue, the database that lists all others.
+//!
+//! The leader writes the catalogue like any database. After each commit, every voter reads what changed, and removes the
+//! databases that were deleted.
+
+mod database_info;
+mod pending_branch;
+mod statements;
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use parking_lot::RwLock;
+use tidemark_engine::{Control, Database};
+use tidemark_history::Archive;
+use tidemark_host::Deadline;
+use tidemark_protocol::catalogue::{CatalogueReader, CatalogueReading};
+use tidemark_protocol::render::{RowShape, ValueForm};
+use tidemark_protocol::{
+    Catalogue, DatabaseId, Execute, Failure, FailureKind, Freshness, OnMiss, Position,
+    ReadContract, RequestId, Rights, Rules, Seq, Statement, Term,
+};
+use tidemark_replication::Shipper;
+
+use crate::databases::{Databases, DatabasesError};
+use crate::error::PrimaryError;
+use crate::failures::not_leading;
+use crate::leader_tracker::LeaderTracker;
+use crate::pipeline::{DatabaseHandle, WriteResult};
+
+pub(crate) use self::database_info::describe;
+pub(crate) use self::pending_branch::is_pending;
+pub(crate) use self::statements::{SET_SETTING, remove_setting, set_setting, statement, text};
+
+/// Time for one write to the catalogue.
+const CATALOGUE_DEADLINE: Duration = Duration::from_secs(10);
+
+/// The effect of a newer catalogue.
+struct Adopted {
+    new: Arc<Catalogue>,
+    /// The databases that were deleted.
+    gone: Vec<DatabaseId>,
+    /// Databases in this one that may be new.
+    listed: Vec<DatabaseId>,
+}
+
+#[derive(Debug)]
+pub(crate) struct CatalogueView {
+    pub(crate) databases: Arc<Databases>,
+    pub(crate) tracker: Arc<LeaderTracker>,
+    shipper: Arc<Shipper>,
+    archive: Option<Arc<Archive>>,
+    current: RwLock<Option<Arc<Catalogue>>>,
+    /// The position of `current`. The lock is held during a refresh, so that an older state never replaces a newer one.
+    refreshing: tokio::sync::Mutex<Option<Position>>,
+}
+
+impl CatalogueView {
+    pub(crate) fn new(
+        databases: Arc<Databases>,
+        tracker: Arc<LeaderTracker>,
+        shipper: Arc<Shipper>,
+        archive: Option<Arc<Archive>>,
+    ) -> Arc<Self> {
+        Arc::new(Self {
+            databases,
+            tracker,
+            shipper,
+            archive,
+            current: RwLock::default(),
+            refreshing: tokio::sync::Mutex::default(),
+        })
+    }
+
+    /// The newest state that this node has read. While a caller holds it, each change copies all of it.
+    pub(crate) fn get(&self) -> Option<Arc<Catalogue>> {
+        self.current.read().clone()
+    }
+
+    /// Like [`Self::get`], for a request that fails without a catalogue.
+    pub(crate) fn require(&self) -> Result<Arc<Catalogue>, Failure> {
+        self.get().ok_or_else(not_leading)
+    }
+
+    /// Commits statements to the catalogue, as the leader of `term`.
+    pub(crate) async fn write(
+        &self,
+        statements: Vec<Statement>,
+        request: Option<RequestId>,
+        term: Term,
+    ) -> Result<WriteResult, Failure> {
+        let handle = self.databases.handle(DatabaseId::CATALOGUE).await?;
+        let request = Execute {
+            database: DatabaseId::CATALOGUE,
+            statements,
+            request,
+            read: ReadContract::Primary,
+            freshness: Freshness::Any,
+            deadline: CATALOGUE_DEADLINE,
+            on_miss: OnMiss::Error,
+            shape: RowShape::Objects.into(),
+            form: ValueForm::D1,
+            rules: Rules::Request,
+            rights: Rights::ALL,
+            run_max: None,
+            connection: None,
+        };
+        let deadline = Deadline::after(CATALOGUE_DEADLINE);
+        handle.write(request, Seq::ZERO, term, deadline).await
+    }
+
+    /// Reads the catalogue after a write. If that fails, the write is still committed, and a retry with its id finds it.
+    pub(crate) async fn refresh_after_write(&self) -> Result<(), Failure> {
+        let refreshed = self.refresh().await;
+        refreshed.map_err(|error| Failure::new(FailureKind::Unknown, error.to_string()))
+    }
+
+    /// Reads the changes of the catalogue, and removes the databases that it no longer lists. Followers do this too. It
+    /// does nothing before the catalogue's first write.
+    pub(crate) async fn refresh(&self) -> Result<(), PrimaryError> {
+        let mut read_at = self.refreshing.lock().await;
+        let handle = match self.databases.open(DatabaseId::CATALOGUE).await {
+            // The catalogue is read again after the replacement.
+            Err(DatabasesError::Replacing { .. }) => return Ok(()),
+            opened => opened?,
+        };
+        if handle.is_damaged() {
+            // The copy may be old. Databases that were created since would look deleted.
+            return Err(PrimaryError::catalogue("this node's copy of it is damaged"));
+        }
+        // This comes before the read, because the catalogue cannot judge databases that are installed after it was read.
+        let installed = self.databases.take_installed();
+        let known = self.get();
+        let known = known.and_then(|known| Some(((*read_at)?, known.changes()?)));
+        let (position, reading) = match read_catalogue(&handle, known) {
+            Ok(Some(read)) => read,
+            unread => {
+                self.databases.put_back_installed(installed);
+                return unread.map(drop);
+            }
+        };
+        let Adopted { new, gone, listed } = self.adopt(reading);
+        *read_at = Some(position);
+        if let Some(archive) = &self.archive {
+            archive.pins.set_branches(new.origins().collect());
+        }
+        for database in gone {
+            self.databases.remove(database);
+        }
+        // A database from a peer was in no earlier catalogue here. It is in this one unless it was deleted.
+        let unlisted = |database: &DatabaseId| {
+            *database != DatabaseId::CATALOGUE && new.get(*database).is_none()
+        };
+        for database in installed.into_iter().filter(unlisted) {
+            self.databases.remove(database);
+        }
+        // Replicas ask for a new database before its first write.
+        for database in listed {
+            self.databases.list(database);
+        }
+        Ok(())
+    }
+
+    /// Publishes a newer state of the catalogue.
+    fn adopt(&self, reading: CatalogueReading) -> Adopted {
+        let mut current = self.current.write();
+        match (reading, &mut *current) {
+            (CatalogueReading::Changes(changes), Some(current)) => {
+                self.shipper.jurisdictions.change(&changes);
+                Arc::make_mut(current).apply(&changes);
+                let (listed, gone): (Vec<_>, Vec<_>) =
+                    changes.databases().partition(|(_, entry)| entry.is_some());
+                let ids = |of: Vec<(DatabaseId, _)>| of.into_iter().map(|(id, _)| id).collect();
+                Adopted {
+                    new: Arc::clone(current),
+                    gone: ids(gone),
+                    listed: ids(listed),
+                }
+            }
+            (CatalogueReading::Whole(new), current) => {
+                let new = Arc::new(new);
+                self.shipper.jurisdictions.adopt(&new);
+                let old = current.replace(Arc::clone(&new));
+                let before = old.iter().flat_map(|old| old.entries());
+                let gone = before.filter(|entry| new.get(entry.uuid).is_none());
+                Adopted {
+                    gone: gone.map(|entry| entry.uuid).collect(),
+                    listed: new.entries().map(|entry| entry.uuid).collect(),
+                    new,
+                }
+            }
+            (CatalogueReading::Changes(_) | CatalogueReading::Lost, _) => {
+                unreachable!(
+                    "changes are read of a known catalogue, and the whole if they are lost"
+                )
+            }
+        }
+    }
+
+    /// Removes the databases that were deleted while this node was down.
+    pub(crate) async fn remove_leftovers(&self) -> Result<(), PrimaryError> {
+        let Some(catalogue) = self.get() else {
+            return Ok(());
+        };
+        for database in self.databases.on_disk()? {
+            if database != DatabaseId::CATALOGUE && catalogue.get(database).is_none() {
+                self.databases.remove(database);
+            }
+        }
+        Ok(())
+    }
+}
+
+/// Reads the changes since the `known` position and count of changes, or else the whole catalogue. Returns `None` before
+/// its first write.
+fn read_catalogue(
+    handle: &DatabaseHandle,
+    known: Option<(Position, u64)>,
+) -> Result<Option<(Position, CatalogueReading)>, PrimaryError> {
+    let position = handle.database().position();
+    if position.is_none_or(|position| position.seq == Seq::ZERO) {
+        return Ok(None);
+    }
+    if let Some((read_at, changes)) = known {
+        let (position, reading) = read_with(handle.database(), CatalogueReader::since(changes))?;
+        let same_history = position.epoch == read_at.epoch;
+        if same_history && !matches!(reading, CatalogueReading::Lost) {
+            return Ok(Some((position, reading)));
+        }
+    }
+    read_with(handle.database(), CatalogueReader::default()).map(Some)
+}
+
+fn read_with(
+    database: &Database,
+    mut reader: CatalogueReader,
+) -> Result<(Position, CatalogueReading), PrimaryError> {
+    let control = Control::until(std::time::Instant::now() + CATALOGUE_DEADLINE);
+    let position = database
+        .read(&reader.statements(), &control, &mut reader)
+        .map_err(PrimaryError::catalogue)?;
+    let read = reader.finish().map_err(PrimaryError::catalogue)?;
+    Ok((position, read))
+}
+
+/// Reads a whole catalogue. Blocks.
+pub(crate) fn read_whole(database: &Database) -> Result<(Position, Catalogue), PrimaryError> {
+    match read_with(database, CatalogueReader::default())? {
+        (position, CatalogueReading::Whole(catalogue)) => Ok((position, catalogue)),
+        (_, CatalogueReading::Changes(_) | CatalogueReading::Lost) => {
+            unreachable!("the whole catalogue was asked for")
+        }
+    }
+}

@@ -1,0 +1,85 @@
+//! A branch is *pending* while the catalogue lists it and its files lack its content. Requests wait for it here.
+
+use std::pin::pin;
+use std::sync::Arc;
+use std::time::Duration;
+
+use tidemark_host::Deadline;
+use tidemark_protocol::{Catalogue, DatabaseId, Failure};
+use tokio::time::{Instant, timeout_at};
+
+use super::CatalogueView;
+use crate::failures::no_database;
+use crate::pipeline::DatabaseHandle;
+
+/// How often a waiting request checks that there is still something to wait for.
+const CHECK_EVERY: Duration = Duration::from_millis(100);
+
+pub(crate) fn is_pending(catalogue: &Catalogue, handle: &DatabaseHandle) -> bool {
+    catalogue.origin(handle.id()).is_some() && handle.is_empty()
+}
+
+impl CatalogueView {
+    /// Opens a database that `catalogue` lists. If it is a pending branch, waits for its content.
+    pub(crate) async fn open_listed(
+        &self,
+        catalogue: &Catalogue,
+        database: DatabaseId,
+        deadline: Deadline,
+    ) -> Result<Arc<DatabaseHandle>, Failure> {
+        if catalogue.get(database).is_none() {
+            return Err(no_database(database));
+        }
+        let handle = self.databases.handle(database).await?;
+        if is_pending(catalogue, &handle) {
+            Box::pin(self.wait_filled(&handle, deadline)).await?;
+        }
+        Ok(handle)
+    }
+
+    /// Waits until readers see the content of a branch, in its files or in its origin.
+    pub(crate) async fn wait_readable(
+        &self,
+        handle: &DatabaseHandle,
+        deadline: Deadline,
+    ) -> Result<(), Failure> {
+        let is_met = || handle.database().shown().is_some() || !handle.is_empty();
+        self.wait_for_branch(handle, deadline, is_met).await
+    }
+
+    /// Waits until the files of a branch have its content.
+    pub(crate) async fn wait_filled(
+        &self,
+        handle: &DatabaseHandle,
+        deadline: Deadline,
+    ) -> Result<(), Failure> {
+        self.wait_for_branch(handle, deadline, || !handle.is_empty())
+            .await
+    }
+
+    /// Only the leader waits. After any failure, the request has had no effect.
+    async fn wait_for_branch(
+        &self,
+        handle: &DatabaseHandle,
+        deadline: Deadline,
+        is_met: impl Fn() -> bool,
+    ) -> Result<(), Failure> {
+        loop {
+            let mut advanced = pin!(handle.advanced());
+            // Enable it before the check, so that every later change wakes this task.
+            advanced.as_mut().enable();
+            if is_met() {
+                return Ok(());
+            }
+            if handle.is_closing() {
+                return Err(handle.closing_failure());
+            }
+            let now = Instant::now();
+            if now >= deadline.expires || !self.tracker.serves() {
+                return Err(Failure::unfilled(handle.id()));
+            }
+            // The next check decides, whether or not this timed out.
+            let _ = timeout_at(deadline.expires.min(now + CHECK_EVERY), advanced).await;
+        }
+    }
+}

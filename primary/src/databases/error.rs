@@ -1,0 +1,105 @@
+//! Why a database cannot be opened, replaced or removed.
+
+use std::path::{Path, PathBuf};
+use std::time::Duration;
+
+use tidemark_engine::{EngineError, OpenError, RebuildError};
+use tidemark_protocol::{DatabaseId, Failure, FailureKind, with_causes};
+
+use crate::failures::no_database;
+
+/// A database cannot be opened.
+#[derive(Debug, thiserror::Error)]
+#[non_exhaustive]
+pub enum DatabasesError {
+    /// The engine refused.
+    #[error("cannot open database {database}")]
+    Open {
+        database: DatabaseId,
+        source: OpenError,
+    },
+    /// A file operation failed.
+    #[error("cannot {doing} {path}", path = path.display())]
+    Io {
+        doing: &'static str,
+        path: PathBuf,
+        source: std::io::Error,
+    },
+    /// The database was deleted. Its UUID is never used again.
+    #[error("database {database} was deleted")]
+    Gone { database: DatabaseId },
+    /// A peer's copy is replacing the one here.
+    #[error("database {database} is being replaced by a peer's copy")]
+    Replacing { database: DatabaseId },
+    /// The files of the old copy are still being read.
+    #[error("database {database} is still read after {waited:?}")]
+    StillRead {
+        database: DatabaseId,
+        waited: Duration,
+    },
+    /// More was committed here than the peer's copy has.
+    #[error("database {database} went on while a peer's copy came in")]
+    WentOn { database: DatabaseId },
+    /// The new files could not be put in place.
+    #[error("cannot replace database {database}")]
+    Replace {
+        database: DatabaseId,
+        source: RebuildError,
+    },
+    /// An open database failed.
+    #[error(transparent)]
+    Engine(#[from] EngineError),
+    /// The thread that did the work is gone.
+    #[error("the node is shutting down")]
+    Stopped,
+}
+
+impl DatabasesError {
+    /// Whether the files of the database could be read, and are not what was written.
+    pub(crate) fn is_damage(&self) -> bool {
+        self.is_damaged_content()
+            || matches!(self, Self::Io { source, .. } if source.kind() == std::io::ErrorKind::InvalidData)
+    }
+
+    /// Whether the damage is in the database itself, and not in its table of requests.
+    pub(super) fn is_damaged_content(&self) -> bool {
+        matches!(
+            self,
+            Self::Open {
+                source: OpenError::NotADatabase { .. }
+                    | OpenError::Storage(EngineError::Damaged { .. }),
+                ..
+            }
+        )
+    }
+}
+
+pub(crate) fn io_error(
+    doing: &'static str,
+    path: &Path,
+) -> impl Fn(std::io::Error) -> DatabasesError {
+    move |source| DatabasesError::Io {
+        doing,
+        path: path.to_owned(),
+        source,
+    }
+}
+
+impl From<DatabasesError> for Failure {
+    fn from(error: DatabasesError) -> Self {
+        if let DatabasesError::Gone { database } = error {
+            return no_database(database);
+        }
+        if let DatabasesError::Replacing { .. } = error {
+            return Self::new(FailureKind::Unavailable, error.to_string())
+                .retry_after(Duration::from_millis(200));
+        }
+        let kind = match error.is_damage() {
+            true => FailureKind::Damaged,
+            false => FailureKind::Internal,
+        };
+        let error = with_causes(&error);
+        tracing::error!(error, "cannot open a database");
+        Self::new(kind, error)
+    }
+}

@@ -1,0 +1,79 @@
+//! Why a peer's state was not installed.
+
+use std::io;
+use std::time::Duration;
+
+use tidemark_engine::AssemblyError;
+use tidemark_protocol::{DatabaseId, Position};
+use tidemark_replication::stream::StreamError;
+
+use crate::databases::error::DatabasesError;
+
+/// The old files are still there after each of these, and another try continues from them.
+#[derive(Debug, thiserror::Error)]
+pub(crate) enum InstallError {
+    #[error("fetch database {database}: the peer does not say where it is reached")]
+    Source { database: DatabaseId },
+    #[error("fetch database {database}: {reason}")]
+    Connection {
+        database: DatabaseId,
+        reason: String,
+    },
+    #[error("fetch database {database}: the peer answered {status}: {reason}")]
+    Refused {
+        database: DatabaseId,
+        status: u16,
+        reason: String,
+    },
+    #[error("fetch database {database}: nothing came for {silence:?}")]
+    Silent {
+        database: DatabaseId,
+        silence: Duration,
+    },
+    #[error("image of database {database}")]
+    Message {
+        database: DatabaseId,
+        source: StreamError,
+    },
+    #[error("image of database {database} has a message of {got} bytes, at most {max} are allowed")]
+    Long {
+        database: DatabaseId,
+        got: usize,
+        max: usize,
+    },
+    #[error("image of database {database} ends within its {part}")]
+    Cut {
+        database: DatabaseId,
+        part: &'static str,
+    },
+    #[error("image of database {database}: unexpected {part}")]
+    Unexpected { database: DatabaseId, part: String },
+    #[error("image of database {database} comes with {bytes} bytes that are no table of requests")]
+    Requests { database: DatabaseId, bytes: u64 },
+    #[error("image of database {database} is at {position}, expected {at} or later")]
+    Behind {
+        database: DatabaseId,
+        position: Position,
+        at: Position,
+    },
+    #[error("database {database} is durable at {durable}, expected {at}")]
+    NotDurable {
+        database: DatabaseId,
+        durable: Position,
+        at: Position,
+    },
+    #[error("rebuild database {database}")]
+    Rebuild {
+        database: DatabaseId,
+        source: AssemblyError,
+    },
+    #[error("write the table of requests of database {database}")]
+    Files {
+        database: DatabaseId,
+        source: io::Error,
+    },
+    #[error(transparent)]
+    Databases(#[from] DatabasesError),
+    #[error("the node is shutting down")]
+    Stopped,
+}

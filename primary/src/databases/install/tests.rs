@@ -1,0 +1,257 @@
+//! What may be deleted while a peer's state is installed, and what must not be.
+
+#![allow(clippy::unwrap_used)]
+
+use std::collections::{HashMap, HashSet};
+use std::path::Path;
+use std::sync::Arc;
+use std::time::Duration;
+
+use axum::Router;
+use axum::http::StatusCode;
+use axum::response::IntoResponse;
+use prometheus_client::registry::Registry;
+use tidemark_consensus::{LogIndex, Manifest, keep_fetched};
+use tidemark_engine::{Options, Prepared, Rebuild};
+use tidemark_protocol::{DatabaseId, PAGE_SIZE, PageNo, Position, Seq};
+
+use super::Installer;
+use super::serve::DELETED;
+use crate::databases::Databases;
+use crate::databases::error::DatabasesError;
+use crate::metrics::Metrics;
+use crate::pipeline::PipelineContext;
+use crate::testing::{DEADLINE, Fixed, Gate, test_config, test_environment};
+
+const DATABASE: DatabaseId = DatabaseId::from_bytes([7; 16]);
+const OTHER: DatabaseId = DatabaseId::from_bytes([8; 16]);
+const NOWHERE: &str = "http://127.0.0.1:1";
+
+/// The databases of a voter, without the voter.
+struct Receiver {
+    databases: Arc<Databases>,
+    installer: Installer,
+    gate: Arc<Gate>,
+}
+
+impl Receiver {
+    fn new(directory: &Path) -> Self {
+        let gate = Gate::new();
+        let config = test_config(directory);
+        let environment = test_environment(Arc::clone(&gate) as _, Arc::new(Fixed::default()));
+        let metrics = Metrics::new(&mut Registry::default());
+        let context = PipelineContext::new(&config, environment, metrics);
+        let root = directory.join("databases");
+        let databases = Databases::new(root, Options::default(), context).unwrap();
+        let installer = Installer::new(Arc::clone(&databases), &config);
+        Self {
+            databases,
+            installer,
+            gate,
+        }
+    }
+
+    /// A copy of `database`, ready beside its files, as a peer would have it after `seq` transactions.
+    async fn copy(&self, database: DatabaseId, seq: u64) -> Prepared {
+        let empty = self.databases.open(OTHER).await.unwrap();
+        let table = empty.requests().await.unwrap();
+        let position = at(seq, empty.database().position().unwrap());
+        let mut snapshot = empty.database().snapshot().unwrap();
+        let page_count = u32::try_from(snapshot.hashes().unwrap().len()).unwrap();
+        let directory = self.databases.directory(database);
+        let mut rebuild = Rebuild::begin(&directory, database, position, page_count).unwrap();
+        let mut bytes = [0; PAGE_SIZE];
+        for page in (1..=page_count).map(PageNo) {
+            snapshot.page(page, &mut bytes).unwrap();
+            rebuild.write(page, &bytes).unwrap();
+        }
+        assert!(keep_fetched(&directory, &table).unwrap());
+        rebuild.prepare().unwrap()
+    }
+
+    /// Has the copy of an earlier try.
+    async fn hold(&self, database: DatabaseId, seq: u64) -> Position {
+        let copy = self.copy(database, seq).await;
+        let position = copy.position();
+        let reservation = self.databases.reserve(database).unwrap();
+        self.databases.replace(reservation, copy).await.unwrap();
+        position
+    }
+
+    async fn files_are_gone(&self, database: DatabaseId) {
+        let gone = async {
+            while self.databases.directory(database).exists() {
+                tokio::time::sleep(Duration::from_millis(1)).await;
+            }
+        };
+        tokio::time::timeout(DEADLINE, gone).await.unwrap();
+    }
+}
+
+fn at(seq: u64, like: Position) -> Position {
+    Position {
+        seq: Seq(seq),
+        ..like
+    }
+}
+
+fn manifest(index: u64, positions: &[(DatabaseId, Position)]) -> Manifest {
+    Manifest {
+        index: Some(LogIndex(index)),
+        positions: positions.iter().copied().collect::<HashMap<_, _>>(),
+    }
+}
+
+/// A server that gives everybody this answer.
+async fn peer(status: StatusCode, named: Option<DatabaseId>) -> String {
+    let answer = move || async move {
+        let mut response = status.into_response();
+        if let Some(database) = named {
+            let value = database.to_string().parse().unwrap();
+            response.headers_mut().insert(DELETED, value);
+        }
+        response
+    };
+    let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
+    let url = format!("http://{}", listener.local_addr().unwrap());
+    tokio::spawn(async move { axum::serve(listener, Router::new().fallback(answer)).await });
+    url
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn database_of_a_broken_off_try_outlives_an_older_manifest() {
+    let directory = tempfile::tempdir().unwrap();
+    let receiver = Receiver::new(directory.path());
+    receiver.hold(DATABASE, 3).await;
+    let (older, before) = (manifest(800, &[]), manifest(500, &[]));
+    let taken = receiver.installer.install(&older, &before, NOWHERE);
+    taken.await.unwrap();
+    assert!(receiver.databases.get(DATABASE).is_some());
+    assert!(!receiver.databases.is_gone(DATABASE));
+    assert!(
+        receiver.databases.take_installed().is_empty(),
+        "an older catalogue lists nothing of it"
+    );
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn database_that_only_the_old_manifest_has_is_removed() {
+    let directory = tempfile::tempdir().unwrap();
+    let receiver = Receiver::new(directory.path());
+    let position = receiver.hold(DATABASE, 3).await;
+    let (newer, before) = (manifest(800, &[]), manifest(500, &[(DATABASE, position)]));
+    let taken = receiver.installer.install(&newer, &before, NOWHERE);
+    taken.await.unwrap();
+    assert!(receiver.databases.get(DATABASE).is_none());
+    assert!(receiver.databases.is_gone(DATABASE));
+    receiver.files_are_gone(DATABASE).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn only_a_peer_that_names_the_database_says_that_it_was_deleted() {
+    let directory = tempfile::tempdir().unwrap();
+    let receiver = Receiver::new(directory.path());
+    for database in [DATABASE, DatabaseId::CATALOGUE] {
+        let held = receiver.hold(database, 3).await;
+        let newer = manifest(800, &[(database, at(9, held))]);
+        let install = async |status, named| {
+            let url = peer(status, named).await;
+            let before = manifest(500, &[]);
+            receiver.installer.install(&newer, &before, &url).await
+        };
+        for (status, named) in [
+            (StatusCode::NOT_FOUND, None),
+            (StatusCode::NOT_FOUND, Some(database)),
+            (StatusCode::GONE, None),
+            (StatusCode::GONE, Some(OTHER)),
+        ] {
+            assert!(install(status, named).await.is_err(), "{status} {named:?}");
+            assert!(receiver.databases.get(database).is_some());
+        }
+        let taken = install(StatusCode::GONE, Some(database)).await;
+        let is_catalogue = database == DatabaseId::CATALOGUE;
+        assert_eq!(taken.is_ok(), !is_catalogue);
+        assert_eq!(receiver.databases.get(database).is_some(), is_catalogue);
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn database_deleted_while_it_is_replaced_does_not_come_back() {
+    let directory = tempfile::tempdir().unwrap();
+    let receiver = Receiver::new(directory.path());
+    let (databases, gate) = (&receiver.databases, &receiver.gate);
+    let copy = receiver.copy(DATABASE, 3).await;
+    let reservation = databases.reserve(DATABASE).unwrap();
+    // The new files are put in place, and not opened yet.
+    gate.allow(1);
+    let replacing = tokio::spawn({
+        let databases = Arc::clone(databases);
+        async move { databases.replace(reservation, copy).await }
+    });
+    gate.keeps_one().await;
+    let removed = databases.remove(DATABASE);
+    gate.open();
+    let replaced = tokio::time::timeout(DEADLINE, replacing).await.unwrap();
+    assert!(matches!(
+        replaced.unwrap(),
+        Err(DatabasesError::Gone { .. })
+    ));
+    assert!(databases.get(DATABASE).is_none());
+    tokio::time::timeout(DEADLINE, removed)
+        .await
+        .unwrap()
+        .unwrap();
+    assert!(!databases.directory(DATABASE).exists());
+    assert!(
+        matches!(
+            databases.reserve(DATABASE),
+            Err(DatabasesError::Gone { .. })
+        ),
+        "no other copy comes in"
+    );
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn log_and_another_try_wait_for_a_replacement_that_its_caller_left() {
+    let directory = tempfile::tempdir().unwrap();
+    let receiver = Receiver::new(directory.path());
+    let (databases, gate) = (&receiver.databases, &receiver.gate);
+    let copy = receiver.copy(DATABASE, 3).await;
+    let position = copy.position();
+    let reservation = databases.reserve(DATABASE).unwrap();
+    gate.allow(0);
+    tokio::select! {
+        biased;
+        _ = databases.replace(reservation, copy) => panic!("it has no threads to run on"),
+        () = gate.keeps_one() => {}
+    }
+    assert!(matches!(
+        databases.reserve(DATABASE),
+        Err(DatabasesError::Replacing { .. })
+    ));
+    assert!(matches!(
+        databases.open(DATABASE).await,
+        Err(DatabasesError::Replacing { .. })
+    ));
+    let opened = async { tokio::join!(databases.open_replaced(DATABASE), async { gate.open() }).0 };
+    let handle = tokio::time::timeout(DEADLINE, opened)
+        .await
+        .unwrap()
+        .unwrap();
+    assert_eq!(handle.database().position(), Some(position));
+    let free = async {
+        while databases.reserve(DATABASE).is_err() {
+            tokio::time::sleep(Duration::from_millis(1)).await;
+        }
+    };
+    tokio::time::timeout(DEADLINE, free).await.unwrap();
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn notes_of_two_states_are_both_kept_for_the_catalogue() {
+    let directory = tempfile::tempdir().unwrap();
+    let databases = Receiver::new(directory.path()).databases;
+    databases.note_installed(HashSet::from([DATABASE]));
+    databases.note_installed(HashSet::from([OTHER]));
+    assert_eq!(databases.take_installed(), HashSet::from([DATABASE, OTHER]));
+}

@@ -1,0 +1,474 @@
+//! The databases of a node. Each is opened on demand, and has a [`DatabaseHandle`] while it is open.
+//!
+//! - [`sleep`] closes idle databases, and [`removal`] removes the files of deleted ones.
+//! - [`install`] fetches copies from a peer, and [`replacement`] puts them in place.
+//! - [`repair`] finds damaged copies and has them replaced.
+
+mod error;
+mod install;
+mod removal;
+mod repair;
+mod replacement;
+mod sleep;
+#[cfg(test)]
+mod tests;
+
+use std::collections::{HashMap, HashSet};
+use std::hash::{BuildHasher, BuildHasherDefault, DefaultHasher};
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::time::Duration;
+
+use parking_lot::RwLock;
+use tidemark_engine::{
+    Database, Options, SMALL_BYTES_MAX, genesis_position, is_marked, is_open, mark_damaged,
+};
+use tidemark_host::on_thread;
+use tidemark_protocol::{DatabaseId, Failure, FailureKind, Position, Seq, with_causes};
+use tidemark_replication::read::{EXPORTS_MAX, export_permit};
+use tokio::sync::{Mutex, OwnedSemaphorePermit, Semaphore};
+
+use self::error::io_error;
+use crate::pipeline::{DatabaseHandle, HighestProposed, PipelineContext};
+
+pub(crate) use self::install::{ImageServer, Installer};
+pub(crate) use self::repair::Repairer;
+
+pub use self::error::DatabasesError;
+#[cfg(feature = "fuzzing")]
+pub(crate) use self::install::fuzzing;
+
+/// How long a replacement or a removal waits for readers, which have their own deadlines.
+const READERS_WAIT: Duration = Duration::from_secs(120);
+/// The time between two checks whether a database's files are closed.
+const CLOSE_CHECK: Duration = Duration::from_millis(1);
+/// The number of locks under which files are opened and closed. Databases that share one wait for each other.
+const CHANGING: usize = 64;
+
+#[derive(Clone, Debug)]
+enum Slot {
+    Open(Arc<DatabaseHandle>),
+    /// The files are closed or closing. A database that was never written to has none yet.
+    Asleep(Asleep),
+}
+
+#[derive(Clone, Debug)]
+struct Asleep {
+    /// The position that is durable in the files. Later commits are in the log, whose replay opens the database.
+    durable: Position,
+    /// Whether this process closed the files. The log then has nothing that could mend them.
+    was_open: bool,
+    proposed: HighestProposed,
+}
+
+/// Every request looks here. The hash can be fast because clients do not choose the ids. It is fixed, so that every run of
+/// a simulation has the same order.
+type Slots = HashMap<DatabaseId, Slot, foldhash::fast::FixedState>;
+
+/// The databases of a node.
+#[derive(Debug)]
+pub(crate) struct Databases {
+    root: PathBuf,
+    options: Options,
+    pub(crate) context: Arc<PipelineContext>,
+    exports: Arc<Semaphore>,
+    slots: RwLock<Slots>,
+    /// The number of idle scans so far. Handles record their last use by it.
+    scans: AtomicU64,
+    /// Databases that were deleted since this process started, or whose removal it finished.
+    gone: RwLock<HashSet<DatabaseId>>,
+    /// Databases whose files are being replaced.
+    replacing: RwLock<HashSet<DatabaseId>>,
+    /// Databases whose new files are being built or put in place.
+    reserved: parking_lot::Mutex<HashSet<DatabaseId>>,
+    /// Databases that were installed from a peer. The next read of the catalogue checks whether they were deleted.
+    installed: parking_lot::Mutex<HashSet<DatabaseId>>,
+    /// Databases whose files are being removed.
+    removing: parking_lot::Mutex<HashSet<DatabaseId>>,
+    /// One is held while a database is opened, closed or removed, so the same files are never open twice.
+    changing: [Mutex<()>; CHANGING],
+    /// The node is stopping and opens no more databases.
+    closed: AtomicBool,
+}
+
+impl Databases {
+    /// Creates `root` if necessary, and finishes interrupted deletions.
+    pub(crate) fn new(
+        root: PathBuf,
+        options: Options,
+        context: Arc<PipelineContext>,
+    ) -> Result<Arc<Self>, DatabasesError> {
+        std::fs::create_dir_all(&root).map_err(io_error("create", &root))?;
+        let gone = removal::finish_removals(&root)?;
+        Ok(Arc::new(Self {
+            root,
+            options,
+            context,
+            exports: Arc::new(Semaphore::new(EXPORTS_MAX)),
+            slots: RwLock::default(),
+            scans: AtomicU64::new(0),
+            gone: RwLock::new(gone),
+            replacing: RwLock::default(),
+            reserved: parking_lot::Mutex::default(),
+            installed: parking_lot::Mutex::default(),
+            removing: parking_lot::Mutex::default(),
+            changing: std::array::from_fn(|_| Mutex::default()),
+            closed: AtomicBool::new(false),
+        }))
+    }
+
+    /// The databases that have files here.
+    pub(crate) fn on_disk(&self) -> Result<Vec<DatabaseId>, DatabasesError> {
+        let mut found = Vec::new();
+        for entry in std::fs::read_dir(&self.root).map_err(io_error("list", &self.root))? {
+            let entry = entry.map_err(io_error("list", &self.root))?;
+            if let Some(Ok(id)) = entry.file_name().to_str().map(str::parse) {
+                found.push(id);
+            }
+        }
+        Ok(found)
+    }
+
+    /// Registers the databases that have files, at their positions in the manifest. Large ones are opened now, because
+    /// that takes long.
+    pub(crate) async fn recover(
+        self: &Arc<Self>,
+        durable: &HashMap<DatabaseId, Position>,
+    ) -> Result<(), DatabasesError> {
+        for database in self.on_disk()? {
+            let at = durable.get(&database).copied();
+            self.register(database, at.unwrap_or_else(genesis_position));
+            // The catalogue is open already.
+            if let (Some(handle), Some(at)) = (self.peek(database), at)
+                && handle.database().position().is_none()
+            {
+                handle.lacks(at);
+            }
+            let main = self.directory(database).join("main.db");
+            let large = std::fs::metadata(main).is_ok_and(|file| file.len() > SMALL_BYTES_MAX);
+            if large {
+                self.open(database).await?;
+            }
+        }
+        Ok(())
+    }
+
+    /// Registers a database that the catalogue lists. It gets files when they are needed.
+    pub(crate) fn list(&self, database: DatabaseId) {
+        if !self.has(database) && !self.is_gone(database) && !self.is_replacing(database) {
+            self.register(database, genesis_position());
+        }
+    }
+
+    fn register(&self, database: DatabaseId, durable: Position) {
+        let mut slots = self.slots.write();
+        slots.entry(database).or_insert_with(|| {
+            self.context.feed.begin(database, durable);
+            Slot::Asleep(Asleep {
+                durable,
+                was_open: false,
+                proposed: HighestProposed::default(),
+            })
+        });
+    }
+
+    /// Whether the database is registered, open or asleep.
+    pub(crate) fn has(&self, database: DatabaseId) -> bool {
+        self.slots.read().contains_key(&database)
+    }
+
+    /// Returns the handle of an open database. This counts as a use.
+    pub(crate) fn get(&self, database: DatabaseId) -> Option<Arc<DatabaseHandle>> {
+        let handle = self.peek(database)?;
+        handle.note_use(self.scans.load(Ordering::Relaxed));
+        Some(handle)
+    }
+
+    /// As [`Databases::get`], without counting as a use.
+    fn peek(&self, database: DatabaseId) -> Option<Arc<DatabaseHandle>> {
+        match self.slots.read().get(&database)? {
+            Slot::Open(handle) => Some(Arc::clone(handle)),
+            Slot::Asleep(_) => None,
+        }
+    }
+
+    /// The applied position. It is `None` if the database is not here, or its files are damaged.
+    pub(crate) fn position(&self, database: DatabaseId) -> Option<Position> {
+        match self.slots.read().get(&database)? {
+            Slot::Open(handle) => handle.database().position(),
+            Slot::Asleep(slot) => Some(slot.durable),
+        }
+    }
+
+    /// Whether its files here are not known to hold any transaction.
+    pub(crate) fn is_empty(&self, database: DatabaseId) -> bool {
+        self.position(database).is_none_or(|at| at.seq == Seq::ZERO)
+    }
+
+    /// Opens a database if it sleeps. Returns `None` if it is not here or cannot be opened now.
+    pub(crate) async fn wake(
+        self: &Arc<Self>,
+        database: DatabaseId,
+    ) -> Option<Arc<DatabaseHandle>> {
+        if !self.has(database) {
+            return None;
+        }
+        let opened = self.open(database).await;
+        opened
+            .inspect_err(|error| tracing::warn!(%database, %error, "a database does not open"))
+            .ok()
+    }
+
+    /// The open databases.
+    pub(crate) fn all(&self) -> Vec<Arc<DatabaseHandle>> {
+        self.all_and_asleep().0
+    }
+
+    /// The open databases and the positions of the sleeping ones, at one moment.
+    pub(crate) fn all_and_asleep(
+        &self,
+    ) -> (Vec<Arc<DatabaseHandle>>, HashMap<DatabaseId, Position>) {
+        let slots = self.slots.read();
+        let mut handles = Vec::new();
+        let mut asleep = HashMap::new();
+        for (database, slot) in &*slots {
+            match slot {
+                Slot::Open(handle) => handles.push(Arc::clone(handle)),
+                Slot::Asleep(slot) => drop(asleep.insert(*database, slot.durable)),
+            }
+        }
+        (handles, asleep)
+    }
+
+    fn changing(&self, database: DatabaseId) -> &Mutex<()> {
+        let hash = BuildHasherDefault::<DefaultHasher>::default().hash_one(database);
+        let at = usize::try_from(hash % CHANGING as u64).expect("below CHANGING");
+        &self.changing[at]
+    }
+
+    /// Opens a database, or creates its files. The work continues if the caller is dropped.
+    pub(crate) async fn open(
+        self: &Arc<Self>,
+        database: DatabaseId,
+    ) -> Result<Arc<DatabaseHandle>, DatabasesError> {
+        if let Some(handle) = self.get(database) {
+            return Ok(handle);
+        }
+        let opening = tokio::spawn(Arc::clone(self).open_task(database));
+        opening.await.map_err(|_| DatabasesError::Stopped)?
+    }
+
+    /// Opens a database for a request. Fails if its copy is damaged.
+    pub(crate) async fn handle(
+        self: &Arc<Self>,
+        database: DatabaseId,
+    ) -> Result<Arc<DatabaseHandle>, Failure> {
+        let handle = self.open(database).await?;
+        if handle.is_damaged()
+            && let Some(cause) = handle.damage()
+        {
+            let text = format!("the copy of database {database} on this node is damaged: {cause}");
+            return Err(Failure::new(FailureKind::Damaged, text));
+        }
+        Ok(handle)
+    }
+
+    async fn open_task(
+        self: Arc<Self>,
+        database: DatabaseId,
+    ) -> Result<Arc<DatabaseHandle>, DatabasesError> {
+        let _changing = self.changing(database).lock().await;
+        if let Some(handle) = self.get(database) {
+            return Ok(handle);
+        }
+        if self.closed.load(Ordering::Acquire) {
+            return Err(DatabasesError::Stopped);
+        }
+        if self.is_gone(database) {
+            return Err(DatabasesError::Gone { database });
+        }
+        if self.is_replacing(database) {
+            return Err(DatabasesError::Replacing { database });
+        }
+        let asleep = self.asleep(database);
+        let proposed = asleep.as_ref().map(|asleep| asleep.proposed.clone());
+        let proposed = proposed.unwrap_or_default();
+        let handle = self.open_files(database, proposed).await?;
+        if let Some(asleep) = asleep {
+            self.check_reached(&handle, asleep.durable, asleep.was_open);
+        }
+        self.publish(handle)
+    }
+
+    /// Marks a database that was just opened as damaged if its files lack `committed`. Content at an unknown position is
+    /// left to the log, unless this process had the files open before.
+    fn check_reached(&self, handle: &DatabaseHandle, committed: Position, was_open: bool) {
+        let found = handle.database().position();
+        if found.is_some_and(|found| found.reached(&committed)) {
+            return;
+        }
+        handle.lacks(committed);
+        if found.is_some() || was_open {
+            let database = handle.id();
+            tracing::error!(%database, ?found, %committed, "the files of a closed database changed");
+            self.context.metrics.damaged();
+            handle.mark_damaged();
+        }
+    }
+
+    /// Makes a handle available, unless the database was deleted meanwhile. That deletion found no handle to mark.
+    fn publish(&self, handle: Arc<DatabaseHandle>) -> Result<Arc<DatabaseHandle>, DatabasesError> {
+        let database = handle.id();
+        let mut slots = self.slots.write();
+        if self.is_gone(database) {
+            drop(slots);
+            handle.mark_deleted();
+            return Err(DatabasesError::Gone { database });
+        }
+        slots.insert(database, Slot::Open(Arc::clone(&handle)));
+        Ok(handle)
+    }
+
+    /// Opens the files. The caller holds `changing` or is replacing the database, and publishes the handle.
+    async fn open_files(
+        &self,
+        database: DatabaseId,
+        proposed: HighestProposed,
+    ) -> Result<Arc<DatabaseHandle>, DatabasesError> {
+        let directory = self.directory(database);
+        let options = self.options.clone();
+        let context = Arc::clone(&self.context);
+
+        // Opening reads and hashes every page, so it runs on a SQL thread.
+        let opened = self.on_thread(move || {
+            let open = || open(&directory, database, proposed.clone(), &options, &context);
+            open().or_else(|error| {
+                set_aside(&directory, error, &context)?;
+                open()
+            })
+        });
+        let handle = opened.await??;
+        handle.note_use(self.scans.load(Ordering::Relaxed));
+        Ok(handle)
+    }
+
+    fn asleep(&self, database: DatabaseId) -> Option<Asleep> {
+        match self.slots.read().get(&database)? {
+            Slot::Asleep(asleep) => Some(asleep.clone()),
+            Slot::Open(_) => None,
+        }
+    }
+
+    /// Keeps a deleted database from being opened again.
+    pub(crate) fn mark_gone(&self, database: DatabaseId) {
+        self.gone.write().insert(database);
+    }
+
+    /// Whether it was deleted, as far as this process knows.
+    pub(crate) fn is_gone(&self, database: DatabaseId) -> bool {
+        self.gone.read().contains(&database)
+    }
+
+    pub(crate) fn is_replacing(&self, database: DatabaseId) -> bool {
+        self.replacing.read().contains(&database)
+    }
+
+    /// Closes all databases. Waits until the last request has ended and deleted databases are removed. Returns false if
+    /// that takes longer than `limit`.
+    pub(crate) async fn close(&self, limit: Duration) -> bool {
+        self.closed.store(true, Ordering::Release);
+        for changing in &self.changing {
+            // Wait for a database that is being opened or closed.
+            drop(changing.lock().await);
+        }
+        let slots = std::mem::take(&mut *self.slots.write());
+        let open = slots.iter().filter(|it| matches!(it.1, Slot::Open(_)));
+        let open: Vec<_> = open.map(|(id, _)| self.directory(*id)).collect();
+        drop(slots);
+        let removed = poll_until(limit, || self.removing.lock().is_empty());
+        let (closed, removed) = tokio::join!(self.are_closed(&open, limit), removed);
+        closed && removed
+    }
+
+    /// Waits until these files are closed. Returns false if that takes longer than `limit`.
+    async fn are_closed(&self, directories: &[PathBuf], limit: Duration) -> bool {
+        poll_until(limit, || !directories.iter().any(|it| is_open(it))).await
+    }
+
+    /// Runs file work on a SQL thread.
+    async fn on_thread<T: Send + 'static>(
+        &self,
+        job: impl FnOnce() -> T + Send + 'static,
+    ) -> Result<T, DatabasesError> {
+        let done = on_thread(&*self.context.environment.threads, job).await;
+        done.ok_or(DatabasesError::Stopped)
+    }
+
+    /// Drops a value on a SQL thread, because that may close files.
+    pub(crate) fn release(&self, value: impl Send + 'static) {
+        let threads = &self.context.environment.threads;
+        threads.run(Box::new(move || drop(value)));
+    }
+
+    /// Returns the permit that an export or a restore preview holds while it reads a whole database.
+    pub(crate) fn begin_export(&self) -> Result<OwnedSemaphorePermit, Failure> {
+        export_permit(&self.exports, "exports and previews")
+    }
+
+    /// Where a database's files are.
+    pub(crate) fn directory(&self, database: DatabaseId) -> PathBuf {
+        self.root.join(database.to_string())
+    }
+}
+
+fn open(
+    directory: &Path,
+    database: DatabaseId,
+    proposed: HighestProposed,
+    options: &Options,
+    context: &Arc<PipelineContext>,
+) -> Result<Arc<DatabaseHandle>, DatabasesError> {
+    let opened = Database::open(directory, database, options)
+        .map_err(|source| DatabasesError::Open { database, source })?;
+    match opened.database.position() {
+        Some(position) => tracing::debug!(%database, %position, "database opened"),
+        None => tracing::warn!(
+            %database,
+            durable = %opened.owner.durable(),
+            "database opened with content at no known position; the log must bring it to one"
+        ),
+    }
+    let handle = DatabaseHandle::new(opened, directory.to_owned(), proposed, Arc::clone(context));
+    handle.map_err(io_error("read", directory))
+}
+
+/// Sets aside files that are too damaged to open, so that the database opens at no position and is repaired. Otherwise
+/// returns the `error`. A node that is starting refuses them instead, and leaves the decision to its operator.
+fn set_aside(
+    directory: &Path,
+    error: DatabasesError,
+    context: &PipelineContext,
+) -> Result<(), DatabasesError> {
+    let can_repair = context.consensus.get().is_some_and(|consensus| {
+        // The history has no table of requests.
+        error.is_damaged_content() || (error.is_damage() && consensus.has_other_voters())
+    });
+    // A second mark would overwrite what the first one set aside.
+    if !can_repair || is_marked(directory) {
+        return Err(error);
+    }
+    let error = with_causes(&error);
+    tracing::error!(error, "the damaged files of a database are set aside");
+    Ok(mark_damaged(directory, &error)?)
+}
+
+/// Polls a condition until it holds. Returns false if that takes longer than `limit`.
+async fn poll_until(limit: Duration, holds: impl Fn() -> bool) -> bool {
+    let polled = async {
+        while !holds() {
+            tokio::time::sleep(CLOSE_CHECK).await;
+        }
+    };
+    tokio::time::timeout(limit, polled).await.is_ok()
+}

@@ -1,0 +1,199 @@
+//! Finds the damaged copies of a voter and replaces them.
+//!
+//! A copy is damaged if a page does not have its known hash, if a committed transaction does not lead to its position, or
+//! if its position is still unknown after the log was replayed. The voter still votes and keeps the log. It only refuses
+//! requests for that database.
+//!
+//! - A follower fetches the pages that differ from the leader, or else from another voter. Consensus runs that between
+//!   two entries of the log, so the new copy has every transaction that the old one was given.
+//! - A leader hands over, and then repairs as a follower.
+//! - A lone voter rebuilds the database [`from_history`]. So does a leader that could not hand over, or that leads again
+//!   before the repair, because every voter may be damaged.
+//!
+//! The damaged files stay until a verified copy of the same or a later position replaces them. A failed repair is tried
+//! again, with backoff.
+
+mod from_history;
+
+use std::collections::HashMap;
+use std::sync::Arc;
+use std::time::Duration;
+
+use tidemark_consensus::Consensus;
+use tidemark_history::Archive;
+use tidemark_host::Backoff;
+use tidemark_protocol::{DatabaseId, NodeId, with_causes};
+use tokio::time::{Instant, MissedTickBehavior, interval};
+
+use super::Databases;
+use crate::leader_tracker::LeaderTracker;
+
+/// The time between two scans for damage.
+const SCAN_EVERY: Duration = Duration::from_millis(250);
+/// Time in which the log may yet bring a follower's copy to a known position.
+const LOG_WAIT: Duration = Duration::from_secs(5);
+/// Longest pause after a follower's failed try.
+const PAUSE_MAX: Duration = Duration::from_secs(5);
+/// Longest pause after a leader's failed try, which may have read all of the history.
+const LEADER_PAUSE_MAX: Duration = Duration::from_secs(60);
+/// How long a handover may take.
+const HAND_OVER_WAIT: Duration = Duration::from_secs(2);
+
+/// The repair of one copy that is damaged, or at no known position.
+#[derive(Debug)]
+struct Repair {
+    since: Instant,
+    next_try: Instant,
+    backoff: Backoff,
+    /// Whether this node has tried to hand over because of it.
+    has_handed_over: bool,
+}
+
+/// The task that repairs the damaged copies of a voter.
+#[derive(Debug)]
+pub(crate) struct Repairer {
+    pub(crate) node: NodeId,
+    pub(crate) databases: Arc<Databases>,
+    pub(crate) consensus: Consensus,
+    pub(crate) tracker: Arc<LeaderTracker>,
+    pub(crate) archive: Option<Arc<Archive>>,
+}
+
+impl Repairer {
+    /// Looks for damage and repairs it, until the node stops.
+    pub(crate) async fn run(self) {
+        let mut scan = interval(SCAN_EVERY);
+        scan.set_missed_tick_behavior(MissedTickBehavior::Delay);
+        let mut repairs: Vec<(DatabaseId, Repair)> = Vec::new();
+        loop {
+            scan.tick().await;
+            repairs = self.list_repairs(repairs.into_iter().collect());
+            let mut repaired = Vec::new();
+            for (database, repair) in &mut repairs {
+                if Instant::now() >= repair.next_try && self.try_repair(*database, repair).await {
+                    repaired.push(*database);
+                }
+            }
+            repairs.retain(|(database, _)| !repaired.contains(database));
+        }
+    }
+
+    /// Lists the copies that cannot be read. Those that are `known` already keep their state.
+    fn list_repairs(&self, mut known: HashMap<DatabaseId, Repair>) -> Vec<(DatabaseId, Repair)> {
+        let now = Instant::now();
+        let mut repairs = Vec::new();
+        for handle in self.databases.all() {
+            if !handle.is_damaged() && handle.database().position().is_some() {
+                continue;
+            }
+            let repair = known.remove(&handle.id()).unwrap_or_else(|| {
+                if handle.database().damage().is_some() {
+                    self.databases.context.metrics.damaged();
+                }
+                Repair {
+                    since: now,
+                    next_try: now,
+                    backoff: Backoff::new(SCAN_EVERY, LEADER_PAUSE_MAX),
+                    has_handed_over: false,
+                }
+            });
+            repairs.push((handle.id(), repair));
+        }
+        repairs
+    }
+
+    /// Takes the next step of a repair. Returns whether the copy was replaced.
+    async fn try_repair(&self, database: DatabaseId, repair: &mut Repair) -> bool {
+        let leads = self.consensus.leadership().borrow().leading;
+        if !self.needs_repair(database, leads, repair.since).await {
+            return false;
+        }
+        let (is_repaired, pause_max) = if leads {
+            if !std::mem::replace(&mut repair.has_handed_over, true)
+                && self.hand_over_with(database).await
+            {
+                return false;
+            }
+            let is_repaired = self.repair_alone(database).await;
+            if !is_repaired && self.hand_over_with(database).await {
+                (false, PAUSE_MAX)
+            } else {
+                (is_repaired, LEADER_PAUSE_MAX)
+            }
+        } else if let Some(leader) = self.tracker.upstream() {
+            (self.repair_from_peers(database, leader).await, PAUSE_MAX)
+        } else {
+            return false;
+        };
+        repair.next_try = Instant::now() + repair.backoff.pause().min(pause_max);
+        is_repaired
+    }
+
+    /// Whether the log will not mend a copy that could not be read `since` then.
+    async fn needs_repair(&self, database: DatabaseId, leads: bool, since: Instant) -> bool {
+        let Some(handle) = self.databases.get(database) else {
+            return false;
+        };
+        if handle.is_damaged() {
+            return true;
+        }
+        // A leader has handed all of its log to the writers.
+        let has_log = if leads {
+            handle.drained().await
+        } else {
+            since.elapsed() >= LOG_WAIT
+        };
+        has_log && handle.database().position().is_none()
+    }
+
+    async fn repair_from_peers(&self, database: DatabaseId, leader: String) -> bool {
+        let members = self.consensus.members().members.into_iter();
+        let others = members.filter(|peer| peer.node != self.node && peer.address != leader);
+        let others: Vec<String> = others.map(|peer| peer.address).collect();
+        for source in std::iter::once(leader).chain(others) {
+            tracing::warn!(%database, source, "a damaged copy is fetched anew");
+            match self.consensus.repair(database, source).await {
+                Ok(()) => {
+                    tracing::info!(%database, "a damaged copy is repaired");
+                    return true;
+                }
+                Err(error) => {
+                    let error = with_causes(&error);
+                    tracing::error!(%database, error, "a damaged copy is not repaired");
+                }
+            }
+        }
+        false
+    }
+
+    async fn repair_alone(&self, database: DatabaseId) -> bool {
+        let error = match self.rebuild_from_history(database).await {
+            Ok(position) => {
+                tracing::info!(%database, %position, "a damaged copy is repaired from the history");
+                return true;
+            }
+            Err(error) => with_causes(&error),
+        };
+        let advice = format!(
+            "this voter cannot repair it alone: {error}. Its files stay as they are. Restart the voter, which repeats its log; if \
+             the copy is still damaged, restore it from a backup or another node's files"
+        );
+        tracing::error!(%database, advice, "a damaged copy is not repaired");
+        if let Some(handle) = self.databases.get(database) {
+            handle.advise(advice);
+        }
+        false
+    }
+
+    /// Returns whether another voter took over.
+    async fn hand_over_with(&self, damaged: DatabaseId) -> bool {
+        if !self.consensus.has_other_voters() {
+            return false;
+        }
+        tracing::warn!(database = %damaged, "this leader's copy is damaged: it hands over");
+        let handed_over = self.consensus.transfer(None, HAND_OVER_WAIT).await;
+        handed_over
+            .inspect_err(|error| tracing::warn!(%error, "nobody took over"))
+            .is_ok()
+    }
+}

@@ -1,0 +1,79 @@
+//! Rebuilds a damaged copy from this voter's own history, if no peer can send one.
+//!
+//! The history gets each committed transaction before the database's files do, and the log replays what a crash took from
+//! it. So it has the newest committed state, unless it has a gap or is damaged too. That state is built beside the old
+//! files, verified against its position, and synced. It then replaces the files as a peer's copy would. Other databases
+//! continue meanwhile.
+//!
+//! An older state never replaces the files. If more is committed meanwhile, `Databases::replace` keeps them.
+
+use std::io;
+
+use tidemark_consensus::keep_fetched;
+use tidemark_engine::Prepared;
+use tidemark_history::HistoryError;
+use tidemark_protocol::{DatabaseId, Position};
+
+use super::Repairer;
+use crate::databases::error::DatabasesError;
+
+/// The history did not replace a damaged copy.
+#[derive(Debug, thiserror::Error)]
+pub(super) enum FromHistoryError {
+    #[error("it keeps no history")]
+    NoHistory,
+    #[error("it does not know the newest committed state")]
+    Unknown,
+    #[error("its history does not prove the state {position}")]
+    History {
+        position: Position,
+        #[source]
+        source: HistoryError,
+    },
+    #[error("cannot write the table of requests")]
+    Requests(#[from] io::Error),
+    #[error(transparent)]
+    Databases(#[from] DatabasesError),
+}
+
+impl Repairer {
+    /// Replaces the copy of a database by its newest committed state, and returns that. Only for a leader: it has applied all
+    /// of its log.
+    pub(super) async fn rebuild_from_history(
+        &self,
+        database: DatabaseId,
+    ) -> Result<Position, FromHistoryError> {
+        let archive = self.archive.as_ref().ok_or(FromHistoryError::NoHistory)?;
+        let handle = self.databases.open(database).await?;
+        let reservation = self.databases.reserve(database)?;
+        let known = [handle.newest(), handle.database().position()];
+        let newest = known.into_iter().flatten().max_by(Position::age);
+        let position = newest.filter(|newest| newest.reached(&handle.durable()));
+        let position = position.ok_or(FromHistoryError::Unknown)?;
+        // The table is read after the position, so it has every request up to there.
+        let requests = handle.requests().await.ok_or(DatabasesError::Stopped)?;
+        // The replacement waits until the files are released.
+        drop(handle);
+
+        let directory = self.databases.directory(database);
+        let built = archive.prepare_newest(database, position, directory.clone(), reservation);
+        let failed = move |source: HistoryError| FromHistoryError::History { position, source };
+        let reservation = built.await.map_err(failed)?;
+        let reservation = reservation.ok_or(FromHistoryError::Unknown)?;
+
+        let prepared = archive.on_thread(move || {
+            let copy = Prepared::verified(&directory, database, position);
+            let copy = copy.map_err(|error| failed(error.into()))?;
+            if !keep_fetched(&directory, &requests)? {
+                return Err(io::Error::from(io::ErrorKind::InvalidData).into());
+            }
+            Ok::<_, FromHistoryError>(copy)
+        });
+        let copy = prepared.await.map_err(failed)??;
+        self.databases.replace(reservation, copy).await?;
+        if database == DatabaseId::CATALOGUE {
+            self.databases.context.catalogue_changed.notify_one();
+        }
+        Ok(position)
+    }
+}

@@ -1,0 +1,176 @@
+//! Puts a new copy of a database in place of its files. [`super::install`] says what a crash leaves at each point.
+
+use std::collections::HashSet;
+use std::path::Path;
+use std::slice;
+use std::sync::Arc;
+use std::time::Duration;
+
+use tidemark_consensus::adopt_fetched;
+use tidemark_engine::Prepared;
+use tidemark_protocol::DatabaseId;
+
+use super::error::{DatabasesError, io_error};
+use super::{CLOSE_CHECK, Databases, READERS_WAIT, Slot};
+use crate::pipeline::{DatabaseHandle, HighestProposed};
+
+/// How long the log waits for a database that is being replaced.
+const REPLACED_WAIT: Duration = Duration::from_secs(180);
+
+/// The exclusive right to write the new files of a database. The job that writes them owns it, because a cancelled job may
+/// still run when the next try begins.
+#[derive(Debug)]
+pub(crate) struct CopyReservation {
+    databases: Arc<Databases>,
+    database: DatabaseId,
+}
+
+impl Drop for CopyReservation {
+    fn drop(&mut self) {
+        self.databases.reserved.lock().remove(&self.database);
+    }
+}
+
+impl Databases {
+    /// Opens a database, and waits if it is being replaced. The state machine cannot continue without it.
+    pub(crate) async fn open_replaced(
+        self: &Arc<Self>,
+        database: DatabaseId,
+    ) -> Result<Arc<DatabaseHandle>, DatabasesError> {
+        let opened = async {
+            loop {
+                match self.open(database).await {
+                    Err(DatabasesError::Replacing { .. }) => tokio::time::sleep(CLOSE_CHECK).await,
+                    opened => return opened,
+                }
+            }
+        };
+        let opened = tokio::time::timeout(REPLACED_WAIT, opened).await;
+        opened.unwrap_or(Err(DatabasesError::Replacing { database }))
+    }
+
+    /// Reserves a database, in order to build a new copy and to [`Databases::replace`] the old one.
+    pub(crate) fn reserve(
+        self: &Arc<Self>,
+        database: DatabaseId,
+    ) -> Result<CopyReservation, DatabasesError> {
+        if !self.reserved.lock().insert(database) {
+            return Err(DatabasesError::Replacing { database });
+        }
+        let reservation = CopyReservation {
+            databases: Arc::clone(self),
+            database,
+        };
+        // This check comes second, because a removal sets its mark before it looks for reservations.
+        if self.is_gone(database) {
+            return Err(DatabasesError::Gone { database });
+        }
+        Ok(reservation)
+    }
+
+    /// Puts a new copy in place of the files of a database, if it has any, and opens it. Running reads end on the old
+    /// files first. The work continues if the caller is dropped.
+    pub(crate) async fn replace(
+        self: &Arc<Self>,
+        reservation: CopyReservation,
+        copy: Prepared,
+    ) -> Result<(), DatabasesError> {
+        let replacing = tokio::spawn(Arc::clone(self).replace_task(reservation, copy));
+        replacing.await.map_err(|_| DatabasesError::Stopped)?
+    }
+
+    async fn replace_task(
+        self: Arc<Self>,
+        reservation: CopyReservation,
+        copy: Prepared,
+    ) -> Result<(), DatabasesError> {
+        let database = reservation.database;
+        let old = {
+            let _changing = self.changing(database).lock().await;
+            if self.is_gone(database) {
+                return Err(DatabasesError::Gone { database });
+            }
+            self.replacing.write().insert(database);
+            self.slots.write().remove(&database)
+        };
+        let replaced = self.replace_closed(database, old, copy).await;
+        let _changing = self.changing(database).lock().await;
+        self.replacing.write().remove(&database);
+        if self.is_gone(database) && replaced.is_err() {
+            return Err(DatabasesError::Gone { database });
+        }
+        let (handle, is_new) = replaced?;
+        self.publish(handle)?;
+        is_new
+            .then_some(())
+            .ok_or(DatabasesError::WentOn { database })
+    }
+
+    /// Returns a handle of the copy that remains, and whether that is the new one. The caller publishes it.
+    async fn replace_closed(
+        &self,
+        database: DatabaseId,
+        old: Option<Slot>,
+        copy: Prepared,
+    ) -> Result<(Arc<DatabaseHandle>, bool), DatabasesError> {
+        let directory = self.directory(database);
+        let (handed, durable, proposed) = match old {
+            Some(Slot::Open(old)) => {
+                old.mark_replaced().await;
+                (Some(old.watch_newest()), None, old.proposed().clone())
+            }
+            Some(Slot::Asleep(old)) => (None, Some(old.durable), old.proposed),
+            None => (None, None, HighestProposed::default()),
+        };
+        let waited = READERS_WAIT;
+        if !self.are_closed(slice::from_ref(&directory), waited).await {
+            // Later commits could not be applied anywhere.
+            let error = DatabasesError::StillRead { database, waited };
+            self.context.fail(error.to_string());
+            return Err(error);
+        }
+        // Until the files closed, the state machine could pass a transaction to the old handle.
+        let newest = handed.and_then(|handed| *handed.lock()).or(durable);
+        if let Some(newest) = newest.filter(|newest| !copy.position().reached(newest)) {
+            // The new copy lacks committed transactions, so the old one stays.
+            let handle = self.open_files(database, proposed).await?;
+            self.check_reached(&handle, newest, true);
+            return Ok((handle, false));
+        }
+        let install = move || put_in_place(&directory, database, copy);
+        self.on_thread(install).await??;
+        let handle = self.open_files(database, proposed).await?;
+        Ok((handle, true))
+    }
+
+    /// Records databases that were installed from a peer, and has the catalogue read again. It says whether they were
+    /// deleted since.
+    pub(crate) fn note_installed(&self, databases: HashSet<DatabaseId>) {
+        self.put_back_installed(databases);
+        self.context.catalogue_changed.notify_one();
+    }
+
+    /// Returns the records, because the catalogue could not be read.
+    pub(crate) fn put_back_installed(&self, databases: HashSet<DatabaseId>) {
+        self.installed.lock().extend(databases);
+    }
+
+    /// Takes the records. Only a catalogue that is read afterwards may judge them.
+    pub(crate) fn take_installed(&self) -> HashSet<DatabaseId> {
+        std::mem::take(&mut *self.installed.lock())
+    }
+}
+
+/// The request table must come first.
+fn put_in_place(
+    directory: &Path,
+    database: DatabaseId,
+    copy: Prepared,
+) -> Result<(), DatabasesError> {
+    fail::fail_point!("primary::before_adopt");
+    adopt_fetched(directory).map_err(io_error("renew the table of requests in", directory))?;
+    fail::fail_point!("primary::before_install");
+    let installed = copy.install();
+    installed.map_err(|source| DatabasesError::Replace { database, source })?;
+    Ok(())
+}

@@ -1,0 +1,88 @@
+//! Why a node cannot be part of its cell.
+
+use std::path::PathBuf;
+
+use tidemark_protocol::cell::{CellRefusal, CellVoter};
+use tidemark_protocol::{Incarnation, NodeId, Region};
+
+/// Why a node cannot be part of its cell. An operator has to act on each of these.
+#[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
+#[non_exhaustive]
+pub enum MembershipError {
+    /// Two nodes are configured with different first voters.
+    #[error(
+        "the first voters are {} here and {} at voter {peer}: give every voter the same list",
+        list(ours),
+        list(theirs)
+    )]
+    Lists {
+        ours: Vec<CellVoter>,
+        theirs: Vec<CellVoter>,
+        peer: NodeId,
+    },
+    /// The cell knows this id with another data directory.
+    #[error(
+        "voter {node} of this cell had another disk (incarnation {known}, this one is {ours}): what it \
+         promised is lost; remove it and join under a new id"
+    )]
+    OtherDisk {
+        node: NodeId,
+        known: Incarnation,
+        ours: Incarnation,
+    },
+    /// The cell has begun, and this node is no member.
+    #[error(
+        "the cell at {url} goes on without node {node}: join it under a new id and on a new directory"
+    )]
+    NoMember { node: NodeId, url: String },
+    /// This node was a member and has been removed.
+    #[error(
+        "node {node} was removed from its cell. If that cell was recovered or restored, this node's directory may hold \
+         writes that the cell lacks: keep it until `tidemark recover` has checked that (docs/run/recovery.md)"
+    )]
+    Removed { node: NodeId },
+    /// The leader refuses to let this node join.
+    #[error("the cell refuses node {node}")]
+    Refused {
+        node: NodeId,
+        #[source]
+        refusal: CellRefusal,
+    },
+    /// The directory was made to join a cell, and the node was started without `join`.
+    #[error("'{}' was made to join a cell and has not yet: start it with join, or on another directory", directory.display())]
+    JoinForgotten { directory: PathBuf },
+    /// The directory was restored, and the node was started with other voters.
+    #[error(
+        "'{}' was restored: its cell begins with this node alone. Start it without other voters and without join; \
+         others join it",
+        directory.display()
+    )]
+    RestoredAmongOthers { directory: PathBuf },
+    /// The node was started in another region, where some databases of the cell must not be.
+    #[error(
+        "node {node} is on record in region {recorded} and was started in {region}, but the cell has databases of \
+         jurisdiction '{jurisdiction}', which does not include {region}: start it in {recorded} again, or replace it by a \
+         node within that jurisdiction"
+    )]
+    Moved {
+        node: NodeId,
+        recorded: Region,
+        region: Region,
+        jurisdiction: String,
+    },
+    /// This node's consensus has failed.
+    #[error("the cell cannot begin: {reason}")]
+    Consensus { reason: String },
+}
+
+fn list(voters: &[CellVoter]) -> String {
+    let voters = voters
+        .iter()
+        .map(|voter| format!("{:x}={}", voter.node.0, voter.url));
+    let text = voters.collect::<Vec<_>>().join(",");
+    if text.is_empty() {
+        "none".to_owned()
+    } else {
+        text
+    }
+}

@@ -1,0 +1,139 @@
+//! Connects a voter to `tidemark_history`: opens its archive, shows it the databases and the members, and starts its tasks.
+
+mod past_states;
+#[cfg(test)]
+mod tests;
+
+use std::sync::Arc;
+
+use async_trait::async_trait;
+use axum::Router;
+use axum::http::HeaderMap;
+use prometheus_client::registry::Registry;
+use tidemark_consensus::{LogIndex, MemberStatus};
+use tidemark_engine::Database;
+use tidemark_history::{Archive, ArchiveConfig, Databases, OpenDatabase, Peer, backup};
+use tidemark_host::{Environment, Tasks};
+use tidemark_net::PeerClient;
+use tidemark_protocol::{DatabaseId, Failure, Position};
+use tokio_util::sync::CancellationToken;
+
+use self::past_states::origin_routes;
+use crate::config::PrimaryConfig;
+use crate::error::PrimaryError;
+use crate::pipeline::DatabaseHandle;
+
+pub(crate) use self::past_states::{PastStates, present_position};
+
+/// Opens the voter's archive, unless it keeps no history. The log replays what came after `index`.
+pub(crate) async fn open_archive(
+    config: &PrimaryConfig,
+    index: Option<LogIndex>,
+    environment: &Environment,
+    registry: &mut Registry,
+) -> Result<Option<Arc<Archive>>, PrimaryError> {
+    if config.history.is_zero() {
+        return Ok(None);
+    }
+    let own = ArchiveConfig {
+        directory: config.directory.clone(),
+        folder: config.archive.clone(),
+        incarnation: config.incarnation,
+        retention: config.history,
+    };
+    let index = index.map(|index| index.0);
+    let archive = Archive::open(&own, index, environment.clone(), registry);
+    let archive = archive.map_err(PrimaryError::History)?;
+    if let Some(store) = &config.backup {
+        let admitted = backup::admit(&archive, store).await;
+        admitted
+            .map_err(PrimaryError::History)?
+            .map_err(PrimaryError::Backup)?;
+    }
+    Ok(Some(archive))
+}
+
+/// Starts the tasks that maintain the history and its backup.
+pub(crate) fn spawn_history_tasks(
+    history: &Arc<PastStates>,
+    tasks: &Tasks,
+    stop: &CancellationToken,
+) {
+    let Some(archive) = &history.archive else {
+        return;
+    };
+    let (databases, archive) = (|| Arc::clone(history), || Arc::clone(archive));
+    tasks.spawn("keep the history", archive().run(databases(), stop.clone()));
+    let voter = Arc::clone(history);
+    let backfill = archive().backfill(databases(), Box::new(move || peers(&voter)), stop.clone());
+    tasks.spawn("fetch missed history", backfill);
+    if let Some(store) = history.config.backup.clone() {
+        let test_bytes = history.config.backup_test_bytes;
+        let upload = backup::run(databases(), archive(), store, test_bytes, stop.clone());
+        tasks.spawn("copy the history", upload);
+    }
+}
+
+/// Returns the other members of the cell, or `None` while this voter is not a member.
+fn peers(history: &PastStates) -> Option<Vec<Peer>> {
+    let config = &history.config;
+    let connector = &history.databases.context.environment.connector;
+    let mut members = history.consensus.members().members;
+    members.remove(members.iter().position(|it| it.node == config.node)?);
+    let peer = |member: &MemberStatus| {
+        let url = config.via.get(&member.node).unwrap_or(&member.address);
+        let client = PeerClient::new(&config.cluster_secret, connector, 1);
+        Peer::new(member.node, member.incarnation, url, client)
+    };
+    Some(members.iter().map(peer).collect())
+}
+
+/// Returns the routes by which other members read this voter's history.
+pub(crate) fn history_routes(history: &Arc<PastStates>) -> Router {
+    let voter = Arc::clone(history);
+    let refuse = move |headers: &HeaderMap| voter.rpc.refuse(headers);
+    let routes = tidemark_history::routes(history.archive.clone(), Box::new(refuse));
+    routes.merge(origin_routes(Arc::clone(history)))
+}
+
+#[async_trait]
+impl Databases for PastStates {
+    fn has(&self, database: DatabaseId) -> bool {
+        self.databases.has(database)
+    }
+
+    fn position(&self, database: DatabaseId) -> Option<Position> {
+        self.databases.position(database)
+    }
+
+    fn positions(&self) -> Vec<(DatabaseId, Position)> {
+        let (open, asleep) = self.databases.all_and_asleep();
+        let open = open
+            .iter()
+            .filter_map(|handle| Some((handle.id(), handle.database().position()?)));
+        open.chain(asleep).collect()
+    }
+
+    async fn wake(&self, database: DatabaseId) -> Option<Arc<dyn OpenDatabase>> {
+        Some(self.databases.wake(database).await?)
+    }
+
+    async fn jurisdiction(&self, database: DatabaseId) -> Result<Option<String>, Failure> {
+        PastStates::jurisdiction(self, database).await
+    }
+}
+
+#[async_trait]
+impl OpenDatabase for DatabaseHandle {
+    fn database(&self) -> &Arc<Database> {
+        DatabaseHandle::database(self)
+    }
+
+    async fn caught_up(&self) {
+        DatabaseHandle::caught_up(self).await;
+    }
+
+    fn is_leaving(&self) -> bool {
+        DatabaseHandle::is_closing(self)
+    }
+}

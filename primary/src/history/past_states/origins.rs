@@ -1,0 +1,134 @@
+//! Asks whether the members of the cell could complete a branch: `POST /tidemark/v1/cell/origins`.
+//!
+//! The request's body is the [`Origin`] as text. A member answers 204 if its history has that state. It then keeps the
+//! state until the catalogue has had time to list the branch. The first release has no such route.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use axum::Router;
+use axum::body::to_bytes;
+use axum::extract::{Request, State};
+use axum::http::{Method, StatusCode};
+use axum::response::{IntoResponse, Response};
+use axum::routing::post;
+use futures_util::future::join_all;
+use tidemark_consensus::MemberStatus;
+use tidemark_net::PeerClient;
+use tidemark_protocol::catalogue::Origin;
+use tidemark_protocol::headers::{INCARNATION, VOTER};
+use tidemark_protocol::{Catalogue, Failure, FailureKind, NodeId};
+use tokio::time::{sleep, timeout};
+
+use super::PastStates;
+
+const ORIGINS_PATH: &str = "/tidemark/v1/cell/origins";
+/// Time for a member to answer.
+const ANSWER_WAIT: Duration = Duration::from_secs(5);
+/// How often a member checks whether its copy has reached the origin.
+const CHECK_EVERY: Duration = Duration::from_millis(2);
+/// Largest body, of the request and of the answer.
+const BODY_BYTES_MAX: usize = 4096;
+
+impl PastStates {
+    /// Makes sure that this node's history has an origin and keeps it. Returns the number of its pages.
+    pub(crate) async fn keep_origin(
+        &self,
+        catalogue: &Catalogue,
+        origin: Origin,
+    ) -> Result<u32, Failure> {
+        let Origin { database, position } = origin;
+        self.archive()?.pins.request(origin);
+        if self.databases.position(database) == Some(position) {
+            // The history lacks this state if the database had no write since history is kept.
+            self.keep_present(catalogue, database, position).await?;
+        }
+        self.page_count(catalogue, database, position).await
+    }
+
+    /// Whether all other members confirm that they keep an origin.
+    pub(crate) async fn all_keep(&self, origin: Origin) -> bool {
+        let answers = self.ask_members(origin).await;
+        answers.iter().all(|(_, keeps)| *keeps)
+    }
+
+    /// Another voter that confirms that it keeps an origin.
+    pub(crate) async fn voter_that_keeps(&self, origin: Origin) -> Option<NodeId> {
+        let mut answers = self.ask_members(origin).await.into_iter();
+        answers.find_map(|(member, keeps)| (keeps && member.voter).then_some(member.node))
+    }
+
+    /// The other members, and whether each confirms.
+    async fn ask_members(&self, origin: Origin) -> Vec<(MemberStatus, bool)> {
+        let connector = &self.databases.context.environment.connector;
+        let client = PeerClient::new(&self.config.cluster_secret, connector, 0);
+        let members = self.consensus.members().members.into_iter();
+        let others = members.filter(|member| member.node != self.config.node);
+        let answers = others.map(async |member| {
+            let kept = self.ask_to_keep(&client, &member, origin).await;
+            if let Err(reason) = &kept {
+                let node = member.node;
+                tracing::info!(%node, %origin, reason, "a member does not confirm the origin of a branch");
+            }
+            (member, kept.is_ok())
+        });
+        join_all(answers).await
+    }
+
+    async fn ask_to_keep(
+        &self,
+        client: &PeerClient,
+        member: &MemberStatus,
+        origin: Origin,
+    ) -> Result<(), String> {
+        let way = self.config.via.get(&member.node).unwrap_or(&member.address);
+        let url = format!("{}{ORIGINS_PATH}", way.trim_end_matches('/'));
+        let request = client
+            .request(Method::POST, &url)
+            .header(VOTER, member.node.to_string())
+            .header(INCARNATION, member.incarnation.to_string());
+        let body = origin.to_string().into();
+        let answer = client.exchange(request, body, ANSWER_WAIT, BODY_BYTES_MAX);
+        let answer = answer.await.map_err(|error| error.to_string())?;
+        match answer.status() {
+            StatusCode::NO_CONTENT => Ok(()),
+            status => Err(format!(
+                "{status}: {}",
+                String::from_utf8_lossy(answer.body())
+            )),
+        }
+    }
+
+    /// As [`PastStates::keep_origin`], once this node has applied as much as the leader. The caller bounds the time.
+    async fn keep_for_leader(&self, origin: Origin) -> Result<(), Failure> {
+        let position = || self.databases.position(origin.database);
+        while position().is_some_and(|at| !at.reached(&origin.position)) {
+            sleep(CHECK_EVERY).await;
+        }
+        let catalogue = self.catalogue.require()?;
+        self.keep_origin(&catalogue, origin).await.map(drop)
+    }
+}
+
+pub(crate) fn origin_routes(history: Arc<PastStates>) -> Router {
+    let routes = Router::new().route(ORIGINS_PATH, post(keep));
+    routes.with_state(history)
+}
+
+async fn keep(State(history): State<Arc<PastStates>>, request: Request) -> Response {
+    let (head, body) = request.into_parts();
+    if let Some(refusal) = history.rpc.refuse(&head.headers) {
+        return refusal;
+    }
+    let kept = timeout(ANSWER_WAIT, async {
+        let body = to_bytes(body, BODY_BYTES_MAX).await.ok();
+        let origin = body.and_then(|body| Origin::parse(std::str::from_utf8(&body).ok()?));
+        let malformed = || Failure::new(FailureKind::BadRequest, "the body names no state");
+        history.keep_for_leader(origin.ok_or_else(malformed)?).await
+    });
+    match kept.await {
+        Ok(Ok(())) => StatusCode::NO_CONTENT.into_response(),
+        Ok(Err(failure)) => (StatusCode::CONFLICT, failure.message).into_response(),
+        Err(_elapsed) => StatusCode::REQUEST_TIMEOUT.into_response(),
+    }
+}

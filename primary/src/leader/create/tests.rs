@@ -1,0 +1,118 @@
+//! A database that never got its name leaves nothing behind.
+
+#![allow(clippy::unwrap_used)]
+
+use std::future::poll_fn;
+use std::pin::pin;
+use std::task::Poll;
+use std::time::Duration;
+
+use tidemark_protocol::node::{Branch, Node};
+use tidemark_protocol::{Leader as _, Term};
+
+use super::*;
+use crate::testing::{TABLE, database, serving_after, start, start_with_database, write};
+use crate::voter::Primary;
+
+const LIMIT: Duration = Duration::from_secs(20);
+
+fn unfinished(primary: &Primary) -> Vec<DatabaseId> {
+    let catalogue = primary.catalogue.get().unwrap();
+    catalogue.unfinished().map(|entry| entry.uuid).collect()
+}
+
+/// Waits until only `known` is there, in the catalogue and on disk.
+async fn nothing_is_left_but(primary: &Primary, known: DatabaseId) {
+    let left = async {
+        loop {
+            let mut there = primary.databases.on_disk().unwrap();
+            there.retain(|database| *database != DatabaseId::CATALOGUE);
+            if unfinished(primary).is_empty() && there == [known] {
+                return;
+            }
+            tokio::time::sleep(Duration::from_millis(1)).await;
+        }
+    };
+    tokio::time::timeout(LIMIT, left).await.unwrap();
+}
+
+fn branch(source: DatabaseId, name: &str) -> Branch {
+    Branch {
+        source,
+        at: None,
+        name: name.to_owned(),
+        request: None,
+        deadline: LIMIT,
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn client_that_goes_away_and_a_name_that_is_taken_meanwhile_leave_nothing() {
+    let (_home, primary, handle, term) = start_with_database().await;
+    write(&handle, TABLE, term).await.unwrap();
+    {
+        let mut branching = pin!(primary.branch(branch(handle.id(), "copy")));
+        // Up to where it is listed and its content is on its way.
+        poll_fn(|context| {
+            assert!(
+                branching.as_mut().poll(context).is_pending(),
+                "it waits for its content"
+            );
+            match unfinished(&primary).is_empty() {
+                true => Poll::Pending,
+                false => Poll::Ready(()),
+            }
+        })
+        .await;
+        assert_eq!(primary.resolve("copy"), None);
+    }
+    nothing_is_left_but(&primary, handle.id()).await;
+
+    let (leader, deadline) = (primary.resources.leader().unwrap(), Deadline::after(LIMIT));
+    let plan = leader
+        .plan_branch(branch(handle.id(), "copy"), deadline)
+        .await
+        .unwrap();
+    let Plan::Create(mut new) = plan else {
+        panic!("nobody has made it");
+    };
+    new.create.name = "orders".to_owned();
+
+    let refused = leader.create_with_content(new, deadline).await.unwrap_err();
+    assert_eq!(refused.kind, FailureKind::DatabaseExists);
+    nothing_is_left_but(&primary, handle.id()).await;
+    drop(handle);
+    primary.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn next_leader_removes_what_the_last_one_left_unfinished() {
+    let home = tempfile::tempdir().unwrap();
+    let source = {
+        let primary = start(home.path()).await;
+        let handle = database(&primary).await;
+        let term = serving_after(&primary, Term(0)).await;
+        write(&handle, TABLE, term).await.unwrap();
+        let (leader, deadline) = (primary.resources.leader().unwrap(), Deadline::after(LIMIT));
+        let plan = leader
+            .plan_branch(branch(handle.id(), "copy"), deadline)
+            .await
+            .unwrap();
+        let Plan::Create(new) = plan else {
+            panic!("nobody has made it");
+        };
+        let database = new.database;
+        let _creation = Creation::begin(&primary.resources, database);
+
+        let filled = leader.fill(database, new.create, new.content, deadline);
+        filled.await.unwrap();
+        let source = handle.id();
+        drop(handle);
+        primary.stop().await;
+        assert_eq!(unfinished(&primary), [database]);
+        source
+    };
+    let primary = start(home.path()).await;
+    nothing_is_left_but(&primary, source).await;
+    primary.stop().await;
+}

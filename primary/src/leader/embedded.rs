@@ -1,0 +1,322 @@
+//! Sends the embedded replicas of a database the pages that they lack.
+//!
+//! 1. The leader confirms its lease, and waits until all commits are applied. So a client that has just written finds its
+//!    write in the answer.
+//! 2. One request per database at a time brings the [`PageLog`] to the newest state. The feed or the history says which
+//!    pages were written since. If neither knows, two new generations begin.
+//! 3. The catalogue records generations before a client hears of them.
+//! 4. The pages are read from a snapshot of that state, while other requests continue.
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+use std::time::Duration;
+
+use bytes::Bytes;
+use tidemark_archive::History;
+use tidemark_engine::{EngineError, Snapshot};
+use tidemark_host::Deadline;
+use tidemark_protocol::catalogue::EMBEDDED;
+use tidemark_protocol::dump::DumpOutput;
+use tidemark_protocol::embedded::{Generations, Pull, Pulled, Wanted};
+use tidemark_protocol::{
+    Catalogue, DatabaseId, Epoch, Failure, FailureKind, PAGE_SIZE, PageNo, Position, Term,
+    Transaction,
+};
+use tidemark_replication::After;
+use tidemark_replication::embedded::{PageLog, Reply, first_generation};
+
+use super::Leader;
+use crate::catalogue::set_setting;
+use crate::failures::not_leading;
+use crate::pipeline::DatabaseHandle;
+
+/// The size of a frame's header: the page number, the database's page count if the frame ends a transaction, and sixteen
+/// unused bytes.
+const FRAME_HEADER_BYTES: usize = 24;
+/// Pages are handed over in pieces of about this.
+const PIECE_BYTES: usize = 256 << 10;
+/// Bytes of history that are read at most to find out what was written. A database of that size is sent as fast.
+const HISTORY_BYTES_MAX: u64 = 64 << 20;
+/// The suffix of the setting that says where a database's range of generations begins. The value has the form of
+/// [`Generations`], with the first number twice and the catalogue's position. Its epoch shows whether the cell was
+/// restored since.
+const BEGINNING: &str = "/first";
+
+/// A database under the name by which clients know it.
+struct NamedDatabase {
+    name: String,
+    handle: Arc<DatabaseHandle>,
+    term: Term,
+}
+
+impl NamedDatabase {
+    /// Returns the newest generation if the client needs no pages.
+    fn nothing_new(&self, log: Option<&PageLog>, wanted: Wanted) -> Option<u32> {
+        let log = log.filter(|log| log.term == self.term)?;
+        if wanted != Wanted::Generation && Some(log.at) != self.handle.database().position() {
+            return None;
+        }
+        match log.reply(wanted, 1) {
+            Ok(Reply::Newest(newest)) => Some(newest),
+            Ok(Reply::File | Reply::Frames { .. }) | Err(_) => None,
+        }
+    }
+}
+
+impl Leader<'_> {
+    pub(crate) async fn pull(
+        &self,
+        pull: Pull,
+        output: DumpOutput,
+        deadline: Deadline,
+    ) -> Result<Pulled, Failure> {
+        let (database, wanted, term) = (pull.database, pull.wanted, self.term);
+        let (catalogue, handle) = self.open(database, deadline).await?;
+        let name = catalogue.get(database).map(|entry| entry.name.clone());
+        let name = name.unwrap_or_default();
+        let listed = |database| catalogue.get(database).is_some();
+        let log = self.embedded.page_log(database, listed);
+        // While it is held, each change copies the whole catalogue.
+        drop(catalogue);
+        if self.consensus.has_other_voters() && !self.confirm_by_lease(deadline).await {
+            return Err(not_leading());
+        }
+        handle.caught_up().await;
+        let named = NamedDatabase { name, handle, term };
+        if let Some(newest) = named.nothing_new(log.lock().await.as_ref(), wanted) {
+            return Ok(Pulled::Newest(newest));
+        }
+        let may_be_large = matches!(wanted, Wanted::File { .. } | Wanted::Frames { from: 1, .. });
+        let _permit = if may_be_large {
+            // The semaphore is never closed.
+            self.embedded.copies.acquire().await.ok()
+        } else {
+            None
+        };
+        let mut log = log.lock().await;
+        let source = Arc::clone(named.handle.database());
+        let snapshot = self
+            .context
+            .on_sql_thread(move || source.snapshot())
+            .await?;
+        let snapshot = snapshot.map_err(|error| unreadable(&error))?;
+        let state = (snapshot.position(), snapshot.page_count());
+        self.advance_log(&named, &mut log, state).await?;
+        let reply = log.as_ref().ok_or_else(not_leading)?.reply(wanted, state.1);
+        drop(log);
+        let reply = reply.map_err(|error| {
+            let text = format!("database {database}: {error}");
+            Failure::new(FailureKind::BadRequest, text)
+        })?;
+        if let Reply::Newest(newest) = reply {
+            return Ok(Pulled::Newest(newest));
+        }
+        let handle = named.handle;
+        let write = move || {
+            // This keeps the files open.
+            let _source = Arc::clone(handle.database());
+            write(snapshot, &reply, Arc::clone(&handle).while_open(output))
+        };
+        let written = self.context.on_sql_thread(write).await?;
+        if written.map_err(|error| unreadable(&error))? {
+            Ok(Pulled::Written)
+        } else {
+            let text = "the copy was broken off; begin again";
+            Err(Failure::new(FailureKind::Unavailable, text).retry_after(Duration::from_secs(1)))
+        }
+    }
+
+    /// Brings a page log to a state with this position and page count. After a failure, the log is still valid.
+    async fn advance_log(
+        &self,
+        named: &NamedDatabase,
+        held: &mut Option<PageLog>,
+        (at, pages): (Position, u32),
+    ) -> Result<(), Failure> {
+        let database = named.handle.id();
+        let mut beginning = None;
+        let (range, since) = match held.as_mut().filter(|log| log.term == named.term) {
+            Some(log) => {
+                let written = self.written(database, log.at, at).await;
+                if let Some(written) = &written {
+                    log.advance(written, at);
+                    if !log.is_long(pages) {
+                        return Ok(());
+                    }
+                }
+                let since = written.is_some().then(|| log.since.clone());
+                ((log.first, Some(log.generations)), since)
+            }
+            None => {
+                let now = self.databases.position(DatabaseId::CATALOGUE);
+                let now = now.ok_or_else(not_leading)?;
+                let catalogue = self.catalogue.require()?;
+                let known = catalogue.generations(&named.name);
+                let first = first_of(&catalogue, &named.name, now.epoch);
+                drop(catalogue);
+                let (first, known) = match first {
+                    Some(first) => (first, known),
+                    None => {
+                        let random = self.context.environment.random.bytes16();
+                        let newest = known.map(|known| known.newest);
+                        (first_generation(newest, random), None)
+                    }
+                };
+                beginning = Some(Generations {
+                    database,
+                    full: first,
+                    newest: first,
+                    since: now,
+                });
+                let since = match known {
+                    Some(known) if known.database == database => {
+                        self.written(database, known.since, at).await
+                    }
+                    Some(_) | None => None,
+                };
+                ((first, known), since)
+            }
+        };
+        let begun = PageLog::begin(range, database, named.term, (at, pages), since);
+        let begun = begun.ok_or_else(|| {
+            let text = format!("no generation is left for the replicas of database {database}");
+            Failure::new(FailureKind::Internal, text)
+        })?;
+        self.record_generations(named, begun.generations, beginning)
+            .await?;
+        *held = Some(begun);
+        Ok(())
+    }
+
+    /// The pages that were written between two states. `None`: that is not known any more.
+    async fn written(
+        &self,
+        database: DatabaseId,
+        from: Position,
+        to: Position,
+    ) -> Option<BTreeSet<PageNo>> {
+        if from == to {
+            return Some(BTreeSet::new());
+        }
+        let recent = self.context.feed.after(database, from, usize::MAX);
+        if let After::Transactions(chain) = recent
+            && let Some(last) = chain.iter().position(|one| one.header().next == to)
+        {
+            let pages = chain[..=last].iter().flat_map(Transaction::pages);
+            return Some(pages.map(|(page, _)| page).collect());
+        }
+        let read = move |history: &History| history.written(from, to, HISTORY_BYTES_MAX);
+        let written = self.history.archive.as_ref()?.read(database, read).await;
+        written.unwrap_or_else(|error| {
+            tracing::warn!(%database, %error, "embedded replicas are sent all pages");
+            None
+        })
+    }
+
+    /// Puts generations on record, before any client hears of them.
+    async fn record_generations(
+        &self,
+        named: &NamedDatabase,
+        generations: Generations,
+        beginning: Option<Generations>,
+    ) -> Result<(), Failure> {
+        let setting =
+            |suffix, value| set_setting(EMBEDDED, format!("{}{suffix}", named.name), value);
+        let mut settings = vec![setting("", generations)];
+        settings.extend(beginning.map(|beginning| setting(BEGINNING, beginning)));
+        self.write_catalogue(settings, None).await?;
+        let refreshed = self.catalogue.refresh().await;
+        refreshed.map_err(|error| Failure::new(FailureKind::Unavailable, error.to_string()))?;
+        tracing::info!(name = named.name, %generations, "new generations for embedded replicas");
+        Ok(())
+    }
+}
+
+/// The first generation of a name in the cell of this `epoch`, or `None` if the cell has issued none.
+fn first_of(catalogue: &Catalogue, name: &str, epoch: Epoch) -> Option<u32> {
+    let known = catalogue.generations(name)?;
+    if let Some(beginning) = catalogue.generations(&format!("{name}{BEGINNING}")) {
+        return (beginning.since.epoch == epoch).then_some(beginning.full);
+    }
+    // An earlier version wrote the record, and counted from 1. A database that is younger than the restore is in the first epoch;
+    // the epoch of the cell is the time of that restore.
+    let created = catalogue.get(known.database);
+    let created = created.and_then(|entry| entry.created_at.parse::<jiff::Timestamp>().ok());
+    let is_younger = created.is_some_and(|created| created.as_second() >= i64::from(epoch.0));
+    (known.since.epoch == epoch || is_younger).then_some(1)
+}
+
+/// Writes a reply from a snapshot. Returns false if the client is gone.
+fn write(mut from: Snapshot, reply: &Reply, output: DumpOutput) -> Result<bool, EngineError> {
+    let pages = from.page_count();
+    let mut pieces = Output {
+        output,
+        piece: Vec::new(),
+    };
+    let mut image = [0; PAGE_SIZE];
+    match reply {
+        Reply::Newest(_) => {}
+        Reply::File => {
+            for page in (1..=pages).map(PageNo) {
+                from.page(page, &mut image)?;
+                if !pieces.put(&[&image]) {
+                    return Ok(false);
+                }
+            }
+        }
+        Reply::Frames {
+            pages: reply,
+            count,
+        } => {
+            let surplus = reply.iter().take(1).cycle().take(count - reply.len());
+            for (before, page) in surplus.chain(reply).enumerate() {
+                from.page(*page, &mut image)?;
+                let mut header = [0; FRAME_HEADER_BYTES];
+                header[..4].copy_from_slice(&page.0.to_be_bytes());
+                if before + 1 == *count {
+                    header[4..8].copy_from_slice(&pages.to_be_bytes());
+                }
+                if !pieces.put(&[&header, &image]) {
+                    return Ok(false);
+                }
+            }
+        }
+    }
+    Ok(pieces.end())
+}
+
+/// Collects output into pieces.
+struct Output {
+    output: DumpOutput,
+    piece: Vec<u8>,
+}
+
+impl Output {
+    /// Returns false if the client is gone.
+    fn put(&mut self, parts: &[&[u8]]) -> bool {
+        parts
+            .iter()
+            .for_each(|part| self.piece.extend_from_slice(part));
+        self.piece.len() < PIECE_BYTES || self.end()
+    }
+
+    fn end(&mut self) -> bool {
+        let piece = std::mem::take(&mut self.piece);
+        piece.is_empty() || (self.output)(Bytes::from(piece))
+    }
+}
+
+fn unreadable(error: &EngineError) -> Failure {
+    let is_damage = matches!(error, EngineError::Damaged { .. });
+    let kind = if is_damage {
+        FailureKind::Damaged
+    } else {
+        FailureKind::Internal
+    };
+    Failure::new(kind, error.to_string())
+}
+
+pub(crate) fn pull_timed_out(limit: Duration) -> Failure {
+    let text = format!("the pages were not read within the deadline of {limit:?}");
+    Failure::new(FailureKind::Deadline, text)
+}

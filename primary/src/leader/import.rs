@@ -1,0 +1,45 @@
+//! Imports a file of SQL as one transaction, without loading it into memory.
+
+use std::fs::File;
+
+use tidemark_engine::{SqlFile, SqlFileError};
+use tidemark_host::{Deadline, on_thread};
+use tidemark_protocol::node::{Answer, Import};
+use tidemark_protocol::{Failure, FailureKind};
+
+use super::Leader;
+use crate::failures::{not_leading, within};
+
+impl Leader<'_> {
+    pub(crate) async fn import(
+        &self,
+        import: Import,
+        deadline: Deadline,
+    ) -> Result<Answer, Failure> {
+        let (catalogue, handle) = within(deadline, self.open(import.database, deadline)).await??;
+        let file = within(deadline, self.open_sql(import.file)).await??;
+        let written = handle.import(file, import.rights, import.request, self.term, deadline);
+        let written = written.await?;
+        // Without a commit, nothing proves yet that this node still leads.
+        if !written.wrote && !self.confirm(deadline).await? {
+            return Err(not_leading());
+        }
+        Ok(written.into_answer(catalogue.bookmark_key(), import.database))
+    }
+
+    /// Reads the whole file once, to check its encoding.
+    async fn open_sql(&self, file: File) -> Result<SqlFile, Failure> {
+        let opened = on_thread(&*self.context.environment.threads, || SqlFile::open(file)).await;
+        let opened = opened.unwrap_or_else(|| {
+            let panicked = std::io::Error::other("the thread that read it panicked");
+            Err(panicked.into())
+        });
+        opened.map_err(|error| {
+            let kind = match &error {
+                SqlFileError::Encoding { .. } => FailureKind::BadRequest,
+                SqlFileError::Io(_) => FailureKind::Internal,
+            };
+            Failure::new(kind, error.to_string())
+        })
+    }
+}

@@ -1,0 +1,45 @@
+//! Passes a step of an interactive transaction to the pipeline, whose module `interactive` describes them.
+
+use tidemark_host::Deadline;
+use tidemark_protocol::Failure;
+use tidemark_protocol::interactive::{Action, Step, StepResult};
+
+use super::Leader;
+use crate::pipeline::{StepOutcome, StepRunner, WriteResult};
+
+impl Leader<'_> {
+    pub(crate) async fn step(&self, step: Step, deadline: Deadline) -> Result<StepResult, Failure> {
+        // This waits for a pending branch. A reader may stay for minutes, and would block the checkpoints of the origin.
+        let (catalogue, handle) = self.open(step.database, deadline).await?;
+        let runner = StepRunner {
+            handle: &handle,
+            name: step.transaction,
+            number: step.number,
+            term: self.term,
+            deadline,
+            confirm: || self.confirm(deadline),
+        };
+        let outcome = match step.action {
+            Action::Begin { mode } => {
+                let after = self.check_bookmark(&catalogue, &handle, step.read, deadline);
+                match after.await? {
+                    Some(after) => runner.begin(mode, after).await?,
+                    None => StepOutcome::NotLeading,
+                }
+            }
+            Action::Run(run) => runner.run(step.rights, run).await?,
+            Action::Commit => runner.commit().await?,
+            Action::RollBack => runner.roll_back().await?,
+        };
+        Ok(match outcome {
+            StepOutcome::Done(rendered, position) => {
+                let result = WriteResult::of_read(rendered, position);
+                StepResult::Answer(result.into_answer(catalogue.bookmark_key(), step.database))
+            }
+            StepOutcome::Refused { failure, is_open } => StepResult::Refused { failure, is_open },
+            StepOutcome::Ended(reason) => StepResult::Ended(reason),
+            StepOutcome::OutOfOrder => StepResult::OutOfOrder,
+            StepOutcome::NotLeading => StepResult::Forward(self.tracker.forward()?),
+        })
+    }
+}

@@ -1,0 +1,180 @@
+//! What only the leader does.
+//!
+//! A [`Leader`] can be obtained only while this node serves, and stands for that one term. So its methods neither take a
+//! term nor check the role when they begin. The term can still end during a request:
+//!
+//! - A write carries the term, and the writer and the log refuse it in any other.
+//! - An answer that no commit vouches for is confirmed first, by the lease or by a majority.
+//!
+//! [`start`] prepares a term, and [`query`] is the path of most requests.
+
+mod admin;
+mod branch;
+mod create;
+mod embedded;
+mod import;
+mod interactive;
+mod query;
+mod restore;
+mod start;
+mod undelete;
+
+use std::collections::HashSet;
+use std::ops::Deref;
+use std::sync::Arc;
+
+use parking_lot::Mutex;
+use tidemark_consensus::{ConfirmError, Consensus};
+use tidemark_host::Deadline;
+use tidemark_protocol::{Catalogue, DatabaseId, Failure, RequestId, Statement, Term};
+use tidemark_replication::Shipper;
+use tidemark_replication::embedded::EmbeddedReplicas;
+
+use self::branch::Branches;
+use crate::catalogue::CatalogueView;
+use crate::config::PrimaryConfig;
+use crate::databases::Databases;
+use crate::failures::timed_out;
+use crate::history::PastStates;
+use crate::leader_tracker::LeaderTracker;
+use crate::membership::Membership;
+use crate::pipeline::{DatabaseHandle, PipelineContext, WriteResult};
+
+pub(crate) use self::embedded::pull_timed_out;
+
+/// The parts of a voter that its leaders use, and the state that outlasts a term.
+#[derive(Debug)]
+pub(crate) struct LeaderResources {
+    config: Arc<PrimaryConfig>,
+    consensus: Consensus,
+    context: Arc<PipelineContext>,
+    databases: Arc<Databases>,
+    tracker: Arc<LeaderTracker>,
+    catalogue: Arc<CatalogueView>,
+    membership: Arc<Membership>,
+    history: Arc<PastStates>,
+    shipper: Arc<Shipper>,
+    /// The databases that requests are creating now.
+    creating: Mutex<HashSet<DatabaseId>>,
+    branches: Branches,
+    embedded: EmbeddedReplicas,
+}
+
+impl LeaderResources {
+    pub(crate) fn new(
+        history: Arc<PastStates>,
+        membership: Arc<Membership>,
+        shipper: Arc<Shipper>,
+    ) -> Self {
+        Self {
+            config: Arc::clone(&history.config),
+            consensus: history.consensus.clone(),
+            context: Arc::clone(&history.databases.context),
+            databases: Arc::clone(&history.databases),
+            tracker: Arc::clone(&history.catalogue.tracker),
+            catalogue: Arc::clone(&history.catalogue),
+            membership,
+            history,
+            shipper,
+            creating: Mutex::default(),
+            branches: Branches::default(),
+            embedded: EmbeddedReplicas::default(),
+        }
+    }
+
+    /// Returns the leader if this node serves now.
+    pub(crate) fn leader(&self) -> Option<Leader<'_>> {
+        let (resources, term) = (self, self.tracker.term()?);
+        Some(Leader { resources, term })
+    }
+
+    /// Reads the catalogue after each change. A leader then finishes or removes incomplete databases. Never returns.
+    pub(crate) async fn follow_catalogue(&self) {
+        loop {
+            if let Err(error) = self.catalogue.refresh().await {
+                tracing::error!(%error, "cannot read the catalogue");
+            }
+            self.branches.changed.notify_one();
+            if let Some(leader) = self.leader() {
+                leader.remove_unfinished().await;
+            }
+            self.context.catalogue_changed.notified().await;
+        }
+    }
+}
+
+/// This node as the leader of one term.
+#[derive(Clone, Copy)]
+pub(crate) struct Leader<'a> {
+    resources: &'a LeaderResources,
+    term: Term,
+}
+
+impl Deref for Leader<'_> {
+    type Target = LeaderResources;
+
+    fn deref(&self) -> &LeaderResources {
+        self.resources
+    }
+}
+
+impl Leader<'_> {
+    /// Asks a majority whether this term still lasts. If it does, no other node has committed anything newer.
+    async fn confirm_by_quorum(&self, deadline: Deadline) -> bool {
+        let confirmed = self.consensus.confirm(deadline.remaining());
+        self.is_confirmed(Box::pin(confirmed).await)
+    }
+
+    /// Like [`Self::confirm_by_quorum`], but relies on the lease while that is valid.
+    async fn confirm_by_lease(&self, deadline: Deadline) -> bool {
+        let confirmed = self.consensus.confirm_by_lease(deadline.remaining());
+        self.is_confirmed(Box::pin(confirmed).await)
+    }
+
+    /// Like [`Self::confirm_by_quorum`], but a lone voter does not ask, and a passed deadline is a failure.
+    async fn confirm(&self, deadline: Deadline) -> Result<bool, Failure> {
+        let leads = !self.consensus.has_other_voters() || self.confirm_by_quorum(deadline).await;
+        unless_late(leads, deadline)
+    }
+
+    fn is_confirmed(&self, confirmed: Result<(), ConfirmError>) -> bool {
+        if let Err(error) = confirmed {
+            tracing::debug!(%error, "leadership is not confirmed");
+            return false;
+        }
+        // This node may have lost this term and won a later one, in which it does not serve yet.
+        self.consensus.fence().holds(self.term)
+    }
+
+    /// Returns the catalogue and a database that it lists. Waits for the content of a pending branch.
+    async fn open(
+        &self,
+        database: DatabaseId,
+        deadline: Deadline,
+    ) -> Result<(Arc<Catalogue>, Arc<DatabaseHandle>), Failure> {
+        let catalogue = self.catalogue.require()?;
+        let handle = self.catalogue.open_listed(&catalogue, database, deadline);
+        let handle = handle.await?;
+        Ok((catalogue, handle))
+    }
+
+    async fn write_catalogue(
+        &self,
+        statements: Vec<Statement>,
+        request: Option<RequestId>,
+    ) -> Result<WriteResult, Failure> {
+        self.catalogue.write(statements, request, self.term).await
+    }
+
+    fn now_ms(&self) -> u64 {
+        self.context.environment.clock.unix_ms()
+    }
+}
+
+/// A confirmation that ran out of time is no sign that another node leads.
+fn unless_late(leads: bool, deadline: Deadline) -> Result<bool, Failure> {
+    if !leads && deadline.has_passed() {
+        return Err(timed_out(deadline.limit));
+    }
+    Ok(leads)
+}

@@ -1,0 +1,215 @@
+//! The path of a query on the leader.
+//!
+//! 1. The leader opens the database.
+//! 2. It checks the request's bookmark. It has every committed state, so it only checks that the bookmark is of this
+//!    history.
+//! 3. Unless the statements are known to write, it confirms that it still leads, as strictly as the request asks for.
+//! 4. It runs the statements on a reader. If SQLite reports that they only read, the request is done.
+//! 5. Otherwise the writer runs them ([`crate::pipeline`]). Their commit proves that this node leads. If they wrote
+//!    nothing, a majority confirms it.
+
+use std::time::Duration;
+
+use tidemark_engine::ReadError;
+use tidemark_host::Deadline;
+use tidemark_protocol::catalogue::lost_bookmark;
+use tidemark_protocol::node::Answer;
+use tidemark_protocol::{
+    Catalogue, Delivered, Execute, Failure, FailureKind, Freshness, Position, ReadContract, Right,
+    Rules, Seq,
+};
+use tidemark_replication::read::{Comparison, compare};
+use tidemark_replication::stream::Lineage;
+use tokio::time::Instant;
+
+use super::{Leader, unless_late};
+use crate::catalogue::is_pending;
+use crate::failures::{no_database, read_failure, shut_down, within};
+use crate::pipeline::{DatabaseHandle, WriteResult};
+
+impl Leader<'_> {
+    /// Returns `None` if this node may no longer lead. The request has then had no effect.
+    pub(crate) async fn execute(
+        &self,
+        mut request: Execute,
+        deadline: Deadline,
+    ) -> Result<Option<Answer>, Failure> {
+        let (catalogue, database) = (self.catalogue.require()?, request.database);
+        if catalogue.get(database).is_none() {
+            return Err(no_database(database));
+        }
+        let handle = self.databases.handle(database).await?;
+        let pending = is_pending(&catalogue, &handle);
+        if pending {
+            match Box::pin(self.catalogue.wait_readable(&handle, deadline)).await {
+                Err(_) if !self.tracker.serves() => return Ok(None),
+                readable => readable?,
+            }
+        }
+        let after = self.check_bookmark(&catalogue, &handle, request.read, deadline);
+        let Some(after) = after.await? else {
+            return Ok(None);
+        };
+        let answer = |written: WriteResult, delivered| Answer {
+            delivered,
+            ..written.into_answer(catalogue.bookmark_key(), database)
+        };
+        let mut delivered = Delivered::default();
+        // Readers do not take scripts.
+        if request.rules != Rules::Script && !handle.known_to_write(&request.statements) {
+            let Some(met) = self.confirm_read(&handle, &request, deadline).await else {
+                return Ok(None);
+            };
+            delivered = met;
+            if let Some(read) = self.read(&handle, &mut request, pending, deadline).await? {
+                return Ok(Some(answer(read, delivered)));
+            }
+        }
+        if pending {
+            match Box::pin(self.catalogue.wait_filled(&handle, deadline)).await {
+                Err(_) if !self.tracker.serves() => return Ok(None),
+                filled => filled?,
+            }
+        }
+        let written = Box::pin(handle.write(request, after, self.term, deadline)).await?;
+        if !written.wrote && !self.confirm(deadline).await? {
+            return Ok(None);
+        }
+        if written.wrote || written.repeated {
+            delivered.staleness = None;
+        }
+        Ok(Some(answer(written, delivered)))
+    }
+
+    /// Step 2. Returns the bookmark's sequence number, which the next write must exceed (Lamport's rule). Returns `None` if
+    /// this node may no longer lead.
+    pub(super) async fn check_bookmark(
+        &self,
+        catalogue: &Catalogue,
+        handle: &DatabaseHandle,
+        read: ReadContract,
+        deadline: Deadline,
+    ) -> Result<Option<Seq>, Failure> {
+        let ReadContract::Bookmark(bookmark) = read else {
+            return Ok(Some(Seq::ZERO));
+        };
+        let wanted = bookmark
+            .verify(catalogue.bookmark_key(), handle.id())
+            .map_err(|error| Failure::new(FailureKind::BadBookmark, error.to_string()))?;
+        let check = || self.check_reached(catalogue, handle, wanted, deadline);
+        match check().await {
+            // It may come from a follower that applied the log sooner, or from a new leader that this node has not heard of.
+            Err(failure) if failure.kind == FailureKind::LostBookmark => {
+                if !unless_late(self.confirm_by_quorum(deadline).await, deadline)? {
+                    return Ok(None);
+                }
+                Box::pin(check()).await?;
+            }
+            checked => checked?,
+        }
+        Ok(Some(wanted.seq))
+    }
+
+    /// Fails unless the history of the database contains `wanted`.
+    async fn check_reached(
+        &self,
+        catalogue: &Catalogue,
+        handle: &DatabaseHandle,
+        wanted: Position,
+        deadline: Deadline,
+    ) -> Result<(), Failure> {
+        if let Some(query) = catalogue.check_kept(handle.id(), wanted)? {
+            // A bookmark in a gap of the history passes, because most such bookmarks are sound.
+            let found = Box::pin(within(deadline, self.shipper.ancestry(query))).await?;
+            if found == Lineage::Lacks {
+                return Err(lost_bookmark(wanted, query.end));
+            }
+        }
+        let position = || handle.database().read_position();
+        if position().is_some_and(|at| !at.reached(&wanted)) {
+            // A replica may have shown a transaction that the writer here has received but not applied.
+            within(deadline, handle.drained()).await?;
+        }
+        let Some(current) = position() else {
+            return Ok(());
+        };
+        if compare(current, wanted) != Comparison::Reached {
+            let text = format!(
+                "bookmark names position {wanted}, which the history of this database does not \
+                 contain: it is at {current}; begin a new session"
+            );
+            return Err(Failure::new(FailureKind::LostBookmark, text));
+        }
+        Ok(())
+    }
+
+    /// Step 3. Returns the freshness that the read gets, or `None` if this node may not answer it as the leader.
+    async fn confirm_read(
+        &self,
+        handle: &DatabaseHandle,
+        request: &Execute,
+        deadline: Deadline,
+    ) -> Option<Delivered> {
+        let first_primary = request.read == ReadContract::FirstPrimary;
+        let bounded = request.freshness != Freshness::Any;
+        let plain = request.read == ReadContract::Primary;
+        let (leads, proved) = if first_primary || request.freshness == Freshness::Linearizable {
+            (self.confirm_by_quorum(deadline).await, true)
+        } else if !self.consensus.has_other_voters() {
+            (true, true)
+        } else if plain || bounded {
+            (self.confirm_by_lease(deadline).await, true)
+        } else {
+            (true, false)
+        };
+        if !leads {
+            return None;
+        }
+        // A replica may have shown a state that is not applied here yet.
+        let (sees_all, waited) = if first_primary || bounded {
+            let begun = Instant::now();
+            deadline.timeout(handle.caught_up()).await.ok()?;
+            (true, begun.elapsed())
+        } else {
+            (handle.is_caught_up(), Duration::ZERO)
+        };
+        Some(Delivered {
+            waited,
+            staleness: (proved && sees_all).then_some(Duration::ZERO),
+            forwarded: None,
+        })
+    }
+
+    /// Step 4. Returns `None` if the writer has to run the request.
+    async fn read(
+        &self,
+        handle: &DatabaseHandle,
+        request: &mut Execute,
+        pending: bool,
+        deadline: Deadline,
+    ) -> Result<Option<WriteResult>, Failure> {
+        let readers = self.context.readers(&self.context.served_by);
+        let read = readers.run(handle.database(), request, deadline.expires.into_std());
+        let failure = match read.await.ok_or_else(shut_down)? {
+            Ok((rendered, position)) => return Ok(Some(WriteResult::of_read(rendered, position))),
+            Err(ReadError::NotReadOnly { .. }) => {
+                handle.note_write(&request.statements);
+                return Ok(None);
+            }
+            Err(error) => read_failure(error, request.time_max()),
+        };
+        // A pending branch has no commit, so this is no retry. Its pages may have been withdrawn during the read.
+        if pending && handle.is_empty() {
+            return Err(match handle.database().shown() {
+                Some(_) => failure,
+                None => Failure::unfilled(handle.id()),
+            });
+        }
+        // This may be the retry of a committed write, such as `CREATE TABLE`. The writer knows.
+        let may_be_a_retry = request.request.is_some() && request.rights.has(Right::Write);
+        match failure.kind == FailureKind::Sql && may_be_a_retry {
+            true => Ok(None),
+            false => Err(failure),
+        }
+    }
+}

@@ -1,0 +1,142 @@
+//! Time travel: finding a past state of a database, reading it, and restoring it.
+
+use std::sync::Arc;
+
+use tidemark_engine::{Control, ReadError, genesis_position};
+use tidemark_host::Deadline;
+use tidemark_protocol::node::{Answer, Past, Preview, Restore, Restored};
+use tidemark_protocol::{Bookmark, DatabaseId, Execute, Failure, FailureKind};
+
+use super::Leader;
+use crate::failures::{read_failure, within};
+use crate::history::present_position;
+use crate::pipeline::WriteResult;
+
+impl Leader<'_> {
+    /// The bookmark of the newest state at a time.
+    pub(crate) async fn bookmark_at(
+        &self,
+        database: DatabaseId,
+        time_ms: u64,
+        deadline: Deadline,
+    ) -> Result<Bookmark, Failure> {
+        let (catalogue, handle) = self.open(database, deadline).await?;
+        let found = self.history.position_at(&catalogue, &handle, time_ms);
+        let (kept_as, position) = found.await?;
+        Ok(Bookmark::issue(catalogue.bookmark_key(), kept_as, position))
+    }
+
+    /// Runs statements on a past state. The answer has the bookmark of that state.
+    pub(crate) async fn read_past(
+        &self,
+        request: Execute,
+        past: Past,
+        deadline: Deadline,
+    ) -> Result<Answer, Failure> {
+        let (database, limit) = (request.database, request.time_max());
+        let (catalogue, handle) = self.open(database, deadline).await?;
+        let (kept_as, position) = self.history.find(&catalogue, &handle, past).await?;
+        let state = self.history.open(&catalogue, kept_as, position).await?;
+        let (answer, served_by) = (self.context.answer, self.context.served_by.clone());
+        let read = self.context.on_sql_thread(move || {
+            let mut sink = request.renderer(answer, &served_by);
+            let control = Control::until(deadline.expires.into_std()).within(request.run_max);
+            let source = state.database();
+            let read = source.read(&request.statements, &control, &mut sink);
+            read.map(|position| (sink.finish(), position))
+        });
+        let (rendered, mut position) = read.await?.map_err(|error| {
+            if let ReadError::NotReadOnly { .. } = error {
+                return Failure::new(FailureKind::BadRequest, "a past state is read-only");
+            }
+            read_failure(error, limit)
+        })?;
+        if kept_as != database {
+            // A session may continue with this bookmark. A state from before an undeletion is older than any that it can ask for.
+            position = genesis_position();
+        }
+        Ok(
+            WriteResult::of_read(rendered, position)
+                .into_answer(catalogue.bookmark_key(), database),
+        )
+    }
+
+    /// Compares the present state with a past one, to show what a restore would change.
+    pub(crate) async fn preview(
+        &self,
+        database: DatabaseId,
+        to: Past,
+        deadline: Deadline,
+    ) -> Result<Preview, Failure> {
+        let (catalogue, handle) = self.open(database, deadline).await?;
+        let (kept_as, position) = self.history.find(&catalogue, &handle, to).await?;
+        let key = catalogue.bookmark_key();
+        let preview = |(present, differences)| Preview {
+            past: Bookmark::issue(key, kept_as, position),
+            present: Bookmark::issue(key, database, present),
+            differences,
+        };
+        handle.caught_up().await;
+        if present_position(&handle)? == position {
+            return Ok(preview((position, Vec::new())));
+        }
+        let permit = self.databases.begin_export()?;
+        let state = self.history.open(&catalogue, kept_as, position).await?;
+        // The thread stops when this future is dropped.
+        let caller = Arc::new(());
+        let waits = Arc::downgrade(&caller);
+        let compared = self.context.on_sql_thread(move || {
+            let _permit = permit;
+            let is_wanted = || waits.strong_count() > 0 && !handle.is_closing();
+            let (present, expires) = (handle.database(), deadline.expires.into_std());
+            let compared = present.differences(state.database(), expires, &is_wanted);
+            compared.map_err(|error| match handle.is_closing() {
+                true => handle.closing_failure(),
+                false => read_failure(error, deadline.limit),
+            })
+        });
+        let compared = compared.await??;
+        drop(caller);
+        Ok(preview(compared))
+    }
+
+    /// Brings a database back to a past state, by a new transaction.
+    pub(crate) async fn restore(
+        &self,
+        restore: Restore,
+        deadline: Deadline,
+    ) -> Result<Restored, Failure> {
+        let database = restore.database;
+        let prepared = async {
+            let (catalogue, handle) = self.open(database, deadline).await?;
+            let (kept_as, position) = self.history.find(&catalogue, &handle, restore.to).await?;
+            handle.caught_up().await;
+            let mut state = None;
+            if handle.database().position() != Some(position) {
+                state = Some(self.history.build(&catalogue, kept_as, position).await?);
+            }
+            Ok::<_, Failure>((*catalogue.bookmark_key(), handle, kept_as, position, state))
+        };
+        let (key, handle, kept_as, position, state) = within(deadline, prepared).await??;
+        let name = move |position| Bookmark::issue(&key, database, position);
+        let restored = |now, previous| Restored {
+            past: Bookmark::issue(&key, kept_as, position),
+            bookmark: name(now),
+            previous,
+        };
+        let Some(state) = state else {
+            return Ok(restored(position, name(position)));
+        };
+        let previous = move |position| name(position).text().to_vec();
+        let written = handle.restore(state, previous, restore.request, self.term, deadline);
+        let written = written.await?;
+        let previous = std::str::from_utf8(&written.rendered.results);
+        let previous = previous.ok().and_then(|text| text.parse().ok());
+        let previous = previous.ok_or_else(|| {
+            let text = "the request id was that of another request, which took effect";
+            Failure::new(FailureKind::BadRequest, text)
+        })?;
+        tracing::info!(%database, to = %position, now = %written.position, "database restored");
+        Ok(restored(written.position, previous))
+    }
+}

@@ -1,0 +1,101 @@
+//! What a new leader does before it serves.
+//!
+//! 1. It waits until every writer has applied what earlier leaders committed. A read before that could miss a write.
+//! 2. It writes the catalogue if the cell is new, and reads it.
+//! 3. If the cell was restored, it records that ([`crate::restored`]).
+//! 4. It removes the files of databases that were deleted while it was down.
+
+use futures_util::future::join_all;
+use tidemark_protocol::catalogue::{BOOKMARK_KEY, CHANGES_SCHEMA, PRIMARY_REGION, SCHEMA};
+use tidemark_protocol::{DatabaseId, Seq, Statement, Term, Value};
+
+use super::{Leader, LeaderResources};
+use crate::catalogue::{statement, text};
+use crate::error::PrimaryError;
+use crate::restored::{ENDS_FILE, RESTORED_FILE, read_ends, record_ends};
+
+impl LeaderResources {
+    /// Begins to serve in `term`, unless this node is stopping.
+    pub(crate) async fn begin_term(&self, term: Term) -> Result<(), PrimaryError> {
+        let resources = self;
+        Leader { resources, term }.prepare().await?;
+        self.tracker.serving.send_if_modified(|serving| {
+            let begins = !self.membership.is_retiring();
+            if begins {
+                *serving = Some(term);
+            }
+            begins
+        });
+        // An earlier leader may have left incomplete databases.
+        self.context.catalogue_changed.notify_one();
+        Ok(())
+    }
+}
+
+impl Leader<'_> {
+    async fn prepare(&self) -> Result<(), PrimaryError> {
+        let handles = self.databases.all();
+        let drained = join_all(handles.iter().map(|handle| handle.drained())).await;
+        if drained.contains(&false) {
+            return Err(PrimaryError::Files("a writer stopped".to_owned()));
+        }
+        let handle = self.databases.open(DatabaseId::CATALOGUE).await?;
+        let position = || handle.database().position();
+        if position().is_some_and(|position| position.seq == Seq::ZERO) {
+            self.write_first_catalogue().await?;
+        }
+        self.catalogue.refresh().await?;
+        let Some(changes) = self.catalogue.get().map(|known| known.changes()) else {
+            let reason = "its content is at no known position";
+            return Err(PrimaryError::catalogue(reason));
+        };
+        if changes.is_none() {
+            // An earlier version did not number the changes.
+            self.record(vec![statement(CHANGES_SCHEMA, [])]).await?;
+        }
+        let (got, newest) = (position(), handle.newest());
+        if newest.is_some_and(|newest| got.is_none_or(|got| !got.reached(&newest))) {
+            let reason = format!("it is at {got:?}, committed is {newest:?}");
+            return Err(PrimaryError::Catalogue(reason));
+        }
+        self.record_restore().await?;
+        self.catalogue.remove_leftovers().await
+    }
+
+    async fn write_first_catalogue(&self) -> Result<(), PrimaryError> {
+        let key = Value::Blob(self.context.environment.random.bytes16().to_vec());
+        let insert = "INSERT INTO settings(key, value) VALUES (?, ?), (?, ?)";
+        let region = text(&self.config.region);
+        let settings = [text(BOOKMARK_KEY), key, text(PRIMARY_REGION), region];
+        let mut statements = vec![statement(SCHEMA, []), statement(insert, settings)];
+        statements.extend(self.membership.first_record().await);
+        self.record(statements).await
+    }
+
+    /// In a restored cell, records where the old epochs ended, and that the members of the old cell have left.
+    async fn record_restore(&self) -> Result<(), PrimaryError> {
+        let mark = self.config.directory.join(RESTORED_FILE);
+        if !mark.try_exists().map_err(PrimaryError::Restored)? {
+            return Ok(());
+        }
+        let ends = self.config.directory.join(ENDS_FILE);
+        // Without this file the ends are on record, or an earlier version made the restore.
+        if let Some(old) = read_ends(&ends)? {
+            let next = self.context.feed.newest(DatabaseId::CATALOGUE);
+            let next = next.ok_or_else(|| PrimaryError::catalogue("its position is not known"))?;
+            self.record(record_ends(old, next.epoch)).await?;
+            std::fs::remove_file(&ends).map_err(PrimaryError::Restored)?;
+        }
+        let catalogue = self.catalogue.get();
+        if !catalogue.is_some_and(|known| self.membership.is_member_in(&known)) {
+            self.record(self.membership.record_alone()).await?;
+        }
+        std::fs::remove_file(&mark).map_err(PrimaryError::Restored)
+    }
+
+    async fn record(&self, statements: Vec<Statement>) -> Result<(), PrimaryError> {
+        let written = self.write_catalogue(statements, None).await;
+        written.map_err(PrimaryError::catalogue)?;
+        self.catalogue.refresh().await
+    }
+}

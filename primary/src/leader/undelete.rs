@@ -1,0 +1,149 @@
+//! Brings a deleted database back from its history.
+//!
+//! It gets a new UUID. Each node learns of a deletion in its own time, and log entries of the old database must not pass
+//! for those of the new one. The catalogue records the former UUID, under which the older history stays. Each undeletion
+//! removes the records whose history has expired.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use tidemark_host::Deadline;
+use tidemark_protocol::catalogue::{FORMER, Former, ORIGIN};
+use tidemark_protocol::node::{DatabaseInfo, Undelete};
+use tidemark_protocol::{Catalogue, DatabaseId, Failure, FailureKind, Statement};
+
+use super::Leader;
+use super::create::{NewDatabase, Plan, check_size, with_settings_of};
+use crate::catalogue::{remove_setting, set_setting};
+use crate::failures::within;
+
+/// How much longer than its history a former UUID stays on record. Voters remove old files in their own time.
+const FORMER_MARGIN: Duration = Duration::from_secs(24 * 3600);
+/// Former UUIDs that one undeletion takes off the record, at most.
+const FORGOTTEN_MAX: usize = 100;
+
+impl Leader<'_> {
+    pub(crate) async fn undelete(
+        &self,
+        undelete: Undelete,
+        deadline: Deadline,
+    ) -> Result<DatabaseInfo, Failure> {
+        let plan = within(deadline, self.plan_undelete(undelete)).await??;
+        self.carry_out(plan, deadline).await
+    }
+
+    async fn plan_undelete(&self, undelete: Undelete) -> Result<Plan, Failure> {
+        let (database, request) = (undelete.database, undelete.request);
+        let catalogue = self.catalogue_without(database)?;
+        self.history.check_fetched(database).await?;
+        let deleted = self.history.deleted(database).await?;
+        let (entry, position) = (deleted.entry, deleted.position);
+        // A database without a write since its creation is found as it was just before it got its name.
+        let name = undelete.new_name;
+        let name = name.unwrap_or_else(|| entry.final_name().to_owned());
+        if let Some(created) = self.created_before(&name, request).await? {
+            return Ok(Plan::Done(created));
+        }
+        let state = self.history.build(&catalogue, database, position).await?;
+        check_size(database, state.hashes().len())?;
+        let create = with_settings_of(&entry, name, request);
+        let former = Former {
+            uuid: database,
+            created_at: entry.created_at,
+            undeleted_ms: self.now_ms(),
+        };
+        let new = self.new_database_id();
+        let mut settings = self.forget_former(&catalogue, former.undeleted_ms);
+        settings.push(set_setting(FORMER, new, former));
+        // Without its origin, a branch would look empty for the time before its first transaction.
+        let origin = deleted.origin;
+        settings.extend(origin.map(|origin| set_setting(ORIGIN, database, origin)));
+        Ok(Plan::Create(NewDatabase {
+            database: new,
+            create,
+            content: Some(state),
+            settings,
+        }))
+    }
+
+    /// The name that a deleted database had.
+    pub(crate) async fn former_name(&self, database: DatabaseId) -> Result<String, Failure> {
+        self.catalogue_without(database)?;
+        self.history.check_fetched(database).await?;
+        let deleted = self.history.deleted(database).await?;
+        Ok(deleted.entry.final_name().to_owned())
+    }
+
+    /// Returns the catalogue. Fails if it still lists the database.
+    fn catalogue_without(&self, database: DatabaseId) -> Result<Arc<Catalogue>, Failure> {
+        let catalogue = self.catalogue.require()?;
+        if let Some(entry) = catalogue.get(database) {
+            let text = format!(
+                "database {database} is not deleted: its name is '{}'",
+                entry.name
+            );
+            return Err(Failure::new(FailureKind::BadRequest, text));
+        }
+        Ok(catalogue)
+    }
+
+    /// The statements that remove the records of former UUIDs whose history has expired.
+    fn forget_former(&self, catalogue: &Catalogue, now_ms: u64) -> Vec<Statement> {
+        let kept = self.config.history.saturating_add(FORMER_MARGIN);
+        let horizon_ms = u128::from(now_ms).saturating_sub(kept.as_millis());
+        let all = catalogue.undeleted();
+        let old = all.filter(|(_, former)| u128::from(former.undeleted_ms) < horizon_ms);
+        let removals = old.take(FORGOTTEN_MAX).flat_map(|(database, former)| {
+            [
+                remove_setting(FORMER, database),
+                remove_setting(ORIGIN, former.uuid),
+            ]
+        });
+        removals.collect()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    #![allow(clippy::unwrap_used)]
+
+    use tidemark_protocol::{Leader as _, Term};
+
+    use super::*;
+    use crate::testing::{DEADLINE, TABLE, Ticking, database, serving_after, start_by, write};
+
+    /// Every node reads all settings after a change of the catalogue, so they must not pile up.
+    #[tokio::test(flavor = "multi_thread")]
+    async fn former_uuid_is_forgotten_once_its_history_is_too_old() {
+        let home = tempfile::tempdir().unwrap();
+        let clock = Arc::new(Ticking::default());
+        let primary = start_by(home.path(), Arc::clone(&clock)).await;
+        let handle = database(&primary).await;
+        let term = serving_after(&primary, Term(0)).await;
+        write(&handle, TABLE, term).await.unwrap();
+        let mut uuids = vec![handle.id()];
+        drop(handle);
+        let kept = primary.config.history;
+        for (later, known) in [(Duration::ZERO, 1), (kept, 2), (2 * FORMER_MARGIN, 2)] {
+            clock.pass(later);
+            let database = *uuids.last().unwrap();
+            primary.delete(database, None).await.unwrap();
+            let undelete = Undelete {
+                database,
+                new_name: None,
+                request: None,
+                deadline: DEADLINE,
+            };
+            let back = primary.undelete(undelete).await.unwrap().uuid;
+            let catalogue = primary.catalogue.get().unwrap();
+            let former: Vec<_> = catalogue.former(back).map(|former| former.uuid).collect();
+            assert!(
+                former.iter().eq(uuids.iter().rev().take(known)),
+                "{later:?}"
+            );
+            assert_eq!(catalogue.undeleted().count(), known, "{later:?}");
+            uuids.push(back);
+        }
+        primary.stop().await;
+    }
+}

@@ -1,0 +1,115 @@
+//! What this voter knows about who leads its cell: itself, another node, or none.
+
+mod quorum_contact;
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use tidemark_consensus::{Consensus, LeaderInfo};
+use tidemark_protocol::{Failure, FailureKind, Term, Why};
+use tokio::sync::watch;
+use tokio::time::timeout;
+use tokio_util::sync::CancellationToken;
+
+use self::quorum_contact::QuorumContact;
+use crate::config::PrimaryConfig;
+use crate::failures::not_leading;
+
+/// The pause that a client should make while no majority can be reached.
+pub(crate) const OUTAGE_WAIT: Duration = Duration::from_secs(1);
+
+#[derive(Debug)]
+pub(crate) struct LeaderTracker {
+    config: Arc<PrimaryConfig>,
+    pub(crate) consensus: Consensus,
+    /// The term in which this node serves: it leads, and has applied all that earlier leaders committed.
+    pub(crate) serving: watch::Sender<Option<Term>>,
+    pub(crate) contact: QuorumContact,
+    stop: CancellationToken,
+}
+
+impl LeaderTracker {
+    pub(crate) fn new(
+        config: Arc<PrimaryConfig>,
+        consensus: Consensus,
+        stop: CancellationToken,
+    ) -> Arc<Self> {
+        Arc::new(Self {
+            config,
+            consensus,
+            serving: watch::Sender::new(None),
+            contact: QuorumContact::new(),
+            stop,
+        })
+    }
+
+    /// The term in which this node serves.
+    pub(crate) fn term(&self) -> Option<Term> {
+        *self.serving.borrow()
+    }
+
+    pub(crate) fn serves(&self) -> bool {
+        self.term().is_some()
+    }
+
+    /// Whether this node serves, and has heard from a majority so recently that it cannot have been replaced.
+    pub(crate) fn serves_with_quorum(&self) -> bool {
+        self.serves() && self.contact.is_fresh()
+    }
+
+    /// The leader, if it is another node, with the address that the cell knows.
+    pub(crate) fn other_leader(&self) -> Option<LeaderInfo> {
+        // A leader that has been silent for longer than an election takes no longer counts.
+        if self.serves() || self.contact.election_wait().is_zero() {
+            return None;
+        }
+        let leader = self.consensus.leadership().borrow().leader.clone()?;
+        (leader.node != self.config.node).then_some(leader)
+    }
+
+    /// The URL under which this node reaches the leader, if that is another node.
+    pub(crate) fn upstream(&self) -> Option<String> {
+        let leader = self.other_leader()?;
+        let via = self.config.via.get(&leader.node);
+        Some(via.cloned().unwrap_or(leader.address))
+    }
+
+    /// Returns the reason to forward a request that needs the leader, or fails if there is no leader to forward to.
+    pub(crate) fn forward(&self) -> Result<Why, Failure> {
+        match self.other_leader() {
+            Some(_) => Ok(Why::NotLeading),
+            None => Err(self.no_leader()),
+        }
+    }
+
+    /// The failure of a request that needs a leader: an election is running, or none can succeed.
+    pub(crate) fn no_leader(&self) -> Failure {
+        if !self.contact.election_wait().is_zero() {
+            return not_leading();
+        }
+        let text = "the cell has no leader: a majority of its voters cannot be reached";
+        Failure::new(FailureKind::Unavailable, text).retry_after(OUTAGE_WAIT)
+    }
+
+    /// Waits until this node serves or knows the leader, but not beyond `limit` or the time that an election takes.
+    pub(crate) async fn wait_for_leader(&self, limit: Duration) {
+        let mut serving = self.serving.subscribe();
+        let mut leadership = self.consensus.leadership();
+        let led = async {
+            loop {
+                // Mark the value as seen first, so that every later change wakes this task.
+                leadership.borrow_and_update();
+                if serving.borrow_and_update().is_some() || self.other_leader().is_some() {
+                    return;
+                }
+                tokio::select! {
+                    Ok(()) = serving.changed() => {}
+                    changed = leadership.changed() => if changed.is_err() { return },
+                    () = self.stop.cancelled() => return,
+                }
+            }
+        };
+        // The caller checks what came of the wait.
+        let _ = timeout(limit.min(self.contact.election_wait()), led).await;
+    }
+}

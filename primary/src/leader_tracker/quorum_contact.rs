@@ -1,0 +1,86 @@
+//! When this node last heard from a majority. That tells an election, which is worth waiting for, from an outage.
+//!
+//! A leader has contact while a majority answers it, and a follower while it hears from the leader. The value is polled
+//! from consensus, so it trails by up to [`POLL_EVERY`]. The contact may look older than it is, but never newer. No guarantee
+//! depends on it: [`Consensus::confirm`] decides whether the leader may answer.
+
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::time::Duration;
+
+use tidemark_consensus::Consensus;
+use tokio::time::{Instant, MissedTickBehavior, interval};
+use tokio_util::sync::CancellationToken;
+
+use crate::sabotage;
+
+/// The time between two polls.
+const POLL_EVERY: Duration = Duration::from_millis(100);
+/// After this silence another node may have been elected. It is the lease plus the shortest election timeout.
+const ALONE_AFTER: Duration = Duration::from_millis(900);
+/// After this silence a successor should be serving. It allows for one more try than an election usually needs.
+const ELECTED_AFTER: Duration = Duration::from_secs(2);
+
+#[derive(Debug)]
+pub(crate) struct QuorumContact {
+    begun: Instant,
+    /// Microseconds after `begun`, rounded down. It is atomic because every request reads it.
+    last_us: AtomicU64,
+}
+
+impl QuorumContact {
+    /// Counts from now, so a node that starts waits for a leader as it would in an election.
+    pub(crate) fn new() -> Self {
+        Self {
+            begun: Instant::now(),
+            last_us: AtomicU64::new(0),
+        }
+    }
+
+    /// Polls consensus until `stop`.
+    pub(crate) async fn follow(&self, consensus: &Consensus, stop: &CancellationToken) {
+        let mut poll = interval(POLL_EVERY);
+        poll.set_missed_tick_behavior(MissedTickBehavior::Delay);
+        let mut leadership = consensus.leadership();
+        loop {
+            tokio::select! {
+                _ = poll.tick() => {}
+                changed = leadership.changed() => if changed.is_err() { return },
+                () = stop.cancelled() => return,
+            }
+            self.poll(consensus).await;
+        }
+    }
+
+    async fn poll(&self, consensus: &Consensus) {
+        if let Some(ago) = consensus.quorum_seen_ago().await {
+            let seen = self.begun.elapsed().saturating_sub(ago).as_micros();
+            let seen_us = u64::try_from(seen).unwrap_or(u64::MAX);
+            self.last_us.fetch_max(seen_us, Ordering::Relaxed);
+        }
+    }
+
+    /// Like [`QuorumContact::is_fresh`], but polls consensus before it returns false.
+    pub(crate) async fn is_certainly_fresh(&self, consensus: &Consensus) -> bool {
+        if self.is_fresh() {
+            return true;
+        }
+        // The box keeps this future out of that of every read.
+        Box::pin(self.poll(consensus)).await;
+        self.is_fresh()
+    }
+
+    /// Whether the contact is so recent that no other node can have been elected.
+    pub(crate) fn is_fresh(&self) -> bool {
+        sabotage::ignores_lease() || self.silence() < ALONE_AFTER
+    }
+
+    /// How much longer it is worth waiting for a leader. It is zero once an election should be over.
+    pub(crate) fn election_wait(&self) -> Duration {
+        ELECTED_AFTER.saturating_sub(self.silence())
+    }
+
+    fn silence(&self) -> Duration {
+        let last = Duration::from_micros(self.last_us.load(Ordering::Relaxed));
+        self.begun.elapsed().saturating_sub(last)
+    }
+}

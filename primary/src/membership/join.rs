@@ -1,0 +1,123 @@
+//! How this node joins a running cell.
+//!
+//! It sends the same request to the leader every half second until it votes. A node that does not lead answers with the
+//! leader's address. The leader first adds the node as a learner, and gives it a vote once it has nearly all of the log.
+//! A node that restarts meanwhile continues to ask, unless it already votes.
+
+use std::collections::VecDeque;
+use std::time::Duration;
+
+use tidemark_protocol::cell::{JoinAnswer, JoinRequest, JoinState};
+use tokio::time::{MissedTickBehavior, interval};
+
+use super::Membership;
+use super::peers::PeerError;
+use crate::config::Join;
+use crate::error::MembershipError;
+
+/// Time between two questions.
+const ASK_EVERY: Duration = Duration::from_millis(500);
+/// The log repeats why the node waits after this many requests.
+const ASKS_SILENT: u32 = 60;
+
+impl Membership {
+    /// Returns once this node votes.
+    pub(super) async fn join(&self, join: &Join) -> Result<(), MembershipError> {
+        if self.votes() {
+            return Ok(());
+        }
+        let request = JoinRequest {
+            node: self.config.node,
+            incarnation: self.config.incarnation,
+            url: self.config.advertise.clone(),
+            replace: join.replace,
+            region: Some(self.config.region.clone()),
+        };
+        let mut targets = Targets::new(&join.url);
+        let mut ticks = interval(ASK_EVERY);
+        ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
+        let mut logged: Option<JoinAnswer> = None;
+        for ask in 0_u32.. {
+            ticks.tick().await;
+            let url = targets.next();
+            match self.peers.join(&url, &request).await {
+                Ok(answer) if answer.state == JoinState::Voter => {
+                    tracing::info!(cell = url, "this node votes");
+                    return Ok(());
+                }
+                Ok(answer) => {
+                    if logged != Some(answer) && (logged.is_none() || ask.is_multiple_of(4)) {
+                        tracing::info!(cell = url, behind = answer.behind, "joining the cell");
+                        logged = Some(answer);
+                    }
+                    targets.prefer(url);
+                }
+                Err(PeerError::Refused { refusal, .. }) if !refusal.code.retryable() => {
+                    return Err(MembershipError::Refused {
+                        node: self.config.node,
+                        refusal,
+                    });
+                }
+                Err(error) => {
+                    if ask.is_multiple_of(ASKS_SILENT) {
+                        tracing::info!(%error, "the cell does not take this node in yet");
+                    }
+                    let leader = match error {
+                        PeerError::Refused { leader, .. } => leader,
+                        PeerError::Silent { .. } => None,
+                    };
+                    match leader {
+                        Some(leader) => targets.prefer(leader),
+                        None => targets.add(self.others().into_iter()),
+                    }
+                }
+            }
+        }
+        unreachable!("it asks for ever")
+    }
+
+    /// Whether this node votes, as far as its own log knows.
+    fn votes(&self) -> bool {
+        let this = self.config.node;
+        let members = self.consensus.members();
+        let mut voters = members.members.iter().filter(|member| member.voter);
+        voters.any(|member| member.node == this)
+    }
+}
+
+/// The URL to ask next: the one that answered last, or else each member in order.
+struct Targets {
+    given: String,
+    preferred: Option<String>,
+    others: VecDeque<String>,
+}
+
+impl Targets {
+    fn new(given: &str) -> Self {
+        Self {
+            given: given.to_owned(),
+            preferred: None,
+            others: VecDeque::new(),
+        }
+    }
+
+    /// A preferred URL is used once. The caller prefers it again if it answers.
+    fn next(&mut self) -> String {
+        self.preferred
+            .take()
+            .or_else(|| self.others.pop_front())
+            .unwrap_or_else(|| self.given.clone())
+    }
+
+    fn prefer(&mut self, url: String) {
+        self.preferred = Some(url);
+    }
+
+    /// Adds the members that this node knows. The configured URL comes after each round of them.
+    fn add(&mut self, urls: impl Iterator<Item = String>) {
+        if self.others.is_empty() {
+            self.others.extend(urls);
+            self.others.push_back(self.given.clone());
+        }
+    }
+}

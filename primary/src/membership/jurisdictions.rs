@@ -1,0 +1,229 @@
+//! Keeps every member within the jurisdictions of the cell's databases. Each voter and learner holds all of them.
+//!
+//! 1. The leader puts each member's region on record in the catalogue. So it knows the region of a member that is down.
+//! 2. The leader lists a database with a jurisdiction only if all members lie in it. Branches and undeletions are listed in the
+//!    same way.
+//! 3. The leader takes a node in only if the node lies in the jurisdictions of all databases.
+//! 4. A member whose region differs from its record checks the same before it accepts a message. Its own catalogue may be
+//!    old, so it asks the others. If none answers, it starts, and stops as soon as a leader reports such a database.
+//!
+//! The lock `placement` keeps 2 apart from 3 and from changes of the record.
+//!
+//! A member without a record is recorded where it is. So a cell can start although the first release left it with a member outside a
+//! jurisdiction, and so does a cell that was restored elsewhere. The leader warns, and so does `tidemark cell status`.
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+use std::time::Duration;
+
+use tidemark_consensus::MemberStatus;
+use tidemark_protocol::cell::{
+    CellIntroduction, CellLocation, CellRefusal, CellRefusalCode, JoinRequest,
+};
+use tidemark_protocol::{DatabaseId, Failure, FailureKind, NodeId, Statement, Term};
+use tokio::sync::RwLockReadGuard;
+use tokio::time::sleep;
+
+use super::Membership;
+use super::record::set_region;
+use crate::error::MembershipError;
+
+/// The time between two probes. It is far shorter than a connection is kept.
+const PROBE_EVERY: Duration = Duration::from_secs(2);
+
+impl Membership {
+    /// Probes the members and keeps their regions on record, until this node must stop because it has moved.
+    pub(super) async fn watch_regions(self: Arc<Self>) {
+        let mut warned = BTreeSet::new();
+        loop {
+            let answers = self.probe_members().await;
+            let serving = self.tracker.term();
+            let of_leader = match serving {
+                Some(_) => Some(self.location()),
+                None => self.location_of_leader(&answers),
+            };
+            if let Some(Err(moved)) = of_leader.map(|known| self.check_move(&known)) {
+                return self.fail(moved);
+            }
+            if let Some(term) = serving {
+                if let Err(error) = self.record_regions(term).await {
+                    tracing::warn!(%error, "the members' regions are not on record yet");
+                }
+                self.warn_of_members_outside(&mut warned);
+            }
+            sleep(PROBE_EVERY).await;
+        }
+    }
+
+    /// The jurisdictions of the cell's databases.
+    pub(super) fn jurisdictions(&self) -> BTreeSet<String> {
+        let catalogue = self.catalogue.get();
+        catalogue.map_or_else(BTreeSet::new, |known| {
+            known.jurisdictions().cloned().collect()
+        })
+    }
+
+    /// Checks that all members lie in a jurisdiction. No node joins or moves while the caller holds the guard.
+    pub(crate) async fn check_jurisdiction(
+        &self,
+        jurisdiction: &str,
+        term: Term,
+    ) -> Result<RwLockReadGuard<'_, ()>, Failure> {
+        // A member may have restarted in another region since the last probe.
+        self.probe_members().await;
+        let recorded = self.record_regions(term).await;
+        recorded.map_err(|refusal| Failure::new(FailureKind::Unavailable, refusal.message))?;
+        let placement = self.placement.read().await;
+        let mut unknown = None;
+        for member in self.consensus.members().members {
+            let node = member.node;
+            match self.region_of(&member) {
+                Some(region) if self.config.regions.allow(Some(jurisdiction), &region) => {}
+                Some(region) => {
+                    let text = format!(
+                        "Invalid property: jurisdiction => region {} of this cell is not in jurisdiction \
+                         '{jurisdiction}': node {node} is there, and would hold the database",
+                        region.as_str().to_ascii_lowercase()
+                    );
+                    return Err(Failure::new(FailureKind::BadRequest, text));
+                }
+                None => unknown = Some(node),
+            }
+        }
+        let Some(node) = unknown else {
+            return Ok(placement);
+        };
+        let text = format!(
+            "node {node} of this cell has not named its region yet, and may be outside jurisdiction '{jurisdiction}': start \
+             it, upgrade it or remove it"
+        );
+        Err(Failure::new(FailureKind::Unavailable, text).retry_after(PROBE_EVERY))
+    }
+
+    /// Refuses a node that must not hold all databases of the cell.
+    pub(super) fn check_joiner(&self, request: &JoinRequest) -> Result<(), CellRefusal> {
+        let (node, jurisdictions) = (request.node, self.jurisdictions());
+        let Some(region) = &request.region else {
+            let Some(jurisdiction) = jurisdictions.first() else {
+                return Ok(());
+            };
+            let text = format!(
+                "node {node} does not name its region, and the cell has databases of jurisdiction '{jurisdiction}': \
+                 upgrade the node, or make it reachable at {}",
+                request.url
+            );
+            return Err(CellRefusal::new(CellRefusalCode::TimedOut, text));
+        };
+        let outside = self.config.regions.outside(region, &jurisdictions);
+        let Some(jurisdiction) = outside.first() else {
+            return Ok(());
+        };
+        let text = format!(
+            "node {node} is in region {region}, but the cell has databases of jurisdiction '{jurisdiction}', which does not \
+             include {region}: join from a region within that jurisdiction"
+        );
+        // A new code would not do: a node of the first release would not understand it, and would ask for ever.
+        Err(CellRefusal::new(CellRefusalCode::BadRequest, text))
+    }
+
+    /// Reads the catalogue again, once its writer has applied all that it was given.
+    pub(super) async fn refresh_for_check(&self) -> Result<(), CellRefusal> {
+        let internal = |reason: String| CellRefusal::new(CellRefusalCode::Internal, reason);
+        let handle = self.databases.handle(DatabaseId::CATALOGUE).await;
+        let handle = handle.map_err(|failure| internal(failure.message))?;
+        handle.drained().await;
+        let refreshed = self.catalogue.refresh().await;
+        refreshed.map_err(|error| internal(error.to_string()))
+    }
+
+    /// Refuses to start in a new region where some databases of the cell must not be.
+    pub(super) async fn check_move_at_start(&self) -> Result<(), MembershipError> {
+        if let Err(error) = self.refresh_for_check().await {
+            // A damaged catalogue is repaired later. Until then the leader's counts.
+            tracing::debug!(%error, "the catalogue does not say where this node was");
+            return Ok(());
+        }
+        let mut known = self.location();
+        let recorded = known.recorded.get(&self.config.incarnation);
+        if recorded.is_none_or(|recorded| *recorded == self.config.region) {
+            return Ok(());
+        }
+        let answers = self.probe_members().await;
+        if let Some(of_leader) = self.location_of_leader(&answers) {
+            return self.check_move(&of_leader);
+        }
+        let others = answers.into_iter().filter_map(|answer| answer.location);
+        known
+            .jurisdictions
+            .extend(others.flat_map(|other| other.jurisdictions));
+        self.check_move(&known)
+    }
+
+    fn location_of_leader(&self, answers: &[CellIntroduction]) -> Option<CellLocation> {
+        let term = self.consensus.leadership().borrow().term;
+        let leads = |answer: &&CellIntroduction| answer.leading && answer.term >= term;
+        answers.iter().find(leads)?.location.clone()
+    }
+
+    /// Checks this node's region against the record and the jurisdictions that a member knows.
+    fn check_move(&self, known: &CellLocation) -> Result<(), MembershipError> {
+        let region = &self.config.region;
+        let recorded = known.recorded.get(&self.config.incarnation);
+        let outside = self.config.regions.outside(region, &known.jurisdictions);
+        match (recorded, outside.into_iter().next()) {
+            (Some(recorded), Some(jurisdiction)) if recorded != region => {
+                Err(MembershipError::Moved {
+                    node: self.config.node,
+                    recorded: recorded.clone(),
+                    region: region.clone(),
+                    jurisdiction,
+                })
+            }
+            _ => Ok(()),
+        }
+    }
+
+    async fn record_regions(&self, term: Term) -> Result<(), CellRefusal> {
+        if self.regions_to_record().is_empty() {
+            return Ok(());
+        }
+        let _placement = self.placement.write().await;
+        self.refresh_for_check().await?;
+        let statements = self.regions_to_record();
+        if statements.is_empty() {
+            return Ok(());
+        }
+        self.write_record(statements, term).await
+    }
+
+    /// The statements that update the recorded regions. They leave out a move out of a jurisdiction, since that member
+    /// stops.
+    pub(crate) fn regions_to_record(&self) -> Vec<Statement> {
+        let known = self.location();
+        let update = |member: &MemberStatus| {
+            let region = self.region_of(member)?;
+            let outside = self.config.regions.outside(&region, &known.jurisdictions);
+            let recorded = known.recorded.get(&member.incarnation);
+            let is_due = recorded.is_none_or(|recorded| *recorded != region && outside.is_empty());
+            is_due.then(|| set_region(member.incarnation, &region))
+        };
+        let members = self.consensus.members().members;
+        members.iter().filter_map(update).collect()
+    }
+
+    /// Warns once of each member and jurisdiction.
+    fn warn_of_members_outside(&self, warned: &mut BTreeSet<(NodeId, String)>) {
+        for member in self.cell_members() {
+            for jurisdiction in member.outside {
+                if warned.insert((member.node, jurisdiction.clone())) {
+                    tracing::warn!(
+                        node = %member.node,
+                        region = member.region.as_ref().map(|region| region.as_str()),
+                        jurisdiction,
+                        "a member holds databases outside their jurisdiction: replace it by a node within it"
+                    );
+                }
+            }
+        }
+    }
+}

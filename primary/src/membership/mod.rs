@@ -1,0 +1,165 @@
+//! Who is in the cell: how the cell begins, how nodes join and leave, and how the leader hands over.
+//!
+//! ```text
+//! empty log ── alone ────────────> the node begins the cell itself
+//!           ── voters listed ────> bootstrap: all of them answer once, and the lowest id begins the cell
+//!           ── configured to join > join: the node asks the leader until it votes
+//! log begun ─────────────────────> the log says who votes
+//! ```
+//!
+//! Invariants:
+//!
+//! - A node id always names the same life of one data directory. The membership in the log has each member's incarnation,
+//!   and the catalogue's table `members` has every incarnation there ever was. A node that comes with a known id and
+//!   another incarnation is refused and stops, because it may have forgotten a vote or an entry.
+//! - The catalogue records a join or a removal before the log's membership changes. If the leader dies in between, the
+//!   next one repeats the change, and no id is forgotten.
+
+mod bootstrap;
+mod changes;
+mod join;
+mod jurisdictions;
+mod lead_in;
+mod peers;
+mod probes;
+mod record;
+mod removal;
+mod routes;
+mod shutdown;
+mod status;
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::sync::atomic::AtomicBool;
+
+use tidemark_consensus::Consensus;
+use tidemark_host::{Environment, Tasks};
+use tidemark_net::PeerClient;
+use tidemark_protocol::NodeId;
+use tidemark_protocol::cell::CellVoter;
+use tokio::sync::{Mutex, RwLock, watch};
+
+use self::peers::Peers;
+use self::probes::MemberReport;
+use crate::catalogue::CatalogueView;
+use crate::config::PrimaryConfig;
+use crate::databases::Databases;
+use crate::error::{MembershipError, PrimaryError};
+use crate::leader_tracker::LeaderTracker;
+
+/// This file is written before a node asks to join a cell.
+const JOINING_FILE: &str = "joining";
+const JOINING_TEXT: &[u8] = b"This node was made to join a cell. It begins none of its own.\n";
+
+/// This node's dealings with the other members of its cell.
+#[derive(Debug)]
+pub(crate) struct Membership {
+    config: Arc<PrimaryConfig>,
+    consensus: Consensus,
+    tracker: Arc<LeaderTracker>,
+    databases: Arc<Databases>,
+    catalogue: Arc<CatalogueView>,
+    peers: Peers,
+    /// Held while the membership changes.
+    change: Mutex<()>,
+    /// The last answers of the other members to this node's probes.
+    probed: parking_lot::Mutex<BTreeMap<NodeId, MemberReport>>,
+    /// Shared while a database with a jurisdiction is created. Exclusive while a member's region is checked and recorded.
+    placement: RwLock<()>,
+    /// The reason why this node cannot be part of its cell, once there is one.
+    failure: watch::Sender<Option<Arc<MembershipError>>>,
+    /// This node is stopping and must not lead again.
+    retiring: AtomicBool,
+}
+
+impl Membership {
+    /// `votes` is the client that carries the votes.
+    pub(crate) fn new(
+        config: Arc<PrimaryConfig>,
+        environment: &Environment,
+        catalogue: Arc<CatalogueView>,
+        votes: PeerClient,
+    ) -> Arc<Self> {
+        Arc::new(Self {
+            peers: Peers::new(&config, &environment.connector, votes),
+            config,
+            consensus: catalogue.tracker.consensus.clone(),
+            tracker: Arc::clone(&catalogue.tracker),
+            databases: Arc::clone(&catalogue.databases),
+            catalogue,
+            change: Mutex::default(),
+            probed: parking_lot::Mutex::default(),
+            placement: RwLock::default(),
+            failure: watch::Sender::new(None),
+            retiring: AtomicBool::new(false),
+        })
+    }
+
+    /// Resolves when this node cannot be part of its cell.
+    pub(crate) async fn failed(&self) -> Arc<MembershipError> {
+        let mut failure = self.failure.subscribe();
+        let first = failure.wait_for(Option::is_some).await;
+        let first = first.expect("self holds the sender").clone();
+        first.expect("it was waited for")
+    }
+
+    fn fail(&self, error: MembershipError) {
+        self.failure
+            .send_modify(|first| _ = first.get_or_insert(Arc::new(error)));
+    }
+
+    /// Begins the cell, finds it or joins it. Steps that need other nodes continue in `tasks`.
+    pub(crate) async fn start(self: &Arc<Self>, tasks: &Tasks) -> Result<(), PrimaryError> {
+        if !self.consensus.is_initialized().await? {
+            self.remember_joining()?;
+            if self.config.begins_alone() {
+                let this = self.config.this_member();
+                self.consensus.initialize(vec![this]).await?;
+            }
+        }
+        let moved = self.check_move_at_start().await;
+        moved.map_err(|error| PrimaryError::Members(Arc::new(error)))?;
+        let this = || Arc::clone(self);
+        tasks.spawn("watch the members' regions", this().watch_regions());
+        tasks.spawn("lead in the wanted region", this().follow_lead_in());
+        let this = this();
+        tasks.spawn("enter the cell and watch for removal", async move {
+            let entered = match &this.config.join {
+                Some(join) => this.join(join).await,
+                None => this.bootstrap().await,
+            };
+            match entered {
+                Ok(()) => this.watch_for_removal().await,
+                Err(error) => this.fail(error),
+            }
+        });
+        Ok(())
+    }
+
+    /// A directory that was made to join a cell must never begin one, even if the configuration changes. The other cell
+    /// may already know it.
+    fn remember_joining(&self) -> Result<(), PrimaryError> {
+        let path = self.config.directory.join(JOINING_FILE);
+        if self.config.join.is_some() {
+            return tidemark_host::replace_file(&path, JOINING_TEXT).map_err(PrimaryError::Joining);
+        }
+        if path.try_exists().map_err(PrimaryError::Joining)? {
+            let error = MembershipError::JoinForgotten {
+                directory: self.config.directory.clone(),
+            };
+            return Err(PrimaryError::Members(Arc::new(error)));
+        }
+        Ok(())
+    }
+
+    /// The first voters of the configuration, normalised and sorted.
+    fn first_voters(&self) -> Vec<CellVoter> {
+        let voters = self.config.voters.iter().map(|voter| CellVoter {
+            node: voter.node,
+            url: voter.url.trim_end_matches('/').to_owned(),
+        });
+        let mut voters: Vec<_> = voters.collect();
+        voters.sort_unstable();
+        voters
+    }
+}

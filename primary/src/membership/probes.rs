@@ -1,0 +1,132 @@
+//! What the members know of each other: their regions, where each wants the leader, and the round trips between them.
+//!
+//! Every member regularly probes every other one. The probes share their connections with the votes, so an election finds
+//! these open. The answers stay in memory; [`super::jurisdictions`] records the regions in the catalogue.
+
+use std::collections::VecDeque;
+use std::time::Duration;
+
+use futures_util::future::join_all;
+use tidemark_consensus::MemberStatus;
+use tidemark_protocol::cell::{CellIntroduction, CellLocation, RoundTrip};
+use tidemark_protocol::{NodeId, Region};
+use tokio::time::{Instant, timeout};
+
+use super::Membership;
+
+/// Time for a member to answer, also on a new connection with TLS.
+const ANSWER_WAIT: Duration = Duration::from_secs(1);
+/// Number of round trips of which the shortest counts. The others may include a handshake or a busy moment.
+const SAMPLES: usize = 5;
+/// Number of round trips that must be measured before one is reported.
+const SAMPLES_MIN: usize = 2;
+
+/// The last answer of one member.
+#[derive(Debug, Default)]
+pub(crate) struct MemberReport {
+    region: Option<Region>,
+    lead_in: Option<Region>,
+    /// What that member measured.
+    its_round_trips: Vec<RoundTrip>,
+    /// What this node measured, the newest last.
+    round_trips: VecDeque<Duration>,
+}
+
+impl Membership {
+    /// Asks all other members at once. Returns the answers that came in time.
+    pub(crate) async fn probe_members(&self) -> Vec<CellIntroduction> {
+        let mut others = self.consensus.members().members;
+        others.retain(|member| member.node != self.config.node);
+        let is_member = |node: &NodeId| others.iter().any(|member| member.node == *node);
+        self.probed.lock().retain(|node, _| is_member(node));
+        let asked = others
+            .iter()
+            .map(|member| timeout(ANSWER_WAIT, self.probe(member)));
+        let answers = join_all(asked).await.into_iter();
+        answers.filter_map(|answer| answer.ok().flatten()).collect()
+    }
+
+    async fn probe(&self, member: &MemberStatus) -> Option<CellIntroduction> {
+        let peers = &self.peers;
+        let way = peers.way(member.node, &member.address);
+        let asked = Instant::now();
+        let answer = peers.introduction_again(way).await.ok()?;
+        let round_trip = asked.elapsed();
+        if (answer.node, answer.incarnation) != (member.node, member.incarnation) {
+            return None;
+        }
+        let location = answer.location.as_ref();
+        let region = match location {
+            Some(location) => Some(location.region.clone()),
+            None => peers.signed_region(member.node, way).await,
+        };
+        let mut all = self.probed.lock();
+        let report = all.entry(member.node).or_default();
+        report.region = region.or(report.region.take());
+        report.lead_in = location.and_then(|location| location.lead_in.clone());
+        report.its_round_trips = location.map_or_else(Vec::new, |said| said.round_trips.clone());
+        if report.round_trips.len() == SAMPLES {
+            report.round_trips.pop_front();
+        }
+        report.round_trips.push_back(round_trip);
+        Some(answer)
+    }
+
+    /// What this node reports to the other members about regions.
+    pub(super) fn location(&self) -> CellLocation {
+        let recorded = self.catalogue.get().map(|known| known.regions().clone());
+        let mut round_trips = self.round_trips();
+        round_trips.retain(|trip| trip.from == self.config.node);
+        CellLocation {
+            region: self.config.region.clone(),
+            lead_in: self.config.lead_in.clone(),
+            round_trips,
+            recorded: recorded.unwrap_or_default(),
+            jurisdictions: self.jurisdictions(),
+        }
+    }
+
+    /// A member's region: the one that it named last, or else the one on record.
+    pub(super) fn region_of(&self, member: &MemberStatus) -> Option<Region> {
+        let catalogue = self.catalogue.get();
+        let recorded = || catalogue?.regions().get(&member.incarnation).cloned();
+        self.named_region(member.node).or_else(recorded)
+    }
+
+    /// The leader's region, if this node knows it.
+    pub(crate) fn region_of_leader(&self) -> Option<Region> {
+        let leader = self.consensus.leadership().borrow().leader.as_ref()?.node;
+        self.named_region(leader)
+    }
+
+    fn named_region(&self, node: NodeId) -> Option<Region> {
+        if node == self.config.node {
+            return Some(self.config.region.clone());
+        }
+        self.probed.lock().get(&node)?.region.clone()
+    }
+
+    /// The region in which a member wants the leader.
+    pub(super) fn lead_in_of(&self, member: &MemberStatus) -> Option<Region> {
+        if member.node == self.config.node {
+            return self.config.lead_in.clone();
+        }
+        self.probed.lock().get(&member.node)?.lead_in.clone()
+    }
+
+    /// The round trips that this node has measured, and those that the others reported.
+    pub(super) fn round_trips(&self) -> Vec<RoundTrip> {
+        let mut all = Vec::new();
+        for (node, report) in self.probed.lock().iter() {
+            let shortest = report.round_trips.iter().min();
+            let shortest = shortest.filter(|_| report.round_trips.len() >= SAMPLES_MIN);
+            all.extend(shortest.map(|shortest| RoundTrip {
+                from: self.config.node,
+                to: *node,
+                ms: u64::try_from(shortest.as_millis()).unwrap_or(u64::MAX),
+            }));
+            all.extend(&report.its_round_trips);
+        }
+        all
+    }
+}

@@ -1,0 +1,123 @@
+//! The catalogue's table `members`, which has every incarnation that ever was in the cell.
+//!
+//! The log's membership forgets the nodes that left. This table does not, so no id is used twice. The first leader writes
+//! the first members together with the catalogue. Later, a row is written before the node enters the membership, and
+//! `left_at` before it leaves. A member's region is a setting ([`super::jurisdictions`]).
+
+use tidemark_host::timestamp;
+use tidemark_protocol::catalogue::REGION;
+use tidemark_protocol::cell::{CellRefusal, CellRefusalCode, JoinRequest};
+use tidemark_protocol::{Catalogue, Failure, Incarnation, NodeId, Region, Statement, Term};
+
+use super::Membership;
+use crate::catalogue::{set_setting, statement, text};
+
+const INSERT: &str = "INSERT INTO members(node, incarnation, url, joined_at) VALUES (?, ?, ?, ?)";
+const LEAVE: &str =
+    "UPDATE members SET left_at = coalesce(left_at, ?) WHERE node = ? AND left_at IS NULL";
+
+const LEAVE_ALL: &str = "UPDATE members SET left_at = coalesce(left_at, ?) WHERE node <> ?";
+const REPLACE: &str =
+    "INSERT OR REPLACE INTO members(node, incarnation, url, joined_at) VALUES (?, ?, ?, ?)";
+
+fn insert(sql: &str, node: NodeId, incarnation: Incarnation, url: &str, now: &str) -> Statement {
+    statement(sql, [text(node), text(incarnation), text(url), text(now)])
+}
+
+pub(super) fn set_region(member: Incarnation, region: &Region) -> Statement {
+    set_setting(REGION, member, region)
+}
+
+impl Membership {
+    /// The statements that record the members of a new cell, and their regions.
+    pub(crate) async fn first_record(&self) -> Vec<Statement> {
+        let (now, mut statements) = (self.timestamp(), Vec::new());
+        for member in self.consensus.members().members {
+            let (node, url) = (member.node, &member.address);
+            statements.push(insert(INSERT, node, member.incarnation, url, &now));
+        }
+        self.probe_members().await;
+        statements.extend(self.regions_to_record());
+        statements
+    }
+
+    /// Whether a catalogue lists this node. One that does also has the ends of the restore that began this cell.
+    pub(crate) fn is_member_in(&self, catalogue: &Catalogue) -> bool {
+        let member = catalogue.member(self.config.node);
+        member.is_some_and(|member| member.incarnation == self.config.incarnation)
+    }
+
+    /// Records a joining node and its region. Refuses the node if its id was used before.
+    pub(super) async fn record_join(
+        &self,
+        request: &JoinRequest,
+        term: Term,
+    ) -> Result<(), CellRefusal> {
+        let refused = |why: String| Err(CellRefusal::new(CellRefusalCode::IdUsed, why));
+        let node = request.node;
+        let region = request.region.iter();
+        let region = region.map(|region| set_region(request.incarnation, region));
+        let mut statements: Vec<_> = region.collect();
+        let catalogue = self.catalogue.get();
+        match catalogue.as_ref().and_then(|known| known.member(node)) {
+            Some(entry) if entry.incarnation != request.incarnation => refused(format!(
+                "id {node} is incarnation {}, this node is {}: take a new id",
+                entry.incarnation, request.incarnation
+            )),
+            Some(entry) => match &entry.left_at {
+                Some(when) => refused(format!(
+                    "node {node} was removed at {when}: ids are not used again, take a new one and an \
+                     empty directory"
+                )),
+                None if statements.is_empty() => Ok(()),
+                None => self.write_record(statements, term).await,
+            },
+            None => {
+                let now = self.timestamp();
+                let row = insert(INSERT, node, request.incarnation, &request.url, &now);
+                statements.push(row);
+                self.write_record(statements, term).await
+            }
+        }
+    }
+
+    /// The statements that record this node as the only member.
+    pub(crate) fn record_alone(&self) -> Vec<Statement> {
+        let (now, (node, member)) = (self.timestamp(), self.config.this_member());
+        vec![
+            statement(LEAVE_ALL, [text(&now), text(node)]),
+            insert(REPLACE, node, member.incarnation, &member.address, &now),
+            set_region(member.incarnation, &self.config.region),
+        ]
+    }
+
+    pub(super) async fn record_leave(&self, node: NodeId, term: Term) -> Result<(), CellRefusal> {
+        let leave = statement(LEAVE, [text(self.timestamp()), text(node)]);
+        self.write_record(vec![leave], term).await
+    }
+
+    pub(super) async fn write_record(
+        &self,
+        statements: Vec<Statement>,
+        term: Term,
+    ) -> Result<(), CellRefusal> {
+        let written = self.catalogue.write(statements, None, term).await;
+        written.map_err(|failure| not_recorded(&failure))?;
+        let refreshed = self.catalogue.refresh().await;
+        refreshed.map_err(|error| CellRefusal::new(CellRefusalCode::Internal, error.to_string()))
+    }
+
+    fn timestamp(&self) -> String {
+        timestamp(self.databases.context.environment.clock.unix_ms())
+    }
+}
+
+fn not_recorded(failure: &Failure) -> CellRefusal {
+    // A retry finds out whether the write was committed.
+    let code = if failure.kind.retryable() {
+        CellRefusalCode::TimedOut
+    } else {
+        CellRefusalCode::Internal
+    };
+    CellRefusal::new(code, format!("the members' record: {failure}"))
+}

@@ -1,0 +1,78 @@
+//! How a node finds out that it was removed from its cell.
+//!
+//! The leader sends a removed node nothing more, and the node would stand for election for ever. So each node that does
+//! not lead asks now and then whether the leader still lists it. It asks at once if its own log says that it was removed.
+//! Only the leader's answer counts, because a log that is catching up passes through old memberships.
+
+use std::time::Duration;
+
+use tidemark_consensus::MemberStatus;
+use tidemark_protocol::cell::CellIntroduction;
+use tokio::time::{MissedTickBehavior, interval};
+
+use super::Membership;
+use crate::error::MembershipError;
+
+/// The time between two checks of this node's own log.
+const CHECK_EVERY: Duration = Duration::from_secs(2);
+/// While its log lists it, the node asks the leader after this many checks: every 10 s.
+const CHECKS_PER_QUESTION: u32 = 5;
+
+impl Membership {
+    /// Runs until this node is no longer a member.
+    pub(super) async fn watch_for_removal(&self) {
+        let mut checks = interval(CHECK_EVERY);
+        checks.set_missed_tick_behavior(MissedTickBehavior::Delay);
+        for check in 0_u32.. {
+            checks.tick().await;
+            if self.tracker.serves() {
+                continue;
+            }
+            let members = self.consensus.members().members;
+            let listed = members.iter().any(|member| member.node == self.config.node);
+            if listed && !check.is_multiple_of(CHECKS_PER_QUESTION) {
+                continue;
+            }
+            if let Err(error) = self.ask_whether_listed().await {
+                return self.fail(error);
+            }
+        }
+    }
+
+    async fn ask_whether_listed(&self) -> Result<(), MembershipError> {
+        for url in self.others() {
+            let Ok(answer) = self.peers.introduction(&url).await else {
+                continue;
+            };
+            if answer.leading && answer.term >= self.consensus.leadership().borrow().term {
+                return self.listed_by(&answer);
+            }
+        }
+        Ok(())
+    }
+
+    fn listed_by(&self, leader: &CellIntroduction) -> Result<(), MembershipError> {
+        let (node, ours) = (self.config.node, self.config.incarnation);
+        let known = leader.members.iter().find(|member| member.node == node);
+        match known {
+            Some(member) if member.incarnation == ours => Ok(()),
+            Some(member) => Err(MembershipError::OtherDisk {
+                node,
+                known: member.incarnation,
+                ours,
+            }),
+            None => Err(MembershipError::Removed { node }),
+        }
+    }
+
+    /// The URLs of the other members, the leader first.
+    pub(super) fn others(&self) -> Vec<String> {
+        let leader = self.consensus.leadership().borrow().leader.clone();
+        let leader = leader.map(|leader| leader.node);
+        let mut others = self.consensus.members().members;
+        others.retain(|member| member.node != self.config.node);
+        others.sort_by_key(|member| Some(member.node) != leader);
+        let url = |member: &MemberStatus| self.peers.way(member.node, &member.address).to_owned();
+        others.iter().map(url).collect()
+    }
+}

@@ -1,0 +1,82 @@
+//! A graceful stop. The leader hands over before its process ends.
+//!
+//! 1. The leader admits no new requests. They wait for the next leader, as in any election, and are forwarded to it.
+//!    Replicas are disconnected at once.
+//! 2. The admitted requests get their answers.
+//! 3. The voter that has most of the log stands for election at once, without an election timeout.
+//!
+//! Each step has a deadline. If no voter takes over in time, the process still stops, and the others hold an election.
+
+use std::sync::atomic::Ordering;
+use std::time::Duration;
+
+use futures_util::future::join_all;
+use tokio::time::{Instant, sleep, timeout};
+
+use super::Membership;
+
+/// The time for admitted requests to get their answers.
+const IN_FLIGHT_WAIT: Duration = Duration::from_secs(2);
+/// Time for another voter to take over.
+const TRANSFER_WAIT: Duration = Duration::from_secs(2);
+/// The time between two checks of the writes in flight.
+const CHECK_EVERY: Duration = Duration::from_millis(2);
+
+impl Membership {
+    /// Hands over if this node leads and other voters exist. The node never leads again.
+    pub(crate) async fn retire(&self) {
+        if self.retiring.swap(true, Ordering::AcqRel) {
+            return;
+        }
+        let leads = self.consensus.leadership().borrow().leading;
+        let voters = self.cell_members();
+        let others = voters
+            .iter()
+            .filter(|member| member.voter && member.node != self.config.node);
+        if !leads || others.count() == 0 {
+            return;
+        }
+        let begun = Instant::now();
+        self.tracker.serving.send_replace(None);
+        if timeout(IN_FLIGHT_WAIT, self.writes_answered())
+            .await
+            .is_err()
+        {
+            tracing::warn!("writes are in flight still: their clients may learn of no outcome");
+        }
+        match self.consensus.transfer(None, TRANSFER_WAIT).await {
+            Ok(leader) => {
+                let took_ms = u64::try_from(begun.elapsed().as_millis()).unwrap_or(u64::MAX);
+                tracing::info!(leader = %leader.node, took_ms, "leadership handed over");
+            }
+            Err(error) => tracing::warn!(%error, "leadership was not handed over"),
+        }
+    }
+
+    /// Hands over at once, because this node was elected while it is stopping.
+    pub(crate) async fn decline(&self) {
+        if let Err(error) = self.consensus.transfer(None, TRANSFER_WAIT).await {
+            tracing::warn!(%error, "leadership was not handed over");
+        }
+    }
+
+    /// Whether this node must not begin to lead.
+    pub(crate) fn is_retiring(&self) -> bool {
+        self.retiring.load(Ordering::Acquire)
+    }
+
+    /// Waits until every admitted write has its answer.
+    async fn writes_answered(&self) {
+        loop {
+            // After this, every queued write is proposed or refused.
+            let handles = self.databases.all();
+            join_all(handles.iter().map(|handle| handle.drained())).await;
+            if self.consensus.metrics().in_flight == 0 {
+                // The writers still have to apply and answer what was committed meanwhile.
+                join_all(handles.iter().map(|handle| handle.drained())).await;
+                return;
+            }
+            sleep(CHECK_EVERY).await;
+        }
+    }
+}

@@ -1,0 +1,81 @@
+//! What operators and other nodes see of the cell.
+
+use std::time::Duration;
+
+use tidemark_consensus::LogIndex;
+use tidemark_protocol::NodeId;
+use tidemark_protocol::cell::{CellIntroduction, CellMember, CellStatus};
+
+use super::Membership;
+
+impl Membership {
+    /// The cell as this node sees it.
+    pub(crate) fn cell_status(&self) -> CellStatus {
+        let leadership = self.consensus.leadership().borrow().clone();
+        let metrics = self.consensus.metrics();
+        let index = |at: Option<LogIndex>| at.map(|LogIndex(index)| index);
+        CellStatus {
+            term: leadership.term,
+            leader: leadership.leader.map(|leader| leader.node),
+            members: self.cell_members(),
+            changing: self.consensus.members().changing,
+            committed: index(metrics.committed),
+            applied: index(metrics.applied),
+            log_bytes: metrics.log_bytes,
+            round_trips: self.round_trips(),
+        }
+    }
+
+    /// Describes this node to other members.
+    pub(super) async fn introduction(&self) -> CellIntroduction {
+        let leadership = self.consensus.leadership().borrow().clone();
+        CellIntroduction {
+            node: self.config.node,
+            incarnation: self.config.incarnation,
+            voters: self.first_voters(),
+            // This fails only if consensus has failed. No node may then begin a cell on this answer.
+            initialized: self.consensus.is_initialized().await.unwrap_or(true),
+            term: leadership.term,
+            leading: leadership.leading,
+            leader_url: leadership.leader.map(|leader| leader.address),
+            members: self.cell_members(),
+            location: Some(self.location()),
+        }
+    }
+
+    /// The members, by id.
+    pub(super) fn cell_members(&self) -> Vec<CellMember> {
+        let appended = self.consensus.metrics().appended;
+        let leads = self.consensus.leadership().borrow().leading;
+        let jurisdictions = self.jurisdictions();
+        let members = self.consensus.members().members.into_iter();
+        let mut members: Vec<_> = members
+            .map(|member| {
+                let matched = member.matched.map(|index| index.0);
+                let known = appended.zip(matched).filter(|_| leads);
+                let region = self.region_of(&member);
+                let outside = |region| self.config.regions.outside(region, &jurisdictions);
+                let millis = |silent: Duration| silent.as_millis().try_into().unwrap_or(u64::MAX);
+                CellMember {
+                    outside: region.as_ref().map(outside).unwrap_or_default(),
+                    region,
+                    lead_in: self.lead_in_of(&member),
+                    node: member.node,
+                    incarnation: member.incarnation,
+                    url: member.address,
+                    voter: member.voter,
+                    matched,
+                    behind: known.map(|(newest, matched)| newest.0.saturating_sub(matched)),
+                    silent_ms: member.silent.map(millis),
+                }
+            })
+            .collect();
+        members.sort_unstable_by_key(|member| member.node);
+        members
+    }
+
+    pub(super) fn cell_member(&self, node: NodeId) -> Option<CellMember> {
+        let mut members = self.cell_members().into_iter();
+        members.find(|member| member.node == node)
+    }
+}

@@ -1,0 +1,661 @@
+//! The handle of an open database: its readers, and the queue of its writer.
+
+use std::collections::HashSet;
+use std::hash::BuildHasher;
+use std::panic::{AssertUnwindSafe, catch_unwind, resume_unwind};
+use std::path::PathBuf;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::time::Duration;
+
+use bytes::Bytes;
+use foldhash::fast::RandomState;
+use parking_lot::Mutex;
+use tidemark_archive::State;
+use tidemark_consensus::RequestTable;
+use tidemark_engine::{Database, EngineError, Opened, SqlFile, StatePages};
+use tidemark_host::{Deadline, PostError, Strand, eager, wait_on};
+use tidemark_protocol::dump::DumpOutput;
+use tidemark_protocol::node::Answer;
+use tidemark_protocol::render::Rendered;
+use tidemark_protocol::{
+    Bookmark, BookmarkKey, DatabaseId, Delivered, Execute, Failure, FailureKind, PAGE_SIZE, PageNo,
+    Position, RequestId, Rights, Seq, Statement, Term, Transaction,
+};
+use tokio::sync::futures::Notified;
+use tokio::sync::{Notify, Semaphore, oneshot};
+use tokio::time::Instant;
+
+use super::claim::Claim;
+use super::context::PipelineContext;
+use super::highest_proposed::HighestProposed;
+use super::interactive::ReadTransactions;
+use super::memory_budget::Reservation;
+use super::spans::Spans;
+use super::writer::{PendingWrite, Waiter, Writer};
+use crate::failures::{no_database, shut_down, unknown};
+use crate::metrics::Stage;
+
+/// How long a write that has begun waits beyond its deadline. SQL stops at the deadline and reports that a moment later.
+pub(crate) const GRACE: Duration = Duration::from_millis(100);
+/// How many statements per database are remembered as writes.
+const WRITES_KNOWN_MAX: usize = 1024;
+
+/// The result of a request.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) struct WriteResult {
+    pub(crate) rendered: Rendered,
+    /// The state that the request led to or, if it wrote nothing, the state that it saw.
+    pub(crate) position: Position,
+    pub(crate) wrote: bool,
+    /// Whether the result is that of an earlier try of the same request.
+    pub(crate) repeated: bool,
+}
+
+impl WriteResult {
+    /// The result of a request that only read.
+    pub(crate) fn of_read(rendered: Rendered, position: Position) -> Self {
+        Self {
+            rendered,
+            position,
+            wrote: false,
+            repeated: false,
+        }
+    }
+
+    pub(crate) fn into_answer(self, key: &BookmarkKey, database: DatabaseId) -> Answer {
+        Answer {
+            results: self.rendered.results,
+            bookmark: Bookmark::issue(key, database, self.position),
+            repeated: self.repeated,
+            tally: self.rendered.tally,
+            connection: self.rendered.connection,
+            delivered: Delivered::default(),
+        }
+    }
+}
+
+/// A committed transaction on its way to the writer.
+#[derive(Debug)]
+pub(crate) struct CommittedWrite {
+    pub(crate) transaction: Transaction,
+    /// This is `None` if the node has failed.
+    pub(crate) reservation: Option<Reservation>,
+}
+
+/// The position after the last transaction that a handle was given. It can outlive the handle.
+pub(crate) type CommittedPosition = Arc<Mutex<Option<Position>>>;
+
+/// An open database.
+#[derive(Debug)]
+pub(crate) struct DatabaseHandle {
+    id: DatabaseId,
+    database: Arc<Database>,
+    /// The position that was durable in the files when they were opened.
+    durable: Position,
+    strand: Strand<Writer>,
+    /// Committed transactions that wait for the writer. It takes all of them at once.
+    inbox: Mutex<Vec<CommittedWrite>>,
+    newest: CommittedPosition,
+    damaged: AtomicBool,
+    /// Why the damage is not repaired, and what the operator can do.
+    advice: Mutex<Option<String>>,
+    /// Notified when readers see a newer state.
+    advanced: Notify,
+    deleted: AtomicBool,
+    replaced: AtomicBool,
+    pub(super) context: Arc<PipelineContext>,
+    /// Each write holds a permit until its outcome is known. That bounds both the queue and the overlay.
+    pub(super) permits: Arc<Semaphore>,
+    pub(super) read_transactions: ReadTransactions,
+    writes_known: Mutex<HashSet<u64, RandomState>>,
+    proposed: HighestProposed,
+    /// The number of the idle scan during which the database was last used.
+    used_at: AtomicU64,
+}
+
+impl DatabaseHandle {
+    /// `proposed` comes from the previous handle of this database, if there was one.
+    pub(crate) fn new(
+        opened: Opened,
+        directory: PathBuf,
+        proposed: HighestProposed,
+        context: Arc<PipelineContext>,
+    ) -> std::io::Result<Arc<Self>> {
+        let requests = RequestTable::load(&directory)?;
+        let Opened { database, owner } = opened;
+        let durable = owner.durable();
+        let (id, position) = (database.id(), database.position());
+        context.feed.begin(id, position.unwrap_or(durable));
+        let writes_max = context.writes_in_flight_max;
+        let threads = Arc::clone(&context.environment.threads);
+
+        Ok(Arc::new_cyclic(|handle| {
+            let writer = Writer::new(
+                handle.clone(),
+                owner,
+                Arc::clone(&database),
+                directory,
+                requests,
+                proposed.clone(),
+                Arc::clone(&context),
+            );
+            Self {
+                id,
+                database,
+                durable,
+                strand: Strand::with_rest(writer, threads, writes_max, Writer::propose_batch),
+                inbox: Mutex::default(),
+                newest: CommittedPosition::default(),
+                advice: Mutex::default(),
+                damaged: AtomicBool::new(false),
+                advanced: Notify::new(),
+                deleted: AtomicBool::new(false),
+                replaced: AtomicBool::new(false),
+                context,
+                permits: Arc::new(Semaphore::new(writes_max)),
+                read_transactions: ReadTransactions::default(),
+                writes_known: Mutex::default(),
+                proposed,
+                used_at: AtomicU64::new(0),
+            }
+        }))
+    }
+
+    pub(crate) fn id(&self) -> DatabaseId {
+        self.id
+    }
+
+    pub(crate) fn durable(&self) -> Position {
+        self.durable
+    }
+
+    pub(crate) fn database(&self) -> &Arc<Database> {
+        &self.database
+    }
+
+    pub(crate) fn proposed(&self) -> &HighestProposed {
+        &self.proposed
+    }
+
+    /// Records a use during the idle scan of this number.
+    pub(crate) fn note_use(&self, scan: u64) {
+        // The value rarely changes. Without a store, other cores keep their cache line.
+        if self.used_at.load(Ordering::Relaxed) != scan {
+            self.used_at.store(scan, Ordering::Relaxed);
+        }
+    }
+
+    pub(crate) fn used_at(&self) -> u64 {
+        self.used_at.load(Ordering::Relaxed)
+    }
+
+    /// Whether only this handle and its writer hold the database. A read or an image holds it while it runs.
+    pub(crate) fn has_no_readers(&self) -> bool {
+        Arc::strong_count(&self.database) == 2
+    }
+
+    /// Step 1. Runs statements as one transaction, and answers once that is committed. The write runs only in `term`, which
+    /// admitted it. `after` is the sequence number of the request's bookmark. If the future is dropped before the write
+    /// has begun, the write has no effect.
+    pub(crate) async fn write(
+        &self,
+        request: Execute,
+        after: Seq,
+        term: Term,
+        deadline: Deadline,
+    ) -> Result<WriteResult, Failure> {
+        let name = request.request;
+        let execute =
+            move |writer: &mut Writer, write| writer.execute(&request, after, deadline, write);
+        self.submit(name, term, deadline, execute).await
+    }
+
+    /// Runs a file of SQL as one transaction.
+    pub(crate) async fn import(
+        &self,
+        file: SqlFile,
+        rights: Rights,
+        request: RequestId,
+        term: Term,
+        deadline: Deadline,
+    ) -> Result<WriteResult, Failure> {
+        let import =
+            move |writer: &mut Writer, write| writer.import(&file, rights, deadline, write);
+        self.submit(Some(request), term, deadline, import).await
+    }
+
+    /// Brings the database to a past state in one transaction. `answer` makes the answer from the position before.
+    pub(crate) async fn restore(
+        &self,
+        past: State,
+        answer: impl FnOnce(Position) -> Vec<u8> + Send + 'static,
+        request: Option<RequestId>,
+        term: Term,
+        deadline: Deadline,
+    ) -> Result<WriteResult, Failure> {
+        let restore = move |writer: &mut Writer, write| writer.restore(&past, answer, write);
+        self.submit(request, term, deadline, restore).await
+    }
+
+    /// Writes the first transaction of a branch, unless it has one. `hashes` are those of the pages of `content`.
+    pub(crate) async fn fill(
+        &self,
+        content: Arc<dyn StatePages>,
+        hashes: Vec<u64>,
+        term: Term,
+        deadline: Deadline,
+    ) -> Result<WriteResult, Failure> {
+        let fill = move |writer: &mut Writer, write| writer.fill(&*content, &hashes, write);
+        self.submit(None, term, deadline, fill).await
+    }
+
+    /// Queues a write and waits for its result.
+    async fn submit(
+        &self,
+        request: Option<RequestId>,
+        term: Term,
+        deadline: Deadline,
+        run: impl FnOnce(&mut Writer, PendingWrite) + Send + 'static,
+    ) -> Result<WriteResult, Failure> {
+        let Deadline { expires, limit } = deadline;
+        let nothing_happened = || {
+            let text = format!(
+                "the write did not begin within its deadline of {limit:?}: too many queue before it"
+            );
+            Failure::new(FailureKind::Deadline, text)
+        };
+        let permit = deadline.timeout(Arc::clone(&self.permits).acquire_owned());
+        let permit = permit.await.map_err(|_| nothing_happened())?;
+        let permit = Some(permit.map_err(|_| shut_down())?);
+        let (claim, guard) = Claim::new();
+        let (answer, outcome) = oneshot::channel();
+        let mut write = PendingWrite {
+            request,
+            term,
+            waiter: Waiter {
+                answer,
+                _permit: permit,
+            },
+            spans: Spans::begin(self.id, term, request),
+        };
+        let (gauge, queued) = (self.context.metrics.queue(), Instant::now());
+        let job = move |writer: &mut Writer| {
+            drop(gauge);
+            if claim.begin() {
+                writer.context.metrics.stage(Stage::Queue, queued.elapsed());
+                write.spans.enter(Stage::Execute);
+                run(writer, write);
+            }
+        };
+        let job = move |writer: &mut Writer| writer.write_lock().when_free(job);
+        match self.strand.try_post(job) {
+            Ok(()) => {}
+            Err(PostError::Full { .. }) => return Err(overloaded()),
+            Err(error) => {
+                self.writer_stopped(error);
+                return Err(shut_down());
+            }
+        }
+        match tokio::time::timeout_at(expires + GRACE, outcome).await {
+            Ok(Ok(result)) => result,
+            Ok(Err(_closed)) => {
+                // No other request may come that would notice a writer that has panicked.
+                if !self.drained().await {
+                    self.writer_stopped(PostError::Poisoned);
+                }
+                if guard.0.withdraw() {
+                    Err(shut_down())
+                } else {
+                    Err(unknown(request, "the writer stopped"))
+                }
+            }
+            Err(_elapsed) if guard.0.withdraw() => Err(nothing_happened()),
+            Err(_elapsed) => Err(unknown(request, "its deadline passed")),
+        }
+    }
+
+    /// Step 4. Passes a committed transaction to the writer, in log order, once there is memory for it. The writer applies
+    /// it on a SQL thread, because a busy disk must not block the threads that serve reads.
+    pub(crate) async fn enqueue_committed(&self, transaction: Transaction) {
+        let reservation = match self.context.memory.try_reserve(&transaction) {
+            Some(reservation) => Some(reservation),
+            None => self.wait_for_memory(&transaction).await,
+        };
+        *self.newest.lock() = Some(transaction.header().next);
+        let mut inbox = self.inbox.lock();
+        inbox.push(CommittedWrite {
+            transaction,
+            reservation,
+        });
+        let first = inbox.len() == 1;
+        drop(inbox);
+        if first {
+            self.post(Writer::apply_committed);
+        } else if self.strand.is_poisoned() {
+            // The job that was to take them is gone.
+            self.writer_stopped(PostError::Poisoned);
+        }
+    }
+
+    /// Returns `None` if the node has failed, because then the memory may never be released.
+    async fn wait_for_memory(&self, transaction: &Transaction) -> Option<Reservation> {
+        let mut fatal = self.context.fatal.subscribe();
+        tokio::select! {
+            reservation = self.context.memory.reserve(transaction) => Some(reservation),
+            _ = fatal.wait_for(Option::is_some) => None,
+        }
+    }
+
+    /// Waits until readers see every transaction that was committed before. Replicas may already show those.
+    pub(crate) async fn caught_up(&self) {
+        if !self.is_caught_up() {
+            self.drained().await;
+        }
+    }
+
+    /// Whether readers see every transaction that the writer was given.
+    pub(crate) fn is_caught_up(&self) -> bool {
+        self.newest().is_none_or(|newest| {
+            let position = self.database.position();
+            position.is_some_and(|position| position.reached(&newest))
+        })
+    }
+
+    /// Once enabled, the future resolves at the next [`DatabaseHandle::notify_readers`].
+    pub(crate) fn advanced(&self) -> Notified<'_> {
+        self.advanced.notified()
+    }
+
+    pub(crate) fn notify_readers(&self) {
+        self.advanced.notify_waiters();
+    }
+
+    /// The position after the last committed transaction that the writer was given.
+    pub(crate) fn newest(&self) -> Option<Position> {
+        *self.newest.lock()
+    }
+
+    /// Follows [`DatabaseHandle::newest`] without keeping the files open.
+    pub(crate) fn watch_newest(&self) -> CommittedPosition {
+        self.newest.clone()
+    }
+
+    /// Records, before the handle is used, a committed position that the files lack. No older copy may replace them.
+    pub(crate) fn lacks(&self, committed: Position) {
+        *self.newest.lock() = Some(committed);
+    }
+
+    pub(crate) fn take_committed(&self) -> Vec<CommittedWrite> {
+        std::mem::take(&mut *self.inbox.lock())
+    }
+
+    /// Reports that the transaction that leads to `next` will never be applied.
+    pub(crate) fn refused(&self, next: Position, why: &'static str) {
+        self.post(move |writer| writer.refused(next, why));
+    }
+
+    /// Reports that the outcome of the transaction that leads to `next` is unknown.
+    pub(crate) fn lost(&self, next: Position) {
+        self.post(move |writer| writer.lost(next));
+    }
+
+    /// Fails all requests in flight, because the database was deleted.
+    pub(crate) fn mark_deleted(&self) {
+        self.deleted.store(true, Ordering::Release);
+        self.read_transactions.end_all();
+        self.post(Writer::mark_deleted);
+    }
+
+    pub(crate) fn is_deleted(&self) -> bool {
+        self.deleted.load(Ordering::Acquire)
+    }
+
+    /// Stops all writes to the files, because another copy replaces them.
+    pub(crate) async fn mark_replaced(&self) {
+        self.replaced.store(true, Ordering::Release);
+        self.read_transactions.end_all();
+        // A writer that has panicked has already failed the node.
+        let _ = self.ask(Writer::mark_replaced).await;
+    }
+
+    pub(crate) fn is_replaced(&self) -> bool {
+        self.replaced.load(Ordering::Acquire)
+    }
+
+    /// Whether long reads should release the files, because the database was deleted or is being replaced.
+    pub(crate) fn is_closing(&self) -> bool {
+        self.is_deleted() || self.is_replaced()
+    }
+
+    /// The encoded request table. It has at least the requests of every state that readers have seen. Returns `None` if
+    /// the writer has stopped.
+    pub(crate) async fn requests(&self) -> Option<Bytes> {
+        self.ask(|writer| writer.requests.encode().into())
+            .await
+            .ok()
+    }
+
+    /// The hash of each page in the files, even at an unknown position. Blocks. Returns `None` if the writer has stopped.
+    pub(crate) fn page_hashes(&self) -> Option<Vec<u64>> {
+        let hashes = self.ask(|writer| writer.owner.page_hashes());
+        wait_on(&*self.context.environment.threads, hashes).ok()
+    }
+
+    /// Reads a page from the files, even at an unknown position. Blocks.
+    pub(crate) fn page(&self, page: PageNo) -> Result<Box<[u8; PAGE_SIZE]>, EngineError> {
+        let mut image = Box::new([0; PAGE_SIZE]);
+        let read = self.ask(move |writer| writer.owner.page(page, &mut image).map(|_| image));
+        let read = wait_on(&*self.context.environment.threads, read);
+        read.unwrap_or_else(|_| Err(self.stopped()))
+    }
+
+    fn stopped(&self) -> EngineError {
+        EngineError::Poisoned {
+            database: self.id,
+            reason: "its writer stopped".to_owned(),
+        }
+    }
+
+    /// Ends all requests in flight with an unknown outcome, because this node no longer leads.
+    pub(crate) fn step_down(&self) {
+        self.read_transactions.end_all();
+        self.post(Writer::step_down);
+    }
+
+    /// Makes all committed transactions durable in the database's own files. The work begins before the future is polled.
+    pub(crate) fn persist(
+        &self,
+    ) -> impl Future<Output = Result<Position, EngineError>> + Send + use<> {
+        let (done, result) = oneshot::channel();
+        self.post(move |writer| writer.persist(done));
+        let stopped = self.stopped();
+        async move { result.await.unwrap_or(Err(stopped)) }
+    }
+
+    /// Does `work` on a SQL thread while writes continue, then hands its result to the writer. The files stay open meanwhile.
+    pub(super) fn run_in_background<T: Send + 'static>(
+        &self,
+        work: impl FnOnce() -> T + Send + 'static,
+        then: impl FnOnce(&mut Writer, T) + Send + 'static,
+    ) {
+        let strand = self.strand.clone();
+        self.context.environment.threads.run(Box::new(move || {
+            let result = catch_unwind(AssertUnwindSafe(work));
+            // A panic counts as the writer's. If the writer has stopped, its next job reports that.
+            let _ = strand.post(between_writes(|writer| {
+                then(writer, result.unwrap_or_else(|panic| resume_unwind(panic)))
+            }));
+        }));
+    }
+
+    /// Waits until the writer has applied all that was committed before. Returns false if it has stopped.
+    pub(crate) async fn drained(&self) -> bool {
+        self.ask(|_| ()).await.is_ok()
+    }
+
+    /// Whether the files have failed or have wrong content. No request may be answered from them.
+    pub(crate) fn is_damaged(&self) -> bool {
+        self.damaged.load(Ordering::Acquire) || self.database.damage().is_some()
+    }
+
+    /// The reason why no request is answered from the files, if there is one.
+    pub(crate) fn damage(&self) -> Option<String> {
+        let cause = match (self.database.damage(), self.database.position()) {
+            (Some(cause), _) => cause,
+            (None, None) => "its content is at no known position",
+            (None, Some(_)) if self.is_damaged() => "its files lack committed transactions",
+            (None, Some(_)) => return None,
+        };
+        let advice = self.advice.lock();
+        Some(match &*advice {
+            Some(advice) => format!("{cause}; {advice}"),
+            None => cause.to_owned(),
+        })
+    }
+
+    /// Marks it as damaged, and adds to [`DatabaseHandle::damage`] what the operator can do.
+    pub(crate) fn advise(&self, advice: String) {
+        *self.advice.lock() = Some(advice);
+        self.mark_damaged();
+    }
+
+    /// The mark stays until the copy is replaced or the node restarts.
+    pub(crate) fn mark_damaged(&self) {
+        self.damaged.store(true, Ordering::Release);
+    }
+
+    pub(crate) fn is_at_rest(&self) -> bool {
+        self.strand.is_at_rest()
+    }
+
+    /// Runs `question` on the writer, and returns its result.
+    pub(super) fn ask<A: Send + 'static>(
+        &self,
+        question: impl FnOnce(&mut Writer) -> A + Send + 'static,
+    ) -> oneshot::Receiver<A> {
+        let (done, answer) = oneshot::channel();
+        self.post(move |writer| {
+            let answer = question(writer);
+            // The caller may be gone.
+            let _ = eager::scope(|| done.send(answer));
+        });
+        answer
+    }
+
+    /// Queues a job even if the queue is full.
+    pub(super) fn post(&self, job: impl FnOnce(&mut Writer) + Send + 'static) {
+        if let Err(error) = self.strand.post(between_writes(job)) {
+            self.writer_stopped(error);
+        }
+    }
+
+    /// Fails the node, because the writer has panicked.
+    fn writer_stopped(&self, error: PostError) {
+        self.mark_damaged();
+        let reason = format!("the writer of database {} stopped: {error}", self.id);
+        self.context.fail(reason);
+    }
+
+    /// Whether SQLite has reported before that one of these statements writes. This is only a shortcut to the writer,
+    /// which can run reads too.
+    pub(crate) fn known_to_write(&self, statements: &[Statement]) -> bool {
+        let known = self.writes_known.lock();
+        !known.is_empty()
+            && statements
+                .iter()
+                .any(|statement| known.contains(&known.hasher().hash_one(&statement.sql)))
+    }
+
+    /// Remembers that a request writes.
+    pub(crate) fn note_write(&self, statements: &[Statement]) {
+        let [statement] = statements else { return };
+        let mut known = self.writes_known.lock();
+        if known.len() >= WRITES_KNOWN_MAX {
+            known.clear();
+        }
+        let hash = known.hasher().hash_one(&statement.sql);
+        known.insert(hash);
+    }
+
+    /// Rolls back the interactive transaction of this name, if it is open.
+    pub(crate) fn abandon(&self, name: RequestId) {
+        if !self.read_transactions.end(name) {
+            self.post(move |writer| _ = writer.write_lock().roll_back(name));
+        }
+    }
+
+    /// Whether the files are not known to hold any transaction.
+    pub(crate) fn is_empty(&self) -> bool {
+        let position = self.database.position();
+        position.is_none_or(|at| at.seq == Seq::ZERO)
+    }
+
+    /// The failure of a request that ends because of [`Self::is_closing`].
+    pub(crate) fn closing_failure(&self) -> Failure {
+        if self.is_deleted() {
+            return no_database(self.id);
+        }
+        let text = "this copy is being replaced by another voter's; start again";
+        Failure::new(FailureKind::Unavailable, text).retry_after(Duration::from_secs(1))
+    }
+
+    /// Wraps an output so that it refuses further pieces once the handle is closing.
+    pub(crate) fn while_open(self: Arc<Self>, mut output: DumpOutput) -> DumpOutput {
+        Box::new(move |piece| !self.is_closing() && output(piece))
+    }
+}
+
+/// Wraps every job but a write. The batch is proposed before it, and waiting writes continue after it.
+fn between_writes(job: impl FnOnce(&mut Writer)) -> impl FnOnce(&mut Writer) {
+    move |writer| {
+        writer.propose_batch();
+        job(writer);
+        writer.write_lock().advance();
+    }
+}
+
+fn overloaded() -> Failure {
+    Failure::new(
+        FailureKind::Overloaded,
+        "D1 DB is overloaded. Too many requests queued.",
+    )
+    .retry_after(Duration::from_millis(200))
+}
+
+#[cfg(test)]
+impl DatabaseHandle {
+    /// Blocks the writer until the result is dropped.
+    pub(crate) async fn hold_writer(&self) -> std::sync::mpsc::Sender<()> {
+        let held = self.hold_writer_next();
+        while !self.strand.is_empty() {
+            tokio::time::sleep(Duration::from_millis(1)).await;
+        }
+        held
+    }
+
+    /// Blocks the writer after the jobs that are queued now.
+    pub(crate) fn hold_writer_next(&self) -> std::sync::mpsc::Sender<()> {
+        let (held, released) = std::sync::mpsc::channel();
+        self.post(move |_| {
+            // Nothing is ever sent.
+            let _ = released.recv();
+        });
+        held
+    }
+
+    pub(crate) fn free_permits(&self) -> usize {
+        self.permits.available_permits()
+    }
+
+    pub(crate) fn break_writer(&self) {
+        self.post(|_| panic!("on purpose"));
+    }
+
+    /// Waits until `count` jobs are queued, not counting one that runs.
+    pub(crate) async fn has_queued(&self, count: usize) {
+        while self.strand.len() < count {
+            tokio::time::sleep(Duration::from_millis(1)).await;
+        }
+    }
+}

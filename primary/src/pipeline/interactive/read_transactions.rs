@@ -1,0 +1,282 @@
+//! The interactive transactions of a database that have not written yet.
+//!
+//! Each has its own reader ([`Pinned`]), which sees one snapshot. A reader takes memory and files, and keeps the WAL from
+//! starting over. So they are bounded:
+//!
+//! - A database has [`READERS_MAX`] readers. A further transaction waits, within its deadline. A node has [`NODE_READERS_MAX`]
+//!   readers, and refuses more.
+//! - All readers are in the way if a transaction waits for one. Readers of an old snapshot are in the way if a checkpoint
+//!   could not finish. They then end as a holder of the write lock does: after 5 s without a statement, or after 30 s.
+//! - Other transactions end after 10 minutes without a statement, or when the node learns that their client is gone.
+
+use std::collections::HashMap;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
+
+use parking_lot::Mutex;
+use tidemark_engine::{Database, Pinned};
+use tidemark_host::Deadline;
+use tidemark_protocol::interactive::{EndReason, Mode};
+use tidemark_protocol::{Failure, FailureKind, Position, RequestId, Seq};
+use tokio::sync::{OwnedSemaphorePermit, Semaphore, SemaphorePermit};
+use tokio::time::Instant;
+
+use super::open_transactions::Registration;
+use super::write_lock::overdue;
+use crate::failures::shut_down;
+
+/// The most pinned readers of one database.
+const READERS_MAX: usize = 32;
+/// The most pinned readers of the process.
+const NODE_READERS_MAX: usize = 512;
+/// The most read transactions of one database, with or without a reader.
+const ALL_MAX: usize = 1000;
+
+static NODE_PERMITS: Semaphore = Semaphore::const_new(NODE_READERS_MAX);
+
+#[derive(Debug)]
+pub(crate) struct ReadTransactions {
+    all: Mutex<HashMap<RequestId, Entry>>,
+    next_serial: AtomicU64,
+    permits: Arc<Semaphore>,
+    /// The number of transactions that wait for a reader.
+    waiting: AtomicUsize,
+    /// The last checkpoint could not be finished.
+    holds_up_checkpoint: AtomicBool,
+}
+
+#[derive(Debug)]
+struct Entry {
+    /// Tells transactions of the same name apart.
+    serial: u64,
+    /// The number of the next step.
+    number: u32,
+    since: Instant,
+    /// When the last step ended.
+    used: Instant,
+    /// This is `None` while a step runs.
+    idle: Option<ReadState>,
+    _registration: Registration,
+}
+
+/// How a transaction was begun, and its reader if it has read.
+#[derive(Debug)]
+pub(crate) struct ReadState {
+    pub(crate) mode: Mode,
+    /// The highest sequence number seen in a valid bookmark.
+    pub(crate) after: Seq,
+    /// Shared with the thread that reads.
+    pub(crate) reader: Option<Arc<Mutex<PinnedReader>>>,
+}
+
+/// A reader and its permits.
+#[derive(Debug)]
+pub(crate) struct PinnedReader {
+    pub(crate) pinned: Pinned,
+    _permits: (OwnedSemaphorePermit, SemaphorePermit<'static>),
+}
+
+/// The result of looking a transaction up for a step.
+pub(crate) enum Lookup<'r> {
+    Here(ActiveStep<'r>),
+    /// The step has run before, or earlier steps are missing.
+    OutOfOrder,
+    /// The transaction has written or has ended.
+    NotHere,
+}
+
+/// A transaction during a step. It ends if this is dropped without [`ActiveStep::put_back`], as when the client is gone.
+pub(crate) struct ActiveStep<'r> {
+    transactions: &'r ReadTransactions,
+    name: RequestId,
+    serial: u64,
+    state: Option<ReadState>,
+}
+
+/// Counts a transaction as waiting until it is dropped.
+struct Waiting<'r>(&'r AtomicUsize);
+
+impl Drop for Waiting<'_> {
+    fn drop(&mut self) {
+        self.0.fetch_sub(1, Ordering::Relaxed);
+    }
+}
+
+impl Default for ReadTransactions {
+    fn default() -> Self {
+        Self {
+            all: Mutex::default(),
+            next_serial: AtomicU64::new(0),
+            permits: Arc::new(Semaphore::new(READERS_MAX)),
+            waiting: AtomicUsize::new(0),
+            holds_up_checkpoint: AtomicBool::new(false),
+        }
+    }
+}
+
+impl ReadTransactions {
+    /// Begins a transaction. It replaces an older one of this name.
+    pub(crate) fn begin(
+        &self,
+        name: RequestId,
+        state: ReadState,
+        registration: Registration,
+    ) -> Result<(), Failure> {
+        let now = Instant::now();
+        let entry = Entry {
+            serial: self.next_serial.fetch_add(1, Ordering::Relaxed),
+            number: 0,
+            since: now,
+            used: now,
+            idle: Some(state),
+            _registration: registration,
+        };
+        let mut all = self.all.lock();
+        if all.len() >= ALL_MAX && !all.contains_key(&name) {
+            drop(all);
+            let text =
+                format!("{ALL_MAX} transactions are open in this database: it takes no more");
+            return Err(Failure::new(FailureKind::Overloaded, text));
+        }
+        let older = all.insert(name, entry);
+        drop(all);
+        drop(older);
+        Ok(())
+    }
+
+    /// Begins a step of the transaction of this name.
+    pub(crate) fn take(&self, name: RequestId, number: u32) -> Lookup<'_> {
+        let mut all = self.all.lock();
+        let Some(entry) = all.get_mut(&name) else {
+            return Lookup::NotHere;
+        };
+        if entry.number != number || entry.idle.is_none() {
+            return Lookup::OutOfOrder;
+        }
+        entry.number += 1;
+        Lookup::Here(ActiveStep {
+            transactions: self,
+            name,
+            serial: entry.serial,
+            state: entry.idle.take(),
+        })
+    }
+
+    /// Ends a transaction. Returns false if it is not here, or if a step runs, which may take it to the writer.
+    pub(crate) fn end(&self, name: RequestId) -> bool {
+        let ended = self.all.lock().remove(&name);
+        ended.is_some_and(|entry| entry.idle.is_some())
+    }
+
+    pub(crate) fn end_all(&self) {
+        let ended = std::mem::take(&mut *self.all.lock());
+        drop(ended);
+    }
+
+    /// Records whether a reader kept the WAL from starting over.
+    pub(crate) fn note_checkpoint(&self, is_held_up: bool) {
+        self.holds_up_checkpoint
+            .store(is_held_up, Ordering::Relaxed);
+    }
+
+    /// Ends the transactions that keep others waiting for too long, and returns the reasons. `newest` is the applied
+    /// position.
+    pub(crate) fn end_overdue(&self, newest: Option<Position>) -> Vec<(RequestId, EndReason)> {
+        let is_crowded = self.waiting.load(Ordering::Relaxed) > 0;
+        let is_held_up = self.holds_up_checkpoint.load(Ordering::Relaxed);
+        let judge = |entry: &Entry| {
+            let reader = entry.idle.as_ref()?.reader.as_deref().map(Mutex::lock);
+            let in_the_way = reader.is_some_and(|reader| {
+                is_crowded || (is_held_up && reader.pinned.position() != newest)
+            });
+            overdue(entry.used, entry.since, in_the_way, 0)
+        };
+        let mut all = self.all.lock();
+        let over: Vec<_> = all
+            .iter()
+            .filter_map(|(name, entry)| Some((*name, judge(entry)?)))
+            .collect();
+        let ended: Vec<_> = over.iter().map(|(name, _)| all.remove(name)).collect();
+        drop(all);
+        if !ended.is_empty() {
+            // The next checkpoint shows whether that was enough.
+            self.note_checkpoint(false);
+        }
+        drop(ended);
+        over
+    }
+
+    /// Pins a reader, once a permit is free.
+    pub(crate) async fn pin_reader(
+        &self,
+        database: &Arc<Database>,
+        deadline: Deadline,
+    ) -> Result<PinnedReader, Failure> {
+        let busy = |text: String| Failure::new(FailureKind::Overloaded, text);
+        self.waiting.fetch_add(1, Ordering::Relaxed);
+        let waiting = Waiting(&self.waiting);
+        let permit = deadline
+            .timeout(Arc::clone(&self.permits).acquire_owned())
+            .await;
+        drop(waiting);
+        let permit = permit.map_err(|_late| {
+            let limit = deadline.limit;
+            busy(format!(
+                "{READERS_MAX} other transactions read this database, and none ended within {limit:?}"
+            ))
+        })?;
+        let of_node = NODE_PERMITS.try_acquire().map_err(|_| {
+            busy(format!(
+                "{NODE_READERS_MAX} transactions read at this node: it takes no more"
+            ))
+        })?;
+        let pinned = Pinned::begin(database)
+            .map_err(|error| Failure::new(FailureKind::Internal, error.to_string()))?;
+        Ok(PinnedReader {
+            pinned,
+            _permits: (permit.map_err(|_| shut_down())?, of_node),
+        })
+    }
+}
+
+impl ActiveStep<'_> {
+    pub(crate) fn state(&mut self) -> &mut ReadState {
+        self.state.as_mut().expect("there until it is put back")
+    }
+
+    /// The state that the client has seen, if any.
+    pub(crate) fn position(&mut self) -> Option<Position> {
+        let reader = self.state().reader.as_deref();
+        reader.and_then(|reader| reader.lock().pinned.position())
+    }
+
+    /// Ends the step and leaves the transaction open.
+    pub(crate) fn put_back(mut self) {
+        let state = self.state.take();
+        let mut all = self.transactions.all.lock();
+        let here = all.get_mut(&self.name);
+        // The transaction may have ended or begun again meanwhile.
+        if let Some(entry) = here.filter(|entry| entry.serial == self.serial) {
+            entry.used = Instant::now();
+            entry.idle = state;
+        }
+    }
+}
+
+impl Drop for ActiveStep<'_> {
+    fn drop(&mut self) {
+        if self.state.is_none() {
+            return;
+        }
+        let mut all = self.transactions.all.lock();
+        let here = all.get(&self.name);
+        let ended = here
+            .is_some_and(|entry| entry.serial == self.serial)
+            .then(|| all.remove(&self.name));
+        drop(all);
+        drop(ended);
+    }
+}
+
+#[cfg(test)]
+mod tests;

@@ -1,0 +1,312 @@
+//! Runs one step of an interactive transaction, on its reader or on the writer.
+
+use std::sync::Arc;
+
+use parking_lot::Mutex;
+use tidemark_engine::{Control, ReadError, ReadPermit};
+use tidemark_host::Deadline;
+use tidemark_protocol::interactive::{Mode, Run};
+use tidemark_protocol::render::Rendered;
+use tidemark_protocol::{Failure, FailureKind, Position, RequestId, Right, Rights, Seq, Term};
+use tidemark_replication::read::INLINE_WAIT;
+use tokio::sync::oneshot;
+use tokio::time::timeout_at;
+
+use super::read_transactions::{ActiveStep, Lookup, PinnedReader, ReadState};
+use super::write_lock::{LockRequest, ReadPhase, StepOutcome, check_unchanged, no_results};
+use crate::failures::{not_leading, read_failure, shut_down, timed_out, unknown, within};
+use crate::pipeline::claim::Claim;
+use crate::pipeline::handle::{DatabaseHandle, GRACE};
+use crate::pipeline::spans::Spans;
+use crate::pipeline::writer::Writer;
+
+/// One step of an interactive transaction.
+pub(crate) struct StepRunner<'a, C> {
+    pub(crate) handle: &'a Arc<DatabaseHandle>,
+    pub(crate) name: RequestId,
+    /// The number of steps before this one.
+    pub(crate) number: u32,
+    /// The term in which the leader admitted the step.
+    pub(crate) term: Term,
+    pub(crate) deadline: Deadline,
+    /// Asks a majority whether this node still leads. It fails if the deadline passes first.
+    pub(crate) confirm: C,
+}
+
+impl<C: Fn() -> F, F: Future<Output = Result<bool, Failure>>> StepRunner<'_, C> {
+    /// `after` is the sequence number of the request's bookmark.
+    pub(crate) async fn begin(&self, mode: Mode, after: Seq) -> Result<StepOutcome, Failure> {
+        let handle = self.handle;
+        if mode == Mode::Write {
+            let position = self.lock(ReadPhase::default(), after).await?;
+            return Ok(match self.confirm_or_abandon().await? {
+                true => StepOutcome::Done(no_results(), position),
+                false => StepOutcome::NotLeading,
+            });
+        }
+        let open = &handle.context.open;
+        if open.has(handle.id()) {
+            // An earlier try of this request may have reached the writer.
+            handle.abandon(self.name);
+        }
+        let registration = open.register(handle.id(), Arc::downgrade(handle));
+        let state = ReadState {
+            mode,
+            after,
+            reader: None,
+        };
+        let transactions = &handle.read_transactions;
+        transactions.begin(self.name, state, registration)?;
+        self.done_at(None)
+    }
+
+    pub(crate) async fn run(&self, rights: Rights, run: Run) -> Result<StepOutcome, Failure> {
+        match self.handle.read_transactions.take(self.name, self.number) {
+            Lookup::Here(step) => Box::pin(self.run_on_reader(step, rights, run)).await,
+            Lookup::NotHere => self.run_on_writer(rights, run).await,
+            Lookup::OutOfOrder => Ok(StepOutcome::OutOfOrder),
+        }
+    }
+
+    /// Commits the transaction, or returns how an earlier try of the COMMIT ended.
+    pub(crate) async fn commit(&self) -> Result<StepOutcome, Failure> {
+        let (name, number, deadline) = (self.name, self.number, self.deadline);
+        match self.handle.read_transactions.take(name, number) {
+            Lookup::Here(mut step) => return self.done_at(step.position()),
+            Lookup::OutOfOrder => return Ok(StepOutcome::OutOfOrder),
+            Lookup::NotHere => {}
+        }
+        let (answer, written) = oneshot::channel();
+        let spans = Spans::begin(self.handle.id(), self.term, Some(name));
+        let commit = move |writer: &mut Writer| {
+            writer
+                .write_lock()
+                .commit((name, number), deadline, answer, spans)
+        };
+        let refused = self.handle.ask(commit);
+        let lost = |_closed| unknown(Some(name), "the writer stopped");
+        let committed = async {
+            match refused.await.map_err(lost)? {
+                Some(outcome) => Ok(outcome),
+                None => self.done_at(Some(written.await.map_err(lost)??.position)),
+            }
+        };
+        let committed = timeout_at(deadline.expires + GRACE, committed).await;
+        committed.unwrap_or_else(|_| Err(unknown(Some(name), "its deadline passed")))
+    }
+
+    pub(crate) async fn roll_back(&self) -> Result<StepOutcome, Failure> {
+        let (handle, name) = (self.handle, self.name);
+        if !handle.read_transactions.end(name) {
+            let ended = handle.ask(move |writer| writer.write_lock().roll_back(name));
+            if let Some(reason) = ended.await.map_err(|_| shut_down())? {
+                return Ok(StepOutcome::Ended(reason));
+            }
+        }
+        self.done_at(None)
+    }
+
+    /// The outcome of a step without results, at this position or else at the applied one.
+    fn done_at(&self, position: Option<Position>) -> Result<StepOutcome, Failure> {
+        let position = position.or_else(|| self.handle.database().position());
+        let position = position.ok_or_else(not_leading)?;
+        Ok(StepOutcome::Done(no_results(), position))
+    }
+
+    /// Runs statements of a transaction that has not written yet. If they write, it moves to the writer.
+    async fn run_on_reader(
+        &self,
+        mut step: ActiveStep<'_>,
+        rights: Rights,
+        run: Run,
+    ) -> Result<StepOutcome, Failure> {
+        let (handle, deadline) = (self.handle, self.deadline);
+        let (mode, known) = (step.state().mode, step.state().reader.clone());
+        // `known_to_write` may predate a change of the schema, and a read-only transaction has no writer to correct it.
+        if mode == Mode::Read || !handle.known_to_write(&run.statements) {
+            let is_new = known.is_none();
+            let reader = match known {
+                Some(reader) => reader,
+                None => {
+                    // A replica may have shown a state that is not applied here yet.
+                    within(deadline, handle.caught_up()).await?;
+                    let transactions = &handle.read_transactions;
+                    match transactions.pin_reader(handle.database(), deadline).await {
+                        Ok(reader) => Arc::new(Mutex::new(reader)),
+                        Err(failure) => return refused(step, failure),
+                    }
+                }
+            };
+            let read = self.read(&reader, &run).await?;
+            if let Err(ReadError::Deadline) = read {
+                // The SQL thread may still use the reader.
+                let (failure, is_open) = (timed_out(deadline.limit), false);
+                return Ok(StepOutcome::Refused { failure, is_open });
+            }
+            let has_answered = reader.lock().pinned.has_answered();
+            if is_new
+                && has_answered
+                && let Some(end) = unconfirmed((self.confirm)().await)
+            {
+                return Ok(end);
+            }
+            // The transaction need not keep a snapshot of which its client has seen nothing.
+            step.state().reader = has_answered.then_some(reader);
+            match read {
+                Ok((rendered, position)) => {
+                    step.put_back();
+                    return Ok(StepOutcome::Done(rendered, position));
+                }
+                Err(ReadError::NotReadOnly { .. }) => {}
+                Err(error) => return refused(step, read_failure(error, deadline.limit)),
+            }
+        }
+        if mode == Mode::Read {
+            let text = "attempt to write a readonly database: SQLITE_READONLY: the transaction was begun to read";
+            return refused(step, Failure::new(FailureKind::Sql, text));
+        }
+        if !rights.has(Right::Write) {
+            return refused(step, Failure::lacks(Right::Write));
+        }
+        handle.note_write(&run.statements);
+        self.upgrade(step, rights, run).await
+    }
+
+    /// Reads on this thread, or on a SQL thread if that takes long.
+    async fn read(
+        &self,
+        reader: &Arc<Mutex<PinnedReader>>,
+        run: &Run,
+    ) -> Result<Result<(Rendered, Position), ReadError>, Failure> {
+        let (context, expires) = (&self.handle.context, self.deadline.expires.into_std());
+        let inline = Control {
+            deadline: expires.min(std::time::Instant::now() + INLINE_WAIT),
+            steps_max: Some(context.inline_steps_max),
+        };
+        let (bounds, served_by) = (context.answer, context.served_by.clone());
+        let mut sink = run.renderer(bounds, &served_by);
+        let statements = &run.statements;
+        let read = reader.lock().pinned.read(statements, &inline, &mut sink);
+        match read {
+            Err(ReadError::Budget { .. } | ReadError::Busy { .. } | ReadError::Deadline) => {}
+            read => return Ok(read.map(|position| (sink.finish(), position))),
+        }
+        let (reader, run) = (Arc::clone(reader), run.clone());
+        let read = move |permit: &ReadPermit| {
+            let (mut reader, mut sink) = (reader.lock(), run.renderer(bounds, &served_by));
+            let position = reader.pinned.read_in(permit, &run.statements, &mut sink)?;
+            Ok((sink.finish(), position))
+        };
+        let threads = &*context.environment.threads;
+        let read = self.handle.database().queue_read(threads, expires, read);
+        read.await.ok_or_else(shut_down)
+    }
+
+    /// Takes the write lock for a transaction that has only read, and runs its first write.
+    async fn upgrade(
+        &self,
+        mut step: ActiveStep<'_>,
+        rights: Rights,
+        run: Run,
+    ) -> Result<StepOutcome, Failure> {
+        let read = step.position();
+        if let Err(failure) = check_unchanged(read, self.handle.database().position()) {
+            return refused(step, failure);
+        }
+        let (after, reader) = (step.state().after, step.state().reader.as_deref());
+        let savepoints = reader.map(|reader| reader.lock().pinned.savepoints().to_vec());
+        let start = ReadPhase {
+            number: self.number,
+            read,
+            savepoints: savepoints.unwrap_or_default(),
+        };
+        match self.lock(start, after).await {
+            Ok(_) => drop(step),
+            Err(failure) if failure.kind == FailureKind::Sql => return refused(step, failure),
+            // SQLite also reports "busy" if others write for too long. The client may try again.
+            Err(failure) if failure.kind == FailureKind::Deadline => {
+                return refused(step, Failure::new(FailureKind::Overloaded, failure.message));
+            }
+            Err(failure) => return Err(failure),
+        }
+        // If the transaction has read, the leader was confirmed then.
+        if read.is_none()
+            && let Some(end) = unconfirmed(self.confirm_or_abandon().await)
+        {
+            return Ok(end);
+        }
+        self.run_on_writer(rights, run).await
+    }
+
+    /// Waits for the write lock. Returns the state on which the transaction continues.
+    async fn lock(&self, start: ReadPhase, after: Seq) -> Result<Position, Failure> {
+        let (handle, deadline) = (self.handle, self.deadline);
+        let late = || {
+            let limit = deadline.limit;
+            let text = format!(
+                "the transaction did not begin within its deadline of {limit:?}: others are open, or wait longer"
+            );
+            Failure::new(FailureKind::Deadline, text)
+        };
+        // The transaction holds the permit until its outcome is known.
+        let permit = deadline.timeout(Arc::clone(&handle.permits).acquire_owned());
+        let permit = permit.await.map_err(|_| late())?.map_err(|_| shut_down())?;
+        let (claim, guard) = Claim::new();
+        let (granted, position) = oneshot::channel();
+        let request = LockRequest {
+            name: self.name,
+            start,
+            after,
+            term: self.term,
+            deadline,
+            claim,
+            permit,
+            granted,
+        };
+        handle.post(move |writer| writer.write_lock().request(request));
+        let Ok(position) = deadline.timeout(position).await else {
+            if !guard.0.withdraw() {
+                handle.abandon(self.name);
+            }
+            return Err(late());
+        };
+        position.map_err(|_closed| shut_down())?
+    }
+
+    async fn confirm_or_abandon(&self) -> Result<bool, Failure> {
+        let leads = (self.confirm)().await;
+        if !matches!(leads, Ok(true)) {
+            self.handle.abandon(self.name);
+        }
+        leads
+    }
+
+    async fn run_on_writer(&self, rights: Rights, run: Run) -> Result<StepOutcome, Failure> {
+        let (step, deadline) = ((self.name, self.number), self.deadline);
+        let job = move |writer: &mut Writer| writer.write_lock().run(step, rights, &run, deadline);
+        let Ok(outcome) = timeout_at(deadline.expires + GRACE, self.handle.ask(job)).await else {
+            self.handle.abandon(self.name);
+            return Err(timed_out(deadline.limit));
+        };
+        outcome.map_err(|_closed| shut_down())
+    }
+}
+
+/// Refuses a step and leaves its transaction open.
+fn refused(step: ActiveStep<'_>, failure: Failure) -> Result<StepOutcome, Failure> {
+    step.put_back();
+    let is_open = true;
+    Ok(StepOutcome::Refused { failure, is_open })
+}
+
+/// The outcome of a step if the leader was not confirmed. The transaction has then ended, and the client may try again.
+fn unconfirmed(leads: Result<bool, Failure>) -> Option<StepOutcome> {
+    match leads {
+        Ok(true) => None,
+        Ok(false) => Some(StepOutcome::NotLeading),
+        Err(late) => Some(StepOutcome::Refused {
+            failure: Failure::new(FailureKind::Overloaded, late.message),
+            is_open: false,
+        }),
+    }
+}

@@ -1,0 +1,515 @@
+//! The write lock of a database: the writer's side of an interactive transaction.
+//!
+//! A transaction gets the lock only when no proposal is in flight. It would otherwise block their apply, and its reads,
+//! which are answered at once, must rest on committed state. A large transaction also holds the lock until its outcome is
+//! known.
+//!
+//! Waiting writes go before the next interactive transaction, so a write waits for at most one of those. If many clients
+//! in a row forget to commit, each gets half the idle time of the one before, down to a bound.
+
+use std::collections::VecDeque;
+use std::sync::Arc;
+use std::time::Duration;
+
+use tidemark_engine::{Control, ExecuteError};
+use tidemark_host::Deadline;
+use tidemark_protocol::interactive::{EndReason, Run};
+use tidemark_protocol::render::{AnswerShape, Rendered, Renderer, RowShape, ValueForm};
+use tidemark_protocol::{
+    Failure, FailureKind, Position, RequestId, Right, Rights, Seq, Statement, Term,
+};
+use tokio::sync::{OwnedSemaphorePermit, oneshot};
+use tokio::time::Instant;
+
+use super::open_transactions::Registration;
+use crate::failures::not_leading;
+use crate::metrics::Stage;
+use crate::pipeline::claim::Claim;
+use crate::pipeline::handle::WriteResult;
+use crate::pipeline::spans::Spans;
+use crate::pipeline::writer::{InFlight, NOT_KEPT, PendingWrite, Waiter, Writer};
+use crate::sabotage;
+
+/// How long a client may be idle while others wait.
+const IDLE_MAX: Duration = Duration::from_secs(5);
+/// The shortest idle time, after other clients forgot their transactions. It allows for a round trip around the world.
+const IDLE_MIN: Duration = Duration::from_millis(300);
+/// How long a client may be idle if no other waits. It blocks the purge of the log and keeps files open.
+const ALONE_IDLE_MAX: Duration = Duration::from_secs(10 * 60);
+/// How long a transaction may take while others wait.
+const LENGTH_MAX: Duration = Duration::from_secs(30);
+/// How many waiting writes run in a row before the writer applies what was committed meanwhile.
+const TOGETHER_MAX: usize = 32;
+/// How many end reasons are kept for clients that come back.
+const ENDED_MAX: usize = 256;
+
+/// A job that waits for the lock.
+type Job = Box<dyn FnOnce(&mut Writer) + Send>;
+
+/// What a transaction has done before it takes the lock.
+#[derive(Debug, Default)]
+pub(crate) struct ReadPhase {
+    /// The number of the next step.
+    pub(crate) number: u32,
+    /// The snapshot that it has read. It must not continue on another state.
+    pub(crate) read: Option<Position>,
+    /// Its savepoint statements.
+    pub(crate) savepoints: Vec<Statement>,
+}
+
+/// A transaction that waits for the lock.
+#[derive(Debug)]
+pub(crate) struct LockRequest {
+    pub(crate) name: RequestId,
+    pub(crate) start: ReadPhase,
+    /// The highest sequence number seen in a valid bookmark.
+    pub(crate) after: Seq,
+    pub(crate) term: Term,
+    pub(crate) deadline: Deadline,
+    pub(crate) claim: Arc<Claim>,
+    pub(crate) permit: OwnedSemaphorePermit,
+    /// Receives the state on which the transaction begins.
+    pub(crate) granted: oneshot::Sender<Result<Position, Failure>>,
+}
+
+/// The outcome of a step.
+#[derive(Debug)]
+pub(crate) enum StepOutcome {
+    /// The step ran on this state.
+    Done(Rendered, Position),
+    Refused {
+        failure: Failure,
+        is_open: bool,
+    },
+    Ended(EndReason),
+    OutOfOrder,
+    /// This node may no longer lead. The transaction is rolled back.
+    NotLeading,
+}
+
+/// The transaction that holds the lock.
+#[derive(Debug)]
+struct OpenTransaction {
+    name: RequestId,
+    term: Term,
+    after: Seq,
+    permit: OwnedSemaphorePermit,
+    /// The number of the next step.
+    number: u32,
+    since: Instant,
+    /// When the last step ended.
+    used: Instant,
+    _registration: Registration,
+}
+
+#[derive(Debug, Default)]
+enum Holder {
+    #[default]
+    None,
+    /// This transaction is next, and waits until earlier proposals are applied.
+    Next(LockRequest),
+    Transaction(OpenTransaction),
+    /// The large transaction that leads here has no outcome yet. Those of other databases may overtake it, but not those
+    /// of this one.
+    Large(Position),
+}
+
+/// The holder of the lock and its queues.
+#[derive(Default)]
+pub(crate) struct LockState {
+    holder: Holder,
+    /// Writes that run before the next transaction begins.
+    due: VecDeque<Job>,
+    /// Writes that came after those.
+    writes: VecDeque<Job>,
+    begins: VecDeque<LockRequest>,
+    /// How many transactions in a row were rolled back as idle.
+    forgotten: u32,
+    /// The last transactions that were ended against their clients' will.
+    ended: VecDeque<(RequestId, EndReason)>,
+}
+
+impl std::fmt::Debug for LockState {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        self.holder.fmt(f)
+    }
+}
+
+impl LockState {
+    fn is_free(&self) -> bool {
+        matches!(self.holder, Holder::None) && !self.has_waiters()
+    }
+
+    fn has_waiters(&self) -> bool {
+        !(self.due.is_empty() && self.writes.is_empty() && self.begins.is_empty())
+    }
+
+    fn note_ended(&mut self, name: RequestId, reason: EndReason) {
+        if self.ended.len() == ENDED_MAX {
+            self.ended.pop_front();
+        }
+        self.ended.push_back((name, reason));
+    }
+}
+
+/// A writer, seen as the owner of its database's write lock.
+pub(crate) struct WriteLock<'w> {
+    pub(crate) writer: &'w mut Writer,
+}
+
+impl WriteLock<'_> {
+    /// Runs a job now, or queues it if the lock is held or other jobs wait for it.
+    pub(crate) fn when_free(&mut self, job: impl FnOnce(&mut Writer) + Send + 'static) {
+        if self.writer.lock.is_free() {
+            job(self.writer);
+        } else {
+            self.writer.lock.writes.push_back(Box::new(job));
+        }
+    }
+
+    /// Holds the lock until the transaction that leads to `up_to` has its outcome.
+    pub(crate) fn hold_for_large(&mut self, up_to: Position) {
+        self.writer.lock.holder = Holder::Large(up_to);
+    }
+
+    /// Queues a transaction for the lock. [`Self::advance`] grants it.
+    pub(crate) fn request(&mut self, begin: LockRequest) {
+        // If this is a retry, no client can continue what the first try began.
+        if self.roll_back(begin.name) == Some(EndReason::Committed) {
+            let text =
+                "an earlier try of this request committed the transaction: it is not done again";
+            let refused = Failure::new(FailureKind::BadRequest, text);
+            // The caller may be gone.
+            let _ = begin.granted.send(Err(refused));
+            return;
+        }
+        self.writer.lock.begins.push_back(begin);
+    }
+
+    /// Continues with the waiting jobs while the lock is free. It runs after every job that may have released the lock.
+    pub(crate) fn advance(&mut self) {
+        if self.writer.lock.is_free() {
+            return;
+        }
+        for _ in 0..TOGETHER_MAX {
+            match std::mem::take(&mut self.writer.lock.holder) {
+                Holder::None => {}
+                Holder::Next(begin) => {
+                    if let Some(begin) = self.grant(begin) {
+                        self.writer.lock.holder = Holder::Next(begin);
+                        return;
+                    }
+                    continue;
+                }
+                holder @ Holder::Transaction(_) => {
+                    self.writer.lock.holder = holder;
+                    return;
+                }
+                Holder::Large(up_to) => {
+                    let is_open = |entry: &InFlight| entry.proposed && entry.up_to == up_to;
+                    if self.writer.in_flight.iter().any(is_open) {
+                        self.writer.lock.holder = Holder::Large(up_to);
+                        return;
+                    }
+                }
+            }
+            if let Some(write) = self.writer.lock.due.pop_front() {
+                write(self.writer);
+            } else if let Some(begin) = self.writer.lock.begins.pop_front() {
+                self.writer.lock.holder = Holder::Next(begin);
+            } else if let Some(write) = self.writer.lock.writes.pop_front() {
+                write(self.writer);
+            } else {
+                return;
+            }
+        }
+        if let Some(handle) = self.writer.handle.upgrade() {
+            handle.post(|_| {});
+        }
+    }
+
+    /// Grants the lock or refuses it. Returns the request if proposals are still in flight.
+    fn grant(&mut self, request: LockRequest) -> Option<LockRequest> {
+        if request.granted.is_closed() {
+            return None;
+        }
+        self.writer.propose_batch();
+        if self.writer.stalled || !self.writer.in_flight.is_empty() {
+            return Some(request);
+        }
+        if !request.claim.begin() {
+            return None;
+        }
+        let began = self.begin(&request);
+        if began.is_ok() {
+            debug_assert!(matches!(self.writer.lock.holder, Holder::None));
+            let (now, open) = (Instant::now(), &self.writer.context.open);
+            self.writer.lock.holder = Holder::Transaction(OpenTransaction {
+                name: request.name,
+                term: request.term,
+                after: request.after,
+                permit: request.permit,
+                number: request.start.number,
+                since: now,
+                used: now,
+                _registration: open.register(self.writer.database.id(), self.writer.handle.clone()),
+            });
+        } else {
+            self.writer.end_if_failed();
+        }
+        if request.granted.send(began).is_err() {
+            self.end(None);
+        }
+        None
+    }
+
+    /// Begins SQLite's transaction, and sets the savepoints again that the client set while it only read.
+    fn begin(&mut self, request: &LockRequest) -> Result<Position, Failure> {
+        let (writer, start) = (&mut *self.writer, &request.start);
+        let limit = request.deadline.limit;
+        writer.may_run(request.term)?;
+        check_unchanged(start.read, writer.owner.position())?;
+        let control = Control::until(request.deadline.expires.into_std());
+        let began = writer.owner.begin(&control);
+        began.map_err(|error| writer.failure(error, limit))?;
+        if !start.savepoints.is_empty() {
+            let (answer, served_by) = (writer.context.answer, &writer.context.served_by);
+            let shape = AnswerShape::from(RowShape::Typed);
+            let mut unread = Renderer::new(shape, ValueForm::default(), answer, served_by);
+            let (owner, rights) = (&mut writer.owner, Right::Write.into());
+            if let Err(error) = owner.go_on(rights, &start.savepoints, &control, &mut unread) {
+                // `failure` notices if this fails.
+                let _ = owner.give_up();
+                return Err(writer.failure(error, limit));
+            }
+        }
+        writer.owner.position().ok_or_else(not_leading)
+    }
+
+    /// Runs the statements of a step.
+    pub(crate) fn run(
+        &mut self,
+        (name, number): (RequestId, u32),
+        rights: Rights,
+        run: &Run,
+        deadline: Deadline,
+    ) -> StepOutcome {
+        if let Err(outcome) = self.count_step(name, number) {
+            return outcome;
+        }
+        let mut sink = run.renderer(self.writer.context.answer, &self.writer.context.served_by);
+        let control = Control::until(deadline.expires.into_std());
+        let owner = &mut self.writer.owner;
+        let ran = owner.go_on(rights, &run.statements, &control, &mut sink);
+        self.note_use();
+        match (ran, self.writer.owner.position()) {
+            (Ok(()), Some(position)) => StepOutcome::Done(sink.finish(), position),
+            (Ok(()), None) => self.lose(),
+            (Err(error), _) => self.refuse_step(error, deadline.limit),
+        }
+    }
+
+    /// Commits the transaction. Returns `None` if the result goes to `answer`: from the log, or from an earlier try.
+    pub(crate) fn commit(
+        &mut self,
+        (name, number): (RequestId, u32),
+        deadline: Deadline,
+        answer: oneshot::Sender<Result<WriteResult, Failure>>,
+        mut spans: Spans,
+    ) -> Option<StepOutcome> {
+        if let Err(outcome) = self.count_step(name, number) {
+            let request = matches!(outcome, StepOutcome::Ended(_)).then_some(name);
+            let waiter = Waiter {
+                answer,
+                _permit: None,
+            };
+            return self.writer.earlier_try(request, waiter).map(|_| outcome);
+        }
+        let Holder::Transaction(holder) = &self.writer.lock.holder else {
+            return Some(StepOutcome::Ended(EndReason::Lost));
+        };
+        let (term, after) = (holder.term, holder.after);
+        let stamp = self.writer.stamp(Some(name), after);
+        spans.enter(Stage::Execute);
+        let control = Control::until(deadline.expires.into_std());
+        let transaction = match self.writer.owner.finish(&stamp, &control) {
+            Ok(transaction) => transaction,
+            Err(error) => {
+                self.note_use();
+                return Some(self.refuse_step(error, deadline.limit));
+            }
+        };
+        let permit = self.release().map(|holder| holder.permit);
+        self.writer.lock.forgotten = 0;
+        let write = PendingWrite {
+            request: Some(name),
+            term,
+            waiter: Waiter {
+                answer,
+                _permit: permit,
+            },
+            spans,
+        };
+        self.writer.propose((no_results(), transaction), write);
+        self.writer.propose_batch();
+        None
+    }
+
+    /// Rolls back the transaction of this name if it holds the lock. Otherwise returns how it ended.
+    pub(crate) fn roll_back(&mut self, name: RequestId) -> Option<EndReason> {
+        if matches!(&self.writer.lock.holder, Holder::Transaction(holder) if holder.name == name) {
+            self.writer.lock.forgotten = 0;
+            self.end(None);
+            return None;
+        }
+        Some(self.how_it_ended(name))
+    }
+
+    /// Rolls back the holder's transaction, because its base state is gone or the node stops.
+    pub(crate) fn revoke(&mut self) {
+        if matches!(self.writer.lock.holder, Holder::Transaction(_)) {
+            self.end(Some(EndReason::Lost));
+        }
+    }
+
+    /// Rolls back the holder if others have waited for too long. Also keeps the reasons of read transactions that `ended`.
+    pub(crate) fn end_overdue(&mut self, ended: Vec<(RequestId, EndReason)>) {
+        for (name, reason) in ended {
+            self.writer.lock.note_ended(name, reason);
+        }
+        let Holder::Transaction(holder) = &self.writer.lock.holder else {
+            return;
+        };
+        let keeps_waiting = self.writer.lock.has_waiters();
+        let forgotten = self.writer.lock.forgotten;
+        let Some(reason) = overdue(holder.used, holder.since, keeps_waiting, forgotten) else {
+            return;
+        };
+        if matches!(reason, EndReason::Idle { .. }) {
+            self.writer.lock.forgotten = forgotten.saturating_add(1);
+        }
+        tracing::info!(database = %self.writer.database.id(), over = ?reason, "an open transaction was undone");
+        self.end(Some(reason));
+    }
+
+    /// Counts a step, if it is the next one of the holder.
+    fn count_step(&mut self, name: RequestId, number: u32) -> Result<(), StepOutcome> {
+        let term = self.writer.context.term();
+        if let Holder::Transaction(holder) = &mut self.writer.lock.holder
+            && holder.name == name
+        {
+            if holder.number != number {
+                return Err(StepOutcome::OutOfOrder);
+            }
+            if term == Some(holder.term) && self.writer.owner.is_interactive() {
+                holder.number += 1;
+                return Ok(());
+            }
+            return Err(self.lose());
+        }
+        Err(StepOutcome::Ended(self.how_it_ended(name)))
+    }
+
+    fn how_it_ended(&self, name: RequestId) -> EndReason {
+        let is_committed = self.writer.requests.get(&name).is_some();
+        let in_flight = || {
+            let mut requests = self.writer.in_flight.iter().map(|entry| entry.request);
+            requests.any(|request| request == Some(name))
+        };
+        if is_committed || in_flight() {
+            return EndReason::Committed;
+        }
+        let mut ended = self.writer.lock.ended.iter().rev();
+        let reason = ended.find(|(known, _)| *known == name);
+        reason.map_or(EndReason::Lost, |(_, reason)| *reason)
+    }
+
+    fn note_use(&mut self) {
+        if let Holder::Transaction(holder) = &mut self.writer.lock.holder {
+            holder.used = Instant::now();
+        }
+    }
+
+    fn refuse_step(&mut self, error: ExecuteError, limit: Duration) -> StepOutcome {
+        let failure = self.writer.failure(error, limit);
+        let is_open = self.writer.owner.is_interactive();
+        if !is_open {
+            self.end(None);
+        }
+        StepOutcome::Refused { failure, is_open }
+    }
+
+    fn lose(&mut self) -> StepOutcome {
+        self.end(Some(EndReason::Lost));
+        StepOutcome::Ended(EndReason::Lost)
+    }
+
+    /// Rolls back the holder's transaction. Its client gets `reason` with its next step.
+    fn end(&mut self, reason: Option<EndReason>) {
+        let Some(holder) = self.release() else { return };
+        if let Some(reason) = reason {
+            self.writer.lock.note_ended(holder.name, reason);
+        }
+        if let Err(error) = self.writer.owner.give_up() {
+            tracing::error!(database = %self.writer.database.id(), %error, "a transaction could not be undone");
+            self.writer.end_if_failed();
+        }
+    }
+
+    fn release(&mut self) -> Option<OpenTransaction> {
+        match std::mem::take(&mut self.writer.lock.holder) {
+            Holder::Transaction(holder) => {
+                self.writer.lock.due.append(&mut self.writer.lock.writes);
+                Some(holder)
+            }
+            other @ (Holder::None | Holder::Next(_) | Holder::Large(_)) => {
+                self.writer.lock.holder = other;
+                None
+            }
+        }
+    }
+}
+
+/// Returns the reason if a transaction must end. `forgotten` counts those before it that ended as idle, in a row.
+pub(crate) fn overdue(
+    used: Instant,
+    since: Instant,
+    keeps_waiting: bool,
+    forgotten: u32,
+) -> Option<EndReason> {
+    let (idle, length) = (used.elapsed(), since.elapsed());
+    let idle_max = if keeps_waiting {
+        let halved = IDLE_MAX / 2_u32.saturating_pow(forgotten.min(8));
+        halved.max(IDLE_MIN)
+    } else {
+        ALONE_IDLE_MAX
+    };
+    if idle >= idle_max {
+        Some(EndReason::Idle { after: idle })
+    } else if keeps_waiting && length >= LENGTH_MAX {
+        Some(EndReason::Long { after: length })
+    } else {
+        None
+    }
+}
+
+/// Fails in SQLite's words if a transaction that wants to write has read a state that is no longer the newest.
+pub(crate) fn check_unchanged(
+    read: Option<Position>,
+    newest: Option<Position>,
+) -> Result<(), Failure> {
+    if read.is_none() || read == newest || sabotage::writes_on_old_states() {
+        return Ok(());
+    }
+    let text = "database is locked: SQLITE_BUSY (extended: SQLITE_BUSY_SNAPSHOT): something was committed since this \
+                transaction first read; roll it back and repeat it";
+    Err(Failure::new(FailureKind::Sql, text))
+}
+
+/// The answer of a step that has no statements.
+pub(crate) fn no_results() -> Rendered {
+    Rendered {
+        results: NOT_KEPT,
+        ..Rendered::default()
+    }
+}

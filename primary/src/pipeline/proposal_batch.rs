@@ -1,0 +1,133 @@
+//! Transactions that are executed and not yet proposed.
+//!
+//! A single proposal wakes consensus and costs an append of its own. So the writer proposes transactions together if it
+//! executes them back to back. They wait only for short executions: the batch is proposed before a long one, or in the
+//! middle of it. Their clients still get no answer until that execution ends.
+
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, Weak};
+use std::time::{Duration, Instant};
+
+use tidemark_consensus::{Command, Proposed, Refusal};
+use tidemark_protocol::{Term, Transaction};
+use tracing::Span;
+
+use super::context::PipelineContext;
+use super::handle::DatabaseHandle;
+use super::spans;
+
+/// The largest batch. Its first transaction waits for the others.
+const BATCH_MAX: usize = 8;
+/// After this time a batch is proposed at the next opportunity.
+const HOLD_MAX: Duration = Duration::from_millis(1);
+
+#[derive(Debug)]
+struct Unproposed {
+    term: Term,
+
+    transaction: Transaction,
+    /// The span in which the commit is reported.
+    stage: Span,
+    since: Instant,
+}
+
+/// The unproposed transactions of one database, in the order of execution.
+#[derive(Debug)]
+pub(crate) struct ProposalBatch {
+    handle: Weak<DatabaseHandle>,
+    context: Arc<PipelineContext>,
+    transactions: Vec<Unproposed>,
+    /// Consensus refused a proposal at once, and the rest of the batch was dropped.
+    refused: bool,
+}
+
+impl ProposalBatch {
+    pub(crate) fn new(handle: Weak<DatabaseHandle>, context: Arc<PipelineContext>) -> Self {
+        Self {
+            handle,
+            context,
+            transactions: Vec::new(),
+            refused: false,
+        }
+    }
+
+    pub(crate) fn push(&mut self, term: Term, transaction: Transaction, stage: Span) {
+        self.transactions.push(Unproposed {
+            term,
+            transaction,
+            stage,
+            since: Instant::now(),
+        });
+    }
+
+    pub(crate) fn len(&self) -> usize {
+        self.transactions.len()
+    }
+
+    pub(crate) fn is_full(&self) -> bool {
+        self.len() >= BATCH_MAX
+    }
+
+    pub(crate) fn is_refused(&self) -> bool {
+        self.refused
+    }
+
+    /// Drops the batch, because it was built on a refused transaction.
+    pub(crate) fn clear(&mut self) {
+        self.transactions.clear();
+        self.refused = false;
+    }
+
+    pub(crate) fn propose_if_overdue(&mut self) {
+        let first = self.transactions.first();
+        if first.is_some_and(|first| first.since.elapsed() > HOLD_MAX) {
+            self.propose();
+        }
+    }
+
+    pub(crate) fn propose(&mut self) {
+        for executed in std::mem::take(&mut self.transactions) {
+            if self.refused {
+                return;
+            }
+            let (up_to, stage) = (executed.transaction.header().next, executed.stage);
+            let handle = self.handle.clone();
+            let dropped = Arc::new(AtomicBool::new(false));
+            let dropped_in_time = Arc::clone(&dropped);
+            fail::fail_point!("primary::before_propose");
+            let done = move |outcome: Proposed| {
+                let Some(handle) = handle.upgrade() else {
+                    return;
+                };
+                match outcome {
+                    // The state machine passes it to the writer, in log order.
+                    Proposed::Committed { index } => return spans::committed(&stage, index),
+                    Proposed::Refused(why) => handle.refused(up_to, refused(&why)),
+                    Proposed::Unknown => handle.lost(up_to),
+                }
+                dropped.store(true, Ordering::Release);
+            };
+            match self.context.consensus.get() {
+                Some(consensus) => {
+                    let command = Command::Transaction(executed.transaction);
+                    consensus.propose(executed.term, command, done);
+                }
+                None => done(Proposed::Unknown),
+            }
+            self.refused |= dropped_in_time.load(Ordering::Acquire);
+        }
+    }
+}
+
+/// Explains a refusal to the client.
+fn refused(why: &Refusal) -> &'static str {
+    match why {
+        Refusal::Member => {
+            "a node of the cell does not say that it can take a transaction of this size: is it down, or of an \
+             earlier version?"
+        }
+        Refusal::NotLeader { .. } | Refusal::Lease | Refusal::Busy { .. } | Refusal::Stopped => {
+            "it was not taken into the log"
+        }
+    }
+}

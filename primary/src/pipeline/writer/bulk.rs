@@ -1,0 +1,83 @@
+//! Step 2 for writes that have no statements in memory: an import, a restore, and the first transaction of a branch.
+
+use std::io;
+use std::time::Duration;
+
+use tidemark_archive::State;
+use tidemark_engine::{Control, ExecuteError, SqlFile, Stamp, StatePages};
+use tidemark_host::Deadline;
+use tidemark_protocol::render::{Rendered, ScriptRenderer};
+use tidemark_protocol::{Position, Rights, Seq};
+
+use super::{Execution, PendingWrite, Writer};
+
+impl Writer {
+    /// Runs a file of SQL.
+    pub(crate) fn import(
+        &mut self,
+        file: &SqlFile,
+        rights: Rights,
+        deadline: Deadline,
+        write: PendingWrite,
+    ) {
+        self.execute_bulk(write, deadline.limit, |writer, stamp| {
+            let control = Control::until(deadline.expires.into_std());
+            let mut sink = ScriptRenderer::new(&writer.context.served_by);
+            let owner = &mut writer.owner;
+            let transaction = owner.execute_file(file, rights, &stamp, &control, &mut sink)?;
+            Ok((sink.finish(), transaction))
+        });
+    }
+
+    /// Writes the pages that differ from a past state. `answer` makes the answer from the position before.
+    pub(crate) fn restore(
+        &mut self,
+        past: &State,
+        answer: impl FnOnce(Position) -> Vec<u8>,
+        write: PendingWrite,
+    ) {
+        self.execute_bulk(write, Duration::ZERO, |writer, stamp| {
+            let answer = writer.owner.tip().map(answer).unwrap_or_default();
+            let read = |page, into: &mut _| past.page(page, into).map_err(io::Error::other);
+            let transaction = writer.owner.restore(past.hashes(), read, &stamp, &answer)?;
+            let rendered = Rendered {
+                results: answer.into(),
+                ..Rendered::default()
+            };
+            Ok((rendered, transaction))
+        });
+    }
+
+    /// Writes the first transaction of a branch, unless it has one.
+    pub(crate) fn fill(&mut self, content: &dyn StatePages, hashes: &[u64], write: PendingWrite) {
+        self.execute_bulk(write, Duration::ZERO, |writer, mut stamp| {
+            if writer.owner.tip().is_some_and(|tip| tip.seq != Seq::ZERO) {
+                return Ok((Rendered::default(), None));
+            }
+            // Bookmarks already name this position, so every try has the sequence number 1. All have the same content.
+            stamp.after = Seq::ZERO;
+            let read = |page, into: &mut _| content.page(page, into);
+            let transaction = writer.owner.restore(hashes, read, &stamp, &[])?;
+            Ok((Rendered::default(), transaction))
+        });
+    }
+
+    fn execute_bulk(
+        &mut self,
+        write: PendingWrite,
+        limit: Duration,
+        run: impl FnOnce(&mut Self, Stamp) -> Result<Execution, ExecuteError>,
+    ) {
+        // The batch must not wait for an execution that is this long.
+        self.propose_batch();
+        let Some(write) = self.unless_repeated(write) else {
+            return;
+        };
+        let stamp = self.stamp(write.request, Seq::ZERO);
+        let execution = self
+            .may_run(write.term)
+            .and_then(|()| run(self, stamp).map_err(|error| self.failure(error, limit)));
+        self.conclude(execution, write);
+        self.propose_batch();
+    }
+}

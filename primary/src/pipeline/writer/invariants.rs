@@ -1,0 +1,49 @@
+//! The invariants that hold between any two jobs of a writer.
+//!
+//! ```text
+//! applied < first in flight <= ... <= last in flight <= tip <= highest proposed
+//! ```
+//!
+//! - Every request whose state is applied has been answered.
+//! - Answers leave in the order of their states, so no later answer takes back an earlier one.
+//! - The tip's sequence number was given to a proposal. A number is used once, regardless of who leads next.
+//!
+//! The ends are compared after each write and each apply. The order between them is checked only in debug builds.
+
+use super::Writer;
+
+impl Writer {
+    /// Ends the node if an invariant is broken, because its next answers could be wrong. A restart recovers from the
+    /// files.
+    pub(super) fn check(&self) {
+        if let Some(reason) = self.contradiction() {
+            let database = self.database.id();
+            self.context.fail(format!("database {database}: {reason}"));
+        }
+        if cfg!(debug_assertions) {
+            let later = self.in_flight.iter().skip(1);
+            for (one, next) in self.in_flight.iter().zip(later) {
+                assert!(one.up_to.seq <= next.up_to.seq, "{one:?} before {next:?}");
+            }
+        }
+    }
+
+    fn contradiction(&self) -> Option<String> {
+        // Content at an unknown position answers no request.
+        let (acknowledged, tip) = (self.owner.position()?, self.owner.tip()?);
+        let first = self.in_flight.front().map(|entry| entry.up_to);
+        if let Some(first) = first.filter(|first| acknowledged.reached(first)) {
+            return Some(format!(
+                "{acknowledged} is acknowledged, and the answer of {first} waits for it"
+            ));
+        }
+        let last = self.in_flight.back().map(|entry| entry.up_to);
+        if let Some(last) = last.filter(|last| last.seq > tip.seq) {
+            return Some(format!("{last} is in flight, and the tip is {tip}"));
+        }
+        let proposed = self.proposed.get();
+        let is_new = tip != acknowledged;
+        (is_new && tip.seq > proposed)
+            .then(|| format!("the tip is {tip}, and {proposed} the highest number proposed"))
+    }
+}

@@ -1,0 +1,279 @@
+//! Raft's state machine. It passes each committed transaction to its database, in log order.
+//!
+//! A transaction whose base is not the committed position of its database changes nothing, on every node alike. This
+//! check stops whatever a deposed leader had built on uncommitted state, and whatever follows a refused proposal.
+//!
+//! After a restart, each database starts at its position in the [`Manifest`], or empty if it is younger. So every
+//! replayed transaction gets the same verdict as the first time. The writer skips those that its files already have. The
+//! same holds after a peer's state was installed, whose files may be newer than its manifest.
+
+use std::collections::HashSet;
+use std::io;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::Duration;
+
+use bytes::Bytes;
+use futures_util::StreamExt;
+use futures_util::stream::FuturesUnordered;
+use tidemark_consensus::{
+    Command, Committed, LogIndex, Machine, MachineError, Manifest, ManifestFile, Persisting,
+};
+use tidemark_engine::genesis_position;
+use tidemark_history::Archive;
+use tidemark_host::{Threads, on_thread};
+use tidemark_protocol::{DatabaseId, Position, Transaction};
+
+use crate::databases::{Databases, DatabasesError, Installer};
+use crate::pipeline::DatabaseHandle;
+
+/// Before a purge, at least this many databases checkpoint together. If all did, they would take the disk from the log,
+/// and each writer would wait for all others.
+const AT_ONCE_MIN: usize = 2;
+/// More databases checkpoint together if it would otherwise take more rounds than this.
+const ROUNDS_MAX: usize = 100;
+/// After this time all remaining databases checkpoint together. One may wait for a write lock, while the log grows and the
+/// others keep their files open.
+const ROUNDS_WITHIN: Duration = Duration::from_secs(5);
+/// The action that the error names if a database does not become durable.
+const PERSIST: &str = "persist a database";
+
+#[derive(Debug)]
+pub(crate) struct StateMachine {
+    file: Arc<ManifestFile>,
+    databases: Arc<Databases>,
+
+    /// This is `None` if the voter keeps no history.
+    archive: Option<Arc<Archive>>,
+    installer: Installer,
+    committed: Manifest,
+    /// The last persist has not succeeded.
+    is_unpersisted: Arc<AtomicBool>,
+}
+
+/// A database has no writer at the moment, so its durable position is unknown.
+#[derive(Debug, thiserror::Error)]
+#[error("database {database} is not open, expected at {committed}")]
+struct NotOpen {
+    database: DatabaseId,
+    committed: Position,
+}
+
+/// A database could not be made durable up to its committed position.
+#[derive(Debug, thiserror::Error)]
+#[error("database {database} is durable at {durable}, expected {committed}: readers hold its log")]
+struct NotDurable {
+    database: DatabaseId,
+    durable: Position,
+    committed: Position,
+}
+
+impl StateMachine {
+    /// Starts from the persisted manifest. All databases of the node must be known already.
+    pub(crate) fn new(
+        (file, committed): (ManifestFile, Manifest),
+        databases: Arc<Databases>,
+
+        archive: Option<Arc<Archive>>,
+        installer: Installer,
+    ) -> Self {
+        for database in committed.positions.keys() {
+            // It was deleted after the last persist, so the replay can skip it.
+            if !databases.has(*database) {
+                databases.mark_gone(*database);
+            }
+        }
+        Self {
+            file: Arc::new(file),
+            databases,
+            archive,
+            installer,
+            committed,
+            is_unpersisted: Arc::default(),
+        }
+    }
+
+    async fn apply_transaction(&mut self, transaction: Transaction) -> Result<(), MachineError> {
+        let header = *transaction.header();
+        let known = self.committed.positions.get(&header.database);
+        let committed = known.copied().unwrap_or_else(genesis_position);
+        if committed != header.base {
+            tracing::warn!(
+                database = %header.database, base = %header.base, %committed,
+                "a transaction does not start at the committed position and changes nothing"
+            );
+            // Do not open it. A deleted database would get files again, and a sleeping one has no writer that waits.
+            if let Some(handle) = self.databases.get(header.database) {
+                handle.refused(header.next, "its database moved on without it");
+            }
+            return Ok(());
+        }
+        let handle = match self.databases.open_replaced(header.database).await {
+            Ok(handle) => handle,
+            Err(DatabasesError::Gone { .. }) => {
+                self.committed.positions.remove(&header.database);
+                return Ok(());
+            }
+            Err(error) => return Err(MachineError::new("open a database", error)),
+        };
+        self.committed
+            .positions
+            .insert(header.database, header.next);
+        if let Some(archive) = &self.archive {
+            // This comes before the files change, because the history may not have their present state yet.
+            archive.record(&handle, &transaction).await;
+        }
+        // The writer comes first, so that it knows every transaction that a replica can show.
+        handle.enqueue_committed(transaction.clone()).await;
+        self.databases.context.feed.push(transaction);
+        Ok(())
+    }
+}
+
+/// Makes a database durable in its own files, at least up to `committed`.
+async fn persist_database(
+    handle: Arc<DatabaseHandle>,
+    committed: Option<Position>,
+) -> Result<(), MachineError> {
+    let (database, durable) = (handle.id(), handle.persist());
+    // A held handle would keep the files from closing.
+    drop(handle);
+    let durable = durable.await;
+    let durable = durable.map_err(|error| MachineError::new(PERSIST, error))?;
+    match committed.filter(|committed| !durable.reached(committed)) {
+        None => Ok(()),
+        Some(committed) => {
+            let behind = NotDurable {
+                database,
+                durable,
+                committed,
+            };
+            Err(MachineError::new(PERSIST, behind))
+        }
+    }
+}
+
+/// Runs the futures, `at_once` at a time. After [`ROUNDS_WITHIN`] it starts all that remain.
+async fn in_rounds<F: Future>(
+    mut waiting: impl Iterator<Item = F>,
+    at_once: usize,
+) -> Vec<F::Output> {
+    let mut running: FuturesUnordered<_> = waiting.by_ref().take(at_once).collect();
+    let mut answers = Vec::new();
+    let rounds = async {
+        while let Some(answer) = running.next().await {
+            answers.push(answer);
+            running.extend(waiting.next());
+        }
+    };
+    if tokio::time::timeout(ROUNDS_WITHIN, rounds).await.is_err() {
+        running.extend(waiting);
+        answers.extend(running.collect::<Vec<_>>().await);
+    }
+    answers
+}
+
+/// Makes a manifest durable on a SQL thread. A slow disk takes seconds, and the runtime must answer heartbeats.
+async fn save(
+    file: Arc<ManifestFile>,
+    threads: Arc<dyn Threads>,
+    index: Option<LogIndex>,
+    manifest: Bytes,
+) -> Result<(), MachineError> {
+    let saved = on_thread(&*threads, move || file.save(index, &manifest)).await;
+    let saved = saved.unwrap_or_else(|| Err(io::Error::other("the thread panicked")));
+    saved.map_err(|error| MachineError::new("write the file chain", error))
+}
+
+impl Machine for StateMachine {
+    async fn apply(&mut self, entries: Vec<Committed>) -> Result<(), MachineError> {
+        for entry in entries {
+            if self.committed.index >= Some(entry.index) {
+                continue;
+            }
+            self.committed.index = Some(entry.index);
+            match entry.command {
+                Command::Transaction(transaction) => self.apply_transaction(transaction).await?,
+            }
+        }
+        Ok(())
+    }
+
+    async fn install(&mut self, bytes: Bytes, source: &str) -> Result<(), MachineError> {
+        let failed = |error| MachineError::new("take over a peer's databases", error);
+        let manifest = Manifest::decode(&bytes)
+            .map_err(|error| MachineError::new("read a peer's manifest", error))?;
+        let taken = self.installer.install(&manifest, &self.committed, source);
+        taken.await.map_err(failed)?;
+        fail::fail_point!("primary::before_chain");
+        let threads = Arc::clone(&self.databases.context.environment.threads);
+        save(Arc::clone(&self.file), threads, manifest.index, bytes).await?;
+        self.committed = manifest;
+        if let Some(archive) = &self.archive {
+            archive
+                .skip_to(self.committed.index.map(|index| index.0))
+                .await;
+        }
+        Ok(())
+    }
+
+    async fn repair(&mut self, database: DatabaseId, source: &str) -> Result<(), MachineError> {
+        let known = self.committed.positions.get(&database);
+        let at = known.copied().unwrap_or_else(genesis_position);
+        let repaired = self.installer.repair(database, at, source).await;
+        repaired.map_err(|error| MachineError::new("fetch a database", error))
+    }
+
+    fn persist(&mut self) -> Persisting {
+        let databases = &self.databases;
+        self.committed
+            .positions
+            .retain(|database, _| !databases.is_gone(*database));
+        let committed = self.committed.clone();
+        let file = Arc::clone(&self.file);
+        let threads = Arc::clone(&self.databases.context.environment.threads);
+        let (handles, asleep) = self.databases.all_and_asleep();
+        let open: HashSet<_> = handles.iter().map(|handle| handle.id()).collect();
+        let durable =
+            |id: &DatabaseId, at: &Position| asleep.get(id).is_some_and(|d| d.reached(at));
+        // A database that is being replaced, or whose replacement failed, may still need its part of the log.
+        let missing = committed
+            .positions
+            .iter()
+            .find(|(id, at)| !open.contains(id) && !durable(id, at));
+        let missing = missing.map(|(database, committed)| NotOpen {
+            database: *database,
+            committed: *committed,
+        });
+        // Rounds are slower, and fail if a database is deleted meanwhile. So a retry runs all at once.
+        let is_retry = self.is_unpersisted.swap(true, Ordering::AcqRel);
+        let rounds = if is_retry { 1 } else { ROUNDS_MAX };
+        let at_once = handles.len().div_ceil(rounds).max(AT_ONCE_MIN);
+        let is_unpersisted = Arc::clone(&self.is_unpersisted);
+        let archive = self.archive.clone();
+        Box::pin(async move {
+            let each = handles.into_iter().map(|handle| {
+                let committed = committed.positions.get(&handle.id()).copied();
+                persist_database(handle, committed)
+            });
+            let answers = in_rounds(each, at_once).await;
+            // This comes after the databases, because it may sync the whole disk. It runs even if one failed, since the
+            // node may be stopping.
+            if let Some(archive) = archive {
+                archive.sync(committed.index.map(|index| index.0)).await;
+            }
+            if let Some(missing) = missing {
+                return Err(MachineError::new(PERSIST, missing));
+            }
+            answers.into_iter().collect::<Result<(), _>>()?;
+            let manifest = Bytes::from(committed.encode());
+            fail::fail_point!("primary::before_cut");
+            save(file, threads, committed.index, manifest.clone()).await?;
+            is_unpersisted.store(false, Ordering::Release);
+            Ok(manifest)
+        })
+    }
+}
+
+#[cfg(test)]
+mod tests;

@@ -1,0 +1,251 @@
+//! Assembles a voter from its parts, starts it and stops it. No other module imports this one.
+//!
+//! 1. The voter registers the databases that have files. When one is opened, its checksum identifies its position.
+//! 2. Consensus starts, and replays the log from the manifest.
+//! 3. The voter begins the cell, finds it or joins it ([`crate::membership`]).
+//! 4. Whenever it wins an election and the first entry of its term is applied, it begins to serve ([`crate::leader`]).
+
+mod export;
+mod follower_copy;
+mod node;
+mod routes;
+mod tasks;
+
+use std::sync::Arc;
+use std::sync::atomic::AtomicBool;
+use std::time::Duration;
+
+use futures_util::future::BoxFuture;
+use prometheus_client::registry::Registry;
+use tidemark_consensus::{
+    Consensus, ConsensusCollector, ConsensusConfig, Disk, HttpTransport, ManifestFile, RpcServer,
+};
+use tidemark_host::{Environment, Tasks};
+use tidemark_protocol::DatabaseId;
+use tidemark_replication::{Shipper, ShipperConfig};
+use tokio_util::sync::CancellationToken;
+
+use crate::catalogue::CatalogueView;
+use crate::config::PrimaryConfig;
+use crate::databases::{Databases, Installer};
+use crate::error::PrimaryError;
+use crate::history::{PastStates, open_archive};
+use crate::leader::LeaderResources;
+use crate::leader_tracker::LeaderTracker;
+use crate::membership::Membership;
+use crate::metrics::Metrics;
+use crate::pipeline::PipelineContext;
+use crate::restored::seed_cell;
+use crate::source::VoterSource;
+use crate::state_machine::StateMachine;
+
+/// The time for the last checkpoint at a graceful stop.
+const STOP_DEADLINE: Duration = Duration::from_secs(20);
+
+/// A voter of a cell.
+#[derive(Debug)]
+pub struct Primary {
+    pub(crate) config: Arc<PrimaryConfig>,
+    pub(crate) consensus: Consensus,
+    pub(crate) context: Arc<PipelineContext>,
+    pub(crate) databases: Arc<Databases>,
+    pub(crate) tracker: Arc<LeaderTracker>,
+    pub(crate) catalogue: Arc<CatalogueView>,
+    pub(crate) history: Arc<PastStates>,
+    pub(crate) resources: LeaderResources,
+    membership: Arc<Membership>,
+    shipper: Arc<Shipper>,
+    /// Whether this voter has caught up since it started. It stays true, or one large transaction would make all voters unready.
+    caught_up: AtomicBool,
+    stop: CancellationToken,
+    tasks: Tasks,
+}
+
+impl Primary {
+    /// Recovers from the node's files and takes part in the cell.
+    // An `async fn`, with all tasks that it spawns, would be compiled again in each crate that awaits it.
+    #[inline(never)]
+    pub fn start(
+        config: PrimaryConfig,
+        environment: Environment,
+        registry: &mut Registry,
+    ) -> BoxFuture<'_, Result<Arc<Self>, PrimaryError>> {
+        Box::pin(async move {
+            let primary = Arc::new(Self::assemble(Arc::new(config), environment, registry).await?);
+            primary.spawn_tasks();
+            if let Err(error) = primary.membership.start(&primary.tasks).await {
+                primary.stop().await;
+                return Err(error);
+            }
+            Ok(primary)
+        })
+    }
+
+    async fn assemble(
+        config: Arc<PrimaryConfig>,
+        environment: Environment,
+        registry: &mut Registry,
+    ) -> Result<Self, PrimaryError> {
+        let context = PipelineContext::new(&config, environment.clone(), Metrics::new(registry));
+        let root = config.directory.join("databases");
+        let databases = Databases::new(root, config.engine.clone(), Arc::clone(&context))?;
+        let group = ConsensusConfig {
+            log_segment_bytes: config.log_segment_bytes,
+            log_entries_kept: config.log_entries_kept,
+            log_bytes_kept: config.log_bytes_kept,
+            ..ConsensusConfig::new(config.directory.clone(), config.node, config.incarnation)
+        };
+        let disk = Disk {
+            threads: Arc::clone(&environment.threads),
+            slow: environment.slow_disk.clone(),
+        };
+        seed_cell(&config, &group, &disk).await?;
+        databases.open(DatabaseId::CATALOGUE).await?;
+        let (file, manifest) =
+            ManifestFile::load(&config.directory).map_err(PrimaryError::Manifest)?;
+        databases.recover(&manifest.positions).await?;
+        let archive = open_archive(&config, manifest.index, &environment, registry).await?;
+
+        let installer = Installer::new(Arc::clone(&databases), &config);
+        let machine = StateMachine::new(
+            (file, manifest),
+            Arc::clone(&databases),
+            archive.clone(),
+            installer,
+        );
+        let connector = Arc::clone(&environment.connector);
+        let transport = HttpTransport::new(&config.cluster_secret, config.via.clone(), connector);
+        let votes = transport.client();
+        let consensus = Consensus::start(group, disk, Arc::new(transport), machine).await?;
+        registry.register_collector(Box::new(ConsensusCollector(consensus.clone())));
+        let set = context.consensus.set(consensus.clone());
+        set.expect("it is only set here");
+
+        let stop = CancellationToken::new();
+        let tracker = LeaderTracker::new(Arc::clone(&config), consensus.clone(), stop.clone());
+        let source = Box::new(VoterSource {
+            serving: tracker.serving.subscribe(),
+            consensus: consensus.clone(),
+            databases: Arc::clone(&databases),
+            archive: archive.clone(),
+        });
+        let shipping = ShipperConfig {
+            node: config.node,
+            region: config.region.clone(),
+            regions: config.regions.clone(),
+            heartbeat: config.heartbeat,
+        };
+        let (feed, threads) = (Arc::clone(&context.feed), Arc::clone(&environment.threads));
+        let shipper = Shipper::new(shipping, source, feed, threads, stop.clone(), registry);
+        let catalogue = CatalogueView::new(
+            Arc::clone(&databases),
+            Arc::clone(&tracker),
+            Arc::clone(&shipper),
+            archive.clone(),
+        );
+        let membership = Membership::new(
+            Arc::clone(&config),
+            &environment,
+            Arc::clone(&catalogue),
+            votes,
+        );
+        let rpc = RpcServer::new(
+            consensus.clone(),
+            config.node,
+            config.cluster_secret.clone(),
+        );
+        let history = Arc::new(PastStates {
+            config: Arc::clone(&config),
+            consensus: consensus.clone(),
+            rpc,
+            databases: Arc::clone(&databases),
+            catalogue: Arc::clone(&catalogue),
+            archive,
+        });
+        let resources = LeaderResources::new(
+            Arc::clone(&history),
+            Arc::clone(&membership),
+            Arc::clone(&shipper),
+        );
+        Ok(Self {
+            config,
+            consensus,
+            context,
+            databases,
+            tracker,
+            catalogue,
+            history,
+            resources,
+            membership,
+            shipper,
+            caught_up: AtomicBool::new(false),
+            stop,
+            tasks: Tasks::default(),
+        })
+    }
+
+    /// Resolves when this node cannot continue. Its process must then exit and recover from its files.
+    pub async fn failed(&self) -> PrimaryError {
+        let mut fatal = self.context.fatal.subscribe();
+        tokio::select! {
+            error = self.consensus.failed() => error.into(),
+            error = self.membership.failed() => PrimaryError::Members(error),
+            failure = self.tasks.failed() => PrimaryError::Task(failure),
+            // This cannot fail, because `self` holds the sender.
+            Ok(reason) = fatal.wait_for(Option::is_some) => {
+                PrimaryError::Files(reason.clone().unwrap_or_default())
+            }
+        }
+    }
+
+    /// Resolves when this node serves as the leader.
+    pub async fn wait_until_serving(&self) {
+        let mut serving = self.tracker.serving.subscribe();
+        // This cannot fail, because `self` holds the sender.
+        let _ = serving.wait_for(Option::is_some).await;
+    }
+
+    /// Hands over if this node leads and other voters exist. The node never leads again. Call this while the node still
+    /// serves requests, so that it can forward those that come meanwhile.
+    pub async fn retire(&self) {
+        self.membership.retire().await;
+    }
+
+    /// Hands over, finishes the admitted requests, makes everything durable, and closes the files.
+    pub async fn stop(&self) {
+        self.retire().await;
+        self.tracker.serving.send_replace(None);
+        self.stop.cancel();
+        self.context.open.end_all();
+        if let Err(error) = self.consensus.snapshot(STOP_DEADLINE).await {
+            tracing::warn!(%error, "no last checkpoint; the log makes up for it at the next start");
+        }
+        self.consensus.stop().await;
+        self.tasks.abort();
+        if !self.databases.close(STOP_DEADLINE).await {
+            tracing::warn!("some databases were still in use at the end");
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    #![allow(clippy::unwrap_used)]
+
+    use super::*;
+    use crate::testing::start;
+
+    /// Without its tasks a voter would look healthy while its log grows or its catalogue goes stale.
+    #[tokio::test(flavor = "multi_thread")]
+    async fn panic_of_a_background_task_ends_the_voter_with_its_cause() {
+        let home = tempfile::tempdir().unwrap();
+        let primary = start(home.path()).await;
+        primary
+            .tasks
+            .spawn("purge the log", async { panic!("out of order") });
+        let failed = tokio::time::timeout(STOP_DEADLINE, primary.failed()).await;
+        let cause = failed.unwrap().to_string();
+        assert_eq!(cause, "the task 'purge the log' panicked: out of order");
+        primary.stop().await;
+    }
+}

@@ -1,0 +1,223 @@
+//! A follower's part of a read by bookmark. [`tidemark_replication::read`] lists the steps.
+//!
+//! The leader gets what this copy cannot answer: writes, bookmarks of a foreign or lost history, and reads of a damaged copy. It
+//! also gets what SQLite refuses, which may be a write that SQLite did not recognise as one. While no node leads, such a refusal
+//! is the answer, if it came from the state that was asked for and the request has no id.
+//!
+//! No reader sees anything uncommitted here, because readers open only the real WAL. The writer applies to it only what was
+//! committed. What a deposed leader executed beyond that is in its overlay, which no reader sees and which is discarded. Positions
+//! only grow, so a session that carries its bookmark never goes back, even at an old leader that has lost its majority.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use tidemark_engine::{Database, ReadError};
+use tidemark_protocol::node::Answer;
+use tidemark_protocol::render::ServedBy;
+use tidemark_protocol::{
+    Bookmark, BookmarkError, Catalogue, DatabaseId, Delivered, Execute, Failure, FailureKind,
+    OnMiss, Position, ReadContract, Seq, Why,
+};
+use tidemark_replication::read::{self, Comparison, Declined, LocalCopy, Ready, Target};
+use tokio::time::{Instant, timeout_at};
+use tracing::Instrument;
+
+use super::Primary;
+use crate::failures::{read_failure, shut_down};
+use crate::pipeline::DatabaseHandle;
+
+/// How often a waiting read checks that there is still a leader to wait for.
+const LOOK_AGAIN: Duration = Duration::from_millis(500);
+
+/// A follower's copy of a database, during one read.
+struct FollowerCopy<'a> {
+    primary: &'a Primary,
+    catalogue: &'a Catalogue,
+    handle: Arc<DatabaseHandle>,
+    /// The copy's position when the request came.
+    position: Option<Position>,
+    /// The oldest state that the read accepts.
+    wanted: Option<Position>,
+}
+
+impl Primary {
+    /// Answers a session's read from this node's copy. Returns `None` if the leader should answer it.
+    pub(super) async fn read_copy(&self, request: &mut Execute) -> Result<Option<Answer>, Failure> {
+        let Some(catalogue) = self.catalogue.get() else {
+            return Ok(None);
+        };
+        if read::needs_leader(request).is_some() || catalogue.get(request.database).is_none() {
+            return Ok(None);
+        }
+        let Some(handle) = self.databases.wake(request.database).await else {
+            return Ok(None);
+        };
+        if handle.is_damaged() || handle.known_to_write(&request.statements) {
+            return Ok(None);
+        }
+        let mut copy = FollowerCopy {
+            primary: self,
+            catalogue: &catalogue,
+            position: handle.database().position(),
+            handle,
+            wanted: None,
+        };
+        let served_by = ServedBy {
+            primary: false,
+            ..self.context.served_by.clone()
+        };
+        match read::by_bookmark(
+            &mut copy,
+            &catalogue,
+            self.context.readers(&served_by),
+            request,
+        )
+        .await
+        {
+            Ok(answer) => Ok(Some(answer)),
+            Err(Declined::Forward(_)) => Ok(None),
+            Err(Declined::Fail(failure)) => Err(failure),
+        }
+    }
+}
+
+impl LocalCopy for FollowerCopy<'_> {
+    type Open = Database;
+
+    fn bad_bookmark(_: &Execute, _: Bookmark, _: BookmarkError) -> Declined {
+        // It may be of a newer database with the same name, which this catalogue lacks.
+        Declined::Forward(Why::Bookmark)
+    }
+
+    fn has_leader(&self) -> bool {
+        self.primary.tracker.other_leader().is_some()
+    }
+
+    fn is_empty(&self) -> bool {
+        self.position.is_some_and(|at| at.seq == Seq::ZERO)
+    }
+
+    fn lacks_first_state(&self, catalogue: &Catalogue) -> Option<Position> {
+        let origin = catalogue.origin(self.handle.id())?;
+        self.is_empty().then(|| origin.first())
+    }
+
+    async fn wait(
+        &mut self,
+        request: &mut Execute,
+        target: Target,
+    ) -> Result<Ready<Database>, Declined> {
+        self.wanted = target.wanted;
+        let begun = Instant::now();
+        if let Some(wanted) = target.wanted {
+            let is_of_old_epoch = matches!(request.read, ReadContract::Bookmark(_))
+                && self.position.is_some_and(|at| at.epoch > wanted.epoch);
+            if is_of_old_epoch && !self.primary.membership.is_member_in(self.catalogue) {
+                // This catalogue may not say yet where that epoch ended.
+                return Err(Declined::Forward(Why::Bookmark));
+            }
+            if self.position.is_none_or(|at| !at.reached(&wanted)) {
+                let span = read::wait_span(request, Some(wanted));
+                let outcome = self.reach(request, wanted).instrument(span.clone()).await;
+                span.record("met", outcome.is_ok());
+                let metrics = &self.primary.context.metrics;
+                metrics.waited(outcome.is_ok(), begun.elapsed());
+                match (outcome, request.on_miss) {
+                    (Ok(()), _) => {}
+                    (Err(_), OnMiss::Forward) => return Err(Declined::Forward(Why::Behind)),
+                    (Err(_), OnMiss::Stale) if !target.is_pending_branch => {}
+                    (Err(reached), OnMiss::Error | OnMiss::Stale) => {
+                        return Err(stale(request.database, reached, wanted).into());
+                    }
+                }
+            }
+        }
+        let delivered = Delivered {
+            waited: begun.elapsed(),
+            ..Delivered::default()
+        };
+        // The copy may have been replaced during the wait.
+        let handle = self.primary.databases.wake(request.database).await;
+        self.handle = handle.ok_or(Declined::Forward(Why::Unreadable))?;
+        Ok(Ready {
+            open: Arc::clone(self.handle.database()),
+            expires: (begun + request.deadline).into_std(),
+            delivered,
+        })
+    }
+
+    fn failed(&self, request: &Execute, error: Option<ReadError>) -> Declined {
+        let failure = match error {
+            None => return shut_down().into(),
+            Some(ReadError::NotReadOnly { .. }) => {
+                self.handle.note_write(&request.statements);
+                return Declined::Forward(Why::Write);
+            }
+            Some(ReadError::Sql(error)) if error.blames_the_file() => {
+                return Declined::Forward(Why::Unreadable);
+            }
+            Some(error) => read_failure(error, request.time_max()),
+        };
+        if matches!(failure.kind, FailureKind::Damaged | FailureKind::Internal) {
+            let database = request.database;
+            tracing::warn!(%database, %failure, "this node's copy cannot be read");
+            return Declined::Forward(Why::Unreadable);
+        }
+        let may_ask = !self.primary.tracker.contact.election_wait().is_zero();
+        if failure.kind == FailureKind::Sql && (may_ask || leader_may_accept(request, self.wanted))
+        {
+            return Declined::Forward(Why::Sql);
+        }
+        failure.into()
+    }
+
+    async fn check(&self, request: &Execute, position: Position) -> Result<(), Declined> {
+        match self.wanted.map(|wanted| read::compare(position, wanted)) {
+            None | Some(Comparison::Reached) => Ok(()),
+            Some(Comparison::Behind) if request.on_miss == OnMiss::Stale => Ok(()),
+            Some(Comparison::Behind) => Err(Declined::Forward(Why::Behind)),
+            Some(Comparison::Diverged) => Err(Declined::Forward(Why::Bookmark)),
+        }
+    }
+}
+
+impl FollowerCopy<'_> {
+    /// Waits until readers see `wanted`. Otherwise fails with the position that they see.
+    async fn reach(&self, request: &Execute, wanted: Position) -> Result<(), Option<Position>> {
+        let primary = self.primary;
+        let until = Instant::now() + request.on_miss.patience(request.deadline);
+        loop {
+            let handle = primary.databases.wake(request.database).await.ok_or(None)?;
+            let mut advanced = std::pin::pin!(handle.advanced());
+            // Registered before the position is read, so that no later change is missed.
+            advanced.as_mut().enable();
+            let position = handle.database().position();
+            if position.is_some_and(|position| position.reached(&wanted)) {
+                return Ok(());
+            }
+            // Without a leader nothing arrives, so waiting is useless.
+            let hopeless =
+                request.on_miss == OnMiss::Forward && !primary.tracker.contact.is_fresh();
+            let now = Instant::now();
+            if hopeless || now >= until {
+                return Err(position);
+            }
+            // The next round decides, whether this wait timed out or not.
+            let _ = timeout_at(until.min(now + LOOK_AGAIN), advanced).await;
+        }
+    }
+}
+
+/// Whether the leader might accept what SQLite refuses here.
+fn leader_may_accept(request: &Execute, wanted: Option<Position>) -> bool {
+    // SQLite refuses a repeated CREATE TABLE before it knows that the statement writes.
+    let may_be_a_retry = request.request.is_some();
+    let may_be_too_old = wanted.is_none() && request.on_miss == OnMiss::Forward;
+    may_be_a_retry || may_be_too_old
+}
+
+fn stale(database: DatabaseId, reached: Option<Position>, wanted: Position) -> Failure {
+    let reached = reached.map_or_else(|| "no known state".to_owned(), |at| at.to_string());
+    let text = format!("database {database} is at {reached} on this node, wanted {wanted}");
+    Failure::new(FailureKind::Stale, text)
+}

@@ -1,0 +1,335 @@
+//! The gateway's requests to a voter.
+//!
+//! 1. If this node serves as the leader, its [`Leader`] runs the request.
+//! 2. Otherwise it answers a session's read from its own copy ([`super::follower_copy`]).
+//! 3. All other requests are forwarded to the leader. During an election they wait for its end. Once an election should
+//!    be over and there is no leader, they fail at once.
+
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+use std::time::Duration;
+
+use async_trait::async_trait;
+use tidemark_host::Deadline;
+use tidemark_protocol::dump::{DumpOptions, DumpOutput};
+use tidemark_protocol::embedded::{Pull, Pulled};
+use tidemark_protocol::interactive::{Step, StepResult};
+use tidemark_protocol::node::{
+    Answer, Branch, CreateDatabase, DatabaseInfo, DatabaseList, DatabaseReplicas, DatabaseStatus,
+    EditDatabase, Import, ListDatabases, NodeStatus, Past, Preview, Restore, Restored,
+    RevokedToken, Role, Undelete, Verification,
+};
+use tidemark_protocol::{
+    Bookmark, CatalogueEntry, ClusterId, DatabaseId, Execute, Executed, Exported, Failure,
+    FailureKind, Freshness, Node, ReadContract, RequestId,
+};
+
+use super::Primary;
+use crate::catalogue::describe;
+use crate::failures::{no_database, shut_down, within};
+use crate::leader::{Leader, pull_timed_out};
+use crate::leader_tracker::OUTAGE_WAIT;
+
+#[async_trait]
+impl Node for Primary {
+    async fn execute(&self, mut request: Execute) -> Result<Executed, Failure> {
+        let deadline = Deadline::after(request.deadline);
+        // A follower cannot prove how old its copy is, so it leaves reads with a freshness bound to the leader.
+        let in_session = request.freshness == Freshness::Any
+            && matches!(
+                request.read,
+                ReadContract::FirstUnconstrained | ReadContract::Bookmark(_)
+            );
+        if in_session
+            && !self.tracker.serves_with_quorum()
+            && let Some(answer) = Box::pin(self.read_copy(&mut request)).await?
+        {
+            return Ok(Executed::Answer(answer));
+        }
+        let forward = || self.tracker.forward().map(Executed::Forward);
+        let Some(leader) = self.leader_soon(Some(deadline)).await else {
+            return forward();
+        };
+        if let Freshness::At(past) = request.freshness {
+            let read = Box::pin(within(deadline, leader.read_past(request, past, deadline)));
+            return read.await?.map(Executed::Answer);
+        }
+        match leader.execute(request, deadline).await {
+            Ok(Some(answer)) => Ok(Executed::Answer(answer)),
+            Ok(None) => forward(),
+            // The log refused it for lack of a majority, and would refuse a quick retry too.
+            Err(failure)
+                if failure.kind == FailureKind::Unavailable && self.election_wait().is_zero() =>
+            {
+                Err(failure.retry_after(OUTAGE_WAIT))
+            }
+            Err(failure) => Err(failure),
+        }
+    }
+
+    fn leader(&self) -> Option<&dyn tidemark_protocol::Leader> {
+        Some(self)
+    }
+
+    async fn database(&self, name_or_id: &str) -> Result<Option<DatabaseInfo>, Failure> {
+        let catalogue = self.catalogue.require()?;
+        let id = catalogue.resolve(name_or_id);
+        let Some(entry) = id.and_then(|id| catalogue.get(id)) else {
+            return Ok(None);
+        };
+        let info = describe(&catalogue, entry, self.membership.region_of_leader());
+        self.catalogue.measure(&catalogue, info).await.map(Some)
+    }
+
+    fn resolve(&self, name_or_id: &str) -> Option<DatabaseId> {
+        self.catalogue.get()?.resolve(name_or_id)
+    }
+
+    fn name(&self, database: DatabaseId) -> Option<String> {
+        Some(self.catalogue.get()?.get(database)?.name.clone())
+    }
+
+    async fn databases(&self, list: ListDatabases) -> Result<DatabaseList, Failure> {
+        let (catalogue, region) = (
+            self.catalogue.require()?,
+            self.membership.region_of_leader(),
+        );
+        let part = list.name.as_deref().unwrap_or_default();
+        let wanted = || catalogue.finished().filter(|it| it.name.contains(part));
+        let skip = usize::try_from(list.offset).unwrap_or(usize::MAX);
+        let take = usize::try_from(list.limit).unwrap_or(usize::MAX);
+        let page = wanted().skip(skip).take(take);
+        let databases = page.map(|entry| describe(&catalogue, entry, region.clone()));
+        Ok(DatabaseList {
+            databases: databases.collect(),
+            total: wanted().count() as u64,
+        })
+    }
+
+    async fn verify(&self, database: DatabaseId) -> Result<Verification, Failure> {
+        if database != DatabaseId::CATALOGUE && self.name(database).is_none() {
+            return Err(no_database(database));
+        }
+        let handle = self.databases.handle(database).await?;
+        let source = Arc::clone(handle.database());
+        let verified = self
+            .context
+            .on_sql_thread(move || tidemark_replication::read::verify(&source));
+        verified.await?
+    }
+
+    async fn export(
+        &self,
+        database: DatabaseId,
+        options: DumpOptions,
+        limit: Duration,
+        output: DumpOutput,
+    ) -> Result<Exported, Failure> {
+        self.export_database(database, options, limit, output).await
+    }
+
+    async fn status(&self) -> NodeStatus {
+        let leadership = self.consensus.leadership().borrow().clone();
+        let catalogue = self.catalogue.get();
+        let name = |database| {
+            let entry = catalogue.as_ref()?.get(database)?;
+            Some(entry.name.clone())
+        };
+        let (handles, asleep) = self.databases.all_and_asleep();
+        let open = handles.into_iter().map(|handle| {
+            let position = handle.database().position();
+            DatabaseStatus {
+                uuid: handle.id(),
+                name: name(handle.id()).unwrap_or_default(),
+                position: position.unwrap_or_else(|| handle.durable()),
+                damaged: handle.damage(),
+            }
+        });
+        let asleep = asleep.into_iter().map(|(uuid, position)| DatabaseStatus {
+            uuid,
+            name: name(uuid).unwrap_or_default(),
+            position,
+            damaged: None,
+        });
+        let unfinished = |database| {
+            let entry = catalogue.as_ref().and_then(|known| known.get(database));
+            entry.is_some_and(CatalogueEntry::is_unfinished)
+        };
+        let databases = open.chain(asleep);
+        let databases = databases.filter(|database| !unfinished(database.uuid));
+        NodeStatus {
+            node: self.config.node,
+            role: Role::Primary,
+            region: self.config.region.clone(),
+            leading: self.tracker.serves_with_quorum(),
+            term: leadership.term,
+            primary_url: leadership.leader.map(|leader| leader.address),
+            databases: databases.collect(),
+            replicas: self.context.feed.replicas(),
+            cell: Some(self.membership.cell_status()),
+        }
+    }
+
+    fn is_revoked(&self, token: &str) -> bool {
+        let catalogue = self.catalogue.get();
+        catalogue.is_some_and(|catalogue| catalogue.is_revoked(token))
+    }
+
+    fn revoked(&self) -> Vec<RevokedToken> {
+        let catalogue = self.catalogue.get();
+        catalogue.map_or_else(Vec::new, |catalogue| catalogue.revoked().collect())
+    }
+
+    fn cluster(&self) -> Option<ClusterId> {
+        Some(self.catalogue.get()?.cluster())
+    }
+
+    fn upstream(&self) -> Option<String> {
+        self.tracker.upstream()
+    }
+
+    fn election_wait(&self) -> Duration {
+        self.tracker.contact.election_wait()
+    }
+
+    fn has_caught_up(&self) -> bool {
+        self.caught_up.load(Ordering::Relaxed)
+    }
+
+    fn ready(&self) -> Result<(), Failure> {
+        if self.membership.is_retiring() {
+            // The node still serves requests. This only tells load balancers to send no more.
+            return Err(shut_down());
+        }
+        // A leader without a majority may have been replaced. A follower needs the catalogue to forward requests.
+        let follows = || self.upstream().is_some() && self.catalogue.get().is_some();
+        match self.tracker.serves_with_quorum() || follows() {
+            true => Ok(()),
+            false => Err(self.tracker.no_leader()),
+        }
+    }
+}
+
+#[async_trait]
+impl tidemark_protocol::Leader for Primary {
+    async fn import(&self, import: Import) -> Result<Answer, Failure> {
+        let (leader, deadline) = self.leader_within(import.deadline).await?;
+        leader.import(import, deadline).await
+    }
+
+    async fn step(&self, step: Step) -> Result<StepResult, Failure> {
+        let deadline = Deadline::after(step.deadline);
+        match self.leader_soon(Some(deadline)).await {
+            Some(leader) => leader.step(step, deadline).await,
+            None => self.tracker.forward().map(StepResult::Forward),
+        }
+    }
+
+    fn abandon(&self, database: DatabaseId, transaction: RequestId) {
+        if let Some(handle) = self.databases.get(database) {
+            handle.abandon(transaction);
+        }
+    }
+
+    async fn create(&self, create: CreateDatabase) -> Result<DatabaseInfo, Failure> {
+        self.require_leader().await?.create(create).await
+    }
+
+    async fn delete(&self, id: DatabaseId, request: Option<RequestId>) -> Result<(), Failure> {
+        self.require_leader().await?.delete(id, request).await
+    }
+
+    async fn edit(&self, id: DatabaseId, edit: EditDatabase) -> Result<DatabaseInfo, Failure> {
+        self.require_leader().await?.edit(id, edit).await
+    }
+
+    async fn pull(&self, pull: Pull, output: DumpOutput) -> Result<Pulled, Failure> {
+        let deadline = Deadline::after(pull.deadline);
+        let pulled = async {
+            let leader = self.require_leader().await?;
+            leader.pull(pull, output, deadline).await
+        };
+        let pulled = deadline.timeout(pulled).await;
+        pulled.map_err(|_| pull_timed_out(deadline.limit))?
+    }
+
+    async fn bookmark_at(
+        &self,
+        id: DatabaseId,
+        time_ms: u64,
+        limit: Duration,
+    ) -> Result<Bookmark, Failure> {
+        let (leader, deadline) = self.leader_within(limit).await?;
+        within(deadline, leader.bookmark_at(id, time_ms, deadline)).await?
+    }
+
+    async fn restore(&self, restore: Restore) -> Result<Restored, Failure> {
+        let (leader, deadline) = self.leader_within(restore.deadline).await?;
+        leader.restore(restore, deadline).await
+    }
+
+    async fn preview(&self, id: DatabaseId, to: Past, limit: Duration) -> Result<Preview, Failure> {
+        let (leader, deadline) = self.leader_within(limit).await?;
+        within(deadline, leader.preview(id, to, deadline)).await?
+    }
+
+    async fn undelete(&self, undelete: Undelete) -> Result<DatabaseInfo, Failure> {
+        let (leader, deadline) = self.leader_within(undelete.deadline).await?;
+        leader.undelete(undelete, deadline).await
+    }
+
+    async fn former_name(&self, id: DatabaseId, limit: Duration) -> Result<String, Failure> {
+        let (leader, deadline) = self.leader_within(limit).await?;
+        within(deadline, leader.former_name(id)).await?
+    }
+
+    async fn branch(&self, branch: Branch) -> Result<DatabaseInfo, Failure> {
+        let (leader, deadline) = self.leader_within(branch.deadline).await?;
+        leader.branch(branch, deadline).await
+    }
+
+    async fn replicas(&self, database: DatabaseId) -> Result<DatabaseReplicas, Failure> {
+        let tracker = &self.tracker;
+        if !(tracker.serves() && tracker.contact.is_certainly_fresh(&self.consensus).await) {
+            return Err(tracker.no_leader());
+        }
+        let handle = self.databases.handle(database).await?;
+        let position = handle.database().position().unwrap_or(handle.durable());
+        Ok(DatabaseReplicas {
+            uuid: database,
+            position,
+            replicas: self.context.feed.replicas_of(database, position),
+        })
+    }
+
+    async fn revoke(&self, token: RevokedToken) -> Result<(), Failure> {
+        self.require_leader().await?.revoke(token).await
+    }
+}
+
+impl Primary {
+    /// Returns the leader if this node serves, now or after a running election. The wait leaves a quarter of the deadline.
+    async fn leader_soon(&self, deadline: Option<Deadline>) -> Option<Leader<'_>> {
+        let mut leader = self.resources.leader();
+        if leader.is_none() {
+            let limit = deadline.map_or(Duration::MAX, |deadline| deadline.remaining() / 4 * 3);
+            Box::pin(self.tracker.wait_for_leader(limit)).await;
+            leader = self.resources.leader();
+        }
+        // Without a majority nothing commits, and a request would only queue behind the writes in flight.
+        let (leader, contact) = (leader?, &self.tracker.contact);
+        let has_quorum = contact.is_certainly_fresh(&self.consensus).await;
+        has_quorum.then_some(leader)
+    }
+
+    async fn require_leader(&self) -> Result<Leader<'_>, Failure> {
+        let leader = self.leader_soon(None).await;
+        leader.ok_or_else(|| self.tracker.no_leader())
+    }
+
+    /// Begins a deadline, and waits for the leader within it.
+    async fn leader_within(&self, limit: Duration) -> Result<(Leader<'_>, Deadline), Failure> {
+        let deadline = Deadline::after(limit);
+        Ok((within(deadline, self.require_leader()).await??, deadline))
+    }
+}

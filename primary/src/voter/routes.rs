@@ -1,0 +1,92 @@
+//! A voter's routes beside the API: the replicas' stream, and the requests of other voters.
+
+use std::sync::Arc;
+
+use axum::Router;
+use axum::extract::State;
+use axum::extract::ws::WebSocketUpgrade;
+use axum::extract::ws::rejection::WebSocketUpgradeRejection;
+use axum::http::header::{HeaderName, HeaderValue};
+use axum::http::{HeaderMap, StatusCode};
+use axum::response::{IntoResponse, Response};
+use axum::routing::get;
+use tidemark_net::{require_certificate, unauthorized};
+use tidemark_protocol::headers::{LEADER, LEADER_NODE};
+use tidemark_replication::stream::STREAM_PATH;
+use tidemark_replication::stream::ancestry::PATH_SUFFIX;
+
+use super::Primary;
+use crate::databases::ImageServer;
+use crate::history::history_routes;
+
+impl Primary {
+    /// Returns the routes for replicas, other voters and `tidemark cell`.
+    pub fn routes(self: &Arc<Self>) -> Router {
+        let images = ImageServer::routes(
+            Arc::clone(&self.databases),
+            self.consensus.clone(),
+            Arc::clone(&self.shipper),
+            self.config.cluster_secret.clone(),
+        );
+        let mut of_nodes = Router::new()
+            .route(STREAM_PATH, get(stream))
+            .route(&format!("{STREAM_PATH}{PATH_SUFFIX}"), get(ancestry))
+            .with_state(Arc::clone(self))
+            .merge(self.history.rpc.routes())
+            .merge(self.membership.node_routes())
+            .merge(history_routes(&self.history))
+            .merge(images);
+        if self.config.node_certificates {
+            of_nodes = require_certificate(of_nodes);
+        }
+        of_nodes.merge(self.membership.operator_routes())
+    }
+}
+
+async fn stream(
+    State(primary): State<Arc<Primary>>,
+    headers: HeaderMap,
+    upgrade: Result<WebSocketUpgrade, WebSocketUpgradeRejection>,
+) -> Response {
+    let Some(admitted) = primary.config.cluster_secret.admit(&headers) else {
+        return unauthorized();
+    };
+    let Some(cluster) = primary.catalogue.get().map(|catalogue| catalogue.cluster()) else {
+        return refuse_replica(&primary);
+    };
+    let accepted = Arc::clone(&primary.shipper).accept_stream(cluster, admitted, &headers, upgrade);
+    accepted.await.unwrap_or_else(|| refuse_replica(&primary))
+}
+
+/// A replica's questions about its states from before a restore.
+async fn ancestry(
+    State(primary): State<Arc<Primary>>,
+    headers: HeaderMap,
+    upgrade: Result<WebSocketUpgrade, WebSocketUpgradeRejection>,
+) -> Response {
+    let Some(admitted) = primary.config.cluster_secret.admit(&headers) else {
+        return unauthorized();
+    };
+    match upgrade {
+        Ok(upgrade) => Arc::clone(&primary.shipper).accept_ancestry(admitted, upgrade),
+        Err(rejection) => rejection.into_response(),
+    }
+}
+
+/// Refuses a replica, and names the leader if this node knows it.
+fn refuse_replica(primary: &Primary) -> Response {
+    let mut response = (
+        StatusCode::SERVICE_UNAVAILABLE,
+        "this node does not lead its cell",
+    )
+        .into_response();
+    if let Some(leader) = primary.tracker.other_leader()
+        && let Ok(address) = HeaderValue::try_from(leader.address)
+    {
+        let node = HeaderValue::try_from(leader.node.to_string()).expect("hexadecimal digits");
+        let headers = response.headers_mut();
+        headers.insert(HeaderName::from_static(LEADER), address);
+        headers.insert(HeaderName::from_static(LEADER_NODE), node);
+    }
+    response
+}

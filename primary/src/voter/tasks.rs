@@ -1,0 +1,111 @@
+//! The background tasks of a voter. If one panics, the voter fails.
+
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+use std::time::Duration;
+
+use tokio::time::sleep;
+
+use super::{Primary, STOP_DEADLINE};
+use crate::databases::Repairer;
+use crate::history::spawn_history_tasks;
+
+/// The time between two checks of the log's growth.
+const PERSIST_CHECK: Duration = Duration::from_secs(1);
+/// A voter has caught up when it has applied what the cell had committed this long ago.
+const LAG_MAX: Duration = Duration::from_secs(1);
+
+impl Primary {
+    pub(super) fn spawn_tasks(self: &Arc<Self>) {
+        let (tasks, config, this) = (&self.tasks, &self.config, || Arc::clone(self));
+        let voter = this();
+        tasks.spawn("follow the contact with a majority", async move {
+            let contact = &voter.tracker.contact;
+            contact.follow(&voter.consensus, &voter.stop).await;
+        });
+        tasks.spawn("see whether this voter has caught up", this().catch_up());
+        tasks.spawn("follow the leadership", this().follow_leadership());
+        let voter = this();
+        let follow = async move { voter.resources.follow_catalogue().await };
+        tasks.spawn("follow the catalogue", follow);
+        let voter = this();
+        let fill = async move { voter.resources.fill_branches().await };
+        tasks.spawn("fill branches", fill);
+        tasks.spawn("purge the log", this().persist_as_the_log_grows());
+        let repairer = Repairer {
+            node: config.node,
+            databases: Arc::clone(&self.databases),
+            consensus: self.consensus.clone(),
+            tracker: Arc::clone(&self.tracker),
+            archive: self.history.archive.clone(),
+        };
+        tasks.spawn("repair databases", repairer.run());
+        let open = Arc::clone(&self.context.open);
+        let end_overdue = async move { open.end_overdue().await };
+        tasks.spawn("end overdue transactions", end_overdue);
+        let databases = Arc::clone(&self.databases);
+        let close_idle = databases.close_idle(config.idle_wait, config.open_max, self.stop.clone());
+        tasks.spawn("close idle databases", close_idle);
+        spawn_history_tasks(&self.history, tasks, &self.stop);
+    }
+
+    /// A voter serves as soon as it knows the leader. But it cannot help to commit until it has the log, so a rollout must
+    /// wait for this before it stops the next voter.
+    async fn catch_up(self: Arc<Self>) {
+        while !self.stop.is_cancelled() {
+            let committed = self.consensus.metrics().cell_committed;
+            sleep(LAG_MAX).await;
+            if committed.is_some() && self.consensus.metrics().applied >= committed {
+                return self.caught_up.store(true, Ordering::Relaxed);
+            }
+        }
+    }
+
+    /// Begins to serve when this node wins an election, and ends that when it loses its term.
+    async fn follow_leadership(self: Arc<Self>) {
+        let mut leadership = self.consensus.leadership();
+        loop {
+            let now = leadership.borrow_and_update().clone();
+            let served = self.tracker.term();
+            if served.is_some_and(|term| !now.leading || now.term != term) {
+                self.tracker.serving.send_replace(None);
+                for handle in self.databases.all() {
+                    handle.step_down();
+                }
+            }
+            if now.leading && self.membership.is_retiring() {
+                self.membership.decline().await;
+            } else if now.leading && self.tracker.term() != Some(now.term) {
+                if let Err(error) = self.resources.begin_term(now.term).await {
+                    tracing::error!(%error, "leads, but cannot serve");
+                    sleep(PERSIST_CHECK).await;
+                    continue;
+                }
+                tracing::info!(term = %now.term, "serving as primary");
+            }
+            if leadership.changed().await.is_err() {
+                self.tracker.serving.send_replace(None);
+                return;
+            }
+        }
+    }
+
+    async fn persist_as_the_log_grows(self: Arc<Self>) {
+        let mut tick = tokio::time::interval(PERSIST_CHECK);
+        tick.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
+        // The growth counts and not the size, because a cell keeps much of its log for voters that were away.
+        let mut found = self.consensus.log_bytes();
+        let mut persisted = 0;
+        loop {
+            tick.tick().await;
+            let written = self.consensus.metrics().written_bytes;
+            if found + written.saturating_sub(persisted) < self.config.persist_every_bytes {
+                continue;
+            }
+            match self.consensus.snapshot(STOP_DEADLINE).await {
+                Ok(_) => (found, persisted) = (0, written),
+                Err(error) => tracing::warn!(%error, "the log could not be purged"),
+            }
+        }
+    }
+}
