@@ -13,6 +13,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
+use async_trait::async_trait;
 use bytes::Bytes;
 use futures_util::StreamExt;
 use futures_util::stream::FuturesUnordered;
@@ -185,6 +186,7 @@ async fn save(
     saved.map_err(|error| MachineError::new("write the file chain", error))
 }
 
+#[async_trait]
 impl Machine for StateMachine {
     async fn apply(&mut self, entries: Vec<Committed>) -> Result<(), MachineError> {
         for entry in entries {

@@ -1,12 +1,12 @@
-//! How much may be in flight between a proposal and its outcome.
+//! Bounds the proposals that have no outcome yet.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
 /// Bounds proposals in flight, by bytes and by number.
 ///
-/// The log's queue blocks the core task when it is full, and with it heartbeats and votes. So it is bounded
-/// here, before anything is proposed. A full budget refuses; the caller decides whether to wait.
+/// When the log's queue is full it blocks the core task, and with it heartbeats and votes. So the bound applies here,
+/// before anything is proposed. A full budget refuses, and the caller decides whether to wait.
 #[derive(Clone, Debug)]
 pub(crate) struct Budget {
     bytes: Arc<AtomicU64>,
@@ -15,7 +15,7 @@ pub(crate) struct Budget {
     count_max: u64,
 }
 
-/// A share of the budget, given back when dropped.
+/// A share of the budget. Dropping it releases the share.
 #[derive(Debug)]
 pub(crate) struct Share {
     budget: Budget,
@@ -32,12 +32,11 @@ impl Budget {
         }
     }
 
-    /// Takes `bytes`, or nothing. One that is larger than the whole budget gets through when it is alone:
-    /// it could never otherwise.
+    /// Takes `bytes` if they fit. A proposal that is larger than the whole budget passes when it is alone.
     pub(crate) fn take(&self, bytes: u64) -> Option<Share> {
         let count = self.count.fetch_add(1, Ordering::Relaxed);
         let taken = self.bytes.fetch_add(bytes, Ordering::Relaxed);
-        // Owns both from here on, so that a refusal gives them back.
+        // The share owns both amounts from here on, so a refusal releases them.
         let share = Share {
             budget: self.clone(),
             bytes,

@@ -6,9 +6,9 @@ use std::time::Duration;
 use tidemark_protocol::transaction::TRANSACTION_BYTES_MAX;
 use tidemark_protocol::{Incarnation, NodeId};
 
-use super::error::ConsensusError;
-use super::log::{LogOptions, SEGMENT_BYTES_MIN};
-use super::log_store::READ_BYTES_MAX;
+use crate::ConsensusError;
+use crate::log::store::READ_BYTES_MAX;
+use crate::log::{LogOptions, SEGMENT_BYTES_MIN};
 
 const LOG_CACHE_BYTES: u64 = 64 << 20;
 const LOG_CACHE_ENTRIES: u64 = 16 << 10;
@@ -17,15 +17,14 @@ pub const LOG_ENTRIES_KEPT: u64 = 16 << 10;
 pub const LOG_BYTES_KEPT: u64 = 1 << 30;
 // A millisecond of work for a thread that has requests to answer as well.
 const ENTRY_BYTES_MAX: usize = 1 << 20;
-// Nobody waits for so much even on a slow disk.
-const SPREAD_FROM: usize = 16 << 20;
-// One of the largest transactions of requests, and as much of others as there was room for before: it must not need to be
-// alone, nor may others wait for it.
+// A command of this size delays others only briefly, even on a slow disk.
+const INTERLEAVE_FROM: usize = 16 << 20;
+// Room for the largest transaction of a request and for others beside it, so that neither waits for the other.
 const IN_FLIGHT_BYTES_MAX: u64 = TRANSACTION_BYTES_MAX as u64 + (96 << 20);
 const IN_FLIGHT_COUNT_MAX: u64 = 16 << 10;
 const HEARTBEAT: Duration = Duration::from_millis(100);
-// A follower stands after a whole lease (the longest election) and then its own timeout: 0.9 s to 1.2 s
-// after the last sign of life, so that a successor acknowledges within 2 s.
+// A follower starts an election after a whole lease and then its own timeout: 0.9 s to 1.2 s after the last heartbeat.
+// So a successor acknowledges writes within 2 s.
 const ELECTION_MIN: Duration = Duration::from_millis(300);
 const ELECTION_MAX: Duration = Duration::from_millis(600);
 /// Entries per replication message, before its bound in bytes.
@@ -33,14 +32,13 @@ const PAYLOAD_ENTRIES_MAX: u64 = 1024;
 /// Requests waiting for the core task. Proposals can never fill it, see [`ConsensusConfig::validate`].
 const API_QUEUE: u64 = 65_536;
 
-/// How consensus is started on a node.
+/// The settings of consensus on one node.
 #[derive(Clone, Debug)]
 pub struct ConsensusConfig {
-    /// This node.
     pub node: NodeId,
-    /// The node's directory. The log goes to `log/` in it, and `applied` says what is durable without it.
+    /// The node's directory, which holds `log/` and `applied`.
     pub directory: PathBuf,
-    /// Which life of its disk this is. The log's membership must know this node by it, or not at all.
+    /// The incarnation of that directory. If the log's membership has this node, it must have this incarnation.
     pub incarnation: Incarnation,
     /// Durable payloads kept in memory, in bytes. Default 64 MiB.
     pub log_cache_bytes: u64,
@@ -48,26 +46,26 @@ pub struct ConsensusConfig {
     pub log_cache_entries: u64,
     /// Size of a log segment, the unit in which the log is purged. Default 64 MiB, at least 1 MiB.
     pub log_segment_bytes: u64,
-    /// Entries that stay in the log of a cell of several voters though they are durable without it, for a
-    /// voter that was away. Default 16,384.
+    /// Durable entries that a cell of several voters keeps in the log for a voter that was away. Default 16,384.
     pub log_entries_kept: u64,
-    /// Log that stays for a voter that is away or behind, in bytes, besides a segment or two: one that lacks
-    /// more is sent whole databases. Default 1 GiB.
+    /// Bytes of log kept for a voter that is behind, plus a segment or two. A voter that lacks more is sent a snapshot.
+    /// Default 1 GiB.
     pub log_bytes_kept: u64,
-    /// Largest entry of the log, in bytes. A larger command travels in parts. Default 1 MiB.
+    /// Largest entry of the log, in bytes. A larger command goes in chunks. Default 1 MiB.
     pub entry_bytes_max: usize,
-    /// Largest command whose parts follow each other: those of a larger one have others between them. Default 16 MiB.
-    pub spread_from: usize,
+    /// Largest command whose chunks are contiguous. The chunks of a larger one are interleaved with other entries.
+    /// Default 16 MiB.
+    pub interleave_from: usize,
     /// Proposals without an outcome, in bytes; more are refused. Default 352 MiB.
     pub in_flight_bytes_max: u64,
     /// Proposals without an outcome, in number; more are refused. Default 16,384.
     pub in_flight_count_max: u64,
-    /// Time between a leader's signs of life. Default 100 ms.
+    /// Time between a leader's heartbeats. Default 100 ms.
     pub heartbeat: Duration,
-    /// Shortest silence, after the lease, after which a follower stands for election. Default 300 ms.
+    /// Shortest election timeout. It begins when the lease has ended. Default 300 ms.
     pub election_min: Duration,
-    /// Longest, and the lease: how long a leader trusts the last answer of a quorum, and a follower the
-    /// leader's last sign of life. Default 600 ms.
+    /// Longest election timeout, and also the lease: how long a leader trusts the last response of a majority, and a
+    /// follower the last heartbeat. Default 600 ms.
     pub election_max: Duration,
 }
 
@@ -84,7 +82,7 @@ impl ConsensusConfig {
             log_entries_kept: LOG_ENTRIES_KEPT,
             log_bytes_kept: LOG_BYTES_KEPT,
             entry_bytes_max: ENTRY_BYTES_MAX,
-            spread_from: SPREAD_FROM,
+            interleave_from: INTERLEAVE_FROM,
             in_flight_bytes_max: IN_FLIGHT_BYTES_MAX,
             in_flight_count_max: IN_FLIGHT_COUNT_MAX,
             heartbeat: HEARTBEAT,
@@ -93,17 +91,17 @@ impl ConsensusConfig {
         }
     }
 
-    /// Where the log is.
+    /// Returns the log's directory.
     pub fn log_directory(&self) -> PathBuf {
         self.directory.join("log")
     }
 
-    /// The file that says what is durable without the log.
+    /// Returns the path of the file that records what is durable without the log.
     pub(crate) fn applied_path(&self) -> PathBuf {
         self.directory.join("applied")
     }
 
-    /// How the log is opened. `is_used`: something tells of entries that were in it.
+    /// Returns the log's options. See [`LogOptions::is_used`].
     pub(crate) fn log_options(&self, is_used: bool) -> LogOptions {
         LogOptions {
             directory: self.log_directory(),
@@ -115,7 +113,7 @@ impl ConsensusConfig {
         }
     }
 
-    /// openraft's settings. All problems at once.
+    /// Returns openraft's settings, or an error that names all problems at once.
     pub(crate) fn validate(&self) -> Result<openraft::Config, ConsensusError> {
         let mut problems = Vec::new();
         if self.log_segment_bytes < SEGMENT_BYTES_MIN {
@@ -128,7 +126,7 @@ impl ConsensusConfig {
             let got = self.entry_bytes_max;
             problems.push(format!("entries of {got} bytes, at most {READ_BYTES_MAX}"));
         }
-        // So that handing over a proposal never has to wait.
+        // With this bound, submitting a proposal never has to wait.
         if self.in_flight_count_max > API_QUEUE / 2 {
             let got = self.in_flight_count_max;
             problems.push(format!(
@@ -144,17 +142,17 @@ impl ConsensusConfig {
             election_timeout_max: millis(self.election_max),
             max_payload_entries: PAYLOAD_ENTRIES_MAX,
             api_channel_size: Some(API_QUEUE),
-            // The state machine may be busy with a peer's state for long; the core must not wait for it.
+            // The state machine may spend minutes installing a snapshot, and the core must not wait for it.
             state_machine_channel_size: Some(API_QUEUE),
             // Batching comes from the disk, not from waiting.
             api_batch_linger_ms: 0,
-            // Both are ours to decide: see `Consensus::snapshot`.
+            // `Consensus::snapshot` decides when to persist and what to purge.
             snapshot_policy: openraft::SnapshotPolicy::Never,
             max_in_snapshot_log_to_keep: u64::MAX,
             // A lagging follower gets the log as long as there is one.
             replication_lag_threshold: u64::MAX,
             enable_pre_vote: Some(true),
-            // One term per incarnation: a term fences everything outside.
+            // A restarted leader must not resume its term: other components use the term as a fencing token.
             enable_leader_restore: Some(false),
             // The least that openraft accepts: the lease, then one longest election.
             quorum_loss_probe_interval: Some(millis(self.election_max).saturating_mul(2)),

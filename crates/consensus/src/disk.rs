@@ -1,21 +1,21 @@
-//! How consensus works on its files: handles, so that a simulation can own threads and the speed of the disk.
+//! The handles through which consensus works on its files. A simulation replaces them.
 
 use std::sync::Arc;
 use std::{fmt, io};
 
 use tidemark_host::{SlowDisk, Threads, on_thread};
 
-/// What of the world the files of consensus are worked on with.
+/// The threads and the disk that consensus uses for its files.
 #[derive(Clone)]
 pub struct Disk {
-    /// Run what blocks.
+    /// The threads for work that blocks.
     pub threads: Arc<dyn Threads>,
-    /// Decides when the log is flushed. `None`: the log's thread does, at once.
+    /// A simulated disk that decides when the log is flushed. With `None`, the log's thread flushes at once.
     pub slow: Option<Arc<dyn SlowDisk>>,
 }
 
 impl Disk {
-    /// Runs what blocks, beside the runtime.
+    /// Runs a job that blocks, outside the runtime.
     pub(crate) async fn run<T: Send + 'static>(
         &self,
         job: impl FnOnce() -> T + Send + 'static,

@@ -6,52 +6,41 @@ use std::time::Duration;
 
 use tidemark_protocol::{Incarnation, NodeId};
 
-use super::{LeaderInfo, LogIndex};
+use crate::{LeaderInfo, LogIndex};
 
 /// Why consensus did not start, or stopped.
 #[derive(Debug, thiserror::Error)]
 pub enum ConsensusError {
     /// The settings contradict each other.
     #[error("consensus settings are not usable: {reason}")]
-    Config {
-        /// Which and why.
-        reason: String,
-    },
+    Config { reason: String },
     /// The log cannot be opened.
     #[error("open log {}", path.display())]
     Log {
-        /// Its directory.
         path: PathBuf,
-        /// Why.
         #[source]
         source: io::Error,
     },
     /// The log is another node's: a disk or volume was swapped.
     #[error("log {} belongs to node {got}, this is node {expected}", path.display())]
     ForeignLog {
-        /// Its directory.
         path: PathBuf,
         /// Node written in the log.
         got: NodeId,
-        /// This node.
         expected: NodeId,
     },
     /// The log knows this node under another incarnation: its files were copied, or partly lost.
     #[error("the cell knows node {node} as incarnation {expected}, this is {got}")]
     OtherIncarnation {
-        /// This node.
         node: NodeId,
-        /// Its incarnation.
         got: Incarnation,
-        /// What the membership says.
+        /// The incarnation in the membership.
         expected: Incarnation,
     },
     /// The file that says what is durable without the log cannot be read.
     #[error("read {}", path.display())]
     Applied {
-        /// The file.
         path: PathBuf,
-        /// Why.
         #[source]
         source: io::Error,
     },
@@ -63,7 +52,7 @@ pub enum ConsensusError {
         /// Last entry known to be durable without the log.
         durable: Option<LogIndex>,
     },
-    /// It failed while running. Final: exit and recover from the log.
+    /// Consensus failed while running. The process must exit and recover from the log.
     #[error("consensus failed: {reason}")]
     Fatal {
         /// What failed, with its causes.
@@ -77,15 +66,12 @@ pub enum ConfirmError {
     /// Another node leads.
     #[error("not the leader; the leader is {leader:?}")]
     NotLeader {
-        /// Who to ask.
+        /// The leader, if it is known.
         leader: Option<LeaderInfo>,
     },
     /// Not enough voters answered, or not in time.
     #[error("no quorum confirmed the leadership within {waited:?}")]
-    NoQuorum {
-        /// How long was waited.
-        waited: Duration,
-    },
+    NoQuorum { waited: Duration },
     /// Consensus has stopped on this node.
     #[error("consensus has stopped")]
     Stopped,
@@ -94,20 +80,15 @@ pub enum ConfirmError {
 /// Why a snapshot or purge is not known to be complete.
 #[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
 pub enum WaitError {
-    /// It goes on, but the deadline has passed.
+    /// The deadline has passed, and the work continues.
     #[error("{action} did not finish within {waited:?}")]
     Deadline {
-        /// What was waited for.
         action: &'static str,
-        /// How long.
         waited: Duration,
     },
     /// The machine could not make everything durable. Nothing is lost: the log keeps it.
     #[error("the machine did not persist: {reason}")]
-    Persist {
-        /// Why.
-        reason: String,
-    },
+    Persist { reason: String },
     /// Consensus has stopped on this node.
     #[error("consensus has stopped")]
     Stopped,
@@ -115,11 +96,11 @@ pub enum WaitError {
 
 /// Why another voter's message was not answered.
 #[derive(Debug, thiserror::Error)]
-pub enum RpcError {
-    /// It is not a message of this version.
+pub(crate) enum RpcError {
+    /// The message is damaged, or of another version.
     #[error("a voter's message cannot be read")]
     Message(#[source] io::Error),
-    /// Started again a moment ago, this node may have promised a leader not to vote for another.
+    /// This node has just restarted, and may have promised a leader not to vote for another.
     #[error("this voter has started again a moment ago and does not vote yet")]
     Promised,
     /// Consensus has stopped on this node.

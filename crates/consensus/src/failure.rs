@@ -1,36 +1,18 @@
-//! The first error that this node's consensus cannot survive. It stays.
+//! The first error that consensus on this node cannot survive.
 
-use std::fmt;
 use std::sync::Arc;
 
-use tidemark_host::TaskFailure;
+use tidemark_host::{TaskFailure, Tasks};
 use tidemark_protocol::with_causes;
 use tokio::sync::watch;
-use tokio::task::JoinHandle;
 
-/// Set once, by whoever fails first: the log, the machine, the core task.
-#[derive(Clone, Debug)]
+/// The first fatal error of the log, the machine or the core task. It is never cleared.
+#[derive(Clone, Debug, Default)]
 pub(crate) struct Failure {
-    first: Arc<watch::Sender<Option<Fatal>>>,
-}
-
-/// What made consensus stop.
-#[derive(Clone, Debug)]
-pub(crate) struct Fatal(Arc<str>);
-
-impl fmt::Display for Fatal {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(&self.0)
-    }
+    first: Arc<watch::Sender<Option<Arc<str>>>>,
 }
 
 impl Failure {
-    pub(crate) fn new() -> Self {
-        Self {
-            first: Arc::new(watch::Sender::new(None)),
-        }
-    }
-
     /// Records `error` with its causes, unless there is one already.
     pub(crate) fn set(&self, what: &str, error: &(dyn std::error::Error + 'static)) {
         let text = describe(what, error);
@@ -38,7 +20,7 @@ impl Failure {
             let unset = first.is_none();
             if unset {
                 tracing::error!(error = text, "consensus failed");
-                *first = Some(Fatal(text.into()));
+                *first = Some(text.into());
             }
             unset
         });
@@ -47,18 +29,19 @@ impl Failure {
     /// Spawns a task whose panic is recorded here.
     pub(crate) fn spawn(
         &self,
+        tasks: &Tasks,
         name: &'static str,
         task: impl Future<Output = ()> + Send + 'static,
-    ) -> JoinHandle<()> {
+    ) {
         let failure = self.clone();
-        tokio::spawn(async move {
+        tasks.spawn(name, async move {
             if let Err(error) = TaskFailure::catch(name, task).await {
                 failure.set("consensus stopped", &error);
             }
-        })
+        });
     }
 
-    pub(crate) fn get(&self) -> Option<Fatal> {
+    pub(crate) fn get(&self) -> Option<Arc<str>> {
         self.first.borrow().clone()
     }
 
@@ -66,8 +49,8 @@ impl Failure {
         self.first.borrow().is_some()
     }
 
-    /// Resolves when there is one.
-    pub(crate) async fn wait(&self) -> Fatal {
+    /// Resolves when an error is recorded.
+    pub(crate) async fn wait(&self) -> Arc<str> {
         let mut changes = self.first.subscribe();
         let first = changes
             .wait_for(Option::is_some)
@@ -77,7 +60,7 @@ impl Failure {
     }
 }
 
-/// `what`, the error and its causes, as one sentence.
+/// Joins `what`, the error and its causes into one sentence.
 pub(crate) fn describe(what: &str, error: &(dyn std::error::Error + 'static)) -> String {
     format!("{what}: {}", with_causes(error))
 }

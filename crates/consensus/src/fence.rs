@@ -1,22 +1,22 @@
-//! The newest term this node has heard of: what closes a leadership the moment another one begins.
+//! The newest term that this node knows. It ends a leadership as soon as another one begins.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
 use tidemark_protocol::Term;
 
-/// Tells whether work begun in a term may still be proposed.
+/// Says whether work that began in a term may still be proposed.
 ///
-/// Closed from within `save_vote`, before the vote is on disk and before any entry of the newer leader can
-/// be stored or applied: the earliest ordered sign of a lost leadership. It saves work and refuses early;
-/// the proof that nothing stale takes effect is the chain check in [`super::Machine::apply`].
+/// `save_vote` closes it before the vote is on disk, and so before any entry of the newer leader is stored or applied.
+/// That is the earliest ordered sign of a lost leadership. The fence only saves work by refusing early. What keeps a
+/// stale transaction from taking effect is the check of its base in [`crate::Machine::apply`].
 #[derive(Clone, Debug, Default)]
 pub struct Fence {
     newest: Arc<AtomicU64>,
 }
 
 impl Fence {
-    /// Newest term heard of: own leadership, another's, or a candidate's.
+    /// Returns the newest term known, be it a leader's or a candidate's.
     pub fn newest(&self) -> Term {
         Term(self.newest.load(Ordering::Acquire))
     }
@@ -26,7 +26,7 @@ impl Fence {
         self.newest() <= term
     }
 
-    /// A vote in `term` was granted or accepted.
+    /// Records that a vote in `term` was granted or accepted.
     pub(crate) fn observe(&self, term: Term) {
         self.newest.fetch_max(term.0, Ordering::AcqRel);
     }

@@ -17,20 +17,20 @@ use tidemark_protocol::{
     Transaction, TransactionHeader,
 };
 
-use super::applied::Applied;
-use super::cell::{
+use crate::codec::{LogIdentity, StoredLogId, StoredPayload, StoredVote};
+use crate::entry::Proposal;
+use crate::entry::chunk::{Chunk, split};
+use crate::log::{LogState, Record, Salt};
+use crate::rpc::message::{Request, Response};
+use crate::state_machine::applied::Applied;
+use crate::state_machine::snapshot_receiver::InstallStatus;
+use crate::types::{
     CellEntry, CellPayload, CellSnapshot, CellVote, CommittedLeaderId, LogId, Membership,
-    SnapshotMeta, StoredMembership,
+    SnapshotContent, SnapshotMeta, StoredMembership,
 };
-use super::log::{LogState, Record, Salt};
-use super::parts::Part;
-use super::proposal::Proposal;
-use super::records::{LogIdentity, StoredLogId, StoredPayload, StoredVote};
-use super::snapshot::{Content, Receipt};
-use super::wire::{Answer, Request};
-use super::{Command, Manifest, Member, parts};
+use crate::{Command, Manifest, Member};
 
-/// What one voter asks of another.
+/// Decodes a request of a voter.
 pub fn request(bytes: &[u8]) {
     if let Ok(request) = Request::decode(bytes) {
         let written = request.encode().expect("what was read can be written");
@@ -39,31 +39,31 @@ pub fn request(bytes: &[u8]) {
     }
 }
 
-/// What it is answered.
+/// Decodes a response of a voter.
 pub fn answer(bytes: &[u8]) {
-    if let Ok(answer) = Answer::decode(bytes) {
+    if let Ok(answer) = Response::decode(bytes) {
         let written = answer.encode().expect("what was read can be written");
-        let again = Answer::decode(&written).expect("what was written can be read");
+        let again = Response::decode(&written).expect("what was written can be read");
         assert_eq!(again, answer);
     }
 }
 
-/// The payload of an entry of the log, in files and messages.
+/// Decodes the payload of an entry, as files and messages hold it.
 pub fn entry(bytes: &[u8]) {
     record::<StoredPayload>(bytes);
 }
 
-/// A vote in the log.
+/// Decodes a vote in the log.
 pub fn vote(bytes: &[u8]) {
     record::<StoredVote>(bytes);
 }
 
-/// Whose log it is.
+/// Decodes the identity of a log.
 pub fn identity(bytes: &[u8]) {
     record::<LogIdentity>(bytes);
 }
 
-/// A record in a segment of the log: as it is, and with a salt and the right CRC after it.
+/// Decodes a record of a segment: as it is, and with a salt and the right CRC after it.
 pub fn log_record(bytes: &[u8]) {
     let salt = Salt(7);
     let seal = [salt.0, salt.crc(bytes)].map(u32::to_be_bytes);
@@ -84,7 +84,7 @@ pub fn log_record(bytes: &[u8]) {
     }
 }
 
-/// The file `applied`.
+/// Decodes the file `applied`.
 pub fn applied(bytes: &[u8]) {
     if let Ok(applied) = Applied::decode(bytes) {
         let written = applied.encode().expect("what was read can be written");
@@ -93,27 +93,27 @@ pub fn applied(bytes: &[u8]) {
     }
 }
 
-/// The file `chain`, which is also the manifest of a state for another voter.
+/// Decodes a manifest.
 pub fn manifest(bytes: &[u8]) {
-    if let Ok(chain) = Manifest::decode(bytes) {
-        assert_eq!(Manifest::decode(&chain.encode()), Ok(chain));
+    if let Ok(manifest) = Manifest::decode(bytes) {
+        assert_eq!(Manifest::decode(&manifest.encode()), Ok(manifest));
     }
 }
 
-/// What the file `chain` holds of one database, and of none.
+/// Returns the manifests of no database and of one.
 pub fn manifests() -> Vec<Vec<u8>> {
     let position = |seq| Position {
         epoch: Epoch::FIRST,
         seq: Seq(seq),
         checksum: StateChecksum(!seq),
     };
-    // One: several come in any order.
+    // Only one database: several would be encoded in any order.
     let positions = [(DatabaseId::from_bytes([7; 16]), position(9))];
-    let chain = Manifest {
+    let manifest = Manifest {
         index: Some(crate::LogIndex(12)),
         positions: positions.into(),
     };
-    vec![Manifest::default().encode(), chain.encode()]
+    vec![Manifest::default().encode(), manifest.encode()]
 }
 
 fn record<T: Encode + Decode + PartialEq + Debug>(bytes: &[u8]) {
@@ -128,7 +128,7 @@ fn record<T: Encode + Decode + PartialEq + Debug>(bytes: &[u8]) {
     assert_eq!(T::decode(&written[..]).expect("it can be read"), record);
 }
 
-/// What the encoders write, each with the name of its decoder here.
+/// Returns samples from the encoders, each with the name of its decoder.
 pub fn samples() -> Vec<(&'static str, Vec<u8>)> {
     let mut samples = Vec::new();
     for request in requests() {
@@ -209,16 +209,16 @@ fn payloads() -> Vec<CellPayload> {
         EntryPayload::Membership(membership().membership().clone()),
         EntryPayload::Normal(Command::Transaction(transaction()).into()),
     ];
-    // A part alone is read whatever its piece is.
-    let parts = parts::split(Command::Transaction(transaction()), 4000, 9);
-    payloads.extend(parts.into_iter().map(EntryPayload::Normal));
-    let spread = Part::cut(
+    // A single chunk decodes whatever its data is.
+    let chunks = split(Command::Transaction(transaction()), 4000, 9);
+    payloads.extend(chunks.into_iter().map(EntryPayload::Normal));
+    let interleave = Chunk::cut(
         &Command::Transaction(transaction()),
         9,
         0,
         Bytes::from_static(b"piece"),
     );
-    payloads.push(EntryPayload::Normal(Proposal::Spread(spread)));
+    payloads.push(EntryPayload::Normal(Proposal::Interleaved(interleave)));
     payloads
 }
 
@@ -237,7 +237,7 @@ fn requests() -> Vec<Request> {
         last_log_id: Some(at(3, 99)),
         last_membership: membership(),
     };
-    let snapshot = Content {
+    let snapshot = SnapshotContent {
         manifest: Bytes::from_static(b"manifest"),
         source: "http://one".to_owned(),
     };
@@ -255,25 +255,25 @@ fn requests() -> Vec<Request> {
             snapshot: CellSnapshot { meta, snapshot },
         },
         Request::Transfer(TransferLeaderRequest::new(vote, 2, None)),
-        Request::Reads,
+        Request::Capabilities,
     ]
 }
 
-fn answers() -> Vec<Answer> {
+fn answers() -> Vec<Response> {
     let vote = CellVote::new(4, 2);
     vec![
-        Answer::Append(AppendEntriesResponse::Success),
-        Answer::Append(AppendEntriesResponse::PartialSuccess(Some(at(3, 7)))),
-        Answer::Append(AppendEntriesResponse::Conflict),
-        Answer::Append(AppendEntriesResponse::HigherVote(vote)),
-        Answer::Vote(VoteResponse {
+        Response::Append(AppendEntriesResponse::Success),
+        Response::Append(AppendEntriesResponse::PartialSuccess(Some(at(3, 7)))),
+        Response::Append(AppendEntriesResponse::Conflict),
+        Response::Append(AppendEntriesResponse::HigherVote(vote)),
+        Response::Vote(VoteResponse {
             vote,
             vote_granted: true,
             last_log_id: None,
         }),
-        Answer::Snapshot(Receipt::Installed { vote }),
-        Answer::Snapshot(Receipt::Installing),
-        Answer::Transfer { accepted: true },
-        Answer::Reads { kind: 18 },
+        Response::Snapshot(InstallStatus::Installed { vote }),
+        Response::Snapshot(InstallStatus::Installing),
+        Response::Transfer { accepted: true },
+        Response::Capabilities { kind: 18 },
     ]
 }

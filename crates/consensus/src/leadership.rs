@@ -6,15 +6,14 @@ use openraft::{ServerState, alias};
 use tidemark_protocol::{NodeId, Term};
 use tokio::sync::watch;
 
-use super::Member;
-use super::cell::Cell;
+use crate::Member;
+use crate::types::Cell;
 
 /// A node that leads, or is believed to.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct LeaderInfo {
-    /// The node.
     pub node: NodeId,
-    /// Where it is reached. Empty if the membership does not say.
+    /// Its base URL. Empty if the membership has none.
     pub address: String,
 }
 
@@ -29,8 +28,8 @@ impl LeaderInfo {
 
 /// Who leads, as seen from this node.
 ///
-/// It trails: services start and stop by it. What must not be late is the [`super::Fence`] and the term
-/// that goes with each proposal.
+/// This view lags, which is good enough for starting and stopping services. Checks that must not be late use the
+/// [`crate::Fence`] and the term of each proposal.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct Leadership {
     /// Newest term known.
@@ -42,10 +41,9 @@ pub struct Leadership {
     pub leader: Option<LeaderInfo>,
 }
 
-/// Keeps `publish` true until the core task ends, then withdraws the leadership.
-///
-/// `applied_term` is the term of the newest entry applied here.
-pub(crate) async fn follow(
+/// Keeps `publish` up to date until the core task ends, then withdraws the leadership. `applied_term` is the term of
+/// the newest entry applied here.
+pub(crate) async fn publish_leadership(
     mut server: alias::WatchReceiverOf<Cell, RaftServerMetrics<Cell>>,
     mut applied_term: watch::Receiver<Term>,
     publish: watch::Sender<Leadership>,

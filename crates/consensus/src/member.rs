@@ -2,19 +2,19 @@
 
 use tidemark_protocol::Incarnation;
 
-/// Where a node of the cell is reached, and which life of its disk was taken in.
+/// The address of a node of the cell, and the incarnation of its data directory.
 ///
-/// Under another incarnation the same id is another node, which has promised nothing: messages meant for
-/// the one are refused by the other.
+/// The same id under another incarnation is another node, which has promised nothing. Each refuses messages that are
+/// meant for the other.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Member {
     /// Base URL under which the others reach it.
     pub address: String,
-    /// Of the data directory that it had when it was taken in.
+    /// The incarnation that the node had when it was added.
     pub incarnation: Incarnation,
 }
 
-/// For openraft's checks of a log store.
+/// openraft's test suite for log stores needs this.
 #[cfg(test)]
 impl Default for Member {
     fn default() -> Self {

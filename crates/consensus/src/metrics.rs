@@ -6,10 +6,83 @@ use prometheus_client::collector::Collector;
 use prometheus_client::encoding::{DescriptorEncoder, EncodeMetric};
 use prometheus_client::metrics::counter::ConstCounter;
 use prometheus_client::metrics::gauge::ConstGauge;
+use tidemark_protocol::Term;
 
+use crate::types::LogId;
 use crate::{Consensus, LogIndex};
 
-/// What consensus says of itself, asked for when somebody looks.
+/// A reading of the state of consensus. Sizes are in bytes.
+#[derive(Clone, PartialEq, Debug, Default)]
+pub struct ConsensusMetrics {
+    /// Newest term known.
+    pub term: Term,
+    /// Last entry appended here, flushed or not.
+    pub appended: Option<LogIndex>,
+    /// Last entry known here to be committed.
+    pub committed: Option<LogIndex>,
+    /// Last entry that the leader has reported as committed. This node may lack it.
+    pub cell_committed: Option<LogIndex>,
+    /// Last entry handed to the machine.
+    pub applied: Option<LogIndex>,
+    /// Last entry durable without the log.
+    pub durable: Option<LogIndex>,
+    /// Last entry removed from the log.
+    pub purged: Option<LogIndex>,
+    /// Proposals without an outcome.
+    pub in_flight: u64,
+    /// Bytes of the proposals without an outcome.
+    pub in_flight_bytes: u64,
+    /// Bytes appended and not yet flushed.
+    pub unflushed_bytes: u64,
+    /// Size of the log on disk.
+    pub log_bytes: u64,
+    /// Segments of the log.
+    pub log_segments: u64,
+    /// Fsyncs of the log since the start.
+    pub fsyncs: u64,
+    /// Bytes written to the log since start.
+    pub written_bytes: u64,
+    /// Median time of an fsync.
+    pub fsync_p50: Duration,
+    /// Time that 99 of 100 fsyncs stay under.
+    pub fsync_p99: Duration,
+    /// Bytes of the payloads in memory.
+    pub log_cache_bytes: u64,
+    /// Entries that had to be read from disk, since start.
+    pub log_cache_misses: u64,
+}
+
+impl Consensus {
+    /// Returns the current figures.
+    pub fn metrics(&self) -> ConsensusMetrics {
+        let inner = &*self.inner;
+        let raft = inner.metrics();
+        let log = inner.log.stats();
+        let index = |log_id: Option<LogId>| log_id.map(|id| LogIndex(id.index));
+        ConsensusMetrics {
+            term: Term(raft.current_term),
+            appended: raft.last_log_index.map(LogIndex),
+            committed: index(raft.local_committed),
+            cell_committed: index(raft.cluster_committed),
+            applied: index(raft.last_applied),
+            durable: index(raft.snapshot),
+            purged: index(raft.purged),
+            in_flight: inner.budget.count(),
+            in_flight_bytes: inner.budget.bytes(),
+            unflushed_bytes: inner.log.unflushed_bytes(),
+            log_bytes: log.disk_bytes,
+            log_segments: log.segments,
+            fsyncs: log.fsyncs,
+            written_bytes: log.written_bytes,
+            fsync_p50: log.fsync_p50,
+            fsync_p99: log.fsync_p99,
+            log_cache_bytes: log.cache_bytes,
+            log_cache_misses: log.cache_misses,
+        }
+    }
+}
+
+/// Collects the metrics of consensus at each scrape.
 #[derive(Debug)]
 pub struct ConsensusCollector(pub Consensus);
 
@@ -98,7 +171,7 @@ impl Collector for ConsensusCollector {
             "Fsyncs of the log",
             &ConstCounter::new(now.fsyncs),
         )?;
-        let flushes = self.0.flushes();
+        let flushes = self.0.inner.log.flushes();
         put(
             encoder,
             "flush_entries",

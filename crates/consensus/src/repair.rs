@@ -1,22 +1,21 @@
-//! Fetching anew what is damaged here, in step with the log.
+//! Fetches a damaged database from a peer, in step with the log.
 //!
-//! On the state machine's task, between two batches of entries: so what is fetched takes the place of a
-//! copy to which nothing is added meanwhile, and nothing that is committed passes it by. What is committed
-//! during the fetch is applied afterwards; appends, heartbeats and votes go on.
+//! The repair runs on the state machine's task, between two batches of entries. So nothing is added to the old copy
+//! meanwhile, and the new copy misses no committed entry: those are applied afterwards. Appends, heartbeats and votes
+//! continue.
 //!
-//! It is given up when this node is elected, which has to apply before it can serve, and when so much waits
-//! to be applied that openraft would soon wait for its state machine, deaf to everybody.
+//! The repair is abandoned in two cases. This node is elected, and has to apply the log before it can serve. Or so many
+//! entries wait that openraft would soon block on its state machine and answer no message.
 
 use openraft::async_runtime::WatchReceiver;
 use openraft::errors::Fatal;
 use openraft::{RaftMetrics, ServerState, alias};
 use tidemark_protocol::DatabaseId;
 
-use super::cell::Cell;
-use super::{Consensus, MachineError};
+use crate::types::Cell;
+use crate::{Consensus, MachineError};
 
-/// Entries that may wait for the end of a repair: about half of what openraft's queue holds if each
-/// comes alone.
+/// Entries that may wait for the end of a repair: about half of openraft's queue, if each comes alone.
 const WAITING_MAX: u64 = 30_000;
 
 impl Consensus {
@@ -40,19 +39,19 @@ impl Consensus {
     }
 }
 
-/// Resolves when the state machine may not be kept from applying any longer.
+/// Resolves when the state machine must resume applying.
 async fn needed(mut metrics: alias::WatchReceiverOf<Cell, RaftMetrics<Cell>>) {
     loop {
         {
             let now = metrics.borrow_watched();
-            let index = |log_id: Option<super::cell::LogId>| log_id.map_or(0, |id| id.index);
+            let index = |log_id: Option<crate::types::LogId>| log_id.map_or(0, |id| id.index);
             let waiting = index(now.local_committed).saturating_sub(index(now.last_applied));
             if now.state == ServerState::Leader || waiting > WAITING_MAX {
                 return;
             }
         }
         if metrics.changed().await.is_err() {
-            // Consensus has ended, and the repair ends by that.
+            // Consensus has ended, which also ends the repair.
             return std::future::pending().await;
         }
     }

@@ -11,10 +11,10 @@ use tidemark_protocol::{
 };
 
 use crate::Consensus;
-use crate::cell::{CellVote, CommittedLeaderId, LogId};
-use crate::wire::{Answer, Request};
+use crate::rpc::message::{Request, Response};
+use crate::types::{CellVote, CommittedLeaderId, LogId};
 
-/// Longest that anything here may take.
+/// Deadline of every wait in these tests.
 pub(crate) const DEADLINE: Duration = Duration::from_secs(20);
 
 /// A transaction from `seq` to the next, of `pages` pages.
@@ -40,12 +40,12 @@ pub fn transaction(seq: u64, pages: u32) -> Transaction {
     builder.finish(header, b"").unwrap()
 }
 
-/// Nothing of an earlier term is let in any more, as if a newer one had been heard of.
+/// Closes the fence for earlier terms, as if a `newer` one had become known.
 pub fn close_fence(consensus: &Consensus, newer: Term) {
     consensus.fence().observe(newer);
 }
 
-/// Lets the only voter of a cell give its vote to another candidate in `term`. It goes on in a later one.
+/// Makes the only voter of a cell vote for another candidate in `term`. It then leads again in a later term.
 pub async fn depose(consensus: &Consensus, term: Term) {
     let log_id = |index| LogId::new(CommittedLeaderId::new(term.0), index);
     let request = Request::Vote(VoteRequest {
@@ -53,9 +53,12 @@ pub async fn depose(consensus: &Consensus, term: Term) {
         last_log_id: Some(log_id(u64::MAX / 2)),
         leadership_transfer: true,
     });
-    let answer = consensus.answer(&request.encode().unwrap()).await.unwrap();
-    let answer = Answer::decode(&answer).unwrap();
-    let Answer::Vote(vote) = answer else {
+    let answer = consensus
+        .handle_message(&request.encode().unwrap())
+        .await
+        .unwrap();
+    let answer = Response::decode(&answer).unwrap();
+    let Response::Vote(vote) = answer else {
         panic!("{answer:?}");
     };
     assert!(vote.vote_granted, "{vote:?}");

@@ -1,17 +1,17 @@
-//! What is at stake: an acknowledged write is in the log of this node, in order, after any crash; and a
-//! refused one is in nobody's. One file per subject; `harness` and `wires` are what they share.
+//! What is at stake: an acknowledged write is in this node's log, in order, after any crash, and a refused one is in no
+//! log. Each file has one subject. `harness` and `network` are shared.
 
 #![allow(clippy::unwrap_used)]
 
-mod alone;
-mod appending;
-mod applying;
+mod append_pipeline;
+mod apply_progress;
+mod chunks;
 mod harness;
 mod log;
-mod members;
-mod parts;
+mod membership;
+mod network;
+mod single_voter;
 mod slow_disk;
 mod snapshot;
 mod terms;
-mod voters;
-mod wires;
+mod three_voters;

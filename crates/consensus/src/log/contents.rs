@@ -1,6 +1,6 @@
-//! What the log holds, as memory knows it: where it stands, where each entry lies, and the newest entries themselves.
+//! The log in memory: its state, the place of each entry, and the newest entries themselves.
 //!
-//! An entry stays in memory at least until it is synced. So what is read from a file is there.
+//! An entry stays in memory at least until it is synced. So an entry that is read from a file is always there.
 
 use std::collections::VecDeque;
 use std::fs::File;
@@ -10,18 +10,18 @@ use std::os::unix::fs::FileExt;
 use super::options::LogOptions;
 use super::record::{LogState, Record};
 use super::segment;
-use crate::records::{StoredLogId, StoredPayload, damaged};
+use crate::codec::{StoredLogId, StoredPayload, damaged};
 
 pub(crate) struct Contents {
     options: LogOptions,
     state: LogState,
     /// The entries, without a gap.
     entries: VecDeque<Slot>,
-    /// The payloads of the last of them.
+    /// The payloads of the newest entries.
     cached: VecDeque<StoredPayload>,
     cached_bytes: u64,
     cache_misses: u64,
-    /// Oldest first, without the open one.
+    /// The full segments, oldest first.
     closed: VecDeque<Closed>,
     /// Offset at which the open segment begins.
     open: u64,
@@ -48,17 +48,17 @@ struct Closed {
     last: Option<StoredLogId>,
 }
 
-/// What the files lack.
+/// The changes that the files lack.
 #[derive(Default)]
 pub(crate) struct Changes {
     pub(super) steps: Vec<Step>,
-    /// Offsets of the segments that nobody needs once the steps are durable, oldest first.
+    /// Offsets of the segments that can be removed once the steps are durable, oldest first.
     pub(super) purged: Vec<u64>,
 }
 
 pub(super) enum Step {
     Write(Record),
-    /// Closes the open segment, and begins the next with this.
+    /// Closes the open segment, and begins the next with this state.
     Begin(LogState),
 }
 
@@ -80,7 +80,7 @@ impl Contents {
         }
     }
 
-    /// Takes in the next segment that was found on the disk.
+    /// Adds the next segment that was found on the disk.
     pub(super) fn replay(&mut self, begins: u64, bytes: &[u8]) -> io::Result<()> {
         let path = segment::path(&self.options.directory, begins);
         let failed = |at, what| damaged(format!("byte {at} of {}: {what}", path.display()));
@@ -92,20 +92,20 @@ impl Contents {
             self.close_segment();
         }
         for (at, record) in segment::records(bytes) {
-            let taken = record.and_then(|record| self.take_in(&record));
+            let taken = record.and_then(|record| self.index_record(&record));
             taken.map_err(|error| failed(at, error.to_string()))?;
             self.note_synced(self.end);
         }
         Ok(())
     }
 
-    /// Adds a record. One that does not fit changes nothing.
+    /// Adds a record. An invalid one changes nothing.
     pub(crate) fn write(&mut self, record: Record) -> io::Result<()> {
-        self.take_in(&record)?;
+        self.index_record(&record)?;
         self.changes.steps.push(Step::Write(record));
         if self.end - self.open >= self.options.segment_bytes {
             self.close_segment();
-            self.take_in(&Record::State(self.state.clone()))?;
+            self.index_record(&Record::State(self.state.clone()))?;
             self.changes.steps.push(Step::Begin(self.state.clone()));
         }
         let is_purged = |segment: &Closed| segment.last <= self.state.purged;
@@ -124,7 +124,7 @@ impl Contents {
         });
     }
 
-    fn take_in(&mut self, record: &Record) -> io::Result<()> {
+    fn index_record(&mut self, record: &Record) -> io::Result<()> {
         self.state.check(record).map_err(damaged)?;
         let (offset, bytes) = (self.end, record.bytes()?);
         self.end += bytes;
@@ -162,6 +162,7 @@ impl Contents {
 
     /// The files are durable up to this offset: older entries may leave memory.
     pub(crate) fn note_synced(&mut self, offset: u64) {
+        debug_assert!(offset <= self.end, "synced {offset} of {}", self.end);
         self.synced = offset;
         while let Some(oldest) = self.entries.get(self.entries.len() - self.cached.len())
             && oldest.offset < self.synced
@@ -190,14 +191,14 @@ impl Contents {
         })
     }
 
-    /// Where in `entries` the first one from this index on is.
+    /// Returns the place in `entries` of the first entry from this index on.
     fn place_of(&self, index: u64) -> usize {
         let first = self.entries.front().map_or(0, |slot| slot.id.index);
         let place = usize::try_from(index.saturating_sub(first)).unwrap_or(usize::MAX);
         place.min(self.entries.len())
     }
 
-    /// `open`: the segment that was read last, and where it begins.
+    /// Reads an entry from its segment. `open` keeps the segment that was read last, and its offset.
     fn read_file(
         &mut self,
         slot: Slot,

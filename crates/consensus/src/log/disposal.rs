@@ -1,11 +1,11 @@
-//! The space of purged segments is freed beside the flushes.
+//! Frees the space of purged segments without delaying flushes.
 //!
-//! Removing the last reference to a file frees its blocks and its cache. That takes some 50 ms for each segment, and no
-//! write would be answered meanwhile. So a segment is held open while it loses its name, and a thread of its own then
-//! shrinks it a step at a time.
+//! Removing the last reference to a file frees its blocks and its cache. That takes some 50 ms per segment, during
+//! which no write would be answered. So a segment is held open while it is unlinked, and a separate thread then shrinks
+//! it in steps.
 //!
-//! Nothing depends on that: whatever fails, closing the file frees it. A file that has another name, such as a backup's hard
-//! link, is never changed.
+//! Nothing depends on that thread: if it fails, closing the file frees it. A file that has another name, such as a
+//! backup's hard link, is never changed.
 
 use std::fs::File;
 use std::os::unix::fs::MetadataExt;

@@ -1,24 +1,27 @@
-//! The log as records in files. It knows no threads and no openraft traits: [`super::log_store`] adds those.
+//! The log on disk. [`store`] implements openraft's traits and runs the log's thread. The other files know neither.
 //!
-//! It has two halves, so that nobody who writes waits for the disk:
+//! The log has two halves, so that an append never waits for the disk:
 //!
-//! 1. [`Contents`] checks each [`Record`], gives it its offset, and keeps it in memory. From then on it can be read.
-//! 2. [`Contents::take`] returns what was written since the last time, and [`Files::write`] makes that durable.
+//! 1. [`Contents`] checks each [`Record`], gives it an offset and keeps it in memory. From then on it can be read.
+//! 2. [`Contents::take`] returns what was written since the last call, and [`Files::write`] makes that durable.
 //!
 //! ```text
 //! synced <= taken <= end          (offsets: bytes of all segments since the first)
 //! ```
 //!
-//! [`open`] makes both halves from what a stop or a crash left. The bytes are in `docs/internals/formats/log.md`, and
-//! `docs/internals/decisions/0004-log-flush.md` says why the log is our own.
+//! [`open_log`] builds both halves from what a stop or a crash left. The bytes are in `docs/internals/formats/log.md`,
+//! and `docs/internals/decisions/0004-log-flush.md` says why the log is our own.
 
 mod contents;
 mod disposal;
 mod files;
-mod opening;
+pub(crate) mod flush_stats;
+mod open;
 mod options;
+pub(crate) mod purge_mark;
 mod record;
 pub(super) mod segment;
+pub(crate) mod store;
 pub(super) mod synced;
 mod tail;
 #[cfg(test)]
@@ -26,6 +29,6 @@ mod tests;
 
 pub(super) use self::contents::{Changes, Contents};
 pub(super) use self::files::Files;
-pub(super) use self::opening::open;
+pub(super) use self::open::open_log;
 pub(super) use self::options::{LogOptions, SEGMENT_BYTES_MIN};
 pub(super) use self::record::{LogState, Record, Salt};

@@ -12,7 +12,7 @@ pub(crate) const SEGMENT_BYTES_MIN: u64 = 1 << 20;
 pub(crate) struct LogOptions {
     /// Its directory, created if missing.
     pub(crate) directory: PathBuf,
-    /// Whose log it is.
+    /// The node that owns the log.
     pub(crate) node: NodeId,
     /// Payloads kept in memory, in bytes, besides those that are not durable yet.
     pub(crate) cache_bytes: u64,
@@ -20,6 +20,6 @@ pub(crate) struct LogOptions {
     pub(crate) cache_entries: u64,
     /// Size at which a segment is closed.
     pub(crate) segment_bytes: u64,
-    /// Whether something tells of entries that were in it: then it is not made anew if it is missing.
+    /// Whether another file shows that the log had entries. A missing log is then an error.
     pub(crate) is_used: bool,
 }

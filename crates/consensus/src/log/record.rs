@@ -1,21 +1,22 @@
-//! One record of the log, and where the log stands after it.
+//! One record of the log, and the state of the log after it.
 //!
-//! Trap: a record that is cut short must fail with `UnexpectedEof`, a damaged one with anything else. Where nothing says
-//! how far the log was synced, that is what tells a crash from damage.
+//! Trap: a record that is cut short must fail with `UnexpectedEof`, and a damaged one with any other kind. If it is
+//! unknown how far the log was synced, only that distinguishes a crash from damage.
 
 use std::io::{self, Write};
 
 use codeq::{Decode, Encode};
 
-use crate::records::{LogIdentity, StoredLogId, StoredPayload, StoredVote, damaged, take};
+use crate::codec::{LogIdentity, StoredLogId, StoredPayload, StoredVote, damaged, take};
 
 const STATE_VERSION: u8 = 1;
 /// Salt and CRC.
-const SEAL_BYTES: usize = 8;
+const TRAILER_BYTES: usize = 8;
 
-/// What all records of a segment share. It tells them from the records that the file held before it was reused.
+/// A number that all records of a segment share. It distinguishes them from the records that the file held before it
+/// was reused.
 ///
-/// Zero in a new file. Otherwise it is random, so no client can store bytes that would pass for a later record.
+/// It is zero in a new file. Otherwise it is random, so no client can store bytes that would pass for a later record.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub(crate) struct Salt(pub(crate) u32);
 
@@ -32,7 +33,7 @@ pub(crate) enum Record {
     State(LogState),
 }
 
-/// Where a log stands.
+/// The state of a log after some record.
 #[derive(Clone, PartialEq, Debug, Default)]
 pub(crate) struct LogState {
     pub(crate) vote: Option<StoredVote>,
@@ -45,7 +46,7 @@ pub(crate) struct LogState {
 /// A record that cannot follow the ones before it.
 #[derive(Debug, thiserror::Error)]
 #[error("{found}, expected {expected}")]
-pub(crate) struct Misfit {
+pub(crate) struct InvalidRecord {
     pub(crate) found: String,
     pub(crate) expected: String,
 }
@@ -59,9 +60,9 @@ impl Salt {
 }
 
 impl Record {
-    /// Its size in a segment. Copies nothing.
+    /// Returns its size in a segment, without copying it.
     pub(crate) fn bytes(&self) -> io::Result<u64> {
-        Ok((self.put(io::sink())? + SEAL_BYTES) as u64)
+        Ok((self.put(io::sink())? + TRAILER_BYTES) as u64)
     }
 
     pub(crate) fn encode(&self, salt: Salt, out: &mut Vec<u8>) -> io::Result<()> {
@@ -73,7 +74,7 @@ impl Record {
         Ok(())
     }
 
-    /// Type and content.
+    /// Writes the type and the content.
     fn put(&self, mut w: impl Write) -> io::Result<usize> {
         let w = &mut w;
         Ok(match self {
@@ -102,7 +103,8 @@ impl Record {
         })
     }
 
-    /// The record with which `bytes` begin, and its size. It must have `salt`, or sets it.
+    /// Decodes the record at the start of `bytes`, and returns it with its size. The record must have `salt`, or sets
+    /// it.
     pub(crate) fn decode(bytes: &[u8], salt: &mut Option<Salt>) -> io::Result<(Self, usize)> {
         let mut rest = bytes;
         let record = Self::get(&mut rest)?;
@@ -115,7 +117,7 @@ impl Record {
         if *salt.get_or_insert(own) != own {
             return Err(damaged("a record of another segment"));
         }
-        Ok((record, covered.len() + SEAL_BYTES))
+        Ok((record, covered.len() + TRAILER_BYTES))
     }
 
     fn get(r: &mut &[u8]) -> io::Result<Self> {
@@ -149,7 +151,7 @@ fn put_type(w: &mut impl Write, number: u32) -> io::Result<usize> {
 
 impl LogState {
     /// Whether `record` may come next.
-    pub(crate) fn check(&self, record: &Record) -> Result<(), Misfit> {
+    pub(crate) fn check(&self, record: &Record) -> Result<(), InvalidRecord> {
         let Self {
             vote,
             last,
@@ -182,10 +184,10 @@ impl LogState {
             | Record::Purged(_)
             | Record::State(_) => return Ok(()),
         };
-        Err(Misfit { found, expected })
+        Err(InvalidRecord { found, expected })
     }
 
-    /// Moves on by `record`.
+    /// Advances the state by `record`.
     pub(crate) fn apply(&mut self, record: &Record) {
         match record {
             Record::Vote(vote) => self.vote = Some(vote.clone()),

@@ -73,7 +73,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_name_tells_the_offset_and_other_names_tell_nothing() {
+    fn only_a_segments_name_has_an_offset() {
         let log = Path::new("log");
         let named = path(log, 67_108_901);
         assert_eq!(named, log.join("r-00_000_000_000_067_108_901.wal"));

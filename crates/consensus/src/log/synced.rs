@@ -1,13 +1,11 @@
-//! How far the log was synced, at least: what tells writes that the power took from rot.
+//! The file `log.synced`, a lower bound on how far the log was synced. It distinguishes a torn write from damage.
 //!
-//! After each fsync of the log the offset of its end is written to a small file beside it, over the one before and without
-//! a sync of its own. An offset counts the bytes of all segments since the first, as the names of segments do: the log
-//! only ever grows, whatever was written to it. So after a failure of the power the file may be behind, by as long as the
-//! system keeps what is not synced, or tell nothing; what it tells is true. From that offset on a damaged record was
-//! perhaps never synced, and is cut off with all that follows ([`super::tail`]); before it, it was, and the log is
-//! refused.
+//! After each fsync of the log, the offset of its end overwrites this file, without a sync of its own. An offset counts
+//! the bytes of all segments since the first, as their names do, so it only grows. After a power failure the file may
+//! be behind or empty, but an offset in it is true.
 //!
-//! Bytes in `docs/internals/formats/log.md`.
+//! A bad record from that offset on may never have been synced, and is cut off with all that follows ([`super::tail`]).
+//! A bad record before it was synced, so the log is refused. The bytes are in `docs/internals/formats/log.md`.
 
 use std::fs::{File, OpenOptions};
 use std::io;
@@ -16,21 +14,22 @@ use std::path::{Path, PathBuf};
 
 use tidemark_host::sync_directory;
 
-use crate::records::damaged;
+use crate::codec::damaged;
 
 const MAGIC: &[u8; 8] = b"TMSYN\0\0\x02";
-/// Version 1 told of an entry, which says nothing of a vote behind it.
+/// Version 1 named an entry, which says nothing about a vote behind it.
 const MAGIC_1: &[u8; 8] = b"TMSYN\0\0\x01";
 /// Magic, offset, CRC: within a sector, so that it is never torn.
 const BYTES: usize = 8 + 8 + 4;
 const BYTES_1: usize = 28;
 
-/// The file.
+/// The open file `log.synced`.
 #[derive(Debug)]
 pub(crate) struct Synced(File);
 
 impl Synced {
-    /// What the file beside the log's directory tells. `None`: nothing. [`io::ErrorKind::InvalidData`]: it is damaged.
+    /// Reads the offset from the file beside the log's directory, if it has one. A damaged file gives
+    /// [`io::ErrorKind::InvalidData`].
     pub(crate) fn read(log: &Path) -> io::Result<Option<u64>> {
         match std::fs::read(path(log)) {
             Ok(bytes) => decode(&bytes),
@@ -39,7 +38,7 @@ impl Synced {
         }
     }
 
-    /// Has it tell that the log is synced up to this offset, durably.
+    /// Opens the file, and records durably that the log is synced up to `end`.
     pub(crate) fn begin(log: &Path, end: u64) -> io::Result<Self> {
         let path = path(log);
         let mut options = OpenOptions::new();
@@ -56,9 +55,9 @@ impl Synced {
         Ok(Self(file))
     }
 
-    /// Tells that it is synced up to this offset.
+    /// Records that the log is synced up to `end`.
     pub(crate) fn note(&self, end: u64) {
-        // It stays behind then, which is no harm; that the disk fails others will find out.
+        // After an error the file stays behind, which is harmless. Other writes will notice a failing disk.
         let _ = self.0.write_all_at(&encode(end), 0);
     }
 }
@@ -93,7 +92,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_was_told_last_is_read_and_damage_is_noticed() {
+    fn the_last_offset_is_read_and_damage_is_noticed() {
         let directory = tempfile::tempdir().expect("temporary directory");
         let log = directory.path().join("log");
         assert_eq!(Synced::read(&log).expect("no file"), None);

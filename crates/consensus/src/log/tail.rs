@@ -1,30 +1,29 @@
-//! Makes the end of the log sound and durable before anybody relies on it.
+//! Makes the end of the log sound and durable at a start.
 //!
-//! # What was never synced
+//! # Bytes that were never synced
 //!
-//! When the power fails, any part of what was written since the last fsync may be missing. In its place the file shows zeros
-//! or older bytes, by whole sectors, with later parts after them. And after any crash, the last segment has such bytes after
-//! its records ([`super::files`]).
+//! After a power failure, any part of what was written since the last fsync may be missing. In its place the file shows
+//! zeros or older bytes, by whole sectors, with later parts after them. And after any crash the last segment has such
+//! bytes after its records ([`super::files`]).
 //!
-//! Up to which byte the log was synced is known at least ([`super::synced`]). So the tail is cut off from the first record
-//! that is not whole, if it begins there or later: nobody was told of any of that, be it an entry or a vote. If a record
-//! before that byte is not whole, or the log ends before it, it has lost what others were told of. It is refused, and so is
-//! a log that is not there at all. Where nothing tells how far it was synced, only unused bytes are cut off, and a record that
-//! the end of the file cuts short.
+//! [`super::synced`] gives a lower bound on how far the log was synced. If the first broken record begins there or
+//! later, it is cut off with all that follows: no entry or vote in that part was acknowledged. If it begins earlier, or
+//! the log ends earlier or is missing, acknowledged records are lost and the log is refused. Without that bound, only
+//! unused bytes are cut off, and a record that the end of the file cuts short.
 //!
-//! # What may not have been synced
+//! # Bytes that may not have been synced
 //!
-//! Whatever the log holds when it is opened counts as flushed: a voter tells the leader that it has it, and a
-//! leader counts itself. But what the process before wrote last may be in the operating system's memory
-//! alone, because it was killed before its fsync, or because its fsync failed. After a failed one the kernel
-//! takes the pages for clean: it still shows them to readers, and the next fsync succeeds without having
-//! written them. So the last segment is written over with its own bytes, which makes every page dirty again,
-//! and then synced.
+//! Everything in the log counts as flushed once it is opened: a follower reports it to the leader, and a leader counts
+//! itself. But the last writes of the previous process may be only in the kernel's memory, because it was killed before
+//! its fsync or the fsync failed. After a failed fsync the kernel marks the pages clean. It still shows them to
+//! readers, and the next fsync succeeds without writing them. So the last segment is overwritten with its own bytes,
+//! which makes every page dirty again, and then synced.
 //!
-//! The last is enough: a segment is written only after the one before it was synced. If nothing of the last one is whole, it
-//! is removed, and the one before it is the last. The first 0.1.0 created a segment before it had synced that one.
+//! The last segment is enough, because a segment is written only after the one before it was synced. If the last has no
+//! whole record, it is removed and the one before it counts as the last: the first 0.1.0 created a segment before it
+//! had synced that one.
 //!
-//! In place: a crash on the way leaves the same bytes, and a full disk is no obstacle. Costs reading and
+//! The rewrite is in place, so a crash leaves the same bytes and a full disk is no obstacle. It costs reading and
 //! writing one segment per start.
 
 use std::fs::OpenOptions;
@@ -35,21 +34,21 @@ use std::path::Path;
 use tidemark_host::sync_directory;
 
 use super::segment;
-use crate::records::damaged;
+use crate::codec::damaged;
 
 /// Bytes read and written at a time.
 const STEP_BYTES: usize = 1 << 20;
 
-/// What is known of a log before it is looked at.
+/// What other files say about a log.
 #[derive(Clone, Copy, Debug, Default)]
 pub(super) struct Known {
-    /// Up to which offset it was synced, at least. `None`: nothing tells.
+    /// The log was synced at least up to this offset, if that is known.
     pub(super) synced: Option<u64>,
-    /// Whether something tells of entries that were in it.
+    /// Whether another file shows that the log had entries.
     pub(super) is_used: bool,
 }
 
-/// Makes what the segments in `directory` hold durable, but for what was never synced and is torn. Blocks.
+/// Cuts off the torn end of the segments in `directory`, and makes the rest durable. Blocks.
 pub(super) fn settle(directory: &Path, known: Known) -> io::Result<()> {
     let mut is_empty = true;
     let mut empty = Vec::new();
@@ -125,8 +124,8 @@ mod tests {
 
     use super::*;
     use crate::Command;
+    use crate::codec::{StoredLogId, StoredPayload};
     use crate::log::{Record, Salt};
-    use crate::records::{StoredLogId, StoredPayload};
     use crate::testing::transaction;
 
     fn name(offset: u64) -> String {

@@ -12,8 +12,8 @@ use tidemark_protocol::NodeId;
 
 use super::*;
 use crate::Command;
-use crate::inspect::inspect_log;
-use crate::records::{StoredLogId, StoredPayload};
+use crate::codec::{StoredLogId, StoredPayload};
+use crate::offline::log_check::check_log;
 use crate::testing::transaction;
 
 /// What a disk writes whole or not at all.
@@ -36,12 +36,12 @@ impl Log {
         for (name, bytes) in disk {
             std::fs::write(home.path().join(name), bytes).unwrap();
         }
-        let mut found = inspect_log(home.path(), NodeId(1)).findings;
+        let mut found = check_log(home.path(), NodeId(1)).findings;
         // There is no `applied`, which would say that entries may be purged.
         found
             .retain(|found| found.severity == Severity::Damage && !found.path.ends_with("applied"));
         assert_eq!(found, []);
-        let (contents, files) = open(&LogOptions {
+        let (contents, files) = open_log(&LogOptions {
             directory: home.path().join("log"),
             node: NodeId(1),
             cache_bytes: 10_000,

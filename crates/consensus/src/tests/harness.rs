@@ -1,4 +1,4 @@
-//! A machine that remembers, and a cell of one around it.
+//! A machine that records what it is given, and a cell of one around it.
 
 use std::path::Path;
 use std::sync::Arc;
@@ -9,12 +9,10 @@ use parking_lot::Mutex;
 use tidemark_host::Threads;
 use tidemark_protocol::{Incarnation, NodeId, Term};
 use tokio::sync::{oneshot, watch};
-use tokio_util::sync::CancellationToken;
 
-use crate::applied::Applied;
-use crate::failure::Failure;
-use crate::parts::AtHand;
-use crate::state_machine::{Persists, Signals, StateMachine};
+use super::network::{TestNetwork, TestTransport};
+use crate::state_machine::adapter::{MachineAdapter, Signals};
+use crate::state_machine::applied::Applied;
 use crate::*;
 
 pub(super) use crate::testing::{DEADLINE, transaction, wait_until};
@@ -39,12 +37,12 @@ pub(super) struct Recorded {
     pub(super) persists: Mutex<u64>,
     pub(super) fail: Mutex<bool>,
     pub(super) fail_persist: Mutex<bool>,
-    /// Persisting takes until this is over.
+    /// Persists wait while this is true.
     pub(super) hold_persist: watch::Sender<bool>,
-    /// Where states were installed from, or would have been.
+    /// The source of each install that was tried.
     pub(super) installs: Mutex<Vec<String>>,
     pub(super) fail_install: Mutex<bool>,
-    /// Installing takes until this is over.
+    /// Installs wait while this is true.
     pub(super) hold_install: watch::Sender<bool>,
 }
 
@@ -61,6 +59,7 @@ impl Recorder {
     }
 }
 
+#[async_trait::async_trait]
 impl Machine for Recorder {
     async fn apply(&mut self, entries: Vec<Committed>) -> Result<(), MachineError> {
         if *self.0.fail.lock() {
@@ -76,7 +75,7 @@ impl Machine for Recorder {
             let refused = MachineError::new("persist databases", "told to fail");
             return std::future::ready(Err(refused)).boxed();
         }
-        // All of it: index, term and number of each entry.
+        // The manifest lists the index, term and sequence number of each entry.
         let line = |entry: Committed| {
             let seq = seq_of(&entry.command);
             format!("{} {} {seq}\n", entry.index, entry.term.0)
@@ -110,29 +109,31 @@ impl Machine for Recorder {
     }
 }
 
-/// Below the handle, with what it keeps in this directory.
-pub(super) fn state_machine(directory: &Path, machine: impl Machine) -> StateMachine {
-    StateMachine::new(
+/// Makes an adapter without a `Consensus`, with its files in this directory.
+pub(super) fn state_machine(directory: &Path, machine: impl Machine) -> MachineAdapter {
+    let path = directory.join("applied");
+    let applied = Applied::read(&path).unwrap();
+    MachineAdapter::new(
         NodeId(1),
         machine,
-        Applied::default(),
-        directory.join("applied"),
+        applied,
+        path,
         disk(),
-        Signals {
-            applied_term: watch::Sender::new(Term(0)),
-            persists: watch::Sender::new(Persists::default()),
-            at_hand: AtHand::default(),
-            stopping: CancellationToken::new(),
-            failure: Failure::new(),
-        },
+        Signals::default(),
     )
+}
+
+/// Returns a transport that reaches no voter.
+pub(super) fn no_transport() -> Arc<dyn Transport> {
+    let (node, network) = (NodeId(1), TestNetwork::default());
+    Arc::new(TestTransport { node, network })
 }
 
 pub(super) fn config(directory: &Path) -> ConsensusConfig {
     ConsensusConfig::new(directory.to_owned(), NodeId(1), incarnation(NodeId(1)))
 }
 
-/// Files as they are, worked on by this runtime's threads.
+/// Returns a real disk, on this runtime's blocking threads.
 pub(super) fn disk() -> Disk {
     struct Blocking;
     impl Threads for Blocking {
@@ -166,7 +167,7 @@ pub(super) async fn start(directory: &Path) -> (Consensus, Recorder, Term) {
 pub(super) async fn start_with(config: ConsensusConfig) -> (Consensus, Recorder, Term) {
     let recorder = Recorder::default();
     let node = config.node;
-    let consensus = Consensus::start(config, disk(), Arc::new(NoTransport), recorder.clone())
+    let consensus = Consensus::start(config, disk(), no_transport(), recorder.clone())
         .await
         .unwrap();
     let members = vec![(node, member(node))];
@@ -175,7 +176,7 @@ pub(super) async fn start_with(config: ConsensusConfig) -> (Consensus, Recorder,
     (consensus, recorder, term)
 }
 
-/// Waits until it leads; answers the term.
+/// Waits until the node leads, and returns the term.
 pub(super) async fn leading(consensus: &Consensus) -> Term {
     let mut leadership = consensus.leadership();
     let leading = leadership.wait_for(|leadership| leadership.leading);

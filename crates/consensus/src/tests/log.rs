@@ -13,14 +13,14 @@ use tidemark_engine::{Finding, Severity};
 use tidemark_protocol::{Incarnation, NodeId, PAGE_SIZE, Term};
 
 use super::harness::*;
-use crate::applied::Applied;
-use crate::cell::{Cell, CellEntry, CellVote, CommittedLeaderId, LogId};
 use crate::failure::Failure;
-use crate::inspect::inspect_log;
+use crate::log::store::LogStore;
 use crate::log::synced::Synced;
 use crate::log::{LogOptions, segment};
-use crate::log_store::LogStore;
-use crate::state_machine::StateMachine;
+use crate::offline::log_check::check_log;
+use crate::state_machine::adapter::MachineAdapter;
+use crate::state_machine::applied::Applied;
+use crate::types::{Cell, CellEntry, CellVote, CommittedLeaderId, LogId};
 use crate::*;
 
 /// A store of its own, below the handle.
@@ -37,7 +37,7 @@ fn open(directory: &Path) -> Result<LogStore, ConsensusError> {
         segment_bytes: 1 << 20,
         is_used: false,
     };
-    LogStore::open(&options, None, Fence::default(), Failure::new())
+    LogStore::open(&options, None, Fence::default(), Failure::default())
 }
 
 /// The segments of a log, oldest first.
@@ -77,9 +77,9 @@ async fn filled() -> TempDir {
     home
 }
 
-/// Damage that is told of a log that does not run.
+/// Returns the damage that the offline check finds.
 fn damage(home: &Path) -> Vec<Finding> {
-    let mut findings = inspect_log(home, NodeId(1)).findings;
+    let mut findings = check_log(home, NodeId(1)).findings;
     findings.retain(|finding| finding.severity == Severity::Damage);
     findings
 }
@@ -113,8 +113,8 @@ async fn append(store: &mut LogStore, entries: Vec<CellEntry>) {
 fn openraft_suite_passes() {
     struct Builder;
 
-    impl StoreBuilder<Cell, LogStore, StateMachine, TempDir> for Builder {
-        async fn build(&self) -> Result<(TempDir, LogStore, StateMachine), StorageError<Cell>> {
+    impl StoreBuilder<Cell, LogStore, MachineAdapter, TempDir> for Builder {
+        async fn build(&self) -> Result<(TempDir, LogStore, MachineAdapter), StorageError<Cell>> {
             let directory = tempfile::tempdir().unwrap();
             let state_machine = state_machine(directory.path(), Recorder::default());
             let store = store(&directory.path().join("log"));
@@ -198,7 +198,7 @@ async fn a_damaged_byte_in_the_middle_is_not_opened() {
     );
 }
 
-/// A voter that forgot whom it voted for may vote twice in a term: rot is no write that was broken off.
+/// A voter that forgot its vote may vote twice in a term. So damage must not pass for a torn write.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_bit_that_changes_in_the_last_vote_or_the_length_of_the_last_entry_is_not_opened() {
     let home = filled().await;
@@ -242,7 +242,7 @@ async fn a_bit_that_changes_in_the_last_vote_or_the_length_of_the_last_entry_is_
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_log_that_is_lost_or_lacks_its_end_or_its_beginning_is_not_opened_and_told() {
+async fn a_log_that_is_lost_or_lacks_its_end_or_its_beginning_is_not_opened_and_reported() {
     type Lose = fn(&Path);
     let lose: [(&str, Lose); 6] = [
         ("all", |log| std::fs::remove_dir_all(log).unwrap()),
@@ -310,14 +310,14 @@ async fn a_segment_that_was_begun_behind_one_that_is_torn_is_unfinished() {
         } else {
             std::fs::remove_file(home.path().join("log.synced")).unwrap();
         }
-        let findings = inspect_log(home.path(), NodeId(1)).findings;
+        let findings = check_log(home.path(), NodeId(1)).findings;
         let severities: Vec<_> = findings.iter().map(|finding| finding.severity).collect();
         assert_eq!(severities, [Severity::Unfinished; 2], "{findings:?}");
         let mut opened = store(&log);
         assert_eq!(opened.read_vote().await.unwrap(), None);
         assert_eq!(opened.try_get_log_entries(2..12).await.unwrap().len(), 10);
         opened.close();
-        assert_eq!(inspect_log(home.path(), NodeId(1)).findings, []);
+        assert_eq!(check_log(home.path(), NodeId(1)).findings, []);
         for segment in segments(&log) {
             if segment > last {
                 std::fs::remove_file(segment).unwrap();
@@ -368,13 +368,13 @@ async fn a_vote_closes_the_fence_and_survives() {
         is_used: false,
     };
     let fence = Fence::default();
-    let mut log = LogStore::open(&options, None, fence.clone(), Failure::new()).unwrap();
+    let mut log = LogStore::open(&options, None, fence.clone(), Failure::default()).unwrap();
     assert!(fence.holds(Term(4)));
     log.save_vote(&CellVote::new(5, 2)).await.unwrap();
     assert!(!fence.holds(Term(4)) && fence.holds(Term(5)));
     log.close();
     let reopened = Fence::default();
-    let mut log = LogStore::open(&options, None, reopened.clone(), Failure::new()).unwrap();
+    let mut log = LogStore::open(&options, None, reopened.clone(), Failure::default()).unwrap();
     assert_eq!(log.read_vote().await.unwrap(), Some(CellVote::new(5, 2)));
     assert_eq!(reopened.newest(), Term(5));
 }

@@ -13,9 +13,9 @@ use tokio::sync::{oneshot, watch};
 use tokio::time::{Instant, timeout};
 
 use super::harness::*;
-use super::wires::*;
-use crate::cell::{CellVote, CommittedLeaderId, LogId};
-use crate::wire::{Answer, Request};
+use super::network::*;
+use crate::rpc::message::{Request, Response};
+use crate::types::{CellVote, CommittedLeaderId, LogId};
 use crate::*;
 
 /// A disk that flushes nothing while it is held.
@@ -39,9 +39,9 @@ impl SlowDisk for HeldDisk {
 
 type Disks = BTreeMap<NodeId, Arc<HeldDisk>>;
 
-async fn cell_on_disks(root: &Path) -> (Wires, Disks) {
+async fn cell_on_disks(root: &Path) -> (TestNetwork, Disks) {
     let nodes = [1, 2, 3].map(NodeId);
-    let wires = Wires::default();
+    let network = TestNetwork::default();
     let mut disks = Disks::new();
     for node in nodes {
         let held = Arc::new(HeldDisk {
@@ -52,17 +52,17 @@ async fn cell_on_disks(root: &Path) -> (Wires, Disks) {
             slow: Some(held.clone()),
             ..disk()
         };
-        start_voter_on(&wires, voter_config(root, node), disk).await;
+        start_voter_on(&network, voter_config(root, node), disk).await;
         disks.insert(node, held);
     }
     let members = nodes.map(|node| (node, member(node))).to_vec();
-    wires.voter(nodes[0]).initialize(members).await.unwrap();
-    (wires, disks)
+    network.voter(nodes[0]).initialize(members).await.unwrap();
+    (network, disks)
 }
 
 /// What the leader has in flight to the one follower that it reaches, whose disk hangs.
 struct Hanging {
-    wires: Wires,
+    network: TestNetwork,
     disk: Arc<HeldDisk>,
     leader: (NodeId, Consensus, Term),
     follower: Consensus,
@@ -73,19 +73,19 @@ struct Hanging {
 
 impl Hanging {
     async fn begin(root: &Path) -> Self {
-        let (wires, disks) = cell_on_disks(root).await;
-        let first = commit(&wires, 1).await;
-        let leader = wires.leader().await;
+        let (network, disks) = cell_on_disks(root).await;
+        let first = commit(&network, 1).await;
+        let leader = network.leader().await;
         let mut others = disks.into_iter().filter(|(node, _)| *node != leader.0);
         let (cut_off, _) = others.next().unwrap();
         let (follower, disk) = others.next().unwrap();
-        let follower = wires.voter(follower);
+        let follower = network.voter(follower);
         let has_first = || {
             let metrics = follower.metrics();
             (metrics.committed >= Some(first) && metrics.unflushed_bytes == 0).then_some(())
         };
         wait_until(has_first).await;
-        wires.cut_off(cut_off);
+        network.cut_off(cut_off);
         disk.held.send_replace(true);
         let (done, outcome) = oneshot::channel();
         let propose = move |outcome| done.send(outcome).unwrap();
@@ -93,7 +93,7 @@ impl Hanging {
         let has_second = || (follower.metrics().appended > Some(first)).then_some(());
         wait_until(has_second).await;
         Self {
-            wires,
+            network,
             disk,
             leader,
             follower,
@@ -114,11 +114,11 @@ async fn a_disk_that_hangs_costs_no_lease_and_nothing_is_committed_on_it() {
         leader.confirm(lease).await.unwrap();
         leader.confirm_by_lease(lease).await.unwrap();
     }
-    assert_eq!(hanging.wires.leader().await.2, *term, "no election");
+    assert_eq!(hanging.network.leader().await.2, *term, "no election");
     assert!(hanging.outcome.try_recv().is_err(), "one disk of three");
     hanging.disk.held.send_replace(false);
     index(&timeout(DEADLINE, hanging.outcome).await.unwrap().unwrap());
-    stop(&hanging.wires).await;
+    stop(&hanging.network).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -136,11 +136,14 @@ async fn a_heartbeat_is_answered_once_the_entry_that_it_names_is_on_disk() {
         });
         let follower = hanging.follower.clone();
         async move {
-            let answer = follower.answer(&append.encode().unwrap()).await.unwrap();
-            Answer::decode(&answer).unwrap()
+            let answer = follower
+                .handle_message(&append.encode().unwrap())
+                .await
+                .unwrap();
+            Response::decode(&answer).unwrap()
         }
     };
-    let is_success = |answer| matches!(answer, Answer::Append(AppendEntriesResponse::Success));
+    let is_success = |answer| matches!(answer, Response::Append(AppendEntriesResponse::Success));
 
     let known = timeout(DEADLINE, heartbeat(hanging.on_disk)).await;
     assert!(is_success(known.unwrap()));
@@ -152,9 +155,9 @@ async fn a_heartbeat_is_answered_once_the_entry_that_it_names_is_on_disk() {
     let missing = timeout(DEADLINE, heartbeat(LogIndex(accepted.0 + 1))).await;
     assert!(matches!(
         missing.unwrap(),
-        Answer::Append(AppendEntriesResponse::Conflict)
+        Response::Append(AppendEntriesResponse::Conflict)
     ));
     hanging.disk.held.send_replace(false);
     assert!(is_success(timeout(DEADLINE, early).await.unwrap()));
-    stop(&hanging.wires).await;
+    stop(&hanging.network).await;
 }

@@ -1,4 +1,4 @@
-//! A voter that the log no longer reaches: it gets the state, and nobody waits for it.
+//! A voter that lacks purged entries gets a snapshot, and the cell does not wait for it.
 
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
@@ -10,10 +10,12 @@ use tidemark_protocol::{NodeId, Term};
 use tokio::sync::mpsc;
 
 use super::harness::*;
-use super::wires::*;
-use crate::cell::{CellSnapshot, CellVote, CommittedLeaderId, LogId, SnapshotMeta};
-use crate::snapshot::{Content, Receipt};
-use crate::wire::{Answer, Request};
+use super::network::*;
+use crate::rpc::message::{Request, Response};
+use crate::state_machine::snapshot_receiver::InstallStatus;
+use crate::types::{
+    CellSnapshot, CellVote, CommittedLeaderId, LogId, SnapshotContent, SnapshotMeta,
+};
 use crate::*;
 
 /// Bytes of log kept for a voter that is away.
@@ -23,7 +25,7 @@ const SEGMENT: u64 = 1 << 20;
 /// A cell that has written more than its logs keep.
 struct World {
     root: TempDir,
-    wires: Wires,
+    network: TestNetwork,
     recorders: BTreeMap<NodeId, Recorder>,
     written: u64,
 }
@@ -39,10 +41,10 @@ fn change(config: ConsensusConfig) -> ConsensusConfig {
 impl World {
     async fn new() -> Self {
         let root = tempfile::tempdir().unwrap();
-        let (wires, recorders) = cell_of_three_with(root.path(), change).await;
+        let (network, recorders) = cell_with(3, root.path(), change).await;
         let mut world = Self {
             root,
-            wires,
+            network,
             recorders,
             written: 0,
         };
@@ -57,7 +59,7 @@ impl World {
             self.written += 1;
             let seq = self.written;
             loop {
-                let (_, leader, term) = self.wires.leader().await;
+                let (_, leader, term) = self.network.leader().await;
                 let large = Command::Transaction(transaction(seq, 64));
                 match propose(&leader, term, large).await {
                     Proposed::Committed { .. } => break,
@@ -72,7 +74,7 @@ impl World {
     /// of the log from then on.
     async fn write_beyond_reach(&mut self) -> LogIndex {
         self.write(30).await;
-        let (_, leader, _) = self.wires.leader().await;
+        let (_, leader, _) = self.network.leader().await;
         let durable = leader.snapshot(DEADLINE).await.unwrap().unwrap();
         let (purged, bytes) = (leader.metrics().purged, leader.log_bytes());
         assert!(purged >= Some(LogIndex(10)), "purged up to {purged:?}");
@@ -81,7 +83,7 @@ impl World {
     }
 
     async fn some_follower(&self) -> NodeId {
-        let (leader, _, _) = self.wires.leader().await;
+        let (leader, _, _) = self.network.leader().await;
         let mut others = self.recorders.keys().filter(|node| **node != leader);
         *others.next().unwrap()
     }
@@ -96,13 +98,13 @@ impl World {
     }
 
     async fn kill(&self, node: NodeId) {
-        let voter = self.wires.0.voters.lock().remove(&node).unwrap();
+        let voter = self.network.0.voters.lock().remove(&node).unwrap();
         voter.stop().await;
     }
 
     async fn start(&mut self, node: NodeId) {
         let config = change(voter_config(self.root.path(), node));
-        let recorder = start_voter(&self.wires, config).await;
+        let recorder = start_voter(&self.network, config).await;
         self.recorders.insert(node, recorder);
     }
 
@@ -116,13 +118,13 @@ impl World {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_voter_beyond_reach_of_the_log_takes_over_the_state_and_follows() {
+async fn a_voter_beyond_reach_of_the_log_installs_a_snapshot_and_follows() {
     let mut world = World::new().await;
     let behind = world.some_follower().await;
-    world.wires.cut_off(behind);
+    world.network.cut_off(behind);
     world.write_beyond_reach().await;
-    let (leader, _, _) = world.wires.leader().await;
-    world.wires.heal();
+    let (leader, _, _) = world.network.leader().await;
+    world.network.heal();
     world.settled().await;
     assert_eq!(world.installs(behind), [format!("http://voter-{leader}")]);
     world.write(3).await;
@@ -138,7 +140,7 @@ async fn a_voter_beyond_reach_of_the_log_takes_over_the_state_and_follows() {
     wait_until(|| (recorder.seqs().last() == Some(&written)).then_some(())).await;
     assert!(recorder.seqs().len() < 15, "{:?}", recorder.seqs());
     assert!(world.installs(behind).is_empty());
-    stop(&world.wires).await;
+    stop(&world.network).await;
 }
 
 /// Fetching databases takes minutes. For as long, the cell would be down to what the others can do.
@@ -146,72 +148,72 @@ async fn a_voter_beyond_reach_of_the_log_takes_over_the_state_and_follows() {
 async fn a_voter_that_installs_goes_on_following_and_voting() {
     let mut world = World::new().await;
     let behind = world.some_follower().await;
-    world.wires.cut_off(behind);
+    world.network.cut_off(behind);
     world.write_beyond_reach().await;
     let held = &world.recorders[&behind].0.hold_install;
     held.send_replace(true);
-    world.wires.heal();
+    world.network.heal();
     wait_until(|| (!world.installs(behind).is_empty()).then_some(())).await;
 
     // The other follower is gone: a quorum is the leader and the one that installs.
-    let (leader, _, term) = world.wires.leader().await;
+    let (leader, _, term) = world.network.leader().await;
     let nodes: Vec<_> = world.recorders.keys().copied().collect();
     let other = nodes.into_iter().find(|n| *n != leader && *n != behind);
-    world.wires.cut_off(other.unwrap());
+    world.network.cut_off(other.unwrap());
     for _ in 0..5 {
-        let confirmed = world.wires.voter(leader).confirm(DEADLINE).await;
+        let confirmed = world.network.voter(leader).confirm(DEADLINE).await;
         assert_eq!(confirmed, Ok(()));
     }
-    assert_eq!(world.wires.voter(leader).leadership().borrow().term, term);
+    assert_eq!(world.network.voter(leader).leadership().borrow().term, term);
     assert!(world.recorders[&behind].seqs().len() < 10);
     let held = &world.recorders[&behind].0.hold_install;
     held.send_replace(false);
-    world.wires.heal();
+    world.network.heal();
     world.settled().await;
     assert_eq!(world.installs(behind).len(), 1, "asked for once");
-    stop(&world.wires).await;
+    stop(&world.network).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn an_install_that_fails_is_tried_again() {
     let mut world = World::new().await;
     let behind = world.some_follower().await;
-    world.wires.cut_off(behind);
+    world.network.cut_off(behind);
     world.write_beyond_reach().await;
     *world.recorders[&behind].0.fail_install.lock() = true;
-    world.wires.heal();
+    world.network.heal();
     wait_until(|| (world.installs(behind).len() >= 2).then_some(())).await;
     *world.recorders[&behind].0.fail_install.lock() = false;
     world.settled().await;
     world.write(2).await;
     world.settled().await;
-    stop(&world.wires).await;
+    stop(&world.network).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn stopping_does_not_wait_for_an_install() {
     let mut world = World::new().await;
     let behind = world.some_follower().await;
-    world.wires.cut_off(behind);
+    world.network.cut_off(behind);
     world.write_beyond_reach().await;
     let held = world.recorders[&behind].0.hold_install.clone();
     held.send_replace(true);
-    world.wires.heal();
+    world.network.heal();
     wait_until(|| (!world.installs(behind).is_empty()).then_some(())).await;
     let stopping = tokio::time::timeout(DEADLINE, world.kill(behind));
     stopping.await.expect("it stops");
     // And begins again where it was.
     world.start(behind).await;
     world.settled().await;
-    stop(&world.wires).await;
+    stop(&world.network).await;
 }
 
 /// The leader's last proposals are in its log alone, and that log is replaced before they meet their end.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_proposal_pending_when_a_snapshot_replaces_the_log_is_unknown_once() {
     let mut world = World::new().await;
-    let (old, deposed, old_term) = world.wires.leader().await;
-    world.wires.cut_off(old);
+    let (old, deposed, old_term) = world.network.leader().await;
+    world.network.cut_off(old);
     let (done, mut outcomes) = mpsc::unbounded_channel();
     for seq in 100..110 {
         let done = done.clone();
@@ -222,7 +224,7 @@ async fn a_proposal_pending_when_a_snapshot_replaces_the_log_is_unknown_once() {
     drop(done);
     let appended = deposed.metrics().appended;
     world.write_beyond_reach().await;
-    world.wires.heal();
+    world.network.heal();
     let mut unknown = 0;
     while let Some((seq, outcome)) = outcomes.recv().await {
         match outcome {
@@ -236,7 +238,7 @@ async fn a_proposal_pending_when_a_snapshot_replaces_the_log_is_unknown_once() {
     assert_eq!(world.installs(old).len(), 1);
     world.write(2).await;
     world.settled().await;
-    stop(&world.wires).await;
+    stop(&world.network).await;
 }
 
 fn copy(from: &Path, to: &Path) {
@@ -249,7 +251,7 @@ fn copy(from: &Path, to: &Path) {
     }
 }
 
-/// The machine has the state, and the node dies before anything of consensus says so.
+/// The machine has the state, and the node dies before `applied` records it.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_crash_between_install_and_the_note_of_it_installs_again() {
     let mut world = World::new().await;
@@ -259,34 +261,34 @@ async fn a_crash_between_install_and_the_note_of_it_installs_again() {
     let before = tempfile::tempdir().unwrap();
     let home = world.home(behind);
     copy(&home.join("log"), &before.path().join("log"));
-    world.wires.cut_off(behind);
+    world.network.cut_off(behind);
     world.start(behind).await;
     let held = world.recorders[&behind].0.hold_install.clone();
     held.send_replace(true);
-    world.wires.heal();
+    world.network.heal();
     wait_until(|| (!world.installs(behind).is_empty()).then_some(())).await;
     // The leader must not hear of the end: no crash takes back what a voter has confirmed.
-    world.wires.cut_off(behind);
+    world.network.cut_off(behind);
     held.send_replace(false);
     wait_until(|| (world.recorders[&behind].seqs().len() > 10).then_some(())).await;
     world.kill(behind).await;
     std::fs::remove_dir_all(&home).unwrap();
     copy(&before.path().join("log"), &home.join("log"));
-    world.wires.heal();
+    world.network.heal();
     world.start(behind).await;
     world.settled().await;
     assert_eq!(world.installs(behind).len(), 1);
     world.write(2).await;
     world.settled().await;
-    stop(&world.wires).await;
+    stop(&world.network).await;
 }
 
-/// The note is there, and the log still holds a tail that contradicts it: it was to be truncated next.
+/// `applied` records the snapshot, and the log still holds a tail that contradicts it.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_crash_between_the_note_of_an_install_and_the_log_starts_from_the_note() {
     let mut world = World::new().await;
-    let (old, deposed, old_term) = world.wires.leader().await;
-    world.wires.cut_off(old);
+    let (old, deposed, old_term) = world.network.leader().await;
+    world.network.cut_off(old);
     // More entries than the others are about to have.
     for seq in 100..150 {
         deposed.propose(old_term, command(seq), |_| ());
@@ -299,7 +301,7 @@ async fn a_crash_between_the_note_of_an_install_and_the_log_starts_from_the_note
     let home = world.home(old);
     copy(&home.join("log"), &before.path().join("log"));
     let synced = std::fs::read(home.join("log.synced")).unwrap();
-    world.wires.heal();
+    world.network.heal();
     world.start(old).await;
     world.settled().await;
     assert_eq!(world.installs(old).len(), 1);
@@ -310,25 +312,25 @@ async fn a_crash_between_the_note_of_an_install_and_the_log_starts_from_the_note
     std::fs::write(home.join("log.synced"), synced).unwrap();
 
     world.start(old).await;
-    // A machine that lost its memory: what it took over is on its disk, as it were.
+    // The new machine has no memory. The installed state counts as being on its disk.
     let recorder = &world.recorders[&old];
     recorder.0.applied.lock().splice(0..0, manifest);
     world.write(2).await;
     world.settled().await;
-    stop(&world.wires).await;
+    stop(&world.network).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_snapshot_older_than_what_is_applied_changes_nothing() {
     let world = World::new().await;
     let follower = world.some_follower().await;
-    let (leader, _, term) = world.wires.leader().await;
+    let (leader, _, term) = world.network.leader().await;
     let ask = async |term: Term| {
         let meta = SnapshotMeta {
             last_log_id: Some(LogId::new(CommittedLeaderId::new(1), 2)),
             ..SnapshotMeta::default()
         };
-        let content = Content {
+        let content = SnapshotContent {
             manifest: Bytes::from_static(b"0 1 77\n"),
             source: "http://nobody".to_owned(),
         };
@@ -340,14 +342,19 @@ async fn a_snapshot_older_than_what_is_applied_changes_nothing() {
             },
         };
         let request = request.encode().unwrap();
-        let answer = world.wires.voter(follower).answer(&request).await.unwrap();
-        Answer::decode(&answer).unwrap()
+        let answer = world
+            .network
+            .voter(follower)
+            .handle_message(&request)
+            .await
+            .unwrap();
+        Response::decode(&answer).unwrap()
     };
     let held = CellVote::new_committed(term.0, leader.0);
-    let nothing = Answer::Snapshot(Receipt::Installed { vote: held });
+    let nothing = Response::Snapshot(InstallStatus::Installed { vote: held });
     assert_eq!(ask(term).await, nothing);
     assert_eq!(ask(Term(term.0 - 1)).await, nothing, "of a deposed leader");
     world.settled().await;
     assert!(world.installs(follower).is_empty());
-    stop(&world.wires).await;
+    stop(&world.network).await;
 }

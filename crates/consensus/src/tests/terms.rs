@@ -1,4 +1,4 @@
-//! What was made in one term takes no effect in another, and what nobody acknowledged may vanish.
+//! Work of one term takes no effect in another, and an unacknowledged entry may vanish.
 
 use std::time::Duration;
 
@@ -6,22 +6,22 @@ use tidemark_protocol::NodeId;
 use tokio::sync::{mpsc, oneshot};
 
 use super::harness::*;
-use super::wires::*;
-use crate::cell::CommittedLeaderId;
-use crate::completion::{Completion, outcome};
-use crate::proposal::Proposal;
+use super::network::*;
+use crate::entry::Proposal;
+use crate::proposal::outcome::outcome;
+use crate::types::{CommittedLeaderId, Completion};
 use crate::*;
 
-/// The fence would refuse it first. Should it ever not, the log still does; and the refusal names the node that
-/// was asked, since it leads again: whoever follows it must ask in the new term, not again in the old one.
+/// The fence would refuse the proposal first, but the log must too. The refusal names the node that was asked, since it
+/// leads again. So a caller must retry in the new term.
 #[tokio::test(flavor = "multi_thread")]
 async fn work_of_a_term_is_not_appended_two_terms_later_by_the_same_leader() {
     let root = tempfile::tempdir().unwrap();
-    let (wires, recorders) = cell_of(3, root.path()).await;
-    commit(&wires, 1).await;
-    let (node, leader, old) = wires.leader().await;
+    let (network, recorders) = cell_of(3, root.path()).await;
+    commit(&network, 1).await;
+    let (node, leader, old) = network.leader().await;
     let between = leader.transfer(None, DEADLINE).await.unwrap().node;
-    let other = wires.voter(between);
+    let other = network.voter(between);
     leading(&other).await;
     let back = other.transfer(Some(node), DEADLINE).await.unwrap();
     assert_eq!(back.node, node);
@@ -48,17 +48,17 @@ async fn work_of_a_term_is_not_appended_two_terms_later_by_the_same_leader() {
     for recorder in recorders.values() {
         wait_until(|| (recorder.seqs() == [1, 4]).then_some(())).await;
     }
-    stop(&wires).await;
+    stop(&network).await;
 }
 
 /// Flushed by the leader alone, then the process is gone: a successor never had it, so it goes from the disk too.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_tail_that_a_majority_lacks_is_gone_after_the_leader_restarts() {
     let root = tempfile::tempdir().unwrap();
-    let (wires, mut recorders) = cell_of(3, root.path()).await;
-    commit(&wires, 1).await;
-    let (old, deposed, term) = wires.leader().await;
-    wires.cut_off(old);
+    let (network, mut recorders) = cell_of(3, root.path()).await;
+    commit(&network, 1).await;
+    let (old, deposed, term) = network.leader().await;
+    network.cut_off(old);
     let (done, mut outcomes) = mpsc::unbounded_channel();
     for seq in 100..110 {
         let done = done.clone();
@@ -68,7 +68,7 @@ async fn a_tail_that_a_majority_lacks_is_gone_after_the_leader_restarts() {
     let appended = deposed.metrics().appended;
     let flushed = || (deposed.metrics().unflushed_bytes == 0).then_some(());
     wait_until(flushed).await;
-    wires.0.voters.lock().remove(&old);
+    network.0.voters.lock().remove(&old);
     deposed.stop().await;
     drop(deposed);
     while let Some(outcome) = outcomes.recv().await {
@@ -78,31 +78,32 @@ async fn a_tail_that_a_majority_lacks_is_gone_after_the_leader_restarts() {
         );
     }
     assert!(appended > Some(LogIndex(0)));
-    commit(&wires, 2).await;
+    commit(&network, 2).await;
 
-    wires.heal();
-    let recorder = start_voter(&wires, voter_config(root.path(), old)).await;
+    network.heal();
+    let recorder = start_voter(&network, voter_config(root.path(), old)).await;
     recorders.insert(old, recorder);
-    commit(&wires, 3).await;
+    commit(&network, 3).await;
     for recorder in recorders.values() {
         wait_until(|| (recorder.seqs() == [1, 2, 3]).then_some(())).await;
     }
-    stop(&wires).await;
+    stop(&network).await;
 }
 
-/// The chain check exists because of this: one proposal is refused, and the next is accepted in the same term.
+/// This is why the machine checks each transaction's base: one proposal is refused, and the next is accepted in the
+/// same term.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_proposal_is_refused_while_the_lease_is_old_and_the_next_accepted_in_the_same_term() {
     let root = tempfile::tempdir().unwrap();
-    let (wires, recorders) = cell_of(3, root.path()).await;
+    let (network, recorders) = cell_of(3, root.path()).await;
     let mut seq = 1;
     let seen = async {
         loop {
-            commit(&wires, seq).await;
+            commit(&network, seq).await;
             seq += 1;
-            let (node, leader, term) = wires.leader().await;
+            let (node, leader, term) = network.leader().await;
             let others = recorders.keys().copied().filter(|other| *other != node);
-            others.for_each(|other: NodeId| wires.cut_off(other));
+            others.for_each(|other: NodeId| network.cut_off(other));
             let refused = loop {
                 let (done, answer) = oneshot::channel();
                 let send = move |proposed| drop(done.send(proposed));
@@ -114,7 +115,7 @@ async fn a_proposal_is_refused_while_the_lease_is_old_and_the_next_accepted_in_t
                     break refusal;
                 }
             };
-            wires.heal();
+            network.heal();
             if refused != Refusal::Lease {
                 continue;
             }
@@ -136,5 +137,5 @@ async fn a_proposal_is_refused_while_the_lease_is_old_and_the_next_accepted_in_t
         }
     };
     tokio::time::timeout(DEADLINE, seen).await.unwrap();
-    stop(&wires).await;
+    stop(&network).await;
 }

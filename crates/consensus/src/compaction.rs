@@ -1,0 +1,104 @@
+//! Log compaction: the machine persists what it has applied, and then the log is purged.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use openraft::RaftMetrics;
+use tokio::time::timeout;
+
+use crate::consensus::{Inner, stopped};
+use crate::types::{Cell, LogId};
+use crate::{Consensus, LogIndex, WaitError};
+
+/// Pause before a persist is requested again. openraft ignores the request while an earlier persist runs.
+const PERSIST_AGAIN: Duration = Duration::from_millis(100);
+
+impl Consensus {
+    /// Makes everything applied so far durable without the log, then purges the log. Returns the last durable entry.
+    /// Disk space is freed by whole segments.
+    ///
+    /// A cell of one keeps no entries. A larger one keeps
+    /// [`log_entries_kept`](crate::ConsensusConfig::log_entries_kept), and its leader also keeps what some voter lacks.
+    /// But it never keeps more than [`log_bytes_kept`](crate::ConsensusConfig::log_bytes_kept) for others: a dead voter
+    /// must not fill the disks of the living.
+    pub async fn snapshot(&self, within: Duration) -> Result<Option<LogIndex>, WaitError> {
+        let inner = &*self.inner;
+        let take = async {
+            let _one_at_a_time = inner.snapshot.lock().await;
+            // An earlier persist may have ended after its caller's deadline, and this one may too.
+            inner.begin_purge().await?;
+            inner.persist().await?;
+            inner.purge().await?;
+            Ok(inner
+                .metrics()
+                .snapshot
+                .map(|log_id| LogIndex(log_id.index)))
+        };
+        let late = WaitError::Deadline {
+            action: "making applied entries durable",
+            waited: within,
+        };
+        timeout(within, take).await.unwrap_or(Err(late))
+    }
+}
+
+impl Inner {
+    /// Has openraft build a snapshot: the machine persists, and the file `applied` records it.
+    async fn persist(&self) -> Result<(), WaitError> {
+        let index = |log_id: Option<LogId>| log_id.map(|log_id| LogIndex(log_id.index));
+        let committed = self.in_state(|state| state.local_committed().copied());
+        if index(committed.await?) <= index(self.metrics().snapshot) {
+            return Ok(());
+        }
+        let mut persists = self.persists.subscribe();
+        let begun = persists.borrow().begun;
+        let result = loop {
+            // openraft ignores the trigger while an earlier persist runs, so it is repeated.
+            if persists.borrow().begun == begun {
+                self.raft.trigger().snapshot().await.map_err(stopped)?;
+            }
+            tokio::select! {
+                ended = persists.wait_for(|persists| persists.ended > begun) => {
+                    break ended.map_err(|_closed| WaitError::Stopped)?.result.clone();
+                }
+                () = tokio::time::sleep(PERSIST_AGAIN) => {}
+            }
+        };
+        let durable = result.map_err(|reason| WaitError::Persist {
+            reason: reason.to_string(),
+        })?;
+        self.wait_for(|metrics| index(metrics.snapshot) >= durable)
+            .await
+    }
+
+    async fn purge(&self) -> Result<(), WaitError> {
+        let upto = self.begin_purge().await?;
+        self.wait_for(|m| m.purged.map(|log_id| log_id.index) >= upto)
+            .await
+    }
+
+    /// Returns the last entry that will be purged.
+    async fn begin_purge(&self) -> Result<Option<u64>, WaitError> {
+        let Some(upto) = self.purgeable(&self.metrics()) else {
+            return Ok(None);
+        };
+        self.purge_mark.begin(upto);
+        self.raft.trigger().purge_log(upto).await.map_err(stopped)?;
+        Ok(Some(upto))
+    }
+
+    /// Returns the last entry that this node need not keep, for itself or for others.
+    fn purgeable(&self, metrics: &RaftMetrics<Cell>) -> Option<u64> {
+        let durable = metrics.snapshot?.index;
+        if metrics.membership_config.nodes().count() <= 1 {
+            return Some(durable);
+        }
+        let kept = durable.checked_sub(self.log_entries_kept);
+        let replication = metrics.replication.iter().flat_map(BTreeMap::values);
+        let had_by_all = replication
+            .map(|matched| matched.map(|log_id| log_id.index))
+            .fold(kept, std::cmp::min);
+        let too_long = self.log.index_before(self.log_bytes_kept);
+        had_by_all.max(too_long.map(|index| index.min(durable)))
+    }
+}

@@ -1,0 +1,157 @@
+//! The handle on this node's consensus, and the state that its clones share. Its methods are in the files of their
+//! subjects.
+
+use std::collections::HashSet;
+use std::fmt;
+use std::sync::Arc;
+use std::time::Duration;
+
+use openraft::async_runtime::WatchReceiver;
+use openraft::errors::Fatal;
+use openraft::metrics::RaftServerMetrics;
+use openraft::type_config::alias::WatchReceiverOf;
+use openraft::{Raft, RaftMetrics, RaftState};
+use tidemark_host::Tasks;
+use tidemark_protocol::{Incarnation, NodeId};
+use tokio::runtime::Handle;
+use tokio::sync::{Mutex, oneshot, watch};
+use tokio::time::Instant;
+use tokio_util::sync::CancellationToken;
+
+use crate::budget::Budget;
+use crate::entry::interleaved_reassembly::OwnCommand;
+use crate::failure::Failure;
+use crate::hold::ProposalHold;
+use crate::log::purge_mark::PurgeMark;
+use crate::log::store::LogStore;
+use crate::state_machine::adapter::{MachineAdapter, Persists};
+use crate::state_machine::snapshot_receiver::SnapshotReceiver;
+use crate::types::Cell;
+use crate::{Disk, Fence, Leadership, Transport, WaitError};
+
+/// This node's part in the cell's Raft group. Clones share it.
+#[derive(Clone)]
+pub struct Consensus {
+    pub(crate) inner: Arc<Inner>,
+}
+
+pub(crate) struct Inner {
+    pub(crate) node: NodeId,
+    pub(crate) incarnation: Incarnation,
+    pub(crate) raft: Raft<Cell, MachineAdapter>,
+    /// The leader and the voters. The receiver is kept because every read looks at it.
+    pub(crate) server: WatchReceiverOf<Cell, RaftServerMetrics<Cell>>,
+    pub(crate) log: LogStore,
+    pub(crate) disk: Disk,
+    /// The runtime for tasks that a proposal starts. Proposals come from threads outside it.
+    pub(crate) runtime: Handle,
+    pub(crate) transport: Arc<dyn Transport>,
+    pub(crate) fence: Fence,
+    pub(crate) budget: Budget,
+    pub(crate) unflushed_bytes_max: u64,
+    pub(crate) log_entries_kept: u64,
+    pub(crate) log_bytes_kept: u64,
+    pub(crate) entry_bytes_max: usize,
+    /// See [`crate::ConsensusConfig::interleave_from`].
+    pub(crate) interleave_from: usize,
+    /// Held while a command is interleaved: only one is at a time.
+    pub(crate) interleaving: Mutex<()>,
+    pub(crate) own_command: OwnCommand,
+    /// Members that are known to read interleaved chunks.
+    pub(crate) interleaving_members: parking_lot::Mutex<HashSet<Incarnation>>,
+    /// The number of the last chunked command. A single entry is submitted under the read lock, and contiguous chunks
+    /// under the write lock.
+    pub(crate) submit_lock: parking_lot::RwLock<u64>,
+    pub(crate) failure: Failure,
+    pub(crate) leadership: watch::Receiver<Leadership>,
+    /// See [`crate::ConsensusConfig::election_max`].
+    pub(crate) lease: Duration,
+    /// Until this time the node votes for no candidate, not even itself. Before its restart it may have promised that
+    /// to a leader.
+    pub(crate) promised_until: Option<Instant>,
+    pub(crate) purge_mark: PurgeMark,
+    pub(crate) hold: ProposalHold,
+    /// Held during a change of the membership or of the leader.
+    pub(crate) changing: Mutex<()>,
+    /// Held while a snapshot is built.
+    pub(crate) snapshot: Mutex<()>,
+    pub(crate) persists: watch::Sender<Persists>,
+    pub(crate) receiver: SnapshotReceiver,
+    pub(crate) stopping: CancellationToken,
+    pub(crate) tasks: Tasks,
+}
+
+impl Consensus {
+    /// Returns the incarnation of this node's data directory.
+    pub fn incarnation(&self) -> Incarnation {
+        self.inner.incarnation
+    }
+
+    /// Returns a watch on who leads. Its last value has `leading: false`.
+    pub fn leadership(&self) -> watch::Receiver<Leadership> {
+        self.inner.leadership.clone()
+    }
+
+    /// Returns the fence, which closes as soon as a newer term is known.
+    pub fn fence(&self) -> Fence {
+        self.inner.fence.clone()
+    }
+
+    /// Returns the size of the log on disk.
+    pub fn log_bytes(&self) -> u64 {
+        self.inner.log.disk_bytes()
+    }
+}
+
+impl Inner {
+    /// Runs `look` on the core's state, which is newer than the metrics. Unlike `with_raft_state`, this logs no error
+    /// if the caller has gone meanwhile.
+    pub(crate) async fn in_state<T: Send + 'static>(
+        &self,
+        look: impl FnOnce(&RaftState<Cell>) -> T + Send + 'static,
+    ) -> Result<T, WaitError> {
+        let (tell, found) = oneshot::channel();
+        let look = move |state: &RaftState<Cell>| drop(tell.send(look(state)));
+        self.raft.external_request(look).await.map_err(stopped)?;
+        found.await.map_err(|_closed| WaitError::Stopped)
+    }
+
+    /// Returns a copy of the metrics, because a borrow would block the core task.
+    pub(crate) fn metrics(&self) -> RaftMetrics<Cell> {
+        self.raft.metrics().borrow_watched().clone()
+    }
+
+    pub(crate) async fn wait_for(
+        &self,
+        reached: impl Fn(&RaftMetrics<Cell>) -> bool,
+    ) -> Result<(), WaitError> {
+        let mut metrics = self.raft.metrics();
+        loop {
+            {
+                let now = metrics.borrow_watched();
+                if now.running_state.is_err() {
+                    return Err(WaitError::Stopped);
+                }
+                if reached(&now) {
+                    return Ok(());
+                }
+            }
+            metrics
+                .changed()
+                .await
+                .map_err(|_closed| WaitError::Stopped)?;
+        }
+    }
+}
+
+impl fmt::Debug for Consensus {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("Consensus")
+            .field("leadership", &*self.inner.leadership.borrow())
+            .finish_non_exhaustive()
+    }
+}
+
+pub(crate) fn stopped(_error: Fatal<Cell>) -> WaitError {
+    WaitError::Stopped
+}

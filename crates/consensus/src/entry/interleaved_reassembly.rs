@@ -1,0 +1,190 @@
+//! Reassembles a command whose chunks have other commands between them, in a file.
+//!
+//! Invariants:
+//!
+//! - At most one command is incomplete, and the log alone decides what becomes of it. The first chunk of another
+//!   command replaces it, and an entry of another term discards it. A chunk that does not continue it, or repeats one,
+//!   changes nothing. So the leader may send chunks again from the first that was refused.
+//! - The state that is durable without the log never has the first chunk without the last. Until the last, the state
+//!   machine reports the entry before the first. Other commands lie behind that entry, and the machine knows from its
+//!   [`crate::Manifest`] which of them its files have.
+//! - It needs hardly any memory. Each chunk is checked as it comes, and goes to a [`Spill`] file.
+
+use std::io;
+use std::path::PathBuf;
+use std::sync::Arc;
+
+use parking_lot::Mutex;
+use tidemark_engine::Spill;
+use tidemark_protocol::Term;
+use tidemark_protocol::transaction::{Arriving, TransactionError};
+
+use super::chunk::Chunk;
+use super::command::{Command, CommandError};
+use super::reassembly::Reassembled;
+use crate::Disk;
+
+/// The command that this node is interleaving as leader. It need not be reassembled here.
+#[derive(Clone, Debug, Default)]
+pub(crate) struct OwnCommand(Arc<Mutex<Option<(Term, u64, Command)>>>);
+
+impl OwnCommand {
+    /// Registers the command until the guard is dropped.
+    pub(crate) fn register(&self, term: Term, number: u64, command: Command) -> OwnCommandGuard {
+        *self.0.lock() = Some((term, number, command));
+        OwnCommandGuard(self.clone())
+    }
+
+    fn get(&self, term: Term, number: u64) -> Option<Command> {
+        let held = self.0.lock();
+        let (of, is, command) = held.as_ref()?;
+        (*of == term && *is == number).then(|| command.clone())
+    }
+}
+
+/// Clears the [`OwnCommand`] when it is dropped.
+#[derive(Debug)]
+pub(crate) struct OwnCommandGuard(OwnCommand);
+
+impl Drop for OwnCommandGuard {
+    fn drop(&mut self) {
+        *self.0.0.lock() = None;
+    }
+}
+
+/// The command that is being reassembled, if any. `P` is the state of the log before its first chunk.
+#[derive(Debug)]
+pub(crate) struct InterleavedReassembly<P> {
+    /// The directory on whose disk the chunks are kept.
+    directory: PathBuf,
+    disk: Disk,
+    own_command: OwnCommand,
+    open: Option<Incomplete<P>>,
+}
+
+#[derive(Debug)]
+struct Incomplete<P> {
+    term: Term,
+    /// The header that the next chunk must have.
+    next: Chunk,
+    before: P,
+    record: Record,
+}
+
+#[derive(Debug)]
+enum Record {
+    OwnCommand(Command),
+    Arriving(Box<Arriving>),
+}
+
+impl<P> InterleavedReassembly<P> {
+    pub(crate) fn new(directory: PathBuf, disk: Disk, own_command: OwnCommand) -> Self {
+        Self {
+            directory,
+            disk,
+            own_command,
+            open: None,
+        }
+    }
+
+    /// Returns the state of the log before the first chunk of the incomplete command.
+    pub(crate) fn before(&self) -> Option<&P> {
+        self.open.as_ref().map(|open| &open.before)
+    }
+
+    /// Passes any entry of `term`. It discards a command that began in another term.
+    pub(crate) fn pass(&mut self, term: Term) {
+        if self.open.as_ref().is_some_and(|open| open.term != term) {
+            self.discard();
+        }
+    }
+
+    /// Discards the incomplete command.
+    pub(crate) fn discard(&mut self) {
+        if let Some(open) = self.open.take() {
+            let (number, end, length) = (open.next.number, open.next.offset, open.next.length);
+            let term = open.term;
+            tracing::warn!(%term, number, end, length, "a command that was spread over the log was not completed");
+        }
+    }
+
+    /// Takes the next entry of the log, a chunk. `before` returns the state of the log before it.
+    pub(crate) async fn take(
+        &mut self,
+        term: Term,
+        chunk: Chunk,
+        before: impl FnOnce() -> P,
+    ) -> io::Result<Reassembled> {
+        self.pass(term);
+        let is_known = |open: &Incomplete<P>| open.next.number == chunk.number;
+        if chunk.offset == 0 && !self.open.as_ref().is_some_and(is_known) {
+            self.discard();
+            self.open = Some(self.begin(term, &chunk, before()).await?);
+        }
+        let Some(open) = self.open.as_mut().filter(|open| is_known(open)) else {
+            return Ok(Reassembled::Stray);
+        };
+        if chunk.end() <= open.next.offset as usize {
+            return Ok(Reassembled::Incomplete);
+        }
+        if chunk.offset != open.next.offset {
+            return Ok(Reassembled::Stray);
+        }
+        open.next.offset += u32::try_from(chunk.data.len()).expect("validated");
+        let is_complete = open.next.offset == open.next.length;
+        let Some(Incomplete {
+            term,
+            next,
+            before,
+            record,
+        }) = self.open.take()
+        else {
+            unreachable!("looked at above");
+        };
+        let record = match record {
+            Record::OwnCommand(command) if is_complete => return Ok(Reassembled::Command(command)),
+            Record::Arriving(arriving) if is_complete => {
+                let completed = self.disk.run(move || complete(*arriving, &chunk)).await?;
+                return completed.map(Reassembled::Command);
+            }
+            Record::OwnCommand(command) => Record::OwnCommand(command),
+            Record::Arriving(mut arriving) => {
+                let add = move || arriving.push(&chunk.data).map(|()| arriving);
+                Record::Arriving(self.disk.run(add).await??)
+            }
+        };
+        self.open = Some(Incomplete {
+            term,
+            next,
+            before,
+            record,
+        });
+        Ok(Reassembled::Incomplete)
+    }
+
+    async fn begin(&self, term: Term, first: &Chunk, before: P) -> io::Result<Incomplete<P>> {
+        let record = match self.own_command.get(term, first.number) {
+            Some(command) => Record::OwnCommand(command),
+            None => {
+                let directory = self.directory.clone();
+                let file = self.disk.run(move || Spill::new(&directory)).await??;
+                Record::Arriving(Box::new(Arriving::new(Box::new(file))))
+            }
+        };
+        Ok(Incomplete {
+            term,
+            next: first.without_data(),
+            before,
+            record,
+        })
+    }
+}
+
+fn complete(mut arriving: Arriving, last: &Chunk) -> io::Result<Command> {
+    arriving.push(&last.data)?;
+    let transaction = arriving.finish();
+    let transaction = transaction.map_err(|error: TransactionError| {
+        io::Error::new(io::ErrorKind::InvalidData, CommandError::from(error))
+    })?;
+    Ok(Command::Transaction(transaction))
+}

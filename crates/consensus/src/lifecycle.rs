@@ -1,0 +1,293 @@
+//! Starts and stops consensus on this node.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use openraft::async_runtime::WatchReceiver;
+use openraft::errors::{Fatal, InitializeError, RaftError};
+use openraft::{Raft, RaftLogReader, RaftState};
+use tidemark_host::Tasks;
+use tidemark_protocol::{NodeId, Term};
+use tokio::runtime::Handle;
+use tokio::sync::{Mutex, watch};
+use tokio::time::{Instant, sleep_until};
+use tokio_util::sync::CancellationToken;
+
+use crate::budget::Budget;
+use crate::consensus::Inner;
+use crate::entry::interleaved_reassembly::OwnCommand;
+use crate::failure::Failure;
+use crate::hold::ProposalHold;
+use crate::leadership::publish_leadership;
+use crate::log::purge_mark::PurgeMark;
+use crate::log::store::LogStore;
+use crate::membership::change::finish_changes;
+use crate::rpc::network::Network;
+use crate::state_machine::adapter::{MachineAdapter, Persists, Signals};
+use crate::state_machine::applied::Applied;
+use crate::state_machine::snapshot_receiver::SnapshotReceiver;
+use crate::types::{Cell, LogId};
+use crate::{
+    Consensus, ConsensusConfig, ConsensusError, Disk, Fence, Leadership, LogIndex, Machine, Member,
+    Transport,
+};
+
+impl Consensus {
+    /// Recovers this node from its log, then takes part in the cell.
+    ///
+    /// Before it returns, it applies the committed entries that only the log has. A cell of one leads after two fsyncs:
+    /// wait for [`Consensus::leadership`]. With an empty log the node waits for [`Consensus::initialize`], or for a
+    /// leader that adds it.
+    pub async fn start(
+        config: ConsensusConfig,
+        disk: Disk,
+        transport: Arc<dyn Transport>,
+        machine: impl Machine,
+    ) -> Result<Self, ConsensusError> {
+        let raft_config = Arc::new(config.validate()?);
+        let fence = Fence::default();
+        let failure = Failure::default();
+        let (log, applied) = open(&config, &disk, &fence, &failure).await?;
+        let vote = log.clone().read_vote().await;
+        let vote = vote.map_err(|source| ConsensusError::Log {
+            path: config.log_directory(),
+            source,
+        })?;
+        // A response to a leader is a promise not to vote for another during its lease, under which it answers reads.
+        // openraft forgets that promise at a restart.
+        let promised_until = vote.map(|_| Instant::now() + config.election_max);
+        let (applied_term, applied_terms) = watch::channel(Term(0));
+        let persists = watch::Sender::new(Persists::default());
+        let stopping = CancellationToken::new();
+        let own_command = OwnCommand::default();
+        let state_machine = MachineAdapter::new(
+            config.node,
+            machine,
+            applied,
+            config.applied_path(),
+            disk.clone(),
+            Signals {
+                applied_term,
+                persists: persists.clone(),
+                own_command: own_command.clone(),
+                stopping: stopping.clone(),
+                failure: failure.clone(),
+            },
+        );
+        let purge_mark = PurgeMark::default();
+        let network = Network {
+            transport: Arc::clone(&transport),
+            purge_mark: purge_mark.clone(),
+        };
+        let raft = Raft::build(
+            config.node.0,
+            raft_config,
+            network,
+            log.clone(),
+            state_machine,
+        )
+        .await;
+        let raft = raft.map_err(|error| fatal(&failure, &error))?;
+        raft.run();
+        if promised_until.is_some() {
+            raft.runtime_config().elect(false);
+        }
+
+        let (publish, leadership) = watch::channel(Leadership::default());
+        let tasks = Tasks::default();
+        failure.spawn(&tasks, "publish the leadership", {
+            let (server, metrics) = (raft.server_metrics(), raft.metrics());
+            let failure = failure.clone();
+            async move {
+                publish_leadership(server, applied_terms, publish).await;
+                // The core task has ended. Unless it was stopped, that is a failure.
+                let ended = metrics.borrow_watched().running_state.clone();
+                match ended {
+                    Ok(()) => failure.set("consensus stopped", &Fatal::<Cell>::Panicked),
+                    Err(Fatal::Stopped) => {}
+                    Err(error) => failure.set("consensus stopped", &error),
+                }
+            }
+        });
+        let server = raft.server_metrics();
+        let consensus = Self {
+            inner: Arc::new(Inner {
+                node: config.node,
+                incarnation: config.incarnation,
+                raft,
+                server: server.clone(),
+                log,
+                disk,
+                runtime: Handle::current(),
+                transport,
+                fence,
+                budget: Budget::new(config.in_flight_bytes_max, config.in_flight_count_max),
+                unflushed_bytes_max: config.in_flight_bytes_max.saturating_mul(2),
+                log_entries_kept: config.log_entries_kept,
+                log_bytes_kept: config.log_bytes_kept,
+                purge_mark,
+                entry_bytes_max: config.entry_bytes_max,
+                interleave_from: config.interleave_from,
+                interleaving: Mutex::default(),
+                own_command,
+                interleaving_members: parking_lot::Mutex::default(),
+                submit_lock: parking_lot::RwLock::default(),
+                failure,
+                leadership,
+                lease: config.election_max,
+                promised_until,
+                hold: ProposalHold::default(),
+                changing: Mutex::default(),
+                snapshot: Mutex::new(()),
+                persists,
+                receiver: SnapshotReceiver::default(),
+                stopping,
+                tasks,
+            }),
+        };
+        let Inner { failure, tasks, .. } = &*consensus.inner;
+        let finisher = finish_changes(Arc::downgrade(&consensus.inner), server);
+        failure.spawn(tasks, "finish changes of members", finisher);
+        if let Some(until) = promised_until {
+            let raft = consensus.inner.raft.clone();
+            let stopping = consensus.inner.stopping.clone();
+            failure.spawn(tasks, "allow elections", async move {
+                if stopping
+                    .run_until_cancelled(sleep_until(until))
+                    .await
+                    .is_some()
+                {
+                    raft.runtime_config().elect(true);
+                }
+            });
+        }
+        if let Err(error) = consensus.inner.check_membership(&config).await {
+            consensus.stop().await;
+            return Err(error);
+        }
+        Ok(consensus)
+    }
+
+    /// Creates a new cell of these voters, which include this node. Does nothing if this node's log has begun.
+    ///
+    /// Only one node of a cell may call this, and all `members` must have empty logs.
+    pub async fn initialize(&self, members: Vec<(NodeId, Member)>) -> Result<(), ConsensusError> {
+        let inner = &*self.inner;
+        let members: BTreeMap<_, _> = members.into_iter().map(|(id, m)| (id.0, m)).collect();
+        let this = members.get(&inner.node.0);
+        if this.is_none_or(|this| this.incarnation != inner.incarnation) {
+            let (node, incarnation) = (inner.node, inner.incarnation);
+            let reason =
+                format!("{node}, incarnation {incarnation}, is not among the first voters");
+            return Err(ConsensusError::Config { reason });
+        }
+        match inner.raft.initialize(members).await {
+            Ok(()) | Err(RaftError::APIError(InitializeError::NotAllowed(_))) => Ok(()),
+            Err(RaftError::APIError(error @ InitializeError::NotInMembers(_))) => {
+                let reason = error.to_string();
+                Err(ConsensusError::Config { reason })
+            }
+            Err(RaftError::Fatal(error)) => Err(fatal(&inner.failure, &error)),
+        }
+    }
+
+    /// Whether this node's log has begun, by [`Consensus::initialize`] or by a leader that added the node.
+    pub async fn is_initialized(&self) -> Result<bool, ConsensusError> {
+        let inner = &*self.inner;
+        let initialized = inner.raft.is_initialized().await;
+        initialized.map_err(|error| fatal(&inner.failure, &error))
+    }
+
+    /// Resolves when consensus has failed: the process must exit and recover from its log. It never resolves after an
+    /// orderly stop.
+    pub async fn failed(&self) -> ConsensusError {
+        let reason = self.inner.failure.wait().await.to_string();
+        ConsensusError::Fatal { reason }
+    }
+
+    /// Stops taking part and closes the log. Proposals without an outcome get [`crate::Proposed::Unknown`].
+    pub async fn stop(&self) {
+        let inner = &self.inner;
+        inner.stopping.cancel();
+        inner.receiver.stop().await;
+        if let Err(error) = inner.raft.shutdown().await {
+            tracing::error!(%error, "the consensus task did not end in order");
+        }
+        inner.tasks.join().await;
+        let log = inner.log.clone();
+        if let Err(error) = inner.disk.run(move || log.close()).await {
+            tracing::error!(%error, "the log did not close in order");
+        }
+    }
+}
+
+impl Inner {
+    /// Refuses the log of another incarnation. The only voter of a cell starts its election at once.
+    async fn check_membership(&self, config: &ConsensusConfig) -> Result<(), ConsensusError> {
+        let failed = |error| fatal(&self.failure, &error);
+        let node = config.node.0;
+        let known = move |state: &RaftState<Cell>| {
+            let membership = state.membership_state.effective().membership();
+            let this = membership.get_node(&node).map(|member| member.incarnation);
+            (this, membership.voter_ids().eq([node]))
+        };
+        let known = self.raft.with_raft_state(known).await;
+        let (this, alone) = known.map_err(failed)?;
+        if let Some(expected) = this.filter(|this| *this != config.incarnation) {
+            return Err(ConsensusError::OtherIncarnation {
+                node: config.node,
+                got: config.incarnation,
+                expected,
+            });
+        }
+        if alone {
+            self.raft.trigger().elect(false).await.map_err(failed)?;
+        }
+        Ok(())
+    }
+}
+
+/// Opens the log and reads what is durable without it, on a thread that may block.
+async fn open(
+    config: &ConsensusConfig,
+    disk: &Disk,
+    fence: &Fence,
+    failure: &Failure,
+) -> Result<(LogStore, Applied), ConsensusError> {
+    let mut options = config.log_options(false);
+    let path = config.applied_path();
+    let (fence, failure, slow) = (fence.clone(), failure.clone(), disk.slow.clone());
+    let open = move || {
+        let applied = Applied::read(&path);
+        let applied = applied.map_err(|source| ConsensusError::Applied { path, source })?;
+        options.is_used = applied.last.is_some();
+        let log = LogStore::open(&options, slow, fence, failure)?;
+        let purged = log.purged();
+        if purged > applied.last {
+            let index = |log_id: Option<LogId>| log_id.map(|id| LogIndex(id.index));
+            let (purged, durable) = (index(purged), index(applied.last));
+            return Err(ConsensusError::Gap { purged, durable });
+        }
+        if let Some(durable) = applied.last {
+            let cut = log.cut_off_against(durable);
+            cut.map_err(|source| ConsensusError::Log {
+                path: options.directory.clone(),
+                source,
+            })?;
+        }
+        Ok((log, applied))
+    };
+    let opened = disk.run(open).await;
+    opened.unwrap_or_else(|panicked| {
+        Err(ConsensusError::Fatal {
+            reason: format!("opening the log: {panicked}"),
+        })
+    })
+}
+
+fn fatal(failure: &Failure, error: &Fatal<Cell>) -> ConsensusError {
+    failure.set("consensus stopped", error);
+    ConsensusError::Fatal {
+        reason: error.to_string(),
+    }
+}

@@ -1,0 +1,123 @@
+//! Opens the log, after checking that its files may be continued.
+
+use std::fs::{File, TryLockError};
+use std::io;
+use std::path::Path;
+
+use tidemark_host::sync_directory;
+use tidemark_protocol::NodeId;
+
+use super::contents::Contents;
+use super::files::Files;
+use super::options::LogOptions;
+use super::record::{LogState, Record, Salt};
+use super::synced::Synced;
+use super::{segment, tail};
+use crate::codec::{LogIdentity, damaged};
+
+/// Opens or creates the log, and cuts off what a crash left incomplete. All that it holds then is durable.
+///
+/// Blocks: reads every segment.
+pub(crate) fn open_log(options: &LogOptions) -> io::Result<(Contents, Files)> {
+    let directory = &options.directory;
+    create_directory(directory)?;
+    let lock = lock(directory)?;
+    let known = tail::Known {
+        synced: synced_before(directory)?,
+        is_used: options.is_used,
+    };
+    remove_spares(directory)?;
+    tail::settle(directory, known)?;
+    if segment::list(directory)?.is_empty() {
+        let mut first = Vec::new();
+        Record::State(LogState::default()).encode(Salt::default(), &mut first)?;
+        tidemark_host::replace_file(&segment::path(directory, 0), &first)?;
+    }
+    let segments = segment::list(directory)?;
+    let mut open = segments.first().map_or(0, |(begins, _)| *begins);
+    let mut contents = Contents::new(options.clone(), open);
+    let mut salt = None;
+    for (begins, path) in segments {
+        let bytes = std::fs::read(path)?;
+        contents.replay(begins, &bytes)?;
+        (open, salt) = (begins, segment::salt(&bytes));
+    }
+    begins_where_purged(&contents)?;
+    let mut files = Files::open(directory, open, salt.unwrap_or_default(), lock)?;
+    identify(&mut contents, options.node)?;
+    files.write(contents.take())?;
+    contents.note_synced(files.end());
+    Ok((contents, files))
+}
+
+fn lock(directory: &Path) -> io::Result<File> {
+    let file = File::create(directory.join("LOCK"))?;
+    file.try_lock().map_err(|error| match error {
+        TryLockError::WouldBlock => io::Error::other("another process has it open"),
+        TryLockError::Error(error) => error,
+    })?;
+    Ok(file)
+}
+
+/// Removes the spares to free their space: the crash may have come from a full disk.
+fn remove_spares(directory: &Path) -> io::Result<()> {
+    for entry in std::fs::read_dir(directory)? {
+        let path = entry?.path();
+        if path.extension().is_some_and(|kind| kind == segment::SPARE) {
+            std::fs::remove_file(path)?;
+        }
+    }
+    Ok(())
+}
+
+/// Returns how far the log was synced before this start, if that is known.
+fn synced_before(path: &Path) -> io::Result<Option<u64>> {
+    match Synced::read(path) {
+        Err(error) if error.kind() == io::ErrorKind::InvalidData => {
+            let log = path.display();
+            tracing::warn!(%log, %error, "the file beside the log does not tell how far it was synced");
+            Ok(None)
+        }
+        read => read,
+    }
+}
+
+/// Refuses a log whose first segments are missing: what they held was not purged.
+fn begins_where_purged(log: &Contents) -> io::Result<()> {
+    let state = log.state();
+    let next = state.purged.map_or(0, |purged| purged.index + 1);
+    let is_there = state.last.is_some_and(|last| last.index >= next);
+    if is_there && log.id_at(next).is_none() {
+        return Err(damaged(format!("entry {next} and its segment are missing")));
+    }
+    Ok(())
+}
+
+/// Creates the directory durably: a crash must not take it away with the log in it.
+fn create_directory(path: &Path) -> io::Result<()> {
+    let missing: Vec<_> = path
+        .ancestors()
+        .take_while(|above| !above.exists())
+        .collect();
+    std::fs::create_dir_all(path)?;
+    for created in missing {
+        let above = created
+            .parent()
+            .filter(|above| !above.as_os_str().is_empty());
+        sync_directory(above.unwrap_or(Path::new(".")))?;
+    }
+    Ok(())
+}
+
+/// Records in a new log that it belongs to `node`.
+fn identify(log: &mut Contents, node: NodeId) -> io::Result<()> {
+    let mut state = log.state().clone();
+    if state.identity.is_some() {
+        return Ok(());
+    }
+    if state.vote.is_some() || state.last.is_some() {
+        return Err(damaged("the log does not say whose it is"));
+    }
+    state.identity = Some(LogIdentity { node });
+    log.write(Record::State(state))
+}

@@ -1,0 +1,466 @@
+//! openraft's storage of entries and votes, on the log's files.
+//!
+//! Writes change only memory, in one order: entries, votes, truncations, purges and commit marks. [`group_commit`]
+//! makes them durable on the log's thread and calls back. So openraft's core, which also answers heartbeats, waits for
+//! no append.
+//!
+//! Invariants:
+//!
+//! - An entry can be read once `append` has returned. It is durable when its callback is called.
+//! - A vote is durable when `save_vote` returns, and the [`Fence`] has seen it before that.
+//! - An error is final: the store refuses everything afterwards, and the process ends. A failed write or fsync is never
+//!   tried again on the same bytes. The next start first makes the end of the log durable.
+
+mod group_commit;
+
+use std::fmt::Debug;
+use std::ops::{Bound, RangeBounds};
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::time::Duration;
+use std::{fmt, io};
+
+use futures_util::{Stream, StreamExt, stream};
+use openraft::entry::RaftEntry;
+use openraft::storage::{IOFlushed, RaftLogStorage};
+use openraft::{LogState, OptionalSend, RaftLogReader};
+use parking_lot::{Condvar, Mutex, MutexGuard};
+use tidemark_host::SlowDisk;
+use tidemark_protocol::Term;
+use tokio::sync::{Notify, oneshot};
+
+use self::group_commit::{FlushState, Waiters};
+use super::flush_stats::FlushStats;
+use super::{Contents, Files, LogOptions, Record, open_log};
+use crate::codec::{StoredLogId, StoredPayload, StoredVote, damaged};
+use crate::failure::Failure;
+use crate::types::{Cell, CellEntry, CellVote, LogId};
+use crate::{ConsensusError, Fence};
+
+/// Most bytes of one read, and so of one message to a follower, unless a single entry is larger. See
+/// [`crate::ConsensusConfig::entry_bytes_max`].
+pub(crate) const READ_BYTES_MAX: usize = 4 << 20;
+/// Most entries read from the log in one go.
+const READ_ENTRIES_MAX: u64 = 1024;
+/// Bytes that may wait for the disk. Above that `append` waits too.
+const UNFLUSHED_BYTES_MAX: u64 = 512 << 20;
+
+/// The log. Clones share it.
+#[derive(Clone)]
+pub(crate) struct LogStore {
+    shared: Arc<Shared>,
+    /// Closes the log with the last clone, on whichever thread that happens.
+    _owner: Arc<Owner>,
+}
+
+struct Owner(Arc<Shared>);
+
+struct Shared {
+    /// Locked during a flush, and before `state`. `None` once the log is closed, or has failed.
+    files: Mutex<Option<Files>>,
+    state: Mutex<State>,
+    /// Wakes the log's thread when a flush is wanted, and when the log is closed.
+    wanted: Condvar,
+    /// Notified when a flush has ended, and when the log is closed.
+    flushed: Notify,
+    /// Bytes that wait for the disk. Proposals read this without a lock.
+    unflushed_bytes: AtomicU64,
+    flushes: FlushStats,
+    slow_disk: Option<Arc<dyn SlowDisk>>,
+    fence: Fence,
+    failure: Failure,
+}
+
+struct State {
+    log: Contents,
+    is_closed: bool,
+    /// The writers that wait for the next flush.
+    waiting: Waiters,
+    flushing: FlushState,
+}
+
+/// The figures of the log, for metrics.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
+pub(crate) struct LogStats {
+    pub(crate) disk_bytes: u64,
+    pub(crate) segments: u64,
+    pub(crate) fsyncs: u64,
+    pub(crate) written_bytes: u64,
+    pub(crate) fsync_p50: Duration,
+    pub(crate) fsync_p99: Duration,
+    pub(crate) cache_bytes: u64,
+    pub(crate) cache_misses: u64,
+}
+
+impl LogStore {
+    /// Opens or creates the log, cutting off a record that a crash left incomplete.
+    ///
+    /// Blocks: replays every segment.
+    pub(crate) fn open(
+        options: &LogOptions,
+        slow_disk: Option<Arc<dyn SlowDisk>>,
+        fence: Fence,
+        failure: Failure,
+    ) -> Result<Self, ConsensusError> {
+        let path = || options.directory.clone();
+        let failed = |source| ConsensusError::Log {
+            path: path(),
+            source,
+        };
+        let (log, files) = open_log(options).map_err(failed)?;
+        let owner = log.state().identity.as_ref().map(|identity| identity.node);
+        if let Some(got) = owner.filter(|got| *got != options.node) {
+            return Err(ConsensusError::ForeignLog {
+                path: path(),
+                got,
+                expected: options.node,
+            });
+        }
+        if let Some(StoredVote(vote)) = log.state().vote {
+            fence.observe(Term(vote.leader_id.term));
+        }
+        let shared = Arc::new(Shared {
+            files: Mutex::new(Some(files)),
+            state: Mutex::new(State {
+                log,
+                is_closed: false,
+                waiting: Waiters::default(),
+                flushing: FlushState::default(),
+            }),
+            wanted: Condvar::new(),
+            flushed: Notify::new(),
+            unflushed_bytes: AtomicU64::new(0),
+            flushes: FlushStats::default(),
+            slow_disk,
+            fence,
+            failure,
+        });
+        let store = Self {
+            _owner: Arc::new(Owner(Arc::clone(&shared))),
+            shared,
+        };
+        store.shared.start_thread().map_err(failed)?;
+        Ok(store)
+    }
+
+    /// Flushes what is left and releases the directory. Blocks.
+    pub(crate) fn close(&self) {
+        self.shared.close();
+    }
+
+    /// Bytes written and not yet flushed.
+    pub(crate) fn unflushed_bytes(&self) -> u64 {
+        self.shared.unflushed_bytes.load(Ordering::Relaxed)
+    }
+
+    /// The flushes since the start.
+    pub(crate) fn flushes(&self) -> FlushStats {
+        self.shared.flushes.clone()
+    }
+
+    /// Last entry purged.
+    pub(crate) fn purged(&self) -> Option<LogId> {
+        self.shared.state.lock().log.state().purged.map(LogId::from)
+    }
+
+    /// Cuts off a tail that contradicts `durable`. That happens when a snapshot replaced the tail, and the node crashed
+    /// before the log recorded it.
+    ///
+    /// It cuts everything behind the committed entries, because the tail's terms may be newer: a remainder before
+    /// `durable` would pass for the end of the log.
+    pub(crate) fn cut_off_against(&self, durable: LogId) -> io::Result<()> {
+        self.write("truncate the log", |log, _| {
+            let durable = StoredLogId::from(&durable);
+            let state = log.state();
+            let index = |id: Option<StoredLogId>| id.map(|id| id.index);
+            let is_held = |id: &StoredLogId| Some(id.index) > index(state.purged);
+            let contradicts = match log.id_at(durable.index).filter(is_held) {
+                Some(held) => held != durable,
+                None => state
+                    .last
+                    .is_some_and(|last| last.term > durable.term && last.index < durable.index),
+            };
+            if contradicts {
+                truncate(log, index(state.committed).max(index(state.purged)))?;
+            }
+            Ok(())
+        })
+    }
+
+    /// Last entry of the newest segment that is followed by at least `bytes` of log.
+    pub(crate) fn index_before(&self, bytes: u64) -> Option<u64> {
+        self.shared.state.lock().log.index_before(bytes)
+    }
+
+    /// Bytes of all segments.
+    pub(crate) fn disk_bytes(&self) -> u64 {
+        self.shared.state.lock().log.bytes()
+    }
+
+    pub(crate) fn stats(&self) -> LogStats {
+        let totals = self.shared.flushes.totals();
+        let log = &self.shared.state.lock().log;
+        LogStats {
+            disk_bytes: log.bytes(),
+            segments: log.segments(),
+            fsyncs: totals.count,
+            written_bytes: totals.bytes,
+            fsync_p50: totals.p50,
+            fsync_p99: totals.p99,
+            cache_bytes: log.cached_bytes(),
+            cache_misses: log.cache_misses(),
+        }
+    }
+
+    /// Entries from `start`, before `end`, at most [`READ_BYTES_MAX`] or one. Stops at the end of the log.
+    fn read(&self, start: u64, end: u64, bound: ReadBound) -> io::Result<Vec<CellEntry>> {
+        let mut entries = Vec::new();
+        let mut bytes = 0;
+        for record in self.shared.lock_open()?.log.read(start, end) {
+            let (log_id, payload) = record?;
+            bytes += payload.cached_bytes();
+            let full = bytes > READ_BYTES_MAX as u64 || entries.len() as u64 >= READ_ENTRIES_MAX;
+            if bound == ReadBound::Batch && full && !entries.is_empty() {
+                break;
+            }
+            entries.push(CellEntry {
+                log_id: log_id.into(),
+                payload: payload.0,
+            });
+        }
+        Ok(entries)
+    }
+
+    /// Waits while more than `bytes_max` are unflushed. It fails if they will never be flushed.
+    async fn room(&self, bytes_max: u64) -> io::Result<()> {
+        while self.unflushed_bytes() > bytes_max {
+            let flushed = self.shared.flushed.notified();
+            self.shared.check()?;
+            if self.shared.lock_open()?.log.unsynced_bytes() > bytes_max {
+                flushed.await;
+            }
+        }
+        Ok(())
+    }
+
+    /// Runs `write`, then requests a flush.
+    fn write(
+        &self,
+        action: &'static str,
+        write: impl FnOnce(&mut Contents, &mut Waiters) -> io::Result<()>,
+    ) -> io::Result<()> {
+        let shared = &self.shared;
+        let written = shared.check().and_then(|()| {
+            let mut state = shared.lock_open()?;
+            let State { log, waiting, .. } = &mut *state;
+            write(log, waiting)?;
+            shared.want_flush(state);
+            Ok(())
+        });
+        written.inspect_err(|error| shared.failure.set(action, error))
+    }
+}
+
+/// Removes the entries after the one with this index, if there are any.
+fn truncate(log: &mut Contents, kept: Option<u64>) -> io::Result<()> {
+    if log.state().last.map(|last| last.index) <= kept {
+        return Ok(());
+    }
+    let missing = |index| damaged(format!("entry {index} is to stay, and is not in the log"));
+    let kept = kept.map(|index| log.id_at(index).ok_or_else(|| missing(index)));
+    log.write(Record::Truncated(kept.transpose()?))
+}
+
+/// How much a read may return.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum ReadBound {
+    /// Every entry in the range.
+    All,
+    /// One batch, of at least one entry.
+    Batch,
+}
+
+impl Shared {
+    fn lock_open(&self) -> io::Result<MutexGuard<'_, State>> {
+        Some(self.state.lock())
+            .filter(|state| !state.is_closed)
+            .ok_or_else(closed)
+    }
+
+    /// Refuses once something has failed.
+    fn check(&self) -> io::Result<()> {
+        let failed = |fatal: Arc<str>| Err(io::Error::other(fatal.to_string()));
+        self.failure.get().map_or(Ok(()), failed)
+    }
+}
+
+impl Drop for Owner {
+    fn drop(&mut self) {
+        self.0.close();
+    }
+}
+
+impl Debug for LogStore {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("LogStore")
+            .field("unflushed_bytes", &self.unflushed_bytes())
+            .finish()
+    }
+}
+
+impl RaftLogReader<Cell> for LogStore {
+    async fn try_get_log_entries<RB>(&mut self, range: RB) -> io::Result<Vec<CellEntry>>
+    where
+        RB: RangeBounds<u64> + Clone + Debug + OptionalSend,
+    {
+        let (start, end) = half_open(&range);
+        self.read(start, end, ReadBound::All)
+    }
+
+    async fn limited_get_log_entries(
+        &mut self,
+        start: u64,
+        end: u64,
+    ) -> io::Result<Vec<CellEntry>> {
+        let mut entries = self.read(start, end, ReadBound::Batch)?;
+        // The entry was purged while a follower's stream was ending. Return no entries rather than a gap, which the
+        // follower would take for the log.
+        if entries.first().is_some_and(|first| first.index() != start) {
+            entries.clear();
+        }
+        Ok(entries)
+    }
+
+    /// Reads in batches, so that the backlog after a long absence is not all in memory at once.
+    async fn entries_stream<RB>(
+        &mut self,
+        range: RB,
+    ) -> impl Stream<Item = io::Result<CellEntry>> + OptionalSend
+    where
+        RB: RangeBounds<u64> + Clone + Debug + OptionalSend,
+    {
+        let store = self.clone();
+        let (start, end) = half_open(&range);
+        let batches = stream::try_unfold((store, start), move |(store, start)| async move {
+            let batch = store.read(start, end, ReadBound::Batch)?;
+            match (batch.first(), batch.last()) {
+                (Some(first), _) if first.index() != start => {
+                    let got = first.index();
+                    Err(damaged(format!("the log goes on at {got}, not at {start}")))
+                }
+                (Some(_), Some(last)) => {
+                    let next = last.index() + 1;
+                    Ok(Some((batch, (store, next))))
+                }
+                _ => Ok(None),
+            }
+        });
+        batches.flat_map(|batch| match batch {
+            Ok(entries) => stream::iter(entries.into_iter().map(Ok).collect::<Vec<_>>()),
+            Err(error) => stream::iter(vec![Err(error)]),
+        })
+    }
+
+    async fn read_vote(&mut self) -> io::Result<Option<CellVote>> {
+        let vote = self.shared.lock_open()?.log.state().vote.clone();
+        Ok(vote.map(|vote| vote.0))
+    }
+}
+
+impl RaftLogStorage<Cell> for LogStore {
+    type LogReader = Self;
+
+    async fn get_log_state(&mut self) -> io::Result<LogState<Cell>> {
+        let state = self.shared.lock_open()?.log.state().clone();
+        Ok(LogState {
+            last_purged_log_id: state.purged.map(LogId::from),
+            last_log_id: state.last.map(LogId::from),
+        })
+    }
+
+    async fn get_log_reader(&mut self) -> Self {
+        self.clone()
+    }
+
+    async fn save_vote(&mut self, vote: &CellVote) -> io::Result<()> {
+        self.shared.fence.observe(Term(vote.leader_id.term));
+        fail::fail_point!("log::before_vote");
+        let (durable, wait) = oneshot::channel();
+        self.write("save a vote", |log, waiting| {
+            log.write(Record::Vote(StoredVote(*vote)))?;
+            waiting.votes.push(durable);
+            Ok(())
+        })?;
+        let saved = wait.await.unwrap_or_else(|_dropped| Err(closed()));
+        fail::fail_point!("log::after_vote");
+        saved
+    }
+
+    /// Requests no flush: a lost commit mark only costs a little time at the next start.
+    async fn save_committed(&mut self, committed: Option<LogId>) -> io::Result<()> {
+        let Some(committed) = committed else {
+            return Ok(());
+        };
+        let record = Record::Committed((&committed).into());
+        self.shared.lock_open()?.log.write(record)
+    }
+
+    async fn read_committed(&mut self) -> io::Result<Option<LogId>> {
+        let committed = self.shared.lock_open()?.log.state().committed;
+        Ok(committed.map(LogId::from))
+    }
+
+    async fn append<I>(&mut self, entries: I, callback: IOFlushed<Cell>) -> io::Result<()>
+    where
+        I: IntoIterator<Item = CellEntry> + OptionalSend,
+        I::IntoIter: OptionalSend,
+    {
+        fail::fail_point!("log::before_append");
+        self.room(UNFLUSHED_BYTES_MAX).await?;
+        self.write("append to the log", |log, waiting| {
+            for CellEntry { log_id, payload } in entries {
+                log.write(Record::Entry((&log_id).into(), StoredPayload(payload)))?;
+                waiting.entries += 1;
+            }
+            waiting.appends.push(callback);
+            Ok(())
+        })
+    }
+
+    async fn truncate_after(&mut self, last: Option<LogId>) -> io::Result<()> {
+        let kept = last.map(|last| last.index);
+        self.write("truncate the log", |log, _| truncate(log, kept))
+    }
+
+    /// Removes whole segments, once the record that says so is durable.
+    async fn purge(&mut self, upto: LogId) -> io::Result<()> {
+        fail::fail_point!("log::before_purge");
+        self.write("purge the log", |log, _| {
+            if log.state().purged.is_some_and(|id| id.index >= upto.index) {
+                return Ok(());
+            }
+            log.write(Record::Purged((&upto).into()))
+        })
+    }
+}
+
+fn half_open(range: &impl RangeBounds<u64>) -> (u64, u64) {
+    let start = match range.start_bound() {
+        Bound::Included(start) => *start,
+        Bound::Excluded(before) => before.saturating_add(1),
+        Bound::Unbounded => 0,
+    };
+    let end = match range.end_bound() {
+        Bound::Included(last) => last.saturating_add(1),
+        Bound::Excluded(end) => *end,
+        Bound::Unbounded => u64::MAX,
+    };
+    (start, end)
+}
+
+fn closed() -> io::Error {
+    io::Error::other("the log is closed")
+}
+
+#[cfg(test)]
+mod tests;

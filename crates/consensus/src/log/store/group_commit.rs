@@ -1,0 +1,243 @@
+//! Group commit without a timer: an idle log flushes at once, and a busy one collects for as long as the disk takes.
+//!
+//! 1. A write requests a flush. One flush runs at a time, and it takes everything that was written before it began.
+//! 2. The log's thread writes and syncs that, and notifies the waiters.
+//! 3. It then polls the [`eager`] tasks that this woke, such as openraft's core and the state machine. That saves a
+//!    lone write several changes of thread.
+//!
+//! The next flush waits for step 3, so that step must be short. It is: the thread only polls async tasks, which return
+//! when they have to wait, even for a flush. It holds no lock of the log meanwhile. It polls few tasks, within tokio's
+//! budget for one poll, and jobs that block go to the SQL threads.
+//!
+//! A simulated disk replaces the thread. `docs/internals/decisions/0004-log-flush.md` has the reasons.
+
+use std::io;
+use std::panic::{AssertUnwindSafe, catch_unwind};
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+use std::time::{Duration, Instant};
+
+use openraft::storage::IOFlushed;
+use parking_lot::MutexGuard;
+use tidemark_host::{SlowDisk, eager};
+use tokio::runtime::Handle;
+use tokio::sync::oneshot;
+
+use super::{Shared, State, closed};
+use crate::log::{Changes, Files};
+use crate::sabotage;
+use crate::types::Cell;
+
+/// A flush of several entries that takes at least this long is followed by a pause. Its writers are about to write
+/// again, and would otherwise miss the next flush and wait for two.
+const LINGER_FROM: Duration = Duration::from_micros(400);
+/// The pause is the time of the previous flush divided by this.
+const LINGER_SHARE: u32 = 8;
+/// Longest pause.
+const LINGER_MAX: Duration = Duration::from_micros(250);
+
+/// The writers that wait for the next flush.
+#[derive(Default)]
+pub(super) struct Waiters {
+    pub(super) appends: Vec<IOFlushed<Cell>>,
+    pub(super) votes: Vec<oneshot::Sender<io::Result<()>>>,
+    pub(super) entries: u64,
+}
+
+/// Whether a flush is due, and when it may begin.
+#[derive(Default)]
+pub(super) struct FlushState {
+    /// Something was written that no flush has taken.
+    is_wanted: bool,
+    /// A flush has begun, and has not notified all its waiters yet.
+    is_under_way: bool,
+    /// The next flush begins no earlier.
+    pause_until: Option<Instant>,
+}
+
+/// A flush that has ended.
+struct Flushed {
+    waiting: Waiters,
+    result: io::Result<()>,
+    took: Duration,
+}
+
+impl Shared {
+    pub(super) fn start_thread(self: &Arc<Self>) -> io::Result<()> {
+        if self.slow_disk.is_some() {
+            return Ok(());
+        }
+        let (shared, runtime) = (Arc::clone(self), Handle::try_current().ok());
+        let thread = std::thread::Builder::new().name("log".to_owned());
+        thread
+            .spawn(move || shared.work(runtime.as_ref()))
+            .map(drop)
+    }
+
+    /// Step 1: requests a flush.
+    pub(super) fn want_flush(self: &Arc<Self>, mut state: MutexGuard<'_, State>) {
+        if sabotage::forgets_fsync() {
+            return std::mem::take(&mut state.waiting).complete(&Ok(()));
+        }
+        let was_wanted = std::mem::replace(&mut state.flushing.is_wanted, true);
+        self.count_unflushed(&state);
+        if !was_wanted {
+            self.schedule(state);
+        }
+    }
+
+    /// Publishes the unflushed bytes. Commit marks request no flush, so alone they count as none.
+    fn count_unflushed(&self, state: &State) {
+        let bytes = if state.flushing.is_wanted {
+            state.log.unsynced_bytes()
+        } else {
+            0
+        };
+        self.unflushed_bytes.store(bytes, Ordering::Relaxed);
+    }
+
+    /// Starts a flush on the log's thread or the simulated disk, if one is due.
+    fn schedule(self: &Arc<Self>, mut state: MutexGuard<'_, State>) {
+        if !state.flushing.is_due() {
+            return;
+        }
+        state.flushing.is_under_way = self.slow_disk.is_some();
+        drop(state);
+        match &self.slow_disk {
+            Some(disk) => self.flush_on(&**disk),
+            None => _ = self.wanted.notify_one(),
+        }
+    }
+
+    fn flush_on(self: &Arc<Self>, disk: &dyn SlowDisk) {
+        let shared = Arc::clone(self);
+        disk.flush(Box::new(move || {
+            let flushed = shared.flush(&mut shared.files.lock());
+            Box::new(move || shared.notify(flushed))
+        }));
+    }
+
+    /// The loop of the log's thread. It ends when the log is closed.
+    fn work(self: &Arc<Self>, runtime: Option<&Handle>) {
+        while self.wait_until_due() {
+            let flushed = self.flush(&mut self.files.lock());
+            match runtime {
+                // `block_on` gives the woken tasks tokio's budget of one poll. A task that uses it up moves to the runtime.
+                Some(runtime) => runtime.block_on(async { eager::scope(|| self.notify(flushed)) }),
+                None => self.notify(flushed),
+            }
+        }
+    }
+
+    /// Waits until a flush is due. Returns false if the log is closed.
+    #[allow(clippy::disallowed_methods, reason = "on a thread of the log's own")]
+    fn wait_until_due(&self) -> bool {
+        let is_idle = |state: &mut State| !state.is_closed && !state.flushing.is_due();
+        let mut state = self.state.lock();
+        self.wanted.wait_while(&mut state, is_idle);
+        if state.is_closed {
+            return false;
+        }
+        state.flushing.is_under_way = true;
+        let pause_until = state.flushing.pause_until.take();
+        drop(state);
+        if let Some(until) = pause_until {
+            std::thread::sleep(until.saturating_duration_since(Instant::now()));
+        }
+        true
+    }
+
+    /// Step 2: makes all that was written durable. Blocks.
+    fn flush(&self, files: &mut Option<Files>) -> Flushed {
+        let begun = Instant::now();
+        let mut state = self.state.lock();
+        state.flushing.is_wanted = false;
+        let (changes, waiting) = (state.log.take(), std::mem::take(&mut state.waiting));
+        drop(state);
+        let written = files.as_mut().map(|files| write(files, changes));
+        let took = begun.elapsed();
+        let result = match written {
+            None => Err(closed()),
+            Some(Err(error)) => {
+                *files = None;
+                self.failure.set("flush the log", &error);
+                Err(error)
+            }
+            Some(Ok(written)) => {
+                let mut state = self.state.lock();
+                state.log.note_synced(written.end);
+                self.count_unflushed(&state);
+                let bytes = written.end - written.start;
+                self.flushes.done(waiting.entries, bytes, took);
+                Ok(())
+            }
+        };
+        Flushed {
+            waiting,
+            result,
+            took,
+        }
+    }
+
+    /// Notifies the waiters, and lets the next flush begin.
+    fn notify(self: &Arc<Self>, flushed: Flushed) {
+        fail::fail_point!("log::after_flush");
+        let pause = flushed.waiting.pause_after(flushed.took);
+        flushed.waiting.complete(&flushed.result);
+        self.flushed.notify_waiters();
+        let mut state = self.state.lock();
+        state.flushing.is_under_way = false;
+        state.flushing.pause_until = pause.map(|pause| Instant::now() + pause);
+        self.schedule(state);
+    }
+
+    /// Flushes what is left, and releases the directory. The thread ends by itself.
+    pub(super) fn close(&self) {
+        let mut files = self.files.lock();
+        self.state.lock().is_closed = true;
+        let Flushed {
+            waiting, result, ..
+        } = self.flush(&mut files);
+        if let Some(Err(error)) = files.take().map(Files::close) {
+            tracing::warn!(%error, "the log is durable, but did not close in order");
+        }
+        drop(files);
+        waiting.complete(&result);
+        self.wanted.notify_one();
+        self.flushed.notify_waiters();
+    }
+}
+
+/// Returns the offsets of what was written.
+fn write(files: &mut Files, changes: Changes) -> io::Result<std::ops::Range<u64>> {
+    let start = files.end();
+    let written = catch_unwind(AssertUnwindSafe(|| files.write(changes)));
+    written.unwrap_or_else(|_| Err(io::Error::other("the thread panicked")))?;
+    Ok(start..files.end())
+}
+
+impl FlushState {
+    fn is_due(&self) -> bool {
+        self.is_wanted && !self.is_under_way
+    }
+}
+
+impl Waiters {
+    /// Returns how long to wait for the next writes of these waiters. A lone writer never waits.
+    fn pause_after(&self, took: Duration) -> Option<Duration> {
+        (self.entries > 1 && took >= LINGER_FROM).then(|| (took / LINGER_SHARE).min(LINGER_MAX))
+    }
+
+    fn complete(self, result: &io::Result<()>) {
+        let copy = || match result {
+            Ok(()) => Ok(()),
+            Err(error) => Err(io::Error::new(error.kind(), error.to_string())),
+        };
+        for append in self.appends {
+            append.io_completed(copy());
+        }
+        for vote in self.votes {
+            let _ = vote.send(copy()); // the receiver may be gone
+        }
+    }
+}

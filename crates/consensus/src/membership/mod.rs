@@ -1,0 +1,126 @@
+//! The members of the cell, how they change, and how the leadership is transferred.
+
+pub(crate) mod change;
+mod transfer;
+
+use std::collections::BTreeSet;
+use std::time::Duration;
+
+use openraft::async_runtime::WatchReceiver;
+use openraft::{Instant as _, RaftMetrics};
+use tidemark_protocol::{Incarnation, NodeId};
+
+use crate::types::{Cell, LogId};
+use crate::{Consensus, LeaderInfo, LogIndex, Member};
+
+/// The nodes of the cell, as this node's log has them.
+#[derive(Clone, PartialEq, Eq, Debug, Default)]
+pub struct Members {
+    /// A change is under way: it is not committed yet, or the cell is in joint consensus.
+    pub changing: bool,
+    /// The members, in the order of their ids.
+    pub members: Vec<MemberStatus>,
+}
+
+/// One member of the cell.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub struct MemberStatus {
+    pub node: NodeId,
+    /// Base URL under which the others reach it.
+    pub address: String,
+    /// The incarnation that it had when it was added.
+    pub incarnation: Incarnation,
+    /// Whether it votes before or after the change that is under way. If not, it is a learner.
+    pub voter: bool,
+    /// The last entry that it is known to have. Only the leader knows this.
+    pub matched: Option<LogIndex>,
+    /// The time since its last response. Only the leader knows this, and only of others that have responded.
+    pub silent: Option<Duration>,
+}
+
+/// Why the cell did not change, or is not known to have.
+#[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
+pub enum MembershipError {
+    /// Nothing was done: this node does not lead.
+    #[error("not the leader; the leader is {leader:?}")]
+    NotLeader {
+        /// The leader, if it is known.
+        leader: Option<LeaderInfo>,
+    },
+    /// Nothing was done: another change has to end first.
+    #[error("another change of the cell is under way")]
+    UnderWay,
+    /// Nothing was done: the node is not in the cell, or is a learner where a voter is needed.
+    #[error("node {node} is not in the cell, or has no vote where one is needed")]
+    UnknownNode { node: NodeId },
+    /// Nothing was done: the cell has this id with another address or incarnation.
+    #[error("node {node} is known at '{}' as incarnation {}", known.address, known.incarnation)]
+    OtherMember {
+        node: NodeId,
+        /// The member that has this id.
+        known: Member,
+    },
+    /// Nothing was done: no voter would be left, or no other voter could lead.
+    #[error("no other voter")]
+    NobodyElse,
+    /// The deadline has passed. The change may still happen.
+    #[error("no quorum agreed within {waited:?}")]
+    NoQuorum { waited: Duration },
+    /// The leadership was lost meanwhile. The change may be done, half done and finished by the next leader,
+    /// or undone.
+    #[error("the leadership was lost meanwhile; the outcome is not known")]
+    Unknown,
+    /// Consensus has stopped on this node.
+    #[error("consensus has stopped")]
+    Stopped,
+}
+
+impl Consensus {
+    /// Whether the cell has other voters.
+    pub fn has_other_voters(&self) -> bool {
+        let server = self.inner.server.borrow_watched();
+        // `voter_ids` would collect them first, and every read calls this.
+        let configs = server.membership_config.membership().get_joint_config();
+        configs.iter().flatten().any(|id| *id != server.id)
+    }
+
+    /// Returns the members of the cell. A node that does not lead may be behind.
+    pub fn members(&self) -> Members {
+        let metrics = self.inner.metrics();
+        let membership = metrics.membership_config.membership();
+        let voters: BTreeSet<u64> = membership.voter_ids().collect();
+        let matched = |id: &u64| *metrics.replication.as_ref()?.get(id)?;
+        let heard = |id: &u64| *metrics.heartbeat.as_ref()?.get(id)?;
+        let status = |(id, member): (&u64, &Member)| {
+            let Member {
+                address,
+                incarnation,
+            } = member.clone();
+            MemberStatus {
+                node: NodeId(*id),
+                address,
+                incarnation,
+                voter: voters.contains(id),
+                matched: matched(id).map(|log_id: LogId| LogIndex(log_id.index)),
+                silent: heard(id).map(|heard| heard.into_inner().elapsed()),
+            }
+        };
+        Members {
+            changing: is_changing(&metrics),
+            members: membership.nodes().map(status).collect(),
+        }
+    }
+
+    fn not_leader(&self) -> MembershipError {
+        let leader = self.inner.leadership.borrow().leader.clone();
+        // A node that has just lost the leadership must not send callers to itself.
+        let leader = leader.filter(|leader| leader.node != self.inner.node);
+        MembershipError::NotLeader { leader }
+    }
+}
+
+fn is_changing(metrics: &RaftMetrics<Cell>) -> bool {
+    let effective = &metrics.membership_config;
+    effective.membership().get_joint_config().len() > 1
+        || *effective != metrics.committed_membership_config
+}

@@ -1,0 +1,127 @@
+//! What is at stake: a recovery that drops an acknowledged entry, or prefers one that a later leader replaced.
+
+#![allow(clippy::unwrap_used)]
+
+use openraft::EntryPayload;
+use tempfile::TempDir;
+
+use super::*;
+use crate::codec::{StoredLogId, StoredPayload};
+use crate::entry::chunk::split;
+use crate::log::synced::Synced;
+use crate::log::{LogState, Record, Salt, segment};
+use crate::testing::transaction;
+
+fn entry(term: u64, index: u64, proposal: Proposal) -> Record {
+    let payload = StoredPayload(EntryPayload::Normal(proposal));
+    Record::Entry(StoredLogId { term, index }, payload)
+}
+
+/// An entry whose transaction begins at `seq`. Its number of pages is its term, which tells it from its rivals.
+fn write(term: u32, index: u64, seq: u64) -> Record {
+    let command = Command::Transaction(transaction(seq, term));
+    entry(term.into(), index, command.into())
+}
+
+/// A data directory whose manifest has the database at sequence number 1, behind entry 0.
+fn voter(records: &[Record]) -> TempDir {
+    let home = tempfile::tempdir().unwrap();
+    let chain = Manifest {
+        index: Some(LogIndex(0)),
+        positions: [(DatabaseId::CATALOGUE, transaction(1, 1).header().base)].into(),
+    };
+    std::fs::write(home.path().join("chain"), chain.encode()).unwrap();
+    let mut bytes = Vec::new();
+    for record in [Record::State(LogState::default())].iter().chain(records) {
+        record.encode(Salt::default(), &mut bytes).unwrap();
+    }
+    let log = home.path().join("log");
+    std::fs::create_dir(&log).unwrap();
+    std::fs::write(segment::path(&log, 0), bytes).unwrap();
+    home
+}
+
+fn change(voter: &TempDir, change: impl FnOnce(&mut Vec<u8>)) {
+    let path = segment::path(&voter.path().join("log"), 0);
+    let mut bytes = std::fs::read(&path).unwrap();
+    change(&mut bytes);
+    std::fs::write(path, bytes).unwrap();
+}
+
+fn replay(voters: &[&TempDir]) -> Replay {
+    let read = |voter: &&TempDir| SalvagedLog::read(voter.path()).unwrap();
+    let logs: Vec<_> = voters.iter().map(read).collect();
+    Replay::of(&logs.iter().collect::<Vec<_>>(), voters[0].path()).unwrap()
+}
+
+/// The sequence number at which each replayed transaction begins, and its number of pages.
+fn replayed(voters: &[&TempDir]) -> Vec<(u64, usize)> {
+    let all = &replay(voters).transactions[&DatabaseId::CATALOGUE];
+    let all = all.iter().map(|logged| logged.read().unwrap());
+    all.map(|it| (it.header().base.seq.0, it.page_count()))
+        .collect()
+}
+
+#[test]
+fn lone_log_is_replayed_to_its_end_but_for_what_the_fence_refuses() {
+    let committed = Record::Committed(StoredLogId { term: 1, index: 1 });
+    let lone = voter(&[write(1, 1, 1), committed, write(1, 2, 7), write(1, 3, 2)]);
+    assert_eq!(replayed(&[&lone]), [(1, 1), (2, 1)]);
+}
+
+#[test]
+fn later_term_replaces_a_longer_tail() {
+    let deposed = voter(&[write(1, 1, 1), write(1, 2, 2), write(1, 3, 3)]);
+    let elected = voter(&[write(1, 1, 1), write(2, 2, 2)]);
+    assert_eq!(replayed(&[&deposed, &elected]), [(1, 1), (2, 2)]);
+    assert_eq!(replayed(&[&elected, &deposed]), [(1, 1), (2, 2)]);
+    assert_eq!(replay(&[&deposed, &elected]).gaps, [""; 0]);
+}
+
+#[test]
+fn committed_entry_beats_a_later_term() {
+    let committed = Record::Committed(StoredLogId { term: 3, index: 2 });
+    let winner = voter(&[write(1, 1, 1), write(3, 2, 2), committed]);
+    let loser = voter(&[write(2, 1, 1)]);
+    assert_eq!(replayed(&[&loser, &winner]), [(1, 1), (2, 3)]);
+}
+
+#[test]
+fn chunks_are_joined_and_an_incomplete_transaction_is_dropped() {
+    let chunks = |seq| split(Command::Transaction(transaction(seq, 3)), 5000, seq);
+    let interleave = chunks(2).into_iter().map(|proposal| match proposal {
+        Proposal::Chunk(chunk) => Proposal::Interleaved(chunk),
+        other @ (Proposal::Whole(_) | Proposal::Interleaved(_)) => other,
+    });
+    let all = chunks(1).into_iter().chain(interleave);
+    let all = all.chain(chunks(3).into_iter().take(2));
+    let records: Vec<_> = (1..).zip(all).map(|(at, it)| entry(1, at, it)).collect();
+    assert_eq!(replayed(&[&voter(&records)]), [(1, 3), (2, 3)]);
+}
+
+#[test]
+fn damage_is_named_unless_another_log_has_the_entry() {
+    let records = [write(1, 1, 1), write(1, 2, 2), write(1, 3, 3)];
+    let length = usize::try_from(records[0].bytes().unwrap()).unwrap();
+    let sound = voter(&records);
+    for from_the_end in (1..140).map(|at| length - at).chain([100, 2 * length - 9]) {
+        let damaged = voter(&records);
+        change(&damaged, |bytes| {
+            let at = bytes.len() - from_the_end;
+            bytes[at] ^= 1;
+        });
+        let alone = replay(&[&damaged]);
+        let mut known = alone.positions[&DatabaseId::CATALOGUE].iter();
+        let is_named = !alone.gaps.is_empty() || known.any(|position| position.seq.0 == 4);
+        assert!(is_named, "{from_the_end}: {alone:?}");
+        assert_eq!(replay(&[&damaged, &sound]).gaps, [""; 0], "{from_the_end}");
+        assert_eq!(replayed(&[&damaged, &sound]).len(), 3, "{from_the_end}");
+    }
+    change(&sound, |bytes| bytes.truncate(bytes.len() - 100));
+    assert_eq!(replay(&[&sound]).gaps.len(), 1, "no `log.synced`");
+    std::fs::write(sound.path().join("log.synced"), "damaged").unwrap();
+    assert_eq!(replay(&[&sound]).gaps.len(), 1, "a damaged `log.synced`");
+    Synced::begin(&sound.path().join("log"), 0).unwrap();
+    assert_eq!(replay(&[&sound]).gaps, [""; 0], "a torn end");
+    assert_eq!(replayed(&[&sound]).len(), 2);
+}

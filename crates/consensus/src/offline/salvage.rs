@@ -1,0 +1,288 @@
+//! Reads whatever is left of a voter's log. It writes nothing, and keeps only an index of the entries in memory.
+//!
+//! As at a start, a bad record behind the offset in `log.synced` is a torn end. Any other is damage: reading continues
+//! at the next sound record, and [`super::replay`] judges what the gap costs.
+//!
+//! A crash neither removes nor damages `log.synced`. Without that file, a log that ends within a record may have been
+//! cut anywhere.
+
+use std::collections::BTreeMap;
+use std::fs::File;
+use std::io;
+use std::ops::Range;
+use std::os::unix::fs::FileExt;
+use std::path::Path;
+use std::sync::Arc;
+
+use bytes::Buf;
+use openraft::EntryPayload;
+use tidemark_protocol::transaction::{TransactionHeader, get_position};
+use tidemark_protocol::{DatabaseId, PAGE_SIZE, Position};
+
+use super::log_check::{looks_unfinished, next_record};
+use crate::codec::{StoredLogId, damaged};
+use crate::entry::Proposal;
+use crate::log::synced::Synced;
+use crate::log::{LogState, Record, segment, synced};
+use crate::state_machine::applied::Applied;
+use crate::{Command, Manifest, ManifestFile};
+
+/// Fewer bytes than a page cannot hold a transaction.
+pub(crate) const TRANSACTION_BYTES_MIN: u64 = PAGE_SIZE as u64;
+
+/// What is left of the log of one voter.
+#[derive(Debug, Default)]
+pub struct SalvagedLog {
+    pub(crate) entries: BTreeMap<u64, Entry>,
+    pub(crate) state: LogState,
+    /// Where the databases stood at the last persist.
+    pub(crate) manifest: Option<Manifest>,
+    /// How many voters the newest membership has.
+    pub(crate) voters: usize,
+    /// What damaged entries still say of their transactions, by index. No CRC proves it.
+    pub(crate) hints: BTreeMap<u64, (DatabaseId, Position)>,
+    /// Bytes after the last entry that were synced and cannot be read.
+    pub(crate) lost_bytes: u64,
+    /// Whether `log.synced` is missing or damaged.
+    lacks_synced: bool,
+    damage: Vec<String>,
+}
+
+/// An entry of the log.
+#[derive(Clone, Debug)]
+pub(crate) struct Entry {
+    pub(crate) term: u64,
+    pub(crate) kind: Kind,
+    pub(crate) place: Place,
+}
+
+/// What an entry holds.
+#[derive(Clone, Copy, Debug)]
+pub(crate) enum Kind {
+    Transaction(TransactionHeader),
+    /// A chunk of a large transaction.
+    Chunk,
+    /// A blank or a membership.
+    Other,
+}
+
+/// Where the record of an entry lies.
+#[derive(Clone, Debug)]
+pub(crate) struct Place {
+    path: Arc<Path>,
+    bytes: Range<usize>,
+}
+
+impl SalvagedLog {
+    /// Reads the log in a data directory. `None`: the directory never had one.
+    pub fn read(directory: &Path) -> Option<Self> {
+        let names = ["log", "log.synced", "applied", "chain"];
+        if !names.iter().any(|name| directory.join(name).exists()) {
+            return None;
+        }
+        let mut log = Self::default();
+        log.read_manifest(directory);
+        let folder = directory.join("log");
+        let mark = synced::path(&folder);
+        let synced = mark.metadata().and_then(|_| Synced::read(&folder));
+        let synced = log.or_damage(&mark, synced);
+        log.lacks_synced = synced.is_none();
+        let synced = synced.flatten();
+        let segments = log.or_damage(&folder, segment::list(&folder));
+        let segments = segments.unwrap_or_default();
+        let mut end = None;
+        for (number, (begins, path)) in segments.iter().enumerate() {
+            let Some(bytes) = log.or_damage(path, std::fs::read(path)) else {
+                continue;
+            };
+            let synced = synced.map(|synced| synced.saturating_sub(*begins));
+            let is_last = number + 1 == segments.len();
+            log.lose(&folder, end.unwrap_or(*begins)..*begins);
+            log.read_segment(&Arc::from(path.as_path()), &bytes, synced, is_last);
+            end = Some(begins + bytes.len() as u64);
+        }
+        match (end, synced) {
+            (Some(end), Some(synced)) => log.lose(&folder, end..synced),
+            (Some(_), None) => {}
+            (None, _) => {
+                let text = format!("{} has no segment that can be read", folder.display());
+                log.damage.push(text);
+                log.lost_bytes = u64::MAX;
+            }
+        }
+        Some(log)
+    }
+
+    /// A sentence for each piece of damage.
+    pub fn damage(&self) -> &[String] {
+        &self.damage
+    }
+
+    /// Where a database stood at the last persist.
+    pub fn persisted(&self, database: DatabaseId) -> Option<Position> {
+        self.manifest.as_ref()?.positions.get(&database).copied()
+    }
+
+    fn or_damage<T>(&mut self, path: &Path, read: io::Result<T>) -> Option<T> {
+        let text = |error| format!("cannot read {}: {error}", path.display());
+        read.map_err(|error| self.damage.push(text(error))).ok()
+    }
+
+    /// Reads the newer manifest of `chain` and `applied`.
+    fn read_manifest(&mut self, directory: &Path) {
+        let path = directory.join("applied");
+        let applied = self.or_damage(&path, Applied::read(&path));
+        let applied = applied.unwrap_or_default();
+        self.voters = applied.membership.membership().voter_ids().count();
+        let own = self.or_damage(&directory.join("chain"), ManifestFile::load(directory));
+        let own = own.map(|(_, manifest)| manifest);
+        let manifests = own.into_iter().chain(Manifest::decode(&applied.manifest));
+        self.manifest = manifests.max_by_key(|manifest| manifest.index);
+    }
+
+    /// Notes that no segment has these bytes of the log.
+    fn lose(&mut self, folder: &Path, Range { start, end }: Range<u64>) {
+        if start < end {
+            let text = format!("{} lacks bytes {start} to {end}", folder.display());
+            self.damage.push(text);
+            self.lost_bytes = self.lost_bytes.saturating_add(end - start);
+        }
+    }
+
+    /// `synced` counts from the beginning of this segment.
+    fn read_segment(&mut self, path: &Arc<Path>, bytes: &[u8], synced: Option<u64>, is_last: bool) {
+        let (mut at, mut salt) = (0, None);
+        while at < bytes.len() {
+            let rest = &bytes[at..];
+            let error = match Record::decode(rest, &mut salt) {
+                Ok((record, length)) => {
+                    let (path, bytes) = (Arc::clone(path), at..at + length);
+                    self.add(&record, Place { path, bytes });
+                    at += length;
+                    continue;
+                }
+                Err(error) => error,
+            };
+            let synced_bytes = synced.map(|synced| synced.saturating_sub(at as u64));
+            let is_torn = match synced_bytes {
+                Some(synced_bytes) => synced_bytes == 0,
+                None => is_last && looks_unfinished(rest, salt, &error),
+            };
+            if is_torn {
+                let is_cut = error.kind() == io::ErrorKind::UnexpectedEof
+                    && rest.iter().any(|byte| *byte != 0);
+                if is_cut && self.lacks_synced {
+                    self.damage.push(format!(
+                        "{} ends within the record at byte {at}, and no `log.synced` says how long it was",
+                        path.display()
+                    ));
+                    self.lost_bytes = u64::MAX;
+                }
+                return;
+            }
+            let text = format!("{} is damaged at byte {at}: {error}", path.display());
+            self.damage.push(text);
+            let length = next_record(rest, salt).unwrap_or(rest.len());
+            let lost = synced_bytes.unwrap_or(u64::MAX).min(length as u64);
+            match hint(rest, lost, self.state.last) {
+                Some((id, hint)) => {
+                    self.hints.insert(id.index, hint);
+                    self.state.last = Some(id);
+                }
+                None if lost < TRANSACTION_BYTES_MIN => {}
+                None => self.lost_bytes += lost,
+            }
+            at += length;
+        }
+    }
+
+    fn add(&mut self, record: &Record, place: Place) {
+        match record {
+            Record::Entry(id, payload) => {
+                let kind = match &payload.0 {
+                    EntryPayload::Blank => Kind::Other,
+                    EntryPayload::Membership(membership) => {
+                        self.voters = membership.voter_ids().count();
+                        Kind::Other
+                    }
+                    EntryPayload::Normal(Proposal::Whole(Command::Transaction(transaction))) => {
+                        Kind::Transaction(*transaction.header())
+                    }
+                    EntryPayload::Normal(Proposal::Chunk(_) | Proposal::Interleaved(_)) => {
+                        Kind::Chunk
+                    }
+                };
+                // The record that truncated them may be damaged.
+                self.forget_from(id.index);
+                let term = id.term;
+                self.entries.insert(id.index, Entry { term, kind, place });
+                // From here on the gap shows in the indexes.
+                self.lost_bytes = 0;
+            }
+            Record::Truncated(kept) => self.forget_from(kept.map_or(0, |kept| kept.index + 1)),
+            // A voter that installs a snapshot purges entries that it never had, and keeps none that differ.
+            Record::Purged(id)
+                if self
+                    .entries
+                    .get(&id.index)
+                    .is_none_or(|e| e.term != id.term) =>
+            {
+                let committed = self.state.committed.map_or(0, |id| id.index + 1);
+                self.entries
+                    .retain(|index, _| *index < committed || *index > id.index);
+            }
+            Record::Vote(_) | Record::Committed(_) | Record::Purged(_) | Record::State(_) => {}
+        }
+        self.state.apply(record);
+    }
+
+    fn forget_from(&mut self, index: u64) {
+        self.entries.split_off(&index);
+        self.hints.split_off(&index);
+    }
+}
+
+/// Reads the id and the transaction's header of a damaged record, if its `length` is that of one entry that follows `last`.
+fn hint(
+    mut record: &[u8],
+    length: u64,
+    last: Option<StoredLogId>,
+) -> Option<(StoredLogId, (DatabaseId, Position))> {
+    // The offsets are in `docs/internals/formats/common.md`: type, log id, kind and length of the entry, then the transaction record.
+    record = record.get(4..4 + 16 + 5 + 72)?;
+    let (term, index) = (record.get_u64_le(), record.get_u64_le());
+    record.advance(1);
+    let body = u64::from(record.get_u32_le());
+    let is_transaction = record.starts_with(b"TMTX");
+    record.advance(16);
+    let mut database = [0; 16];
+    record.copy_to_slice(&mut database);
+    let (base, next) = (get_position(&mut record), get_position(&mut record));
+    let follows = last.is_some_and(|last| (last.term, last.index + 1) == (term, index));
+    let is_alone = (body..body + TRANSACTION_BYTES_MIN).contains(&length);
+    let is_step = base.epoch == next.epoch && base.seq.0.checked_add(1) == Some(next.seq.0);
+    let hint = (DatabaseId::from_bytes(database), next);
+    (is_transaction && follows && is_alone && is_step)
+        .then_some((StoredLogId { term, index }, hint))
+}
+
+impl Place {
+    pub(crate) fn length(&self) -> u64 {
+        self.bytes.len() as u64
+    }
+
+    /// Reads the proposal of the entry again.
+    pub(crate) fn read(&self) -> io::Result<Proposal> {
+        let read = || {
+            let mut bytes = vec![0; self.bytes.len()];
+            File::open(&self.path)?.read_exact_at(&mut bytes, self.bytes.start as u64)?;
+            if let (Record::Entry(_, payload), _) = Record::decode(&bytes, &mut None)?
+                && let EntryPayload::Normal(proposal) = payload.0
+            {
+                return Ok(proposal);
+            }
+            Err(damaged("the entry has changed"))
+        };
+        read().map_err(|error| damaged(format!("cannot read {}: {error}", self.path.display())))
+    }
+}

@@ -1,0 +1,217 @@
+//! Proposes a very large command so that it delays no others: its chunks are interleaved with their entries.
+//!
+//! 1. The leader asks each other member once whether it can read interleaved chunks. A voter of an earlier version
+//!    could not follow the log from there on.
+//! 2. At most [`AHEAD_MAX`] chunks are in flight, so other proposals wait for no more than these. A refused chunk is
+//!    sent again, with all that follow it.
+//! 3. The last chunk is proposed when all others are committed. Until then the command cannot take effect, so every
+//!    failure is a certain refusal. From then on the proposal is like any other.
+//!
+//! One command at a time is interleaved. Later proposals may overtake it, so a caller must wait for its outcome before
+//! it proposes anything that builds on it.
+
+use std::collections::{HashSet, VecDeque};
+use std::time::Duration;
+
+use bytes::Bytes;
+use tidemark_protocol::{Incarnation, NodeId, Term};
+use tokio::sync::oneshot;
+use tokio::time::{sleep, timeout};
+
+use super::OVERHEAD_BYTES;
+use super::outcome::{Promise, Proposed, Refusal};
+use crate::entry::Proposal;
+use crate::entry::chunk::{COMMAND_BYTES_MAX, Chunk};
+use crate::entry::command::KIND_INTERLEAVED;
+use crate::rpc::message::{Request, Response};
+use crate::{Command, Consensus, TransportError};
+
+/// Chunks in flight at a time.
+const AHEAD_MAX: usize = 4;
+/// Pause before a refused chunk is sent again.
+const PAUSE: Duration = Duration::from_millis(20);
+/// Time for a member to say what it can read.
+const ASK_WAIT: Duration = Duration::from_secs(2);
+
+impl Consensus {
+    /// Whether the chunks of a command of this size are interleaved with other entries.
+    pub fn is_interleaved(&self, bytes: usize) -> bool {
+        bytes > self.inner.interleave_from
+    }
+
+    /// Records that a member reads interleaved chunks. The leader then need not ask it, and it may be down.
+    pub fn note_supports_interleaving(&self, member: Incarnation) {
+        self.inner.interleaving_members.lock().insert(member);
+    }
+
+    /// Proposes a command in interleaved chunks, if all members can read them. `done` is called once.
+    pub(crate) fn interleave(
+        &self,
+        term: Term,
+        command: Command,
+        done: impl FnOnce(Proposed) + Send + 'static,
+    ) {
+        let budget = &self.inner.budget;
+        let Some(share) = budget.take(OVERHEAD_BYTES) else {
+            let (bytes, count) = (budget.bytes(), budget.count());
+            return done(Proposed::Refused(Refusal::Busy { bytes, count }));
+        };
+        let promise = Promise::new(done, share);
+        let consensus = self.clone();
+        let interleaving = async move {
+            match consensus.check_members_support_interleaving().await {
+                Ok(()) => promise.resolve(consensus.propose_interleaved(term, command).await),
+                Err(unknown) if command.body().len() <= COMMAND_BYTES_MAX => {
+                    tracing::info!(%unknown, "a large command holds up others: not every member can take it otherwise");
+                    consensus.propose_contiguous(term, command, |outcome| promise.resolve(outcome));
+                }
+                Err(unknown) => {
+                    tracing::warn!(%unknown, "a command is too large for a member, as far as is known");
+                    promise.resolve(Proposed::Refused(Refusal::Member));
+                }
+            }
+        };
+        let stopping = self.inner.stopping.clone();
+        // When consensus stops, the task is dropped and its promise reports an unknown outcome.
+        let interleaving = async move { stopping.run_until_cancelled(interleaving).await };
+        drop(self.inner.runtime.spawn(interleaving));
+    }
+
+    /// Asks the members that are not yet known to read interleaved chunks.
+    async fn check_members_support_interleaving(&self) -> Result<(), TransportError> {
+        let inner = &*self.inner;
+        let membership = inner.metrics().membership_config;
+        for (id, member) in membership.nodes() {
+            let known = |readers: &HashSet<_>| readers.contains(&member.incarnation);
+            if *id == inner.node.0 || known(&inner.interleaving_members.lock()) {
+                continue;
+            }
+            let node = NodeId(*id);
+            let failed = |reason: String| TransportError {
+                node,
+                address: member.address.clone(),
+                reason,
+            };
+            let question = Request::Capabilities.encode();
+            let question = question.map_err(|error| failed(error.to_string()))?;
+            let asked = inner.transport.call(node, member, question, ASK_WAIT);
+            let answer = timeout(ASK_WAIT, asked).await;
+            let answer = answer.map_err(|late| failed(late.to_string()))??;
+            match Response::decode(&answer) {
+                Ok(Response::Capabilities { kind }) if kind >= KIND_INTERLEAVED => {}
+                answer => return Err(failed(format!("it answered {answer:?}"))),
+            }
+            inner.interleaving_members.lock().insert(member.incarnation);
+        }
+        Ok(())
+    }
+
+    async fn propose_interleaved(&self, term: Term, command: Command) -> Proposed {
+        let inner = &*self.inner;
+        let _one_at_a_time = inner.interleaving.lock().await;
+        let number = inner.next_number();
+        let _registered = inner.own_command.register(term, number, command.clone());
+        let chunks = Chunks {
+            size: inner.entry_bytes_max,
+            number,
+            command,
+        };
+        let last = chunks.count() - 1;
+        let mut next = 0;
+        while next < last {
+            next = match self.send(term, &chunks, next..last).await {
+                Ok(next) => next,
+                Err(refusal) => return Proposed::Refused(refusal),
+            };
+        }
+        loop {
+            match self.propose_chunk(term, &chunks, last).await.await {
+                Ok(Proposed::Refused(Refusal::Lease | Refusal::Busy { .. }))
+                    if self.refuses(term).is_none() =>
+                {
+                    sleep(PAUSE).await;
+                }
+                Ok(outcome) => return outcome,
+                Err(_dropped) => return Proposed::Unknown,
+            }
+        }
+    }
+
+    /// Sends chunks until one is not committed, and returns its index or the end of the range. It fails when the term
+    /// is over.
+    async fn send(
+        &self,
+        term: Term,
+        chunks: &Chunks,
+        range: std::ops::Range<usize>,
+    ) -> Result<usize, Refusal> {
+        let mut committed = range.start;
+        let mut rest = range;
+        let mut sent = VecDeque::new();
+        loop {
+            while sent.len() < AHEAD_MAX
+                && let Some(next) = rest.next()
+            {
+                sent.push_back(self.propose_chunk(term, chunks, next).await);
+            }
+            let Some(first) = sent.pop_front() else {
+                return Ok(committed);
+            };
+            if let Ok(Proposed::Committed { .. }) = first.await {
+                committed += 1;
+                continue;
+            }
+            // The chunks behind it continue nothing.
+            for useless in sent {
+                let _ = useless.await;
+            }
+            // The leadership is over, or is being transferred.
+            if let Some(refusal) = self.refuses(term) {
+                return Err(refusal);
+            }
+            sleep(PAUSE).await;
+            return Ok(committed);
+        }
+    }
+
+    /// Proposes one chunk. It is cut on a thread that may block, because the command may lie in a file.
+    async fn propose_chunk(
+        &self,
+        term: Term,
+        chunks: &Chunks,
+        index: usize,
+    ) -> oneshot::Receiver<Proposed> {
+        let (done, outcome) = oneshot::channel();
+        let chunks = chunks.clone();
+        if let Ok(chunk) = self.inner.disk.run(move || chunks.chunk(index)).await {
+            // The receiver may be gone.
+            let tell = |outcome| drop(done.send(outcome));
+            self.propose_entry(term, Proposal::Interleaved(chunk), tell);
+        }
+        outcome
+    }
+}
+
+/// A command, seen as chunks.
+#[derive(Clone)]
+struct Chunks {
+    command: Command,
+    number: u64,
+    /// Bytes of each chunk but the last.
+    size: usize,
+}
+
+impl Chunks {
+    fn count(&self) -> usize {
+        self.command.body().len().div_ceil(self.size)
+    }
+
+    /// Returns a chunk with a copy of its data: the log keeps it for a while, and must not keep the command's file.
+    fn chunk(&self, index: usize) -> Chunk {
+        let body = self.command.body();
+        let begin = index * self.size;
+        let end = (begin + self.size).min(body.len());
+        let data = Bytes::copy_from_slice(&body[begin..end]);
+        Chunk::cut(&self.command, self.number, begin, data)
+    }
+}

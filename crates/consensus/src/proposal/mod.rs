@@ -1,0 +1,146 @@
+//! Proposes commands: each is submitted to openraft, or refused at once.
+
+mod chunked_outcome;
+mod interleave;
+pub(crate) mod outcome;
+
+use futures_util::FutureExt;
+use tidemark_protocol::Term;
+use tokio::task::unconstrained;
+
+use self::chunked_outcome::chunk_promises;
+use self::outcome::{Promise, Proposed, Refusal, outcome};
+use crate::consensus::Inner;
+use crate::entry::Proposal;
+use crate::entry::chunk::split;
+use crate::types::{CommittedLeaderId, Completion};
+use crate::{Command, Consensus};
+
+/// What a command costs in flight besides its body, in bytes.
+pub(crate) const OVERHEAD_BYTES: u64 = 512;
+
+impl Consensus {
+    /// Proposes `command`, which was made in `term`, and returns at once.
+    ///
+    /// One caller's proposals are appended in the order of its calls, or not at all. The exception is an interleaved
+    /// command ([`Consensus::is_interleaved`]): a proposal that builds on it must wait for its outcome.
+    ///
+    /// `done` is called exactly once, possibly before this returns, and often on a task of consensus. It may send on a
+    /// channel, and must do no more.
+    pub fn propose(
+        &self,
+        term: Term,
+        command: Command,
+        done: impl FnOnce(Proposed) + Send + 'static,
+    ) {
+        let bytes = command.body().len();
+        if bytes <= self.inner.entry_bytes_max {
+            self.propose_entry(term, command.into(), done);
+        } else if !self.is_interleaved(bytes) {
+            self.propose_contiguous(term, command, done);
+        } else if let Some(refusal) = self.refuses(term) {
+            done(Proposed::Refused(refusal));
+        } else {
+            self.interleave(term, command, done);
+        }
+    }
+
+    /// Proposes one entry.
+    pub(crate) fn propose_entry(
+        &self,
+        term: Term,
+        proposal: Proposal,
+        done: impl FnOnce(Proposed) + Send + 'static,
+    ) {
+        if let Some(promise) = self.promise(term, proposal.bytes(), done) {
+            let _others_too = self.inner.submit_lock.read();
+            let resolve = |outcome| promise.resolve(outcome);
+            self.inner.submit(term, proposal, resolve);
+        }
+    }
+
+    /// Proposes a command in contiguous chunks.
+    pub(crate) fn propose_contiguous(
+        &self,
+        term: Term,
+        command: Command,
+        done: impl FnOnce(Proposed) + Send + 'static,
+    ) {
+        let inner = &*self.inner;
+        let Some(promise) = self.promise(term, command.body().len(), done) else {
+            return;
+        };
+        let mut number = inner.submit_lock.write();
+        *number += 1;
+        let chunks = split(command, inner.entry_bytes_max, *number);
+        let chunk_promises = chunk_promises(promise, chunks.len());
+        for (chunk, promise) in chunks.into_iter().zip(chunk_promises) {
+            // After one chunk is refused the others are useless, and dropping them changes no outcome.
+            if promise.is_settled() {
+                break;
+            }
+            inner.submit(term, chunk, |outcome| promise.resolve(outcome));
+        }
+    }
+
+    /// Takes a share of the budget. If the proposal is refused, it calls `done` and returns `None`.
+    fn promise<F: FnOnce(Proposed)>(
+        &self,
+        term: Term,
+        bytes: usize,
+        done: F,
+    ) -> Option<Promise<F>> {
+        if let Some(refusal) = self.refuses(term) {
+            done(Proposed::Refused(refusal));
+            return None;
+        }
+        let inner = &*self.inner;
+        // A leader whose disk is slower than its followers' commits what it has not flushed.
+        let lags = inner.log.unflushed_bytes() > inner.unflushed_bytes_max;
+        let bytes = bytes as u64 + OVERHEAD_BYTES;
+        let share = if lags { None } else { inner.budget.take(bytes) };
+        let Some(share) = share else {
+            let (bytes, count) = (inner.budget.bytes(), inner.budget.count());
+            done(Proposed::Refused(Refusal::Busy { bytes, count }));
+            return None;
+        };
+        Some(Promise::new(done, share))
+    }
+
+    pub(crate) fn refuses(&self, term: Term) -> Option<Refusal> {
+        let inner = &*self.inner;
+        if inner.stopping.is_cancelled() || inner.failure.is_set() {
+            return Some(Refusal::Stopped);
+        }
+        let leader = || inner.leadership.borrow().leader.clone();
+        if !inner.fence.holds(term) {
+            return Some(Refusal::NotLeader { leader: leader() });
+        }
+        inner.hold.is_on(term).then_some(Refusal::Lease)
+    }
+}
+
+impl Inner {
+    /// Returns the number for the next chunked command.
+    pub(crate) fn next_number(&self) -> u64 {
+        let mut last = self.submit_lock.write();
+        *last += 1;
+        *last
+    }
+
+    /// Submits a proposal to the core task, which calls `done` or drops it.
+    fn submit(&self, term: Term, proposal: Proposal, done: impl FnOnce(Proposed) + Send + 'static) {
+        let write = self
+            .raft
+            .write(proposal)
+            .responder(Completion::new(move |result| done(outcome(result))))
+            .with_leader(CommittedLeaderId::new(term.0));
+        // This never waits: the budget admits fewer proposals than the core's queue holds, and `unconstrained` turns
+        // off tokio's forced yields. If it would wait, or the core is gone, the write is dropped unsent and its promise
+        // reports that.
+        let handed_over = unconstrained(write.into_future()).now_or_never();
+        if !matches!(handed_over, Some(Ok(()))) {
+            tracing::warn!(?handed_over, "a proposal could not be handed over");
+        }
+    }
+}

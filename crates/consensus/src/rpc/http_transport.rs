@@ -1,0 +1,181 @@
+//! Sends a voter's messages as HTTP requests on kept connections.
+//!
+//! `POST /tidemark/v1/raft` takes one message and returns one. The request carries the cluster secret, and names the
+//! voter and the incarnation that it is meant for. An unreachable voter is logged when it is lost and when it is back,
+//! not at every try.
+//!
+//! A vote has 300 ms, and between regions a new connection takes most of that. So the members' regular questions to
+//! each other keep these connections open ([`HttpTransport::client`]). And a late request still runs to its end, which
+//! leaves its connection to the next one.
+//!
+//! Appends have a connection of their own: see [`append_socket`].
+
+use std::collections::{HashMap, HashSet};
+use std::sync::Arc;
+use std::time::Duration;
+
+use axum::http::{HeaderMap, HeaderValue, Method, request};
+use bytes::Bytes;
+use futures_util::future::BoxFuture;
+use parking_lot::Mutex;
+use tidemark_host::Connector;
+use tidemark_net::{ClusterSecret, PeerClient};
+use tidemark_protocol::NodeId;
+use tidemark_protocol::headers::{INCARNATION, VOTER};
+use tokio::time::timeout;
+
+use super::append_socket;
+use crate::{Channel, Member, Transport, TransportError};
+
+/// The path to which voters post their messages.
+pub const RAFT_PATH: &str = "/tidemark/v1/raft";
+/// Kept connections per voter. Appends, heartbeats and votes may be on their way at once.
+const IDLE_CONNECTIONS_MAX: usize = 4;
+/// Time for a request to end after its sender has stopped waiting.
+const LATE_WAIT: Duration = Duration::from_secs(1);
+
+/// A [`Transport`] over HTTP.
+#[derive(Debug)]
+pub struct HttpTransport {
+    client: PeerClient,
+    connector: Arc<dyn Connector>,
+    /// The secret for the WebSockets, which `client` does not open.
+    secret: ClusterSecret,
+    /// Base URLs that replace the addresses in the membership.
+    via: HashMap<NodeId, String>,
+    lost: Arc<UnreachableVoters>,
+}
+
+/// Voters that were not reached at the last try.
+#[derive(Debug, Default)]
+struct UnreachableVoters(Mutex<HashSet<NodeId>>);
+
+impl HttpTransport {
+    /// `via` has other base URLs for voters whose address in the membership does not work from this node.
+    pub fn new(
+        secret: &ClusterSecret,
+        via: HashMap<NodeId, String>,
+        connector: Arc<dyn Connector>,
+    ) -> Self {
+        Self {
+            client: PeerClient::new(secret, &connector, IDLE_CONNECTIONS_MAX),
+            connector,
+            secret: secret.clone(),
+            via,
+            lost: Arc::default(),
+        }
+    }
+
+    /// Returns the client whose kept connections carry the votes.
+    pub fn client(&self) -> PeerClient {
+        self.client.clone()
+    }
+
+    /// Returns the base URL by which this node reaches the voter.
+    fn base_url(&self, node: NodeId, member: &Member) -> String {
+        let address = self.via.get(&node).unwrap_or(&member.address);
+        address.trim_end_matches('/').to_owned()
+    }
+
+    /// Returns the headers that name the recipient.
+    fn headers(node: NodeId, member: &Member) -> HeaderMap {
+        let mut headers = HeaderMap::new();
+        let meant = HeaderValue::try_from(node.to_string()).expect("hexadecimal digits");
+        headers.insert(VOTER, meant);
+        let incarnation = HeaderValue::try_from(member.incarnation.to_string());
+        headers.insert(INCARNATION, incarnation.expect("hexadecimal digits"));
+        headers
+    }
+}
+
+impl Transport for HttpTransport {
+    fn open(
+        &self,
+        node: NodeId,
+        member: &Member,
+        within: Duration,
+    ) -> BoxFuture<'static, Result<Channel, TransportError>> {
+        let (base_url, mut headers) = (self.base_url(node, member), Self::headers(node, member));
+        headers.extend(self.secret.shown());
+        let connector = Arc::clone(&self.connector);
+        let lost = Arc::clone(&self.lost);
+        let address = member.address.clone();
+        Box::pin(async move {
+            let opened =
+                timeout(within, append_socket::open(&*connector, &base_url, headers)).await;
+            let opened = opened.unwrap_or_else(|late| Err(late.to_string()));
+            let opened = opened.map_err(|reason| TransportError {
+                node,
+                address,
+                reason,
+            });
+            lost.note(node, opened.as_ref().err());
+            opened
+        })
+    }
+
+    fn call(
+        &self,
+        node: NodeId,
+        member: &Member,
+        request: Bytes,
+        within: Duration,
+    ) -> BoxFuture<'static, Result<Bytes, TransportError>> {
+        let url = format!("{}{RAFT_PATH}", self.base_url(node, member));
+        let client = self.client.clone();
+        let mut head = client.request(Method::POST, &url);
+        if let Some(headers) = head.headers_mut() {
+            headers.extend(Self::headers(node, member));
+        }
+        let lost = Arc::clone(&self.lost);
+        let address = member.address.clone();
+        Box::pin(async move {
+            let at_most = within.saturating_add(LATE_WAIT);
+            let sent = tokio::spawn(async move { exchange(&client, head, request, at_most).await });
+            let answer = match timeout(within, sent).await {
+                Ok(ended) => ended.unwrap_or_else(|panicked| Err(panicked.to_string())),
+                Err(_late) => Err(format!("no answer within {within:?}")),
+            };
+            let answer = answer.map_err(|reason| TransportError {
+                node,
+                address,
+                reason,
+            });
+            lost.note(node, answer.as_ref().err());
+            answer
+        })
+    }
+}
+
+async fn exchange(
+    client: &PeerClient,
+    head: request::Builder,
+    body: Bytes,
+    within: Duration,
+) -> Result<Bytes, String> {
+    let answer = client
+        .exchange(head, body, within, append_socket::ANSWER_BYTES_MAX)
+        .await;
+    let answer = answer.map_err(|error| error.to_string())?;
+    let status = answer.status();
+    let body = answer.into_body();
+    if status.is_success() {
+        Ok(body)
+    } else {
+        Err(format!(
+            "it answered {status}: {}",
+            String::from_utf8_lossy(&body)
+        ))
+    }
+}
+
+impl UnreachableVoters {
+    fn note(&self, node: NodeId, error: Option<&TransportError>) {
+        let mut lost = self.0.lock();
+        match error {
+            Some(error) if lost.insert(node) => tracing::warn!(%error, "a voter is lost"),
+            None if lost.remove(&node) => tracing::info!(voter = %node, "a voter is back"),
+            Some(_) | None => {}
+        }
+    }
+}

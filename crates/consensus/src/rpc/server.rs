@@ -1,0 +1,136 @@
+//! The receiving end of the voters' messages over HTTP.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use axum::Router;
+use axum::body::{Body, to_bytes};
+use axum::extract::ws::WebSocketUpgrade;
+use axum::extract::ws::rejection::WebSocketUpgradeRejection;
+use axum::extract::{Request, State};
+use axum::http::{HeaderMap, StatusCode};
+use axum::response::{IntoResponse, Response};
+use axum::routing::{get, post};
+use tidemark_host::eager::eager;
+use tidemark_net::{ClusterSecret, unauthorized};
+use tidemark_protocol::headers::{INCARNATION, VOTER};
+use tidemark_protocol::{NodeId, with_causes};
+use tokio::time::timeout;
+
+use super::append_socket::{self, APPEND_PATH};
+use super::http_transport::RAFT_PATH;
+use crate::Consensus;
+use crate::error::RpcError;
+
+/// Largest message: one entry of the log, several small ones or a manifest, with their headers.
+const MESSAGE_BYTES_MAX: usize = (64 << 20) + (8 << 20);
+/// Time for a voter's message to come in whole.
+const MESSAGE_WAIT: Duration = Duration::from_secs(20);
+
+/// Receives the messages of the other voters.
+#[derive(Debug)]
+pub struct RpcServer {
+    consensus: Consensus,
+    node: NodeId,
+    secret: ClusterSecret,
+}
+
+impl RpcServer {
+    /// `node` is this voter.
+    pub fn new(consensus: Consensus, node: NodeId, secret: ClusterSecret) -> Arc<Self> {
+        Arc::new(Self {
+            consensus,
+            node,
+            secret,
+        })
+    }
+
+    /// Returns the routes to which the other voters send.
+    pub fn routes(self: &Arc<Self>) -> Router {
+        Router::new()
+            .route(RAFT_PATH, post(raft))
+            .route(APPEND_PATH, get(appends))
+            .with_state(Arc::clone(self))
+    }
+
+    /// Refuses a request between voters unless it has the cluster secret and names this voter.
+    pub fn refuse(&self, headers: &HeaderMap) -> Option<Response> {
+        match self.secret.admit(headers) {
+            Some(_) => self.refuse_misdirected(headers),
+            None => Some(unauthorized()),
+        }
+    }
+
+    /// Refuses a request that names another node or incarnation. An address can go to another voter, and a disk can be lost.
+    /// A node must not answer for promises that it does not remember, and a vote must not count twice.
+    fn refuse_misdirected(&self, headers: &HeaderMap) -> Option<Response> {
+        let (node, incarnation) = (self.node, self.consensus.incarnation());
+        let names = |header, this: &str| headers.get(header).is_some_and(|meant| meant == this);
+        if names(VOTER, &node.to_string()) && names(INCARNATION, &incarnation.to_string()) {
+            return None;
+        }
+        let text = format!("this is voter {node}, incarnation {incarnation}");
+        Some((StatusCode::MISDIRECTED_REQUEST, text).into_response())
+    }
+}
+
+/// Answers another voter's message.
+async fn raft(State(server): State<Arc<RpcServer>>, request: Request) -> Response {
+    let (head, body) = request.into_parts();
+    if let Some(refusal) = server.refuse(&head.headers) {
+        return refusal;
+    }
+    let message = match timeout(MESSAGE_WAIT, to_bytes(body, MESSAGE_BYTES_MAX)).await {
+        Ok(Ok(message)) => message,
+        Ok(Err(error)) => {
+            return (StatusCode::PAYLOAD_TOO_LARGE, error.to_string()).into_response();
+        }
+        Err(_) => return StatusCode::REQUEST_TIMEOUT.into_response(),
+    };
+    match server.consensus.handle_message(&message).await {
+        Ok(answer) => Body::from(answer).into_response(),
+        Err(error @ RpcError::Message(_)) => {
+            let causes = with_causes(&error);
+            tracing::warn!(
+                error = causes,
+                "a voter sent a message that is not understood"
+            );
+            (StatusCode::BAD_REQUEST, error.to_string()).into_response()
+        }
+        Err(error @ (RpcError::Stopped | RpcError::Promised)) => {
+            (StatusCode::SERVICE_UNAVAILABLE, error.to_string()).into_response()
+        }
+    }
+}
+
+/// Accepts the socket on which the leader sends its appends.
+async fn appends(
+    State(server): State<Arc<RpcServer>>,
+    headers: HeaderMap,
+    upgrade: Result<WebSocketUpgrade, WebSocketUpgradeRejection>,
+) -> Response {
+    let Some(mut admitted) = server.secret.admit(&headers) else {
+        return unauthorized();
+    };
+    if let Some(refusal) = server.refuse_misdirected(&headers) {
+        return refusal;
+    }
+    match upgrade {
+        Ok(upgrade) => {
+            let consensus = server.consensus.clone();
+            upgrade
+                .max_message_size(MESSAGE_BYTES_MAX)
+                .max_frame_size(MESSAGE_BYTES_MAX)
+                .on_upgrade(move |socket| {
+                    eager(async move {
+                        tokio::select! {
+                            () = append_socket::serve(consensus, socket) => {}
+                            // The leader opens another one, with the present secret.
+                            () = admitted.expelled() => {}
+                        }
+                    })
+                })
+        }
+        Err(rejection) => rejection.into_response(),
+    }
+}

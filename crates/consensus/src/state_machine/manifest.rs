@@ -1,0 +1,183 @@
+//! The manifest: the position of every database after one entry of the log.
+//!
+//! A persist writes it to the file `chain`, before consensus records that the log may be purged. The same bytes are the
+//! data of Raft's snapshot, and say what a voter needs to start from that entry.
+//!
+//! After a restart the log is applied again, including transactions that were refused because their base did not match.
+//! Judged by the position of the files, which may be later, one of those could pass for a transaction that the files
+//! already contain. Judged from the manifest's positions, each gets the verdict that it got the first time.
+//!
+//! The repeated entries may begin before the manifest: after a crash between this file and `applied`, or after a
+//! persist during a chunked command. So the manifest has the index of its entry, and the machine skips entries up to
+//! it.
+//!
+//! The bytes are little-endian: magic, index, count, then uuid, epoch, seq and checksum of each database, then the
+//! CRC-32 of all that. The file is replaced whole.
+
+use std::collections::HashMap;
+use std::io;
+use std::path::{Path, PathBuf};
+
+use bytes::{Buf, BufMut};
+use parking_lot::Mutex;
+use tidemark_protocol::{DatabaseId, Epoch, Position, Seq, StateChecksum};
+
+use crate::LogIndex;
+
+const FILE: &str = "chain";
+const MAGIC: &[u8; 8] = b"TMCHN\0\0\x02";
+const ENTRY_BYTES: usize = 16 + 4 + 8 + 8;
+
+/// The position of each database after one entry of the log.
+#[derive(Clone, PartialEq, Eq, Debug, Default)]
+pub struct Manifest {
+    /// That entry. `None` if there is no log yet.
+    pub index: Option<LogIndex>,
+    /// The position after the last applied transaction, for each database that has one.
+    pub positions: HashMap<DatabaseId, Position>,
+}
+
+/// The bytes are not a manifest.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, thiserror::Error)]
+#[error("{bytes} bytes do not hold the positions of databases")]
+pub struct ManifestError {
+    bytes: usize,
+}
+
+/// The file `chain`. It never goes back, although a persist may end after a later snapshot was installed.
+#[derive(Debug)]
+pub struct ManifestFile {
+    path: PathBuf,
+    /// The index in the file. The lock is held while the file is replaced.
+    saved: Mutex<Option<LogIndex>>,
+}
+
+impl ManifestFile {
+    /// Reads the manifest in a node's directory. Before the first persist it is empty.
+    pub fn load(directory: &Path) -> io::Result<(Self, Manifest)> {
+        let path = directory.join(FILE);
+        let manifest = match std::fs::read(&path) {
+            Ok(bytes) => Manifest::decode(&bytes).map_err(|error| {
+                let text = format!("{}: {error}", path.display());
+                io::Error::new(io::ErrorKind::InvalidData, text)
+            })?,
+            Err(error) if error.kind() == io::ErrorKind::NotFound => Manifest::default(),
+            Err(error) => return Err(error),
+        };
+        let saved = Mutex::new(manifest.index);
+        Ok((Self { path, saved }, manifest))
+    }
+
+    /// Makes `bytes`, the manifest after `index`, durable, unless the file is newer.
+    pub fn save(&self, index: Option<LogIndex>, bytes: &[u8]) -> io::Result<()> {
+        let mut saved = self.saved.lock();
+        if *saved <= index {
+            tidemark_host::replace_file(&self.path, bytes)?;
+            *saved = index;
+        }
+        Ok(())
+    }
+}
+
+impl Manifest {
+    /// Returns its bytes, for the file and for a snapshot.
+    pub fn encode(&self) -> Vec<u8> {
+        let Self { index, positions } = self;
+        let mut to = Vec::with_capacity(32 + positions.len() * ENTRY_BYTES);
+        to.put_slice(MAGIC);
+        // Indexes begin at 0, so the index of the next entry also expresses "none".
+        to.put_u64_le(index.map_or(0, |LogIndex(index)| index + 1));
+        to.put_u32_le(u32::try_from(positions.len()).expect("fewer databases than that"));
+        for (database, position) in positions {
+            to.put_slice(&database.to_bytes());
+            to.put_u32_le(position.epoch.0);
+            to.put_u64_le(position.seq.0);
+            to.put_u64_le(position.checksum.0);
+        }
+        let crc = crc32fast::hash(&to);
+        to.put_u32_le(crc);
+        to
+    }
+
+    /// Reads what [`Manifest::encode`] made.
+    pub fn decode(bytes: &[u8]) -> Result<Self, ManifestError> {
+        decode(bytes).ok_or(ManifestError { bytes: bytes.len() })
+    }
+}
+
+fn decode(bytes: &[u8]) -> Option<Manifest> {
+    let (mut from, mut crc) = bytes.split_at_checked(bytes.len().checked_sub(4)?)?;
+    if crc.get_u32_le() != crc32fast::hash(from) {
+        return None;
+    }
+    from = from.strip_prefix(MAGIC)?;
+    let index = from.try_get_u64_le().ok()?.checked_sub(1).map(LogIndex);
+    let count = from.try_get_u32_le().ok()? as usize;
+    if from.len() != count.checked_mul(ENTRY_BYTES)? {
+        return None;
+    }
+    let entries = (0..count).map(|_| {
+        let mut database = [0; 16];
+        from.copy_to_slice(&mut database);
+        let position = Position {
+            epoch: Epoch(from.get_u32_le()),
+            seq: Seq(from.get_u64_le()),
+            checksum: StateChecksum(from.get_u64_le()),
+        };
+        (DatabaseId::from_bytes(database), position)
+    });
+    let positions = entries.collect();
+    Some(Manifest { index, positions })
+}
+
+#[cfg(test)]
+mod tests {
+    #![allow(clippy::unwrap_used)]
+
+    use super::*;
+
+    fn manifest(index: Option<LogIndex>) -> Manifest {
+        let positions = (1..5).map(|n| {
+            let position = Position {
+                epoch: Epoch(u32::from(n)),
+                seq: Seq(u64::from(n) << 40),
+                checksum: StateChecksum(!u64::from(n)),
+            };
+            (DatabaseId::from_bytes([n; 16]), position)
+        });
+        let positions = positions.collect();
+        Manifest { index, positions }
+    }
+
+    #[test]
+    fn manifest_never_goes_back() {
+        let directory = tempfile::tempdir().unwrap();
+        let (file, _) = ManifestFile::load(directory.path()).unwrap();
+        let newer = manifest(Some(LogIndex(8)));
+        file.save(newer.index, &newer.encode()).unwrap();
+        let older = Manifest::default();
+        file.save(older.index, &older.encode()).unwrap();
+        assert_eq!(ManifestFile::load(directory.path()).unwrap().1, newer);
+    }
+
+    #[test]
+    fn manifest_read_back_is_the_same_and_a_damaged_one_is_refused() {
+        let directory = tempfile::tempdir().unwrap();
+        let load = || ManifestFile::load(directory.path());
+        let (file, empty) = load().unwrap();
+        assert_eq!(empty, Manifest::default());
+        let manifest = manifest(Some(LogIndex(0)));
+        file.save(manifest.index, &manifest.encode()).unwrap();
+        assert_eq!(load().unwrap().1, manifest);
+        let path = directory.path().join(FILE);
+        let good = std::fs::read(&path).unwrap();
+        for offset in 0..good.len() {
+            let mut bad = good.clone();
+            bad[offset] ^= 1;
+            std::fs::write(&path, &bad).unwrap();
+            assert!(load().is_err(), "byte {offset}");
+            std::fs::write(&path, &good[..offset]).unwrap();
+            assert!(load().is_err(), "cut at {offset}");
+        }
+    }
+}
