@@ -6,12 +6,9 @@
 //! the others end in time.
 //!
 //! Invariant: while jobs wait, a thread is on its way, or all that there may be are at work.
-//!
-//! A thread of another kind that has nothing else to do can spare the pool a wake: see [`Pool::lend_thread`].
 
-use std::cell::Cell;
 use std::collections::VecDeque;
-use std::panic::{AssertUnwindSafe, catch_unwind, resume_unwind};
+use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::Arc;
 use std::thread::{self, Thread};
 use std::time::{Duration, Instant};
@@ -25,13 +22,6 @@ use crate::threads::Threads;
 const REST_MAX: Duration = Duration::from_secs(10);
 
 type Job = Box<dyn FnOnce() + Send>;
-
-thread_local! {
-    /// Whether this thread takes the next job that it posts.
-    static IS_LENT: Cell<bool> = const { Cell::new(false) };
-    /// That job, and the runtime within which it is to run.
-    static TAKEN: Cell<Option<(Job, Handle)>> = const { Cell::new(None) };
-}
 
 /// Threads that are started on demand. Jobs run within the runtime in which the pool was made.
 pub struct Pool(Arc<Shared>);
@@ -60,18 +50,6 @@ impl Pool {
             state: Mutex::default(),
         }))
     }
-
-    /// Runs `work`, which is short, and then the first job that it posted to any pool. That may block for as long as it likes.
-    pub fn lend_thread(work: impl FnOnce()) {
-        IS_LENT.set(true);
-        let worked = catch_unwind(AssertUnwindSafe(work));
-        IS_LENT.set(false);
-        if let Some((job, runtime)) = TAKEN.take() {
-            let _entered = runtime.enter();
-            run(job);
-        }
-        worked.unwrap_or_else(|panic| resume_unwind(panic));
-    }
 }
 
 fn run(job: Job) {
@@ -81,9 +59,6 @@ fn run(job: Job) {
 
 impl Threads for Pool {
     fn run(&self, job: Job) {
-        if IS_LENT.replace(false) {
-            return TAKEN.set(Some((job, self.0.runtime.clone())));
-        }
         let mut state = self.0.state();
         state.jobs.push_back(job);
         self.0.call(state);
@@ -169,31 +144,6 @@ mod tests {
     use std::sync::{Barrier, mpsc};
 
     use super::*;
-
-    #[tokio::test]
-    async fn a_lent_thread_runs_the_first_job_after_its_work_and_the_pool_all_others() {
-        let pool = Pool::new(1);
-        let (tell, told) = mpsc::channel();
-        let post = |number| {
-            let tell = tell.clone();
-            pool.run(Box::new(move || {
-                _ = tell.send((number, thread::current().id()))
-            }));
-        };
-        let next = || {
-            let (number, thread) = told.recv_timeout(Duration::from_secs(60)).expect("it ran");
-            (number, thread == thread::current().id())
-        };
-        Pool::lend_thread(|| {
-            post(1);
-            post(2);
-            assert_eq!(next(), (2, false));
-        });
-        assert_eq!(next(), (1, true));
-        Pool::lend_thread(|| ());
-        post(3);
-        assert_eq!(next(), (3, false));
-    }
 
     /// Each round needs all threads at once: a call that is lost, or a thread that a panic ended, stops it.
     #[tokio::test]
