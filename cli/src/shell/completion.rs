@@ -10,72 +10,11 @@ use super::command::HELP;
 use super::mode::Mode;
 
 /// Words that begin or join the parts of a statement.
-const KEYWORDS: [&str; 64] = [
-    "alter",
-    "and",
-    "as",
-    "asc",
-    "begin",
-    "between",
-    "by",
-    "case",
-    "cast",
-    "collate",
-    "column",
-    "commit",
-    "create",
-    "cross",
-    "current_timestamp",
-    "default",
-    "delete",
-    "desc",
-    "distinct",
-    "drop",
-    "else",
-    "end",
-    "except",
-    "exists",
-    "explain",
-    "foreign",
-    "from",
-    "group",
-    "having",
-    "in",
-    "index",
-    "inner",
-    "insert",
-    "intersect",
-    "into",
-    "is",
-    "join",
-    "key",
-    "left",
-    "like",
-    "limit",
-    "not",
-    "null",
-    "offset",
-    "on",
-    "or",
-    "order",
-    "pragma",
-    "primary",
-    "references",
-    "returning",
-    "rollback",
-    "select",
-    "set",
-    "table",
-    "then",
-    "trigger",
-    "union",
-    "unique",
-    "update",
-    "values",
-    "view",
-    "when",
-    "where",
-];
+const KEYWORDS: &str = "\
+    alter and as asc begin between by case cast collate column commit create cross current_timestamp default \
+    delete desc distinct drop else end except exists explain foreign from group having in index inner insert \
+    intersect into is join key left like limit not null offset on or order pragma primary references returning \
+    rollback select set table then trigger union unique update values view when where";
 
 /// The names of databases, tables and columns. A background task fills them in after the prompt appears.
 #[derive(Clone, Default)]
@@ -190,14 +129,17 @@ fn words(typed: &str, names: &Names) -> (usize, Vec<String>) {
     }
     // Complete keywords in the case in which they were begun.
     let is_upper_case = word.chars().all(|c| !c.is_lowercase());
-    let keywords = KEYWORDS.iter().map(|keyword| match is_upper_case {
+    let keywords = KEYWORDS.split(' ').map(|keyword| match is_upper_case {
         true => keyword.to_uppercase(),
-        false => (*keyword).to_owned(),
+        false => keyword.to_owned(),
     });
     let names = names.tables.iter().chain(&names.columns).map(|name| {
         let begins_well = name.starts_with(|c: char| c.is_alphabetic() || c == '_');
-        let is_plain =
-            begins_well && name.chars().all(in_word) && !KEYWORDS.contains(&&*name.to_lowercase());
+        let is_plain = begins_well
+            && name.chars().all(in_word)
+            && !KEYWORDS
+                .split(' ')
+                .any(|keyword| keyword == name.to_lowercase());
         (name, is_plain)
     });
     let names = names.filter(|(name, _)| begins(name, word));

@@ -1,6 +1,10 @@
 //! At stake: managing databases, and reading what nodes say of themselves.
 
-use tidemark_client::{Error, NewDatabase, Role};
+use std::time::Duration;
+
+use tidemark_client::{
+    Client, Error, ExportFrom, ExportRequest, JobStatus, NewDatabase, NodeError, RequestId, Role,
+};
 
 use crate::mock_server::{MockServer, Reply};
 
@@ -175,4 +179,38 @@ async fn status_and_verification_are_read() {
         server.requests()[1].uri.path(),
         "/tidemark/v1/databases/shop/verify"
     );
+}
+
+#[tokio::test]
+async fn node_client_sends_a_request_once_and_returns_the_rejection() {
+    let no_leader = Reply::failure(503, "unavailable", 7903, "no leader");
+    let active = Reply::foreign(200, r#"{"result":{"status":"active"}}"#);
+    let server = MockServer::start([no_leader, active]).await;
+    let builder = Client::builder(server.url()).token("secret");
+    let node = builder.build_for_node(Duration::from_secs(10)).unwrap();
+    let id = RequestId::from_bytes([1; 16]);
+    let poll = || {
+        node.export(
+            "shop",
+            ExportRequest::Poll(Some("b")),
+            ExportFrom::OwnCopy,
+            id,
+        )
+    };
+
+    let Err(NodeError::Rejected(answer)) = poll().await else {
+        panic!("expected a rejection");
+    };
+    assert!(answer.is_temporary());
+    assert_eq!(answer.to_string(), "no leader");
+    assert_eq!(poll().await.unwrap().status, Some(JobStatus::Active));
+    let [_, sent] = &server.requests()[..] else {
+        panic!("expected two requests");
+    };
+    assert_eq!(
+        sent.body,
+        r#"{"current_bookmark":"b","output_format":"polling"}"#
+    );
+    assert_eq!(sent.header("authorization"), Some("Bearer secret"));
+    assert_eq!(sent.header("x-d1-bookmark"), Some("first-unconstrained"));
 }

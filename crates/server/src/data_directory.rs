@@ -130,33 +130,11 @@ impl DataDirectory {
         new_id: NewId,
         random: &dyn Random,
     ) -> Result<Self, DataDirectoryError> {
-        let at = |doing, path: &Path| {
-            let path = path.to_owned();
-            move |source| DataDirectoryError::Io {
-                doing,
-                path,
-                source,
-            }
-        };
-        std::fs::create_dir_all(directory).map_err(at("make", directory))?;
-        let lock_path = directory.join(LOCK_FILE);
-        let lock = File::create(&lock_path).map_err(at("open", &lock_path))?;
-        match lock.try_lock() {
-            Ok(()) => {}
-            Err(TryLockError::WouldBlock) => {
-                return Err(DataDirectoryError::InUse {
-                    directory: directory.to_owned(),
-                });
-            }
-            Err(TryLockError::Error(error)) => return Err(at("lock", &lock_path)(error)),
-        }
-
+        std::fs::create_dir_all(directory).map_err(io_error("make", directory))?;
+        let lock = lock(directory, |path| File::create(path))?;
         let path = directory.join(IDENTITY_FILE);
         let identity = match std::fs::read_to_string(&path) {
-            Ok(text) => toml::from_str(&text).map_err(|source| DataDirectoryError::Identity {
-                path: path.clone(),
-                source: Box::new(source),
-            })?,
+            Ok(text) => parse_identity(&path, &text)?,
             Err(error) if error.kind() == io::ErrorKind::NotFound => {
                 let new = match (node, new_id) {
                     (Some(given), _) => given,
@@ -175,10 +153,10 @@ impl DataDirectory {
                 };
                 let text = toml::to_string(&identity).expect("plain fields");
                 replace_file(&path, format!("{IDENTITY_COMMENT}{text}").as_bytes())
-                    .map_err(at("write", &path))?;
+                    .map_err(io_error("write", &path))?;
                 identity
             }
-            Err(error) => return Err(at("read", &path)(error)),
+            Err(error) => return Err(io_error("read", &path)(error)),
         };
         let directory = directory.to_owned();
         if let Some(expected) = node
@@ -242,29 +220,10 @@ pub struct IdleDirectory {
 impl IdleDirectory {
     /// Locks an existing data directory, and changes nothing in it.
     pub fn take(directory: &Path) -> Result<Self, DataDirectoryError> {
+        let lock = lock(directory, |path| File::open(path))?;
         let path = directory.join(IDENTITY_FILE);
-        let io = |doing, path: PathBuf| {
-            move |source| DataDirectoryError::Io {
-                doing,
-                path,
-                source,
-            }
-        };
-        let lock_path = directory.join(LOCK_FILE);
-        let lock = File::open(&lock_path).map_err(io("open", lock_path.clone()))?;
-        match lock.try_lock() {
-            Ok(()) => {}
-            Err(TryLockError::WouldBlock) => {
-                let directory = directory.to_owned();
-                return Err(DataDirectoryError::InUse { directory });
-            }
-            Err(TryLockError::Error(error)) => return Err(io("lock", lock_path)(error)),
-        }
-        let text = std::fs::read_to_string(&path).map_err(io("read", path.clone()))?;
-        let identity = toml::from_str(&text).map_err(|source| DataDirectoryError::Identity {
-            path,
-            source: Box::new(source),
-        })?;
+        let text = std::fs::read_to_string(&path).map_err(io_error("read", &path))?;
+        let identity = parse_identity(&path, &text)?;
         Ok(Self {
             identity,
             _lock: lock,
@@ -274,6 +233,35 @@ impl IdleDirectory {
     /// Returns the node's identity.
     pub fn identity(&self) -> &Identity {
         &self.identity
+    }
+}
+
+/// Opens the lock file with `open`, and locks it.
+fn lock(directory: &Path, open: fn(&Path) -> io::Result<File>) -> Result<File, DataDirectoryError> {
+    let path = directory.join(LOCK_FILE);
+    let file = open(&path).map_err(io_error("open", &path))?;
+    match file.try_lock() {
+        Ok(()) => Ok(file),
+        Err(TryLockError::WouldBlock) => {
+            let directory = directory.to_owned();
+            Err(DataDirectoryError::InUse { directory })
+        }
+        Err(TryLockError::Error(error)) => Err(io_error("lock", &path)(error)),
+    }
+}
+
+fn parse_identity(path: &Path, text: &str) -> Result<Identity, DataDirectoryError> {
+    toml::from_str(text).map_err(|source| DataDirectoryError::Identity {
+        path: path.to_owned(),
+        source: Box::new(source),
+    })
+}
+
+fn io_error(doing: &'static str, path: &Path) -> impl FnOnce(io::Error) -> DataDirectoryError {
+    move |source| DataDirectoryError::Io {
+        doing,
+        path: path.to_owned(),
+        source,
     }
 }
 

@@ -328,125 +328,29 @@ pub struct Settings {
 impl Settings {
     /// Overwrites the values of `config` that this layer sets.
     pub(crate) fn apply_to(self, config: &mut Config) {
-        // Destructured, so that a new setting cannot be forgotten.
-        let Self {
-            data,
-            listen,
-            advertise,
-            credentials,
-            tls_cert,
-            tls_key,
-            tls_ca,
-            plain_http,
-            node_certificates,
-            node_id,
-            voter,
-            join,
-            replace,
-            lead_in,
-            via,
-            upstream,
-            region,
-            regions,
-            cluster,
-            token,
-            token_file,
-            token_key_file,
-            token_audience,
-            cluster_secret,
-            cluster_secret_file,
-            log,
-            log_format,
-            otlp_endpoint,
-            otlp_ratio,
-            stop_delay,
-            stop_deadline,
-            statements_deadline,
-            body_size,
-            requests,
-            allow_origin,
-            token_requests,
-            token_rows,
-            database_rows,
-            sql_time,
-            checkpoint_every,
-            page_cache,
-            readers,
-            idle_wait,
-            open_databases,
-            history,
-            archive,
-            archive_jurisdiction,
-            archive_key,
-            archive_test_size,
-            audit_every,
-            audit_rate,
-            stream_compression,
-            sql_limits,
-            answer_rows,
-            answer_size,
-            import_size,
-            spool_size,
-            spool_age,
-        } = self;
-        overwrite(&mut config.data, data);
-        overwrite(&mut config.listen, listen);
-        overwrite(&mut config.advertise, advertise);
-        overwrite(&mut config.credentials, credentials);
-        overwrite(&mut config.tls_cert, tls_cert);
-        overwrite(&mut config.tls_key, tls_key);
-        overwrite(&mut config.tls_ca, tls_ca);
-        overwrite(&mut config.plain_http, plain_http);
-        overwrite(&mut config.node_certificates, node_certificates);
-        overwrite(&mut config.node_id, node_id);
-        overwrite(&mut config.voters, voter);
-        overwrite(&mut config.join, join);
-        overwrite(&mut config.replace, replace);
-        overwrite(&mut config.lead_in, lead_in);
-        overwrite(&mut config.via, via);
-        overwrite(&mut config.upstreams, upstream);
-        overwrite(&mut config.region, region);
-        overwrite(&mut config.regions, regions);
-        overwrite(&mut config.cluster, cluster);
-        overwrite(&mut config.token, token);
-        overwrite(&mut config.token_file, token_file);
-        overwrite(&mut config.token_key_file, token_key_file);
-        overwrite(&mut config.token_audiences, token_audience);
-        overwrite(&mut config.cluster_secret, cluster_secret);
-        overwrite(&mut config.cluster_secret_file, cluster_secret_file);
-        overwrite(&mut config.log, log);
-        overwrite(&mut config.log_format, log_format);
-        overwrite(&mut config.otlp_endpoint, otlp_endpoint);
-        overwrite(&mut config.otlp_ratio, otlp_ratio);
-        overwrite(&mut config.stop_delay, stop_delay);
-        overwrite(&mut config.stop_deadline, stop_deadline);
-        overwrite(&mut config.statements_deadline, statements_deadline);
-        overwrite(&mut config.body_bytes, body_size);
-        overwrite(&mut config.requests, requests);
-        overwrite(&mut config.origins, allow_origin);
-        overwrite(&mut config.token_requests, token_requests);
-        overwrite(&mut config.token_rows, token_rows);
-        overwrite(&mut config.database_rows, database_rows);
-        overwrite(&mut config.sql_time, sql_time.map(Duration::from));
-        overwrite(&mut config.checkpoint_every_bytes, checkpoint_every);
-        overwrite(&mut config.page_cache_bytes, page_cache);
-        overwrite(&mut config.readers, readers);
-        overwrite(&mut config.idle_wait, idle_wait);
-        overwrite(&mut config.audit_every, audit_every);
-        overwrite(&mut config.audit_bytes_per_second, audit_rate);
-        overwrite(&mut config.stream_compression, stream_compression);
-        overwrite(&mut config.open_databases, open_databases);
-        overwrite(&mut config.history, history);
-        overwrite(&mut config.archive, archive);
-        overwrite(&mut config.archive_jurisdictions, archive_jurisdiction);
-        overwrite(&mut config.archive_key, archive_key);
-        overwrite(&mut config.archive_test_bytes, archive_test_size);
-        overwrite(&mut config.sql_limits, sql_limits);
-        overwrite(&mut config.answer_rows, answer_rows);
-        overwrite(&mut config.answer_bytes, answer_size);
-        overwrite(&mut config.import_bytes, import_size);
-        overwrite(&mut config.spool_bytes, spool_size);
-        overwrite(&mut config.spool_age, spool_age);
+        // The macro destructures the settings, so a new one cannot be forgotten.
+        macro_rules! apply {
+            ($($same:ident),*; $($setting:ident: $field:ident),*) => {
+                let Self { $($same,)* $($setting,)* sql_time: time } = self;
+                $(overwrite(&mut config.$same, $same);)*
+                $(overwrite(&mut config.$field, $setting);)*
+                overwrite(&mut config.sql_time, time.map(Duration::from));
+            };
+        }
+        apply! {
+            data, listen, advertise, credentials, tls_cert, tls_key, tls_ca, plain_http,
+            node_certificates, node_id, join, replace, lead_in, via, region, regions, cluster,
+            token, token_file, token_key_file, cluster_secret, cluster_secret_file, log, log_format,
+            otlp_endpoint, otlp_ratio, stop_delay, stop_deadline, statements_deadline, requests,
+            token_requests, token_rows, database_rows, readers, idle_wait, audit_every,
+            stream_compression, open_databases, history, archive, archive_key, sql_limits,
+            answer_rows, spool_age;
+            voter: voters, upstream: upstreams, token_audience: token_audiences,
+            body_size: body_bytes, allow_origin: origins, checkpoint_every: checkpoint_every_bytes,
+            page_cache: page_cache_bytes, audit_rate: audit_bytes_per_second,
+            archive_jurisdiction: archive_jurisdictions, archive_test_size: archive_test_bytes,
+            answer_size: answer_bytes, import_size: import_bytes, spool_size: spool_bytes
+        }
     }
 }
 
