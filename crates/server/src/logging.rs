@@ -165,6 +165,26 @@ mod tests {
             tracing::info!(target: "tidemark_host::pool", "pool");
             tracing::info!(target: "tidemark_replica::replica", "replica");
         };
+        let voter = || {
+            tracing::info!(target: "tidemark_primary::state_machine", "machine");
+            tracing::info!(target: "tidemark_consensus::log::tail", "log");
+            tracing::info!(target: "tidemark_history::archive::writer", "history");
+            tracing::info!(target: "tidemark_replication::ship::replica_stream", "ship");
+        };
+        for (text, expected) in [
+            ("tidemark_primary=debug", "machine log history ship"),
+            ("info,tidemark_primary=warn", ""),
+            ("tidemark_primary::machine", "machine"),
+            ("tidemark_primary::archive::keeper=info", "history"),
+            (
+                "tidemark_primary::consensus=off,tidemark_primary",
+                "machine history ship",
+            ),
+            ("tidemark_replica=debug", ""),
+            ("info,tidemark_replica=off", "machine log history ship"),
+        ] {
+            assert_eq!(logged(text, voter).join(" "), expected, "{text}");
+        }
         for (text, expected) in [
             ("tidemark_cli", "node wan"),
             ("info,tidemark_cli=warn", "pool replica"),

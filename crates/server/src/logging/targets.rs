@@ -3,19 +3,94 @@
 //! A filter selects lines by the path of the module that logs them, and modules have moved since filters were first
 //! written. A directive that names a former path therefore also applies to the present one.
 
-/// Modules that log and have moved: the path in the releases 0.1.0 and 0.2.0, and the present path.
-const MOVED: &[(&str, &str)] = &[
-    ("tidemark_cli::handles", "tidemark_server::file_handles"),
-    ("tidemark_cli::node", "tidemark_server::run"),
-    ("tidemark_cli::secrets", "tidemark_server::secrets"),
-    ("tidemark_cli::signal", "tidemark_server::signal"),
-    ("tidemark_cli::telemetry", "tidemark_server::telemetry"),
-    ("tidemark_cli::tls", "tidemark_server::tls"),
-    ("tidemark_cli::wan", "tidemark_cli::commands::wan"),
-    ("tidemark_client::survey", "tidemark_client::discovery"),
-    ("tidemark_engine::pool", "tidemark_host::pool"),
-    ("tidemark_engine::strand", "tidemark_host::strand"),
-];
+/// The modules that log and have moved, without the prefix `tidemark_`: the path in earlier releases, then the present path.
+///
+/// A line also covers the modules below its path. Where two modules were merged, either former path selects the lines of both.
+const MOVED: &str = "\
+    cli::handles                                server::file_handles
+    cli::node                                   server::run
+    cli::secrets                                server::secrets
+    cli::signal                                 server::signal
+    cli::telemetry                              server::telemetry
+    cli::tls                                    server::tls
+    cli::wan                                    cli::commands::wan
+    client::survey                              client::discovery
+    client::transaction                         client::hrana
+    engine::copier                              engine::backfill
+    engine::owner::opening                      engine::owner::open
+    engine::pool                                host::pool
+    engine::probe                               engine::reader_wal
+    engine::strand                              host::strand
+    gateway::access::trail                      gateway::access::audit_trail
+    gateway::forward                            gateway::route::forwarder
+    gateway::forward::reach                     gateway::route::forwarder::unreachable
+    gateway::guard                              gateway::http::crc
+    gateway::handover                           gateway::route::outcome
+    gateway::primary                            gateway::route::leader_only
+    gateway::transit::spool                     gateway::transfer::spool
+    net::files                                  net::file_watch
+    primary::append_socket                      consensus::rpc::append_socket
+    primary::archive                            history::archive
+    primary::archive::begin                     history::archive::base_image
+    primary::archive::keeper                    history::archive::writer
+    primary::archive::proof                     history::archive::restore_test
+    primary::archive::reach                     history::archive::coverage
+    primary::cell                               primary::databases::error
+    primary::cell                               primary::voter
+    primary::cell::catalogue                    primary::databases::removal
+    primary::cell::catalogue                    primary::leader
+    primary::certified                          net::node_certificates
+    primary::consensus::completion              consensus::proposal::outcome
+    primary::consensus::failure                 consensus::failure
+    primary::consensus::handle                  consensus::lifecycle
+    primary::consensus::leadership              consensus::leadership
+    primary::consensus::log::opening            consensus::log::open
+    primary::consensus::log::tail               consensus::log::tail
+    primary::consensus::log_store::flushing     consensus::log::store::group_commit
+    primary::consensus::members                 consensus::membership
+    primary::consensus::parts                   consensus::entry::reassembly
+    primary::consensus::parts::gathering        consensus::entry::interleaved_reassembly
+    primary::consensus::proposing               consensus::proposal
+    primary::consensus::snapshot                consensus::state_machine::snapshot_receiver
+    primary::consensus::spreading               consensus::proposal::interleave
+    primary::consensus::state_machine           consensus::state_machine::adapter
+    primary::install                            primary::databases::install
+    primary::install                            primary::databases::removal
+    primary::install::old_pages                 primary::databases::install::fetch
+    primary::install::repair                    primary::databases::repair
+    primary::machine                            primary::state_machine
+    primary::members::admit                     primary::membership::changes
+    primary::members::bootstrap                 primary::membership::bootstrap
+    primary::members::join                      primary::membership::join
+    primary::members::retire                    primary::membership::shutdown
+    primary::node::branch::content              primary::leader::branch::content
+    primary::node::branch::filling              primary::leader::branch::fill
+    primary::node::branch::members              primary::history::past_states::origins
+    primary::node::embedded                     primary::leader::embedded
+    primary::node::history                      primary::history::past_states
+    primary::node::history                      primary::leader::restore
+    primary::node::leading                      primary::leader
+    primary::node::making                       primary::leader::create
+    primary::node::sessions                     primary::voter::follower_copy
+    primary::offsite::copier                    history::backup::uploader
+    primary::offsite::proof                     history::backup::restore_test
+    primary::pipeline::writer::standing         primary::pipeline::interactive::write_lock
+    primary::routes                             consensus::rpc::server
+    primary::ship::session                      replication::ship::replica_stream
+    primary::transport                          consensus::rpc::http_transport
+    replica::applier                            replica::copy::applier
+    replica::follow                             replica::stream_client
+    replica::follow::dial                       replica::stream_client::handshake";
+
+fn moved() -> impl Iterator<Item = (String, String)> {
+    let pairs = MOVED.lines().filter_map(|line| line.trim().split_once(' '));
+    pairs.map(|(former, present)| {
+        (
+            format!("tidemark_{former}"),
+            format!("tidemark_{}", present.trim()),
+        )
+    })
+}
 
 /// Returns `filter` with a directive added for each moved module that one of its directives selected.
 ///
@@ -35,8 +110,8 @@ pub(super) fn with_moved_modules(filter: &str) -> String {
     by_length.sort_by_key(|(target, _)| target.len());
     let mut all = Vec::new();
     for (target, rest) in by_length {
-        for (former, present) in MOVED {
-            if let Some(below) = target.strip_prefix(former) {
+        for (former, present) in moved() {
+            if let Some(below) = target.strip_prefix(&former) {
                 all.push(format!("{present}{below}{rest}"));
             } else if former.starts_with(target) && !present.starts_with(target) {
                 all.push(format!("{present}{rest}"));
@@ -45,4 +120,27 @@ pub(super) fn with_moved_modules(filter: &str) -> String {
     }
     all.extend(directives.map(|(target, rest)| format!("{target}{rest}")));
     all.join(",")
+}
+
+#[cfg(test)]
+mod tests {
+    use std::path::Path;
+
+    use super::*;
+
+    /// A module that moves again must be changed in the table too.
+    #[test]
+    fn every_present_module_exists() {
+        let root = Path::new(env!("CARGO_MANIFEST_DIR")).join("../..");
+        assert_eq!(moved().count(), MOVED.lines().count());
+        for (_, present) in moved() {
+            let path = present
+                .trim_start_matches("tidemark_")
+                .replacen("::", "/src/", 1)
+                .replace("::", "/");
+            let files = [root.join(&path), root.join("crates").join(&path)];
+            let exists = |file: &Path| file.is_dir() || file.with_extension("rs").is_file();
+            assert!(files.iter().any(|file| exists(file)), "{present}");
+        }
+    }
 }
