@@ -1,14 +1,13 @@
-//! Bookmarks: a position as text that any client can hold, compare and hand over.
+//! A bookmark is a position as text, which any client can keep, compare and pass on.
 //!
 //! ```text
 //! EEEEEEEE-SSSSSSSS-SSSSSSSS-TTTTTTTTCCCCCCCCCCCCCCCCMMMMMMMM
 //! epoch    seq (high, low)   database tag, state checksum, keyed check
 //! ```
 //!
-//! Lowercase hex of fixed width in D1's 8-8-8-32 shape, so that text order is age order (D1's client
-//! compares with `localeCompare`). The keyed check is SipHash-2-4 over all that precedes it: a damaged
-//! or forged bookmark is recognised before it can make anybody wait. It guards against accidents and
-//! guessing, it is no secret: 32 bits.
+//! The text is lowercase hex in D1's 8-8-8-32 shape. Its width is fixed, so text order is age order (D1's client compares with
+//! `localeCompare`). The keyed check is SipHash-2-4 over the other fields. A node thus rejects a damaged or forged bookmark
+//! before a read waits for it. With 32 bits the check guards against accidents and guessing, but it is no secret.
 
 use std::fmt;
 use std::hash::Hasher;
@@ -19,7 +18,7 @@ use siphasher::sip::SipHasher24;
 use crate::id::{ClusterId, DatabaseId};
 use crate::position::{Epoch, Position, Seq, StateChecksum};
 
-/// The key of the check in bookmarks: one per cluster, kept in the catalogue, shipped with it.
+/// The key that signs bookmarks. A cluster has one, which is stored and shipped in the catalogue.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub struct BookmarkKey([u8; 16]);
 
@@ -29,7 +28,7 @@ impl BookmarkKey {
         Self(bytes)
     }
 
-    /// The cluster that has this key. Tells nothing of the key, and is nothing that a bookmark could hold.
+    /// Derives the cluster's identifier. It reveals nothing about the key, and its input differs from that of any bookmark.
     pub fn cluster(&self) -> ClusterId {
         let mut hasher = SipHasher24::new_with_key(&self.0);
         hasher.write(b"tidemark: which cluster");
@@ -87,12 +86,12 @@ pub enum BookmarkError {
         /// The tag of the database that was asked.
         expected: u32,
     },
-    /// Nobody of this cluster issued it, or it was damaged on the way.
+    /// This cluster did not issue it, or it was damaged on the way.
     #[error("bookmark fails its check: it was damaged, or issued by another cluster")]
     Forged,
 }
 
-/// A bookmark as it was written: well-formed, not yet verified.
+/// A well-formed bookmark that is not yet verified.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, Debug)]
 pub struct Bookmark {
     position: Position,
@@ -116,14 +115,14 @@ impl Bookmark {
         }
     }
 
-    /// The position it names, once it is known to be of `database` and of this cluster.
+    /// Checks that this cluster issued the bookmark for `database`, and returns its position.
     pub fn verify(
         &self,
         key: &BookmarkKey,
         database: DatabaseId,
     ) -> Result<Position, BookmarkError> {
         let position = self.position;
-        // The check first: a damaged tag is damage, not another database.
+        // Verify the check first, so that a damaged tag is not reported as another database.
         if key.check(position.epoch, position.seq, self.tag, position.checksum) != self.check {
             return Err(BookmarkError::Forged);
         }
@@ -138,7 +137,7 @@ impl Bookmark {
 
     /// The text form.
     pub fn text(&self) -> [u8; Self::TEXT_LENGTH] {
-        // By hand: every answer carries one, and six formatted fields cost as much as its headers.
+        // Every answer has a bookmark, and `format!` would cost as much as all its other headers.
         let Position {
             epoch,
             seq,
@@ -156,7 +155,7 @@ impl Bookmark {
         text
     }
 
-    /// The position it claims, unverified: for display alone.
+    /// Returns the position without verifying it. Use it only for display.
     pub fn claimed(&self) -> Position {
         self.position
     }

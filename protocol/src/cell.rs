@@ -1,7 +1,7 @@
-//! The cell's own account of itself, and what is asked of it: joining, leaving, handing over.
+//! The status of a cell, and the requests to join it, leave it and transfer its leadership.
 //!
-//! All of it is JSON under `/tidemark/v1/cell`, for whoever knows the cluster secret. A voter that does
-//! not lead refuses what only the leader can do with 503 and the header `tidemark-leader`.
+//! All are JSON under `/tidemark/v1/cell`, and need the cluster secret. A follower refuses the leader's requests with 503 and
+//! the header `tidemark-leader`.
 
 use std::collections::{BTreeMap, BTreeSet};
 

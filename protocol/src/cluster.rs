@@ -1,8 +1,7 @@
-//! The map of a cluster: which nodes there are, where, in which part, how far behind, and under which URL.
-//! Clients choose a node by it, people look at it.
+//! The map of a cluster: each node with its region, role, lag and URL. Clients choose a node by it, and operators read it.
 //!
-//! It is JSON under [`CLUSTER_PATH`], for whoever may use the API. The node that leads draws it, and the others
-//! have it drawn there; where nobody leads, a node draws what it knows itself, which is not all.
+//! It is JSON under [`CLUSTER_PATH`], for every client of the API. The leader builds it, and other nodes fetch it from there.
+//! Without a leader, a node returns the part that it knows.
 //!
 //! Trap: identifiers of nodes are texts here, unlike in [`NodeStatus`]: programs that read every number as a
 //! float would round them.

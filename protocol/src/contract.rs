@@ -1,15 +1,15 @@
-//! Contracts: what a request asks of the read it wants: how fresh, by when, and what else if not.
+//! Read contracts: how fresh a read must be, by when, and what a node does if it cannot deliver that.
 //!
-//! Two parts say how fresh, and both must hold. The *session* ([`ReadContract`], header `x-d1-bookmark`)
-//! names a state. `tidemark-read` ([`Freshness`]) names a time:
+//! Two headers set the freshness, and both must hold. `x-d1-bookmark` ([`ReadContract`]) names the state that the session has
+//! seen. `tidemark-read` ([`Freshness`]) names a time:
 //!
 //! * `linearizable`: the read sees everything that was acknowledged to anybody before the request arrived.
 //! * `at=2026-12-17T23:49:31Z`, or `at=` and a bookmark: the read sees exactly the state that was the newest then.
-//! * `max-staleness=500ms`: there is a moment after the request arrived at which nothing was missing that had
-//!   been committed for longer than that.
+//! * `max-staleness=500ms`: at some moment after the request arrived, the read's state had every transaction that had been
+//!   committed for longer than that.
 //!
-//! No clocks of two machines are compared for either. How a replica proves the second is told where it does
-//! (`replica/src/freshness.rs`).
+//! No contract compares the clocks of two machines. `replica/src/freshness.rs` describes how a replica proves a bound on
+//! staleness.
 
 use std::fmt;
 use std::str::FromStr;
@@ -27,7 +27,7 @@ pub enum ReadContract {
     FirstPrimary,
     /// A session that starts with whatever the asked node has.
     FirstUnconstrained,
-    /// Not before this state.
+    /// The read sees this state or a later one.
     Bookmark(Bookmark),
 }
 
@@ -46,23 +46,23 @@ impl FromStr for ReadContract {
 /// What a read may miss, whatever its session has seen. Header `tidemark-read`.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub enum Freshness {
-    /// Anything that its session has not seen.
+    /// The read may miss anything that its session has not seen.
     #[default]
     Any,
-    /// Only what was committed within this time before.
+    /// The read may miss only what was committed within this time.
     MaxStaleness(Duration),
-    /// Nothing that was acknowledged before the request arrived.
+    /// The read misses nothing that was acknowledged before the request arrived.
     Linearizable,
-    /// All that came after this state.
+    /// The read sees exactly this past state.
     At(Past),
 }
 
 /// A past state of a database.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Past {
-    /// The newest one at this time, in milliseconds since 1970.
+    /// The state that was the newest at this time, in milliseconds since 1970.
     Time(u64),
-    /// That of this bookmark.
+    /// The state that this bookmark names.
     Bookmark(Bookmark),
 }
 
@@ -72,7 +72,7 @@ const MAX_STALENESS: &str = "max-staleness=";
 const AT: &str = "at=";
 const BOOKMARK: &str = "bookmark=";
 
-/// What `tidemark-read` says: parts with commas between them, each at most once.
+/// The value of `tidemark-read`: a comma-separated list in which each part occurs at most once.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub struct ReadWish {
     /// What may be missing.
@@ -85,7 +85,7 @@ pub struct ReadWish {
 #[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
 #[non_exhaustive]
 pub enum ReadWishError {
-    /// Nobody knows this word.
+    /// The part is not a known one.
     #[error(
         "'{part}' is not a read contract: want 'linearizable', 'max-staleness=DURATION', 'at=TIME' or \
          'bookmark=BOOKMARK'"
@@ -94,7 +94,7 @@ pub enum ReadWishError {
         /// The part given.
         part: String,
     },
-    /// Two parts about the same.
+    /// Two parts set the same thing.
     #[error("'{part}' comes after '{before}', which says the same or more")]
     Twice {
         /// The later one.
@@ -197,7 +197,7 @@ fn duration(text: &str) -> Result<Duration, ReadWishError> {
     })
 }
 
-/// As `tidemark-read` has it; nothing for [`Freshness::Any`].
+/// Writes the form of `tidemark-read`, which is empty for [`Freshness::Any`].
 impl fmt::Display for Freshness {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
@@ -217,7 +217,7 @@ impl fmt::Display for Freshness {
 /// Longest wait of a read that may be forwarded instead.
 const FORWARD_WAIT_MAX: Duration = Duration::from_secs(7);
 
-/// What a node does that cannot meet the contract in time. Header `tidemark-on-miss`.
+/// What a node does if it cannot meet the contract in time. Header `tidemark-on-miss`.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub enum OnMiss {
     /// Ask the primary instead.
@@ -253,11 +253,11 @@ impl FromStr for OnMiss {
 }
 
 impl OnMiss {
-    /// The part of a request's time that a read may wait on a copy that is behind. The rest is for the trip
-    /// to the primary, or for saying no before the caller has given up.
+    /// Returns how much of a request's time a read may spend waiting for a copy that is behind. The rest is for forwarding, or
+    /// for failing before the caller gives up.
     pub fn patience(self, deadline: Duration) -> Duration {
         match self {
-            // Who has more time is still better off at the primary than waiting on.
+            // Even with a long deadline, forwarding is better than waiting longer.
             Self::Forward => deadline.mul_f64(2.0 / 3.0).min(FORWARD_WAIT_MAX),
             Self::Stale | Self::Error => deadline.mul_f64(0.9),
         }
@@ -274,14 +274,14 @@ impl fmt::Display for OnMiss {
     }
 }
 
-/// Why a node handed a request on instead of answering it.
+/// Why a node forwarded a request instead of answering it.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Why {
-    /// What was asked for is the leader's to answer.
+    /// Only the leader can meet the contract.
     Contract,
     /// It writes, or may have written at an earlier try.
     Write,
-    /// The copy did not get there in time, or nothing comes that would bring it there.
+    /// The copy did not catch up in time, or it receives no transactions.
     Behind,
     /// Waiting for the copy was expected to take longer than the trip.
     Predicted,
@@ -291,7 +291,7 @@ pub enum Why {
     Bookmark,
     /// The copy cannot be read.
     Unreadable,
-    /// What SQLite refuses here, a newer state may understand.
+    /// SQLite refused the statement here, but a newer schema may accept it.
     Sql,
     /// This node does not lead.
     NotLeading,
@@ -330,17 +330,17 @@ impl Why {
 /// `waited-ms=8, staleness-ms=120, forwarded=behind`.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub struct Delivered {
-    /// How long nodes waited for a copy to get where the contract wants it.
+    /// How long nodes waited for a copy to catch up.
     pub waited: Duration,
-    /// What the answer may miss: nothing that was committed longer than this before the read began. `None`:
-    /// not known, or the request wrote.
+    /// The answer has every transaction that was committed at least this long before the read began. It is `None` if that is
+    /// unknown, or if the request wrote.
     pub staleness: Option<Duration>,
-    /// Why the node that was asked first handed it on, if it did.
+    /// Why the first node forwarded the request, if it did.
     pub forwarded: Option<Why>,
 }
 
 impl Delivered {
-    /// What a client gets for which another node did this, after `waited` here.
+    /// Adds that this node forwarded the request, after it had `waited`.
     pub fn forwarded(self, why: Why, waited: Duration) -> Self {
         Self {
             waited: self.waited + waited,
@@ -370,7 +370,7 @@ impl fmt::Display for Delivered {
     }
 }
 
-/// The text is no account of what was delivered.
+/// The text is not a valid `tidemark-delivered` header.
 #[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
 #[error("'{part}' does not belong into an account of what was delivered")]
 pub struct DeliveredError {
@@ -381,7 +381,7 @@ pub struct DeliveredError {
 impl FromStr for Delivered {
     type Err = DeliveredError;
 
-    /// Parts that are not known are passed over: a newer node may have them.
+    /// Unknown parts are ignored, because a newer node may send them.
     fn from_str(text: &str) -> Result<Self, Self::Err> {
         let mut delivered = Self::default();
         for part in text.split(',').map(str::trim_ascii) {
@@ -408,7 +408,7 @@ impl FromStr for Delivered {
     }
 }
 
-/// Time a request may take when it names none, but for one with statements.
+/// The default deadline of a request without statements.
 pub const DEADLINE_DEFAULT: Duration = Duration::from_secs(10);
 /// The default deadline of a request with statements. It is what D1 allows.
 pub const STATEMENTS_DEADLINE_DEFAULT: Duration = Duration::from_secs(30);

@@ -1,4 +1,4 @@
-//! Files that are not SQL, on their way into or out of a database.
+//! Jobs that convert files between SQL and other formats.
 //!
 //! Imports and exports travel as SQL. `tidemark import` and `export` convert where they run. A browser cannot, so a node
 //! converts for it, in a process of its own: `tidemark convert` finds a [`Job`] and its input in the working directory.

@@ -1,4 +1,4 @@
-//! What a dump is asked for with, the lines that frame it, and values as SQL text. The engine writes dumps.
+//! The options of a dump, the lines that frame it, and values as SQL text. The engine writes dumps.
 
 mod literal;
 #[cfg(test)]

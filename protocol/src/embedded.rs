@@ -1,7 +1,7 @@
 //! Embedded replicas: copies of a database inside the programs of libSQL's clients, which pull what is new.
 //!
-//! Such a client knows two numbers: a generation, and how many frames of it it has. A frame is a page image with a header,
-//! as in SQLite's WAL. Told of a newer generation, it goes on with the next one, never further, from frame 1.
+//! Such a client knows two numbers: a generation, and how many of its frames it has. A frame is a page image with a header, as
+//! in SQLite's WAL. When the client learns of a newer generation, it moves on by exactly one, and starts at frame 1.
 
 use std::fmt;
 use std::str::FromStr;

@@ -45,7 +45,7 @@ pub const SOURCE: &str = "tidemark-source";
 pub const SHOULD_RETRY: &str = "x-should-retry";
 /// On a refusal by a voter that does not lead: base URL of the one that does.
 pub const LEADER: &str = "tidemark-leader";
-/// Beside [`LEADER`]: its node id. Who has another way to it than that URL knows by this which one.
+/// Accompanies [`LEADER`] with the leader's node id, for a client that reaches it by another URL.
 pub const LEADER_NODE: &str = "tidemark-leader-node";
 /// In the request for a source's stream, and in its answer: what the one who sends it understands beyond the first
 /// version, in words separated by commas. See `tidemark_replication::stream::TOLD_VOTERS`, `tidemark_replication::stream::PACKED` and

@@ -152,12 +152,10 @@ impl FromStr for Incarnation {
     type Err = IncarnationError;
 
     fn from_str(text: &str) -> Result<Self, Self::Err> {
-        let shaped = text.len() == 32
-            && text
-                .bytes()
-                .all(|b| b.is_ascii_digit() || (b'a'..=b'f').contains(&b));
-        let number = shaped.then(|| u128::from_str_radix(text, 16).ok());
-        number.flatten().map(Self).ok_or_else(|| IncarnationError {
+        let number = u128::from_str_radix(text, 16).ok().map(Self);
+        // Only the canonical form is accepted.
+        let number = number.filter(|id| id.to_string() == text);
+        number.ok_or_else(|| IncarnationError {
             text: text.to_owned(),
         })
     }
@@ -177,7 +175,7 @@ impl From<Incarnation> for String {
     }
 }
 
-/// Which cluster this is: nodes of one have the same, those of two have different ones. No secret.
+/// Identifies a cluster. It is not a secret.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, Debug, Serialize, Deserialize)]
 #[serde(try_from = "String", into = "String")]
 pub struct ClusterId(pub u64);
@@ -201,7 +199,7 @@ impl FromStr for ClusterId {
 
     fn from_str(text: &str) -> Result<Self, Self::Err> {
         let number = u64::from_str_radix(text, 16).ok().map(Self);
-        // As it is written, and in no other way.
+        // Only the canonical form is accepted.
         let number = number.filter(|id| id.to_string() == text);
         number.ok_or_else(|| ClusterIdError {
             text: text.to_owned(),

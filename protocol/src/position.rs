@@ -1,4 +1,4 @@
-//! Where a database stands: its epoch, its sequence number and the checksum of its whole content.
+//! A position names a state of a database by its epoch, its sequence number and the checksum of its content.
 //!
 //! ```text
 //! acknowledged <= tip                    (per database, on the primary)
@@ -24,7 +24,7 @@ impl fmt::Display for PageNo {
     }
 }
 
-/// A history of a database. A restore or a disaster recovery begins a new one, always higher.
+/// Numbers the histories of a database. A restore or a disaster recovery begins a higher epoch.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, PartialOrd, Ord, Debug, Serialize, Deserialize)]
 #[serde(transparent)]
 pub struct Epoch(pub u32);
@@ -40,7 +40,7 @@ impl fmt::Display for Epoch {
     }
 }
 
-/// A database's Lamport timestamp: grows with every transaction, never goes back within an epoch.
+/// A database's Lamport timestamp. It grows with every transaction and never goes back within an epoch.
 #[derive(
     Clone, Copy, PartialEq, Eq, Hash, PartialOrd, Ord, Debug, Default, Serialize, Deserialize,
 )]
@@ -48,7 +48,7 @@ impl fmt::Display for Epoch {
 pub struct Seq(pub u64);
 
 impl Seq {
-    /// Of a database in which nothing was written yet.
+    /// The sequence number of a database that was never written.
     pub const ZERO: Seq = Seq(0);
 }
 
@@ -60,8 +60,8 @@ impl fmt::Display for Seq {
 
 /// The XOR of the hashes of all pages of a database, each hash keyed by its page number.
 ///
-/// Two copies with equal checksums hold equal content (up to a 64-bit collision), so a position
-/// proves the whole state and a transaction updates it from the pages it changed alone.
+/// Two copies with equal checksums have equal content, barring a 64-bit collision. So a position identifies the whole state,
+/// and yet a transaction needs only its changed pages to update the checksum.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, Debug, Default, Serialize, Deserialize)]
 #[serde(transparent)]
 pub struct StateChecksum(pub u64);
@@ -88,15 +88,15 @@ impl fmt::Display for StateChecksum {
 
 /// The state of a database after one transaction.
 ///
-/// Equality includes the checksum: equal (epoch, seq) with different content is what split brain
-/// looks like. Order is by age alone, see [`Position::age`].
+/// Equality includes the checksum, because split brain shows as equal epoch and seq with different content. [`Position::age`]
+/// orders positions.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, Debug, Serialize, Deserialize)]
 pub struct Position {
     /// The history it belongs to.
     pub epoch: Epoch,
     /// Its place in that history.
     pub seq: Seq,
-    /// What the database holds there.
+    /// The checksum of the database's content.
     pub checksum: StateChecksum,
 }
 

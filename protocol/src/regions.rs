@@ -1,8 +1,8 @@
 //! Which regions there are, and which jurisdictions they lie in.
 //!
-//! A database with a jurisdiction lies in regions of that alone: it is made only by a cell whose members are all in one,
-//! shipped only to replicas in one, and a replica elsewhere that is sent one all the same keeps nothing of it. A region that
-//! is not listed lies in no jurisdiction. All nodes of a cluster must be told the same.
+//! A database with a jurisdiction is stored only in that jurisdiction's regions. A cell creates it only if all members are
+//! there, and ships it only to replicas there. A replica elsewhere that receives it anyway keeps nothing. An unlisted region is
+//! in no jurisdiction. All nodes of a cluster need the same list.
 
 use std::collections::{BTreeMap, BTreeSet};
 

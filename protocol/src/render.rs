@@ -1,8 +1,7 @@
-//! From SQLite's rows to D1's JSON bytes, with no tree in between.
+//! Writes SQLite's rows as D1's JSON, without building a tree.
 //!
-//! The engine runs statements and tells a [`ResultSink`] what it sees; [`Renderer`] is the sink that
-//! writes the `result` array of D1's answers. One element per statement, or per text of statements:
-//! `{"results":…,"success":true,"meta":{…}}`.
+//! The engine reports statements and rows to a [`ResultSink`]. [`Renderer`] is the sink that writes the `result` array of D1's
+//! answers. It has one element for each statement or text: `{"results":…,"success":true,"meta":{…}}`.
 //!
 //! This is the hot path of every read: cells are written straight into one growing buffer and nothing
 //! is allocated per cell or per row. Between statements the buffer is always a complete JSON array
@@ -22,14 +21,14 @@ use std::time::Duration;
 
 use bytes::Bytes;
 
-use self::memory_limit::Room;
+use self::memory_limit::Reservation;
 pub use self::memory_limit::bound_answer_memory;
 use self::meta::Meta;
 pub use self::script::ScriptRenderer;
 use crate::value::ValueRef;
 use crate::{ConnectionState, Failure, FailureKind};
 
-/// After which other answers may have been sent.
+/// A client should retry after this time, when other answers may have been sent.
 const SENT_WAIT: Duration = Duration::from_secs(1);
 
 /// What a sink needs of each statement.
@@ -185,7 +184,7 @@ pub struct StatementStatistics {
 }
 
 impl StatementStatistics {
-    /// Of both statements, the later one `next`.
+    /// Combines these statistics with those of the `next` statement.
     #[must_use]
     fn then(&self, next: &Self) -> Self {
         Self {
@@ -345,7 +344,7 @@ pub struct Renderer {
     meta: Meta,
     /// A complete array between statements.
     out: Vec<u8>,
-    room: Room,
+    reservation: Reservation,
     /// Where the element of the text in hand begins, and what its statements came to so far.
     text: Text,
     /// Of all statements.
@@ -382,7 +381,7 @@ impl Renderer {
             bounds,
             meta: Meta::new(served_by),
             out,
-            room: Room::default(),
+            reservation: Reservation::default(),
             text: Text::default(),
             tally: Tally::default(),
             rows_of_statement: 0,
@@ -405,13 +404,13 @@ impl Renderer {
     /// The finished `result` array.
     pub fn finish(self) -> Rendered {
         Rendered {
-            results: self.room.keep(self.out),
+            results: self.reservation.keep(self.out),
             tally: self.tally,
             connection: self.connection,
         }
     }
 
-    /// To be called before the copy: a name may be as long as SQL.
+    /// Call it before copying a name, which may be as long as the SQL.
     fn check_room(&self, bytes: usize) -> Result<(), AnswerLimit> {
         let max = self.bounds.bytes_max;
         if self.out.len().saturating_add(bytes) > max {
@@ -425,7 +424,7 @@ impl Renderer {
         if self.overflowed || self.out.len() > max {
             return Err(AnswerLimit::Bytes { max });
         }
-        self.room.hold(self.out.len())
+        self.reservation.hold(self.out.len())
     }
 
     fn write_value(&mut self, value: ValueRef<'_>) {
@@ -504,7 +503,6 @@ impl ResultSink for Renderer {
     fn columns(&mut self, names: &[&str]) -> Result<(), AnswerLimit> {
         self.has_columns = true;
         let bytes_max = self.bounds.bytes_max;
-        let too_long = AnswerLimit::Bytes { max: bytes_max };
         match self.shape {
             RowShape::Objects => {
                 self.keys.clear();
@@ -514,7 +512,7 @@ impl ResultSink for Renderer {
                     let start = self.keys.len();
                     // Before the copy, here and below, as with cells.
                     if start.saturating_add(name.len()) > bytes_max {
-                        return Err(too_long);
+                        return Err(AnswerLimit::Bytes { max: bytes_max });
                     }
                     if !names[index + 1..].contains(name) {
                         json::string(&mut self.keys, name);
@@ -527,9 +525,7 @@ impl ResultSink for Renderer {
             RowShape::Arrays => {
                 self.out.extend_from_slice(br#"{"columns":["#);
                 for (index, name) in names.iter().enumerate() {
-                    if self.out.len().saturating_add(name.len()) > bytes_max {
-                        return Err(too_long);
-                    }
+                    self.check_room(name.len())?;
                     if index > 0 {
                         self.out.push(b',');
                     }

@@ -1,11 +1,10 @@
 //! The transaction record: the pages one SQLite commit changed, with the positions before and after.
 //!
-//! The same bytes are a raft log payload, a message of the replica stream and a piece of the
-//! archive: encoded once by the engine as the pages arrive from SQLite, never copied again.
-//! Little-endian; the byte table is in `docs/internals/formats/common.md`.
+//! The engine encodes a record once, as the pages arrive from SQLite. The same bytes then serve as the payload of a log entry,
+//! as a message to replicas and as a piece of the history. Numbers are little-endian; `docs/internals/formats/common.md` has
+//! the layout.
 //!
-//! A large record is kept in a file that is mapped into memory, where it is made and where it arrives: it takes as much
-//! memory as there is to spare.
+//! Both sender and receiver keep a large record in a memory-mapped file, so it takes only memory that is spare.
 
 mod backing;
 mod builder;
@@ -24,20 +23,20 @@ const MAGIC: [u8; 4] = *b"TMTX";
 const VERSION: u16 = 1;
 /// Bytes before the first page.
 const HEADER_BYTES: usize = 112;
-/// Bytes from which the CRC is taken: all that follows the CRC itself.
+/// The CRC covers the bytes from this offset on, which are all that follow it.
 const CRC_FROM: usize = 16;
-/// Where the number of pages is.
+/// The offset of the page count.
 const PAGE_COUNT_AT: usize = 100;
 /// Bytes of one page with its number.
 const ENTRY_BYTES: usize = 4 + PAGE_SIZE;
 
-/// Largest record of a request, in bytes: what 100 MB of SQL make, indexes included.
+/// The size limit of a request's record. It fits 100 MB of SQL with its indexes.
 pub const TRANSACTION_BYTES_MAX: usize = 256 << 20;
-/// Largest record at all, that of a file of SQL or of a restore. Its length has 32 bits, and so has that of what it is
-/// packed into, which may be a little longer.
+/// The size limit of any record, such as that of a file of SQL or a restore. Its length must fit 32 bits, with room for the
+/// message around it.
 pub const RECORD_BYTES_MAX: usize = (4 << 30) - (64 << 20);
-/// Largest recorded answer, in bytes. A longer one is not recorded; a retry then learns only that, and
-/// where, its first try committed.
+/// The size limit of a recorded answer. A longer one is not recorded, so a retry learns only the position at which the first
+/// try committed.
 pub const ANSWER_BYTES_MAX: usize = 16 << 10;
 
 /// What a record says besides its pages.
@@ -45,14 +44,13 @@ pub const ANSWER_BYTES_MAX: usize = 16 << 10;
 pub struct TransactionHeader {
     /// The database it changes.
     pub database: DatabaseId,
-    /// The state it was made on. Applying it to any other changes nothing.
+    /// The state that it was executed on. It applies to no other.
     pub base: Position,
     /// The state it leads to.
     pub next: Position,
     /// The client's request, if it named one.
     pub request: Option<RequestId>,
-    /// The primary's clock when it was made, milliseconds since 1970. Bounds the age of remembered
-    /// requests; decides nothing else.
+    /// The leader's clock at execution, in milliseconds since 1970. It only bounds how long requests are remembered.
     pub proposed_at_ms: u64,
     /// Pages of the database afterwards.
     pub pages_after: u32,
@@ -67,7 +65,7 @@ pub struct Transaction {
     is_in_memory: bool,
 }
 
-/// All that it is lies in its bytes.
+/// The bytes determine all other fields that matter.
 impl PartialEq for Transaction {
     fn eq(&self, other: &Self) -> bool {
         self.encoded == other.encoded
@@ -88,7 +86,7 @@ pub enum TransactionError {
         /// Bytes wanted.
         expected: usize,
     },
-    /// It is something else.
+    /// The bytes do not begin like a record.
     #[error("transaction record starts with {got:02x?}, expected {want:02x?}", want = MAGIC)]
     Magic {
         /// The first four bytes.
@@ -120,7 +118,7 @@ pub enum TransactionError {
         /// Bytes given.
         got: usize,
     },
-    /// The file that it is kept in does not take it.
+    /// The file that backs the record cannot grow.
     #[error("no room for the transaction: {reason}")]
     Room {
         /// Why.
@@ -183,7 +181,7 @@ impl Transaction {
             .slice(HEADER_BYTES + self.page_count * ENTRY_BYTES..)
     }
 
-    /// Bytes of memory that it takes. None to speak of, if they are kept in a file.
+    /// Returns the bytes that the record takes on the heap. A record in a file counts as zero.
     pub fn memory_bytes(&self) -> usize {
         if self.is_in_memory {
             self.encoded.len()
@@ -201,7 +199,7 @@ impl Transaction {
         Self::read(encoded, &order, true)
     }
 
-    /// Reads a record whose length and CRC are right, and whose pages were looked at.
+    /// Reads a record whose length and CRC were checked, and whose pages `order` has followed.
     fn read(
         encoded: Bytes,
         order: &PageOrder,
@@ -239,13 +237,13 @@ impl Transaction {
     }
 }
 
-/// What a record says of its bytes.
+/// The fields that frame a record: magic, version, flags, length and CRC.
 struct Envelope {
     crc: u32,
 }
 
 impl Envelope {
-    /// Of a record that has to fill `encoded` exactly.
+    /// Checks all fields but the CRC. The record must fill `encoded` exactly.
     fn read(encoded: &[u8]) -> Result<Self, TransactionError> {
         let got = encoded.len();
         if got < HEADER_BYTES {
@@ -289,26 +287,26 @@ impl Envelope {
     }
 }
 
-/// Whether the numbers of a record's pages ascend, as far as it was looked at.
+/// Checks that a record's page numbers ascend, while its bytes arrive.
 #[derive(Debug, Default)]
 struct PageOrder {
-    /// Pages that were.
+    /// The number of pages seen so far.
     count: usize,
     last: u32,
-    /// The one before that.
+    /// The page number before `last`.
     before: u32,
     /// The first number that does not ascend, and the one before it.
     fault: Option<(u32, u32)>,
 }
 
 impl PageOrder {
-    /// Looks at what there is of a record by now.
+    /// Checks the pages that have arrived since the last call.
     fn follow(&mut self, record: &[u8]) {
         let Some(mut page_count) = record.get(PAGE_COUNT_AT..HEADER_BYTES) else {
             return;
         };
         let there = (record.len() - HEADER_BYTES) / ENTRY_BYTES;
-        // Should the number be wrong, so is the CRC.
+        // If the page count is damaged, the CRC fails too.
         let there = there.min(page_count.get_u32_le() as usize);
         for index in self.count..there {
             let (PageNo(page), _) = entry(&record[HEADER_BYTES..], index);
@@ -321,7 +319,7 @@ impl PageOrder {
     }
 
     fn check(&self, pages_after: u32) -> Result<(), TransactionError> {
-        // One that ascends ends with the highest.
+        // If the numbers ascend, only the last can be too high.
         let beyond = (self.last > pages_after).then_some((self.last, self.before));
         match self.fault.or(beyond) {
             None => Ok(()),

@@ -1,11 +1,10 @@
-//! A new database file out of pages that a peer sends and pages that are here already.
+//! Builds a new database file from pages that a peer sends and pages of the old file.
 //!
-//! The peer is told the hash of each old page, and sends the pages that differ, in ascending order. The pages between
-//! them are copied from the old file. None is trusted: each is hashed again when it is copied, and the whole must give
-//! the checksum of the target. The old file never changes.
+//! The peer receives the hash of each old page, and sends the pages that differ, in ascending order. The others are copied from
+//! the old file, which never changes. Each is hashed again as it is copied, and the whole must give the target's checksum.
 //!
-//! The old pages are copied last, when the peer has sent everything. That may take minutes, and a peer gives up on a receiver that
-//! takes nothing for so long.
+//! The old pages are copied last, when the peer has sent everything. Copying may take minutes, and a peer gives up on a
+//! receiver that stalls for so long.
 
 use std::error::Error;
 use std::fmt::Debug;
@@ -79,7 +78,6 @@ impl OldPages {
     }
 }
 
-/// No file came of an image.
 #[derive(Debug, thiserror::Error)]
 pub enum AssemblyError {
     #[error("the image has {got} pages, expected 1 to {PAGES_MAX}")]

@@ -1,4 +1,4 @@
-//! What statements of clients may do, decided while they are compiled.
+//! Decides what a client's statement may do, while SQLite compiles it.
 //!
 //! SQLite asks about every action that a statement contains, inside triggers and views too. It asks again when it
 //! recompiles a kept statement, and about the statements that its modules run themselves (full-text search reads
@@ -9,10 +9,10 @@
 //! | this one, [`functions`], [`pragmas`] | Is the action permitted? |
 //! | [`guards`] | Would the statement run into a known fault of SQLite? |
 //! | [`statement_facts`] | What does the engine have to know in order to run it? |
-//! | [`refusal`] | What is the client told? |
+//! | [`refusal`] | Which error does the client get? |
 //!
-//! Refused is what would reach beyond the database or outlast a request on a shared connection: attached databases,
-//! temporary objects, the control of transactions, and functions that deal in code or addresses.
+//! The authorizer refuses what would reach beyond the database or outlast a request on a shared connection: attached databases,
+//! temporary objects, transaction control, and functions that handle code or addresses.
 
 mod functions;
 mod guards;
@@ -50,7 +50,7 @@ pub(crate) struct Policy {
     /// The node refuses what D1 refuses.
     pub(crate) as_d1: bool,
     /// The transaction stays open between requests.
-    pub(crate) stands: bool,
+    pub(crate) stays_open: bool,
     /// The client has a connection, as libSQL's clients and the shell have.
     pub(crate) is_connected: bool,
 }
@@ -76,7 +76,7 @@ pub(crate) fn judge(
     match action.code {
         // A file is one transaction already.
         c::SQLITE_TRANSACTION if is_file && first != "ROLLBACK" => Ok(Verdict::Ignore),
-        c::SQLITE_SAVEPOINT if is_file || policy.stands => Ok(Verdict::Allow),
+        c::SQLITE_SAVEPOINT if is_file || policy.stays_open => Ok(Verdict::Allow),
         c::SQLITE_TRANSACTION | c::SQLITE_SAVEPOINT => Err(Refusal::Transaction),
         c::SQLITE_ATTACH | c::SQLITE_DETACH => Err(Refusal::Attach),
         c::SQLITE_CREATE_TEMP_INDEX

@@ -1,29 +1,26 @@
-//! The long part of a checkpoint, beside the owner.
+//! Runs the long part of a checkpoint on another thread.
 //!
-//! A checkpoint syncs the WAL, copies its pages to the database file and syncs that. For some megabytes this takes tens
-//! to hundreds of milliseconds, and an owner that does it does nothing else. So a [`Copier`] does it first, on another
-//! thread and a connection of its own, while the owner goes on writing. What is left to [`Owner::checkpoint`] is what
-//! was written meanwhile.
+//! A checkpoint syncs the WAL, copies its pages to the database file and syncs that. For some megabytes this takes tens to
+//! hundreds of milliseconds, in which the owner could not write. So a [`Copier`] does it first, on its own thread and
+//! connection. [`Owner::checkpoint`] then copies only what was written meanwhile.
 //!
 //! # What is on disk when
 //!
-//! 1. The WAL is synced, up to the last frame that it had when the copier began: from here on a torn copy of these pages
-//!    can be repeated from it.
-//! 2. These pages are written to the database file, but for what a reader's snapshot still needs there. Each is compared
-//!    with its known hash first.
-//! 3. The database file is synced.
+//! 1. The copier syncs the WAL up to the last frame that it had at the start. A torn copy of these pages can now be repeated.
+//! 2. It compares each page with its known hash and writes it to the database file, unless a reader's snapshot needs the old
+//!    one.
+//! 3. It syncs the database file.
 //!
-//! The frames stay in the WAL, and after a crash it counts. Nothing is said to be durable because of a copier:
-//! [`Owner::durable`] moves, and the WAL starts over, with the owner's own checkpoint alone. That syncs both files again, of
-//! which little is left to be written.
+//! The frames stay in the WAL, which recovery uses after a crash. Only the owner's own checkpoint advances [`Owner::durable`]
+//! and lets the WAL start over. It syncs both files again, but little is left to write by then.
 //!
 //! # Why it may run beside commits
 //!
-//! SQLite means checkpoints to, and has one bug there (mended in 3.51.3, not in libSQL's version): a checkpoint that looks at
-//! the WAL when the database file has all of it, just before a commit starts the WAL over, takes the new frames for the old
-//! ones and loses pages. A WAL is started over only when the database file has all of it, and only checkpoints bring that
-//! about. So [`Owner::copier`] gives one only while the database file lacks a frame, and until its end there is no other,
-//! nor a checkpoint of the owner: from before it looks to its last page the WAL cannot start over.
+//! SQLite allows that, but has one bug there (fixed in 3.51.3, not in libSQL's version). If a checkpoint finds the WAL fully
+//! copied just before a commit starts the WAL over, it mistakes the new frames for the old ones and loses pages. The WAL starts
+//! over only when it is fully copied, and only checkpoints copy it. So [`Owner::copier`] returns a copier only while a frame is
+//! left to copy, and no other checkpoint runs until it ends. The WAL thus cannot start over before the copier has written its
+//! last page.
 //!
 //! [`Owner::checkpoint`]: crate::Owner::checkpoint
 //! [`Owner::copier`]: crate::Owner::copier
@@ -36,8 +33,7 @@ use std::time::Duration;
 use fail::fail_point;
 
 use crate::error::EngineError;
-use crate::ffi::{CheckpointCall, Code, Connection, InnerWal, Setup, VirtualWal};
-use crate::files;
+use crate::ffi::{CheckpointCall, Code, Connection, InnerWal, VirtualWal};
 use crate::known_hashes::KnownHashes;
 use crate::shared::Shared;
 
@@ -47,14 +43,13 @@ pub struct Copier {
     shared: Arc<Shared>,
 }
 
-/// What a copier came to. It is the owner's: see [`Owner::copied`](crate::Owner::copied).
+/// The result of a copier, for [`Owner::copied`](crate::Owner::copied).
 #[derive(Debug)]
 pub struct Copied(pub(crate) Result<Option<Counts>, EngineError>);
 
 /// Frames of the WAL as a copier found it.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) struct Counts {
-    /// All of them.
     pub(crate) frames: u32,
     /// Those that the database file has.
     pub(crate) copied: u32,
@@ -65,7 +60,7 @@ impl Copier {
         Self { shared }
     }
 
-    /// Does it. Takes as long as the disk.
+    /// Copies the frames, and blocks until the disk has them.
     pub fn run(self) -> Copied {
         let copied = catch_unwind(AssertUnwindSafe(|| self.copy()));
         Copied(copied.unwrap_or_else(|_| {
@@ -76,7 +71,7 @@ impl Copier {
         }))
     }
 
-    /// `None`: it could not begin, and changed nothing.
+    /// Returns `None` if it could not begin. Nothing has changed then.
     fn copy(&self) -> Result<Option<Counts>, EngineError> {
         let wal = Arc::new(Mutex::new(CopierWal {
             inner: None,
@@ -90,11 +85,6 @@ impl Copier {
                 return Ok(None);
             }
         };
-        let failed = |doing, code: Code| EngineError::Sqlite {
-            doing,
-            message: code.name().to_owned(),
-            code: code.0,
-        };
         fail_point!("engine-before-copy");
         let (_, counts) = connection
             .checkpoint(libsql_ffi::SQLITE_CHECKPOINT_PASSIVE)
@@ -104,15 +94,15 @@ impl Copier {
                     .known
                     .error()
                     .filter(|_| code.0 == Code::DAMAGED);
-                damage.unwrap_or_else(|| failed("copy the WAL", code))
+                damage.unwrap_or_else(|| EngineError::of_code("copy the WAL", code))
             })?;
         fail_point!("engine-after-copy");
-        // SQLite leaves that to the checkpoint which copies the last frame.
+        // SQLite syncs the file only in the checkpoint that copies the last frame.
         let synced = match wal.lock() {
             Ok(mut wal) => wal.inner().and_then(InnerWal::sync_file),
             Err(_) => Err(Code(Code::INTERNAL)),
         };
-        synced.map_err(|code| failed("sync the database file", code))?;
+        synced.map_err(|code| EngineError::of_code("sync the database file", code))?;
         let frames = u32::try_from(counts.frames).ok();
         let copied = u32::try_from(counts.backfilled).ok();
         Ok(frames
@@ -120,16 +110,9 @@ impl Copier {
             .map(|(frames, copied)| Counts { frames, copied }))
     }
 
-    /// A connection that has the WAL open, as its first transaction does.
+    /// Opens a connection, and runs a first transaction to open its WAL.
     fn connect(&self, wal: &Arc<Mutex<CopierWal>>) -> Result<Connection, Code> {
-        let options = &self.shared.options;
-        let setup = Setup {
-            exclusive: options.exclusive,
-            limits: &options.limits,
-            busy_timeout: Duration::ZERO,
-        };
-        let main = files::main_path(&self.shared.path);
-        let connection = Connection::open(&main, Arc::clone(wal), &setup)?;
+        let connection = self.shared.connect(Arc::clone(wal), Duration::ZERO)?;
         connection.run_internal(c"PRAGMA user_version")?;
         Ok(connection)
     }

@@ -1,7 +1,7 @@
 //! Hits and misses in the caches of all connections of this process.
 //!
-//! A connection counts by itself, and tells after [`USES_MAX`] texts of SQL and when it is closed: no read touches what
-//! other threads touch, and none asks SQLite.
+//! Each connection counts on its own, and reports after [`USES_MAX`] texts of SQL and when it closes. So an ordinary read
+//! neither touches shared counters nor asks SQLite.
 
 use std::sync::atomic::{AtomicU64, Ordering};
 
@@ -56,7 +56,7 @@ impl Unreported {
     }
 
     /// Reports them, with SQLite's counts since the last report: pages found in the cache, and pages read.
-    pub(crate) fn tell(&mut self, (had, read): (u64, u64)) {
+    pub(crate) fn report(&mut self, (had, read): (u64, u64)) {
         let Self { hits, misses } = std::mem::take(self);
         for (counter, more) in [
             (&STATEMENT_HITS, hits.into()),

@@ -15,9 +15,9 @@ const HEADER_BYTES: usize = 32;
 /// Where that number lies, big-endian.
 const PAGES_AT: usize = 28;
 
-/// Where the database in `directory` stands, as it says: one that was closed behind a complete checkpoint, or that has
-/// no files yet. A claim, which opening it proves or refutes. `None`: only opening it tells, or it is so large, or so
-/// clearly damaged, that this had better be done at once.
+/// Returns the position that a database recorded, if it was closed after a complete checkpoint or has no files yet. Only
+/// opening it verifies that. Returns `None` otherwise, and also if the database is so large or so clearly damaged that it
+/// should be opened at once.
 pub fn claimed_position(directory: &Path, id: DatabaseId) -> Option<Position> {
     if is_marked(directory) {
         return None; // nothing of it is to be believed

@@ -1,7 +1,7 @@
-//! What is different between two states of a database, table by table.
+//! Compares two states of a database, table by table.
 //!
-//! A row is known by its rowid, or by its primary key where the table has no rowids. Of the other state only hashes are held, of
-//! [`ROWS_MAX`] rows at a time: a larger table is read several times, each time for another part of its keys.
+//! A row is identified by its rowid, or by its primary key in a table without rowids. Only hashes of the other state are held,
+//! for [`ROWS_MAX`] rows at a time. A larger table is read several times, each time for another part of its keys.
 
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::hash::{DefaultHasher, Hash, Hasher};

@@ -1,16 +1,14 @@
-//! The deadline, bounds and rights of one run of statements.
+//! The limits of one run of statements, and the metadata of its record.
 
 use std::time::{Duration, Instant};
 
 use tidemark_protocol::{RequestId, Seq};
 
-/// Bounds of one run of statements.
 #[derive(Clone, Copy, Debug)]
 pub struct Control {
-    /// When to give up.
     pub deadline: Instant,
-    /// Steps of SQLite's virtual machine before the run is stopped with `Budget`. Lets a caller try a
-    /// read where it stands and move the few long ones to a thread of their own. `None`: no bound.
+    /// The run stops with `Budget` after this many steps of SQLite's virtual machine. A caller can thus try a read on its own
+    /// thread, and move the few long ones to a SQL thread.
     pub steps_max: Option<u64>,
 }
 
@@ -32,10 +30,9 @@ impl Control {
     }
 }
 
-/// What goes into the record of a transaction that the statements cannot know.
+/// The fields of a transaction's record that the caller supplies.
 #[derive(Clone, Copy, Debug)]
 pub struct Stamp {
-    /// The client's name for its request.
     pub request: Option<RequestId>,
     /// The primary's clock, milliseconds since 1970.
     pub proposed_at_ms: u64,

@@ -7,7 +7,7 @@ use std::sync::atomic::AtomicBool;
 use std::time::{Duration, Instant};
 
 use tidemark_protocol::render::{AnswerLimit, ResultSink};
-use tidemark_protocol::{DatabaseId, PAGE_SIZE, Position, Rights, Rules, Seq, Statement, ValueRef};
+use tidemark_protocol::{DatabaseId, PAGE_SIZE, Position, Rules, Seq, Statement, ValueRef};
 
 use crate::branch_view::{BranchView, StatePages};
 use crate::control::Control;
@@ -25,38 +25,34 @@ use crate::shared::Shared;
 use crate::snapshot::Snapshot;
 use crate::sql::{Access, RunError, RunOptions, Sql, Texts};
 
-/// An open database: the shared half and its one owner.
+/// The two handles of an open database.
 #[derive(Debug)]
 pub struct Opened {
-    /// For everyone who reads.
     pub database: Arc<Database>,
-    /// For the one who writes.
     pub owner: Owner,
 }
 
-/// The shared half of an open database.
+/// The readers' handle of an open database.
 ///
-/// The files stay open, and the directory marked as open, until this, the owner and all snapshots are
-/// dropped.
+/// The files stay open, and the directory stays marked as open, until this, the owner and all snapshots are dropped.
 #[derive(Debug)]
 pub struct Database {
     readers: Readers,
     read_queue: ReadQueue,
-    /// Whether somebody has all of it read: one at a time.
+    /// A verification is running. Only one runs at a time.
     pub(crate) verifying: AtomicBool,
     shared: Arc<Shared>,
 }
 
 impl Database {
-    /// Opens the database in `directory`, making it when nothing is there, hashes every page and
-    /// identifies the position by the checksum. A byte that changed on disk is noticed here: the
-    /// position is then `None` and nothing is served.
+    /// Opens or creates the database in `directory`. It hashes every page and identifies the position by the checksum. If a
+    /// byte has changed on disk, the position is `None` and no read is served.
     pub fn open(directory: &Path, id: DatabaseId, options: &Options) -> Result<Opened, OpenError> {
         Self::open_with(directory, id, options, None)
     }
 
-    /// As [`Database::open`], just after a new file was put in place: its pages were hashed when they were written, and are
-    /// not read again.
+    /// Like [`Database::open`], for a file that was just installed. Its pages were hashed as they were written, and are not
+    /// read again.
     pub fn open_installed(
         directory: &Path,
         id: DatabaseId,
@@ -82,7 +78,7 @@ impl Database {
         let owner = Owner::open(shared.clone(), known)?;
         Ok(Opened {
             database: Arc::new(Self {
-                readers: Readers::new(),
+                readers: Readers::default(),
                 read_queue: ReadQueue::new(options.readers_max),
                 verifying: AtomicBool::new(false),
                 shared,
@@ -103,40 +99,40 @@ impl Database {
         &self.read_queue
     }
 
-    /// The identifier.
     pub fn id(&self) -> DatabaseId {
         self.shared.id
     }
 
-    /// The state that readers see; `None` while unidentified.
+    /// Returns the position that readers see. It is `None` while the database is unidentified.
     pub fn position(&self) -> Option<Position> {
         self.shared.position()
     }
 
-    /// Says which page was found with another hash than its known one. From then on no statement is answered from these files.
+    /// Describes the first page that did not have its known hash. After that, these files answer no statement.
     pub fn damage(&self) -> Option<&str> {
         self.shared.known.damage()
     }
 
-    /// Has readers see these pages, at this position, for as long as the files are empty. The caller has compared their checksum.
+    /// Sets the branch view: readers see these pages, at this position, while the files are empty. The caller has verified
+    /// their checksum.
     pub fn show(&self, position: Position, pages: Arc<dyn StatePages>) {
         let pages = Some(pages);
         drop(self.shared.show(BranchView { position, pages }));
     }
 
-    /// The pages that [`Database::show`] was given, unless they were withdrawn.
+    /// Returns the pages of the branch view, unless they were withdrawn.
     pub fn shown(&self) -> Option<Arc<dyn StatePages>> {
         self.shared.branch_view()?.pages
     }
 
-    /// Lets go of the pages that are shown, and returns them. Reads that have begun keep them to their end.
+    /// Withdraws the pages of the branch view and returns them. Running reads keep them until they end.
     pub fn withdraw(&self) -> Option<Arc<dyn StatePages>> {
         let position = self.shared.branch_view()?.position;
         let pages = None;
         self.shared.show(BranchView { position, pages })?.pages
     }
 
-    /// The position that reads report: [`Database::position`], or that of the stand-in while the files are empty.
+    /// Returns the position that reads report: [`Database::position`], or that of the branch view while the files are empty.
     pub fn read_position(&self) -> Option<Position> {
         self.shared.read_position()
     }
@@ -160,7 +156,7 @@ impl Database {
         statements: &[Statement],
         sink: &mut S,
     ) -> Result<Position, ReadError> {
-        let control = Control::until(permit.until()).within(run_max);
+        let control = Control::until(permit.until).within(run_max);
         self.read_for(Some(permit), statements, &control, sink)
     }
 
@@ -183,7 +179,7 @@ impl Database {
             .map_err(|error| read_error(RunError::Storage(error), shared, control))?
             .ok_or(ReadError::Busy { readers_max })?;
         let (ran, ended) = read_on(&mut reader, shared, permit, statements, control, sink);
-        // Statements that touched no page are true at any position.
+        // A statement that read no page has the same result at any position.
         let position = reader.position().unwrap_or(position);
         if ended.is_err() || reader.sql.has_other_like() || matches!(ran, Err(RunError::Storage(_)))
         {
@@ -198,7 +194,7 @@ impl Database {
         }
     }
 
-    /// The raw pages of one committed state.
+    /// Takes a snapshot of the applied state, for reading its raw pages.
     pub fn snapshot(&self) -> Result<Snapshot, EngineError> {
         Snapshot::take(&self.shared)
     }
@@ -208,7 +204,7 @@ impl Database {
         u64::from(self.shared.pages()) * PAGE_SIZE as u64
     }
 
-    /// Tables of users.
+    /// Counts the tables, without SQLite's own.
     pub fn table_count(&self) -> Result<u64, ReadError> {
         const COUNT: &str = "SELECT count(*) FROM sqlite_schema \
                              WHERE type = 'table' AND name NOT LIKE 'sqlite\\_%' ESCAPE '\\'";
@@ -226,8 +222,7 @@ impl Database {
         Ok(u64::try_from(count.0).unwrap_or(0))
     }
 
-    /// Closes reader connections that nobody uses: an idle database then costs its owner's connection
-    /// and the page hashes.
+    /// Closes unused reader connections. An idle database then costs only its owner's connection and the page hashes.
     pub fn close_idle_readers(&self) {
         self.readers.close_idle();
     }
@@ -240,7 +235,7 @@ fn prepare(directory: &Path) -> Result<(), OpenError> {
     }
     let main = files::main_path(directory);
     if !main.try_exists().map_err(at("look for", &main))? {
-        // Whatever lies beside a database file that is not there belongs to another.
+        // Without a database file, any WAL or journal here belongs to an earlier database.
         files::remove_side_files(directory)?;
         files::remove(&directory.join(POSITIONS))?;
         files::replace(directory, files::MAIN, &genesis::PAGE)?;
@@ -251,7 +246,7 @@ fn prepare(directory: &Path) -> Result<(), OpenError> {
     check_header(&main)
 }
 
-/// SQLite takes the page size from the file before anything else, and ours is fixed.
+/// Refuses a file with another page size or format, which SQLite would adopt.
 fn check_header(main: &Path) -> Result<(), OpenError> {
     use std::io::Read;
 
@@ -268,7 +263,7 @@ fn check_header(main: &Path) -> Result<(), OpenError> {
     Ok(())
 }
 
-/// Runs the statements in a transaction of their own: what came of them, and of its end.
+/// Runs the statements in a transaction of their own. Returns their result, and that of ending the transaction.
 fn read_on<S: ResultSink>(
     reader: &mut Reader,
     shared: &Shared,
@@ -285,48 +280,39 @@ fn read_on<S: ResultSink>(
     let ran = run_on(reader, shared, permit, statements, (control, false), sink);
     let sql = &mut reader.sql;
     let ended = if is_single { Ok(()) } else { sql.roll_back() };
-    (ran, ended.and_then(|()| sql.switch_back()))
+    (ran, ended.and_then(|()| sql.reset_settings()))
 }
 
-/// Runs the statements in the transaction that there is, if there is one. `stands`: it stays open behind them.
+/// Runs the statements in the reader's current transaction, if it has one. `stays_open` says that it stays open afterwards.
 pub(crate) fn run_on<S: ResultSink>(
     reader: &mut Reader,
     shared: &Shared,
     permit: Option<&ReadPermit>,
     statements: &[Statement],
-    (control, stands): (&Control, bool),
+    (control, stays_open): (&Control, bool),
     sink: &mut S,
 ) -> Result<(), RunError> {
-    let Reader { sql, probe } = reader;
-    let pages_known = || {
-        let located = probe.lock().ok().and_then(|probe| probe.located());
-        located.map_or_else(|| shared.pages(), |located| located.pages)
+    let Reader { sql, wal } = reader;
+    let located = || wal.lock().ok().and_then(|wal| wal.located());
+    let options = RunOptions {
+        pages_known: &|| located().map_or_else(|| shared.pages(), |located| located.pages),
+        seq_known: &|| {
+            let position = located().map_or_else(|| shared.position(), |at| Some(at.position));
+            position.map_or(Seq::ZERO, |position| position.seq)
+        },
+        stays_open,
+        ..RunOptions::new(Access::Read, Rules::Request, control)
     };
-    let seq_known = || {
-        let located = probe.lock().ok().and_then(|probe| probe.located());
-        let position = located.map_or_else(|| shared.position(), |located| Some(located.position));
-        position.map_or(Seq::ZERO, |position| position.seq)
-    };
-    let terms = RunOptions {
-        access: Access::Read,
-        rules: Rules::Request,
-        rights: Rights::ALL,
-        control,
-        pages_known: &pages_known,
-        seq_known: &seq_known,
-        between: &|| (),
-        stands,
-    };
-    // A try is on a thread that has other things to do.
-    let is_awaited = control.steps_max.is_some() || permit.is_some_and(ReadPermit::is_brief);
-    sql.connection().make_haste(is_awaited);
+    // Other work waits for the thread of a read with a step budget or a brief permit.
+    let is_awaited = control.steps_max.is_some() || permit.is_some_and(|permit| permit.is_brief);
+    sql.connection().set_urgent(is_awaited);
     if let Some(permit) = permit {
-        let caller_gone = Arc::clone(permit.caller_gone());
-        sql.connection().end_once(Some(caller_gone));
+        let caller_gone = Arc::clone(&permit.caller_gone);
+        sql.connection().cancel_on(Some(caller_gone));
     }
-    let ran = sql.run(Texts::of(statements), terms, sink).map(|_| ());
+    let ran = sql.run(Texts::of(statements), options, sink).map(|_| ());
     if permit.is_some() {
-        sql.connection().end_once(None);
+        sql.connection().cancel_on(None);
     }
     // Some of SQLite's modules go on after a page could not be read.
     if shared.is_damaged()
@@ -350,7 +336,7 @@ pub(crate) fn read_error(error: RunError, shared: &Shared, control: &Control) ->
             steps_max: control.steps_max.unwrap_or_default(),
         },
         RunError::Deadline => ReadError::Deadline,
-        // The database became unidentified in between: no snapshot can be had.
+        // The database became unidentified meanwhile, so it has no snapshot.
         RunError::Storage(_) if shared.position().is_none() => ReadError::Damaged {
             database: shared.id,
         },

@@ -1,7 +1,7 @@
-//! A database as SQL text, all of it from one committed state.
+//! Exports one applied state of a database as SQL text.
 //!
-//! On a connection of its own with an open read transaction: reads of clients wait for no export, the owner
-//! goes on meanwhile, but the WAL cannot start over while one lasts.
+//! An export runs in a read transaction on its own connection. Reads and writes do not wait for it, but the WAL cannot start
+//! over until it ends.
 
 mod dump;
 mod file;
@@ -14,7 +14,7 @@ use std::time::Instant;
 
 use tidemark_protocol::dump::{DumpOptions, DumpOutput};
 use tidemark_protocol::render::ResultSink;
-use tidemark_protocol::{Position, Rights, Rules, Statement, Value, ValueRef};
+use tidemark_protocol::{Position, Rules, Statement, Value, ValueRef};
 
 use self::dump::Dump;
 pub use self::file::{FileError, SqliteFile};
@@ -27,8 +27,8 @@ use crate::readers::Reader;
 use crate::sql::{Access, RunError, RunOptions, Sql, Texts, engine_error};
 
 impl Database {
-    /// Writes the newest committed state to `output`, and says which it was. Ends early, with an error, when
-    /// the output wants no more or the deadline passes while SQLite works; waiting is the output's affair.
+    /// Writes the newest applied state to `output`, and returns its position. Fails if the output refuses more, or if the
+    /// deadline passes while SQLite works. The output bounds its own waits.
     pub fn export(
         &self,
         options: &DumpOptions,
@@ -89,21 +89,11 @@ pub(crate) fn read<S: ResultSink>(
     control: &Control,
     sink: &mut S,
 ) -> Result<(), RunError> {
-    let terms = RunOptions {
-        access: Access::Read,
-        rules: Rules::Request,
-        rights: Rights::ALL,
-        control,
-        // Only an answer's statistics would say how many there are.
-        pages_known: &|| 0,
-        seq_known: &|| tidemark_protocol::Seq::ZERO,
-        between: &|| (),
-        stands: false,
-    };
-    sql.run(Texts::of(statements), terms, sink).map(|_| ())
+    let options = RunOptions::new(Access::Read, Rules::Request, control);
+    sql.run(Texts::of(statements), options, sink).map(|_| ())
 }
 
-/// Asks SQLite what it makes of a number's text: of some it makes a neighbour of the nearest double.
+/// Asks SQLite how it parses a number. For some texts it returns a neighbour of the nearest double.
 struct Literal {
     cast: Prepared,
 }

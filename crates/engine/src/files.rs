@@ -21,7 +21,6 @@ pub(crate) const DAMAGED: &str = "damaged";
 /// A database file under construction.
 pub(crate) const MAIN_NEW: &str = "main.db.new";
 
-/// Gives an I/O error its context.
 pub(crate) fn at<'a>(
     doing: &'static str,
     path: &'a Path,
@@ -71,8 +70,8 @@ pub(crate) fn remove_side_files(directory: &Path) -> Result<(), EngineError> {
     sync_directory(directory)
 }
 
-/// Closes a file that has lost its name, on a thread of its own. The file system takes its blocks back then, which takes
-/// seconds where it tells the disk of each, and others may wait for the thread that closes it.
+/// Closes an unlinked file on another thread. The file system frees its blocks then, which takes seconds if it discards each on
+/// the disk.
 pub(crate) fn close_apart(file: File) {
     apart(move || drop(file));
 }
@@ -82,9 +81,8 @@ pub(crate) fn apart(work: impl FnOnce() + Send + 'static) {
     let _ = thread::Builder::new().spawn(work);
 }
 
-/// Marks the database in `directory`, which nobody has open, as one that is at no position, whatever is there, until
-/// a whole copy takes its place. What is there stays until then, under other names: it may be the best that is left. A
-/// crash on the way leaves the mark at least.
+/// Marks a closed database as damaged. It then has no position until a whole copy replaces it. Its files are kept under other
+/// names until then, because they may be the best copy that is left. A crash on the way leaves at least the mark.
 pub fn mark_damaged(directory: &Path, reason: &str) -> Result<(), EngineError> {
     replace(directory, DAMAGED, reason.as_bytes())?;
     for name in [MAIN, WAL, POSITIONS] {
@@ -119,7 +117,6 @@ pub fn is_marked(directory: &Path) -> bool {
     directory.join(DAMAGED).exists()
 }
 
-/// The directory's database file.
 pub(crate) fn main_path(directory: &Path) -> PathBuf {
     directory.join(MAIN)
 }

@@ -3,18 +3,13 @@
 use std::io;
 use std::path::{Path, PathBuf};
 
-/// What is wrong with a file.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Finding {
-    /// How bad it is.
     pub severity: Severity,
-    /// In which file.
     pub path: PathBuf,
     /// Where in it, in bytes; 0 also for what is wrong with the whole.
     pub offset: u64,
-    /// What is there.
     pub found: String,
-    /// What should be.
     pub expected: String,
 }
 

@@ -1,8 +1,8 @@
 //! The empty database: one constant page, the same on every node for ever.
 //!
-//! A new database is not made by SQLite, whose first page depends on its version and settings, but
-//! from these bytes, so that all copies start from the same position without asking anybody. Every
-//! later page arrives through the WAL. The bytes are part of the storage format and never change.
+//! SQLite's own first page depends on its version and settings. So a new database starts from these bytes, and all copies have
+//! the same first position without coordination. Every later page arrives through the WAL. The bytes are part of the storage
+//! format and never change.
 
 use tidemark_protocol::{Epoch, PAGE_SIZE, PageNo, Position, Seq, StateChecksum};
 
@@ -48,7 +48,6 @@ const fn page() -> [u8; PAGE_SIZE] {
     page
 }
 
-/// The position of the empty database.
 pub fn position() -> Position {
     Position {
         epoch: Epoch::FIRST,

@@ -43,12 +43,10 @@ impl PageHashes {
         &self.0
     }
 
-    /// Number of pages.
     pub(crate) fn page_count(&self) -> u32 {
         u32::try_from(self.0.len()).expect("page numbers are 32 bits wide")
     }
 
-    /// The state checksum they give.
     pub(crate) fn checksum(&self) -> StateChecksum {
         StateChecksum(self.0.iter().fold(0, |sum, hash| sum ^ hash))
     }
@@ -88,7 +86,6 @@ pub(crate) struct Change {
 }
 
 impl Change {
-    /// Hashes the given pages.
     pub(crate) fn new<'a>(
         pages: impl Iterator<Item = (PageNo, &'a [u8; PAGE_SIZE])>,
         pages_after: u32,
@@ -99,7 +96,6 @@ impl Change {
         Self { pages, pages_after }
     }
 
-    /// Hashes a transaction's pages.
     pub(crate) fn of(transaction: &Transaction) -> Self {
         Self::new(transaction.pages(), transaction.header().pages_after)
     }
@@ -107,13 +103,13 @@ impl Change {
 
 /// A state some transactions ahead of a [`PageHashes`], kept as the difference.
 #[derive(Clone, Debug)]
-pub(crate) struct Ahead {
+pub(crate) struct TipHashes {
     changed: HashMap<PageNo, u64>,
     page_count: u32,
     checksum: StateChecksum,
 }
 
-impl Ahead {
+impl TipHashes {
     /// No transaction ahead.
     pub(crate) fn of(base: &PageHashes) -> Self {
         let (page_count, checksum) = (base.page_count(), base.checksum());
@@ -124,17 +120,15 @@ impl Ahead {
         }
     }
 
-    /// Number of pages.
     pub(crate) fn page_count(&self) -> u32 {
         self.page_count
     }
 
-    /// The state checksum.
     pub(crate) fn checksum(&self) -> StateChecksum {
         self.checksum
     }
 
-    /// The hash of a page there. Zero: there is none.
+    /// Returns the hash of a page, or zero if the page does not exist.
     pub(crate) fn get(&self, base: &PageHashes, page: PageNo) -> u64 {
         self.changed
             .get(&page)
@@ -173,8 +167,8 @@ impl Ahead {
         self.changed.len()
     }
 
-    /// Tells that `base` has caught up.
-    pub(crate) fn settle_all(&mut self) {
+    /// Drops the differences. Call it when the base has caught up.
+    pub(crate) fn clear(&mut self) {
         self.changed.clear();
     }
 }
@@ -231,7 +225,7 @@ mod tests {
             changes[..acknowledged]
                 .iter()
                 .for_each(|change| base.advance(change));
-            let mut ahead = Ahead::of(&PageHashes::default());
+            let mut ahead = TipHashes::of(&PageHashes::default());
             // The tip ran ahead first, acknowledgements followed.
             let mut moving = PageHashes::default();
             for (index, change) in changes.iter().enumerate() {
@@ -249,7 +243,7 @@ mod tests {
                 whole.checksum(),
                 "{acknowledged} acknowledged"
             );
-            let again = Ahead::after(&base, &changes[acknowledged..]);
+            let again = TipHashes::after(&base, &changes[acknowledged..]);
             assert_eq!(again.checksum(), whole.checksum());
             assert_eq!(again.page_count(), whole.page_count());
         }

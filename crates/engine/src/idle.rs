@@ -34,20 +34,20 @@ pub fn open_files() -> usize {
     OPEN.load(Ordering::Relaxed) * FILES_OF_DATABASE + ffi::open_connections() * FILES_OF_CONNECTION
 }
 
-/// When an open database is closed. Time is counted in looks, each of which picks those that it is time for.
+/// The rule for closing idle databases. Time is counted in *looks*, which are the calls of [`IdleRule::pick`].
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct IdleRule {
-    /// Looks without use after which it is.
+    /// A database is closed after this many looks without use.
     pub looks_max: u64,
-    /// Databases that stay open at most, those used last.
+    /// At most this many databases stay open: the most recently used ones.
     pub open_max: usize,
-    /// File handles that they take at most.
+    /// The open databases take at most this many file handles.
     pub files_max: usize,
 }
 
 impl IdleRule {
-    /// Those to be closed of the `open` ones, given by the look before which each was used last, while they take so
-    /// many `files`. One that was used since the last look is not: it would be opened again at once.
+    /// Picks the databases to close. `open` has the look before which each was last used, and `files` counts their file
+    /// handles. A database that was used since the last look stays open, because it would be reopened at once.
     pub fn pick<T>(
         &self,
         now: u64,

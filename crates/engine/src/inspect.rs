@@ -1,16 +1,15 @@
-//! What lies in the files of a database, looked at without opening or changing them.
+//! Inspects the files of a database without opening it or changing them.
 //!
-//! The content is what SQLite would see: the frames of the WAL up to the last commit that can be believed, over the
-//! pages of the main file. Its checksum must be that of a position in the journal. Nothing is repaired on the way, so
-//! that what a start would cut off in silence is told.
+//! The content is what SQLite would see: the main file, overlaid with the WAL's frames up to the last valid commit. Its
+//! checksum must be that of a position in the journal. The inspection repairs nothing, so it reports what a start would
+//! silently cut off.
 //!
-//! What a kill leaves is no damage: every write has reached the operating system in order, so the last injection may
-//! be missing, or half there with the file ending in its midst, and nothing else. A power failure may take more of
-//! both tails; then the content is an earlier state than the journal's last, which is told as damage, since nothing
-//! here tells the one from the other.
+//! A kill leaves no damage. Every write has reached the operating system in order, so at worst the last apply is missing or cut
+//! off. A power failure may lose more of both files. The content is then earlier than the journal's last entry. That is
+//! reported as damage, because the files do not show which of the two happened.
 //!
-//! Not seen: bytes that nobody reads. Those are pages of the main file that the WAL has newer images of, and what
-//! lies in the WAL behind its last commit from the time before it started over.
+//! The inspection skips bytes that are never read: pages of the main file that the WAL supersedes, and frames of an earlier
+//! generation behind the WAL's last commit.
 
 use std::fs::File;
 use std::io::{self, Read};
@@ -40,14 +39,12 @@ pub enum Depth {
     Full,
 }
 
-/// What was seen of a database.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Inspection {
     /// Where its content stands, if it is anywhere.
     pub position: Option<Position>,
     /// The last position that the journal has, whatever the content is at.
     pub noted: Option<Position>,
-    /// Pages of the content.
     pub pages: u32,
     /// Pages of the main file that are not looked at, because the WAL has newer ones.
     pub covered: u32,

@@ -1,11 +1,11 @@
 //! The known hash of each page, for every state that a connection may still read.
 //!
-//! Every page that comes from `main.db` or its WAL is compared with its hash here before anybody uses it. That covers SQLite's
-//! reads on all connections, snapshots, and the pages that a checkpoint copies. A page in SQLite's cache is not read again, so it
-//! costs nothing. The hashes are those of the pages that the transactions held, or of the content that was identified at open.
+//! Every page from `main.db` or its WAL is compared with its hash before it is used. That covers SQLite's reads on all
+//! connections, snapshots, and the pages that a checkpoint copies. A page in SQLite's cache is not read again, so it costs
+//! nothing. The hashes come from the transactions' pages, or from the content that was identified at open.
 //!
-//! The first difference marks the open database as damaged, for good. It then answers no statement. It still takes committed
-//! transactions, which are whole pages and build on nothing that the files hold.
+//! The first mismatch marks the database as damaged for as long as it is open. It then answers no statement. It still applies
+//! committed transactions, because they hold whole pages and do not depend on the files.
 //!
 //! # Why a sound page never differs
 //!
@@ -32,7 +32,7 @@ use std::collections::BTreeMap;
 use std::path::PathBuf;
 use std::sync::OnceLock;
 
-use parking_lot::{RwLock, RwLockReadGuard, RwLockWriteGuard};
+use parking_lot::{RwLock, RwLockReadGuard};
 use tidemark_protocol::{DatabaseId, PAGE_SIZE, PageNo};
 
 use crate::error::EngineError;
@@ -60,7 +60,6 @@ pub(crate) struct KnownHashes {
     database: DatabaseId,
     directory: PathBuf,
     table: RwLock<Table>,
-    /// The first damage that was found.
     damage: OnceLock<String>,
 }
 
@@ -87,15 +86,13 @@ impl KnownHashes {
 
     /// Sets the hashes of the content that was found at open.
     pub(crate) fn begin(&self, hashes: PageHashes) {
-        self.write().newest = hashes;
+        self.table.write().newest = hashes;
     }
 
-    /// Locks the table for reading.
     pub(crate) fn read(&self) -> RwLockReadGuard<'_, Table> {
         self.table.read()
     }
 
-    /// Returns the newest version.
     pub(crate) fn version(&self) -> Version {
         self.read().version
     }
@@ -106,17 +103,17 @@ impl KnownHashes {
         for change in changes {
             let pages_before = self.read().newest.page_count();
             for page in (change.pages_after + 1..=pages_before).map(PageNo) {
-                self.write().replace(page, NO_PAGE, version);
+                self.table.write().replace(page, NO_PAGE, version);
             }
-            self.write().newest.resize(change.pages_after);
+            self.table.write().newest.resize(change.pages_after);
             for pages in change.pages.chunks(PAGES_AT_ONCE) {
-                let mut table = self.write();
+                let mut table = self.table.write();
                 for (page, hash) in pages {
                     table.replace(*page, *hash, version);
                 }
             }
         }
-        self.write().version = version;
+        self.table.write().version = version;
     }
 
     /// Drops the hashes that only versions before `oldest` have. Call it when the WAL has started over.
@@ -126,7 +123,7 @@ impl KnownHashes {
             let kept = table.replaced.iter().filter(|((_, by), _)| *by > oldest);
             kept.map(|(key, hash)| (*key, *hash)).collect()
         };
-        let dropped = std::mem::replace(&mut self.write().replaced, kept);
+        let dropped = std::mem::replace(&mut self.table.write().replaced, kept);
         // Freeing may take long, so it happens without the lock.
         drop(dropped);
     }
@@ -204,10 +201,6 @@ impl KnownHashes {
         self.found(&format!(
             "page {page} in {file} has hash {hash:016x}, expected {expected:016x}"
         ))
-    }
-
-    fn write(&self) -> RwLockWriteGuard<'_, Table> {
-        self.table.write()
     }
 }
 

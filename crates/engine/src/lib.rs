@@ -1,20 +1,18 @@
-//! libSQL behind a safe interface: overlay WAL, owner, readers, injection, checksums, limits.
+//! Runs SQL on libSQL, turns each write into a record of pages, and applies such records to a database's files.
 //!
-//! One database is a directory with three files (`main.db`, `main.db-wal`, `positions`), opened by
-//! [`Database::open`] into
+//! One database is a directory with three files: `main.db`, `main.db-wal` and `positions`. [`Database::open`] returns two
+//! handles:
 //!
-//! * an [`Owner`], the one place where writes, injections and checkpoints happen. Transactions it
-//!   executed stay in memory until [`Owner::acknowledge`], so no reader ever sees a write that may still
-//!   be lost;
-//! * a [`Database`], shared by everyone who reads. Every read tells the exact [`Position`] of its
-//!   snapshot.
+//! * The [`Owner`] is the only writer. It keeps the transactions that it has executed in memory until the cell has committed
+//!   them and [`Owner::acknowledge`] applies them. So no reader sees a write that may still be lost.
+//! * The [`Database`] is shared by all readers. Every read reports the exact [`Position`] of its snapshot.
 //!
 //! ```text
 //! durable <= position <= tip        (per database; equal but for what is under way)
 //! ```
 //!
-//! The crate is synchronous: SQL runs on threads given through [`tidemark_host::Threads`], and [`tidemark_host::Strand`] turns an
-//! owner into an actor on them. No libSQL type leaves this crate, and `unsafe` does not leave `ffi`.
+//! The crate is synchronous. SQL runs on the caller's [`tidemark_host::Threads`], where a [`tidemark_host::Strand`] turns an
+//! owner into an actor. No libSQL type leaves this crate, and all `unsafe` code is in `ffi`.
 
 mod assembly;
 mod authorizer;

@@ -4,8 +4,7 @@ use std::time::Duration;
 
 use tidemark_protocol::transaction::TRANSACTION_BYTES_MAX;
 
-/// Bytes of a file that takes a few milliseconds to open, which reads and hashes every page: up to here
-/// closing it for want of use is worth while.
+/// Opening reads and hashes every page. A file up to this size opens in a few milliseconds, so closing it when idle pays off.
 pub const SMALL_BYTES_MAX: u64 = 4 << 20;
 
 /// How a database is opened. `Default` is meant for servers.
@@ -16,14 +15,13 @@ pub struct Options {
     pub exclusive: bool,
     /// Upper bound of the page cache of each connection, in KiB. Taken as it fills, not at once.
     pub cache_kib: u32,
-    /// Reader connections at most. They open on demand; a read beyond them waits for one. With three or more, there is
-    /// always room for short reads beside those that never end.
+    /// The most reader connections. They open on demand, and further reads wait. With three or more, endless reads always leave
+    /// one for short reads.
     pub readers_max: usize,
-    /// File handles of all databases of the process from which on each makes do with the readers that it has.
+    /// Above this many file handles in the process, short reads use the readers that are already open.
     pub files_max: usize,
     /// Prepared statements each connection keeps, least recently used first out (about 2.3 KB each).
     pub statements_cached: usize,
-    /// SQLite's limits for statements of clients.
     pub limits: Limits,
     /// Bytes of transactions that may await acknowledgement before [`crate::Owner::execute`] refuses.
     pub overlay_bytes_max: usize,
@@ -40,7 +38,7 @@ impl Default for Options {
             files_max: usize::MAX,
             statements_cached: 64,
             limits: Limits::default(),
-            // Behind one of the largest there is room for another.
+            // A transaction of the largest size leaves room for another.
             overlay_bytes_max: 2 * TRANSACTION_BYTES_MAX,
             checkpoint_wait: Duration::from_millis(30),
         }
@@ -57,28 +55,23 @@ pub struct Limits {
     pub sql_length: u32,
     /// Columns of a table, an index, a result, a SET clause.
     pub columns: u32,
-    /// Depth of an expression.
     pub expr_depth: u32,
-    /// Terms of a compound SELECT.
     pub compound_select: u32,
     /// Instructions of one compiled statement.
     pub vdbe_ops: u32,
-    /// Arguments of a function.
     pub function_args: u32,
     /// Bytes of a LIKE or GLOB pattern.
     pub like_pattern_length: u32,
     /// Highest parameter number.
     pub variables: u32,
-    /// Depth of triggers that fire triggers.
     pub trigger_depth: u32,
     /// Refuse what D1 refuses and libSQL runs, such as most PRAGMAs, `VACUUM` and `ALTER COLUMN`.
     pub as_d1: bool,
 }
 
 impl Default for Limits {
-    /// SQLite's own defaults, but for `length`: longer values belong elsewhere, and each takes several times
-    /// its length in memory on its way; and `sql_length`, which was SQLite's before it became a thousand
-    /// times that: compiling has no deadline, and long values belong into parameters.
+    /// These are SQLite's defaults, with two exceptions. `length` is lower, because a value takes several times its length in
+    /// memory. `sql_length` is SQLite's former default, because compiling has no deadline and long values belong in parameters.
     fn default() -> Self {
         Self {
             length: 64 << 20,
@@ -97,8 +90,8 @@ impl Default for Limits {
 }
 
 impl Limits {
-    /// [`Limits::sql_length`] of a file: it has values where requests have parameters, and exports write a blob
-    /// with two digits for a byte.
+    /// Returns [`Limits::sql_length`] for a file. A file has literals where a request has parameters, and a blob literal takes
+    /// two digits for each byte.
     pub(crate) fn script_sql_length(&self) -> u32 {
         self.length
             .saturating_mul(2)

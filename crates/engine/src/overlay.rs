@@ -1,4 +1,4 @@
-//! The owner's WAL: committed transactions stay in memory until they are acknowledged.
+//! The owner's virtual WAL. It keeps what SQLite commits in memory until the cell has committed it too.
 //!
 //! ```text
 //! pages SQLite writes -> current -> sealed -> pending -> (acknowledged) -> libSQL's own WAL
@@ -6,25 +6,23 @@
 //!                        savepoints           made a record
 //! ```
 //!
-//! The owner's connection sees all of it, newest first; every other connection sees the last stage
-//! only. Nothing uncommitted ever reaches the file, so SQLite's bug with unchecksummed frames after a
-//! spill and `ROLLBACK TO` cannot happen here.
+//! The owner's connection reads from all stages, newest first. Other connections see only the last stage. Nothing uncommitted
+//! reaches the file, so SQLite's bug with unchecksummed frames after a spill and `ROLLBACK TO` cannot happen here.
 //!
 //! Invariants:
 //!
-//! * `latest` maps a page to the newest image of it in `pending`; a page that is not in it is newest in
-//!   libSQL's WAL or in the file;
-//! * `written` maps a page to its newest image in `current`; it is what an undo has to report;
-//! * images of `current` below `fixed` may be needed again by `ROLLBACK TO` and are never replaced.
+//! * `latest` maps a page to its newest image in `pending`. Any other page is newest in libSQL's WAL or in the file.
+//! * `written` maps a page to its newest image in `current`. A rollback must report these pages to SQLite.
+//! * `ROLLBACK TO` may need the images of `current` below `fixed` again, so they are never replaced.
 //!
-//! What a transaction changes is in memory up to [`IN_MEMORY_MAX`], and in a file without a name beyond that.
+//! A transaction is kept in memory up to [`IN_MEMORY_MAX`], and in an unnamed file beyond that.
 
 use std::collections::{HashMap, HashSet, VecDeque};
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 use std::sync::Arc;
 use std::{io, mem};
 
-use tidemark_protocol::transaction::{ANSWER_BYTES_MAX, RECORD_BYTES_MAX, TRANSACTION_BYTES_MAX};
+use tidemark_protocol::transaction::{ANSWER_BYTES_MAX, RECORD_BYTES_MAX};
 use tidemark_protocol::{PAGE_SIZE, PageNo, Seq, Transaction, TransactionBuilder};
 
 use crate::ffi::{CheckpointCall, Code, InnerWal, PageList, VirtualWal, WalKey};
@@ -32,10 +30,10 @@ use crate::known_hashes::{KnownHashes, Version};
 use crate::sabotage;
 use crate::spill::Spill;
 
-/// Frame numbers with this bit are pages in memory. Any other is the number of a page in the files: SQLite never reads the
-/// database file itself, so that each page is compared with its known hash.
+/// A frame number with this bit names a page in the overlay. Without it, it is the number of a page in the files. SQLite thus
+/// never reads the database file itself, and each page can be compared with its known hash.
 const OVERLAY: u32 = 1 << 31;
-/// With this one too: an image of the transaction in hand, else a page number.
+/// With this bit too, the rest is an index into the running transaction. Without it, the rest is a page number.
 const CURRENT: u32 = 1 << 30;
 /// Largest page number that fits beside the bits.
 const PAGE_MAX: u32 = CURRENT - 1;
@@ -45,7 +43,7 @@ pub(crate) const PAGES_BYTES_MAX: usize = RECORD_BYTES_MAX - ANSWER_BYTES_MAX;
 /// Bytes of a transaction that are kept in memory.
 pub(crate) const IN_MEMORY_MAX: usize = if cfg!(test) { 1 << 20 } else { 32 << 20 };
 
-/// Hidden images that are worth dropping, at least.
+/// Superseded images are not dropped until there are this many.
 const HIDDEN_MIN: usize = if cfg!(test) { 4 } else { 1024 };
 
 /// A page's newest image among the pending transactions.
@@ -53,11 +51,10 @@ const HIDDEN_MIN: usize = if cfg!(test) { 4 } else { 1024 };
 struct Place {
     /// Number of the transaction since the overlay was made.
     serial: u64,
-    /// Which of its pages.
+    /// Index among that transaction's pages.
     index: usize,
 }
 
-/// The owner's WAL.
 #[derive(Debug)]
 pub(crate) struct Overlay {
     /// Where large transactions are kept.
@@ -74,31 +71,25 @@ pub(crate) struct Overlay {
     latest: HashMap<PageNo, Place>,
     /// Bytes of `pending`.
     bytes: usize,
-    /// Pages of the transaction in hand.
+    /// Pages of the running transaction.
     current: Option<TransactionBuilder>,
     written: HashMap<PageNo, usize>,
-    /// Per image of `current`: the image of the same page that it hides.
+    /// For each image of `current`, the earlier image of the same page that it supersedes.
     hidden: Vec<Option<usize>>,
     fixed: usize,
-    /// A committed transaction that has no record yet, and its number of pages afterwards.
+    /// A transaction that SQLite has committed and that has no record yet, with the database's page count after it.
     sealed: Option<(TransactionBuilder, u32)>,
-    /// The connection's page cache holds pages that are no longer true.
+    /// The connection's page cache is outdated.
     stale: bool,
     /// Bytes at which a transaction was refused.
     too_large: Option<usize>,
 }
 
-impl Default for Overlay {
-    fn default() -> Self {
-        Self::new(TRANSACTION_BYTES_MAX)
-    }
-}
-
 impl Overlay {
-    /// For transactions whose records have so many bytes at most.
-    pub(crate) fn new(record_bytes_max: usize) -> Self {
+    /// Large transactions spill to a file in `directory`. Those above `record_bytes_max` are refused.
+    pub(crate) fn new(directory: PathBuf, record_bytes_max: usize) -> Self {
         Self {
-            directory: std::env::temp_dir(),
+            directory,
             pages_bytes_max: pages_bytes_max(record_bytes_max),
             inner: None,
             known: None,
@@ -116,15 +107,10 @@ impl Overlay {
         }
     }
 
-    /// Keeps large transactions on the disk of this directory.
-    pub(crate) fn keep_in(&mut self, directory: &Path) {
-        self.directory = directory.to_owned();
-    }
-
     /// Compares each page that it reads from now on with these hashes.
     pub(crate) fn compare_with(&mut self, known: Arc<KnownHashes>) {
         self.known = Some(known);
-        // What the cache has was not compared.
+        // The cached pages were not compared.
         self.stale = true;
     }
 
@@ -137,34 +123,33 @@ impl Overlay {
         }
     }
 
-    /// From now on the records have so many bytes at most.
+    /// Sets the size limit of later records.
     pub(crate) fn bound(&mut self, record_bytes_max: usize) {
         self.pages_bytes_max = pages_bytes_max(record_bytes_max);
     }
 
-    /// Bytes that it may have while it runs: one that spills between savepoints has several images of a page, until
+    /// The size limit of a running transaction. One that spills between savepoints has several images of a page, until
     /// [`Overlay::release_savepoints`] drops the older ones.
     fn current_bytes_max(&self) -> usize {
         2 * self.pages_bytes_max
     }
 
-    /// The committed transaction that waits for its record.
+    /// Takes the transaction that SQLite has committed and that has no record yet.
     pub(crate) fn take_sealed(&mut self) -> Option<(TransactionBuilder, u32)> {
         self.sealed.take()
     }
 
-    /// Pages of the database after that.
+    /// Returns the database's page count after the sealed transaction.
     pub(crate) fn sealed_pages(&self) -> Option<u32> {
         self.sealed.as_ref().map(|(_, pages_after)| *pages_after)
     }
 
-    /// Whether the last failure was a transaction that grew too large: how large, and how large it may be.
+    /// If the last transaction failed for its size, returns that size and the limit.
     pub(crate) fn take_too_large(&mut self) -> Option<(usize, usize)> {
         let bytes = self.too_large.take()?;
         Some((bytes, self.pages_bytes_max))
     }
 
-    /// Bytes that await acknowledgement.
     pub(crate) fn bytes(&self) -> usize {
         self.bytes
     }
@@ -174,12 +159,12 @@ impl Overlay {
         &self.pending
     }
 
-    /// Makes the page cache start anew with the next transaction.
+    /// Makes SQLite drop its page cache when the next transaction begins.
     pub(crate) fn invalidate(&mut self) {
         self.stale = true;
     }
 
-    /// Takes the record of what was sealed.
+    /// Adds the record of the sealed transaction to the pending ones.
     pub(crate) fn push(&mut self, transaction: Transaction) {
         let serial = self.first_serial + self.pending.len() as u64;
         for (index, (page, _)) in transaction.pages().enumerate() {
@@ -195,8 +180,8 @@ impl Overlay {
             .partition_point(|transaction| transaction.header().next.seq <= up_to)
     }
 
-    /// No statement runs, and with that none of the savepoints lives that SQLite sets for statements: older
-    /// images of a page are needed no more. A file of many statements would pile them up.
+    /// Drops superseded page images, which a file of many statements would pile up. Call it between statements, when none of
+    /// SQLite's statement savepoints is open.
     pub(crate) fn release_savepoints(&mut self) {
         self.fixed = 0;
         let Some(current) = &mut self.current else {
@@ -248,7 +233,7 @@ impl Overlay {
         Ok(key)
     }
 
-    /// One WAL transaction out of several: of each page the last image, none beyond the final size.
+    /// Merges transactions into one WAL transaction, which has the last image of each page within the final size.
     fn write(&mut self, transactions: &[Transaction]) -> Result<WalKey, Code> {
         let Some(last) = transactions.last() else {
             return Err(Code(Code::MISUSE));
@@ -269,7 +254,7 @@ impl Overlay {
             pages
         };
         let inner = self.inner.as_mut().ok_or(Code(Code::MISUSE))?;
-        // Whether the content changed is of no interest: nobody else writes.
+        // Only the owner writes, so the content cannot have changed.
         inner.begin_read()?;
         let written = inner.begin_write().and_then(|()| {
             let written = write_frames(inner, &pages, pages_after);
@@ -285,7 +270,7 @@ impl Overlay {
         Code(Code::FULL)
     }
 
-    /// Adds pages to the transaction in hand.
+    /// Adds pages to the running transaction.
     fn add(
         &mut self,
         current: &mut TransactionBuilder,
@@ -308,7 +293,7 @@ impl Overlay {
             }
             let added = current.try_push(page, image);
             added.map_err(|error| no_room(&error))?;
-            // Nothing reads or undoes the last images of a commit one by one.
+            // SQLite neither reads back nor undoes the pages of a commit, so they need no index.
             if !commit {
                 self.hidden.push(older);
                 self.written.insert(page, current.image_count() - 1);
@@ -325,20 +310,19 @@ impl Overlay {
     }
 }
 
-/// Bytes of pages that a record may have: the recorded answer needs room, too.
+/// Returns how many bytes of a record are left for pages after the recorded answer.
 fn pages_bytes_max(record_bytes_max: usize) -> usize {
     let record_bytes_max = record_bytes_max.min(RECORD_BYTES_MAX);
     record_bytes_max.saturating_sub(ANSWER_BYTES_MAX)
 }
 
-/// SQLite says that the disk is full, or that it cannot write to it.
+/// Returns the code that makes SQLite report a full disk or an I/O error.
 fn no_room(error: &io::Error) -> Code {
     tracing::warn!(%error, "a large transaction cannot be kept in a file");
     let is_full = error.kind() == io::ErrorKind::StorageFull;
     Code(if is_full { Code::FULL } else { Code::IOERR })
 }
 
-/// Writes the pages as one transaction.
 fn write_frames(
     inner: &mut InnerWal,
     pages: &[(PageNo, &[u8; PAGE_SIZE])],
@@ -360,8 +344,8 @@ impl VirtualWal for Overlay {
         Ok(mem::take(&mut self.stale) || changed)
     }
 
-    /// With this every transaction ends. SQLite undoes one that it rolls back, but not after a spill was refused:
-    /// what that transaction had written would count as the next one's.
+    /// Every transaction ends here. SQLite calls `undo` for a rollback, except after a refused spill. Without this, the pages
+    /// of such a transaction would become part of the next one.
     fn end_read(&mut self) {
         self.forget_current();
         if let Ok(inner) = self.inner() {
@@ -389,10 +373,7 @@ impl VirtualWal for Overlay {
             self.current
                 .as_ref()
                 .filter(|current| index < current.image_count())
-                .map(|current| {
-                    let (_, image) = current.image(index);
-                    image
-                })
+                .map(|current| current.image(index).1)
         } else {
             let place = self.latest.get(&PageNo(frame & !OVERLAY));
             place.and_then(|place| {
@@ -401,7 +382,7 @@ impl VirtualWal for Overlay {
                 Some(image)
             })
         };
-        // SQLite asks with what `find_frame` just answered, so a miss is a bug of ours.
+        // SQLite passes what `find_frame` has just returned, so a miss is our bug.
         let image = image.ok_or(Code(Code::INTERNAL))?;
         let length = into.len().min(PAGE_SIZE);
         into[..length].copy_from_slice(&image[..length]);
@@ -427,7 +408,7 @@ impl VirtualWal for Overlay {
             self.current = Some(current);
             return added;
         }
-        // `written` stays if this fails: SQLite rolls back now and must hear of every page that it spilled.
+        // If this fails, SQLite rolls back and `undo` must report every spilled page. So `written` stays.
         let compacted = current.compact(pages_after);
         compacted.map_err(|error| no_room(&error))?;
         if current.byte_count() > self.pages_bytes_max {

@@ -1,37 +1,36 @@
-//! The owner: the one place where a database changes.
+//! The owner is the only writer of a database.
 //!
-//! On a primary:
+//! On the leader:
 //!
-//! 1. [`Owner::execute`] runs a request inside `BEGIN IMMEDIATE … COMMIT` on the tip. SQLite hands the
-//!    changed pages to the overlay; hashing them gives the next position; the record is encoded once,
-//!    and its bytes are what the overlay keeps, the log stores and the replicas receive.
-//! 2. The cell commits the record, elsewhere.
-//! 3. [`Owner::acknowledge`] applies it, with all before it, to the WAL file: readers see it.
-//!    [`Owner::discard`] drops what will never be acknowledged.
+//! 1. [`Owner::execute`] runs a request inside `BEGIN IMMEDIATE … COMMIT` on the *tip*: the applied state plus all pending
+//!    transactions. SQLite hands the changed pages to the overlay, and their hashes give the next position. The record is
+//!    encoded once. The overlay keeps these bytes, the log stores them and the replicas receive them.
+//! 2. The cell commits the record. Until then the transaction is *pending*.
+//! 3. [`Owner::acknowledge`] applies it and all earlier ones to the WAL file, where readers see them. [`Owner::discard`] drops
+//!    pending transactions that will never be committed.
 //!
-//! On a follower or replica [`Owner::apply`] does the same from records: it checks the chain, computes
-//! each checksum before anything is written, and injects once.
+//! On a follower or replica, [`Owner::apply`] takes committed records. It checks that each continues the one before and gives
+//! the checksum that it claims. Only then does it write them, as one WAL transaction.
 //!
 //! # What is on disk when
 //!
-//! An apply or an injection writes a journal entry and WAL frames, and syncs neither: the log is what
-//! makes a transaction durable. A process that dies loses nothing of either. A power loss may take any
-//! tail of both; the content is then some state since the last checkpoint, or, if the journal's tail is
-//! gone too, an unidentified one, and [`Owner::replay`] from [`Owner::durable`] on repairs it.
+//! An apply writes a journal entry and WAL frames and syncs neither, because the log makes a transaction durable. A crash of
+//! the process loses nothing. A power loss may cut off the tail of both files. The content is then some state since the last
+//! checkpoint. If the journal no longer lists that state, the database is *unidentified*, and [`Owner::replay`] repairs it from
+//! [`Owner::durable`] on.
 //!
-//! A checkpoint syncs the WAL before it copies the first page, so that a torn copy can be repeated from
-//! the WAL, and syncs the database file at its end; only then is the journal rewritten (see there), and
-//! only then does [`Owner::durable`] move. When the WAL starts over, SQLite writes and syncs its new
-//! header first.
+//! A checkpoint syncs the WAL before it copies the first page, so that a torn copy can be repeated from the WAL. It syncs the
+//! database file at its end. Only then does it rewrite the journal and advance [`Owner::durable`]. When the WAL starts over,
+//! SQLite writes and syncs its new header first.
 //!
-//! Before a large one a [`Copier`](crate::Copier) does most of that on another thread. The owner writes on meanwhile, and makes
-//! no checkpoint until that has ended.
+//! Before a large checkpoint, a [`Copier`](crate::Copier) does most of that work on another thread. The owner keeps writing,
+//! but makes no checkpoint until the copier has ended.
 //!
 //! A transaction that reads a damaged page fails as a whole ([`crate::known_hashes`]). A checkpoint stops before such a page, and leaves
 //! the files as a crash would.
 //!
-//! A failed write or sync is final: the owner refuses everything from then on until the database is
-//! opened again, because nobody can tell what the files hold.
+//! After a failed write or sync, the content of the files is unknown. The owner then refuses everything until the database is
+//! opened again.
 
 mod apply;
 mod backfill;
@@ -60,32 +59,32 @@ use tidemark_protocol::{
 use self::backfill::BackfillState;
 pub use self::checkpoint::{CheckpointMode, CheckpointReport};
 use self::interactive::Interactive;
-use self::open::{Hashed, hash_all, identify, take_over};
-use self::script::{Given, Script};
+use self::open::{Hashed, hash_all, identify, reuse_hashes};
+use self::script::{Input, Script};
 use crate::control::{Control, Stamp};
 use crate::error::{EngineError, ExecuteError, OpenError};
-use crate::ffi::{Code, Connection, InnerWal, Setup, VirtualWal, WalKey};
-use crate::files;
-use crate::hash::{Ahead, Change, LOCK_PAGE, PageHashes};
+use crate::ffi::{Code, InnerWal, VirtualWal, WalKey};
+use crate::files::{self, at};
+use crate::hash::{Change, LOCK_PAGE, PageHashes, TipHashes};
 use crate::overlay::Overlay;
 use crate::positions_journal::Journal;
 use crate::shared::Shared;
 use crate::sql::{Access, Ran, RunError, RunOptions, Sql};
 use crate::sql_file::SqlFile;
 
-/// Fewest differing pages of the tip that are worth a sweep.
+/// The tip's hashes are not swept until this many pages differ from the applied state.
 const TIP_PAGES_SWEPT: usize = 4096;
 
-/// The one owner of all writes, injections and checkpoints of a database. `Send`, not `Sync`.
+/// The only writer of a database. It is `Send` but not `Sync`.
 #[derive(Debug)]
 pub struct Owner {
     sql: Sql,
     wal: Arc<Mutex<Overlay>>,
     shared: Arc<Shared>,
     journal: Journal,
-    /// The hashes from the acknowledged state to the tip.
-    tip: Ahead,
-    /// When the tip has this many differences, those that are none any more are sought.
+    /// The page hashes in which the tip differs from the applied state.
+    tip: TipHashes,
+    /// When `tip` has this many entries, the obsolete ones are swept out.
     tip_pages_next_sweep: usize,
     /// What each pending transaction does to the hashes, oldest first.
     changes: VecDeque<Change>,
@@ -93,30 +92,23 @@ pub struct Owner {
     acknowledged: Option<Position>,
     /// The newest snapshot of the WAL.
     wal_key: WalKey,
-    copying: BackfillState,
-    /// The content is at no position, whatever it is.
+    backfill: BackfillState,
+    /// The files are marked as damaged, so no checksum identifies them.
     is_marked: bool,
-    /// The connection's settings are made. They need a readable schema.
+    /// The connection has its settings, which need a readable schema.
     is_set_up: bool,
     poison: Option<String>,
-    /// The transaction that stays open, if there is one.
     interactive: Option<Interactive>,
     _not_sync: PhantomData<Cell<()>>,
 }
 
 impl Owner {
-    /// Opens the files, hashes every page, unless somebody knows the hashes, and identifies the position.
+    /// Opens the files, hashes every page unless the hashes are `known`, and identifies the position.
     pub(crate) fn open(shared: Arc<Shared>, known: Option<PageHashes>) -> Result<Self, OpenError> {
         let options = &shared.options;
         let main = files::main_path(&shared.path);
-        let mut wal = Overlay::default();
-        wal.keep_in(&shared.path);
+        let wal = Overlay::new(shared.path.clone(), TRANSACTION_BYTES_MAX);
         let wal = Arc::new(Mutex::new(wal));
-        let setup = Setup {
-            exclusive: options.exclusive,
-            limits: &options.limits,
-            busy_timeout: options.checkpoint_wait,
-        };
         let failed = |doing, message: String, code: Code| match code.primary() {
             Code::NOTADB | Code::CORRUPT => OpenError::NotADatabase {
                 path: main.clone(),
@@ -129,16 +121,17 @@ impl Owner {
             }
             .into(),
         };
-        let connection = Connection::open(&main, wal.clone(), &setup)
+        let connection = shared
+            .connect(wal.clone(), options.checkpoint_wait)
             .map_err(|code| failed("open", code.name().to_owned(), code))?;
-        // The first transaction opens the WAL and recovers it; this one needs no schema.
+        // The first transaction opens the WAL and recovers it. This statement needs no schema.
         connection
             .run_internal(c"PRAGMA user_version")
             .map_err(|code| failed("read", connection.message(), code))?;
         let hashed = {
             let mut wal = wal.lock().expect("nobody else has this lock yet");
             let hashed = match known {
-                Some(hashes) => take_over(&mut wal, hashes),
+                Some(hashes) => reuse_hashes(&mut wal, hashes),
                 None => hash_all(&mut wal),
             };
             hashed.map_err(|code| failed("hash pages", code.name().to_owned(), code))?
@@ -157,7 +150,7 @@ impl Owner {
         let (journal, identified) = identify(&shared, &hashes)?;
         let is_marked = files::is_marked(&shared.path);
         let acknowledged = identified.filter(|_| !is_marked);
-        let (tip, pages) = (Ahead::of(&hashes), hashes.page_count());
+        let (tip, pages) = (TipHashes::of(&hashes), hashes.page_count());
         shared.known.begin(hashes);
         wal.lock()
             .expect("nobody else has this lock yet")
@@ -173,7 +166,7 @@ impl Owner {
             changes: VecDeque::new(),
             acknowledged,
             wal_key: key,
-            copying: BackfillState::after(key),
+            backfill: BackfillState::after(key),
             is_marked,
             is_set_up: false,
             poison: None,
@@ -185,12 +178,12 @@ impl Owner {
         Ok(owner)
     }
 
-    /// The acknowledged state: what readers see. `None` while unidentified.
+    /// Returns the applied position, which readers see. It is `None` while the database is unidentified.
     pub fn position(&self) -> Option<Position> {
         self.acknowledged
     }
 
-    /// The state including transactions that await acknowledgement. `None` while unidentified.
+    /// Returns the position after all pending transactions. It is `None` while the database is unidentified.
     pub fn tip(&self) -> Option<Position> {
         let pending = self
             .wal
@@ -202,17 +195,16 @@ impl Owner {
         pending.or(self.acknowledged)
     }
 
-    /// Has `pulse` called every now and then, some hundred steps apart, while statements run, by the thread that
-    /// runs them: for what must not wait until they end. It can be set once.
+    /// Sets a callback for work that cannot wait until a statement ends. The thread that runs the statement calls it every few
+    /// hundred steps of SQLite. It can be set once.
     pub fn set_pulse(&self, pulse: impl Fn() + Send + 'static) {
         self.sql.connection().set_pulse(Box::new(pulse));
     }
 
-    /// Runs statements as one transaction on top of the tip. The change stays in memory, invisible to
-    /// readers, until acknowledged. `None`: nothing was written; the answer depends on the tip.
+    /// Runs statements as one transaction on the tip. Readers do not see the change until it is acknowledged. Returns `None` if
+    /// nothing was written; the answer then still depends on the tip.
     ///
-    /// Whatever fails, nothing happened. A `VACUUM` by itself is a transaction like any other, whose record holds the
-    /// whole database.
+    /// A failure changes nothing. A lone `VACUUM` is a transaction like any other, and its record holds the whole database.
     pub fn execute<S: ResultSink>(
         &mut self,
         statements: &[Statement],
@@ -230,8 +222,8 @@ impl Owner {
         )
     }
 
-    /// As [`Owner::execute`], with the statements taken by `rules`, of a client that has these `rights`. One that may not
-    /// write gets nowhere here, whatever the statements are: SQLite calls some read-only that write by the way.
+    /// Like [`Owner::execute`], under `rules` and with a client's `rights`. A client without the right to write is refused
+    /// whatever it sends, because some statements that SQLite calls read-only do write.
     pub fn execute_under<S: ResultSink>(
         &mut self,
         rules: Rules,
@@ -241,11 +233,11 @@ impl Owner {
         control: &Control,
         sink: &mut S,
     ) -> Result<Option<Transaction>, ExecuteError> {
-        let given = Given::Statements(statements);
-        self.execute_given((rules, given), rights, stamp, control, sink)
+        let input = Input::Statements(statements);
+        self.execute_input((rules, input), rights, stamp, control, sink)
     }
 
-    /// As [`Owner::execute_under`] with the text of a file, under [`Rules::Script`].
+    /// Like [`Owner::execute_under`], for the text of a file under [`Rules::Script`].
     pub fn execute_file<S: ResultSink>(
         &mut self,
         file: &SqlFile,
@@ -254,13 +246,13 @@ impl Owner {
         control: &Control,
         sink: &mut S,
     ) -> Result<Option<Transaction>, ExecuteError> {
-        let given = (Rules::Script, Given::File(file));
-        self.execute_given(given, rights, stamp, control, sink)
+        let input = (Rules::Script, Input::File(file));
+        self.execute_input(input, rights, stamp, control, sink)
     }
 
-    fn execute_given<S: ResultSink>(
+    fn execute_input<S: ResultSink>(
         &mut self,
-        given: (Rules, Given<'_>),
+        input: (Rules, Input<'_>),
         rights: Rights,
         stamp: &Stamp,
         control: &Control,
@@ -270,10 +262,12 @@ impl Owner {
         if !rights.has(right) {
             return Err(ExecuteError::Forbidden { right });
         }
-        self.end_abandoned()?;
+        self.roll_back_open()?;
         let base = self.ready_to_write()?;
-        let ran = self.run_transaction(given, (base.seq, rights), control, sink);
-        let sealed = self.settle(ran, control).inspect_err(|_| sink.reset())?;
+        let ran = self.run_transaction(input, (base.seq, rights), control, sink);
+        let sealed = self
+            .end_transaction(ran, control)
+            .inspect_err(|_| sink.reset())?;
         let Some((pages, pages_after)) = sealed else {
             return Ok(None);
         };
@@ -282,7 +276,7 @@ impl Owner {
             .inspect_err(|_| sink.reset())
     }
 
-    /// Checks that a transaction may begin and returns the state it begins on. It is bounded like that of a request.
+    /// Checks that a transaction may begin, gives it the size limit of a request, and returns its base position.
     fn ready_to_write(&self) -> Result<Position, ExecuteError> {
         self.check_poison()?;
         self.check_sound()?;
@@ -297,14 +291,16 @@ impl Owner {
         Ok(base)
     }
 
-    /// Undoes the transaction that stays open, or what a request left behind that panicked on its way, in its sink
-    /// perhaps.
-    fn end_abandoned(&mut self) -> Result<(), EngineError> {
+    /// Rolls back the interactive transaction, or the one that a request left open when it panicked, perhaps in its sink.
+    fn roll_back_open(&mut self) -> Result<(), EngineError> {
         self.interactive = None;
         if self.sql.is_at_rest() {
             return Ok(());
         }
-        let ended = self.sql.roll_back().and_then(|()| self.sql.switch_back());
+        let ended = self
+            .sql
+            .roll_back()
+            .and_then(|()| self.sql.reset_settings());
         if let Err(error) = ended {
             return Err(self.poison(error));
         }
@@ -315,8 +311,8 @@ impl Owner {
         Ok(())
     }
 
-    /// Leaves the connection without a transaction and takes what was committed.
-    fn settle(
+    /// Ends the connection's transaction, and returns the pages that SQLite committed into the overlay.
+    fn end_transaction(
         &mut self,
         ran: Result<(), RunError>,
         control: &Control,
@@ -332,7 +328,7 @@ impl Owner {
         } else {
             Ok(())
         };
-        if let Err(error) = rolled_back.and_then(|()| self.sql.switch_back()) {
+        if let Err(error) = rolled_back.and_then(|()| self.sql.reset_settings()) {
             return Err(self.poison(error).into());
         }
         let sealed = self.lock()?.take_sealed();
@@ -340,7 +336,7 @@ impl Owner {
             Ok(()) => Ok(sealed),
             Err(error) => {
                 if sealed.is_some() {
-                    // SQLite believes it committed; what its cache holds will never be.
+                    // SQLite has committed, but the transaction is dropped. So its page cache is wrong.
                     self.lock()?.invalidate();
                 }
                 Err(self.execute_error(error, control))
@@ -350,13 +346,13 @@ impl Owner {
 
     fn run_transaction<S: ResultSink>(
         &mut self,
-        (rules, given): (Rules, Given<'_>),
+        (rules, input): (Rules, Input<'_>),
         (seq, rights): (Seq, Rights),
         control: &Control,
         sink: &mut S,
     ) -> Result<(), RunError> {
         let is_vacuum = rules == Rules::Request
-            && matches!(given, Given::Statements(statements) if self.sql.is_vacuum(statements))
+            && matches!(input, Input::Statements(statements) if self.sql.is_vacuum(statements))
             && sink.interest() != Interest::Description;
         if is_vacuum || rules == Rules::Script {
             let mut wal = self.lock().map_err(RunError::Storage)?;
@@ -370,30 +366,26 @@ impl Owner {
         };
         let connection = self.sql.connection();
         connection.set_statement_bytes_max(statement_bytes_max);
-        let script = Script::new(rules, given).map_err(|source| {
-            RunError::Storage(EngineError::Io {
-                doing: "read a file of SQL for",
-                path: self.shared.path.clone(),
-                source,
-            })
-        })?;
+        let script = Script::new(rules, input)
+            .map_err(at("read a file of SQL for", &self.shared.path))
+            .map_err(RunError::Storage)?;
         if !is_vacuum {
             self.sql.begin_write().map_err(RunError::Storage)?;
         }
         self.sql.forget_savepoints();
         let wal = Arc::clone(&self.wal);
-        let terms = RunOptions {
+        let options = RunOptions {
             access: Access::Write,
             rules,
             rights,
             control,
             pages_known: &|| pages,
             seq_known: &|| seq,
-            between: &|| release_savepoints(&wal),
-            stands: false,
+            before_statement: &|| release_savepoints(&wal),
+            stays_open: false,
         };
         script.make_numbers(self.sql.connection(), rights)?;
-        let ran = self.sql.run(script.texts(), terms, sink);
+        let ran = self.sql.run(script.texts(), options, sink);
         let ran = ran.and_then(|ran| {
             script.make_tables(self.sql.connection(), rights, control)?;
             Ok(ran)
@@ -415,7 +407,8 @@ impl Owner {
         Ok(())
     }
 
-    /// Commits a request. Full-text search writes rows then, and a deferred constraint may fail: both count for the client.
+    /// Commits a request. Full-text search writes rows at this point, and a deferred constraint may fail. Both change the
+    /// client's counters.
     fn commit_for<S: ResultSink>(
         &mut self,
         statement: usize,
@@ -472,7 +465,7 @@ impl Owner {
             Ok(transaction) => transaction,
             Err(error) => {
                 self.lock()?.invalidate();
-                self.tip = Ahead::after(&self.shared.known.read().newest, &self.changes);
+                self.tip = TipHashes::after(&self.shared.known.read().newest, &self.changes);
                 if let TransactionError::Room { reason } = error {
                     return Err(self.no_room(io::Error::other(reason)));
                 }
@@ -486,29 +479,24 @@ impl Owner {
         Ok(transaction)
     }
 
-    /// A large transaction cannot be kept in a file.
+    /// The error for a large transaction that cannot be spilled to a file.
     fn no_room(&self, source: io::Error) -> ExecuteError {
-        EngineError::Io {
-            doing: "keep a large transaction beside",
-            path: self.shared.path.clone(),
-            source,
-        }
-        .into()
+        at("keep a large transaction beside", &self.shared.path)(source).into()
     }
 
-    /// Every page by which the database grows must be in the record, or copies that once had more pages
-    /// would differ from those that never had. SQLite writes them all; this makes sure.
+    /// Adds zeroed pages where the record lacks one by which the database grows. Otherwise a copy that once had more pages
+    /// would differ from one that never had. SQLite writes them all, so this is a safeguard.
     fn fill_growth(&self, pages: &mut TransactionBuilder, pages_after: u32) -> io::Result<()> {
         if pages_after <= self.tip.page_count() {
             return Ok(());
         }
         let grown = (self.tip.page_count() + 1..=pages_after).map(PageNo);
         let missing: Vec<PageNo> = {
-            let given: std::collections::HashSet<PageNo> = (0..pages.image_count())
+            let present: std::collections::HashSet<PageNo> = (0..pages.image_count())
                 .map(|index| pages.image(index).0)
                 .collect();
             grown
-                .filter(|page| *page != LOCK_PAGE && !given.contains(page))
+                .filter(|page| *page != LOCK_PAGE && !present.contains(page))
                 .collect()
         };
         if missing.is_empty() {
@@ -530,26 +518,25 @@ impl Owner {
         self.wal.lock().map_or(0, |wal| wal.bytes())
     }
 
-    /// The last position known to be durable in the database file: the log may be purged up to here.
-    /// While unidentified: where a replay has to start.
+    /// Returns the last position that is durable in the database file. The log may be purged up to it, and the replay of an
+    /// unidentified database starts there.
     pub fn durable(&self) -> Position {
         self.journal.durable()
     }
 
-    /// The hash of every page of the acknowledged state, page 1 first, as read at open and kept up to
-    /// date since; of an unidentified state too. For finding the pages in which two copies differ.
+    /// Returns the hash of every applied page, page 1 first, even while the database is unidentified. The hashes show in which
+    /// pages two copies differ.
     pub fn page_hashes(&self) -> Vec<u64> {
         self.shared.known.read().newest.as_slice().to_vec()
     }
 
-    /// Reads a page as the files hold it, without what awaits acknowledgement; of an unidentified state
-    /// too.
+    /// Reads a page from the files, without pending transactions, even while the database is unidentified.
     pub fn page(&mut self, page: PageNo, into: &mut [u8; PAGE_SIZE]) -> Result<(), EngineError> {
         self.check_poison()?;
         let within = self.is_interactive();
         let mut wal = self.lock()?;
         let read = if within {
-            // The snapshot of the open transaction, which is the newest: nothing was applied since.
+            // The open transaction has the newest snapshot, because nothing was applied since it began.
             wal.read_page(page, into)
         } else {
             wal.inner().and_then(InnerWal::begin_read).and_then(|_| {
@@ -559,18 +546,12 @@ impl Owner {
             })
         };
         read.map_err(|code| {
-            self.shared
-                .known
-                .error()
-                .unwrap_or_else(|| EngineError::Sqlite {
-                    doing: "read a page",
-                    message: code.name().to_owned(),
-                    code: code.0,
-                })
+            let damage = self.shared.known.error();
+            damage.unwrap_or_else(|| EngineError::of_code("read a page", code))
         })
     }
 
-    /// Why it refuses everything, once a write or sync has failed.
+    /// Returns why the owner refuses everything, once a write or sync has failed.
     pub fn failure(&self) -> Option<&str> {
         self.poison.as_deref()
     }
@@ -619,7 +600,7 @@ impl Owner {
     }
 
     fn lock(&self) -> Result<MutexGuard<'_, Overlay>, EngineError> {
-        // A poisoned lock: a panic inside a callback.
+        // A panic inside a callback poisons the lock.
         self.wal.lock().map_err(|_| EngineError::Poisoned {
             database: self.shared.id,
             reason: "a panic inside the WAL".to_owned(),
@@ -660,7 +641,7 @@ impl Owner {
 
 /// Frees what the overlay keeps in order to undo a statement.
 fn release_savepoints(wal: &Mutex<Overlay>) {
-    // After a panic inside of it the next statement fails on its own.
+    // If the lock is poisoned, the next statement fails on its own.
     if let Ok(mut wal) = wal.lock() {
         wal.release_savepoints();
     }

@@ -1,10 +1,10 @@
 //! A read transaction that stays open from one call to the next.
 //!
-//! It has a reader of its own and sees one state, that of the first statement. The owner goes on meanwhile, but the WAL
-//! cannot start over while it lives.
+//! It has its own reader and sees the snapshot of its first statement. The owner keeps writing, but the WAL cannot start over
+//! until the transaction ends.
 //!
-//! Its client may want to write after all. Then the owner begins a transaction on the same state and first repeats the
-//! savepoints that were set here ([`Pinned::savepoints`]).
+//! If the client then wants to write, the owner begins a transaction on the same state and first repeats the savepoints that
+//! were set here ([`Pinned::savepoints`]).
 
 use std::sync::Arc;
 
@@ -17,13 +17,12 @@ use crate::error::{EngineError, ReadError};
 use crate::read_queue::ReadPermit;
 use crate::readers::Reader;
 
-/// Statements about savepoints that are kept to be repeated. What comes behind them is the owner's to run.
+/// At most this many savepoint statements are kept for repeating. The owner runs all later statements.
 const SAVEPOINTS_MAX: usize = 1000;
 
-/// See the module.
 #[derive(Debug)]
 pub struct Pinned {
-    /// There until it is dropped.
+    /// Only `drop` takes it.
     reader: Option<Reader>,
     database: Arc<Database>,
     has_answered: bool,
@@ -31,7 +30,6 @@ pub struct Pinned {
 }
 
 impl Pinned {
-    /// Begins one.
     pub fn begin(database: &Arc<Database>) -> Result<Self, EngineError> {
         let mut reader = database.readers().detach(database.shared())?;
         reader.forget();
@@ -45,13 +43,13 @@ impl Pinned {
         })
     }
 
-    /// The state that its client has seen. `None`: it knows of none yet.
+    /// Returns the position that the client has seen, if it has seen one.
     pub fn position(&self) -> Option<Position> {
         let reader = self.reader.as_ref().filter(|_| self.has_answered);
         reader.and_then(Reader::position)
     }
 
-    /// Whether a statement was answered, be it with SQLite's refusal.
+    /// Whether a statement was answered, even if with an SQL error.
     pub fn has_answered(&self) -> bool {
         self.has_answered
     }
@@ -61,7 +59,7 @@ impl Pinned {
         &self.savepoints
     }
 
-    /// Runs statements that read, savepoints among them. Whatever fails, the transaction stays open.
+    /// Runs read-only statements, which may use savepoints. The transaction stays open after any failure.
     pub fn read<S: ResultSink>(
         &mut self,
         statements: &[Statement],
@@ -78,7 +76,7 @@ impl Pinned {
         statements: &[Statement],
         sink: &mut S,
     ) -> Result<Position, ReadError> {
-        let control = Control::until(permit.until());
+        let control = Control::until(permit.until);
         self.read_for(Some(permit), statements, &control, sink)
     }
 
@@ -107,7 +105,7 @@ impl Pinned {
                 if has_set {
                     self.savepoints.extend_from_slice(statements);
                 }
-                // Statements that touched no page are true at any position.
+                // A statement that read no page has the same result at any position.
                 Ok(reader.position().unwrap_or(newest))
             }
             Err(error) => {
@@ -126,8 +124,8 @@ impl Drop for Pinned {
             return;
         };
         let sql = &mut reader.sql;
-        // One that cannot be brought to rest is closed.
-        if sql.roll_back().and_then(|()| sql.switch_back()).is_ok() && !sql.has_other_like() {
+        // A reader that cannot be reset is closed.
+        if sql.roll_back().and_then(|()| sql.reset_settings()).is_ok() && !sql.has_other_like() {
             let readers_max = self.database.shared().options.readers_max;
             self.database.readers().attach(reader, readers_max);
         }

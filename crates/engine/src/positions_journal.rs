@@ -1,17 +1,15 @@
 //! The positions journal: which states the database files may hold.
 //!
-//! The file `positions` lists the position that was durable at the last complete checkpoint, then one
-//! position per injection since. A database is identified at open by hashing its pages and looking the
-//! checksum up here; so an entry is a candidate, never a claim, and may be written lazily:
+//! The file `positions` lists the position that was durable at the last complete checkpoint, and then one position for each
+//! apply since. Opening a database hashes its pages and looks the checksum up here. So an entry is only a candidate, and may be
+//! written lazily:
 //!
-//! * appended **before** the injection that leads to it, with one write and no sync. After a crash of
-//!   the process the operating system still has it. After a power loss the tail may be missing, as may
-//!   frames of the WAL: then the content is looked up in vain, and the log is replayed from the first
-//!   entry on;
-//! * rewritten (temporary file, sync, rename, sync of the directory) **after** a complete checkpoint,
-//!   when the database file is synced, to hold only the position that is then durable. A crash between
-//!   the two leaves the old list, whose last entry is that same position: nothing is lost but the
-//!   knowledge that the log could be shortened.
+//! * An entry is appended **before** its apply, with one write and no sync. It survives a crash of the process. A power loss
+//!   may cut off the tail, and frames of the WAL too. If the content is then not found, the log is replayed from the first
+//!   entry on.
+//! * The file is replaced atomically **after** a complete checkpoint has synced the database file, and then holds only the
+//!   durable position. A crash in between leaves the old list, which ends with that same position. The log is then merely kept
+//!   for longer.
 //!
 //! | offset | bytes | field |
 //! |---|---|---|
@@ -41,7 +39,6 @@ const VERSION: u16 = 1;
 const HEADER_BYTES: usize = 24;
 const ENTRY_BYTES: usize = 24;
 
-/// The open journal.
 #[derive(Debug)]
 pub(crate) struct Journal {
     directory: PathBuf,
@@ -52,7 +49,6 @@ pub(crate) struct Journal {
     last: Position,
 }
 
-/// A journal as it was found.
 #[derive(Debug)]
 pub(crate) struct Found {
     pub(crate) journal: Journal,

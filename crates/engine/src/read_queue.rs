@@ -1,17 +1,17 @@
-//! Reads that are too long for the thread that received them: which of them run, and which wait.
+//! Queues the reads that take too long for the thread that received them.
 //!
-//! Such a read runs on a SQL thread, and needs a permit for that. Permits are of two kinds, so that reads that never
-//! end do not keep out those that take some milliseconds:
+//! Such a read needs a permit to run on a SQL thread. There are two kinds of permits, so that endless reads do not keep out
+//! those that take a few milliseconds:
 //!
-//! 1. With a *lasting* permit a read runs until it ends. Mostly one is free.
-//! 2. While none is, a *brief* permit lets a read run for [`BRIEF`], unless one step of it may take longer: no step can be
-//!    stopped. Most are done by then.
-//! 3. One that is not waits for a lasting permit and starts over.
+//! 1. With a *lasting* permit, a read runs until it ends. Usually one is free.
+//! 2. If none is free, a *brief* permit lets the read run for [`BRIEF`], which is enough for most. A read is not tried this way
+//!    if one of SQLite's steps may take longer, because a step cannot be interrupted.
+//! 3. A read that has not finished then waits for a lasting permit and starts over.
 //!
-//! A database has one permit less than readers: the last reader is for reads that run where they were received. All
-//! databases of the process together have fewer permits than there are SQL threads, which writes need as well.
+//! A database has one permit fewer than readers. The last reader serves the reads that run on the thread that received them.
+//! The whole process has fewer permits than SQL threads, because writes need those too.
 //!
-//! A read whose caller drops the future is given up wherever it is, also in the middle of a statement.
+//! If the caller drops the future, the read stops, even in the middle of a statement.
 
 use std::pin::pin;
 use std::sync::Arc;
@@ -27,14 +27,13 @@ use crate::error::ReadError;
 
 /// How long a read may run with a brief permit.
 const BRIEF: Duration = Duration::from_millis(100);
-/// Of a database's readers, one in so many is for reads with a brief permit.
+/// One in this many readers of a database serves brief permits.
 const READERS_PER_BRIEF: usize = 4;
 
-/// Permits of all databases of the process. Together half of the program's SQL threads.
+/// The permits of the whole process. Together they cover half of its SQL threads.
 static LASTING: Semaphore = Semaphore::const_new(96);
 static BRIEFS: Semaphore = Semaphore::const_new(32);
 
-/// The permits of one database.
 #[derive(Debug)]
 pub(crate) struct ReadQueue {
     lasting: Arc<Semaphore>,
@@ -44,37 +43,23 @@ pub(crate) struct ReadQueue {
 /// Permission for a read to run on a SQL thread.
 #[derive(Debug)]
 pub struct ReadPermit {
-    until: Instant,
-    is_brief: bool,
-    caller_gone: Arc<AtomicBool>,
+    /// The read is stopped at this time.
+    pub(crate) until: Instant,
+    /// If the read runs out of time, it starts over with a lasting permit.
+    pub(crate) is_brief: bool,
+    /// Becomes true when the caller stops waiting for the read.
+    pub(crate) caller_gone: Arc<AtomicBool>,
     _slots: Slots,
 }
 
-impl ReadPermit {
-    /// When the read is to be given up, if it runs then.
-    pub(crate) fn until(&self) -> Instant {
-        self.until
-    }
-
-    /// Whether it may start over with more time.
-    pub(crate) fn is_brief(&self) -> bool {
-        self.is_brief
-    }
-
-    /// True once nobody waits for the read.
-    pub(crate) fn caller_gone(&self) -> &Arc<AtomicBool> {
-        &self.caller_gone
-    }
-}
-
-/// Held while a read runs, also by one that nobody waits for and that cannot be stopped at once.
+/// These are held until the read has really stopped, even if its caller is gone.
 #[derive(Debug)]
 struct Slots {
     _of_database: OwnedSemaphorePermit,
     _of_process: SemaphorePermit<'static>,
 }
 
-/// Says that the caller is gone when it is dropped.
+/// Sets `caller_gone` when it is dropped.
 #[derive(Default)]
 struct Caller(Arc<AtomicBool>);
 
@@ -104,8 +89,8 @@ async fn acquire(of_database: &Arc<Semaphore>, of_process: &'static Semaphore) -
 }
 
 impl Database {
-    /// Runs `read`, which calls [`Database::read_in`], on one of `threads` once it has a permit, perhaps twice.
-    /// Gives up at the deadline, and when the future is dropped. `None`: it panicked, or nothing runs any more.
+    /// Waits for a permit and runs `read`, which calls [`Database::read_in`], on one of `threads`. It may run twice. The read
+    /// stops at the deadline, or when the future is dropped. Returns `None` if it panicked or the threads have shut down.
     pub async fn queue_read<T, R>(
         &self,
         threads: &dyn Threads,
@@ -124,7 +109,7 @@ impl Database {
             _slots: permit,
         };
         let ReadQueue { lasting, brief } = self.read_queue();
-        // It keeps its place in the queue while the read is tried with a brief one.
+        // The read keeps its place in this queue while it is tried with a brief permit.
         let mut lasting = pin!(timeout_at(deadline.into(), acquire(lasting, &LASTING)));
         let found = tokio::select! {
             biased;

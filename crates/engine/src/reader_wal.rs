@@ -3,7 +3,7 @@
 //! It tells SQLite that it has every page, as the frame of the same number. So SQLite never reads the database file itself, and
 //! each page is compared with its known hash ([`crate::known_hashes`]).
 //!
-//! In place of the empty state it shows a database's stand-in ([`crate::branch_view`]).
+//! In place of the empty state it shows the database's [`crate::branch_view`].
 
 use std::sync::Arc;
 
@@ -13,11 +13,10 @@ use crate::branch_view::{BranchView, StatePages};
 use crate::ffi::{Code, InnerWal, VirtualWal};
 use crate::shared::{Located, Shared};
 
-/// Snapshots taken in a row before a read gives up. Each try fails only if the reader slept through
-/// dozens of injections between two lines of code.
+/// A read gives up after this many snapshots. A try fails only if the reader is suspended for dozens of applies between two
+/// lines of code.
 const TRIES_MAX: u32 = 1000;
 
-/// The WAL of one reader connection.
 #[derive(Debug)]
 pub(crate) struct ReaderWal {
     inner: Option<InnerWal>,
@@ -26,11 +25,10 @@ pub(crate) struct ReaderWal {
     located: Option<Located>,
     /// The snapshot of the open read transaction.
     reading: Option<Located>,
-    /// Whether it looks for a stand-in.
     takes_branch_view: bool,
     /// Where the pages of the open read transaction are, if not in the files.
     shown: Option<Arc<dyn StatePages>>,
-    /// Whether the connection's cache has pages of a stand-in.
+    /// Whether the connection's cache has pages of a branch view.
     was_shown: bool,
 }
 

@@ -4,28 +4,26 @@ use std::ops::{Deref, DerefMut};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use parking_lot::{Condvar, Mutex, MutexGuard};
+use parking_lot::{Condvar, Mutex};
 use tidemark_protocol::Position;
 
 use crate::control::Control;
 use crate::error::EngineError;
-use crate::ffi::{Connection, Setup, VirtualWal};
-use crate::files;
+use crate::ffi::VirtualWal;
 use crate::idle::open_files;
 use crate::options::Options;
 use crate::reader_wal::ReaderWal;
 use crate::shared::{Located, Shared};
 use crate::sql::{Sql, engine_error};
 
-/// A connection that only reads, and the WAL that knows where it stands.
+/// A read-only connection, and the virtual WAL that knows the position of its snapshot.
 #[derive(Debug)]
 pub(crate) struct Reader {
     pub(crate) sql: Sql,
-    pub(crate) probe: Arc<std::sync::Mutex<ReaderWal>>,
+    pub(crate) wal: Arc<std::sync::Mutex<ReaderWal>>,
 }
 
 impl Reader {
-    /// Opens one.
     pub(crate) fn open(shared: &Arc<Shared>) -> Result<Self, EngineError> {
         // It reads the schema, which may be damaged.
         Self::connect(shared).map_err(|error| shared.known.error().unwrap_or(error))
@@ -33,53 +31,40 @@ impl Reader {
 
     fn connect(shared: &Arc<Shared>) -> Result<Self, EngineError> {
         let options = &shared.options;
-        let probe = Arc::new(std::sync::Mutex::new(ReaderWal::new(shared.clone())));
-        let setup = Setup {
-            exclusive: options.exclusive,
-            limits: &options.limits,
-            // Readers wait for nobody but, at the first read, for recovery.
-            busy_timeout: Duration::from_secs(1),
-        };
-        let main = files::main_path(&shared.path);
-        let connection = Connection::open(&main, probe.clone(), &setup).map_err(|code| {
-            let message = code.name().to_owned();
-            EngineError::Sqlite {
-                doing: "open a reader",
-                message,
-                code: code.0,
-            }
-        })?;
+        let wal = Arc::new(std::sync::Mutex::new(ReaderWal::new(shared.clone())));
+        // A reader waits for a lock only at its first read, while the WAL is recovered.
+        let connection = shared
+            .connect(wal.clone(), Duration::from_secs(1))
+            .map_err(|code| EngineError::of_code("open a reader", code))?;
         let mut sql = Sql::new(connection, options.statements_cached);
         sql.set_cache(options.cache_kib)?;
         sql.set_read_only()?;
-        if probe.lock().is_ok_and(|mut probe| probe.inner().is_err()) {
+        if wal.lock().is_ok_and(|mut wal| wal.inner().is_err()) {
             // SQLite takes a file without bytes for a new database, which has no WAL.
             let code = shared.known.found("main.db is empty");
             return Err(engine_error(sql.connection(), code, "open a reader"));
         }
-        Ok(Self { sql, probe })
+        Ok(Self { sql, wal })
     }
 
-    /// The snapshot it has, or had last.
+    /// Returns the current snapshot, or else the last one.
     pub(crate) fn located(&self) -> Option<Located> {
-        self.probe.lock().ok().and_then(|probe| probe.located())
+        self.wal.lock().ok().and_then(|wal| wal.located())
     }
 
-    /// Forgets which snapshot it had.
     pub(crate) fn forget(&self) {
-        if let Ok(mut probe) = self.probe.lock() {
-            probe.forget();
+        if let Ok(mut wal) = self.wal.lock() {
+            wal.forget();
         }
     }
 
-    /// Position of the snapshot it has, or had last.
     pub(crate) fn position(&self) -> Option<Position> {
         self.located().map(|located| located.position)
     }
 }
 
-/// As many as a database may have now, for a read with these bounds. One that runs long has a place that counts
-/// (see `read_queue`), and beside it there must be a reader for short ones.
+/// Returns how many readers a database may have now. When file handles are short, a short read opens only the first. A long
+/// read is limited by its permit (see `read_queue`), and must leave a reader for short ones.
 fn readers_max(options: &Options, control: &Control) -> usize {
     if control.steps_max.is_some() && open_files() > options.files_max {
         return 1;
@@ -87,14 +72,13 @@ fn readers_max(options: &Options, control: &Control) -> usize {
     options.readers_max.max(1)
 }
 
-/// Readers at rest, and how many there are.
-#[derive(Debug)]
+#[derive(Debug, Default)]
 pub(crate) struct Readers {
     state: Mutex<State>,
     freed: Condvar,
 }
 
-#[derive(Debug)]
+#[derive(Debug, Default)]
 struct State {
     #[expect(
         clippy::vec_box,
@@ -102,11 +86,9 @@ struct State {
     )]
     idle: Vec<Box<Reader>>,
     open: usize,
-    /// Threads that wait for one. It spares each read a system call when no thread waits.
-    waiting: usize,
 }
 
-/// A reader on loan. Goes back to the pool when dropped, unless it broke.
+/// A borrowed reader. It returns to the pool when it is dropped, unless it was closed.
 #[derive(Debug)]
 pub(crate) struct PooledReader<'pool> {
     readers: &'pool Readers,
@@ -137,41 +119,28 @@ impl DerefMut for PooledReader<'_> {
 impl Drop for PooledReader<'_> {
     fn drop(&mut self) {
         let reader = self.reader.take().filter(|_| !std::thread::panicking());
-        let mut state = self.readers.state();
-        // One that broke was closed by now, without the lock.
+        let mut state = self.readers.state.lock();
+        // A broken reader was closed above, outside the lock.
         match reader {
             Some(reader) => state.idle.push(reader),
             None => state.open -= 1,
         }
-        let is_awaited = state.waiting > 0;
         drop(state);
-        if is_awaited {
-            self.readers.freed.notify_one();
-        }
+        // This makes no system call unless a thread waits.
+        self.readers.freed.notify_one();
     }
 }
 
 impl Readers {
-    pub(crate) fn new() -> Self {
-        Self {
-            state: Mutex::new(State {
-                idle: Vec::new(),
-                open: 0,
-                waiting: 0,
-            }),
-            freed: Condvar::new(),
-        }
-    }
-
-    /// Takes a reader, opening one or waiting for one. `None`: all were busy until the deadline.
+    /// Takes an idle reader, opens one, or waits for one. Returns `None` if all were busy until the deadline.
     pub(crate) fn acquire(
         &self,
         shared: &Arc<Shared>,
         control: &Control,
     ) -> Result<Option<PooledReader<'_>>, EngineError> {
-        let mut state = self.state();
+        let mut state = self.state.lock();
         loop {
-            // The one used last: its cache is warm.
+            // The reader that was used last has the warmest cache.
             if let Some(reader) = state.idle.pop() {
                 return Ok(Some(PooledReader {
                     readers: self,
@@ -181,7 +150,7 @@ impl Readers {
             if state.open < readers_max(&shared.options, control) {
                 state.open += 1;
                 drop(state);
-                // Counts the reader out again if it cannot be opened.
+                // Dropping this decrements `open` if the reader cannot be opened.
                 let mut lease = PooledReader {
                     readers: self,
                     reader: None,
@@ -193,16 +162,14 @@ impl Readers {
             if wait.is_zero() {
                 return Ok(None);
             }
-            state.waiting += 1;
             self.freed.wait_for(&mut state, wait);
-            state.waiting -= 1;
         }
     }
 
-    /// Takes one out of the pool, or opens one: it does not count among them any more.
+    /// Takes an idle reader or opens one. It no longer counts against the pool's limit.
     pub(crate) fn detach(&self, shared: &Arc<Shared>) -> Result<Reader, EngineError> {
         let idle = {
-            let mut state = self.state();
+            let mut state = self.state.lock();
             let idle = state.idle.pop();
             state.open -= usize::from(idle.is_some());
             idle
@@ -213,35 +180,28 @@ impl Readers {
         }
     }
 
-    /// Puts one into the pool, at rest as it is, or closes it if there are enough.
+    /// Adds a reader without a transaction to the pool, or closes it if the pool is full.
     pub(crate) fn attach(&self, reader: Reader, readers_max: usize) {
-        let mut state = self.state();
+        let mut state = self.state.lock();
         if state.open >= readers_max {
-            // Closing is file work, and not for under the lock.
+            // Closing does I/O, so it happens outside the lock.
             drop(state);
             drop(reader);
             return;
         }
         state.open += 1;
+        state.idle.push(Box::new(reader));
         drop(state);
-        drop(PooledReader {
-            readers: self,
-            reader: Some(Box::new(reader)),
-        });
+        self.freed.notify_one();
     }
 
-    /// Closes all that are at rest.
     pub(crate) fn close_idle(&self) {
         let idle = {
-            let mut state = self.state();
+            let mut state = self.state.lock();
             let idle = std::mem::take(&mut state.idle);
             state.open -= idle.len();
             idle
         };
         drop(idle);
-    }
-
-    fn state(&self) -> MutexGuard<'_, State> {
-        self.state.lock()
     }
 }

@@ -1,11 +1,9 @@
-//! A fresh database file beside the old one, from pages of any source, for a copy that cannot be
-//! repaired by replaying the log.
+//! Builds a new database file beside the old one, for a copy that a replay of the log cannot repair.
 //!
-//! Nothing of the old database changes before the new content is complete, verified against the target
-//! position and synced. Then, in this order: the old WAL goes (it belongs to the old file), the new file
-//! takes its place, the journal is started anew. A crash in between leaves the old file without its WAL,
-//! or the new file with the old journal: in both cases the next open finds an unidentified content, or a
-//! state that the old journal knows, and never a wrong one; the rebuild is done again.
+//! The old database does not change until the new file is complete, verified against the target position and synced. Then the
+//! old WAL is removed, the new file replaces the old one, and the journal starts anew, in this order. A crash in between leaves
+//! the old file without its WAL, or the new file with the old journal. The next open then finds an unidentified content or a
+//! state that the old journal lists, but never a wrong position. The rebuild is repeated.
 
 use std::fs::{File, OpenOptions};
 use std::io;

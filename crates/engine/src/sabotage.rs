@@ -1,6 +1,6 @@
 //! Faults that a test can switch on in this crate, to see that the checker notices them.
 //!
-//! A promise is kept unless a test has turned its point on. Other builds have no points.
+//! Each fault is off until a test turns its fail point on. Other builds have no fail points.
 
 use fail::fail_point;
 use tidemark_protocol::{PAGE_SIZE, PageNo};

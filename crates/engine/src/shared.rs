@@ -1,40 +1,37 @@
-//! What owner and readers of one database share: the acknowledged position, and which snapshot of the
-//! WAL is which position.
+//! The state that a database's owner and readers share: the applied position, and the position of each recent WAL snapshot.
 //!
-//! A reader learns its position from the pair (WAL generation, last frame) of the snapshot it got. The
-//! owner records that pair with the position it stands for, after each injection. Between the moment a
-//! snapshot becomes visible and the moment it is recorded there is a gap; the owner says so across both
-//! ([`Shared::inject`]), and a reader whose pair may be newer than the list waits for the next record. A pair that
-//! is not in the list then has dropped out at its old end: the reader was asleep for longer
-//! than [`SNAPSHOTS_KEPT`] injections, and takes a new snapshot. So an answer's position is always exact.
+//! A [`WalKey`], the WAL's generation and last frame, identifies a snapshot. After each apply, the owner records the new key
+//! with its position, and readers look their key up. A snapshot becomes visible shortly before it is recorded. The owner
+//! announces that gap ([`Shared::inject`]), and a reader whose key may be too new waits for the next record. A key that is
+//! still missing is too old: the reader was suspended for more than [`SNAPSHOTS_KEPT`] applies, and takes a new snapshot. So
+//! the position of an answer is always exact.
 //!
-//! Readers run on threads that others need, those of consensus too. So they wait for a record, never for the owner to
-//! be done: it may go on at once with a checkpoint, which syncs the whole database.
+//! Readers share their threads with other work, including consensus. So they wait only for the record, not until the owner is
+//! done. The owner may continue straight into a checkpoint, which syncs the whole database.
 //!
-//! The pair stays valid after a full backfill (a reader of the database file keeps the last header) and
-//! changes inside the next injection when the WAL starts over, or in a truncating checkpoint, which the
-//! owner brackets like an injection. A reader may see the new generation while it is empty, long before a
-//! large injection ends, and must not wait for that, least of all on a thread that others need: what it sees
-//! is the last state of the generation before.
+//! A key stays valid after a full backfill, because a reader of the database file keeps the last WAL header. The generation
+//! changes when an apply starts the WAL over, or in a truncating checkpoint, which the owner announces like an apply. A reader
+//! may see the new generation while it is empty, long before a large apply ends. It does not wait then: it sees the last state
+//! of the previous generation.
 
 use std::collections::VecDeque;
 use std::path::PathBuf;
 use std::sync::Arc;
+use std::time::Duration;
 
-use parking_lot::{Condvar, Mutex, MutexGuard};
+use parking_lot::{Condvar, Mutex};
 use tidemark_protocol::{DatabaseId, Position, Seq};
 
 use crate::branch_view::BranchView;
-use crate::ffi::WalKey;
+use crate::ffi::{Code, Connection, Setup, VirtualWal, WalKey};
+use crate::files;
 use crate::idle::Counted;
 use crate::known_hashes::{KnownHashes, Version};
 use crate::open_directory::OpenDirectory;
 use crate::options::Options;
 
-/// Snapshots whose positions are remembered.
 const SNAPSHOTS_KEPT: usize = 64;
 
-/// What owner and readers of one database share.
 #[derive(Debug)]
 pub(crate) struct Shared {
     pub(crate) id: DatabaseId,
@@ -42,14 +39,13 @@ pub(crate) struct Shared {
     pub(crate) options: Options,
     pub(crate) known: Arc<KnownHashes>,
     visible: Mutex<Visible>,
-    /// A snapshot was recorded, or none will be for now.
+    /// Signalled when the owner records a snapshot or ends its change of the WAL.
     recorded: Condvar,
     _counted: Counted,
     /// Keeps the directory marked as open until the last user of the files is gone.
     _directory: OpenDirectory,
 }
 
-/// What is known of a snapshot.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) struct Located {
     pub(crate) position: Position,
@@ -58,8 +54,7 @@ pub(crate) struct Located {
     pub(crate) version: Version,
 }
 
-/// What readers can see.
-#[derive(Debug)]
+#[derive(Debug, Default)]
 struct Visible {
     /// The acknowledged position; `None` while unidentified.
     position: Option<Position>,
@@ -67,17 +62,16 @@ struct Visible {
     pages: u32,
     /// Newest last.
     snapshots: VecDeque<(WalKey, Located)>,
-    /// The WAL's newest snapshot may not be among them.
+    /// The owner is changing the WAL, so the newest snapshot may be missing from `snapshots`.
     injecting: bool,
-    /// How often one was recorded.
+    /// Counts the calls of `record`.
     records: u64,
-    /// Readers that wait for the next.
+    /// Readers that wait for the next record.
     waiting: usize,
-    /// What readers see in place of the empty state.
     branch_view: Option<BranchView>,
 }
 
-/// The owner changes the WAL, until this is dropped.
+/// Announces a change of the WAL until it is dropped.
 #[derive(Debug)]
 pub(crate) struct Injecting<'s>(&'s Shared);
 
@@ -93,29 +87,34 @@ impl Shared {
             known: Arc::new(KnownHashes::new(id, path.clone())),
             path,
             options,
-            visible: Mutex::new(Visible {
-                position: None,
-                pages: 0,
-                snapshots: VecDeque::new(),
-                injecting: false,
-                records: 0,
-                waiting: 0,
-                branch_view: None,
-            }),
+            visible: Mutex::default(),
             recorded: Condvar::new(),
             _counted: Counted::new(),
             _directory: directory,
         }
     }
 
-    /// The acknowledged position.
-    pub(crate) fn position(&self) -> Option<Position> {
-        self.visible().position
+    /// Opens a connection to the database's files through `wal`.
+    pub(crate) fn connect<W: VirtualWal>(
+        &self,
+        wal: Arc<std::sync::Mutex<W>>,
+        busy_timeout: Duration,
+    ) -> Result<Connection, Code> {
+        let setup = Setup {
+            exclusive: self.options.exclusive,
+            limits: &self.options.limits,
+            busy_timeout,
+        };
+        Connection::open(&files::main_path(&self.path), wal, &setup)
     }
 
-    /// The acknowledged position, or that of the stand-in while the files are empty.
+    pub(crate) fn position(&self) -> Option<Position> {
+        self.visible.lock().position
+    }
+
+    /// Returns the applied position, or that of the branch view while the files are empty.
     pub(crate) fn read_position(&self) -> Option<Position> {
-        let visible = self.visible();
+        let visible = self.visible.lock();
         match (visible.position, &visible.branch_view) {
             (Some(at), Some(branch_view)) if at.seq == Seq::ZERO => Some(branch_view.position),
             (position, _) => position,
@@ -127,41 +126,40 @@ impl Shared {
         self.known.damage().is_some()
     }
 
-    /// What readers see in place of the empty state.
     pub(crate) fn branch_view(&self) -> Option<BranchView> {
-        self.visible().branch_view.clone()
+        self.visible.lock().branch_view.clone()
     }
 
-    /// Sets the stand-in. Returns the one before, to be dropped without the lock.
+    /// Sets the branch view. Returns the previous one, so that the caller drops it outside the lock.
     pub(crate) fn show(&self, branch_view: BranchView) -> Option<BranchView> {
-        self.visible().branch_view.replace(branch_view)
+        self.visible.lock().branch_view.replace(branch_view)
     }
 
     /// Pages of the acknowledged state.
     pub(crate) fn pages(&self) -> u32 {
-        self.visible().pages
+        self.visible.lock().pages
     }
 
-    /// Announces that the WAL is about to change. Keep what it returns until [`Shared::record`]. There is one owner,
-    /// and so one change at a time.
+    /// Announces that the WAL is about to change. Keep the guard until after [`Shared::record`]. There is only one owner, so
+    /// changes do not overlap.
     pub(crate) fn inject(&self) -> Injecting<'_> {
-        self.visible().injecting = true;
+        self.visible.lock().injecting = true;
         Injecting(self)
     }
 
-    /// Records which position the snapshot `key` is. `None`: an unidentified state.
+    /// Records the position of the snapshot `key`. It is `None` for an unidentified state.
     pub(crate) fn record(&self, key: WalKey, position: Option<Position>, pages: u32) {
         let version = self.known.version();
-        let mut visible = self.visible();
+        let mut visible = self.visible.lock();
         visible.record(key, position, pages, version);
         self.wake(&visible);
     }
 
-    /// Which state a snapshot is; `None` if it is too old to be remembered.
+    /// Looks up a snapshot. Returns `None` if it is too old to be remembered.
     pub(crate) fn locate(&self, key: WalKey) -> Option<Located> {
-        let mut visible = self.visible();
+        let mut visible = self.visible.lock();
         let found = visible.find(key);
-        if found.is_some() || !visible.injecting || !visible.is_news(key) {
+        if found.is_some() || !visible.injecting || !visible.may_be_unrecorded(key) {
             return found;
         }
         let before = visible.records;
@@ -173,15 +171,10 @@ impl Shared {
         visible.find(key)
     }
 
-    /// Wakes the readers that wait. That is a system call, so it is skipped if there are none.
     fn wake(&self, visible: &Visible) {
         if visible.waiting > 0 {
             self.recorded.notify_all();
         }
-    }
-
-    fn visible(&self) -> MutexGuard<'_, Visible> {
-        self.visible.lock()
     }
 }
 
@@ -209,8 +202,7 @@ impl Visible {
     }
 
     fn find(&self, key: WalKey) -> Option<Located> {
-        // From the newest: a reset WAL never repeats a generation, but a pair may be recorded twice
-        // when a checkpoint did not change it.
+        // Search from the newest. A generation never repeats, but a checkpoint that leaves the key unchanged records it again.
         let find = |is_it: &dyn Fn(WalKey) -> bool| {
             let mut newest_first = self.snapshots.iter().rev();
             newest_first
@@ -220,8 +212,8 @@ impl Visible {
         find(&|known| known == key).or_else(|| find(&|known| key.begins_after(known)))
     }
 
-    /// Whether the snapshot may be one that is not recorded yet.
-    fn is_news(&self, key: WalKey) -> bool {
+    /// Whether the snapshot may be newer than all recorded ones.
+    fn may_be_unrecorded(&self, key: WalKey) -> bool {
         let mut known = self.snapshots.iter();
         !known.any(|(known, _)| key.is_within(*known))
     }
@@ -229,7 +221,7 @@ impl Visible {
 
 impl Drop for Injecting<'_> {
     fn drop(&mut self) {
-        let mut visible = self.0.visible();
+        let mut visible = self.0.visible.lock();
         visible.injecting = false;
         self.0.wake(&visible);
     }
@@ -265,7 +257,7 @@ mod tests {
         let injecting = shared.inject();
         std::thread::scope(|threads| {
             let reader = threads.spawn(|| shared.locate(WalKey::at(7, 9)));
-            while shared.visible().waiting == 0 {
+            while shared.visible.lock().waiting == 0 {
                 std::thread::yield_now();
             }
             shared.record(WalKey::at(7, 9), Some(at(2)), 11);
@@ -280,7 +272,7 @@ mod tests {
         let injecting = shared.inject();
         std::thread::scope(|threads| {
             let reader = threads.spawn(|| shared.locate(WalKey::at(7, 12)));
-            while shared.visible().waiting == 0 {
+            while shared.visible.lock().waiting == 0 {
                 std::thread::yield_now();
             }
             drop(injecting);
@@ -288,7 +280,7 @@ mod tests {
         });
     }
 
-    /// Nobody may wait here: the same thread holds what a reader would wait for.
+    /// The reader must not wait here: its own thread holds the guard.
     #[test]
     fn an_empty_generation_is_the_state_that_the_one_before_ended_in() {
         let directory = tempfile::tempdir().expect("a directory");
@@ -310,10 +302,10 @@ mod tests {
         assert_eq!(seen.position, at(3));
         drop(injecting);
 
-        // Frames of a generation say nothing of another, nor does one two before.
+        // Only the empty start of the next generation is inferred.
         assert_eq!(shared.locate(WalKey::at(9, 1)), None);
         assert_eq!(shared.locate(WalKey::at(10, 0)), None);
-        // One that was cut is recorded as it is.
+        // A truncated WAL is recorded under its own key.
         shared.record(WalKey::at(9, 0), Some(at(3)), 12);
         let seen = shared.locate(WalKey::at(9, 0)).expect("known");
         assert_eq!(seen.position, at(3));

@@ -11,8 +11,8 @@ use crate::readers::Reader;
 use crate::shared::{Located, Shared};
 use crate::sql::engine_error;
 
-/// The raw pages of one committed state, on a connection of its own with an open read transaction: the
-/// owner goes on meanwhile, but the WAL cannot start over while a snapshot lives.
+/// Reads the raw pages of one applied state, in a read transaction on its own connection. The owner keeps writing, but the WAL
+/// cannot start over while a snapshot lives.
 #[derive(Debug)]
 pub struct Snapshot {
     reader: Reader,
@@ -27,8 +27,8 @@ impl Snapshot {
         };
         shared.position().ok_or_else(unidentified)?;
         let mut reader = Reader::open(shared)?;
-        if let Ok(mut probe) = reader.probe.lock() {
-            probe.read_files_alone();
+        if let Ok(mut wal) = reader.wal.lock() {
+            wal.read_files_alone();
         }
         reader.sql.begin_read()?;
         // The transaction takes its snapshot with the first statement.
@@ -48,12 +48,10 @@ impl Snapshot {
         })
     }
 
-    /// The position of the state that it holds.
     pub fn position(&self) -> Position {
         self.located.position
     }
 
-    /// How many pages.
     pub fn page_count(&self) -> u32 {
         self.located.pages
     }
@@ -100,18 +98,11 @@ impl Snapshot {
         if page.0 == 0 || page.0 > self.located.pages {
             return Err(Code(Code::MISUSE));
         }
-        let probe = self.reader.probe.lock();
-        probe
-            .map_err(|_| Code(Code::INTERNAL))?
-            .read_page(page, into)
+        let wal = self.reader.wal.lock();
+        wal.map_err(|_| Code(Code::INTERNAL))?.read_page(page, into)
     }
 }
 
 fn failed(code: Code) -> EngineError {
-    let message = code.name().to_owned();
-    EngineError::Sqlite {
-        doing: "read a page of a snapshot",
-        message,
-        code: code.0,
-    }
+    EngineError::of_code("read a page of a snapshot", code)
 }

@@ -1,11 +1,11 @@
-//! Large transactions, in files instead of on the heap.
+//! Keeps large transactions in files instead of on the heap.
 //!
-//! The file has no name and goes with its last user, a crash included: nothing in it is ever needed again, for a
-//! transaction is made durable by the log. It is mapped into memory, so whoever has the record reads it as if it were
-//! there, and the kernel takes the memory back whenever somebody else needs it.
+//! The file has no name, so it disappears with its last user or in a crash. That loses nothing, because the log makes a
+//! transaction durable. The file is mapped into memory. The record thus reads like any other, and the kernel can reclaim the
+//! memory.
 //!
-//! Bytes are added by writing to the file, so a full disk is an error and no signal. What is there may be changed through
-//! the map. A disk that cannot read back what it took ends the process (`SIGBUS`), which recovers from its log.
+//! Bytes are added by writing to the file, so a full disk causes an error and not a signal. Existing bytes may be changed
+//! through the map. If the disk cannot read them back, the process ends with `SIGBUS` and recovers from its log.
 
 use std::fs::File;
 use std::io;

@@ -1,16 +1,15 @@
-//! Running a request's statements on one connection, for owner and readers alike.
+//! Runs a request's statements on one connection, for the owner and the readers alike.
 //!
-//! [`Sql`] is a connection with its prepared statements. [`Sql::run`] takes the statements of one
-//! request, compiles each with SQLite's own splitter, streams rows into the sink, and leaves the
-//! values unbound and the bounds lifted. Transactions are the caller's affair. [`settings`] says how the
-//! connection becomes the client's for that time.
+//! [`Sql`] is a connection with its prepared statements. [`Sql::run`] compiles the statements of one request, streams their
+//! rows into the sink, and then clears the parameters and limits. The caller begins and ends the transaction. [`settings`]
+//! describes how the connection takes on the client's state meanwhile.
 //!
-//! A request or a file may turn foreign keys off, as a migration that makes a table anew has to. Unless its client has a
-//! connection, and so can mend them later, [`Sql::run`] then ends with a check of all foreign keys.
+//! A request or a file may turn foreign keys off, as a migration that recreates a table must. [`Sql::run`] then ends with a
+//! check of all foreign keys, unless the client has a connection and can repair them later.
 //!
-//! Rules of a request (D1's): a text may hold several statements, but only its last may have
-//! parameters, and then exactly as many as values are given; a text without any statement is an error,
-//! also among others: its values would be lost, and results would no longer stand where their texts do.
+//! Requests follow D1's rules. A text may hold several statements, but only the last may have parameters, and their number must
+//! match the values. A text without a statement is an error, even among other texts: its values would be lost, and the results
+//! would no longer line up with the texts.
 
 mod cache;
 mod compile;
@@ -33,7 +32,7 @@ use tidemark_protocol::{PAGE_SIZE, Right, Rights, Rules, Seq, Statement};
 
 use self::cache::StatementCache;
 pub(crate) use self::errors::engine_error;
-use self::errors::own_words;
+use self::errors::own_error;
 use self::run::Run;
 pub(crate) use self::texts::Texts;
 pub(crate) use self::vectors::{Touched, Vacuum, before_node_is_deleted, deletes_node};
@@ -54,7 +53,6 @@ const NO_COMMIT: &str = "the file has a BEGIN without a COMMIT, so it may be cut
 pub(crate) enum Access {
     /// A statement that would write stops the request, also one that finds nothing to change here.
     Read,
-    /// All may.
     Write,
 }
 
@@ -63,20 +61,35 @@ pub(crate) enum Access {
 pub(crate) struct RunOptions<'a> {
     pub(crate) access: Access,
     pub(crate) rules: Rules,
-    /// Of the client. Readers need not look: they cannot write.
+    /// The client's rights. Readers ignore them, because they cannot write.
     pub(crate) rights: Rights,
     pub(crate) control: &'a Control,
-    /// Pages of the database before the first write, from one who knows without asking SQLite.
+    /// Returns the page count before the first write, without asking SQLite.
     pub(crate) pages_known: &'a dyn Fn() -> u32,
     /// The number of the last transaction that the statements see, once they have read anything.
     pub(crate) seq_known: &'a dyn Fn() -> Seq,
     /// Called before each statement, when none runs and there is no savepoint.
-    pub(crate) between: &'a dyn Fn(),
-    /// The transaction stays open behind them, and may have savepoints.
-    pub(crate) stands: bool,
+    pub(crate) before_statement: &'a dyn Fn(),
+    /// The transaction stays open after the statements, and may have savepoints.
+    pub(crate) stays_open: bool,
 }
 
-/// Why a request stopped.
+impl<'a> RunOptions<'a> {
+    /// Grants all rights and reports an empty database, which only statistics and PRAGMAs would show.
+    pub(crate) fn new(access: Access, rules: Rules, control: &'a Control) -> Self {
+        Self {
+            access,
+            rules,
+            rights: Rights::ALL,
+            control,
+            pages_known: &|| 0,
+            seq_known: &|| Seq::ZERO,
+            before_statement: &|| (),
+            stays_open: false,
+        }
+    }
+}
+
 #[derive(Debug)]
 pub(crate) enum RunError {
     NotReadOnly { statement: usize },
@@ -103,7 +116,6 @@ impl From<AnswerLimit> for RunError {
     }
 }
 
-/// A connection with its prepared statements.
 #[derive(Debug)]
 pub(crate) struct Sql {
     // Statements before the connection: they are dropped first.
@@ -122,34 +134,32 @@ pub(crate) struct Sql {
     has_savepoints: bool,
     /// One was compiled since [`Sql::take_savepoint`].
     has_new_savepoint: bool,
-    /// Rows are taken to refer to what is there, or was where they come from.
+    /// Foreign keys are not checked, because the rows were valid at their source.
     trusts_references: bool,
-    untold: Unreported,
+    unreported: Unreported,
     connection: Connection,
 }
 
-/// Statements that ran.
 #[derive(Debug)]
 pub(crate) struct Ran {
-    /// How many.
     pub(crate) count: usize,
-    /// The last of them, if it writes: the sink has yet to hear of its end.
+    /// The last statement, if it writes. The sink's `end_statement` is still to be called for it.
     pub(crate) unended: Option<Uncommitted>,
-    /// They were only explained or described. What libSQL wrote while it compiled them was undone, and need not be committed.
+    /// The statements were only explained or described. What libSQL wrote while compiling them was undone, and needs no commit.
     pub(crate) is_void: bool,
 }
 
-/// The last statement of a request that writes. How many pages the database has then, the commit tells for nothing;
-/// to ask SQLite costs as much as the statement, for a PRAGMA is compiled each time it runs.
+/// The last statement of a request, if it writes. Its statistics wait for the commit, which gives the page count for free.
+/// Asking SQLite would cost as much as the statement, because a PRAGMA is compiled each time it runs.
 #[derive(Debug)]
 pub(crate) struct Uncommitted {
-    /// But for what depends on the pages.
+    /// These lack what depends on the page count.
     statistics: StatementStatistics,
     pages_before: u32,
 }
 
 impl Uncommitted {
-    /// Tells the sink of its end.
+    /// Reports the end of the statement to the sink.
     pub(crate) fn end<S: ResultSink>(self, pages: u32, sink: &mut S) -> Result<(), AnswerLimit> {
         let Self {
             mut statistics,
@@ -176,7 +186,7 @@ impl Sql {
             has_savepoints: false,
             has_new_savepoint: false,
             trusts_references: false,
-            untold: Unreported::default(),
+            unreported: Unreported::default(),
             connection,
         }
     }
@@ -185,7 +195,6 @@ impl Sql {
         &self.connection
     }
 
-    /// Bounds the page cache.
     pub(crate) fn set_cache(&mut self, cache_kib: u32) -> Result<(), EngineError> {
         let pragma = CString::new(format!("PRAGMA cache_size=-{cache_kib}"))
             .expect("a number has no zero byte");
@@ -194,14 +203,14 @@ impl Sql {
             .map_err(|code| engine_error(&self.connection, code, "set the cache size"))
     }
 
-    /// Makes SQLite itself refuse writes, below everything else that does.
+    /// Makes SQLite itself refuse writes, as a last line of defence.
     pub(crate) fn set_read_only(&mut self) -> Result<(), EngineError> {
         self.connection
             .run_internal(c"PRAGMA query_only=1")
             .map_err(|code| engine_error(&self.connection, code, "set a reader read-only"))
     }
 
-    /// Leaves foreign keys alone from now on: for rows that were in order where they come from.
+    /// Stops checking foreign keys, for rows that were valid at their source.
     pub(crate) fn trust_references(&mut self) -> Result<(), EngineError> {
         self.trusts_references = true;
         self.connection
@@ -214,7 +223,7 @@ impl Sql {
         self.has_savepoints = false;
     }
 
-    /// Whether a savepoint was set, released or gone back to since this was asked last.
+    /// Whether a savepoint was set, released or rolled back to since the last call.
     pub(crate) fn take_savepoint(&mut self) -> bool {
         std::mem::take(&mut self.has_new_savepoint)
     }
@@ -231,27 +240,27 @@ impl Sql {
         matches!(statements, [one] if !one.sql.trim_end_matches([';', ' ', '\n']).contains(';'))
     }
 
-    /// Whether it is as [`Sql::roll_back`] and [`Sql::switch_back`] leave it.
+    /// Whether it is as [`Sql::roll_back`] and [`Sql::reset_settings`] leave it.
     pub(crate) fn is_at_rest(&self) -> bool {
         self.connection.is_autocommit() && self.settings.is_empty()
     }
 
-    /// Runs the statements of one request. Call [`Sql::switch_back`] once the transaction around it has ended.
+    /// Runs the statements of one request. Call [`Sql::reset_settings`] once the transaction around it has ended.
     pub(crate) fn run<S: ResultSink>(
         &mut self,
         texts: Texts<'_>,
-        terms: RunOptions<'_>,
+        options: RunOptions<'_>,
         sink: &mut S,
     ) -> Result<Ran, RunError> {
         let Control {
             deadline,
             steps_max,
-        } = *terms.control;
+        } = *options.control;
         let brought = sink.connection();
         let is_connected = brought.is_some();
         self.connection.set_policy(Policy {
-            rules: terms.rules,
-            stands: terms.stands,
+            rules: options.rules,
+            stays_open: options.stays_open,
             is_connected,
             ..self.connection.policy()
         });
@@ -259,7 +268,7 @@ impl Sql {
             self.adopt(state).map_err(RunError::Storage)?;
         }
         self.connection.bound(deadline, steps_max);
-        let mut run = Run::new(terms, sink.interest() == Interest::Description);
+        let mut run = Run::new(options, sink.interest() == Interest::Description);
         let count = texts.len();
         let result = texts
             .enumerate()
@@ -269,12 +278,12 @@ impl Sql {
                 result.map_err(|error| error.in_text(index))
             })
             .and_then(|()| match run.statement {
-                0 => Err(RunError::Sql(own_words(NO_STATEMENT, 0))),
-                count if run.has_begun => Err(RunError::Sql(own_words(NO_COMMIT, count - 1))),
+                0 => Err(RunError::Sql(own_error(NO_STATEMENT, 0))),
+                count if run.has_begun => Err(RunError::Sql(own_error(NO_COMMIT, count - 1))),
                 count => Ok(count),
             })
             .and_then(|count| {
-                let unchecked = terms.access == Access::Write
+                let unchecked = options.access == Access::Write
                     && run.skipped_foreign_keys
                     && !is_connected
                     && !self.trusts_references;
@@ -291,7 +300,7 @@ impl Sql {
         });
         if let Some(kept) = sink.connection() {
             let mut state = self.state();
-            if !terms.stands && !run.has_only_pragmas {
+            if !options.stays_open && !run.has_only_pragmas {
                 state.settings.remove(DEFER_FOREIGN_KEYS);
             }
             match &mut result {
@@ -309,6 +318,6 @@ impl Sql {
 
 impl Drop for Sql {
     fn drop(&mut self) {
-        self.untold.tell(self.connection.take_page_uses());
+        self.unreported.report(self.connection.take_page_uses());
     }
 }

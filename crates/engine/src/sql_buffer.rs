@@ -1,9 +1,8 @@
 //! Gives SQLite a text with a zero byte at its end, without copying all of it.
 //!
-//! The text of a request may be a file of 100 MB. SQLite compiles one statement at a time and refuses one that
-//! is longer than its limit, so what it is shown need not reach further than that; and most are far shorter, so
-//! it is shown more only of those that turn out to need it. What is shown is SQL as this version of SQLite can
-//! take it: with spaces for every kind of blank, without what nests too deeply or would be misread.
+//! The text of a request may be a file of 100 MB. SQLite compiles one statement at a time and limits its length, so it needs
+//! only a window of the text. The window starts small, and grows for the few statements that need more. The copy is adapted to
+//! this version of SQLite: all blanks become spaces, and what nests too deeply or would be misread is replaced.
 
 mod nesting;
 mod not_sql;

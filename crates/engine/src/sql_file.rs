@@ -13,10 +13,8 @@ pub struct SqlFile {
     text: MappedText,
 }
 
-/// Why a file holds no SQL.
 #[derive(Debug, thiserror::Error)]
 pub enum SqlFileError {
-    /// It cannot be read.
     #[error("the file cannot be read: {0}")]
     Io(#[from] io::Error),
     /// It is something else than text, or text in another encoding.
@@ -24,7 +22,6 @@ pub enum SqlFileError {
     Encoding {
         /// Where, from 0.
         at: usize,
-        /// What is there.
         byte: u8,
     },
 }

@@ -1,7 +1,7 @@
 //! Verifies an open database on request, by reading all its pages again.
 //!
-//! Through a snapshot: writes go on, and only the WAL cannot start over meanwhile. Not faster than [`VERIFY_RATE`], so that
-//! the disk has time for others, and not for longer than [`VERIFY_WAIT`].
+//! It reads a snapshot, so writes continue but the WAL cannot start over. It reads no faster than [`VERIFY_RATE`], to leave the
+//! disk time for other work, and no longer than [`VERIFY_WAIT`].
 
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
@@ -29,32 +29,22 @@ pub enum VerifyError {
     Engine(#[from] EngineError),
     /// Somebody has it read already: a second time would only slow both down.
     #[error("database {database} is being verified already")]
-    Busy {
-        /// The database.
-        database: DatabaseId,
-    },
+    Busy { database: DatabaseId },
     /// It would take too long at the rate at which pages are read. Nothing was read.
     #[error(
         "database {database} has {pages} pages, too many to be read in {within:?}; stop the node and look at its files"
     )]
     Large {
-        /// The database.
         database: DatabaseId,
-        /// Pages it has.
         pages: u32,
-        /// Within which time.
         within: Duration,
     },
     /// It takes too long.
     #[error("database {database}: {read} of {pages} pages read in {within:?}")]
     Slow {
-        /// The database.
         database: DatabaseId,
-        /// Pages read.
         read: u32,
-        /// Pages it has.
         pages: u32,
-        /// Within which time.
         within: Duration,
     },
 }

@@ -11,24 +11,20 @@ pub struct Address {
     pub tls: bool,
     /// Name or address; an IPv6 address without its brackets.
     pub host: String,
-    /// Port.
     pub port: u16,
 }
 
-/// A URL leads nowhere.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, thiserror::Error)]
 #[non_exhaustive]
 pub enum AddressError {
     /// Its scheme is none that is spoken here.
     #[error("want http:// or https://")]
     Scheme,
-    /// It names nobody.
     #[error("no host")]
     Host,
 }
 
 impl Address {
-    /// Where `url` leads.
     pub fn of(url: &Uri) -> Result<Self, AddressError> {
         let tls = match url.scheme_str() {
             Some("http" | "ws") => false,

@@ -25,7 +25,6 @@ impl Backoff {
         Self { builder, pauses }
     }
 
-    /// Returns the next pause.
     pub fn pause(&mut self) -> Duration {
         self.pauses.next().expect("the series has no end")
     }

@@ -1,4 +1,4 @@
-//! Opening connections: a handle, so that a simulation can own the network.
+//! Opens connections, behind a trait so that a simulation can replace the network.
 
 use std::future::Future;
 use std::pin::Pin;
@@ -14,12 +14,10 @@ pub trait Io: AsyncRead + AsyncWrite + Send + Unpin {}
 
 impl<T: AsyncRead + AsyncWrite + Send + Unpin> Io for T {}
 
-/// The future of [`Connector::connect`].
 pub type Connecting<'a> = Pin<Box<dyn Future<Output = io::Result<Box<dyn Io>>> + Send + 'a>>;
 
-/// Opens connections.
 pub trait Connector: Send + Sync + 'static {
-    /// Opens one. The caller bounds the time.
+    /// The caller bounds the time.
     fn connect<'a>(&'a self, to: &'a Address) -> Connecting<'a>;
 }
 
@@ -29,7 +27,6 @@ impl fmt::Debug for dyn Connector {
     }
 }
 
-/// Plain TCP.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct TcpConnector;
 

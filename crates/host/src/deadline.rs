@@ -25,7 +25,6 @@ impl Deadline {
         self.expires.saturating_duration_since(Instant::now())
     }
 
-    /// Whether no time is left.
     pub fn has_passed(self) -> bool {
         Instant::now() >= self.expires
     }

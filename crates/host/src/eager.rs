@@ -25,7 +25,7 @@ use std::sync::atomic::AtomicU8;
 use std::task::{Context, Poll, Wake, Waker};
 
 use futures_util::task::AtomicWaker;
-use parking_lot::{Mutex, MutexGuard};
+use parking_lot::Mutex;
 use tokio::runtime::{Handle, RuntimeFlavor};
 
 use self::state::{Polled, State};
@@ -111,7 +111,6 @@ where
 /// What the runtime polls. The future is dropped with it.
 struct Host<F: Future> {
     task: Arc<Task<F>>,
-    /// The task's waker.
     waker: Waker,
 }
 
@@ -161,12 +160,8 @@ impl<F: Future> Drop for Host<F> {
 }
 
 impl<F: Future> Task<F> {
-    fn stage(&self) -> MutexGuard<'_, Stage<F>> {
-        self.stage.lock()
-    }
-
     fn take(&self) -> Stage<F> {
-        std::mem::replace(&mut self.stage(), Stage::Gone)
+        std::mem::replace(&mut self.stage.lock(), Stage::Gone)
     }
 
     /// Polls the future if it was woken and no other thread polls it. Returns whether it has ended now.
@@ -182,7 +177,7 @@ impl<F: Future> Task<F> {
 
     /// Returns whether it has ended.
     fn poll_future(&self, waker: &Waker) -> bool {
-        let mut stage = self.stage();
+        let mut stage = self.stage.lock();
         let mut context = Context::from_waker(waker);
         let polled = catch_unwind(AssertUnwindSafe(|| {
             if let Stage::Pending(future) = &mut *stage

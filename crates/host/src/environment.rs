@@ -11,9 +11,7 @@ use crate::{Connector, SlowDisk, Threads};
 pub struct Environment {
     /// The threads that run SQL and other work that blocks.
     pub threads: Arc<dyn Threads>,
-    /// Wall time.
     pub clock: Arc<dyn Clock>,
-    /// Randomness.
     pub random: Arc<dyn Random>,
     /// Opens connections to other nodes.
     pub connector: Arc<dyn Connector>,

@@ -4,7 +4,6 @@ use std::time::{SystemTime, UNIX_EPOCH};
 
 use tidemark_protocol::env::{Clock, Random};
 
-/// The machine's wall clock.
 #[derive(Debug)]
 pub struct SystemClock;
 
@@ -18,7 +17,6 @@ impl Clock for SystemClock {
     }
 }
 
-/// The machine's source of randomness.
 #[derive(Debug)]
 pub struct SystemRandom;
 

@@ -8,7 +8,6 @@ use std::thread::Thread;
 
 use tokio::sync::oneshot;
 
-/// The threads that run SQL.
 pub trait Threads: Send + Sync + 'static {
     /// Runs `job` on some thread, soon. Jobs may block.
     fn run(&self, job: Box<dyn FnOnce() + Send>);

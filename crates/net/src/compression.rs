@@ -4,9 +4,8 @@
 //! refer back to what was packed before it, within [`WINDOW_LOG`]. So a page that is sent again after a row of it has
 //! changed costs little more than the row, and neither side looks up what the page was before.
 //!
-//! The other side's [`Unpacker`] has to be given all of them, once each and in order. One that is missing, doubled or
-//! damaged makes those behind it unreadable, or other than they were: whoever sends them gives each a checksum
-//! inside what is packed.
+//! The receiver's [`Unpacker`] must get every message once and in order. A missing, repeated or damaged message makes later
+//! ones unreadable or wrong. So the sender puts a checksum inside each message.
 
 use std::io;
 
@@ -15,15 +14,14 @@ use zstd::stream::raw::{CParameter, DParameter, Decoder, Encoder, InBuffer, Oper
 /// How far a message may refer back, as a power of two in bytes: the pages that a thousand recent transactions have
 /// changed. Each side keeps as much in memory.
 const WINDOW_LOG: u32 = 22;
-/// Entries of the table in which matches are looked up, as a power of two: the level's own has so few that it
-/// forgets a page long before the window does. More cost more than they find.
+/// The size of zstd's match table, as a power of two. The level's default forgets a page long before the window does. A larger
+/// table costs more than it gains.
 const HASH_LOG: u32 = 17;
 /// The fastest of the levels that use no tricks: what repeats is found by all of them.
 const LEVEL: i32 = 1;
 /// Bytes by which an output grows at once, at least.
 const GROWTH_BYTES: usize = 4 << 10;
 
-/// Packs the messages of one connection.
 pub struct Packer(Encoder<'static>);
 
 /// Unpacks what the other side's [`Packer`] made.
@@ -32,19 +30,14 @@ pub struct Unpacker(Decoder<'static>);
 /// What came is nothing that a [`Packer`] made, or not the next of it.
 #[derive(Debug, thiserror::Error)]
 pub enum UnpackError {
-    /// zstd cannot read it.
     #[error("it cannot be unpacked")]
     Unreadable(#[from] io::Error),
-    /// It has more bytes than a message may have.
     #[error("it unpacks to more than the {max} bytes that a message may have")]
-    TooLarge {
-        /// What it may have.
-        max: usize,
-    },
+    TooLarge { max: usize },
 }
 
 impl Packer {
-    /// The beginning of a connection. Fails without memory.
+    /// Starts a stream. It fails only if memory is short.
     pub fn new() -> io::Result<Self> {
         let mut encoder = Encoder::new(LEVEL)?;
         encoder.set_parameter(CParameter::WindowLog(WINDOW_LOG))?;
@@ -71,14 +64,14 @@ impl Packer {
 }
 
 impl Unpacker {
-    /// The beginning of a connection. Fails without memory.
+    /// Starts a stream. It fails only if memory is short.
     pub fn new() -> io::Result<Self> {
         let mut decoder = Decoder::new()?;
         decoder.set_parameter(DParameter::WindowLogMax(WINDOW_LOG))?;
         Ok(Self(decoder))
     }
 
-    /// The message of at most `max` bytes that was packed. Takes no memory for what is only claimed.
+    /// Unpacks a message of at most `max` bytes. It allocates for real output only, not for a claimed size.
     pub fn unpack(&mut self, packed: &[u8], max: usize) -> Result<Vec<u8>, UnpackError> {
         let mut message = Vec::new();
         let mut input = InBuffer::around(packed);

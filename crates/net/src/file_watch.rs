@@ -7,15 +7,15 @@ use std::time::Duration;
 use tokio::time::sleep;
 use tracing::warn;
 
-/// Time between two looks at the files. They are small; what tells of changes misses some on network disks and
-/// where a whole directory is exchanged.
-const LOOK_EVERY: Duration = Duration::from_secs(1);
+/// The files are small, so they are polled. Change notifications miss changes on network disks, and when a whole directory is
+/// replaced.
+const POLL_INTERVAL: Duration = Duration::from_secs(1);
 
 /// What is in the files, in their order.
 pub type Content = Vec<Vec<u8>>;
 
-/// Hands over what is in the files whenever it is something else than before; `known` is what was read first. What is
-/// seen twice is whole: whoever writes one file and then the other needs less time than lies between two looks.
+/// Calls `take` whenever the content of the files changes, starting from `known`. New content must be seen twice, so that a
+/// writer has one interval to update all files.
 pub async fn follow(
     paths: &[&Path],
     mut known: Content,
@@ -24,7 +24,7 @@ pub async fn follow(
     let mut seen = None;
     let mut missing = false;
     loop {
-        sleep(LOOK_EVERY).await;
+        sleep(POLL_INTERVAL).await;
         let content = match read(paths).await {
             Ok(content) => content,
             Err((path, error)) => {

@@ -23,7 +23,6 @@ use tower::Service;
 /// The head of an answer, and its body as it comes.
 pub type Answer = Response<Incoming>;
 
-/// Bounds of a client.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct HttpOptions {
     /// Time for a connection to come about.
@@ -62,18 +61,11 @@ pub enum HttpError {
     /// The connection failed within the body of the answer.
     #[error("the answer broke off")]
     Body(#[source] hyper::Error),
-    /// There was no answer in time.
     #[error("no answer within {within:?}")]
-    Late {
-        /// The time there was.
-        within: Duration,
-    },
+    Late { within: Duration },
     /// The body of the answer is longer than expected.
     #[error("its answer is longer than {max} bytes")]
-    TooLong {
-        /// The bound.
-        max: usize,
-    },
+    TooLong { max: usize },
 }
 
 impl HttpError {
@@ -84,14 +76,8 @@ impl HttpError {
 
     /// What the operating system says, if it is the cause.
     pub fn io_kind(&self) -> Option<io::ErrorKind> {
-        let mut cause = self.source();
-        while let Some(error) = cause {
-            if let Some(error) = error.downcast_ref::<io::Error>() {
-                return Some(error.kind());
-            }
-            cause = error.source();
-        }
-        None
+        std::iter::successors(self.source(), |&cause| cause.source())
+            .find_map(|cause| cause.downcast_ref().map(io::Error::kind))
     }
 }
 
@@ -101,7 +87,6 @@ where
     B::Data: Send,
     B::Error: Into<Box<dyn std::error::Error + Send + Sync>>,
 {
-    /// With connections of `connector`.
     pub fn new(connector: Arc<dyn Connector>, options: HttpOptions) -> Self {
         let HttpOptions {
             connect_wait,

@@ -1,10 +1,9 @@
 //! How the nodes of Tidemark reach each other: connections as a handle, an HTTP client on top, and compression.
 //!
-//! A node opens connections through a [`tidemark_host::Connector`] and takes them from a [`Listen`]; nothing else in it knows where
-//! bytes come from, so that a simulated cluster can own the network. [`HttpClient`] keeps connections of a
-//! connector and sends requests on them. It goes straight to the address of the URL, follows no redirect and
-//! does not look into answers. [`TlsConnector`] and [`TlsListener`] encrypt connections.
-//! By the [`ClusterSecret`] they know each other. [`Packer`] and [`Unpacker`] compress what a connection carries.
+//! A node opens connections through a [`tidemark_host::Connector`] and accepts them from a [`Listen`], so that a simulation can
+//! replace the network. [`HttpClient`] sends requests on pooled connections. It connects directly to the URL's address, follows
+//! no redirect and does not interpret answers. [`TlsConnector`] and [`TlsListener`] encrypt connections. Nodes authenticate
+//! each other with the [`ClusterSecret`]. [`Packer`] and [`Unpacker`] compress the messages of a connection.
 
 mod compression;
 mod file_watch;

@@ -1,4 +1,4 @@
-//! Taking connections: a handle, so that a simulation can own the network.
+//! Accepts connections, behind a trait so that a simulation can replace the network.
 
 use std::future::Future;
 use std::io;
@@ -9,18 +9,14 @@ use tokio::net::{TcpListener, TcpStream};
 
 use crate::tls::Way;
 
-/// Where connections come in.
 pub trait Listen: Send + Sync + 'static {
-    /// A connection.
     type Io: AsyncRead + AsyncWrite + Send + Unpin + 'static;
 
-    /// The next connection.
     fn accept(&self) -> impl Future<Output = io::Result<Self::Io>> + Send;
 
-    /// Where that is.
     fn local_address(&self) -> io::Result<SocketAddr>;
 
-    /// How what is said on a connection travels. `None`: as it is, on all of them.
+    /// Returns the transport and peer of a connection, or `None` if this listener has no TLS.
     fn way(_io: &Self::Io) -> Option<Way> {
         None
     }

@@ -17,7 +17,7 @@ const CONNECT_WAIT: Duration = Duration::from_secs(1);
 /// Shorter than a server waits for the next request on a kept connection.
 const IDLE_MAX: Duration = Duration::from_secs(30);
 
-/// Asks other nodes of the cell, and shows them the secret.
+/// Sends requests with the cluster secret to other nodes of the cell.
 #[derive(Clone, Debug)]
 pub struct PeerClient {
     client: HttpClient<Full<Bytes>>,
@@ -45,7 +45,7 @@ impl PeerClient {
     /// A request to a node, without a body yet.
     pub fn request(&self, method: Method, url: &str) -> request::Builder {
         let mut request = Request::builder().method(method).uri(url);
-        // None if the URL is none, which is told when the request is complete.
+        // An invalid URL has no headers. Its error surfaces when the body is added.
         if let Some(headers) = request.headers_mut() {
             headers.extend(self.secret.shown());
         }
@@ -75,13 +75,12 @@ impl PeerClient {
     }
 }
 
-/// Another node did not answer.
 #[derive(Debug, thiserror::Error)]
 pub enum PeerHttpError {
-    /// The address that is known of it is none.
+    /// The node's address is not a valid URL.
     #[error("{}", with_causes(.0))]
     Url(#[from] axum::http::Error),
-    /// It was not reached, or not to the end.
+    /// The node was not reached, or the connection broke.
     #[error("{}", with_causes(.0))]
     Http(#[from] HttpError),
 }

@@ -1,4 +1,4 @@
-//! The secret by which the nodes of a cluster know each other: `authorization: Bearer SECRET` on all that they ask.
+//! The secret with which the nodes of a cluster authenticate: every request carries `authorization: Bearer SECRET`.
 
 use std::sync::Arc;
 
@@ -7,9 +7,8 @@ use hyper::http::{HeaderMap, HeaderValue};
 use subtle::ConstantTimeEq;
 use tokio::sync::watch;
 
-/// What nodes show each other. While it is being changed there are several: the first is shown, each is taken. Clones are the
-/// same, and change together.
-#[derive(Clone, Debug)]
+/// The cluster secret. During a rotation there are several: a node sends the first and accepts each. Clones share the list.
+#[derive(Clone, Debug, Default)]
 pub struct ClusterSecret(Arc<watch::Sender<Secrets>>);
 
 /// As they are in the header.
@@ -29,13 +28,13 @@ pub struct Admitted {
 }
 
 impl ClusterSecret {
-    /// These. None of them: nothing is shown and nothing asked for, as on nodes that only listen on loopback.
+    /// With an empty list, no secret is sent or required, as on nodes that listen only on loopback.
     pub fn new<S: AsRef<str>>(secrets: &[S]) -> Result<Self, ClusterSecretError> {
         let secrets = Secrets::new(secrets)?;
         Ok(Self(Arc::new(watch::Sender::new(secrets))))
     }
 
-    /// Has these count from now on, and no others.
+    /// Replaces the list of secrets.
     pub fn change<S: AsRef<str>>(&self, secrets: &[S]) -> Result<(), ClusterSecretError> {
         self.0.send_replace(Secrets::new(secrets)?);
         Ok(())
@@ -51,19 +50,13 @@ impl ClusterSecret {
             .collect()
     }
 
-    /// Lets in whoever shows a secret that counts in these headers.
+    /// Admits a request whose headers carry a valid secret.
     pub fn admit(&self, headers: &HeaderMap) -> Option<Admitted> {
         let known = self.0.borrow().know(headers);
         known.then(|| Admitted {
             secrets: self.0.subscribe(),
             shown: headers.clone(),
         })
-    }
-}
-
-impl Default for ClusterSecret {
-    fn default() -> Self {
-        Self(Arc::new(watch::Sender::new(Secrets::default())))
     }
 }
 
@@ -78,8 +71,8 @@ impl Secrets {
         secrets.collect::<Result<_, _>>().map(Self)
     }
 
-    /// Where no secret is asked for, pages in a browser could ask as well, whoever wrote them. Browsers say so with `Origin`, on
-    /// WebSockets and on all that may change something, and neither replicas nor voters do.
+    /// Without a secret, any web page could send requests through a browser. Browsers set `Origin` on WebSockets and on all
+    /// requests that may change something, and nodes never do.
     fn know(&self, headers: &HeaderMap) -> bool {
         if self.0.is_empty() {
             return !headers.contains_key(ORIGIN);
@@ -87,7 +80,7 @@ impl Secrets {
         let Some(given) = headers.get(AUTHORIZATION) else {
             return false;
         };
-        // All of them, also after a match: the time taken must not tell which one it was.
+        // Compare all secrets, even after a match, so that the time does not reveal which one matched.
         let known = self.0.iter();
         known.fold(false, |known, secret| {
             known | bool::from(secret.as_bytes().ct_eq(given.as_bytes()))
@@ -96,7 +89,7 @@ impl Secrets {
 }
 
 impl Admitted {
-    /// Resolves when what the node has shown counts no more.
+    /// Resolves when the secret that the node sent is no longer valid.
     pub async fn expelled(&mut self) {
         let Self { secrets, shown } = self;
         let expelled = secrets.wait_for(|secrets| !secrets.know(shown));

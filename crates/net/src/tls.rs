@@ -1,11 +1,10 @@
-//! TLS: the certificate that a node shows, whose certificates it believes, and connections of both kinds.
+//! TLS: a node's certificate, the authorities that it trusts, and encrypted connections.
 //!
-//! [`Certificate`] and [`Trust`] are read from files and follow them: whoever holds one need not know that it changes.
-//! What is read counts from the next connection on; those that there are go on. [`TlsListener`] takes connections,
-//! [`TlsConnector`] opens them.
+//! [`Certificate`] and [`Trust`] reload their files when those change. A change applies to new connections only.
+//! [`TlsListener`] accepts connections, and [`TlsConnector`] opens them.
 //!
-//! Nodes may be asked for certificates as well. A handshake takes any, or none: only what nodes alone may ask for depends on
-//! it, and whoever is refused that hears the cause over HTTP, which an alert of TLS could not tell.
+//! A listener may ask clients for certificates too. The handshake succeeds with any certificate or none, because only the
+//! routes between nodes need one. A refused client thus learns the cause over HTTP, which a TLS alert could not carry.
 //!
 //! The cryptography is ring's, chosen here and not by the process.
 
@@ -33,8 +32,7 @@ pub use trust::{Trust, TrustError};
 /// What HTTP/1.1 is called in a handshake (RFC 7301).
 const HTTP_1_1: &[u8] = b"http/1.1";
 
-/// Chooses ring for all libraries in this process that leave the choice to it: reqwest panics where nobody has chosen.
-/// Respects a choice that was made.
+/// Makes ring the default provider of this process, unless it has one. reqwest panics without a default.
 pub fn choose_cryptography() {
     if CryptoProvider::get_default().is_none() {
         // Losing a race to another thread leaves a choice as well.

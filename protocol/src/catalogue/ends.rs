@@ -1,7 +1,8 @@
 //! Where the old epoch of each database ended when its cluster was restored.
 //!
 //! Any position of a later epoch counts as having reached those of earlier ones. That is wrong for the writes that a restore
-//! did not bring back. This record tells those beyond the end. For a state before the end, only the history can tell.
+//! did not bring back. This record identifies lost positions beyond the end. For a position before the end, only the history
+//! can decide.
 
 use std::collections::{BTreeMap, HashMap};
 

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use base64::Engine as _;
-use base64::engine::general_purpose::STANDARD;
+use base64::engine::general_purpose::{GeneralPurpose, STANDARD};
 
 /// A quoted, escaped string.
 pub(super) fn string(out: &mut Vec<u8>, text: &str) {
@@ -77,14 +77,15 @@ pub(super) fn byte_array(out: &mut Vec<u8>, bytes: &[u8]) {
 /// `{"base64":"AQ=="}`.
 pub(super) fn base64_object(out: &mut Vec<u8>, bytes: &[u8]) {
     out.extend_from_slice(br#"{"base64":""#);
-    let start = out.len();
-    let room = bytes.len().div_ceil(3) * 4;
-    out.resize(start + room, 0);
-    let written = STANDARD
-        .encode_slice(bytes, &mut out[start..])
-        .expect("four characters per three bytes");
-    out.truncate(start + written);
+    base64(out, &STANDARD, bytes);
     out.extend_from_slice(br#""}"#);
+}
+
+pub(super) fn base64(out: &mut Vec<u8>, engine: &GeneralPurpose, bytes: &[u8]) {
+    let start = out.len();
+    out.resize(start + bytes.len().div_ceil(3) * 4, 0);
+    let written = engine.encode_slice(bytes, &mut out[start..]);
+    out.truncate(start + written.expect("four characters per three bytes"));
 }
 
 /// Milliseconds with four decimals at most, as D1 has them.

@@ -1,7 +1,7 @@
-//! What large answers take of the memory, all together, and a bound on it.
+//! Bounds the memory that all large answers take together.
 //!
-//! One answer may have 64 MiB, and many clients may ask for such at once, and read them slowly. An answer counts from its
-//! first mebibyte on, until the last of its bytes has left the process. So short ones never meet here.
+//! One answer may have 64 MiB, and many clients may ask for such answers at once and read them slowly. An answer counts once it
+//! exceeds a mebibyte, and until its last byte is sent. So small answers never contend for the counter.
 
 use std::sync::atomic::{AtomicUsize, Ordering};
 
@@ -22,12 +22,12 @@ pub fn bound_answer_memory(bytes: usize) {
     BOUND.store(bytes, Ordering::Relaxed);
 }
 
-/// The part of one answer. It ends when dropped.
+/// One answer's share of the budget. Dropping it frees the share.
 #[derive(Debug, Default)]
-pub(super) struct Room(usize);
+pub(super) struct Reservation(usize);
 
-impl Room {
-    /// Has an answer of `bytes` fit in. Doubles, as the buffer does.
+impl Reservation {
+    /// Reserves memory for an answer of `bytes`. The share doubles, as the buffer does.
     pub(super) fn hold(&mut self, bytes: usize) -> Result<(), AnswerLimit> {
         if bytes <= self.0.max(FREE) {
             return Ok(());
@@ -43,19 +43,19 @@ impl Room {
         Ok(())
     }
 
-    /// The finished answer. What it takes is free once nobody has a part of it any more.
+    /// Ties the share to the finished answer, so that it is freed with the last reference.
     pub(super) fn keep(self, answer: Vec<u8>) -> Bytes {
         if self.0 == 0 {
             return Bytes::from(answer);
         }
         Bytes::from_owner(Counted {
             answer,
-            _room: self,
+            _reservation: self,
         })
     }
 }
 
-impl Drop for Room {
+impl Drop for Reservation {
     fn drop(&mut self) {
         TAKEN.fetch_sub(self.0, Ordering::Relaxed);
     }
@@ -63,7 +63,7 @@ impl Drop for Room {
 
 struct Counted {
     answer: Vec<u8>,
-    _room: Room,
+    _reservation: Reservation,
 }
 
 impl AsRef<[u8]> for Counted {

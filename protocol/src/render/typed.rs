@@ -3,7 +3,6 @@
 //! Traps, each of which breaks some client: an integer and a rowid are strings, and blobs have no padding. An infinity
 //! is written as a number too large for a double, which most readers of JSON take for what it is.
 
-use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD_NO_PAD;
 
 use super::{Description, StatementStatistics, json};
@@ -74,12 +73,7 @@ pub(super) fn value(out: &mut Vec<u8>, value: ValueRef<'_>) {
         }
         ValueRef::Blob(blob) => {
             out.extend_from_slice(br#"{"type":"blob","base64":""#);
-            let start = out.len();
-            out.resize(start + blob.len().div_ceil(3) * 4, 0);
-            let written = STANDARD_NO_PAD
-                .encode_slice(blob, &mut out[start..])
-                .expect("four characters per three bytes");
-            out.truncate(start + written);
+            json::base64(out, &STANDARD_NO_PAD, blob);
             out.push(b'"');
         }
     }

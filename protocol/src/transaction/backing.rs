@@ -8,28 +8,27 @@ use bytes::{BufMut, Bytes, BytesMut};
 use super::ENTRY_BYTES;
 use crate::position::{PAGE_SIZE, PageNo};
 
-/// Bytes that are kept elsewhere than on the heap: in a file, for one.
+/// A buffer outside the heap, such as a file.
 pub trait Backing: Debug + Send + Sync {
-    /// All that there are.
+    /// Returns the content.
     fn bytes(&self) -> &[u8];
 
     /// Returns the bytes for writing.
     fn bytes_mut(&mut self) -> &mut [u8];
 
-    /// Adds some at the end, or none if there is no room.
+    /// Appends all of `bytes`, or nothing if there is no room.
     fn extend(&mut self, bytes: &[u8]) -> io::Result<()>;
 
     /// Forgets all but the first `length`.
     fn truncate(&mut self, length: usize);
 
-    /// An empty one of the same kind.
+    /// Creates an empty buffer of the same kind.
     fn another(&self) -> io::Result<Box<dyn Backing>>;
 
-    /// They are as they shall be.
+    /// Makes the content immutable.
     fn freeze(self: Box<Self>) -> Bytes;
 }
 
-/// On the heap, or not.
 #[derive(Debug)]
 pub(super) enum Buffer {
     Memory(BytesMut),
@@ -84,7 +83,6 @@ impl Buffer {
         }
     }
 
-    /// An empty one of the same kind.
     pub(super) fn another(&self) -> io::Result<Self> {
         Ok(match self {
             Self::Memory(_) => Self::Memory(BytesMut::new()),

@@ -38,14 +38,14 @@ impl TransactionBuilder {
         }
     }
 
-    /// Moves what there is to `backing`, where the rest goes as well. That is empty. If it fails, all is as it was.
+    /// Moves the record to `backing`, which must be empty. Later pages go there too. A failure changes nothing.
     pub fn keep_in(&mut self, mut backing: Box<dyn Backing>) -> io::Result<()> {
         backing.extend(self.buffer.bytes())?;
         self.buffer = Buffer::Elsewhere(backing);
         Ok(())
     }
 
-    /// Whether it is in memory still.
+    /// Whether the record is still on the heap.
     pub fn is_in_memory(&self) -> bool {
         self.buffer.is_memory()
     }

@@ -4,8 +4,7 @@ use std::io;
 
 use super::{Backing, CRC_FROM, Envelope, PageOrder, Transaction, TransactionError};
 
-/// A record that arrives in pieces, in order. Each is checked as it comes: with the last one all is known, and nothing
-/// is read again.
+/// Reassembles a record from pieces that arrive in order. It checks each piece on arrival, so nothing is read twice.
 #[derive(Debug)]
 pub struct Arriving {
     to: Box<dyn Backing>,
@@ -14,7 +13,7 @@ pub struct Arriving {
 }
 
 impl Arriving {
-    /// To be kept in `to`, which is empty.
+    /// Keeps the record in `to`, which must be empty.
     pub fn new(to: Box<dyn Backing>) -> Self {
         Self {
             to,
@@ -23,7 +22,7 @@ impl Arriving {
         }
     }
 
-    /// The next piece.
+    /// Appends the next piece.
     pub fn push(&mut self, piece: &[u8]) -> io::Result<()> {
         let before = self.to.bytes().len();
         self.to.extend(piece)?;
@@ -33,7 +32,7 @@ impl Arriving {
         Ok(())
     }
 
-    /// All of it is there.
+    /// Validates the complete record.
     pub fn finish(self) -> Result<Transaction, TransactionError> {
         let envelope = Envelope::read(self.to.bytes())?;
         envelope.check_crc(self.crc.finalize())?;

@@ -1,15 +1,14 @@
 //! Functions that statements may call.
 //!
-//! A list of what is permitted, so that a function that SQLite or libSQL has compiled in, or will have, is
-//! not offered to clients before somebody has looked at it. Compared with D1's it has more: `json_pretty`,
-//! `json_error_position`, `soundex`, vectors, and what tells the version of SQLite.
+//! This is an allowlist, so clients get no new function of SQLite or libSQL until it has been reviewed. It has more than D1's:
+//! `json_pretty`, `json_error_position`, `soundex`, vectors, and the functions that report SQLite's version.
 //!
 //! SQLite gives a function's own name, in lower case.
 
 /// The function by which libSQL runs `ALTER COLUMN`.
 pub(super) const ALTER_COLUMN: &str = "libsql_alter_column";
 
-/// In order.
+/// Sorted, for binary search.
 const PERMITTED: [&str; 164] = [
     "->",
     "->>",

@@ -1,7 +1,7 @@
 //! Guards against faults of SQLite by which a statement could write past its memory or exhaust the stack.
 //!
-//! Each guard looks at the thing that is at risk, and not at how many actions have come by: SQLite compiles one statement
-//! many times, and many statements inside of one. `docs/reference/sqlite.md` lists the faults.
+//! Each guard measures the resource at risk, not the number of actions: SQLite compiles one statement many times, and many
+//! statements inside one. `docs/reference/sqlite.md` lists the faults.
 
 use std::collections::{HashMap, HashSet};
 
@@ -20,7 +20,7 @@ const COLUMNS_FEW: usize = 1000;
 /// inside of the one that fires it.
 const STACK_BYTES_MAX: usize = 1 << 20;
 
-/// In order.
+/// Sorted, for binary search.
 const AGGREGATES: [&str; 12] = [
     "avg",
     "count",
@@ -39,7 +39,7 @@ const AGGREGATES: [&str; 12] = [
 /// What the guards remember from one action to the next.
 #[derive(Debug, Default)]
 pub(crate) struct Guards {
-    terms: RunOptions,
+    terms: Terms,
     /// A function of FTS5 was named, and not yet the table that it takes.
     lacks_table: Option<&'static str>,
 }
@@ -50,7 +50,7 @@ impl Guards {
         if stack_bytes > STACK_BYTES_MAX {
             return Err(Refusal::Depth);
         }
-        // What comes behind a function is its first argument.
+        // The action after a function is its first argument.
         if let Some(function) = self.lacks_table.take()
             && (action.code != c::SQLITE_READ || action.first != action.second)
         {
@@ -64,7 +64,7 @@ impl Guards {
             }
             c::SQLITE_READ => self.terms.add_column(action),
             // SQLite resolves all names of a query in one go. Any other action begins a statement or a query.
-            _ => self.terms = RunOptions::default(),
+            _ => self.terms = Terms::default(),
         }
         self.terms.check()
     }
@@ -78,9 +78,9 @@ impl Guards {
 
 /// The names in the query that SQLite is resolving, with its subqueries and views.
 #[derive(Debug, Default)]
-struct RunOptions {
+struct Terms {
     aggregates: usize,
-    /// Each time that one is named.
+    /// Counts every mention of a column.
     columns: usize,
     /// The different columns of each table behind the first few, by the hashes of their names.
     of_tables: Option<HashMap<u64, HashSet<u64>>>,
@@ -88,7 +88,7 @@ struct RunOptions {
     widest: usize,
 }
 
-impl RunOptions {
+impl Terms {
     fn add_column(&mut self, action: &Action<'_>) {
         self.columns += 1;
         if self.columns > COLUMNS_FEW {
@@ -103,7 +103,7 @@ impl RunOptions {
     fn check(&self) -> Result<(), Refusal> {
         let different = self.columns.min(COLUMNS_FEW + self.widest * JOINED_MAX);
         if self.aggregates > TERMS_MAX || (self.aggregates > 0 && different > TERMS_MAX) {
-            return Err(Refusal::RunOptions);
+            return Err(Refusal::Terms);
         }
         Ok(())
     }

@@ -1,7 +1,7 @@
 //! The error for a refused statement: what it was, why it is refused, and what to do.
 //!
-//! The advice is for the way by which the statement came: a request to D1's API, a connection, or a file. With D1's limits
-//! a request gets D1's own words, so that a program can be tried against them.
+//! The advice depends on how the statement came: in a request to D1's API, on a connection, or in a file. Under D1's limits a
+//! request gets D1's own messages, so that programs can be tested against them.
 
 use tidemark_protocol::Rules;
 
@@ -17,7 +17,6 @@ const D1_TRANSACTION: &str = "To execute a transaction, please use the state.sto
 /// Modules that are compiled in, and of which no table may be made.
 const MODULES_REFUSED: [&str; 5] = ["dbstat", "fts3", "fts3tokenize", "fts4", "fts4aux"];
 
-/// A statement is not allowed.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub(crate) enum Refusal {
     /// The statement begins or ends a transaction or a savepoint where the client may not.
@@ -37,7 +36,7 @@ pub(crate) enum Refusal {
     /// It calls this function, which D1 does not have.
     FunctionNotInD1(String),
     /// It has more aggregate terms than SQLite can number.
-    RunOptions,
+    Terms,
     /// Its triggers and foreign keys lead further than SQLite can compile.
     Depth,
     /// It gives this function of FTS5 something else than the table's name.
@@ -58,7 +57,7 @@ impl Refusal {
     }
 
     fn is_of_guard(&self) -> bool {
-        matches!(self, Self::RunOptions | Self::Depth | Self::Table(_))
+        matches!(self, Self::Terms | Self::Depth | Self::Table(_))
     }
 
     /// The message, without place and code. `sqlites` is SQLite's own, which is D1's too.
@@ -98,7 +97,7 @@ impl Refusal {
                 "not authorized: D1 refuses {what}, and this node runs with --sql-limits d1; leave it out, or start \
                  the nodes without that setting"
             ),
-            Self::RunOptions => format!(
+            Self::Terms => format!(
                 "too many columns and aggregate functions in one query with aggregates, {TERMS_MAX} of each at most; \
                  split the query"
             ),

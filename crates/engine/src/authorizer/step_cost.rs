@@ -1,7 +1,7 @@
-//! What one step of a statement may take. SQLite looks at bounds between steps, not inside of them.
+//! Estimates how long one step of a statement may take. SQLite checks limits only between steps.
 //!
-//! Most steps are over in microseconds. A call of some functions is not, nor is what some tables do to find their first
-//! row. Which of them a statement has is noticed while it is compiled.
+//! Most steps take microseconds. Some function calls take longer, and so does the search for the first row of some tables. The
+//! authorizer notes them while a statement is compiled.
 //!
 //! SQLite's own limit on the length of values is no help: below it `printf` gives NULL, and no error, for a longer text.
 

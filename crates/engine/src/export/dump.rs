@@ -1,6 +1,6 @@
 //! A database as SQL text, nearly in the form of D1's exports.
 //!
-//! In one read, thus on one state:
+//! All steps run in one read transaction:
 //!
 //! 1. `SchemaReader` reads what there is, and `SchemaReader::finish` makes a [`Plan`] of it.
 //! 2. [`Dump`] writes text as the rows of [`Dump::statements`] come.
@@ -14,11 +14,11 @@
 //! PRAGMA user_version=3;                        and `application_id`, each unless it is 0
 //! ```
 //!
-//! In D1's, rows follow the table that they are of; such a text cannot be read back when they refer to a table
-//! that was made later. Indexes for search travel with what they know (`search.rs`); D1 refuses them.
+//! In D1's exports the rows follow their own table, so the text cannot be imported if they refer to a later table. Search
+//! indexes are exported with their content (`search.rs`); D1 refuses them.
 //!
-//! Rowids that no column shows are kept where there are such indexes, which refer to them; elsewhere they are not, as in
-//! the dumps of SQLite's shell.
+//! Hidden rowids are kept if there are search indexes, which refer to them. Otherwise they are dropped, as in the dumps of
+//! SQLite's shell.
 
 use bytes::Bytes;
 use tidemark_protocol::dump::{DumpOutput, write_value_for};
@@ -37,7 +37,6 @@ pub(super) struct Dump<F> {
     plan: Plan,
     output: DumpOutput,
     reads: F,
-    /// Nobody wants the text any more.
     unwanted: bool,
     /// Statements begun.
     statement: usize,
@@ -47,7 +46,6 @@ pub(super) struct Dump<F> {
 }
 
 impl<F> Dump<F> {
-    /// Writes what `plan` says to `output`.
     pub(super) fn new(plan: Plan, output: DumpOutput, reads: F) -> Self {
         Self {
             plan,

@@ -1,6 +1,6 @@
-//! A SQLite file that is no database of a node: read where it lies, or made from SQL.
+//! A plain SQLite file outside any node, which is read in place or created from SQL.
 //!
-//! It is read under SQLite's own locks, so a program that uses it meanwhile does no harm, and never written to.
+//! An existing file is never written. It is read under SQLite's own locks, so other programs may use it meanwhile.
 
 use std::ffi::CStr;
 use std::fs::OpenOptions;
@@ -12,7 +12,7 @@ use std::time::{Duration, Instant};
 use tidemark_protocol::convert::SQLITE_MAGIC;
 use tidemark_protocol::dump::{DumpOptions, DumpOutput};
 use tidemark_protocol::render::{AnswerLimit, ResultSink};
-use tidemark_protocol::{Rights, Rules, Statement, ValueRef};
+use tidemark_protocol::{Rules, Statement, ValueRef};
 
 use super::{dump, modules, read};
 use crate::control::Control;
@@ -28,35 +28,22 @@ const FOREVER: Duration = Duration::from_secs(30 * 24 * 3600);
 /// For one that is made: most tables and their rows fit.
 const CACHE_KIB: u32 = 64 << 10;
 
-/// What is wrong with a file.
 #[derive(Debug, thiserror::Error)]
 #[non_exhaustive]
 pub enum FileError {
-    /// It cannot be opened or made.
     #[error("{path}: {source}", path = path.display())]
-    Io {
-        /// The file.
-        path: PathBuf,
-        /// Why.
-        source: io::Error,
-    },
-    /// It is something else.
+    Io { path: PathBuf, source: io::Error },
     #[error("{path} is no SQLite database", path = path.display())]
-    Foreign {
-        /// The file.
-        path: PathBuf,
-    },
+    Foreign { path: PathBuf },
     /// SQLite cannot read it, or make it.
     #[error("{path}: {reason}", path = path.display())]
     Sqlite {
-        /// The file.
         path: PathBuf,
         /// In SQLite's words.
         reason: String,
     },
 }
 
-/// An open SQLite file.
 #[derive(Debug)]
 pub struct SqliteFile {
     sql: Sql,
@@ -64,7 +51,6 @@ pub struct SqliteFile {
 }
 
 impl SqliteFile {
-    /// Opens one to read it.
     pub fn open(path: &Path) -> Result<Self, FileError> {
         let io = |source| FileError::Io {
             path: path.to_owned(),
@@ -134,23 +120,14 @@ impl SqliteFile {
     fn fill(&mut self, sql: &str) -> Result<(), EngineError> {
         self.set([c"SELECT tidemark_defensive(0)", c"PRAGMA writable_schema=1"])?;
         let control = Control::until(Instant::now() + FOREVER);
-        let terms = RunOptions {
-            access: Access::Write,
-            rules: Rules::Script,
-            rights: Rights::ALL,
-            control: &control,
-            pages_known: &|| 0,
-            seq_known: &|| tidemark_protocol::Seq::ZERO,
-            between: &|| (),
-            stands: false,
-        };
+        let options = RunOptions::new(Access::Write, Rules::Script, &control);
         // Of some tables they may lead to others that are left out.
         self.sql.trust_references()?;
         self.sql.begin_write()?;
-        let ran = self.sql.run(Texts::of_file(sql), terms, &mut Nothing);
+        let ran = self.sql.run(Texts::of_file(sql), options, &mut Nothing);
         ran.and_then(|ran| self.sql.commit(ran.count - 1))
-            .map_err(told)?;
-        self.sql.switch_back()?;
+            .map_err(describe)?;
+        self.sql.reset_settings()?;
         self.set([
             c"PRAGMA writable_schema=RESET",
             c"SELECT tidemark_defensive(1)",
@@ -181,13 +158,12 @@ impl SqliteFile {
     /// Writes all of it as SQL, as [`crate::Database::export`] does.
     pub fn export(&mut self, options: &DumpOptions, output: DumpOutput) -> Result<(), ExportError> {
         let control = Control::until(Instant::now() + FOREVER);
-        let failed = |error| ReadError::from(told(error));
+        let failed = |error| ReadError::from(describe(error));
         let done = dump(&mut self.sql, options, &control, output, failed);
         self.sql.roll_back().map_err(ReadError::from)?;
         done
     }
 
-    /// Reads rows.
     pub fn read<S: ResultSink>(&mut self, sql: &str, sink: &mut S) -> Result<(), FileError> {
         let control = Control::until(Instant::now() + FOREVER);
         let statement = Statement {
@@ -195,12 +171,12 @@ impl SqliteFile {
             params: Vec::new(),
         };
         let ran = read(&mut self.sql, &[statement], &control, sink);
-        ran.map_err(|error| self.failed(&told(error)))
+        ran.map_err(|error| self.failed(&describe(error)))
     }
 }
 
 /// Describes a failure as text. The caller treats all kinds alike.
-fn told(error: RunError) -> EngineError {
+fn describe(error: RunError) -> EngineError {
     let message = match error {
         RunError::Storage(error) => return error,
         RunError::Sql(error) => error.message,

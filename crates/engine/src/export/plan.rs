@@ -1,4 +1,4 @@
-//! From the schema to what is to be read and written.
+//! Plans what an export reads and writes, given the schema.
 
 use std::collections::HashSet;
 use std::fmt::Write as _;

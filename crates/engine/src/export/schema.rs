@@ -1,4 +1,4 @@
-//! What a database consists of, as SQLite tells it.
+//! Reads the schema of a database for an export.
 
 use std::collections::HashMap;
 
@@ -66,7 +66,6 @@ pub(super) enum Storage {
 }
 
 impl SchemaReader {
-    /// What to run.
     pub(super) fn statements() -> [Statement; 5] {
         let texts = [
             READ_OBJECTS,
@@ -81,7 +80,6 @@ impl SchemaReader {
         })
     }
 
-    /// The plan for what was read.
     pub(super) fn finish(self, options: &DumpOptions) -> Result<Plan, PlanError> {
         Plan::new(&Schema::from(self), options)
     }

@@ -1,4 +1,4 @@
-//! Indexes for search, which keep what they know in tables of their own, and how they travel.
+//! Exports search indexes, which keep their content in shadow tables.
 //!
 //! | index | with schema and rows | rows alone |
 //! |---|---|---|
@@ -6,8 +6,8 @@
 //! | R*Tree | its rows: they determine it | the same |
 //! | vectors (DiskANN) | its tables as they are, before the index, which then takes what is there | it takes the rows as they come |
 //!
-//! A full-text index is no function of the tables: it has the rows that it was given, and settings. So has one of
-//! vectors the neighbours that it happened to find.
+//! The tables do not determine a full-text index: it has the rows that it was given, and settings. Nor do they determine a
+//! vector index, which has the neighbours that it happened to find.
 
 use tidemark_protocol::dump::quote_text;
 
@@ -64,10 +64,8 @@ impl Search {
 
 /// Where libSQL keeps the settings of all indexes of vectors.
 const SETTINGS: &str = "libsql_vector_meta_shadow";
-/// What marks such an index.
 const MARK: &str = "libsql_vector_idx";
 
-/// The indexes of vectors.
 pub(super) struct VectorIndexes<'s> {
     indexes: Vec<&'s Object>,
 }

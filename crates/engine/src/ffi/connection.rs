@@ -32,20 +32,17 @@ pub(crate) use self::memory_limit::{MemoryAccount, refusal};
 pub(crate) use self::vectors::Block;
 
 const PERSISTENT: c_uint = c::SQLITE_PREPARE_PERSISTENT.cast_unsigned();
-/// Steps of the virtual machine between two looks at the deadline.
+/// The deadline is checked once in this many steps of the virtual machine.
 const PROGRESS_STEPS: u32 = 400;
 /// The interval that holds while others wait for the run to end. It is more than a point read takes.
 const PROGRESS_STEPS_IN_HASTE: u32 = 50;
 
-/// Connections that are open.
 static OPEN: AtomicUsize = AtomicUsize::new(0);
 
-/// How a connection is opened.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Setup<'a> {
     /// With the `unix-excl` VFS.
     pub(crate) exclusive: bool,
-    /// With these limits.
     pub(crate) limits: &'a Limits,
     /// How long to wait for a lock.
     pub(crate) busy_timeout: Duration,
@@ -76,10 +73,9 @@ pub(super) struct Context {
     internal: Cell<bool>,
     /// VACUUM runs statements of SQLite's own, which are subject to the bounds alone.
     vacuum: Cell<Option<Vacuum>>,
-    /// How statements of clients are judged.
     policy: Cell<Policy>,
     /// What the authorizer has noticed, while [`Connection::prepare`] compiles a statement.
-    marks: RefCell<Option<StatementFacts>>,
+    facts: RefCell<Option<StatementFacts>>,
     guards: RefCell<Guards>,
     /// Where the stack was when SQLite was called last.
     stack_start: Cell<usize>,
@@ -90,8 +86,8 @@ pub(super) struct Context {
     watched: Cell<Option<Result<(), Code>>>,
     refusal: RefCell<Option<Refusal>>,
     deadline: Cell<Option<Instant>>,
-    /// See [`Connection::end_once`].
-    ends_once: RefCell<Option<Arc<AtomicBool>>>,
+    /// See [`Connection::cancel_on`].
+    cancelled: RefCell<Option<Arc<AtomicBool>>>,
     steps_max: Cell<Option<u64>>,
     steps: Cell<u64>,
     /// Steps between two looks at the bounds.
@@ -251,8 +247,8 @@ impl Connection {
         sql: &CStr,
         kept: bool,
     ) -> Result<(Option<Prepared>, usize), Code> {
-        let (compiled, marks) = self.prepare_marked(sql, kept, StatementFacts::default());
-        compiled.map(|(prepared, used)| (prepared.map(|one| one.with(marks)), used))
+        let (compiled, facts) = self.prepare_marked(sql, kept, StatementFacts::default());
+        compiled.map(|(prepared, used)| (prepared.map(|one| one.with(facts)), used))
     }
 
     /// Compiles a statement, given the facts known of it so far. Returns the facts separately, also after a failure.
@@ -260,12 +256,12 @@ impl Connection {
         &self,
         sql: &CStr,
         kept: bool,
-        marks: StatementFacts,
+        facts: StatementFacts,
     ) -> (Result<(Option<Prepared>, usize), Code>, StatementFacts) {
         let context = &self.context;
         context.begin_statement();
         context.enter();
-        context.marks.replace(Some(marks));
+        context.facts.replace(Some(facts));
         let flags: c_uint = if kept { PERSISTENT } else { 0 };
         let mut statement = ptr::null_mut();
         let mut tail: *const c_char = ptr::null();
@@ -273,7 +269,7 @@ impl Connection {
         // SAFETY: `sql` is terminated by a zero, so -1 for the length saves SQLite a copy of all that follows.
         let code =
             unsafe { c::sqlite3_prepare_v3(self.raw, text, -1, flags, &mut statement, &mut tail) };
-        let marks = context.marks.take().unwrap_or_default();
+        let facts = context.facts.take().unwrap_or_default();
         // SAFETY: SQLite made the statement for this connection, and nobody else has it.
         let prepared =
             (!statement.is_null()).then(|| unsafe { Prepared::new(statement, context.clone()) });
@@ -286,7 +282,7 @@ impl Connection {
             let used = usize::try_from(unsafe { tail.offset_from(text) });
             Ok((prepared, used.expect("the tail lies within the text")))
         });
-        (compiled, marks)
+        (compiled, facts)
     }
 
     /// Compiles and runs a statement of our own that yields nothing of interest.
@@ -295,7 +291,6 @@ impl Connection {
         self.internally(|| statement.run_to_end())
     }
 
-    /// Compiles a statement of our own.
     pub(crate) fn prepare_internal(&self, sql: &CStr) -> Result<Prepared, Code> {
         let (prepared, _) = self.internally(|| self.prepare(sql, true))?;
         prepared.ok_or(Code(Code::MISUSE))
@@ -314,7 +309,6 @@ impl Connection {
         self.context.policy.set(policy);
     }
 
-    /// How statements are judged.
     pub(crate) fn policy(&self) -> Policy {
         self.context.policy.get()
     }
@@ -348,8 +342,8 @@ impl Connection {
         usize::try_from(max).unwrap_or(0)
     }
 
-    /// Says whether others wait for what runs from now on to end. Mostly it is as before.
-    pub(crate) fn make_haste(&self, is_awaited: bool) {
+    /// Sets whether other work waits for the statements that run from now on. If so, limits are checked more often.
+    pub(crate) fn set_urgent(&self, is_awaited: bool) {
         let steps = if is_awaited {
             PROGRESS_STEPS_IN_HASTE
         } else {
@@ -360,8 +354,7 @@ impl Connection {
         }
     }
 
-    /// Whether others wait for what runs to end.
-    pub(crate) fn is_in_haste(&self) -> bool {
+    pub(crate) fn is_urgent(&self) -> bool {
         self.context.look_every.get() == PROGRESS_STEPS_IN_HASTE
     }
 
@@ -373,19 +366,18 @@ impl Connection {
         self.context.stopped.set(None);
     }
 
-    /// Lifts them.
     pub(crate) fn unbound(&self) {
         self.context.deadline.set(None);
         self.context.steps_max.set(None);
         self.context.stopped.set(None);
     }
 
-    /// Ends what runs from now on once this is true, as if the deadline had passed.
-    pub(crate) fn end_once(&self, it_is: Option<Arc<AtomicBool>>) {
-        self.context.ends_once.replace(it_is);
+    /// Stops later statements once `flag` is true, as if the deadline had passed.
+    pub(crate) fn cancel_on(&self, flag: Option<Arc<AtomicBool>>) {
+        self.context.cancelled.replace(flag);
     }
 
-    /// Has `pulse` called every [`PROGRESS_STEPS`] steps, on the thread that runs the statement. Once for all.
+    /// Calls `pulse` every [`PROGRESS_STEPS`] steps, on the thread that runs the statement. It can be set once.
     pub(crate) fn set_pulse(&self, pulse: Box<dyn Fn() + Send>) {
         let _ = self.context.pulse.set(Pulse(pulse));
     }
@@ -400,7 +392,6 @@ impl Connection {
         context.passed()
     }
 
-    /// Steps counted so far.
     pub(crate) fn steps(&self) -> u64 {
         self.context.steps.get()
     }
@@ -415,7 +406,6 @@ impl Connection {
         self.context.refusal.take()
     }
 
-    /// The message of the last failure.
     pub(crate) fn message(&self) -> String {
         // SAFETY: the connection is open; the text is valid until the next call and copied here.
         unsafe {
@@ -431,7 +421,7 @@ impl Connection {
         usize::try_from(unsafe { c::sqlite3_error_offset(self.raw) }).ok()
     }
 
-    /// Pages that were in its cache, and pages that were not, since this was asked last.
+    /// Returns the hits and misses of the page cache since the last call.
     pub(crate) fn take_page_uses(&self) -> (u64, u64) {
         let take = |what| {
             let (mut now, mut highest) = (0, 0);
@@ -449,7 +439,6 @@ impl Connection {
         unsafe { c::sqlite3_total_changes64(self.raw) }
     }
 
-    /// The last rowid that was inserted.
     pub(crate) fn last_insert_rowid(&self) -> i64 {
         // SAFETY: the connection is open.
         unsafe { c::sqlite3_last_insert_rowid(self.raw) }
@@ -486,7 +475,6 @@ impl Connection {
     }
 }
 
-/// Connections that this process has open.
 pub(crate) fn open_connections() -> usize {
     OPEN.load(Ordering::Relaxed)
 }
@@ -520,11 +508,11 @@ impl Context {
         }
         let stack_bytes = self.stack_start.get().abs_diff(stack_address());
         self.guards.borrow_mut().check(action, stack_bytes)?;
-        let mut marks = self.marks.borrow_mut();
-        let is_pragma = marks.as_ref().is_some_and(|marks| marks.pragma);
+        let mut facts = self.facts.borrow_mut();
+        let is_pragma = facts.as_ref().is_some_and(|facts| facts.pragma);
         let verdict = judge(action, self.policy.get(), is_pragma)?;
-        match marks.as_mut() {
-            Some(marks) => marks.note(action, verdict),
+        match facts.as_mut() {
+            Some(facts) => facts.note(action, verdict),
             None if deletes_node(action) => self.watch_nested(),
             None => {}
         }
@@ -555,10 +543,10 @@ impl Context {
     }
 
     fn is_to_end(&self) -> bool {
-        let ends_once = self.ends_once.borrow();
-        ends_once
+        let cancelled = self.cancelled.borrow();
+        cancelled
             .as_ref()
-            .is_some_and(|it_is| it_is.load(Ordering::Relaxed))
+            .is_some_and(|flag| flag.load(Ordering::Relaxed))
     }
 }
 

@@ -22,16 +22,13 @@ pub(super) struct Function {
     pub(super) run: fn(&Call<'_>) -> Result<Outcome, Failure>,
 }
 
-/// What a function returns.
 pub(super) enum Outcome {
     Value(Value),
     /// A text that need not be UTF-8.
     Text(Vec<u8>),
-    /// The argument with this index.
     Argument(usize),
 }
 
-/// Why a function fails its statement.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub(super) enum Failure {
     /// The result would be longer than a value may be.
@@ -52,7 +49,6 @@ pub(super) enum Class {
     Blob,
 }
 
-/// A call that is running.
 pub(super) struct Call<'c> {
     context: *mut c::sqlite3_context,
     values: &'c [*mut c::sqlite3_value],
@@ -131,7 +127,6 @@ impl Call<'_> {
             .map(|bytes| CStr::from_bytes_until_nul(bytes).map_or(bytes, CStr::to_bytes)))
     }
 
-    /// How many arguments it has.
     pub(super) fn count(&self) -> usize {
         self.values.len()
     }

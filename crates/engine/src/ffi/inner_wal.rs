@@ -108,7 +108,6 @@ impl InnerWal {
         self.data().pDbFd
     }
 
-    /// Path of the WAL file.
     pub(crate) fn path(&self) -> String {
         let name = self.data().zWalName;
         if name.is_null() {
@@ -274,7 +273,6 @@ impl InnerWal {
         }
     }
 
-    /// Syncs the database file.
     pub(crate) fn sync_file(&mut self) -> Result<(), Code> {
         let file = self.file();
         // SAFETY: the file is open as long as the WAL object is.

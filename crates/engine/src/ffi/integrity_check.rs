@@ -1,4 +1,4 @@
-//! SQLite's own look at a file: a connection that only reads, and takes no lock.
+//! Runs SQLite's integrity check on a read-only connection that takes no lock.
 
 use std::ffi::CString;
 use std::os::unix::ffi::OsStrExt;

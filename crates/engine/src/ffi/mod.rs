@@ -1,7 +1,7 @@
 //! Everything unsafe: SQLite's C interface, wrapped thinly in safe types.
 //!
 //! Three layers meet here. `libsql_ffi` holds the generated bindings; this module gives them safe
-//! methods and nothing else; the logic (overlay, probe, owner, pool) lives outside and knows no pointer.
+//! methods and nothing else; the logic (overlay, readers' WAL, owner, pool) lives outside and knows no pointer.
 //!
 //! Rules that hold for the whole module:
 //!

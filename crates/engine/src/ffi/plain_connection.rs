@@ -1,4 +1,4 @@
-//! A connection with nothing of ours but our functions: no virtual WAL, no bounds, no authorizer.
+//! A connection with our SQL functions, but without a virtual WAL, limits or an authorizer.
 
 use std::ffi::{CStr, c_char, c_int, c_void};
 use std::panic::{AssertUnwindSafe, catch_unwind};
@@ -40,7 +40,6 @@ impl Plain {
         Ok(texts)
     }
 
-    /// The message of the last failure.
     pub(super) fn message(&self) -> String {
         // SAFETY: the connection is open; the text is valid until the next call and copied here.
         let message = unsafe { CStr::from_ptr(c::sqlite3_errmsg(self.0)) };

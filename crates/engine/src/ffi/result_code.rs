@@ -26,7 +26,6 @@ impl Code {
     pub(crate) const SHORT_READ: i32 = c::SQLITE_IOERR_SHORT_READ;
     pub(crate) const TOOBIG: i32 = c::SQLITE_TOOBIG;
 
-    /// Success is `Ok`.
     pub(crate) fn check(raw: i32) -> Result<(), Code> {
         if raw == c::SQLITE_OK {
             Ok(())
@@ -60,7 +59,6 @@ impl Code {
         ) && self.0 != c::SQLITE_CORRUPT_VTAB
     }
 
-    /// The primary code's name.
     pub(crate) fn primary_name(self) -> &'static str {
         primary_name(self.primary())
     }

@@ -16,12 +16,9 @@ use crate::authorizer::StatementFacts;
 const UTF8: c_uchar = 1;
 const _: () = assert!(c::SQLITE_UTF8 == UTF8 as i32);
 
-/// What a step came to.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) enum Step {
-    /// A row is there.
     Row,
-    /// The statement is complete.
     Done,
 }
 
@@ -32,7 +29,7 @@ pub(crate) struct Prepared {
     /// The callbacks' context: a statement may outlive its connection's handle.
     context: Arc<Context>,
     /// Boxed: each request moves its statement out of the cache and back.
-    marks: Box<StatementFacts>,
+    facts: Box<StatementFacts>,
 }
 
 // SAFETY: statements stay beside their connection in `Sql` and move with it; see `Connection`.
@@ -45,23 +42,23 @@ impl Prepared {
         Self {
             raw,
             context,
-            marks: Box::default(),
+            facts: Box::default(),
         }
     }
 
     /// Adds the facts that the authorizer noted.
-    pub(crate) fn with(mut self, marks: StatementFacts) -> Self {
-        *self.marks = marks;
+    pub(crate) fn with(mut self, facts: StatementFacts) -> Self {
+        *self.facts = facts;
         self
     }
 
     /// What the authorizer noticed when it was compiled first.
-    pub(crate) fn marks(&self) -> &StatementFacts {
-        &self.marks
+    pub(crate) fn facts(&self) -> &StatementFacts {
+        &self.facts
     }
 
     pub(crate) fn marks_mut(&mut self) -> &mut StatementFacts {
-        &mut self.marks
+        &mut self.facts
     }
 
     /// Whether it cannot write. EXPLAIN never does, whatever it explains.
@@ -72,11 +69,11 @@ impl Prepared {
         }
     }
 
-    /// Whether it shows no rows, whatever it finds, and is no PRAGMA: it is there for what it does. SQLite
-    /// calls `DROP TRIGGER IF EXISTS` read-only where there is no such trigger, and does not ask the
-    /// authorizer either; the next state may have one.
+    /// Whether it has no result columns and is no PRAGMA, so that it runs only for its effect. SQLite calls
+    /// `DROP TRIGGER IF EXISTS` read-only if the trigger is absent, and does not ask the authorizer, but a newer state may have
+    /// the trigger.
     pub(crate) fn is_command(&self) -> bool {
-        self.column_count() == 0 && !self.marks.pragma
+        self.column_count() == 0 && !self.facts.pragma
     }
 
     /// Whether it is an EXPLAIN, of either kind.
@@ -99,7 +96,7 @@ impl Prepared {
         unsafe { text(c::sqlite3_column_decltype(self.raw, column)) }
     }
 
-    /// Whether its text begins as that of an INSERT does. Behind WITH nobody looks.
+    /// Whether its text begins like an INSERT. One that follows WITH is not recognised.
     pub(crate) fn begins_with_insert(&self) -> bool {
         // SAFETY: the statement is alive, and its text as long as it is.
         let sql = unsafe { text(c::sqlite3_sql(self.raw)) };
@@ -117,7 +114,6 @@ impl Prepared {
         unsafe { c::sqlite3_changes64(c::sqlite3_db_handle(self.raw)) }
     }
 
-    /// Parameters it takes.
     pub(crate) fn parameter_count(&self) -> usize {
         // SAFETY: the statement is alive.
         usize::try_from(unsafe { c::sqlite3_bind_parameter_count(self.raw) }).unwrap_or(0)

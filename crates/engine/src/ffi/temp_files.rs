@@ -52,7 +52,7 @@ mod tests {
     #[test]
     fn a_large_sort_spills_into_the_directory_that_was_given() {
         const NAME: &str =
-            "ffi::temporary::tests::a_large_sort_spills_into_the_directory_that_was_given";
+            "ffi::temp_files::tests::a_large_sort_spills_into_the_directory_that_was_given";
         if std::env::var_os(ALONE).is_some() {
             return sort();
         }
@@ -75,7 +75,10 @@ mod tests {
             limits: &Limits::default(),
             busy_timeout: Duration::from_secs(1),
         };
-        let wal = Arc::new(Mutex::new(Overlay::default()));
+        let wal = Arc::new(Mutex::new(Overlay::new(
+            directory.path().to_owned(),
+            usize::MAX,
+        )));
         let connection = Connection::open(Path::new(":memory:"), wal, &setup).expect("opened");
         let sort =
             c"WITH RECURSIVE n(i) AS (SELECT 1 UNION ALL SELECT i + 1 FROM n WHERE i < 40000)

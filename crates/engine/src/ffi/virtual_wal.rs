@@ -1,6 +1,6 @@
 //! A WAL of our own between SQLite's pager and libSQL's WAL: the method table, and its safe face.
 //!
-//! [`VirtualWal`] is what the overlay and the probe implement. The functions below translate SQLite's
+//! [`VirtualWal`] is what the overlay and the readers' WAL implement. The functions below translate SQLite's
 //! calls into it: each locks the object, catches panics, and answers with a code. The object is shared
 //! with its owner on the Rust side through `Arc<Mutex<..>>`; the lock is never contended, because a
 //! connection and its owner are one thread at a time.
@@ -22,8 +22,8 @@ use super::inner_wal::InnerWal;
 use super::result_code::Code;
 use super::write_back::{synced_in_steps, write_back};
 
-/// What stands in place of libSQL's WAL. Defaults hand reads through and refuse whatever writes, so one that takes writes
-/// has all methods from [`VirtualWal::begin_write`] on, but for `end_write`.
+/// Replaces libSQL's WAL. The default methods pass reads through and refuse writes. A WAL that takes writes implements all
+/// methods from [`VirtualWal::begin_write`] on, except `end_write`.
 pub(crate) trait VirtualWal: Send + 'static {
     /// Whether SQLite is told that the WAL exists, even if it is empty. Otherwise it first reads page 1 past the WAL.
     const ALWAYS_EXISTS: bool = false;
@@ -31,7 +31,6 @@ pub(crate) trait VirtualWal: Send + 'static {
     /// Where the inner WAL is kept: filled when the connection opens it, emptied when it closes.
     fn inner_slot(&mut self) -> &mut Option<InnerWal>;
 
-    /// The inner WAL.
     fn inner(&mut self) -> Result<&mut InnerWal, Code> {
         self.inner_slot().as_mut().ok_or(Code(c::SQLITE_MISUSE))
     }
@@ -41,7 +40,6 @@ pub(crate) trait VirtualWal: Send + 'static {
         self.inner()?.begin_read()
     }
 
-    /// Ends it.
     fn end_read(&mut self) {
         if let Ok(inner) = self.inner() {
             inner.end_read();
@@ -63,12 +61,10 @@ pub(crate) trait VirtualWal: Send + 'static {
         self.inner().map_or(0, InnerWal::pages)
     }
 
-    /// Takes the write lock.
     fn begin_write(&mut self) -> Result<(), Code> {
         Err(Code(Code::READONLY))
     }
 
-    /// Releases it.
     fn end_write(&mut self) {
         if let Ok(inner) = self.inner() {
             inner.end_write();
@@ -85,17 +81,16 @@ pub(crate) trait VirtualWal: Send + 'static {
         Err(Code(Code::READONLY))
     }
 
-    /// Forgets the transaction in hand; returns the pages it had written.
+    /// Drops the running transaction, and returns the pages that it had written.
     fn undo(&mut self) -> Vec<PageNo> {
         Vec::new()
     }
 
-    /// A mark to come back to within the transaction in hand.
+    /// Returns a mark to which the running transaction can roll back.
     fn savepoint(&mut self) -> u32 {
         0
     }
 
-    /// Comes back to a mark.
     fn savepoint_undo(&mut self, _mark: u32) -> Result<(), Code> {
         Ok(())
     }

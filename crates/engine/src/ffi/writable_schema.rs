@@ -1,8 +1,7 @@
 //! Allows writes to `sqlite_schema` for a while.
 //!
-//! SQLite gives it to a connection that is not defensive. That is a setting of the connection, turned here by a function
-//! of SQL that our own statements alone may call: it is not among those that the authorizer permits, and may not be part
-//! of a schema.
+//! SQLite allows them only on a connection that is not defensive. A SQL function switches that setting. Only the engine's own
+//! statements can call it: the authorizer does not permit it, and it may not be part of a schema.
 
 use std::ffi::{CString, c_int};
 use std::ptr;

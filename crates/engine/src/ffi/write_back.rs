@@ -1,8 +1,8 @@
-//! Large files reach the disk a little at a time.
+//! Writes large files to the disk a little at a time.
 //!
-//! One sync hands all that is new in a file to the disk, and what others sync meanwhile waits behind it: the log first of
-//! all, on which every write and the leader's term depend. A disk that takes 50 MB/s needs five seconds for the pages of a
-//! large transaction. So they are handed over in steps, and others get their turn in between.
+//! A sync hands all of a file's new data to the disk, and other syncs wait behind it. That includes the log's, on which every
+//! write and the leader's term depend. A disk that writes 50 MB/s needs five seconds for a large transaction. So its pages are
+//! written back in portions, and other syncs run in between.
 //!
 //! For the same reason a WAL is handed over as it grows. Linux would collect what all databases write, and then write hundreds of
 //! megabytes in one go.

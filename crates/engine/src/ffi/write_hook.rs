@@ -1,4 +1,4 @@
-//! SQLite's writes to one of its files, handed to a closure for a while.
+//! Redirects SQLite's writes to one of its files to a closure for a while.
 
 use std::cell::RefCell;
 use std::ffi::{c_int, c_void};

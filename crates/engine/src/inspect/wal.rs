@@ -36,7 +36,6 @@ pub(super) struct Frames {
     pub(super) newest: HashMap<PageNo, u64>,
     /// Pages after the last commit, if there is one.
     pub(super) pages: Option<u32>,
-    /// How many commits it has.
     pub(super) commits: usize,
     /// Where the last commit ends.
     pub(super) end: u64,

@@ -26,7 +26,7 @@ struct Side {
 
 impl Side {
     fn open(path: &Path) -> Self {
-        let wal = Arc::new(Mutex::new(Overlay::new(BYTES_MAX)));
+        let wal = Arc::new(Mutex::new(Overlay::new(std::env::temp_dir(), BYTES_MAX)));
         let limits = Limits::default();
         let setup = Setup {
             exclusive: true,

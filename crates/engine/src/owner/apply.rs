@@ -7,15 +7,15 @@ use tidemark_protocol::{Position, Seq, Transaction};
 use super::{Owner, TIP_PAGES_SWEPT};
 use crate::error::{ApplyError, EngineError};
 use crate::ffi::{Code, WalKey};
-use crate::hash::{Ahead, Change};
+use crate::hash::{Change, TipHashes};
 use crate::overlay::Overlay;
 use crate::sabotage;
 
 impl Owner {
-    /// applies all transactions up to `up_to` as one merged WAL transaction: readers see them now.
+    /// Applies all pending transactions up to `up_to` as one WAL transaction. Readers see them from now on.
     pub fn acknowledge(&mut self, up_to: Seq) -> Result<(), EngineError> {
         self.check_poison()?;
-        self.end_abandoned()?;
+        self.roll_back_open()?;
         let wal = self.lock()?;
         let count = wal.count_up_to(up_to);
         let Some(last) = count
@@ -29,19 +29,19 @@ impl Owner {
         self.journal_before(&next)?;
         let changes: Vec<Change> = self.changes.drain(..count).collect();
         self.inject_at(Some(next), pages_after, &changes, |wal| wal.apply(count))?;
-        self.settle_tip();
-        self.check_whole()
+        self.sweep_tip();
+        self.check_fully()
     }
 
-    /// Forgets differences of the tip that are none any more.
+    /// Drops the entries of the tip's hashes that the applied state has caught up with.
     ///
-    /// Note: an entry must not go one by one when the base arrives at its value. The page may go through
-    /// other values among the transactions still pending before it comes back to this one.
-    fn settle_tip(&mut self) {
+    /// An entry must not be dropped just because the applied state has its value. Pending transactions may change the page and
+    /// then change it back.
+    fn sweep_tip(&mut self) {
         if self.changes.is_empty() {
-            self.tip.settle_all();
+            self.tip.clear();
         } else if self.tip.changed_count() > self.tip_pages_next_sweep {
-            self.tip = Ahead::after(&self.shared.known.read().newest, &self.changes);
+            self.tip = TipHashes::after(&self.shared.known.read().newest, &self.changes);
             self.tip_pages_next_sweep = TIP_PAGES_SWEPT.max(2 * self.tip.changed_count());
         }
     }
@@ -49,18 +49,18 @@ impl Owner {
     /// Drops all transactions that await acknowledgement.
     pub fn discard(&mut self) -> Result<(), EngineError> {
         self.check_poison()?;
-        self.end_abandoned()?;
+        self.roll_back_open()?;
         self.lock()?.discard();
         self.changes.clear();
-        self.tip = Ahead::of(&self.shared.known.read().newest);
-        self.check_whole()
+        self.tip = TipHashes::of(&self.shared.known.read().newest);
+        self.check_fully()
     }
 
-    /// For followers and replicas: checks the chain and every checksum, then injects all transactions
-    /// as one WAL transaction. Whatever fails, nothing was applied.
+    /// Applies committed transactions on a follower or replica, as one WAL transaction. It first checks every base position and
+    /// checksum. A failure applies nothing.
     pub fn apply(&mut self, transactions: &[Transaction]) -> Result<Position, ApplyError> {
         self.check_poison()?;
-        self.end_abandoned()?;
+        self.roll_back_open()?;
         let database = self.shared.id;
         let current = self
             .acknowledged
@@ -78,7 +78,7 @@ impl Owner {
         let changes = match self.verify(transactions, current) {
             Ok(changes) => changes,
             Err(error) => {
-                self.tip = Ahead::of(&self.shared.known.read().newest);
+                self.tip = TipHashes::of(&self.shared.known.read().newest);
                 return Err(error);
             }
         };
@@ -87,12 +87,12 @@ impl Owner {
         self.inject_at(Some(next), last.header().pages_after, &changes, |wal| {
             wal.inject(transactions)
         })?;
-        self.tip.settle_all();
-        self.check_whole()?;
+        self.tip.clear();
+        self.check_fully()?;
         Ok(next)
     }
 
-    /// Follows `transactions` with the tip's hashes and checks what they promise.
+    /// Advances the tip's hashes over `transactions`, and checks the base position and checksum of each.
     fn verify(
         &mut self,
         transactions: &[Transaction],
@@ -131,16 +131,15 @@ impl Owner {
         Ok(changes)
     }
 
-    /// Only while unidentified: injects page images unconditionally, and returns the position once the
-    /// content matches it. Start with the first transaction after [`Owner::durable`], in order.
+    /// Repairs an unidentified database by writing a transaction's pages without checking its base. Returns the position once
+    /// the content matches it. Call it in order, from the first transaction after [`Owner::durable`].
     ///
-    /// Page images are idempotent: on whatever state between the durable one and the end of the log the
-    /// files are, each transaction that the state already holds is written over with what comes later
-    /// anyway, and from the state's own transaction on the content is what the log says. Once
-    /// identified this does nothing: go on with [`Owner::apply`].
+    /// The files may hold any state between the durable one and the end of the log. Replaying a transaction that they already
+    /// hold does no harm, because the later ones overwrite its pages again. From the files' own last transaction on, the
+    /// content matches the log. Once the database is identified this does nothing: continue with [`Owner::apply`].
     pub fn replay(&mut self, transaction: &Transaction) -> Result<Option<Position>, EngineError> {
         self.check_poison()?;
-        self.end_abandoned()?;
+        self.roll_back_open()?;
         if self.acknowledged.is_some() || transaction.header().database != self.shared.id {
             return Ok(self.acknowledged);
         }
@@ -156,7 +155,7 @@ impl Owner {
         self.inject_at(position, pages_after, &[change], |wal| {
             wal.inject(transactions)
         })?;
-        self.tip.settle_all();
+        self.tip.clear();
         self.set_up()?;
         Ok(self.acknowledged)
     }
@@ -170,7 +169,7 @@ impl Owner {
         Ok(())
     }
 
-    /// Changes the WAL file with `write` and tells readers which position the new snapshot is.
+    /// Changes the WAL file with `write`, and publishes the position of the new snapshot to readers.
     fn inject_at(
         &mut self,
         position: Option<Position>,
@@ -186,20 +185,14 @@ impl Owner {
             Ok(key) => key,
             Err(code) => {
                 drop(injecting);
-                let doing = "write to the WAL";
-                let message = code.name().to_owned();
-                return Err(self.poison(EngineError::Sqlite {
-                    doing,
-                    message,
-                    code: code.0,
-                }));
+                return Err(self.poison(EngineError::of_code("write to the WAL", code)));
             }
         };
         self.shared.record(key, position, pages_after);
         drop(injecting);
         self.acknowledged = position;
         if !self.wal_key.is_within(key) {
-            self.copying.copied = 0; // the WAL started over
+            self.backfill.copied = 0; // the WAL started over
             self.shared.known.forget_before(before);
         }
         self.wal_key = key;

@@ -1,4 +1,4 @@
-//! What the owner knows of copying beside it: see [`crate::backfill`].
+//! The owner's side of a backfill: see [`crate::backfill`].
 
 use super::Owner;
 use crate::backfill::{Copied, Copier};
@@ -8,14 +8,14 @@ use crate::ffi::WalKey;
 /// How much of the WAL the database file has.
 #[derive(Debug)]
 pub(super) struct BackfillState {
-    /// Frames of the WAL's generation that it has, or more than that.
+    /// An upper bound on the frames of this generation of the WAL that the database file has.
     pub(super) copied: u32,
-    /// Where the WAL was when a copier began that has not ended.
+    /// The end of the WAL when the running copier began.
     began: Option<WalKey>,
 }
 
 impl BackfillState {
-    /// Nobody knows what was copied before, so all of it may have been.
+    /// Assumes that all frames were copied, since there is no record of it.
     pub(super) fn after(key: WalKey) -> Self {
         Self {
             copied: key.frames(),
@@ -23,7 +23,6 @@ impl BackfillState {
         }
     }
 
-    /// Whether a copier is at work.
     pub(super) fn is_under_way(&self) -> bool {
         self.began.is_some()
     }
@@ -32,23 +31,23 @@ impl BackfillState {
 impl Owner {
     /// Frames of the WAL that the database file lacks.
     pub fn frames_to_copy(&self) -> u32 {
-        self.wal_frames().saturating_sub(self.copying.copied)
+        self.wal_frames().saturating_sub(self.backfill.copied)
     }
 
-    /// Somebody to copy them on another thread. Hand what [`Copier::run`] gives to [`Owner::copied`]: until then a checkpoint
-    /// does nothing and says `busy`. `None`: the database file has all of them, or one is at work.
+    /// Returns a copier to run on another thread, unless no frame is left to copy or a copier is running. Pass the result of
+    /// [`Copier::run`] to [`Owner::copied`]. Until then a checkpoint does nothing and reports `busy`.
     pub fn copier(&mut self) -> Option<Copier> {
-        let is_free = self.poison.is_none() && !self.copying.is_under_way();
+        let is_free = self.poison.is_none() && !self.backfill.is_under_way();
         (is_free && self.frames_to_copy() > 0).then(|| {
-            self.copying.began = Some(self.wal_key);
+            self.backfill.began = Some(self.wal_key);
             Copier::new(self.shared.clone())
         })
     }
 
-    /// A copier has ended. Whether it copied all that there was: readers may need the database file as it is, or it could not
-    /// begin.
+    /// Takes the result of a copier, and returns whether it copied every frame. It has not if readers needed the database file
+    /// unchanged, or if it could not begin.
     pub fn copied(&mut self, copied: Copied) -> Result<bool, EngineError> {
-        let began = self.copying.began.take();
+        let began = self.backfill.began.take();
         let counts = match copied.0 {
             Ok(counts) => counts,
             // No write failed: the copier stopped before the page.
@@ -56,13 +55,13 @@ impl Owner {
             Err(error) => return Err(self.poison(error)),
         };
         if began.is_some_and(|began| !began.is_within(self.wal_key)) {
-            // With all of it copied the WAL has started over, and what is copied was counted anew.
+            // Every frame was copied and the WAL has started over, which has reset the count.
             return Ok(true);
         }
         let Some(counts) = counts else {
             return Ok(false);
         };
-        self.copying.copied = counts.copied;
+        self.backfill.copied = counts.copied;
         Ok(counts.copied == counts.frames)
     }
 }

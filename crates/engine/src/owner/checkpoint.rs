@@ -1,4 +1,4 @@
-//! Acknowledged pages go from the WAL to the database file, and are durable there.
+//! A checkpoint copies applied pages from the WAL to the database file, and makes them durable there.
 
 use fail::fail_point;
 use tidemark_protocol::Position;
@@ -8,7 +8,7 @@ use crate::error::EngineError;
 use crate::ffi::{Code, VirtualWal};
 use crate::sql::engine_error;
 
-/// How hard a checkpoint tries. All of them run in the owner, readers go on meanwhile.
+/// How hard a checkpoint tries. Reads continue in every mode.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum CheckpointMode {
     /// Copy what no reader needs in the WAL; never waits.
@@ -20,10 +20,8 @@ pub enum CheckpointMode {
     Truncate,
 }
 
-/// What a checkpoint did.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct CheckpointReport {
-    /// Frames in the WAL.
     pub wal_frames: u32,
     /// Frames of them that are in the database file now.
     pub backfilled: u32,
@@ -34,15 +32,15 @@ pub struct CheckpointReport {
 }
 
 impl Owner {
-    /// Copies acknowledged pages from the WAL to the database file and syncs it. Transactions that
-    /// await acknowledgement are not in the WAL and stay where they are. Beside a copier it does nothing.
+    /// Copies applied pages from the WAL to the database file and syncs it. Pending transactions are not in the WAL and stay
+    /// where they are. It does nothing while a copier runs.
     pub fn checkpoint(&mut self, mode: CheckpointMode) -> Result<CheckpointReport, EngineError> {
         self.check_poison()?;
-        self.end_abandoned()?;
-        if self.copying.is_under_way() {
+        self.roll_back_open()?;
+        if self.backfill.is_under_way() {
             return Ok(CheckpointReport {
                 wal_frames: self.wal_frames(),
-                backfilled: self.copying.copied,
+                backfilled: self.backfill.copied,
                 busy: true,
                 durable: None,
             });
@@ -69,7 +67,7 @@ impl Owner {
                 if code.0 == Code::DAMAGED
                     && let Some(damage) = self.shared.known.error()
                 {
-                    // No write failed: it stopped before the page, and the WAL still counts.
+                    // No write failed. The checkpoint stopped before the damaged page, and the WAL is still valid.
                     return Err(damage);
                 }
                 let error = engine_error(self.sql.connection(), code, "checkpoint");
@@ -84,7 +82,7 @@ impl Owner {
         self.wal_key = key;
         let frames = u32::try_from(counts.frames).ok();
         let backfilled = u32::try_from(counts.backfilled).ok();
-        self.copying.copied = backfilled.unwrap_or(self.copying.copied);
+        self.backfill.copied = backfilled.unwrap_or(self.backfill.copied);
         let complete = frames.is_some() && frames == backfilled;
         let durable = self.acknowledged.filter(|_| complete);
         if let Some(durable) = durable

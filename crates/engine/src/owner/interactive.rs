@@ -1,15 +1,14 @@
-//! A transaction that stays open from one call to the next.
+//! Interactive transactions, which stay open from one call to the next.
 //!
 //! ```text
 //! begin -> go_on, go_on, … -> finish or give_up
 //! ```
 //!
-//! It is the owner's only one, on the owner's connection, so nothing else is written meanwhile. What it changes is in
-//! memory alone (SQLite's cache, and what that spills into the overlay) until [`Owner::finish`] makes a record of it, as
-//! of any other transaction. So a crash, at any point before that, leaves nothing behind.
+//! The transaction runs on the owner's connection, so nothing else is written meanwhile. Its changes stay in SQLite's cache and
+//! in the overlay until [`Owner::finish`] makes an ordinary record of them. A crash before that leaves nothing behind.
 //!
-//! Whatever else changes the files ends it first: it was begun on a state that is none any more, and SQLite's locks would
-//! be in the way. A statement that SQLite refuses is undone alone; anything worse ends the transaction.
+//! Any other change of the files first rolls the transaction back, because its base would be outdated and its locks would be in
+//! the way. When SQLite refuses a statement, only that statement is undone. Any other failure ends the transaction.
 
 use std::sync::Arc;
 
@@ -21,23 +20,21 @@ use crate::control::{Control, Stamp};
 use crate::error::{EngineError, ExecuteError};
 use crate::sql::{Access, RunError, RunOptions, Texts};
 
-/// A transaction that stays open.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Interactive {
-    /// What it was begun on.
     base: Position,
-    /// Pages that the database has within it.
+    /// The size of the database as the transaction sees it.
     pages: u32,
 }
 
 impl Owner {
-    /// Begins a transaction that stays open, on the tip.
+    /// Begins an interactive transaction on the tip.
     pub fn begin(&mut self, control: &Control) -> Result<(), ExecuteError> {
-        self.end_abandoned()?;
+        self.roll_back_open()?;
         let base = self.ready_to_write()?;
         if let Err(error) = self.sql.begin_write() {
             return self
-                .settle(Err(RunError::Storage(error)), control)
+                .end_transaction(Err(RunError::Storage(error)), control)
                 .map(drop);
         }
         self.sql.forget_savepoints();
@@ -48,13 +45,13 @@ impl Owner {
         Ok(())
     }
 
-    /// Whether [`Owner::begin`]'s transaction is open still.
+    /// Whether an interactive transaction is open.
     pub fn is_interactive(&self) -> bool {
         self.interactive.is_some() && !self.sql.connection().is_autocommit()
     }
 
-    /// Runs statements of a client with these rights within the open transaction, savepoints among them. After a failure [`Owner::is_interactive`] tells
-    /// whether SQLite undid the statement alone.
+    /// Runs a client's statements in the open transaction. They may use savepoints. After a failure, [`Owner::is_interactive`]
+    /// says whether the transaction is still open.
     pub fn go_on<S: ResultSink>(
         &mut self,
         rights: Rights,
@@ -70,17 +67,17 @@ impl Owner {
         let wal = Arc::clone(&self.wal);
         let bytes_max = self.shared.options.limits.sql_length;
         self.sql.connection().set_statement_bytes_max(bytes_max);
-        let terms = RunOptions {
+        let options = RunOptions {
             access: Access::Write,
             rules: Rules::Request,
             rights,
             control,
             pages_known: &|| pages,
             seq_known: &|| base.seq,
-            between: &|| release_savepoints(&wal),
-            stands: true,
+            before_statement: &|| release_savepoints(&wal),
+            stays_open: true,
         };
-        let ran = self.sql.run(Texts::of(statements), terms, sink);
+        let ran = self.sql.run(Texts::of(statements), options, sink);
         let only_read = matches!(&ran, Ok(ran) if ran.count == 1 && ran.unended.is_none());
         let pages = match only_read {
             true => Ok(pages),
@@ -107,8 +104,8 @@ impl Owner {
         })
     }
 
-    /// Commits the open transaction, as [`Owner::execute`] does. `None`: it has changed nothing. After a failure
-    /// [`Owner::is_interactive`] tells whether it can be mended, as one can that violates a deferred constraint.
+    /// Commits the open transaction, as [`Owner::execute`] does. Returns `None` if it changed nothing. After some failures,
+    /// such as a violated deferred constraint, it stays open and the client can repair it: see [`Owner::is_interactive`].
     pub fn finish(
         &mut self,
         stamp: &Stamp,
@@ -119,7 +116,7 @@ impl Owner {
             return self.fail(error, control).map(|()| None);
         }
         self.interactive = None;
-        match self.settle(Ok(()), control)? {
+        match self.end_transaction(Ok(()), control)? {
             Some((pages, pages_after)) => {
                 let made = self.record(base, pages, pages_after, stamp, &[]);
                 made.map(Some)
@@ -130,7 +127,7 @@ impl Owner {
 
     /// Undoes the open transaction, if there is one.
     pub fn give_up(&mut self) -> Result<(), EngineError> {
-        self.end_abandoned()
+        self.roll_back_open()
     }
 
     fn check_interactive(&self) -> Result<Interactive, ExecuteError> {
@@ -141,17 +138,17 @@ impl Owner {
         })
     }
 
-    /// Ends the transaction, unless SQLite undid a statement alone.
+    /// Ends the transaction, unless SQLite undid only the failed statement.
     fn fail(&mut self, error: RunError, control: &Control) -> Result<(), ExecuteError> {
         if matches!(error, RunError::Sql(_)) && self.is_interactive() {
             let error = self.execute_error(error, control);
             if !matches!(error, ExecuteError::Sql(_)) {
-                // It grew too large: SQLite takes that for a full disk.
-                self.end_abandoned()?;
+                // The transaction grew too large, which SQLite reports as a full disk.
+                self.roll_back_open()?;
             }
             return Err(error);
         }
         self.interactive = None;
-        self.settle(Err(error), control).map(drop)
+        self.end_transaction(Err(error), control).map(drop)
     }
 }

@@ -1,19 +1,19 @@
 //! Checks the invariants that hold between any two calls of an owner.
 //!
-//! Several of its fields tell the same in different ways, and each answer to a client rests on one of them:
+//! Several of its fields describe the same state, and each answer to a client relies on one of them:
 //!
-//! - every transaction that awaits acknowledgement has its change of the page hashes;
-//! - the first of them begins at the acknowledged state, each other where the one before it ends;
-//! - the hashes give the checksum of the acknowledged state, and with all these changes that of the tip.
+//! - Each pending transaction has one entry in `changes`.
+//! - The first pending transaction begins at the applied position, and each other one where the one before it ends.
+//! - The page hashes give the checksum of the applied position, and with all changes that of the tip.
 //!
-//! The ends are compared after each step, always. The rest takes time that grows with the database and is left to builds with
-//! assertions: those of tests and of the simulation.
+//! The first and last positions are always checked. The other checks take time that grows with the database, so only builds
+//! with debug assertions run them.
 
 use super::Owner;
 use crate::error::EngineError;
 
 impl Owner {
-    /// Closes the database to writes if its parts contradict each other. What is in the files is not in doubt.
+    /// Closes the database to writes if the owner's fields contradict each other. The files are not in doubt.
     pub(super) fn check(&mut self) -> Result<(), EngineError> {
         let contradiction = self.contradiction()?;
         match contradiction {
@@ -25,8 +25,8 @@ impl Owner {
         }
     }
 
-    /// All of it, where assertions are on. For steps after which readers see another state, or the tip is another.
-    pub(super) fn check_whole(&mut self) -> Result<(), EngineError> {
+    /// Like `check`, plus the slow checks in debug builds. It runs after an apply or a discard.
+    pub(super) fn check_fully(&mut self) -> Result<(), EngineError> {
         if cfg!(debug_assertions)
             && let Some(acknowledged) = self.acknowledged
         {

@@ -1,4 +1,4 @@
-//! What the files hold when they are opened: the hashes of their pages, and the position of their content.
+//! Hashes the pages of a database when it is opened, and identifies their position.
 
 use std::time::{Duration, Instant};
 
@@ -12,15 +12,14 @@ use crate::overlay::Overlay;
 use crate::positions_journal::{Found, Journal};
 use crate::shared::Shared;
 
-/// Hashing that takes longer says how far it is, this often.
-const TOLD_EVERY: Duration = Duration::from_secs(5);
-/// Pages between two looks at the clock: some milliseconds.
+/// Hashing logs its progress this often.
+const PROGRESS_INTERVAL: Duration = Duration::from_secs(5);
+/// The clock is read once in this many pages, which take some milliseconds.
 const STRIDE_PAGES: u32 = 1024;
 
-/// What comes of hashing all pages.
 pub(super) enum Hashed {
     All(PageHashes, WalKey),
-    /// The last commit says that there are so many, of which most can be nowhere.
+    /// The last commit claims more pages than the files can hold.
     Absent {
         pages: u32,
         present: u32,
@@ -36,8 +35,8 @@ pub(super) fn hash_all(wal: &mut Overlay) -> Result<Hashed, Code> {
     hashed
 }
 
-/// As [`hash_all`], with the hashes of whoever has just written the file, if they are of its content.
-pub(super) fn take_over(wal: &mut Overlay, hashes: PageHashes) -> Result<Hashed, Code> {
+/// Reuses the hashes of a file that was just written, if they fit it. Otherwise it calls [`hash_all`].
+pub(super) fn reuse_hashes(wal: &mut Overlay, hashes: PageHashes) -> Result<Hashed, Code> {
     let inner = wal.inner()?;
     inner.begin_read()?;
     let found = inner.snapshot_pages().map(|pages| (pages, inner.key()));
@@ -52,8 +51,8 @@ pub(super) fn take_over(wal: &mut Overlay, hashes: PageHashes) -> Result<Hashed,
 
 fn hash_snapshot(inner: &mut InnerWal) -> Result<Hashed, Code> {
     let (pages, key) = (inner.snapshot_pages()?, inner.key());
-    // Nobody ever writes the lock page, all others are in the one or the other. A damaged commit may name any
-    // number, and to hash four billion pages that are not there takes hours.
+    // Every page but the lock page is in the database file or in the WAL. A damaged commit may claim any size, and hashing four
+    // billion absent pages would take hours.
     let written = inner.file_pages()?.saturating_add(key.frames());
     let present = written.saturating_add(1);
     if pages > present {
@@ -61,12 +60,12 @@ fn hash_snapshot(inner: &mut InnerWal) -> Result<Hashed, Code> {
     }
     let mut hashes = PageHashes::default();
     let mut image = [0; PAGE_SIZE];
-    let mut told = Instant::now();
+    let mut logged_at = Instant::now();
     for page in (1..=pages).map(PageNo) {
         inner.read_page(page, &mut image)?;
         hashes.push(page_hash(page, &image));
-        if page.0 % STRIDE_PAGES == 0 && told.elapsed() >= TOLD_EVERY {
-            told = Instant::now();
+        if page.0 % STRIDE_PAGES == 0 && logged_at.elapsed() >= PROGRESS_INTERVAL {
+            logged_at = Instant::now();
             let (files, hashed) = (inner.path(), page.0);
             tracing::info!(
                 files,
@@ -87,7 +86,7 @@ pub(super) fn identify(
     let checksum = hashes.checksum();
     let (journal, entries) = match Journal::open(&shared.path, shared.id)? {
         Some(Found { journal, entries }) => (journal, entries),
-        // A new database, or a lost journal: then the whole log is needed.
+        // The database is new or has lost its journal, so a replay needs the whole log.
         None => {
             let genesis = genesis::position();
             (
@@ -96,7 +95,7 @@ pub(super) fn identify(
             )
         }
     };
-    // A database can return to an earlier content: it is at the later position then, too.
+    // A database can return to an earlier content. The later position then counts.
     let position = entries
         .into_iter()
         .rev()

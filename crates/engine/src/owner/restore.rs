@@ -1,19 +1,17 @@
-//! Going back to a past state, by one more transaction.
+//! Restores a past state by means of one more transaction.
 //!
-//! The transaction holds the pages in which the past state differs from the tip, and is like any other from then on:
-//! it is committed, shipped and undone in the same way. Its content is proved page by page, for the hashes of the past
-//! state gave the checksum of its position.
+//! The transaction holds the pages in which the past state differs from the tip. It is committed, shipped and discarded like
+//! any other. Each page is checked against the past state's hashes, which gave the checksum of its position.
 //!
 //! # The schema's version
 //!
-//! A connection keeps the schema that it has read for as long as the schema's version, a number in page 1, is the one it
-//! knows. If that went back with the rest, another schema could come to the same number later, and whoever slept
-//! meanwhile would take the one for the other. So the number never goes back: where the past schema has another one
-//! than the present, the restored page 1 gets the number after the present one, as SQLite's own backup does it. These four
-//! bytes are all by which the restored state may differ from the past one.
+//! A connection caches the schema until the schema's version, a number in page 1, changes. If a restore lowered that number, a
+//! different schema could reach it again, and a connection that was idle meanwhile would keep the wrong one. So the number
+//! never goes back. If the past version differs from the present one, the restored page 1 gets the present one plus one, as in
+//! SQLite's own backup. Only these four bytes may differ from the past state.
 //!
-//! A database that nobody has written to has no schema that anybody could know. What comes there as its first transaction, a
-//! branch perhaps, is the past state to the bit.
+//! No connection has cached a schema of a database that was never written. So its first transaction, such as that of a branch,
+//! restores the past state exactly.
 
 use std::io;
 use std::ops::Range;
@@ -23,6 +21,7 @@ use tidemark_protocol::{PAGE_SIZE, PageNo, Seq, Transaction, TransactionBuilder}
 use super::Owner;
 use crate::control::Stamp;
 use crate::error::{EngineError, ExecuteError};
+use crate::files::at;
 use crate::genesis;
 use crate::hash::page_hash;
 use crate::overlay::{IN_MEMORY_MAX, PAGES_BYTES_MAX};
@@ -33,12 +32,12 @@ const SCHEMA_VERSION: Range<usize> = 40..44;
 const FIRST: PageNo = PageNo(1);
 
 impl Owner {
-    /// Page 1, the only one, of a database that nobody has written to yet: the first of all past states.
+    /// The only page of a database that was never written.
     pub const EMPTY_PAGE: &'static [u8; PAGE_SIZE] = &genesis::PAGE;
 
-    /// Brings the database to what it was, as a transaction on top of the tip, which awaits acknowledgement like one of
-    /// [`Owner::execute`]. `hashes` are those of all pages of the past state, page 1 first, and `read` reads one of them.
-    /// `answer` is recorded with the transaction. `None`: the database is like that already.
+    /// Restores a past state as a pending transaction on the tip, like one of [`Owner::execute`]. `hashes` has the hash of each
+    /// past page, page 1 first, and `read` reads such a page. `answer` is recorded with the transaction. Returns `None` if the
+    /// database is in that state already.
     pub fn restore(
         &mut self,
         hashes: &[u64],
@@ -46,7 +45,7 @@ impl Owner {
         stamp: &Stamp,
         answer: &[u8],
     ) -> Result<Option<Transaction>, ExecuteError> {
-        self.end_abandoned()?;
+        self.roll_back_open()?;
         let base = self.ready_to_write()?;
         let numbered = (1..).map(PageNo).zip(hashes);
         let mut differing: Vec<_> = numbered
@@ -57,7 +56,7 @@ impl Owner {
             return Ok(None);
         }
         if differing.first().is_none_or(|(page, _)| *page != FIRST) {
-            // It says how many pages there are, and a commit needs one.
+            // Page 1 holds the page count, and a commit needs at least one page.
             differing.insert(0, (FIRST, &hashes[0]));
         }
         let bytes = differing.len() * (4 + PAGE_SIZE);
@@ -75,19 +74,11 @@ impl Owner {
         }
         let mut image = [0; PAGE_SIZE];
         for (page, hash) in differing {
-            read(page, &mut image).map_err(|source| EngineError::Io {
-                doing: "read a past page of",
-                path: self.shared.path.clone(),
-                source,
-            })?;
+            read(page, &mut image).map_err(at("read a past page of", &self.shared.path))?;
             if page_hash(page, &image) != *hash {
                 let text = format!("page {page} of the past state changed while it was read");
-                return Err(EngineError::Io {
-                    doing: "restore",
-                    path: self.shared.path.clone(),
-                    source: io::Error::new(io::ErrorKind::InvalidData, text),
-                }
-                .into());
+                let error = io::Error::new(io::ErrorKind::InvalidData, text);
+                return Err(at("restore", &self.shared.path)(error).into());
             }
             if page == FIRST && !is_first && image[SCHEMA_VERSION] != present {
                 let next = u32::from_be_bytes(present).wrapping_add(1);
@@ -97,7 +88,7 @@ impl Owner {
             added.map_err(|error| self.no_room(error))?;
         }
         let transaction = self.record(base, pages, pages_after, stamp, answer)?;
-        // What SQLite has in its cache is of before.
+        // SQLite did not write these pages, so its cache is outdated.
         self.lock()?.invalidate();
         Ok(Some(transaction))
     }

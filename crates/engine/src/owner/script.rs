@@ -1,4 +1,5 @@
-//! Files of SQL, which [`Rules::Script`] takes: what dumps say that no request may, and where in a file something failed.
+//! Runs files of SQL under [`Rules::Script`]. It handles what dumps contain and requests may not, and locates errors in the
+//! file.
 //!
 //! A dump has a virtual table as a row of the schema, and the tables in which it keeps its content as ordinary ones,
 //! before or after it:
@@ -10,11 +11,11 @@
 //! PRAGMA writable_schema=OFF;
 //! ```
 //!
-//! Since SQLite 3.51 it also says that there is a table `sqlite_sequence`, which keeps the numbers of AUTOINCREMENT, and which no
-//! other file may make.
+//! Since SQLite 3.51 a dump also creates `sqlite_sequence`, the table of AUTOINCREMENT's counters, which other SQL may not
+//! create.
 //!
-//! Nobody writes to the schema here. Such a row is taken out of the text, and made by [`virtual_tables`] once everything
-//! else has run: until then its tables are tables like any others.
+//! The file never writes to the schema itself. Such a row is removed from the text, and [`virtual_tables`] creates it after all
+//! other statements have run. Until then its shadow tables are ordinary tables.
 
 mod fts5;
 mod statements;
@@ -53,12 +54,12 @@ const SHOWN_MAX: usize = 80;
 
 /// What a request brings.
 #[derive(Clone, Copy, Debug)]
-pub(super) enum Given<'s> {
+pub(super) enum Input<'s> {
     Statements(&'s [Statement]),
     File(&'s SqlFile),
 }
 
-impl<'s> Given<'s> {
+impl<'s> Input<'s> {
     fn texts(self) -> Texts<'s> {
         match self {
             Self::Statements(statements) => Texts::of(statements),
@@ -72,7 +73,7 @@ impl<'s> Given<'s> {
 pub(super) struct Script<'s> {
     rules: Rules,
     /// As they came.
-    given: Given<'s>,
+    given: Input<'s>,
     /// What is run instead, if rows of the schema were taken out.
     without: Option<Without>,
     tables: Vec<VirtualTable>,
@@ -86,7 +87,7 @@ enum Without {
 }
 
 impl<'s> Script<'s> {
-    pub(super) fn new(rules: Rules, given: Given<'s>) -> io::Result<Self> {
+    pub(super) fn new(rules: Rules, given: Input<'s>) -> io::Result<Self> {
         let mut script = Self {
             rules,
             given,
@@ -132,8 +133,8 @@ impl<'s> Script<'s> {
             return Ok(());
         }
         match self.given {
-            Given::File(file) => self.without = Some(Without::File(file.without(rows, NOTHING)?)),
-            Given::Statements(given) => {
+            Input::File(file) => self.without = Some(Without::File(file.without(rows, NOTHING)?)),
+            Input::Statements(given) => {
                 let without = self
                     .without
                     .get_or_insert_with(|| Without::Statements(given.to_vec()));
@@ -263,7 +264,7 @@ mod tests {
     }
 
     fn taken(rules: Rules, statements: &[Statement]) -> Script<'_> {
-        Script::new(rules, Given::Statements(statements)).expect("nothing is read")
+        Script::new(rules, Input::Statements(statements)).expect("nothing is read")
     }
 
     #[test]
@@ -273,7 +274,7 @@ mod tests {
         let mut file = tempfile::tempfile().expect("a file");
         std::io::Write::write_all(&mut file, sql.as_bytes()).expect("written");
         let file = SqlFile::open(file).expect("text");
-        let by_file = Script::new(Rules::Script, Given::File(&file)).expect("read");
+        let by_file = Script::new(Rules::Script, Input::File(&file)).expect("read");
         let statements = texts(&sql);
         let by_text = taken(Rules::Script, &statements);
         let run = |script: &Script<'_>| script.texts().next().expect("a text").sql.to_owned();

@@ -1,4 +1,4 @@
-//! A failed write is final for the owner, and for nobody else.
+//! A failed write stops the owner, but not the readers.
 
 use std::time::Instant;
 
@@ -8,6 +8,12 @@ use tidemark_protocol::render::{AnswerBounds, Renderer, RowShape, ServedBy, Valu
 use super::*;
 use crate::database::{Database, Opened};
 use crate::options::Options;
+
+fn open(directory: &std::path::Path) -> (Arc<Database>, Owner) {
+    let opened = Database::open(directory, DatabaseId::CATALOGUE, &Options::default());
+    let Opened { database, owner } = opened.expect("opened");
+    (database, owner)
+}
 
 fn sink() -> Renderer {
     let served_by = ServedBy {
@@ -42,14 +48,7 @@ fn execute(owner: &mut Owner, sql: &str) -> Result<Option<Transaction>, ExecuteE
 #[test]
 fn a_failed_write_closes_the_owner_while_readers_go_on() {
     let directory = tempfile::tempdir().expect("a directory");
-    let open = || {
-        Database::open(directory.path(), DatabaseId::CATALOGUE, &Options::default())
-            .expect("opened")
-    };
-    let Opened {
-        database,
-        mut owner,
-    } = open();
+    let (database, mut owner) = open(directory.path());
     let made = execute(&mut owner, "CREATE TABLE t(a)")
         .expect("valid")
         .expect("writes");
@@ -89,18 +88,15 @@ fn a_failed_write_closes_the_owner_while_readers_go_on() {
     );
 
     drop((database, owner));
-    assert_eq!(open().owner.position(), Some(last));
+    let (_, owner) = open(directory.path());
+    assert_eq!(owner.position(), Some(last));
 }
 
 /// A panic inside of a callback from C must come out as an error.
 #[test]
 fn a_panic_in_a_callback_is_an_error() {
     let directory = tempfile::tempdir().expect("a directory");
-    let Opened {
-        database,
-        mut owner,
-    } = Database::open(directory.path(), DatabaseId::CATALOGUE, &Options::default())
-        .expect("opened");
+    let (database, mut owner) = open(directory.path());
     let wal = owner.wal.clone();
     let poisoned = std::thread::spawn(move || {
         let _guard = wal.lock().expect("not poisoned yet");
@@ -117,22 +113,16 @@ fn a_panic_in_a_callback_is_an_error() {
 fn applying_waits_for_a_reader_of_the_header() {
     let scenario = fail::FailScenario::setup();
     let directory = tempfile::tempdir().expect("a directory");
-    let Opened {
-        database,
-        mut owner,
-    } = Database::open(directory.path(), DatabaseId::CATALOGUE, &Options::default())
-        .expect("opened");
+    let (database, mut owner) = open(directory.path());
     let made = execute(&mut owner, "CREATE TABLE t(a)")
         .expect("valid")
         .expect("writes");
-    let options = Options::default();
-    let setup = Setup {
-        exclusive: options.exclusive,
-        limits: &options.limits,
-        busy_timeout: options.checkpoint_wait,
-    };
-    let main = files::main_path(directory.path());
-    let other = Connection::open(&main, Arc::<Mutex<Overlay>>::default(), &setup).expect("opened");
+    let wal = Overlay::new(directory.path().to_owned(), TRANSACTION_BYTES_MAX);
+    let wait = Options::default().checkpoint_wait;
+    let other = owner
+        .shared
+        .connect(Arc::new(Mutex::new(wal)), wait)
+        .expect("opened");
     other.run_internal(c"BEGIN IMMEDIATE").expect("locked");
     let (applies, begun) = std::sync::mpsc::channel();
     let thread = std::thread::current().id();

@@ -1,4 +1,4 @@
-//! The statements of a text, one after the other: taken from the cache or compiled, and handed on to be run.
+//! Takes each statement of a text from the cache or compiles it, and then runs it.
 
 use std::ffi::CStr;
 
@@ -6,7 +6,7 @@ use tidemark_protocol::render::ResultSink;
 use tidemark_protocol::sql::skip_to_statement;
 use tidemark_protocol::{Rules, Value};
 
-use super::errors::{coded, failure, own_words};
+use super::errors::{coded, failure, own_error};
 use super::run::{Run, WRONG_COUNT};
 use super::settings::NOTHING;
 use super::statement_kind::{StatementKind, Verb, is_vacuum_into};
@@ -35,13 +35,13 @@ impl Sql {
         } else {
             self.cached.take(text.sql)
         };
-        if self.untold.count(prepared.is_some()) {
-            self.untold.tell(self.connection.take_page_uses());
+        if self.unreported.count(prepared.is_some()) {
+            self.unreported.report(self.connection.take_page_uses());
         }
         if let Some(mut prepared) = prepared {
             run.start = text.sql.len() - skip_to_statement(text.sql).len();
             let is_last = run.in_last_text;
-            self.between(run);
+            self.before_statement(run);
             let result = self.run_one(&mut prepared, text.params, is_last, run, sink);
             self.cached.put(text.sql, prepared);
             return result;
@@ -56,14 +56,14 @@ impl Sql {
             // Only the request as a whole must have a statement; values need one to go to.
             return match text.params.is_empty() {
                 true => Ok(()),
-                false => Err(RunError::Sql(own_words(WRONG_COUNT, run.statement))),
+                false => Err(RunError::Sql(own_error(WRONG_COUNT, run.statement))),
             };
         }
         let mut window = SqlBuffer::new(text.sql, self.connection.statement_bytes_max());
         run.start = text.sql.len() - first.len();
         while run.start < text.sql.len() {
             let head = StatementKind::of(&text.sql[run.start..]);
-            self.between(run);
+            self.before_statement(run);
             let is_defining = head.verb == Verb::Define;
             if is_defining {
                 // libSQL's own statements must not find another schema than the one that it is compiling against.
@@ -71,8 +71,9 @@ impl Sql {
             }
             let is_void = head.is_explained || run.describes;
             // A request that fails is undone as a whole. Here the transaction goes on.
-            let needs_savepoint =
-                is_defining && run.terms.access == Access::Write && (is_void || run.terms.stands);
+            let needs_savepoint = is_defining
+                && run.options.access == Access::Write
+                && (is_void || run.options.stays_open);
             let mut next = |sql: &mut Self| sql.run_next(text, head, &mut window, run, sink);
             run.start = if needs_savepoint {
                 self.in_savepoint(!is_void, next)?
@@ -81,14 +82,14 @@ impl Sql {
             };
         }
         if run.statement == before {
-            return Err(RunError::Sql(own_words(NO_STATEMENT, before)));
+            return Err(RunError::Sql(own_error(NO_STATEMENT, before)));
         }
         Ok(())
     }
 
-    fn between(&self, run: &Run<'_>) {
+    fn before_statement(&self, run: &Run<'_>) {
         if !self.has_savepoints {
-            (run.terms.between)();
+            (run.options.before_statement)();
         }
     }
 
@@ -106,7 +107,7 @@ impl Sql {
         let (prepared, used) = loop {
             let Ok(shown) = window.at(run.start) else {
                 let message = "unrecognized token: \"\\0\": SQLITE_ERROR";
-                return Err(RunError::Sql(own_words(message, run.statement)));
+                return Err(RunError::Sql(own_error(message, run.statement)));
             };
             let compiled = self.compile(shown, head, kept, run);
             let ends_inside = matches!(&compiled, Ok((_, used)) if *used < shown.count_bytes());
@@ -126,12 +127,12 @@ impl Sql {
         if !rest.is_empty() && prepared.parameter_count() > 0 {
             let message = "When executing multiple SQL statements in a single call, only \
                            the last statement can have parameters.";
-            return Err(RunError::Sql(own_words(message, run.statement)));
+            return Err(RunError::Sql(own_error(message, run.statement)));
         }
         let params = if rest.is_empty() { text.params } else { &[] };
         let is_last = rest.is_empty() && run.in_last_text;
         let is_vacuum = head.verb == Verb::Vacuum && !head.is_explained && !run.describes;
-        if is_vacuum && run.terms.access == Access::Write {
+        if is_vacuum && run.options.access == Access::Write {
             self.run_vacuum((prepared, params), sql, is_last, run, sink)?;
             return Ok(next);
         }
@@ -140,12 +141,12 @@ impl Sql {
             let answer = self.answer_pragma(&pragma, run);
             prepared = answer.map_err(RunError::Storage)?;
         }
-        run.has_begun = prepared.marks().begins.unwrap_or(run.has_begun);
+        run.has_begun = prepared.facts().begins.unwrap_or(run.has_begun);
         let result = self.run_one(&mut prepared, params, is_last, run, sink);
         // The others may do their work when they are compiled, or are judged by the circumstances of that moment.
         let is_plain = head.verb == Verb::Other
-            && run.terms.rules == Rules::Request
-            && !prepared.marks().savepoint;
+            && run.options.rules == Rules::Request
+            && !prepared.facts().savepoint;
         let is_only = rest.is_empty() && skip_to_statement(text.sql).len() == sql.len();
         if is_plain && is_only && kept && !run.describes {
             self.cached.put(text.sql, prepared);
@@ -170,14 +171,14 @@ impl Sql {
             connection.prepare_marked(sql, kept, known)
         };
         let was_open = !connection.is_autocommit();
-        let (mut compiled, mut marks) = prepare();
+        let (mut compiled, mut facts) = prepare();
         if head.verb != Verb::Define
             && matches!(compiled, Err(code) if code.primary() == Code::ERROR)
         {
             // Perhaps another connection changed the schema. SQLite looks again by itself for some
             // messages only ("no such table"), but running a statement makes it look for any.
             self.read_schema();
-            (compiled, marks) = prepare();
+            (compiled, facts) = prepare();
         }
         // libSQL does not look whether it could drop the tables of a vector index.
         if let Some(stopped) = connection.stopped() {
@@ -186,11 +187,11 @@ impl Sql {
         if was_open && connection.is_autocommit() {
             compiled = compiled.and(Err(Code(Code::IOERR)));
         }
-        self.has_savepoints |= marks.savepoint;
-        self.has_new_savepoint |= marks.savepoint;
+        self.has_savepoints |= facts.savepoint;
+        self.has_new_savepoint |= facts.savepoint;
         match compiled {
-            Ok((prepared, used)) => Ok((prepared.map(|one| one.with(marks)), used)),
-            Err(_) if run.terms.access == Access::Read && marks.vectors.makes_index() => {
+            Ok((prepared, used)) => Ok((prepared.map(|one| one.with(facts)), used)),
+            Err(_) if run.options.access == Access::Read && facts.vectors.makes_index() => {
                 Err(RunError::NotReadOnly { statement })
             }
             // With an open end, SQLite notices the limit token by token and says it otherwise.
@@ -219,18 +220,18 @@ impl Sql {
             if run.is_try() {
                 return Err(RunError::Budget);
             }
-            let marks = prepared.marks_mut();
-            (marks.schema, marks.vacuum) = (true, true);
+            let facts = prepared.marks_mut();
+            (facts.schema, facts.vacuum) = (true, true);
         } else if self.connection.policy().as_d1 {
             // SQLite refuses it in D1's words.
         } else if is_vacuum_into(sql) {
             let message = "not authorized: VACUUM INTO is refused, because a statement writes no file on a node; export \
                            the database instead";
             return refused(message, Code::AUTH);
-        } else if run.terms.rules == Rules::Script {
+        } else if run.options.rules == Rules::Script {
             // A file is one transaction, and its content does not depend on this.
             prepared = self.in_place(NOTHING).map_err(RunError::Storage)?;
-        } else if !run.terms.stands {
+        } else if !run.options.stays_open {
             let message = "cannot VACUUM from within a transaction, and each request is one; send VACUUM by itself";
             return refused(message, Code::ERROR);
         }

@@ -6,7 +6,7 @@ use crate::ffi::{Code, Connection, Stopped, refusal};
 use crate::sql_buffer::refusal_in;
 
 /// A failure that is not SQLite's.
-pub(super) fn own_words(message: &str, statement: usize) -> SqlError {
+pub(super) fn own_error(message: &str, statement: usize) -> SqlError {
     SqlError {
         message: message.to_owned(),
         code: "SQLITE_ERROR",
@@ -20,11 +20,10 @@ pub(super) fn own_words(message: &str, statement: usize) -> SqlError {
 pub(super) fn coded(message: String, code: Code, statement: usize) -> RunError {
     RunError::Sql(SqlError {
         code: code.name(),
-        ..own_words(&with_codes(message, code), statement)
+        ..own_error(&with_codes(message, code), statement)
     })
 }
 
-/// SQLite's last failure as an [`EngineError`].
 pub(crate) fn engine_error(
     connection: &Connection,
     code: Code,
@@ -75,7 +74,7 @@ pub(super) fn failure(
         if let Some(words) = refusal.in_words_of_d1(policy) {
             return RunError::Sql(SqlError {
                 code: code.name(),
-                ..own_words(words, statement)
+                ..own_error(words, statement)
             });
         }
         message = refusal.message(policy, &message);

@@ -4,7 +4,7 @@ use std::ffi::CStr;
 
 use tidemark_protocol::{Value, ValueRef};
 
-use super::errors::{failure, own_words, with_codes};
+use super::errors::{failure, own_error, with_codes};
 use super::{RunError, Sql};
 use crate::error::SqlError;
 use crate::ffi::{Code, Prepared, Step};
@@ -43,7 +43,7 @@ fn violated(found: &mut Prepared, statement: usize) -> RunError {
     let message = format!("{message}: {row} of table \"{table}\" refers to no row of \"{parent}\"");
     RunError::Sql(SqlError {
         code: code.name(),
-        ..own_words(&message, statement)
+        ..own_error(&message, statement)
     })
 }
 

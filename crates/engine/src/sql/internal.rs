@@ -1,4 +1,4 @@
-//! Statements of the engine's own on the connection of a client's: each is compiled once, and no rule of requests holds for it.
+//! The engine's own statements. Each is compiled once for a connection, and the rules of requests do not apply to it.
 
 use std::ffi::CStr;
 
@@ -18,7 +18,6 @@ impl Sql {
         run_own(connection, begin_read, c"BEGIN", "begin a read transaction")
     }
 
-    /// Opens a transaction that may write.
     pub(crate) fn begin_write(&mut self) -> Result<(), EngineError> {
         let Self {
             connection,

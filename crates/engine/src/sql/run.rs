@@ -1,4 +1,4 @@
-//! One compiled statement: checked against the client's rights, stepped, and reported to the sink.
+//! Checks one compiled statement against the client's rights, steps through it, and reports to the sink.
 
 use std::time::Instant;
 
@@ -6,37 +6,36 @@ use tidemark_protocol::connection::QUERY_ONLY;
 use tidemark_protocol::render::{Description, Interest, ResultSink, StatementStatistics};
 use tidemark_protocol::{PAGE_SIZE, Right, Rules, Value, ValueRef};
 
-use super::errors::{coded, failure, own_words};
+use super::errors::{coded, failure, own_error};
 use super::{Access, RunError, RunOptions, Sql, Uncommitted, view_depth};
 use crate::authorizer::{StatementFacts, StepCost};
 use crate::ffi::{Code, MemoryAccount, Prepared, Step};
 
-/// Bytes of a value with which SQLite and the sink are done in some ten microseconds.
+/// SQLite and the sink handle a value of this size in some ten microseconds.
 const SHORT_BYTES_MAX: usize = 32 << 10;
-/// Pages of a database that are read one after the other in well under a millisecond.
+/// A scan of this many pages takes well under a millisecond.
 const PAGES_SOON_READ: u32 = 1024;
 
 /// D1's words.
 pub(super) const WRONG_COUNT: &str = "Wrong number of parameter bindings for SQL query.";
 
-/// A request on its way through the connection.
+/// The state of a running request.
 pub(super) struct Run<'a> {
-    pub(super) terms: RunOptions<'a>,
+    pub(super) options: RunOptions<'a>,
     /// Statements begun so far, over all texts.
     pub(super) statement: usize,
-    /// Where in its text the statement in hand begins.
+    /// The offset of the current statement in its text.
     pub(super) start: usize,
-    /// Whether the text in hand is the last.
     pub(super) in_last_text: bool,
-    /// Pages of the database since.
+    /// The page count after the last write.
     pub(super) pages: Option<u32>,
     /// The last statement, if its end is left to the caller.
     pub(super) unended: Option<Uncommitted>,
     /// The statements are described, and do not run.
     pub(super) describes: bool,
-    /// Those so far were explained or described.
+    /// All statements so far were only explained or described.
     pub(super) is_void: bool,
-    /// Those so far were PRAGMAs, which end no transaction.
+    /// All statements so far were PRAGMAs, which end no transaction.
     pub(super) has_only_pragmas: bool,
     /// A file is between its own BEGIN and COMMIT.
     pub(super) has_begun: bool,
@@ -45,9 +44,9 @@ pub(super) struct Run<'a> {
 }
 
 impl<'a> Run<'a> {
-    pub(super) fn new(terms: RunOptions<'a>, describes: bool) -> Self {
+    pub(super) fn new(options: RunOptions<'a>, describes: bool) -> Self {
         Self {
-            terms,
+            options,
             statement: 0,
             start: 0,
             in_last_text: false,
@@ -62,12 +61,12 @@ impl<'a> Run<'a> {
     }
 
     fn pages(&self) -> u32 {
-        self.pages.unwrap_or_else(self.terms.pages_known)
+        self.pages.unwrap_or_else(self.options.pages_known)
     }
 
-    /// Whether it is only tried, on a thread that has other things to do. A file of SQL never is.
+    /// Whether the request is tried with a step budget, on a thread that has other work. A file of SQL never is.
     pub(super) fn is_try(&self) -> bool {
-        self.terms.rules == Rules::Request && self.terms.control.steps_max.is_some()
+        self.options.rules == Rules::Request && self.options.control.steps_max.is_some()
     }
 
     /// Whether one step of the statement may take longer than others can wait for.
@@ -77,8 +76,8 @@ impl<'a> Run<'a> {
             Value::Blob(bytes) => bytes.len() > SHORT_BYTES_MAX,
             Value::Null | Value::Integer(_) | Value::Real(_) => false,
         };
-        match prepared.marks().step {
-            // On a thread of its own, a pattern that is short as a rule does no harm.
+        match prepared.facts().step {
+            // On a SQL thread, a cost that grows only with an argument is harmless: patterns are usually short.
             step if !self.is_try() => step == StepCost::Product,
             StepCost::Argument | StepCost::Product => true,
             StepCost::Pages if self.pages() > PAGES_SOON_READ => true,
@@ -100,30 +99,30 @@ impl Sql {
         run.statement += 1;
         let is_read_only = prepared.is_read_only();
         run.is_void &= run.describes || prepared.is_explain();
-        run.has_only_pragmas &= run.describes || prepared.marks().pragma;
+        run.has_only_pragmas &= run.describes || prepared.facts().pragma;
         if run.describes {
             sink.begin_statement();
             sink.describe(&described(prepared))?;
             return Ok(());
         }
-        let is_savepoint = run.terms.stands && prepared.marks().savepoint;
+        let is_savepoint = run.options.stays_open && prepared.facts().savepoint;
         let may_write = !is_read_only || (prepared.is_command() && !is_savepoint);
         if !is_read_only && self.settings.contains_key(QUERY_ONLY) {
             let message = "attempt to write a readonly database".to_owned();
             return Err(coded(message, Code(Code::READONLY), statement));
         }
-        if run.terms.access == Access::Read && may_write {
+        if run.options.access == Access::Read && may_write {
             return Err(RunError::NotReadOnly { statement });
         }
-        // Here and not in the authorizer: it does not see a statement again that was kept.
+        // The authorizer cannot check this, because it does not see a cached statement again.
         let right = Right::Schema;
-        if !is_read_only && prepared.marks().schema && !run.terms.rights.has(right) {
+        if !is_read_only && prepared.facts().schema && !run.options.rights.has(right) {
             return Err(RunError::Forbidden { right });
         }
         if prepared.parameter_count() != params.len() {
-            return Err(RunError::Sql(own_words(WRONG_COUNT, statement)));
+            return Err(RunError::Sql(own_error(WRONG_COUNT, statement)));
         }
-        if (run.is_try() || self.connection.is_in_haste()) && run.may_hang(prepared, params) {
+        if (run.is_try() || self.connection.is_urgent()) && run.may_hang(prepared, params) {
             return Err(RunError::Budget);
         }
         let StatementFacts {
@@ -133,9 +132,9 @@ impl Sql {
             vacuum,
             pragma,
             ..
-        } = *prepared.marks();
+        } = *prepared.facts();
         if !is_read_only {
-            let changed = prepared.marks().vectors.index_changed(&self.connection);
+            let changed = prepared.facts().vectors.index_changed(&self.connection);
             self.refuse(statement, changed, |index| {
                 format!("only libSQL changes the tables of the vector index {index}; change the indexed table, or drop the index")
             })?;
@@ -173,7 +172,7 @@ impl Sql {
             return Err(stopped.into());
         }
         if !is_read_only {
-            self.check_made(prepared.marks(), statement)?;
+            self.check_made(prepared.facts(), statement)?;
         }
 
         let changes = self.connection.total_changes() - changes_before;
@@ -190,7 +189,7 @@ impl Sql {
             None => writes_header,
         };
         if schema_changed {
-            // The marks of kept statements tell of the triggers and views that there were.
+            // The facts of cached statements describe the old triggers and views.
             self.cached.clear();
         }
         let changed_db = !is_read_only
@@ -216,7 +215,7 @@ impl Sql {
         if !is_read_only {
             run.pages = Some(self.page_count().map_err(RunError::Storage)?);
         }
-        // Of a reader the page count is known only now: the snapshot came with the first step.
+        // A reader knows its page count only now, because the first step took the snapshot.
         let pages_after = run.pages();
         statistics.changed_db |= !is_read_only && pages_after != pages_before;
         statistics.size_after = u64::from(pages_after) * PAGE_SIZE as u64;
@@ -225,10 +224,10 @@ impl Sql {
     }
 
     /// Refuses a statement that has made something with which SQLite could end the process.
-    fn check_made(&self, marks: &StatementFacts, statement: usize) -> Result<(), RunError> {
+    fn check_made(&self, facts: &StatementFacts, statement: usize) -> Result<(), RunError> {
         let connection = &self.connection;
         let failed = |code| failure(connection, code, None, statement, "look at views");
-        if marks.view && view_depth::chain_is_too_long(connection).map_err(failed)? {
+        if facts.view && view_depth::chain_is_too_long(connection).map_err(failed)? {
             let message = format!(
                 "more than {} views would read from each other in a chain; let this one read the tables",
                 view_depth::CHAIN_MAX
@@ -237,7 +236,7 @@ impl Sql {
         }
         self.refuse(
             statement,
-            marks.vectors.index_damaged(connection),
+            facts.vectors.index_damaged(connection),
             |index| {
                 format!(
                     "the vector index {index} is damaged; drop its tables, and it is built anew"
@@ -264,7 +263,7 @@ impl Sql {
         })?;
         found.map_or(Ok(()), |index| {
             let message = format!("{}: SQLITE_ERROR", why(&index));
-            Err(RunError::Sql(own_words(&message, statement)))
+            Err(RunError::Sql(own_error(&message, statement)))
         })
     }
 
@@ -276,9 +275,9 @@ impl Sql {
         statement: usize,
         sink: &mut S,
     ) -> Result<(), RunError> {
-        // First, so that it is closed last.
+        // This is declared first, so that it is dropped last.
         let _account = MemoryAccount::open();
-        // With a place, if the first step compiles it anew.
+        // An error needs an offset if the first step recompiles the statement.
         let start = Some(run.start);
         let failed = |code| failure(&self.connection, code, start, statement, "run a statement");
         let mut bound = prepared.bind(params).map_err(failed)?;
@@ -308,8 +307,8 @@ impl Sql {
             if step == Step::Done {
                 return Ok(());
             }
-            // The step that found it was one of few, and the next may take as long.
-            if had_long_value && run.is_try() && Instant::now() >= run.terms.control.deadline {
+            // Steps over long values are few and slow, so the step budget does not bound their time.
+            if had_long_value && run.is_try() && Instant::now() >= run.options.control.deadline {
                 return Err(RunError::Deadline);
             }
             sink.begin_row();

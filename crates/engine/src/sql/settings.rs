@@ -3,7 +3,7 @@
 //! 1. [`Sql::adopt`] puts the client's counters and switches on the connection.
 //! 2. The authorizer has SQLite ignore a PRAGMA that sets something, and [`Sql::answer_pragma`] changes the state instead.
 //! 3. [`Sql::state`] is what the client brings with its next request.
-//! 4. [`Sql::switch_back`] leaves the connection as a new one, when the transaction has ended.
+//! 4. [`Sql::reset_settings`] leaves the connection as a new one, when the transaction has ended.
 //!
 //! The switches in `Sql::settings` are always those that SQLite has. Turning one back must not read the database: the owner
 //! does it between SQLite's commit and the record of the transaction.
@@ -38,8 +38,9 @@ impl Sql {
         }
     }
 
-    /// Makes the connection a new one. Not before the transaction has ended: `defer_foreign_keys` must hold until the commit.
-    pub(crate) fn switch_back(&mut self) -> Result<(), EngineError> {
+    /// Resets the connection to its defaults. Call it only after the transaction, because `defer_foreign_keys` must hold until
+    /// the commit.
+    pub(crate) fn reset_settings(&mut self) -> Result<(), EngineError> {
         // In D1 all clients share the counters of one connection.
         if !self.connection.policy().as_d1 {
             self.connection.set_counters(Counters::default());
@@ -125,7 +126,7 @@ impl Sql {
             Pragma::DataVersion => {
                 self.read_schema();
                 // SQLite begins at 1.
-                let version = (run.terms.seq_known)().0 + 1;
+                let version = (run.options.seq_known)().0 + 1;
                 text(format!("SELECT {version} AS data_version"))
             }
             Pragma::Question
@@ -149,13 +150,13 @@ impl Sql {
 
     /// Whether the client would say that a transaction is open. SQLite ignores `foreign_keys` then.
     fn is_in_transaction(&self, run: &Run<'_>) -> bool {
-        match run.terms.rules {
+        match run.options.rules {
             Rules::Script => run.has_begun,
             // D1 ignores it always. With its limits it works where migrations need it.
             Rules::Request if self.connection.policy().as_d1 => {
-                run.terms.stands || run.statement > 0 || run.terms.access == Access::Read
+                run.options.stays_open || run.statement > 0 || run.options.access == Access::Read
             }
-            Rules::Request => run.terms.stands || !run.has_only_pragmas,
+            Rules::Request => run.options.stays_open || !run.has_only_pragmas,
         }
     }
 }

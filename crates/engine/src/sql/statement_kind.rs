@@ -2,7 +2,6 @@
 
 use tidemark_protocol::sql::{skip_to_statement, tokens};
 
-/// How a statement begins.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) struct StatementKind {
     pub(crate) verb: Verb,

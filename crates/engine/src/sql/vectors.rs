@@ -1,10 +1,9 @@
-//! What libSQL keeps of its vector indexes, which it trusts.
+//! Protects the tables of libSQL's vector indexes, whose content libSQL trusts.
 //!
-//! An index `i` has its graph in the ordinary table `i_shadow`, a block for each row, and `libsql_vector_meta_shadow` says
-//! what the blocks are like. libSQL does not look whether what a block says of itself fits into it: a wrong number of
-//! neighbours leads it out of its memory. So nobody changes the table of an index that is there. An index may be made over
-//! tables that are there already, as dumps do it; then they are read here before libSQL does. A dump also adds its own indexes
-//! to what the blocks of all are like: behind that, all that are there are read.
+//! An index `i` keeps its graph in the ordinary table `i_shadow`, one block for each row. `libsql_vector_meta_shadow` describes
+//! the layout of the blocks. libSQL does not validate a block, so a wrong number of neighbours makes it leave its memory.
+//! Clients therefore may not change the table of an existing index. A dump may create an index over existing tables, which are
+//! then validated here first. A dump also adds its indexes to the table of layouts, and after that all indexes are validated.
 
 mod duplicates;
 
@@ -148,7 +147,6 @@ impl Vacuum {
     }
 }
 
-/// The names of the vector indexes.
 fn indexes(connection: &Connection) -> Result<Vec<String>, Code> {
     // A client may have made LIKE tell upper case from lower.
     let mut all = connection.prepare_internal(
@@ -199,7 +197,6 @@ fn is_sound(connection: &Connection, index: &str) -> Result<bool, Code> {
 /// Bytes of an edge in a block: 4 unused ones, the distance, and the rowid.
 const EDGE_BYTES: u64 = 16;
 
-/// How a block is laid out.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 struct Layout {
     bytes: u64,

@@ -1,6 +1,6 @@
 //! Recognises binary content that was sent as SQL by mistake.
 //!
-//! Like all that is refused before SQLite sees it, it is said by a name in quotes, which SQLite finds to be no syntax.
+//! Like every refusal that precedes SQLite, it is replaced by a quoted name, which SQLite reports as a syntax error.
 
 use std::ffi::CStr;
 

@@ -1,8 +1,8 @@
-//! Numbers that SQLite 3.47.0 misreads, written so that it reads them.
+//! Rewrites the numbers that SQLite 3.47.0 misreads.
 //!
-//! Of texts between 1.8446744073709550592eN and 1.8446744073709551609eN it makes about twice the number, if it takes all
-//! twenty digits (mended in 3.47.2). The nearest text that it reads well differs by less than half of the distance between
-//! two doubles.
+//! It reads a text between 1.8446744073709550592eN and 1.8446744073709551609eN as about twice its value, if it takes all twenty
+//! digits (fixed in 3.47.2). The nearest text that it reads correctly differs by less than half the distance between two
+//! doubles.
 
 use std::ops::Range;
 

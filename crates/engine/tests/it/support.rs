@@ -71,13 +71,7 @@ impl ResultSink for Rows {
     fn cell(&mut self, index: usize, value: ValueRef<'_>) {
         let row = self.last().rows.last_mut().unwrap();
         assert_eq!(index, row.len());
-        row.push(match value {
-            ValueRef::Null => Value::Null,
-            ValueRef::Integer(integer) => Value::Integer(integer),
-            ValueRef::Real(real) => Value::Real(real),
-            ValueRef::Text(text) => Value::Text(String::from_utf8_lossy(text).into_owned()),
-            ValueRef::Blob(bytes) => Value::Blob(bytes.to_vec()),
-        });
+        row.push(value.to_owned());
     }
     fn end_row(&mut self) -> Result<(), AnswerLimit> {
         let rows: usize = self
@@ -180,7 +174,6 @@ impl Node {
         Closed { path, _directory }
     }
 
-    /// Closes and opens again.
     pub(crate) fn reopen(self) -> Self {
         self.closed().open_again()
     }
@@ -242,7 +235,6 @@ impl Node {
     }
 }
 
-/// The files of a closed database.
 pub(crate) struct Closed {
     path: PathBuf,
     _directory: Option<TempDir>,

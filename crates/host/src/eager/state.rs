@@ -18,7 +18,6 @@ const ENDED: u8 = 4;
 
 pub(super) struct State(AtomicU8);
 
-/// The result of [`State::poll`].
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(super) enum Polled {
     /// The caller has nothing more to do.

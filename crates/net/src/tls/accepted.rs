@@ -1,4 +1,4 @@
-//! A connection that was taken: whether it is encrypted shows at its first byte.
+//! An accepted connection. Its first byte shows whether it is encrypted.
 
 use std::future::Future;
 use std::net::SocketAddr;
@@ -23,20 +23,19 @@ const HANDSHAKE_WAIT: Duration = Duration::from_secs(10);
 /// The first byte of a TLS connection: a record of the handshake (RFC 8446, 5.1). No method of HTTP begins so.
 const HANDSHAKE: u8 = 22;
 
-/// How what is said on a connection travels.
+/// Whether a connection is encrypted.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 #[repr(u8)]
 pub enum Transport {
-    /// As it is.
+    /// Plain HTTP, from a client that may use it.
     Plain,
-    /// As it is, from somebody who was to use TLS.
+    /// Plain HTTP, from a client that must use TLS.
     Unwanted,
     /// By TLS.
     Encrypted,
 }
 
-/// The [`Transport`] of a connection and who is at its other end, for the code that answers on it: known once something
-/// was read.
+/// The [`Transport`] and the peer of a connection, for its request handlers. They are known after the first read.
 #[derive(Clone, Debug)]
 pub struct Way(Arc<Found>);
 
@@ -44,7 +43,7 @@ pub struct Way(Arc<Found>);
 struct Found {
     peer: SocketAddr,
     transport: AtomicU8,
-    /// What came of the certificate that the peer has shown, if it was asked for one and has.
+    /// The result of verifying the peer's certificate, if it sent one.
     certificate: OnceLock<Result<(), String>>,
 }
 
@@ -55,10 +54,8 @@ pub enum Uncertified {
     /// The connection is not encrypted, so there are no certificates.
     #[error("the connection is plain HTTP, on which no certificate can be shown")]
     Plain,
-    /// It has shown none.
     #[error("no certificate was shown")]
     Missing,
-    /// It has shown one that does not count.
     #[error("the certificate that was shown {0}")]
     Refused(String),
 }
@@ -72,7 +69,6 @@ impl Way {
         }))
     }
 
-    /// How it travels.
     pub fn transport(&self) -> Transport {
         match self.0.transport.load(Ordering::Relaxed) {
             byte if byte == Transport::Encrypted as u8 => Transport::Encrypted,
@@ -81,7 +77,6 @@ impl Way {
         }
     }
 
-    /// The address of the other end.
     pub fn peer(&self) -> SocketAddr {
         self.0.peer
     }
@@ -97,12 +92,12 @@ impl Way {
         }
     }
 
-    fn is(&self, transport: Transport) {
+    fn set_transport(&self, transport: Transport) {
         self.0.transport.store(transport as u8, Ordering::Relaxed);
     }
 }
 
-/// A connection of either kind. Its first read looks which, and shakes hands.
+/// A TLS or plain connection. Its first read detects which, and shakes hands.
 pub struct Accepted {
     state: State,
     way: Way,
@@ -118,17 +113,16 @@ enum State {
 }
 
 impl Accepted {
-    /// `plain`: whether its peer may do without TLS. `judge`: by whose authorities the peer's certificate is looked at, if
-    /// the acceptor asks for one.
+    /// `plain` says whether the peer may do without TLS. `client_trust` verifies its certificate, if the acceptor asks for one.
     pub(super) fn new(
         stream: TcpStream,
         peer: SocketAddr,
         acceptor: TlsAcceptor,
         plain: bool,
-        judge: Option<Trust>,
+        client_trust: Option<Trust>,
     ) -> Self {
         let way = Way::new(peer);
-        let opening = open(stream, acceptor, plain, judge, way.clone());
+        let opening = open(stream, acceptor, plain, client_trust, way.clone());
         Self {
             state: State::Opening(Box::pin(opening)),
             way,
@@ -160,7 +154,7 @@ async fn open(
     stream: TcpStream,
     acceptor: TlsAcceptor,
     plain: bool,
-    judge: Option<Trust>,
+    client_trust: Option<Trust>,
     way: Way,
 ) -> io::Result<Box<dyn Io>> {
     let opening = async {
@@ -168,7 +162,7 @@ async fn open(
         let is_tls = stream.peek(&mut first).await? == 1 && first[0] == HANDSHAKE;
         if !is_tls {
             // The HTTP server refuses an unwanted client, and gives it the reason.
-            way.is(if plain {
+            way.set_transport(if plain {
                 Transport::Plain
             } else {
                 Transport::Unwanted
@@ -177,11 +171,11 @@ async fn open(
         }
         let stream = acceptor.accept(stream).await?;
         let (_, session) = stream.get_ref();
-        if let (Some(trust), Some(chain)) = (judge, session.peer_certificates()) {
+        if let (Some(trust), Some(chain)) = (client_trust, session.peer_certificates()) {
             // Set once, here.
-            let _ = way.0.certificate.set(trust.judge(chain));
+            let _ = way.0.certificate.set(trust.verify_client(chain));
         }
-        way.is(Transport::Encrypted);
+        way.set_transport(Transport::Encrypted);
         Ok(Box::new(stream) as Box<dyn Io>)
     };
     let opened = timeout(HANDSHAKE_WAIT, opening).await;
@@ -217,7 +211,7 @@ impl AsyncWrite for Accepted {
     }
 
     fn is_write_vectored(&self) -> bool {
-        // Both kinds can; which it is may not have shown when it is asked.
+        // Both kinds support it, and the kind may not be known yet.
         true
     }
 

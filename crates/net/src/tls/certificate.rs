@@ -40,7 +40,6 @@ pub struct Certificate {
     shown: Arc<Shown>,
 }
 
-/// Where they are.
 #[derive(Clone, Debug)]
 struct Files {
     certificate: PathBuf,
@@ -51,44 +50,22 @@ struct Files {
 #[derive(Debug, thiserror::Error)]
 #[non_exhaustive]
 pub enum CertificateError {
-    /// One of them cannot be read.
     #[error("cannot read '{path}'")]
-    Read {
-        /// The file.
-        path: PathBuf,
-        /// Why.
-        source: io::Error,
-    },
+    Read { path: PathBuf, source: io::Error },
     /// There is none of what it should have.
     #[error("'{path}' has no {wanted} in PEM (-----BEGIN …-----)")]
-    Missing {
-        /// The file.
-        path: PathBuf,
-        /// What it should have.
-        wanted: &'static str,
-    },
+    Missing { path: PathBuf, wanted: &'static str },
     /// What is there cannot be used.
     #[error("the {what} in '{path}' cannot be used: {reason}")]
     Unusable {
-        /// The file.
         path: PathBuf,
-        /// What of it.
         what: &'static str,
-        /// Why.
         reason: String,
     },
-    /// They do not belong together.
     #[error("the key in '{key}' is not that of the certificate in '{certificate}'")]
-    Mismatch {
-        /// The certificate's file.
-        certificate: PathBuf,
-        /// The key's file.
-        key: PathBuf,
-    },
-    /// It is not valid now.
+    Mismatch { certificate: PathBuf, key: PathBuf },
     #[error("the certificate in '{path}' {when}")]
     Time {
-        /// The file.
         path: PathBuf,
         /// When it was valid, or will be, and what time it is.
         when: String,
@@ -138,7 +115,7 @@ impl Certificate {
         };
         let first = vec![read(&files.certificate)?, read(&files.key)?];
         let provider = provider();
-        let key = files.understand(&first, &provider)?;
+        let key = files.parse(&first, &provider)?;
         let shown = Arc::new(Shown {
             provider,
             current: ArcSwap::from_pointee(key),
@@ -174,9 +151,7 @@ impl Certificate {
             if !is_new && !is_early {
                 continue;
             }
-            let understood = self
-                .files
-                .understand(&newest.borrow(), &self.shown.provider);
+            let understood = self.files.parse(&newest.borrow(), &self.shown.provider);
             is_early = understood
                 .as_ref()
                 .is_err_and(|error| error.valid_in().is_some());
@@ -239,7 +214,7 @@ impl Certificate {
 }
 
 impl Files {
-    fn understand(
+    fn parse(
         &self,
         content: &Content,
         provider: &CryptoProvider,

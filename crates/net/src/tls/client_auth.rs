@@ -1,4 +1,4 @@
-//! Asking clients for a certificate, without a handshake that fails for what they show.
+//! Asks clients for a certificate, without failing the handshake over it.
 
 use std::sync::Arc;
 
@@ -10,23 +10,17 @@ use rustls::{
     client::danger::HandshakeSignatureValid,
 };
 
-/// Has clients prove that the key of the certificate which they show is theirs, if they show one. Who signed it and until
-/// when it is valid is looked at behind the handshake ([`super::Trust::judge`]): nothing else may rely on this.
+/// Checks only that a client holds the key of its certificate, if it sends one. [`super::Trust::verify_client`] checks the
+/// issuer and the dates after the handshake, so passing this verifier authenticates nobody.
 #[derive(Debug)]
-pub(super) struct Asking {
-    provider: Arc<CryptoProvider>,
-    /// Authorities whose certificates are wanted. Browsers that have none of them do not bother their users. Nodes do not
-    /// look at it, so it need not follow the files.
-    names: Vec<DistinguishedName>,
+pub(super) struct KeyOnlyVerifier {
+    pub(super) provider: Arc<CryptoProvider>,
+    /// The authorities that clients are asked for. A browser without such a certificate does not prompt its user. Nodes ignore
+    /// the list, so it need not be reloaded.
+    pub(super) names: Vec<DistinguishedName>,
 }
 
-impl Asking {
-    pub(super) fn new(provider: Arc<CryptoProvider>, names: Vec<DistinguishedName>) -> Self {
-        Self { provider, names }
-    }
-}
-
-impl ClientCertVerifier for Asking {
+impl ClientCertVerifier for KeyOnlyVerifier {
     fn client_auth_mandatory(&self) -> bool {
         false
     }

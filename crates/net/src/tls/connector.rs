@@ -1,4 +1,4 @@
-//! Opening connections, encrypted where the address says so.
+//! Opens connections, with TLS if the address asks for it.
 
 use std::sync::Arc;
 use std::{fmt, io};
@@ -17,7 +17,7 @@ pub struct TlsConnector {
 }
 
 impl TlsConnector {
-    /// One that believes these authorities, and shows this certificate to servers that ask for one.
+    /// Trusts these authorities, and sends `certificate` to servers that ask for one.
     pub fn new(trust: Trust, certificate: Option<&Certificate>) -> Self {
         let mut config = trust.client_config();
         if let Some(certificate) = certificate {

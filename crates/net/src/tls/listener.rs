@@ -1,4 +1,4 @@
-//! Taking connections that are encrypted, or plain for some.
+//! Accepts TLS and plain connections on one port.
 
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -18,35 +18,34 @@ pub enum PlainHttp {
     /// Clients on this machine: health checks, a proxy.
     #[default]
     Local,
-    /// Everybody: while clients and nodes change over to TLS.
+    /// All clients, while a cluster changes over to TLS.
     All,
-    /// Nobody.
     Nobody,
 }
 
-/// Takes connections of both kinds on one port. It is each connection's own affair to find out which it is, and to
-/// shake hands: nobody who says nothing keeps others from being taken.
+/// Accepts TLS and plain connections on one port. Each connection detects its kind and shakes hands on its first read, so a
+/// silent client does not block the others.
 pub struct TlsListener {
     listener: TcpListener,
     acceptor: TlsAcceptor,
     plain: PlainHttp,
-    judge: Option<Trust>,
+    client_trust: Option<Trust>,
 }
 
 impl TlsListener {
-    /// On this listener, showing this certificate. `judge`: clients are asked for certificates, and those are looked at by
-    /// these authorities. Who has none, or another one, is served all the same: [`Way::certified`] tells.
+    /// Serves `certificate` on `listener`. With `client_trust`, clients are asked for a certificate of these authorities. A
+    /// client without one is still served, and [`Way::certified`] reports that.
     pub fn new(
         listener: TcpListener,
         certificate: &Certificate,
         plain: PlainHttp,
-        judge: Option<Trust>,
+        client_trust: Option<Trust>,
     ) -> Self {
         let builder = ServerConfig::builder_with_provider(provider());
         let builder = builder.with_safe_default_protocol_versions();
         let builder = builder.expect("ring can do all versions");
-        let builder = match &judge {
-            Some(trust) => builder.with_client_cert_verifier(trust.asking()),
+        let builder = match &client_trust {
+            Some(trust) => builder.with_client_cert_verifier(trust.client_verifier()),
             None => builder.with_no_client_auth(),
         };
         let mut config = builder.with_cert_resolver(certificate.shown());
@@ -55,7 +54,7 @@ impl TlsListener {
             listener,
             acceptor: Arc::new(config).into(),
             plain,
-            judge,
+            client_trust,
         }
     }
 }
@@ -71,8 +70,8 @@ impl Listen for TlsListener {
             PlainHttp::All => true,
             PlainHttp::Nobody => false,
         };
-        let (acceptor, judge) = (self.acceptor.clone(), self.judge.clone());
-        Ok(Accepted::new(stream, peer, acceptor, plain, judge))
+        let (acceptor, client_trust) = (self.acceptor.clone(), self.client_trust.clone());
+        Ok(Accepted::new(stream, peer, acceptor, plain, client_trust))
     }
 
     fn local_address(&self) -> io::Result<SocketAddr> {

@@ -16,46 +16,28 @@ use rustls::server::{VerifierBuilderError, WebPkiClientVerifier};
 use rustls::{ClientConfig, DigitallySignedStruct, Error, RootCertStore, SignatureScheme};
 use tracing::{info, warn};
 
-use super::client_auth::Asking;
+use super::client_auth::KeyOnlyVerifier;
 use super::{HTTP_1_1, provider, refusal};
 use crate::file_watch::{self, Content};
 
-/// The authorities whose certificates are believed: those of the system, or those that a file has now. Clones are the
-/// same.
+/// The trusted authorities: those of the system, or those that a file has now. Clones share them.
 #[derive(Clone, Debug)]
 pub struct Trust(Arc<Verifier>);
 
-/// The file has no authorities.
 #[derive(Debug, thiserror::Error)]
 #[non_exhaustive]
 pub enum TrustError {
-    /// It cannot be read.
     #[error("cannot read '{path}'")]
-    Read {
-        /// The file.
-        path: PathBuf,
-        /// Why.
-        source: io::Error,
-    },
-    /// There is none in it.
+    Read { path: PathBuf, source: io::Error },
     #[error("'{path}' has no certificate in PEM (-----BEGIN CERTIFICATE-----)")]
-    Missing {
-        /// The file.
-        path: PathBuf,
-    },
-    /// One of them cannot be used.
+    Missing { path: PathBuf },
     #[error("a certificate in '{path}' cannot be used: {reason}")]
-    Unusable {
-        /// The file.
-        path: PathBuf,
-        /// Why.
-        reason: String,
-    },
+    Unusable { path: PathBuf, reason: String },
 }
 
 impl Trust {
-    /// Those of the system. They are read when the first certificate is to be checked: whoever speaks plain HTTP alone
-    /// needs none, and an image of nothing but the program has none.
+    /// Trusts the system's authorities. They are loaded on first use, because plain HTTP needs none and a minimal container
+    /// image has none.
     pub fn system() -> Self {
         Self(Arc::new(Verifier {
             provider: provider(),
@@ -64,14 +46,14 @@ impl Trust {
         }))
     }
 
-    /// Those in this file, and no others.
+    /// Trusts only the authorities in this file.
     pub fn file(path: PathBuf) -> Result<Self, TrustError> {
         let content = std::fs::read(&path).map_err(|source| TrustError::Read {
             path: path.clone(),
             source,
         })?;
         let provider = provider();
-        let roots = understand(&path, &content, &provider)?;
+        let roots = parse(&path, &content, &provider)?;
         Ok(Self(Arc::new(Verifier {
             provider,
             file: Some((path, content)),
@@ -79,13 +61,13 @@ impl Trust {
         })))
     }
 
-    /// Believes what the file has whenever it changes; what cannot be used is told, and the former goes on.
+    /// Reloads the file whenever it changes. If the new content is unusable, it logs a warning and keeps the old authorities.
     pub async fn follow(&self) -> Infallible {
         let Some((path, first)) = &self.0.file else {
             return std::future::pending().await;
         };
         file_watch::follow(&[path], vec![first.clone()], |content: &Content| {
-            match understand(path, &content[0], &self.0.provider) {
+            match parse(path, &content[0], &self.0.provider) {
                 Ok(roots) => {
                     self.0.roots.store(Some(roots));
                     info!(path = %path.display(), "the new authorities count for new connections");
@@ -98,7 +80,7 @@ impl Trust {
         .await
     }
 
-    /// For clients of HTTP/1.1 that believe the same.
+    /// Returns the configuration of an HTTP/1.1 client that trusts these authorities.
     pub fn client_config(&self) -> ClientConfig {
         let Self(verifier) = self;
         let builder = ClientConfig::builder_with_provider(Arc::clone(&verifier.provider));
@@ -110,23 +92,23 @@ impl Trust {
             .with_custom_certificate_verifier(verifier)
             .with_no_client_auth();
         config.alpn_protocols = vec![HTTP_1_1.to_vec()];
-        // A session that is resumed shows no certificate: one that expired, or whose authority is believed no more,
-        // would count on.
+        // A resumed session presents no certificate, so one that has expired or lost its authority would stay accepted.
         config.resumption = Resumption::disabled();
         config
     }
 
     /// For servers that ask clients for certificates of these authorities.
-    pub(super) fn asking(&self) -> Arc<dyn ClientCertVerifier> {
+    pub(super) fn client_verifier(&self) -> Arc<dyn ClientCertVerifier> {
         let roots = self.0.roots();
         let names = roots.map(|roots| roots.clients.root_hint_subjects().to_vec());
-        let provider = Arc::clone(&self.0.provider);
-        Arc::new(Asking::new(provider, names.unwrap_or_default()))
+        Arc::new(KeyOnlyVerifier {
+            provider: Arc::clone(&self.0.provider),
+            names: names.unwrap_or_default(),
+        })
     }
 
-    /// Whether a client that shows these certificates, its own first, is one of these authorities'. The error says what is
-    /// wrong with its own, as the rest of a sentence that begins with it.
-    pub(super) fn judge(&self, chain: &[CertificateDer<'_>]) -> Result<(), String> {
+    /// Verifies a client's chain, which begins with its own certificate. The error completes the sentence "the certificate …".
+    pub(super) fn verify_client(&self, chain: &[CertificateDer<'_>]) -> Result<(), String> {
         let Some((own, between)) = chain.split_first() else {
             return Err("is none".to_owned());
         };
@@ -156,7 +138,7 @@ impl Trust {
     }
 }
 
-fn understand(
+fn parse(
     path: &Path,
     content: &[u8],
     provider: &Arc<CryptoProvider>,
@@ -179,7 +161,7 @@ fn understand(
     Roots::new(roots, provider).map_err(|error| unusable(error.to_string()))
 }
 
-/// Authorities, as certificates are held against them.
+/// The verifiers for one set of authorities.
 #[derive(Debug)]
 struct Roots {
     servers: Arc<WebPkiServerVerifier>,
@@ -206,9 +188,9 @@ impl Roots {
 #[derive(Debug)]
 struct Verifier {
     provider: Arc<CryptoProvider>,
-    /// With what was in it at first. None: the system's.
+    /// The file and its first content, or `None` for the system's authorities.
     file: Option<(PathBuf, Vec<u8>)>,
-    /// None: not read yet.
+    /// It is empty until the system's authorities are loaded.
     roots: ArcSwapOption<Roots>,
 }
 

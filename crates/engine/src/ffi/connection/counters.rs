@@ -46,7 +46,6 @@ impl Connection {
         Ok(())
     }
 
-    /// Continues from these counters.
     pub(crate) fn set_counters(&self, counters: Counters) {
         // SAFETY: the connection is open.
         let (changes, total) = unsafe {

@@ -1,4 +1,4 @@
-//! SQLite's memory: set up once, before anything else of it is used.
+//! Configures SQLite's memory once, before SQLite is first used.
 
 use std::ffi::{c_int, c_void};
 use std::sync::OnceLock;

@@ -1,11 +1,11 @@
-//! What running statements take of the memory, all together, and a bound on it.
+//! Bounds the memory that all running statements take together.
 //!
 //! A value may have 64 MiB, and one statement may hold hundreds of them: `max(randomblob(…), randomblob(…), …)`. Without a
 //! bound that ends the process, and with it every database of the node.
 //!
-//! Each thread keeps the account of the statement that it runs, and goes to the common one a mebibyte at a time. So what
-//! is short never meets other threads there. What SQLite allocates outside of a client's statement is not counted, and
-//! never refused: opening files, commits, transactions of others that are applied.
+//! Each thread counts for the statement that it runs, and draws on the shared budget one mebibyte at a time. So small
+//! statements never contend for it. Allocations outside a client's statement are neither counted nor refused: those for opening
+//! files, commits and applies.
 
 use std::cell::Cell;
 use std::ffi::c_int;

@@ -1,4 +1,4 @@
-//! Stepping in while libSQL works on a vector index: between its own statements, and in place in its blocks.
+//! Hooks into libSQL's work on a vector index: runs code between its statements, and edits its blocks in place.
 
 use std::ffi::{CStr, c_int, c_uint, c_void};
 use std::mem::ManuallyDrop;

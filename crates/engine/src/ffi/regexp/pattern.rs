@@ -5,7 +5,7 @@ use std::error::Error as _;
 use std::sync::Arc;
 
 use fancy_regex::{Captures, CompileError, Error, Expr, Regex, RegexBuilder};
-use parking_lot::{Mutex, MutexGuard};
+use parking_lot::Mutex;
 
 use super::syntax;
 use crate::ffi::function_call::Failure;
@@ -25,7 +25,6 @@ const SHOWN_MAX: usize = 60;
 /// longer than the `INSERT` whose `CHECK` has it.
 static CACHE: Mutex<VecDeque<Arc<Pattern>>> = Mutex::new(VecDeque::new());
 
-/// A compiled regular expression.
 pub(super) struct Pattern {
     source: String,
     regex: Regex,
@@ -40,14 +39,14 @@ impl Pattern {
         let is_it =
             |pattern: &Arc<Self>| pattern.source == source && pattern.suits(ends_in_newline);
         {
-            let mut cache = cache();
+            let mut cache = CACHE.lock();
             if let Some(at) = cache.iter().position(is_it) {
                 cache.make_contiguous()[..=at].rotate_right(1);
                 return Ok(Arc::clone(&cache[0]));
             }
         }
         let pattern = Arc::new(Self::compile(source, ends_in_newline)?);
-        let mut cache = cache();
+        let mut cache = CACHE.lock();
         cache.push_front(Arc::clone(&pattern));
         while cache.len() > CACHED_MAX || cache.iter().map(|it| it.size).sum::<usize>() > SIZE_MAX {
             cache.pop_back();
@@ -112,11 +111,6 @@ impl Pattern {
             text.len()
         ))
     }
-}
-
-fn cache() -> MutexGuard<'static, VecDeque<Arc<Pattern>>> {
-    // Every change leaves the list whole.
-    CACHE.lock()
 }
 
 /// Estimates the bytes of an expression once it is compiled. The library bounds each part of a pattern, but not their sum.

@@ -21,7 +21,6 @@ pub(super) struct Replacement<'r> {
     bytes_max: usize,
 }
 
-/// Text that is being written.
 struct Output<'o> {
     made: &'o mut String,
     case: Option<Case>,

@@ -1,4 +1,4 @@
-//! The blocks in which FTS5 keeps its index, read to see that they are what FTS5 writes.
+//! Validates the blocks in which FTS5 keeps its index.
 //!
 //! FTS5 trusts them: a length that is wrong lets it write past the end of its memory (CVE-2025-7709, CVE-2026-11822,
 //! CVE-2026-11824, CVE-2026-119374). So nothing that a file brings is handed to it before it has been read here. The

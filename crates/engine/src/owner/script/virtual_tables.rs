@@ -1,8 +1,8 @@
-//! Virtual tables out of a dump: their rows in the schema, over tables that are there.
+//! Creates a dump's virtual tables, by adding their rows to the schema once their shadow tables exist.
 //!
-//! What FTS5 and R*Tree keep in their tables they trust, and so does whoever reads the schema. So each table is held
-//! against what `CREATE VIRTUAL TABLE` makes, and what FTS5 keeps is read before FTS5 reads it (see [`fts5`]). At the
-//! end SQLite reads the schema anew and has each table checked. Whatever it finds fails the file.
+//! FTS5 and R*Tree trust their shadow tables, and SQLite trusts the schema. So each shadow table is compared with what
+//! `CREATE VIRTUAL TABLE` creates, and [`fts5`] validates the index before FTS5 reads it. Finally SQLite reloads the schema and
+//! checks each table. Any finding fails the file.
 
 use std::borrow::Cow;
 use std::ffi::CString;
@@ -32,7 +32,6 @@ pub(super) struct VirtualTable {
     pub(super) statement: usize,
 }
 
-/// Why a table cannot be made.
 enum Failure {
     /// For what the file says.
     Told(String),

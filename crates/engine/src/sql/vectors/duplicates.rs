@@ -20,7 +20,6 @@ const DISTANCE_MAX: f32 = 1e-4;
 /// Edges to the twin below which new ones are added.
 const LINKS_MIN: u32 = 4;
 
-/// An edge of the graph.
 struct Edge {
     /// Its place among those of its node.
     at: u64,
