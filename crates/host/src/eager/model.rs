@@ -4,7 +4,7 @@
 #[path = "state.rs"]
 mod state;
 
-use std::sync::Arc;
+use std::rc::Rc;
 use std::sync::atomic::Ordering::Relaxed;
 
 use loom::cell::UnsafeCell;
@@ -48,7 +48,8 @@ fn task_is_polled_by_one_thread_at_a_time_and_misses_no_wake() {
         let mut model = loom::model::Builder::new();
         model.preemption_bound = Some(3);
         model.check(move || {
-            let task = Arc::new(Task {
+            // loom runs all its threads on one thread of the system, so `Rc` is enough.
+            let task = Rc::new(Task {
                 state: State::woken(),
                 polls_max,
                 events: AtomicU8::new(0),
@@ -56,7 +57,7 @@ fn task_is_polled_by_one_thread_at_a_time_and_misses_no_wake() {
                 ends: AtomicU8::new(0),
             });
             let wakers = [(); 2].map(|()| {
-                let task = Arc::clone(&task);
+                let task = Rc::clone(&task);
                 loom::thread::spawn(move || task.send_event())
             });
             task.run();

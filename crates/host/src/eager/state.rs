@@ -54,7 +54,8 @@ impl State {
                 return Polled::Idle;
             }
             if poll() {
-                self.0.store(ENDED, Release);
+                // A store would do, but loom does not order one after a concurrent `fetch_or`.
+                self.0.swap(ENDED, Release);
                 return Polled::Ended;
             }
             if self.0.fetch_and(!RUNNING, AcqRel) & WOKEN == 0 {
