@@ -38,12 +38,10 @@ const COPIES_PER_SECOND_MAX: u32 = 50;
 /// Longest pause before the copies are listed again.
 const LIST_EVERY: Duration = Duration::from_secs(10);
 
-/// The result of auditing one copy.
 #[derive(Debug)]
 enum Finding {
     /// The content is what its position says.
     Intact,
-    /// The content has another checksum.
     ChecksumMismatch {
         position: Position,
         computed: StateChecksum,
@@ -198,7 +196,7 @@ struct Scan {
     snapshot: Box<Snapshot>,
     open: Arc<OpenCopy>,
     sum: StateChecksum,
-    /// Pages read.
+    /// The number of pages read so far.
     done: u32,
 }
 

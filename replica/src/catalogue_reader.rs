@@ -17,7 +17,6 @@ const READ_WAIT: Duration = Duration::from_secs(30);
 /// The pause before a read is tried again after a temporary failure.
 const RETRY_WAIT: Duration = Duration::from_secs(1);
 
-/// Why the catalogue could not be read.
 #[derive(Debug, thiserror::Error)]
 enum RefreshError {
     #[error("the catalogue is not open")]

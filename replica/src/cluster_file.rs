@@ -16,7 +16,7 @@ const FILE: &str = "cluster";
 #[derive(Debug)]
 pub(crate) struct ClusterFile {
     path: PathBuf,
-    /// What is on disk.
+    /// The value that the file holds.
     saved: Mutex<Option<(ClusterId, Epoch)>>,
     /// Held while the file is written.
     writing: Mutex<()>,

@@ -12,13 +12,13 @@ use tidemark_protocol::{NodeId, Region, Regions};
 /// When this many bytes are received and not yet applied, over all databases, the replica stops reading its socket.
 pub const QUEUE_BYTES_MAX: usize = 64 << 20;
 /// Databases that resynchronise at once.
-pub const RESYNCS_MAX: usize = 4;
+pub(crate) const RESYNCS_MAX: usize = 4;
 /// VM steps a read may take on the thread that received it, before it is moved to a SQL thread.
-pub const INLINE_STEPS_MAX: u64 = 2_000;
+pub(crate) const INLINE_STEPS_MAX: u64 = 2_000;
 /// Time for connecting, the handshake and the source's welcome, each.
 pub const CONNECT_WAIT: Duration = Duration::from_secs(5);
 /// First pause after a lost connection; doubles up to [`BACKOFF_MAX`].
-pub const BACKOFF_MIN: Duration = Duration::from_millis(50);
+pub(crate) const BACKOFF_MIN: Duration = Duration::from_millis(50);
 /// Longest pause between two tries to connect.
 pub const BACKOFF_MAX: Duration = Duration::from_secs(2);
 /// Time beyond three heartbeats after which a silent connection is given up.
@@ -42,9 +42,7 @@ pub const AUDIT_RATE: u64 = 16 << 20;
 pub struct ReplicaConfig {
     /// Root of the node's files.
     pub directory: PathBuf,
-    /// This node.
     pub node: NodeId,
-    /// Its region.
     pub region: Region,
     /// What lies in which jurisdiction.
     pub regions: Regions,
@@ -59,18 +57,9 @@ pub struct ReplicaConfig {
     pub cluster_secret: ClusterSecret,
     /// How databases are opened.
     pub engine: Options,
-    /// Bounds of one answer.
     pub answer: AnswerBounds,
     /// See [`QUEUE_BYTES_MAX`].
     pub queue_bytes_max: usize,
-    /// See [`RESYNCS_MAX`].
-    pub resyncs_max: usize,
-    /// See [`INLINE_STEPS_MAX`].
-    pub inline_steps_max: u64,
-    /// See [`CONNECT_WAIT`].
-    pub connect_wait: Duration,
-    /// See [`BACKOFF_MIN`].
-    pub backoff_min: Duration,
     /// See [`BACKOFF_MAX`].
     pub backoff_max: Duration,
     /// See [`SILENCE_SLACK`].
@@ -103,10 +92,6 @@ impl ReplicaConfig {
             engine: Options::default(),
             answer: AnswerBounds::default(),
             queue_bytes_max: QUEUE_BYTES_MAX,
-            resyncs_max: RESYNCS_MAX,
-            inline_steps_max: INLINE_STEPS_MAX,
-            connect_wait: CONNECT_WAIT,
-            backoff_min: BACKOFF_MIN,
             backoff_max: BACKOFF_MAX,
             silence_slack: SILENCE_SLACK,
             idle_wait: IDLE_WAIT,

@@ -82,12 +82,9 @@ impl Borrow<Database> for OpenCopy {
 /// Resolves when the last holder of an [`OpenCopy`] has dropped it.
 pub(crate) type Released = mpsc::Receiver<Infallible>;
 
-/// A command for the applier.
 #[derive(Debug)]
 pub(crate) enum Command {
-    /// Open the files.
     Open,
-    /// A connection is up.
     Connected(Arc<Outbox>),
     /// The connection with this number is down.
     Disconnected(u64),
@@ -95,11 +92,8 @@ pub(crate) enum Command {
     Transaction(Transaction, OwnedSemaphorePermit),
     /// The source wants page hashes, on this connection.
     NeedHashes(u64, OwnedSemaphorePermit),
-    /// An image begins.
     ImageBegin(Position, u32),
-    /// These are pages of the image.
     Pages(Pages, OwnedSemaphorePermit),
-    /// The image is complete.
     ImageEnd,
     /// The source no longer holds the database.
     Dropped,
@@ -115,7 +109,6 @@ pub(crate) enum Command {
     ChecksumMismatch(Weak<Database>),
     /// Copy the files elsewhere, if a restored cell may lack something of them.
     SetAside(Box<SetAsideJob>),
-    /// Delete the files.
     Delete,
     /// Close the files, and report when they are closed.
     Close(oneshot::Sender<()>),

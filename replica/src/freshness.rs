@@ -42,7 +42,7 @@ const UNANSWERED_MAX: usize = 64;
 const TRIP_GROWTH: u32 = 512;
 
 /// The probes that were sent to the source, and what their answers proved.
-#[derive(Debug)]
+#[derive(Debug, Default)]
 pub(crate) struct FreshnessProbes {
     state: Mutex<State>,
     answers: watch::Sender<u64>,
@@ -69,13 +69,6 @@ pub(crate) struct Proof {
 }
 
 impl FreshnessProbes {
-    pub(crate) fn new() -> Self {
-        Self {
-            state: Mutex::default(),
-            answers: watch::Sender::new(0),
-        }
-    }
-
     /// Starts probing on a new connection.
     pub(crate) fn begin(&self, outbox: &Arc<Outbox>) {
         let mut state = self.state.lock();
@@ -83,7 +76,7 @@ impl FreshnessProbes {
         state.outbox = Some(Arc::clone(outbox));
     }
 
-    /// The connection is down.
+    /// Stops probing, because the connection is down.
     pub(crate) fn end(&self) {
         let mut state = self.state.lock();
         state.unanswered.clear();
@@ -155,7 +148,6 @@ impl FreshnessProbes {
         self.answers.send_modify(|count| *count += 1);
     }
 
-    /// Returns the newest proof.
     pub(crate) fn proof(&self) -> Option<Proof> {
         self.state.lock().proof
     }
@@ -186,7 +178,7 @@ mod tests {
 
     #[test]
     fn round_trip_is_the_shortest_and_late_answers_tell_of_a_late_stream() {
-        let probes = FreshnessProbes::new();
+        let probes = FreshnessProbes::default();
         let outbox = Arc::new(Outbox::new(1));
         probes.begin(&outbox);
         let ask = || {
@@ -214,7 +206,7 @@ mod tests {
 
     #[test]
     fn source_that_dropped_many_probes_is_probed_on_and_believed_again() {
-        let probes = FreshnessProbes::new();
+        let probes = FreshnessProbes::default();
         let outbox = Arc::new(Outbox::new(1));
         probes.begin(&outbox);
         let ask = || {
@@ -241,7 +233,7 @@ mod tests {
 
     #[test]
     fn one_answer_is_for_all_probes_before_it_and_counts_from_the_last() {
-        let probes = FreshnessProbes::new();
+        let probes = FreshnessProbes::default();
         probes.begin(&Arc::new(Outbox::new(1)));
         let mut asked = Instant::now();
         for _ in 0..3 {

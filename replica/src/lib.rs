@@ -43,8 +43,8 @@ mod term_file;
 mod upstream;
 
 pub use config::{
-    AUDIT_EVERY, AUDIT_RATE, BACKOFF_MAX, BACKOFF_MIN, CONNECT_WAIT, IDLE_WAIT, INLINE_STEPS_MAX,
-    OPEN_MAX, QUEUE_BYTES_MAX, RESYNCS_MAX, ReplicaConfig, SILENCE_SLACK,
+    AUDIT_EVERY, AUDIT_RATE, BACKOFF_MAX, CONNECT_WAIT, IDLE_WAIT, OPEN_MAX, QUEUE_BYTES_MAX,
+    ReplicaConfig, SILENCE_SLACK,
 };
 pub use replica::{Replica, StartError};
 pub use term_file::inspect;

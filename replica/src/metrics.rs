@@ -38,7 +38,6 @@ impl Default for WaitSeconds {
     }
 }
 
-/// What a replica counts.
 #[derive(Debug, Default)]
 pub(crate) struct Metrics {
     pub(crate) applied_transactions: Counter,
@@ -71,7 +70,6 @@ struct Metered {
 }
 
 impl Metrics {
-    /// Registers everything.
     pub(crate) fn register(&self, registry: &mut Registry) {
         let registry = registry.sub_registry_with_prefix("tidemark_replica");
         #[rustfmt::skip]

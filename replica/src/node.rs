@@ -1,6 +1,5 @@
 //! What the gateway asks of a replica.
 
-use std::sync::Arc;
 use std::time::Duration;
 
 use async_trait::async_trait;
@@ -18,12 +17,10 @@ use tidemark_replication::read::verify;
 use tokio::time::Instant;
 
 use crate::config::{SUCCESSOR_WAIT, WAKE_WAIT};
-use crate::copy::DatabaseCopy;
 use crate::replica::Replica;
 use crate::state::ReplicaState;
 use crate::{export, read};
 
-/// The position of a copy that has none.
 const NO_POSITION: Position = Position {
     epoch: Epoch(0),
     seq: Seq::ZERO,
@@ -33,7 +30,7 @@ const NO_POSITION: Position = Position {
 #[async_trait]
 impl Node for Replica {
     async fn execute(&self, request: Execute) -> Result<Executed, Failure> {
-        read::execute(self.state(), request).await
+        read::execute(&self.state, request).await
     }
 
     fn leader(&self) -> Option<&dyn Leader> {
@@ -41,17 +38,16 @@ impl Node for Replica {
     }
 
     async fn database(&self, name_or_id: &str) -> Result<Option<DatabaseInfo>, Failure> {
-        let catalogue = self.state().catalogue();
-        let entry = catalogue.as_ref().and_then(|catalogue| {
-            catalogue
-                .resolve(name_or_id)
-                .and_then(|id| catalogue.get(id))
-                .cloned()
-        });
-        let (Some(entry), Some(catalogue)) = (entry, catalogue) else {
+        let Some(catalogue) = self.state.catalogue() else {
             return Ok(None);
         };
-        if let Some(copy) = self.state().copy(entry.uuid) {
+        let entry = catalogue
+            .resolve(name_or_id)
+            .and_then(|id| catalogue.get(id));
+        let Some(entry) = entry.cloned() else {
+            return Ok(None);
+        };
+        if let Some(copy) = self.state.copy(entry.uuid) {
             if copy.is_unmeasured() {
                 // One that cannot be opened counts as empty.
                 copy.awake(Instant::now() + WAKE_WAIT).await;
@@ -60,31 +56,27 @@ impl Node for Replica {
                 return Err(Failure::unfilled(entry.uuid));
             }
         }
-        let infos = infos(self.state(), vec![entry]).await?;
+        let infos = infos(&self.state, vec![entry]).await?;
         Ok(infos.into_iter().next())
     }
 
     fn resolve(&self, name_or_id: &str) -> Option<DatabaseId> {
-        self.state().catalogue()?.resolve(name_or_id)
+        self.state.catalogue()?.resolve(name_or_id)
     }
 
     fn name(&self, database: DatabaseId) -> Option<String> {
-        let catalogue = self.state().catalogue()?;
+        let catalogue = self.state.catalogue()?;
         catalogue.get(database).map(|entry| entry.name.clone())
     }
 
     async fn databases(&self, list: ListDatabases) -> Result<DatabaseList, Failure> {
-        let ListDatabases {
-            name,
-            offset,
-            limit,
-        } = list;
-        let Some(catalogue) = self.state().catalogue() else {
-            return Err(no_catalogue(self.state()));
+        let Some(catalogue) = self.state.catalogue() else {
+            return Err(no_catalogue(&self.state));
         };
         let matching = || {
             let named = |entry: &&CatalogueEntry| {
-                name.as_ref()
+                list.name
+                    .as_ref()
                     .is_none_or(|part| entry.name.contains(part.as_str()))
             };
             catalogue.finished().filter(named)
@@ -92,18 +84,18 @@ impl Node for Replica {
         let total = matching().count() as u64;
         let narrow = |n| usize::try_from(n).unwrap_or(usize::MAX);
         let page = matching()
-            .skip(narrow(offset))
-            .take(narrow(limit))
+            .skip(narrow(list.offset))
+            .take(narrow(list.limit))
             .cloned()
             .collect();
         Ok(DatabaseList {
-            databases: infos(self.state(), page).await?,
+            databases: infos(&self.state, page).await?,
             total,
         })
     }
 
     async fn verify(&self, database: DatabaseId) -> Result<Verification, Failure> {
-        let Some(copy) = self.state().copy(database) else {
+        let Some(copy) = self.state.copy(database) else {
             let message = format!("database {database} is not on this replica");
             return Err(Failure::new(FailureKind::NoDatabase, message));
         };
@@ -111,7 +103,7 @@ impl Node for Replica {
             let message = format!("the copy of database {database} cannot be read now");
             return Err(Failure::new(FailureKind::Damaged, message));
         };
-        let verified = self.state().on_thread(move || {
+        let verified = self.state.on_thread(move || {
             let verified = verify(&open.database);
             copy.report_damage(&open.database);
             verified
@@ -128,21 +120,21 @@ impl Node for Replica {
         deadline: Duration,
         output: DumpOutput,
     ) -> Result<Exported, Failure> {
-        export::export(self.state(), database, options, deadline, output).await
+        export::export(&self.state, database, options, deadline, output).await
     }
 
     fn is_revoked(&self, token: &str) -> bool {
-        let catalogue = self.state().catalogue();
+        let catalogue = self.state.catalogue();
         catalogue.is_some_and(|catalogue| catalogue.is_revoked(token))
     }
 
     fn revoked(&self) -> Vec<RevokedToken> {
-        let catalogue = self.state().catalogue();
+        let catalogue = self.state.catalogue();
         catalogue.map_or_else(Vec::new, |catalogue| catalogue.revoked().collect())
     }
 
     async fn status(&self) -> NodeStatus {
-        let state = self.state();
+        let state = &*self.state;
         let catalogue = state.catalogue();
         let entry = |id| catalogue.as_ref()?.get(id);
         let name_of = |id| entry(id).map(|entry| entry.name.clone());
@@ -180,23 +172,23 @@ impl Node for Replica {
     }
 
     fn cluster(&self) -> Option<ClusterId> {
-        self.state().cluster()
+        self.state.cluster()
     }
 
     fn upstream(&self) -> Option<String> {
-        Some(self.state().sources.current().url)
+        Some(self.state.sources.current().url)
     }
 
     fn refused(&self) -> Vec<RefusedSource> {
-        self.state().refused()
+        self.state.refused()
     }
 
     fn election_wait(&self) -> Duration {
-        SUCCESSOR_WAIT.saturating_sub(self.state().disconnected_for())
+        SUCCESSOR_WAIT.saturating_sub(self.state.disconnected_for())
     }
 
     fn ready(&self) -> Result<(), Failure> {
-        let state = self.state();
+        let state = &*self.state;
         state
             .catalogue()
             .map(drop)
@@ -215,37 +207,23 @@ async fn infos(
         .unwrap_or_else(|| first_region.clone());
     let copies: Vec<_> = entries.iter().map(|entry| state.copy(entry.uuid)).collect();
     let sizes = state.on_thread(move || {
-        let measure =
-            |copy: &Option<Arc<DatabaseCopy>>| copy.as_ref().and_then(|copy| copy.measure());
-        copies
-            .iter()
-            .map(|copy| measure(copy).unwrap_or_default())
-            .collect()
+        let measured = copies.into_iter().map(|copy| copy?.measure());
+        measured.map(Option::unwrap_or_default).collect()
     });
     let sizes: Vec<(u64, u64)> = sizes
         .await
         .ok_or_else(|| internal("measuring databases panicked"))?;
-    let info = |(entry, (file_size, num_tables)): (CatalogueEntry, (u64, u64))| {
-        let CatalogueEntry {
-            uuid,
-            name,
-            created_at,
-            primary_location_hint,
-            jurisdiction,
-            replicated,
-        } = entry;
-        DatabaseInfo {
-            uuid,
-            name,
-            created_at,
-            primary_location_hint,
-            jurisdiction,
-            replicated,
-            file_size,
-            num_tables,
-            primary_region: primary_region.clone(),
-            first_region: first_region.clone(),
-        }
+    let info = |(entry, (file_size, num_tables)): (CatalogueEntry, (u64, u64))| DatabaseInfo {
+        uuid: entry.uuid,
+        name: entry.name,
+        created_at: entry.created_at,
+        primary_location_hint: entry.primary_location_hint,
+        jurisdiction: entry.jurisdiction,
+        replicated: entry.replicated,
+        file_size,
+        num_tables,
+        primary_region: primary_region.clone(),
+        first_region: first_region.clone(),
     };
     Ok(entries.into_iter().zip(sizes).map(info).collect())
 }

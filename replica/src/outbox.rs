@@ -15,7 +15,7 @@ use tokio::sync::Notify;
 use tokio_util::sync::CancellationToken;
 
 /// The outgoing side of one connection.
-#[derive(Debug)]
+#[derive(Debug, Default)]
 pub(crate) struct Outbox {
     number: u64,
     waiting: Mutex<Waiting>,
@@ -47,14 +47,10 @@ struct HashList {
 }
 
 impl Outbox {
-    /// The outbox of connection `number`.
     pub(crate) fn new(number: u64) -> Self {
         Self {
             number,
-            waiting: Mutex::default(),
-            filled: Notify::new(),
-            broken: CancellationToken::new(),
-            ended: CancellationToken::new(),
+            ..Self::default()
         }
     }
 
@@ -84,7 +80,7 @@ impl Outbox {
         });
     }
 
-    /// Readers of the database see this state.
+    /// Queues the confirmation that readers of the database see this state.
     pub(crate) fn confirm(&self, database: DatabaseId, position: Position) {
         self.put(|waiting| waiting.confirmations.insert(database, position));
     }
@@ -125,12 +121,11 @@ impl Outbox {
         self.waiting.lock().complaint.clone().unwrap_or_default()
     }
 
-    /// The connection is over.
+    /// Signals that the connection is over.
     pub(crate) fn end(&self) {
         self.ended.cancel();
     }
 
-    /// Resolves when the connection is over.
     pub(crate) async fn ended(&self) {
         self.ended.cancelled().await;
     }
@@ -162,19 +157,8 @@ impl Outbox {
         if waiting.confirmations.is_empty() {
             return None;
         }
-        let confirmations = if waiting.confirmations.len() <= CONFIRMATIONS_PER_MESSAGE_MAX {
-            waiting.confirmations.drain().collect()
-        } else {
-            let keys: Vec<_> = waiting
-                .confirmations
-                .keys()
-                .take(CONFIRMATIONS_PER_MESSAGE_MAX)
-                .copied()
-                .collect();
-            keys.iter()
-                .filter_map(|key| waiting.confirmations.remove_entry(key))
-                .collect()
-        };
+        let taken = waiting.confirmations.extract_if(|_, _| true);
+        let confirmations = taken.take(CONFIRMATIONS_PER_MESSAGE_MAX).collect();
         Some(ReplicaMessage::Applied { confirmations })
     }
 

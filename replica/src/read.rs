@@ -22,7 +22,7 @@ use tokio::time::{sleep_until, timeout_at};
 use tracing::Instrument;
 
 use self::decision::{Decision, Miss, Requirement, decide, shortfall};
-use crate::config::SUCCESSOR_WAIT;
+use crate::config::{INLINE_STEPS_MAX, SUCCESSOR_WAIT};
 use crate::copy::{Command, DatabaseCopy, OpenCopy};
 use crate::freshness::Forecast;
 use crate::sabotage;
@@ -80,7 +80,7 @@ async fn answer(state: &ReplicaState, request: &mut Execute) -> Result<Answer, D
     };
     let readers = Readers {
         threads: &*state.resources.threads,
-        inline_steps_max: state.config.inline_steps_max,
+        inline_steps_max: INLINE_STEPS_MAX,
         bounds: state.config.answer,
         served_by: &state.served_by,
     };

@@ -20,7 +20,7 @@ use tokio_util::sync::CancellationToken;
 use crate::audit::audit;
 use crate::catalogue_reader::{keep_catalogue, read_catalogue_once};
 use crate::cluster_file::ClusterFile;
-use crate::config::ReplicaConfig;
+use crate::config::{RESYNCS_MAX, ReplicaConfig};
 use crate::copy::Command;
 use crate::freshness::FreshnessProbes;
 use crate::metrics::{Age, Metrics, ScrapeCollector};
@@ -41,7 +41,7 @@ const STOP_WAIT: Duration = Duration::from_secs(10);
 /// A regional read replica. Implements [`tidemark_protocol::Node`].
 #[derive(Debug)]
 pub struct Replica {
-    state: Arc<ReplicaState>,
+    pub(crate) state: Arc<ReplicaState>,
     stop: CancellationToken,
 }
 
@@ -55,9 +55,7 @@ pub enum StartError {
     /// The node's directory cannot be used.
     #[error("prepare {path}", path = path.display())]
     Directory {
-        /// The directory.
         path: PathBuf,
-        /// Why not.
         #[source]
         source: std::io::Error,
     },
@@ -115,11 +113,11 @@ impl Replica {
             threads: Arc::clone(&environment.threads),
             runtime: Handle::current(),
             metrics: Metrics::default(),
-            probes: FreshnessProbes::new(),
+            probes: FreshnessProbes::default(),
             queue_bytes: Arc::new(Semaphore::new(config.queue_bytes_max)),
             idle_ticks: AtomicU64::new(0),
             exports: Arc::new(Semaphore::new(EXPORTS_MAX)),
-            resyncs: Arc::new(Semaphore::new(config.resyncs_max)),
+            resyncs: Arc::new(Semaphore::new(RESYNCS_MAX)),
             tasks: Tasks::default(),
         });
         resources.metrics.register(registry);
@@ -185,10 +183,6 @@ impl Replica {
     /// Resolves with the cause when a part of the node has failed beyond repair. The process must then end.
     pub async fn failed(&self) -> TaskFailure {
         self.state.resources.tasks.failed().await
-    }
-
-    pub(crate) fn state(&self) -> &ReplicaState {
-        &self.state
     }
 
     /// Runs a task whose end before [`Replica::stop`], by panic or not, is the node's failure.

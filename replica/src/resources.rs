@@ -14,9 +14,8 @@ use tokio::sync::Semaphore;
 use crate::freshness::FreshnessProbes;
 use crate::metrics::Metrics;
 
-/// What all copies of a replica share.
 pub(crate) struct Resources {
-    /// `data/databases`.
+    /// This is `data/databases`.
     pub(crate) directory: PathBuf,
     pub(crate) options: Options,
     pub(crate) threads: Arc<dyn Threads>,
@@ -29,7 +28,7 @@ pub(crate) struct Resources {
     pub(crate) resyncs: Arc<Semaphore>,
     /// The number of checks for idle copies so far. Copies record their last use by this clock.
     pub(crate) idle_ticks: AtomicU64,
-    /// Held by each export.
+    /// Each running export holds a permit.
     pub(crate) exports: Arc<Semaphore>,
     /// The background tasks, and the first failure among them.
     pub(crate) tasks: Tasks,

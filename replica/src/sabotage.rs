@@ -1,4 +1,4 @@
-//! Promises that a test can have this crate break, to see that the judges notice.
+//! A test can make this crate break these promises, to see that the checks notice.
 //!
 //! Each function returns `false` unless a test has turned its point on. Other builds have no points.
 

@@ -18,9 +18,7 @@ use crate::upstream::{Upstream, UpstreamError};
 pub(crate) struct Source {
     /// Its base URL, as given.
     pub(crate) url: String,
-    /// The parsed URL.
     pub(crate) upstream: Upstream,
-    /// Its id, if that is known.
     pub(crate) node: Option<NodeId>,
 }
 
@@ -47,7 +45,7 @@ pub(crate) struct Sources {
 struct State {
     /// The one that is followed, or was tried last.
     source: Source,
-    /// One that was followed and says nothing any more.
+    /// The node that was followed and has gone silent.
     silent: Option<Source>,
     /// Those that lead and are not followed, by URL, with the reason. They get no requests.
     refused: BTreeMap<String, String>,
@@ -57,7 +55,7 @@ struct State {
     voters: Vec<(NodeId, String)>,
     /// All nodes to try, with those that joined later first.
     all: Vec<Source>,
-    /// Index of the next one.
+    /// The index in `all` of the next node to try.
     next: usize,
 }
 
@@ -86,7 +84,6 @@ impl Source {
 }
 
 impl Sources {
-    /// The nodes at these base URLs.
     pub(crate) fn new(
         urls: &[String],
         via: HashMap<NodeId, String>,
@@ -187,7 +184,7 @@ impl Sources {
         Some(next)
     }
 
-    /// This one leads and is followed.
+    /// Records that this node leads and is followed.
     pub(crate) fn follow(&self, source: &Source) {
         let mut state = self.state.lock();
         state.silent = None;

@@ -26,10 +26,8 @@ use crate::sources::Sources;
 use crate::status::Condition;
 use crate::term_file::TermFile;
 
-/// The copies that are held.
 type Copies = HashMap<DatabaseId, Arc<DatabaseCopy>>;
 
-/// What the parts of a replica share.
 #[derive(Debug)]
 pub(crate) struct ReplicaState {
     pub(crate) config: ReplicaConfig,
@@ -100,12 +98,10 @@ impl ReplicaState {
         &self.resources.metrics
     }
 
-    /// The copy of a database.
     pub(crate) fn copy(&self, database: DatabaseId) -> Option<Arc<DatabaseCopy>> {
         self.copies.read().get(&database).cloned()
     }
 
-    /// All copies.
     pub(crate) fn copies(&self) -> Vec<Arc<DatabaseCopy>> {
         self.copies.read().values().cloned().collect()
     }

@@ -4,16 +4,13 @@ use std::sync::Arc;
 
 use tidemark_protocol::Position;
 
-/// The status of a copy.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub(crate) struct Status {
     /// What readers see; `None` while nothing can be read.
     pub(crate) position: Option<Position>,
-    /// What it is doing.
     pub(crate) condition: Condition,
 }
 
-/// What a copy is doing.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub(crate) enum Condition {
     /// Its files are being opened, checked or replaced.

@@ -28,7 +28,7 @@ use std::time::Duration;
 
 use futures_util::stream::{SplitSink, SplitStream};
 use futures_util::{SinkExt, StreamExt};
-use tidemark_host::{Backoff, Environment};
+use tidemark_host::{Backoff, Environment, Io};
 use tidemark_protocol::{DatabaseId, PAGE_SIZE, Term};
 use tidemark_replication::stream::{self, CLOSE_LACKS, SourceMessage};
 use tokio::sync::{OwnedSemaphorePermit, watch};
@@ -37,10 +37,12 @@ use tokio_tungstenite::WebSocketStream;
 use tokio_tungstenite::tungstenite::{self, Message};
 use tokio_util::sync::CancellationToken;
 
+use crate::config::BACKOFF_MIN;
+
 pub(crate) use self::after_restore::count_set_aside;
 use self::after_restore::set_aside;
 use self::ancestry::AncestryClient;
-use self::byte_counter::{ByteCounter, CountingIo};
+use self::byte_counter::ByteCounter;
 use self::decoder::Decoder;
 use self::error::ConnectionError;
 use self::handshake::OpenStream;
@@ -59,16 +61,14 @@ const HEARTBEATS_MISSED_MAX: u32 = 3;
 /// After reading this many bytes the task yields. With a source that is far ahead it would otherwise keep its thread.
 const YIELD_BYTES: u64 = 256 << 10;
 
-type Socket = WebSocketStream<CountingIo>;
+type Socket = WebSocketStream<Box<dyn Io>>;
 
-/// Keeps the connection to the source.
 pub(crate) struct StreamClient {
     state: Arc<ReplicaState>,
     environment: Environment,
     connections: u64,
 }
 
-/// How a connection ended.
 enum Ended {
     Lost(ConnectionError),
     /// The source had gone quiet, and another node has accepted this replica.
@@ -120,7 +120,6 @@ impl StreamClient {
         }
     }
 
-    /// Follows until `stop`.
     pub(crate) async fn run(mut self, stop: CancellationToken) {
         tokio::select! {
             never = self.follow_forever() => match never {},
@@ -129,8 +128,7 @@ impl StreamClient {
     }
 
     async fn follow_forever(&mut self) -> Infallible {
-        let mut backoff =
-            Backoff::new(self.state.config.backoff_min, self.state.config.backoff_max);
+        let mut backoff = Backoff::new(BACKOFF_MIN, self.state.config.backoff_max);
         let mut source = self.search(Duration::ZERO, None, &mut backoff).await;
         loop {
             let url = source.source.url.clone();
@@ -201,7 +199,7 @@ impl StreamClient {
             error = write(sink, &outbox, silence.max, &written) => Ended::Lost(error),
             complaint = outbox.broken() => Ended::Lost(match outbox.lacking() {
                 Some(database) => ConnectionError::Lacks { database },
-                None => ConnectionError::Protocol { complaint },
+                None => ConnectionError::Protocol(complaint),
             }),
             successor = self.successor(&source, is_quiet) => Ended::Succeeded(Box::new(successor)),
             never = self.ask() => match never {},
@@ -238,8 +236,7 @@ impl StreamClient {
                 return std::future::pending().await;
             }
             sources.mark_silent(source);
-            let mut backoff =
-                Backoff::new(self.state.config.backoff_min, self.state.config.backoff_max);
+            let mut backoff = Backoff::new(BACKOFF_MIN, self.state.config.backoff_max);
             tokio::select! {
                 successor = self.search(Duration::ZERO, Some(source), &mut backoff) => return successor,
                 _ = quiet.wait_for(|quiet| !*quiet) => sources.follow(source),
@@ -326,14 +323,12 @@ impl StreamClient {
             }
             SourceMessage::Voters { voters } => self.state.sources.set_voters(voters),
             SourceMessage::Welcome { .. } => {
-                return Err(ConnectionError::Protocol {
-                    complaint: "a second welcome".to_owned(),
-                });
+                return Err(ConnectionError::Protocol("a second welcome".to_owned()));
             }
             SourceMessage::Packed { .. } => {
-                return Err(ConnectionError::Protocol {
-                    complaint: "a packed message in a packed one".to_owned(),
-                });
+                return Err(ConnectionError::Protocol(
+                    "a packed message in a packed one".to_owned(),
+                ));
             }
         }
         Ok(())
@@ -429,11 +424,8 @@ async fn receive(
             Some(Ok(Message::Binary(bytes))) => Ok(SourceMessage::decode(&bytes)?),
             Some(Ok(Message::Close(Some(why)))) if u16::from(why.code) == CLOSE_LACKS => {
                 let database = why.reason.as_str().parse();
-                Err(
-                    database.map_or(ConnectionError::Closed, |database| ConnectionError::Lacks {
-                        database,
-                    }),
-                )
+                let lacks = |database| ConnectionError::Lacks { database };
+                Err(database.map_or(ConnectionError::Closed, lacks))
             }
             Some(Ok(Message::Close(_))) | None => Err(ConnectionError::Closed),
             Some(Ok(Message::Ping(bytes) | Message::Pong(bytes)))
@@ -443,9 +435,9 @@ async fn receive(
             }
             Some(Ok(
                 Message::Text(_) | Message::Ping(_) | Message::Pong(_) | Message::Frame(_),
-            )) => Err(ConnectionError::Protocol {
-                complaint: "a frame that is no binary message".to_owned(),
-            }),
+            )) => Err(ConnectionError::Protocol(
+                "a frame that is no binary message".to_owned(),
+            )),
             Some(Err(error)) => Err(error.into()),
         };
     }

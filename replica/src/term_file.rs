@@ -18,11 +18,11 @@ use tidemark_protocol::Term;
 const FILE: &str = "term";
 const COPY: &str = "term.copy";
 
-/// The newest term seen. Only grows.
+/// The newest term that this replica has seen. It only grows.
 #[derive(Debug)]
 pub(crate) struct TermFile {
     directory: PathBuf,
-    /// What is on disk.
+    /// The value that the file holds.
     newest: AtomicU64,
     /// Held while the file is written.
     writing: Mutex<()>,
@@ -50,7 +50,6 @@ impl TermFile {
         })
     }
 
-    /// The newest term seen.
     pub(crate) fn newest(&self) -> Term {
         Term(self.newest.load(Ordering::Acquire))
     }

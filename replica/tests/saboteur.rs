@@ -11,7 +11,7 @@ use std::time::Duration;
 use tidemark_checker::{Asked, Check, Entry, History, Read, check, check_values};
 use tidemark_protocol::Term;
 
-use crate::world::{DB, World, unconstrained};
+use crate::world::{DB, World, eventually};
 
 #[path = "it/source.rs"]
 mod source;
@@ -30,14 +30,12 @@ async fn replica_that_takes_an_old_term_is_found() {
     fail::cfg("sabotage::term", "return").unwrap();
     // A deposed primary comes back, with something that was never committed.
     world.source.state().term = Term(6);
-    let insert = "INSERT INTO t VALUES (1, 'never committed')";
-    world.source.write(DB, insert, vec![]);
+    world.write("INSERT INTO t VALUES (1, 'never committed')");
     world.start().await;
-    world
-        .eventually("shown", async || {
-            world.value(unconstrained("SELECT count(*) FROM t")).await == 1
-        })
-        .await;
+    eventually("shown", async || {
+        world.read("SELECT count(*) FROM t").await == 1
+    })
+    .await;
 
     let shown = Entry { place: 1, value: 1 };
     let history = History {

@@ -14,11 +14,8 @@ use crate::transfer::Spool;
 /// Identifies this node in `tidemark-served-by` and `tidemark-forwarded-by`.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Identity {
-    /// The node's identifier.
     pub node: NodeId,
-    /// The node's region.
     pub region: Region,
-    /// The node's role.
     pub role: Role,
 }
 
@@ -35,7 +32,6 @@ impl fmt::Display for Identity {
 /// The configuration of the gateway.
 #[derive(Clone, Debug)]
 pub struct GatewayConfig {
-    /// Identifies this node.
     pub identity: Identity,
     /// The tokens and keys that open the API. If it is empty, every client may do everything, so the caller must listen
     /// on loopback addresses only.

@@ -7,6 +7,7 @@ use axum::http::request::Parts;
 use axum::response::Response;
 use bytes::Bytes;
 use tidemark_protocol::contract::{DEADLINE_DEFAULT, DEADLINE_MAX};
+use tidemark_protocol::node::DatabaseInfo;
 use tidemark_protocol::{DatabaseId, Failure};
 
 use crate::gateway::Gateway;
@@ -72,6 +73,12 @@ impl<'r> DatabaseCall<'r> {
     /// Looks up the database in this node's catalogue.
     pub(crate) fn resolved(&self) -> Result<DatabaseId, Failure> {
         self.gateway.node.resolved(&self.database)
+    }
+
+    /// Describes the database, as this node knows it.
+    pub(crate) async fn info(&self) -> Result<Option<DatabaseInfo>, Failure> {
+        let info = self.gateway.node.database(&self.database);
+        self.options.within_deadline(info).await
     }
 
     /// Forwards a change to the leader, and returns its answer. Returns `None` if this node must make the change.

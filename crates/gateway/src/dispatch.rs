@@ -45,7 +45,6 @@ impl Dispatch {
         Self { router, ..self }
     }
 
-    /// Answers a request.
     pub(crate) async fn answer<B>(&self, request: Request<B>) -> Result<Response, Infallible>
     where
         B: HttpBody<Data = Bytes, Error: Into<axum::BoxError>> + Send + 'static,

@@ -5,6 +5,7 @@ use std::pin::Pin;
 use std::sync::Arc;
 
 use axum::body::Body;
+use axum::extract::State;
 use axum::http::request::Parts;
 use axum::http::{HeaderMap, HeaderName, HeaderValue, StatusCode};
 use axum::response::Response;
@@ -20,6 +21,7 @@ use crate::access::{Authenticator, AuthorizedNode, Permissions, TokenPermit, req
 use crate::config::GatewayConfig;
 use crate::http::admission::{Admission, HeldBody};
 use crate::http::envelope::{self, FAULTS};
+use crate::http::header;
 use crate::http::options::RequestOptions;
 use crate::metrics::{Metrics, Route};
 use crate::route::DatabaseRoute;
@@ -30,6 +32,9 @@ use crate::trace;
 use crate::transfer::Transfers;
 
 const SERVED_BY: HeaderName = HeaderName::from_static(headers::SERVED_BY);
+
+/// How a handler receives the [`Gateway`].
+pub(crate) type Shared = State<Arc<Gateway>>;
 
 /// What a request is answered with: a response, or a message on a WebSocket.
 pub(crate) trait Answer {
@@ -218,9 +223,7 @@ impl Gateway {
 /// Logs a failure, unless the client caused it or it is a passing shortage.
 fn note(route: Route, head: &HeaderMap, failure: &Failure) {
     if FAULTS.contains(&failure.kind) {
-        let request = head
-            .get(headers::REQUEST_ID)
-            .and_then(|value| value.to_str().ok());
+        let request = header::text(head, headers::REQUEST_ID);
         warn!(?route, request, kind = failure.kind.name(), %failure, "request failed");
     }
 }

@@ -192,21 +192,16 @@ impl InFlight<'_> {
 
 impl Drop for InFlight<'_> {
     fn drop(&mut self) {
-        let Self {
-            metrics,
-            route,
-            started,
-            status,
-        } = self;
+        let (metrics, route, status) = (self.metrics, self.route, self.status);
         metrics.in_flight.dec();
-        metrics.durations[*route as usize].observe(started.elapsed());
+        metrics.durations[route as usize].observe(self.started.elapsed());
         let served = Served {
             route: route.name(),
-            status: *status,
+            status,
         };
-        if *status == OK {
+        if status == OK {
             let count = || metrics.requests.get_or_create_owned(&served);
-            metrics.succeeded[*route as usize].get_or_init(count).inc();
+            metrics.succeeded[route as usize].get_or_init(count).inc();
         } else {
             metrics.requests.get_or_create(&served).inc();
         }

@@ -3,7 +3,6 @@
 use std::sync::Arc;
 
 use axum::Router;
-use axum::extract::{Request, State};
 use axum::handler::Handler;
 use axum::http::{Method, StatusCode};
 use axum::response::Response;
@@ -18,7 +17,7 @@ use crate::config::GatewayConfig;
 use crate::d1::transfer::{download, export, import, upload};
 use crate::d1::{accounts, analytics, binding, databases, query, time_travel};
 use crate::dispatch::Dispatch;
-use crate::gateway::Gateway;
+use crate::gateway::{Gateway, Shared};
 use crate::hrana;
 use crate::hrana::{dump, embedded};
 use crate::http::envelope;
@@ -30,7 +29,6 @@ const NO_ROUTE: u32 = 7000;
 /// D1's code for a method that a path does not have.
 const NO_METHOD: u32 = 7001;
 
-/// One route.
 struct Entry {
     method: Method,
     path: &'static str,
@@ -186,28 +184,22 @@ macro_rules! methods {
 
 methods!(get GET, post POST, put PUT, patch PATCH, delete DELETE);
 
-async fn no_route(State(gateway): State<Arc<Gateway>>) -> Response {
-    let error = ErrorItem {
-        code: NO_ROUTE,
-        message: "No route for that URI".to_owned(),
-    };
-    refuse(&gateway, StatusCode::NOT_FOUND, &error)
+async fn no_route(gateway: Shared) -> Response {
+    let message = "No route for that URI".to_owned();
+    refuse(&gateway, StatusCode::NOT_FOUND, NO_ROUTE, message)
 }
 
-async fn no_method(State(gateway): State<Arc<Gateway>>, request: Request) -> Response {
-    let message = format!("Method {} not available for that URI.", request.method());
-    let error = ErrorItem {
-        code: NO_METHOD,
-        message,
-    };
-    refuse(&gateway, StatusCode::METHOD_NOT_ALLOWED, &error)
+async fn no_method(gateway: Shared, method: Method) -> Response {
+    let message = format!("Method {method} not available for that URI.");
+    refuse(&gateway, StatusCode::METHOD_NOT_ALLOWED, NO_METHOD, message)
 }
 
 /// Such a request does no work, so it needs neither a token nor a permit.
-fn refuse(gateway: &Gateway, status: StatusCode, error: &ErrorItem) -> Response {
+fn refuse(gateway: &Gateway, status: StatusCode, code: u32, message: String) -> Response {
     let counted = gateway.metrics.begin(Route::Other);
-    let failure = Failure::new(FailureKind::BadRequest, error.message.clone());
-    let response = gateway.signed(envelope::refusal(status, error, &failure));
+    let failure = Failure::new(FailureKind::BadRequest, message.clone());
+    let error = ErrorItem { code, message };
+    let response = gateway.signed(envelope::refusal(status, &error, &failure));
     counted.answered(status.as_u16());
     response
 }

@@ -48,8 +48,8 @@ use tracing::{debug, warn};
 use crate::dispatch::Dispatch;
 use crate::http::crc::{self, Arrival};
 use crate::http::envelope;
+use crate::http::header::FORWARDED_PROTO;
 use crate::http::paths::{OWN, READY};
-use crate::http::proxy_headers::FORWARDED_PROTO;
 use crate::serve::header_timer::HeaderTimer;
 use crate::serve::returning_stream::ReturningStream;
 use crate::serve::write_timeout::WriteTimeout;
@@ -69,6 +69,7 @@ const SOCKET_RETRY_WAIT: Duration = Duration::from_secs(1);
 const LINGER_SILENCE: Duration = Duration::from_secs(5);
 /// Bytes that are discarded at a time.
 const DISCARDED_BYTES: usize = 16 << 10;
+const CLOSE: HeaderValue = HeaderValue::from_static("close");
 
 /// Bounds on connections.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -245,8 +246,7 @@ impl Service {
             }
             // An upgraded connection no longer speaks HTTP, so it gets no such header.
             if response.status() != StatusCode::SWITCHING_PROTOCOLS {
-                let close = HeaderValue::from_static("close");
-                response.headers_mut().insert(CONNECTION, close);
+                response.headers_mut().insert(CONNECTION, CLOSE);
             }
         }
         Ok(response)
@@ -260,8 +260,7 @@ fn socket_is_refused(max: usize) -> Response {
     );
     let failure = Failure::new(FailureKind::Overloaded, text).retry_after(SOCKET_RETRY_WAIT);
     let mut response = envelope::failure(&failure);
-    let close = HeaderValue::from_static("close");
-    response.headers_mut().insert(CONNECTION, close);
+    response.headers_mut().insert(CONNECTION, CLOSE);
     response
 }
 
@@ -271,8 +270,7 @@ fn plain_is_refused() -> Response {
     let text =
         "This node takes plain HTTP from nobody, or from its own machine alone: ask https://";
     let mut response = envelope::failure(&Failure::new(FailureKind::Forbidden, text));
-    let close = HeaderValue::from_static("close");
-    response.headers_mut().insert(CONNECTION, close);
+    response.headers_mut().insert(CONNECTION, CLOSE);
     response
 }
 

@@ -45,17 +45,14 @@ pub(crate) type Parser = fn(&[u8], ValueForm, &QueryBounds) -> Result<Vec<Statem
 /// The outcome of a [`SqlRequest`] that did not fail.
 pub(crate) enum SqlOutcome {
     Here(Answer),
-    /// Another node has answered.
     Forwarded(Response),
     /// An earlier try took effect, and asked for rows of another shape. This is the refusal, and that try's bookmark.
     WrongShape(Failure, Bookmark),
 }
 
-/// The outcome of a [`probe`].
 pub(crate) enum Probed {
     /// This node has a state that is fresh enough.
     Here(Bookmark),
-    /// Another node has answered.
     Forwarded(Response),
 }
 

@@ -27,7 +27,6 @@ pub(crate) use self::figures::{HourFigures, QueryFigures};
 #[cfg(feature = "fuzzing")]
 pub(crate) use self::text::without_literals;
 
-/// Hours that are kept.
 const HOURS_MAX: u64 = 31 * 24;
 /// The distribution of durations is kept for this many hours.
 const DISTRIBUTIONS_HOURS_MAX: u64 = 25;

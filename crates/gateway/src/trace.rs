@@ -12,6 +12,7 @@ use tracing::field::{Empty, display};
 use tracing::{Level, Span, debug_span};
 use tracing_opentelemetry::OpenTelemetrySpanExt;
 
+use crate::http::header;
 use crate::metrics::Route;
 
 /// Creates the span of a request. Only an `admitted` client may choose the trace, and have it sampled.
@@ -24,8 +25,8 @@ pub(crate) fn request(route: Route, head: &Parts, admitted: bool) -> Span {
         otel.status_code = Empty,
         http.request.method = %head.method,
         http.response.status_code = Empty,
-        request = text(&head.headers, headers::REQUEST_ID),
-        peer = text(&head.headers, headers::FORWARDED_BY),
+        request = header::text(&head.headers, headers::REQUEST_ID),
+        peer = header::text(&head.headers, headers::FORWARDED_BY),
         db = Empty,
         forwarded = Empty,
         failure = Empty,
@@ -49,7 +50,6 @@ pub(crate) fn answered(span: &Span, status: u16) {
     }
 }
 
-/// Records the kind of a failure.
 pub(crate) fn failed(span: &Span, failure: &Failure) {
     span.record("failure", failure.kind.name());
 }
@@ -93,8 +93,4 @@ pub(crate) fn propagate(span: &Span, out: &mut HeaderMap) {
 /// Whether spans are turned on. If not, even the lookup of the current span is skipped.
 fn is_enabled() -> bool {
     tracing::enabled!(target: TARGET, Level::DEBUG)
-}
-
-fn text<'h>(from: &'h HeaderMap, name: &str) -> Option<&'h str> {
-    from.get(name).and_then(|value| value.to_str().ok())
 }

@@ -93,10 +93,12 @@ pub fn first_generation(known: Option<u32>, random: [u8; 16]) -> u32 {
 pub enum Reply {
     /// The client gets no pages, only the number of the newest generation.
     Newest(u32),
-    /// The client gets the whole file.
     File,
     /// The client gets these pages in `count` frames.
-    Frames { pages: Vec<PageNo>, count: usize },
+    Frames {
+        pages: Vec<PageNo>,
+        count: usize,
+    },
 }
 
 /// A client names a place that this cell never gave out.

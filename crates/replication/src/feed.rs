@@ -52,6 +52,15 @@ struct Tail {
     newest: Position,
 }
 
+impl Tail {
+    fn at(newest: Position) -> Self {
+        Self {
+            transactions: VecDeque::new(),
+            newest,
+        }
+    }
+}
+
 impl Feed {
     /// Creates a feed that holds at most `bytes_max` of transactions.
     pub fn new(bytes_max: usize) -> Self {
@@ -71,13 +80,7 @@ impl Feed {
             .is_none_or(|tail| tail.newest != newest)
         {
             recent.forget(database);
-            recent.databases.insert(
-                database,
-                Tail {
-                    transactions: VecDeque::new(),
-                    newest,
-                },
-            );
+            recent.databases.insert(database, Tail::at(newest));
         }
     }
 
@@ -103,13 +106,8 @@ impl Feed {
             // After a restart the log is replayed from before the files' position. The tail begins there.
             recent.forget(header.database);
         }
-        let tail = recent
-            .databases
-            .entry(header.database)
-            .or_insert_with(|| Tail {
-                transactions: VecDeque::new(),
-                newest: header.base,
-            });
+        let tail = recent.databases.entry(header.database);
+        let tail = tail.or_insert_with(|| Tail::at(header.base));
         tail.newest = header.next;
         tail.transactions.push_back(transaction);
         recent.order.push_back(header.database);

@@ -43,9 +43,7 @@ pub use self::whole_copy::{EXPORTS_MAX, export_failure, export_permit, verify};
 /// Why a node does not answer a read from its copy.
 #[derive(Debug)]
 pub enum Declined {
-    /// The leader should answer it.
     Forward(Why),
-    /// The request fails.
     Fail(Failure),
 }
 
@@ -67,7 +65,6 @@ pub struct Target {
 /// A copy that may be read now.
 #[derive(Debug)]
 pub struct Ready<T> {
-    /// The open database.
     pub open: Arc<T>,
     /// When the statements must have ended.
     pub expires: Instant,
@@ -196,7 +193,6 @@ pub fn needs_history(
 pub enum Comparison {
     /// The copy is at that position or a later one.
     Reached,
-    /// The copy is at an earlier position.
     Behind,
     /// The copy has other content under the same epoch and sequence number.
     Diverged,

@@ -40,10 +40,8 @@ pub trait Source: Debug + Send + Sync {
 
 /// A copy whose files stay open while this handle exists.
 pub trait OpenDatabase: Send + Sync {
-    /// Returns the engine's database.
     fn database(&self) -> &Arc<Database>;
 
-    /// Whether the copy was found damaged.
     fn is_damaged(&self) -> bool;
 
     /// Whether the node waits to delete or replace the files. A long reader must then give up.

@@ -189,7 +189,7 @@ impl ReplicaMessage {
     const ASK: u8 = 7;
 
     pub fn encode(&self) -> Bytes {
-        let mut to = start(64);
+        let mut to = start();
         let kind = match self {
             Self::Hello { node, term, region } => {
                 to.put_u64_le(node.0);
@@ -328,7 +328,7 @@ impl SourceMessage {
     const PACKED: u8 = 75;
 
     pub fn encode(&self) -> Bytes {
-        let mut to = start(64);
+        let mut to = start();
         let kind = match self {
             Self::Welcome {
                 node,
@@ -475,13 +475,7 @@ impl SourceMessage {
             Self::PACKED => {
                 want(&from, 4)?;
                 let message_bytes = from.get_u32_le();
-                let max = ENVELOPE_BYTES + PAYLOAD_BYTES_MAX;
-                if message_bytes as usize > max {
-                    return Err(StreamError::TooMany {
-                        got: message_bytes as usize,
-                        max,
-                    });
-                }
+                at_most(message_bytes as usize, ENVELOPE_BYTES + PAYLOAD_BYTES_MAX)?;
                 Self::Packed {
                     message_bytes,
                     packed: from.split_off(0),
@@ -510,24 +504,16 @@ pub fn message_bytes(start: &[u8]) -> Result<Option<usize>, StreamError> {
     let Some(mut envelope) = start.get(..ENVELOPE_BYTES) else {
         return Ok(None);
     };
-    let mut magic = [0; 4];
-    envelope.copy_to_slice(&mut magic);
-    if magic != MAGIC {
-        return Err(StreamError::Magic { got: magic });
-    }
+    check_magic(&mut envelope)?;
     envelope.advance(4); // version, kind, flags: looked at with the whole
     let length = envelope.get_u32_le() as usize;
-    if length > PAYLOAD_BYTES_MAX {
-        return Err(StreamError::TooMany {
-            got: length,
-            max: PAYLOAD_BYTES_MAX,
-        });
-    }
+    at_most(length, PAYLOAD_BYTES_MAX)?;
     Ok(Some(ENVELOPE_BYTES + length))
 }
 
-fn start(payload_bytes: usize) -> BytesMut {
-    let mut to = BytesMut::with_capacity(ENVELOPE_BYTES + payload_bytes);
+/// Begins a message, with room for the envelope and a small payload.
+fn start() -> BytesMut {
+    let mut to = BytesMut::with_capacity(ENVELOPE_BYTES + 64);
     to.put_bytes(0, ENVELOPE_BYTES);
     to
 }
@@ -554,11 +540,7 @@ fn open(message: &Bytes) -> Result<(u8, Bytes), StreamError> {
     want(message, ENVELOPE_BYTES)?;
     let mut envelope = message.slice(..ENVELOPE_BYTES);
     let payload = message.slice(ENVELOPE_BYTES..);
-    let mut magic = [0; 4];
-    envelope.copy_to_slice(&mut magic);
-    if magic != MAGIC {
-        return Err(StreamError::Magic { got: magic });
-    }
+    check_magic(&mut envelope)?;
     let version = envelope.get_u8();
     if version != STREAM_VERSION {
         return Err(StreamError::Version { got: version });
@@ -603,6 +585,22 @@ fn end(rest: &Bytes, message: &Bytes) -> Result<(), StreamError> {
     }
 }
 
+fn check_magic(envelope: &mut impl Buf) -> Result<(), StreamError> {
+    let mut got = [0; 4];
+    envelope.copy_to_slice(&mut got);
+    if got != MAGIC {
+        return Err(StreamError::Magic { got });
+    }
+    Ok(())
+}
+
+fn at_most(got: usize, max: usize) -> Result<(), StreamError> {
+    if got > max {
+        return Err(StreamError::TooMany { got, max });
+    }
+    Ok(())
+}
+
 fn want(from: &Bytes, bytes: usize) -> Result<(), StreamError> {
     if from.len() < bytes {
         return Err(StreamError::Length {
@@ -616,9 +614,7 @@ fn want(from: &Bytes, bytes: usize) -> Result<(), StreamError> {
 /// How many elements of `bytes_each` fill the rest, which they must do exactly.
 fn elements(from: &Bytes, bytes_each: usize, max: usize) -> Result<usize, StreamError> {
     let got = from.len() / bytes_each;
-    if got > max {
-        return Err(StreamError::TooMany { got, max });
-    }
+    at_most(got, max)?;
     if !from.len().is_multiple_of(bytes_each) {
         return Err(StreamError::Length {
             got: from.len(),
@@ -639,12 +635,7 @@ fn get_database(from: &mut Bytes) -> Result<DatabaseId, StreamError> {
 fn get_voters(from: &mut Bytes) -> Result<Vec<(NodeId, String)>, StreamError> {
     let mut voters = Vec::new();
     while !from.is_empty() {
-        if voters.len() == VOTERS_PER_MESSAGE_MAX {
-            return Err(StreamError::TooMany {
-                got: voters.len() + 1,
-                max: VOTERS_PER_MESSAGE_MAX,
-            });
-        }
+        at_most(voters.len() + 1, VOTERS_PER_MESSAGE_MAX)?;
         want(from, 10)?;
         let node = NodeId(from.get_u64_le());
         let length = usize::from(from.get_u16_le());
@@ -669,17 +660,9 @@ fn put_region(to: &mut BytesMut, region: &Region) {
 /// The region fills the rest of the message.
 fn get_region(from: &mut Bytes) -> Result<Region, StreamError> {
     let text = from.split_off(0);
-    if text.len() > Region::LENGTH_MAX {
-        return Err(StreamError::TooMany {
-            got: text.len(),
-            max: Region::LENGTH_MAX,
-        });
-    }
-    String::from_utf8_lossy(&text)
-        .parse()
-        .map_err(
-            |error: tidemark_protocol::id::RegionError| StreamError::Region {
-                reason: error.to_string(),
-            },
-        )
+    at_most(text.len(), Region::LENGTH_MAX)?;
+    let region = String::from_utf8_lossy(&text).parse::<Region>();
+    region.map_err(|error| StreamError::Region {
+        reason: error.to_string(),
+    })
 }

@@ -53,7 +53,6 @@ const DROPPED_PAUSE: Duration = Duration::from_secs(1);
 pub(crate) struct Applier {
     id: DatabaseId,
     resources: Arc<Resources>,
-    /// The open files.
     files: Option<(Owner, Arc<Database>)>,
     released: Option<Released>,
     outbox: Option<Arc<Outbox>>,
@@ -90,13 +89,10 @@ pub(crate) enum Intake {
 /// What the applier expects next.
 #[derive(Debug)]
 enum Phase {
-    /// It expects nothing.
     Idle,
-    /// It expects transactions.
     Following,
     /// It expects the source to ask for hashes. Anything before that was sent before the source got the request for an image.
     Asked,
-    /// It expects an image.
     Resync(Resync),
     /// It waits until the reads of the closed files have ended.
     Releasing(AfterRelease),
@@ -151,7 +147,6 @@ impl Applier {
         }
     }
 
-    /// Does one piece of work.
     pub(crate) fn handle(&mut self, copy: &Arc<DatabaseCopy>, work: Work) {
         if self.ended {
             return;

@@ -9,7 +9,6 @@ use tidemark_protocol::{DatabaseId, Position};
 use tidemark_replication::stream::Pages;
 use tokio::sync::OwnedSemaphorePermit;
 
-/// Why a resynchronisation failed.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum ResyncError {
     /// The source sent a part of an image out of order.
@@ -50,7 +49,6 @@ impl Resync {
         }
     }
 
-    /// The image begins.
     pub(crate) fn image(
         &mut self,
         directory: &Path,

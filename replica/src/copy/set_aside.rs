@@ -18,9 +18,7 @@ const SUPERSEDED: &str = "superseded";
 /// What a restored cell began with.
 #[derive(Debug)]
 pub(crate) struct Restore {
-    /// The cell's catalogue.
     pub(crate) catalogue: Catalogue,
-    /// Its epoch.
     pub(crate) epoch: Epoch,
 }
 
@@ -61,7 +59,6 @@ pub(crate) struct SetAsideJob {
     pub(crate) database: DatabaseId,
     pub(crate) from: PathBuf,
     pub(crate) to: PathBuf,
-    /// This receives the outcome.
     pub(crate) done: oneshot::Sender<io::Result<Outcome>>,
 }
 

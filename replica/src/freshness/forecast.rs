@@ -28,7 +28,6 @@ const SLACK: Duration = Duration::from_millis(10);
 const TRIP_MIN: Duration = Duration::from_millis(20);
 
 impl Forecast {
-    /// Whether the stream is late.
     fn lags(&self) -> bool {
         self.round_trip
             .is_some_and(|round_trip| self.delay > round_trip + round_trip / 2 + SLACK)

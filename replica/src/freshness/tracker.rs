@@ -101,17 +101,17 @@ impl FreshnessTracker {
         }
     }
 
-    /// An image is to come.
+    /// Records that an image is to come.
     pub(crate) fn interrupted(&mut self) {
         self.gap = Gap::Image;
     }
 
-    /// Nothing comes until the source is asked again.
+    /// Records that nothing comes until the source is asked again.
     pub(crate) fn dropped(&mut self) {
         self.gap = Gap::Start;
     }
 
-    /// Readers see `position`.
+    /// Records that readers see `position`.
     pub(crate) fn applied(&mut self, position: Position) {
         let now = Instant::now();
         let more = self

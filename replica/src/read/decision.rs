@@ -15,13 +15,11 @@ use crate::status::{Condition, Status};
 /// What to do with a read.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub(crate) enum Decision {
-    /// Read here.
     Read,
     /// Wait until the copy's status changes.
     Wait,
     /// Open the files of a copy that sleeps, and wait for that.
     Wake,
-    /// The contract is missed.
     Miss(Miss),
     /// Forward the read now, because waiting is expected to take longer.
     Forward(Miss),
@@ -31,14 +29,21 @@ pub(crate) enum Decision {
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub(crate) enum Miss {
     /// The bookmark lies ahead.
-    Behind { reached: Position },
+    Behind {
+        reached: Position,
+    },
     /// The bookmark names other content than this history has at its place.
-    Lost { reached: Position },
+    Lost {
+        reached: Position,
+    },
     /// It is not proved that the copy is as fresh as wanted.
-    Old { staleness: Option<Duration> },
+    Old {
+        staleness: Option<Duration>,
+    },
     /// Nothing can be read here.
-    Unreadable { reason: String },
-    /// The database is not here.
+    Unreadable {
+        reason: String,
+    },
     Gone,
 }
 
@@ -131,14 +136,10 @@ pub(crate) fn shortfall(
         staleness: None,
         on_miss,
     };
-    match decide(&read, &requirement, None) {
-        Decision::Miss(miss) | Decision::Forward(miss) if on_miss != OnMiss::Stale => Some(miss),
-        Decision::Miss(_)
-        | Decision::Forward(_)
-        | Decision::Read
-        | Decision::Wait
-        | Decision::Wake => None,
-    }
+    let Decision::Miss(miss) = decide(&read, &requirement, None) else {
+        return None;
+    };
+    (on_miss != OnMiss::Stale).then_some(miss)
 }
 
 #[cfg(test)]

@@ -8,12 +8,12 @@ use tidemark_host::Connector;
 use tidemark_protocol::catalogue::AncestryQuery;
 use tidemark_protocol::{DatabaseId, with_causes};
 use tidemark_replication::stream::{Lineage, ancestry};
-use tokio::time::timeout;
 use tokio_tungstenite::tungstenite::Message;
 use tokio_tungstenite::tungstenite::client::IntoClientRequest;
 use tokio_tungstenite::tungstenite::protocol::WebSocketConfig;
 
-use super::error::ConnectionError;
+use super::error::{ConnectionError, within};
+use crate::config::CONNECT_WAIT;
 use crate::state::ReplicaState;
 use crate::upstream::Upstream;
 
@@ -52,10 +52,8 @@ impl AncestryClient<'_> {
         queries: &[AncestryQuery],
         confirmed: &mut HashSet<DatabaseId>,
     ) -> Result<(), ConnectionError> {
-        let slow = |doing, wait| move |_| ConnectionError::Slow { doing, wait };
-        let wait = state.config.connect_wait;
-        let io = timeout(wait, self.connector.connect(&self.upstream.address)).await;
-        let io = io.map_err(slow("connecting", wait))?;
+        let connecting = self.connector.connect(&self.upstream.address);
+        let io = within(CONNECT_WAIT, "connecting", connecting).await?;
         let io = io.map_err(ConnectionError::Connect)?;
         let url = format!("{}{}", self.upstream.stream_url, ancestry::PATH_SUFFIX);
         let mut request = url.into_client_request()?;
@@ -65,8 +63,7 @@ impl AncestryClient<'_> {
             .max_message_size(Some(ancestry::MESSAGE_BYTES_MAX))
             .max_frame_size(Some(ancestry::MESSAGE_BYTES_MAX));
         let handshake = tokio_tungstenite::client_async_with_config(request, io, Some(limits));
-        let opened = timeout(wait, handshake).await;
-        let (mut socket, _) = opened.map_err(slow("the handshake", wait))??;
+        let (mut socket, _) = within(CONNECT_WAIT, "the handshake", handshake).await??;
         for queries in queries.chunks(ancestry::QUERIES_MAX) {
             let round = async {
                 let message = Message::Binary(ancestry::encode_queries(queries).into());
@@ -78,11 +75,10 @@ impl AncestryClient<'_> {
                 }
                 Ok::<_, ConnectionError>(None)
             };
-            let answers = timeout(ANSWER_WAIT, round).await;
-            let answers = answers.map_err(slow("the lookup", ANSWER_WAIT))??;
+            let answers = within(ANSWER_WAIT, "the lookup", round).await??;
             let Some(answers) = answers.filter(|all| all.len() == queries.len()) else {
                 let complaint = "it did not answer every question".to_owned();
-                return Err(ConnectionError::Protocol { complaint });
+                return Err(ConnectionError::Protocol(complaint));
             };
             for (query, answer) in queries.iter().zip(answers) {
                 if answer == Lineage::Contains {

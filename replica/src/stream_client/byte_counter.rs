@@ -4,15 +4,14 @@
 //! on silence, and heartbeats queue behind it. So silence is counted in bytes, not in messages.
 
 use std::future::Future;
-use std::pin::{Pin, pin};
+use std::pin::pin;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::task::{Context, Poll};
 use std::time::Duration;
 
 use tidemark_host::Io;
-use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio::time::sleep;
+use tokio_util::io::{InspectReader, InspectWriter};
 
 /// Bytes that went through a connection so far.
 #[derive(Clone, Debug, Default)]
@@ -55,81 +54,13 @@ impl ByteCounter {
     }
 }
 
-/// A connection whose bytes are counted, each direction for itself.
-pub(crate) struct CountingIo {
-    io: Box<dyn Io>,
-    read: ByteCounter,
-    written: ByteCounter,
-}
-
-impl CountingIo {
-    pub(crate) fn new(io: Box<dyn Io>) -> Self {
-        Self {
-            io,
-            read: ByteCounter::default(),
-            written: ByteCounter::default(),
-        }
-    }
-
-    /// What came in.
-    pub(crate) fn read(&self) -> ByteCounter {
-        self.read.clone()
-    }
-
-    /// What went out.
-    pub(crate) fn written(&self) -> ByteCounter {
-        self.written.clone()
-    }
-}
-
-impl std::fmt::Debug for CountingIo {
-    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.debug_struct("CountingIo")
-            .field("read", &self.read)
-            .field("written", &self.written)
-            .finish_non_exhaustive()
-    }
-}
-
-impl AsyncRead for CountingIo {
-    fn poll_read(
-        mut self: Pin<&mut Self>,
-        context: &mut Context<'_>,
-        buffer: &mut ReadBuf<'_>,
-    ) -> Poll<std::io::Result<()>> {
-        let before = buffer.filled().len();
-        let polled = Pin::new(&mut self.io).poll_read(context, buffer);
-        self.read.add(buffer.filled().len() - before);
-        polled
-    }
-}
-
-impl AsyncWrite for CountingIo {
-    fn poll_write(
-        mut self: Pin<&mut Self>,
-        context: &mut Context<'_>,
-        bytes: &[u8],
-    ) -> Poll<std::io::Result<usize>> {
-        let polled = Pin::new(&mut self.io).poll_write(context, bytes);
-        if let Poll::Ready(Ok(written)) = polled {
-            self.written.add(written);
-        }
-        polled
-    }
-
-    fn poll_flush(
-        mut self: Pin<&mut Self>,
-        context: &mut Context<'_>,
-    ) -> Poll<std::io::Result<()>> {
-        Pin::new(&mut self.io).poll_flush(context)
-    }
-
-    fn poll_shutdown(
-        mut self: Pin<&mut Self>,
-        context: &mut Context<'_>,
-    ) -> Poll<std::io::Result<()>> {
-        Pin::new(&mut self.io).poll_shutdown(context)
-    }
+/// Wraps a connection. Returns it with the counters of the bytes that it reads and writes.
+pub(crate) fn counted(io: Box<dyn Io>) -> (Box<dyn Io>, ByteCounter, ByteCounter) {
+    let (read, written) = (ByteCounter::default(), ByteCounter::default());
+    let (reading, writing) = (read.clone(), written.clone());
+    let io = InspectReader::new(io, move |bytes| reading.add(bytes.len()));
+    let io = InspectWriter::new(io, move |bytes| writing.add(bytes.len()));
+    (Box::new(io), read, written)
 }
 
 #[cfg(test)]
@@ -145,8 +76,7 @@ mod tests {
     #[tokio::test]
     async fn slow_bytes_are_waited_for_and_silence_is_not() {
         let (mut far, near) = duplex(64);
-        let mut near = CountingIo::new(Box::new(near));
-        let progress = near.read();
+        let (mut near, progress, _) = counted(Box::new(near));
         let sending = tokio::spawn(async move {
             for _ in 0..10 {
                 sleep(LIMIT / 7).await;

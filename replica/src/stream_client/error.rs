@@ -38,8 +38,8 @@ pub(crate) enum ConnectionError {
     Message(#[from] StreamError),
     #[error("the source sent a bad packed message")]
     Unpack(#[from] UnpackError),
-    #[error("the source broke the protocol: {complaint}")]
-    Protocol { complaint: String },
+    #[error("the source broke the protocol: {0}")]
+    Protocol(String),
     /// The source's leadership has ended.
     #[error("the source has term {got}, newest seen is {newest}")]
     OldTerm { got: Term, newest: Term },
@@ -94,9 +94,7 @@ impl ConnectionError {
             Self::Connect(_) | Self::NotLeading { .. } | Self::Refused { .. }
         )
     }
-}
 
-impl ConnectionError {
     /// Returns the leader that the node named, if it did.
     pub(crate) fn leader(&self) -> Option<&Leader> {
         if let Self::NotLeading { leader } = self {
@@ -105,6 +103,16 @@ impl ConnectionError {
             None
         }
     }
+}
+
+/// Waits for `work`, for at most `wait`. `doing` names it in the error.
+pub(super) async fn within<T>(
+    wait: Duration,
+    doing: &'static str,
+    work: impl Future<Output = T>,
+) -> Result<T, ConnectionError> {
+    let done = tokio::time::timeout(wait, work).await;
+    done.map_err(|_| ConnectionError::Slow { doing, wait })
 }
 
 impl From<tungstenite::Error> for ConnectionError {

@@ -11,17 +11,17 @@ use tidemark_replication::stream::{
     ASKS, ENVELOPE_BYTES, Holds, Introduction, PACKED, PAYLOAD_BYTES_MAX, ReplicaMessage,
     SourceMessage, TOLD_VOTERS, says,
 };
-use tokio::time::timeout;
 use tokio_tungstenite::tungstenite::client::IntoClientRequest;
 use tokio_tungstenite::tungstenite::http::HeaderValue;
 use tokio_tungstenite::tungstenite::protocol::WebSocketConfig;
 use tokio_tungstenite::tungstenite::{self, Message};
 
-use super::byte_counter::{ByteCounter, CountingIo};
+use super::byte_counter::{ByteCounter, counted};
 use super::check_source::{check_cluster, check_source};
 use super::decoder::Decoder;
-use super::error::ConnectionError;
+use super::error::{ConnectionError, within};
 use super::{Socket, check_term, receive};
+use crate::config::CONNECT_WAIT;
 use crate::copy::set_aside::Restore;
 use crate::sources::Source;
 use crate::state::ReplicaState;
@@ -53,15 +53,9 @@ pub(super) async fn open_stream(
     connector: &dyn Connector,
     source: Source,
 ) -> Result<OpenStream, ConnectionError> {
-    let wait = state.config.connect_wait;
-    let slow = |doing| move |_| ConnectionError::Slow { doing, wait };
-
     let connecting = connector.connect(&source.upstream.address);
-    let io = timeout(wait, connecting)
-        .await
-        .map_err(slow("connecting"))?;
-    let io = CountingIo::new(io.map_err(ConnectionError::Connect)?);
-    let (read, written) = (io.read(), io.written());
+    let io = within(CONNECT_WAIT, "connecting", connecting).await?;
+    let (io, read, written) = counted(io.map_err(ConnectionError::Connect)?);
 
     let mut request = source.upstream.stream_url.as_str().into_client_request()?;
     let secret = state.config.cluster_secret.shown();
@@ -87,9 +81,7 @@ pub(super) async fn open_stream(
         .max_message_size(message_bytes_max)
         .max_frame_size(message_bytes_max);
     let handshake = tokio_tungstenite::client_async_with_config(request, io, Some(limits));
-    let (mut socket, answer) = timeout(wait, handshake)
-        .await
-        .map_err(slow("the handshake"))??;
+    let (mut socket, answer) = within(CONNECT_WAIT, "the handshake", handshake).await??;
 
     let asks = answer.headers().get(headers::STREAM);
     let asks = asks.and_then(|understood| understood.to_str().ok());
@@ -111,9 +103,7 @@ pub(super) async fn open_stream(
     if let Some(introduction) = introduction {
         check_term(state, introduction.term)?;
     }
-    let first = timeout(wait, receive(&mut socket))
-        .await
-        .map_err(slow("the welcome"))??;
+    let first = within(CONNECT_WAIT, "the welcome", receive(&mut socket)).await??;
     let SourceMessage::Welcome {
         node,
         term,
@@ -121,9 +111,9 @@ pub(super) async fn open_stream(
         heartbeat_ms,
     } = first
     else {
-        return Err(ConnectionError::Protocol {
-            complaint: "no welcome came first".to_owned(),
-        });
+        return Err(ConnectionError::Protocol(
+            "no welcome came first".to_owned(),
+        ));
     };
     let mut decoder = Decoder::default();
     let restore = check_source(state, (&mut socket, &mut decoder), introduction, term).await?;

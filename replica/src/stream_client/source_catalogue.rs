@@ -13,11 +13,10 @@ use tidemark_engine::{Control, Database, Opened, Options, Rebuild};
 use tidemark_protocol::catalogue::CatalogueReading;
 use tidemark_protocol::{Catalogue, CatalogueReader, DatabaseId, PageNo, Position};
 use tidemark_replication::stream::{Pages, ReplicaMessage, SourceMessage};
-use tokio::time::timeout;
 use tokio_tungstenite::tungstenite::Message;
 
 use super::decoder::Decoder;
-use super::error::ConnectionError;
+use super::error::{ConnectionError, within};
 use super::{Socket, receive};
 use crate::state::ReplicaState;
 
@@ -32,7 +31,6 @@ const CATALOGUE: DatabaseId = DatabaseId::CATALOGUE;
 /// A source's catalogue, and what else the source showed while it sent it.
 pub(super) struct SourceCatalogue {
     pub(super) catalogue: Catalogue,
-    /// The position of that catalogue.
     pub(super) position: Position,
     /// Its changes since the number that was asked for, if both catalogues number them.
     pub(super) changes: Option<CatalogueReading>,
@@ -56,11 +54,8 @@ pub(super) async fn fetch_catalogue(
 ) -> Result<SourceCatalogue, ConnectionError> {
     static FETCHES: AtomicU64 = AtomicU64::new(0);
 
-    let fetched = timeout(FETCH_WAIT, fetch(state, socket, decoder, disputed)).await;
-    let fetched = fetched.map_err(|_| ConnectionError::Slow {
-        doing: "fetching the catalogue",
-        wait: FETCH_WAIT,
-    })??;
+    let fetching = fetch(state, socket, decoder, disputed);
+    let fetched = within(FETCH_WAIT, "fetching the catalogue", fetching).await??;
     let number = FETCHES.fetch_add(1, Ordering::Relaxed).to_string();
     let directory: PathBuf = state.config.directory.join(SCRATCH).join(number);
     let options = state.resources.options.clone();
@@ -87,10 +82,9 @@ async fn fetch(
     }
     let (mut begun, mut all, mut count, mut continues) = (None, Vec::new(), 0, true);
     let (position, page_count) = loop {
-        let wait = state.config.connect_wait.max(FETCH_WAIT / 8);
+        let wait = FETCH_WAIT / 8;
         let doing = "the next message";
-        let message = timeout(wait, receive(socket)).await;
-        let message = message.map_err(|_| ConnectionError::Slow { doing, wait })??;
+        let message = within(wait, doing, receive(socket)).await??;
         match decoder.unpacked(message, &*state.resources.threads).await? {
             SourceMessage::NeedHashes { database } if database == CATALOGUE => {
                 let none = ReplicaMessage::Hashes {
@@ -147,9 +141,7 @@ async fn send(socket: &mut Socket, message: ReplicaMessage) -> Result<(), Connec
 }
 
 fn broken(complaint: &str) -> ConnectionError {
-    ConnectionError::Protocol {
-        complaint: complaint.to_owned(),
-    }
+    ConnectionError::Protocol(complaint.to_owned())
 }
 
 type AnyError = Box<dyn std::error::Error + Send + Sync>;

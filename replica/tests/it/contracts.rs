@@ -7,7 +7,7 @@ use tidemark_protocol::{
 };
 
 use crate::source::KEY;
-use crate::world::{DB, PATIENCE, World, at_least, first_value, ms, unconstrained};
+use crate::world::{DB, PATIENCE, World, at_least, eventually, first_value, ms, unconstrained};
 
 /// Far enough above what a busy machine does to a test.
 const LATENCY: Duration = ms(250);
@@ -23,8 +23,7 @@ fn count(bound: Duration, on_miss: OnMiss) -> Execute {
 }
 
 fn insert(world: &World) -> Position {
-    let sql = "INSERT INTO t(v) VALUES ('x')";
-    world.source.write(DB, sql, vec![])
+    world.write("INSERT INTO t(v) VALUES ('x')")
 }
 
 /// A world in which everything takes [`LATENCY`] to reach the replica, which has found that out.
@@ -33,12 +32,11 @@ async fn far_world() -> World {
     world.source.state().latency = LATENCY;
     world.start().await;
     world.caught_up(DB).await;
-    world
-        .eventually("the trip is known", async || {
-            let answer = world.execute(count(ms(60_000), OnMiss::Forward)).await;
-            matches!(answer, Ok(Executed::Answer(_)))
-        })
-        .await;
+    eventually("the trip is known", async || {
+        let answer = world.execute(count(ms(60_000), OnMiss::Forward)).await;
+        matches!(answer, Ok(Executed::Answer(_)))
+    })
+    .await;
     world
 }
 
@@ -64,16 +62,15 @@ async fn stream_that_is_late_by_more_than_a_trip_is_not_waited_for() {
     let world = far_world().await;
     world.source.pause();
     let request = wanting(insert(&world));
-    world
-        .eventually("forwarded at once", async || {
-            let asked = Instant::now();
-            let outcome = world.execute(request.clone()).await;
-            let took = asked.elapsed();
-            assert_eq!(outcome, Ok(Executed::Forward(Why::Predicted)));
-            assert!(took < LATENCY * 4, "{took:?}");
-            took < LATENCY / 5
-        })
-        .await;
+    eventually("forwarded at once", async || {
+        let asked = Instant::now();
+        let outcome = world.execute(request.clone()).await;
+        let took = asked.elapsed();
+        assert_eq!(outcome, Ok(Executed::Forward(Why::Predicted)));
+        assert!(took < LATENCY * 4, "{took:?}");
+        took < LATENCY / 5
+    })
+    .await;
     // What the copy has is read here all the same.
     let here = unconstrained("SELECT count(*) FROM t");
     assert_eq!(world.value(here).await, 0);
@@ -95,16 +92,15 @@ async fn late_stream_is_waited_for_by_what_it_brings_before_an_answer_could_come
         }
     };
     let reads = async {
-        world
-            .eventually("the pace is known", async || {
-                let asked = Instant::now();
-                let outcome = world.execute(far.clone()).await;
-                assert_eq!(outcome, Ok(Executed::Forward(Why::Predicted)));
-                let here = world.status(DB).await;
-                let begun = here.is_some_and(|(reached, _)| reached.reached(&positions[10]));
-                begun && asked.elapsed() < LATENCY / 5
-            })
-            .await;
+        eventually("the pace is known", async || {
+            let asked = Instant::now();
+            let outcome = world.execute(far.clone()).await;
+            assert_eq!(outcome, Ok(Executed::Forward(Why::Predicted)));
+            let here = world.status(DB).await;
+            let begun = here.is_some_and(|(reached, _)| reached.reached(&positions[10]));
+            begun && asked.elapsed() < LATENCY / 5
+        })
+        .await;
         let (reached, _) = world.status(DB).await.expect("a copy");
         let near = positions.iter().position(|at| *at == reached);
         let near = wanting(positions[near.expect("one of them") + 3]);
@@ -177,7 +173,7 @@ async fn no_answer_within_a_bound_misses_a_write_from_while_an_image_came() {
     let answers = async |world: &World| {
         let before = world.source.state().seen.answered;
         let again = async || world.source.state().seen.answered >= before + 2;
-        world.eventually("asked and answered", again).await;
+        eventually("asked and answered", again).await;
     };
     answers(&world).await;
     world.stop().await;
@@ -185,23 +181,18 @@ async fn no_answer_within_a_bound_misses_a_write_from_while_an_image_came() {
     world.source.forget();
     world.source.state().holding_images = true;
     world.start().await;
-    let asked_for = async || {
-        let state = world.source.state();
-        state.seen.hashes.iter().any(|(id, _)| *id == DB)
-    };
-    world.eventually("an image begun", asked_for).await;
+    eventually("an image begun", async || world.sent_hashes()).await;
     let begun = world.source.position(DB);
     insert(&world);
     let committed = Instant::now();
     answers(&world).await;
     world.source.pause();
     world.source.release_images();
-    world
-        .eventually("the image installed", async || {
-            let here = world.status(DB).await;
-            here.is_some_and(|(reached, _)| reached == begun)
-        })
-        .await;
+    eventually("the image installed", async || {
+        let here = world.status(DB).await;
+        here.is_some_and(|(reached, _)| reached == begun)
+    })
+    .await;
     let check = async |expected: u64| {
         let asked = Instant::now();
         let mut request = count(ms(60_000), OnMiss::Stale);
@@ -217,9 +208,7 @@ async fn no_answer_within_a_bound_misses_a_write_from_while_an_image_came() {
     world.source.resume();
     world.caught_up(DB).await;
     answers(&world).await;
-    world
-        .eventually("a proof", async || check(2).await.is_some())
-        .await;
+    eventually("a proof", async || check(2).await.is_some()).await;
 }
 
 /// At the end of its wait, a tenth of its time would be left for that.
@@ -233,9 +222,9 @@ async fn read_that_is_content_with_a_stale_copy_opens_it_while_it_waits() {
         ..wanting(insert(&world))
     };
     let is_closed = async || world.files_are_closed(DB);
-    world.eventually("asleep", is_closed).await;
+    eventually("asleep", is_closed).await;
     let (rows, ()) = tokio::join!(world.value(request), async {
-        world.eventually("open", async || !is_closed().await).await;
+        eventually("open", async || !is_closed().await).await;
         world.source.resume();
     });
     assert_eq!(rows, 1);
@@ -245,38 +234,36 @@ async fn read_that_is_content_with_a_stale_copy_opens_it_while_it_waits() {
 async fn cut_off_replica_refuses_a_bound_once_that_time_has_passed() {
     let mut world = World::new().await;
     let bound = ms(600);
-    world
-        .eventually("a first proof", async || {
-            let answer = world.execute(count(bound, OnMiss::Forward)).await;
-            matches!(answer, Ok(Executed::Answer(_)))
-        })
-        .await;
+    eventually("a first proof", async || {
+        let answer = world.execute(count(bound, OnMiss::Forward)).await;
+        matches!(answer, Ok(Executed::Answer(_)))
+    })
+    .await;
     world.source.silence();
     let cut = Instant::now();
     insert(&world);
-    world
-        .eventually("refused", async || {
-            let asked = cut.elapsed();
-            match world.execute(count(bound, OnMiss::Error)).await {
-                Ok(Executed::Answer(answer)) => {
-                    assert!(
-                        asked < bound,
-                        "answered {asked:?} after the cut: {answer:?}"
-                    );
-                    false
-                }
-                Ok(Executed::Forward(why)) => panic!("{why:?}"),
-                Err(failure) => {
-                    assert_eq!(failure.kind, FailureKind::Stale, "{failure}");
-                    assert!(
-                        failure.message.contains("max-staleness=600000us"),
-                        "{failure}"
-                    );
-                    true
-                }
+    eventually("refused", async || {
+        let asked = cut.elapsed();
+        match world.execute(count(bound, OnMiss::Error)).await {
+            Ok(Executed::Answer(answer)) => {
+                assert!(
+                    asked < bound,
+                    "answered {asked:?} after the cut: {answer:?}"
+                );
+                false
             }
-        })
-        .await;
+            Ok(Executed::Forward(why)) => panic!("{why:?}"),
+            Err(failure) => {
+                assert_eq!(failure.kind, FailureKind::Stale, "{failure}");
+                assert!(
+                    failure.message.contains("max-staleness=600000us"),
+                    "{failure}"
+                );
+                true
+            }
+        }
+    })
+    .await;
     assert!(cut.elapsed() >= bound, "refused after {:?}", cut.elapsed());
     let outcome = world.execute(count(bound, OnMiss::Forward)).await;
     assert_eq!(outcome, Ok(Executed::Forward(Why::Behind)));
@@ -287,14 +274,13 @@ async fn cut_off_replica_refuses_a_bound_once_that_time_has_passed() {
         .expect("known from before the cut");
     assert!(staleness > bound, "{staleness:?}");
     world.source.serve().await;
-    world
-        .eventually("fresh again", async || {
-            matches!(
-                world.execute(count(bound, OnMiss::Forward)).await,
-                Ok(Executed::Answer(_))
-            )
-        })
-        .await;
+    eventually("fresh again", async || {
+        matches!(
+            world.execute(count(bound, OnMiss::Forward)).await,
+            Ok(Executed::Answer(_))
+        )
+    })
+    .await;
 }
 
 /// Heartbeats say that the source lives, not that everything came.
@@ -305,22 +291,21 @@ async fn connected_source_that_answers_nothing_proves_nothing() {
     insert(&world);
     let bound = ms(300);
     let paused = Instant::now();
-    world
-        .eventually("refused", async || {
-            let asked = paused.elapsed();
-            match world.execute(count(bound, OnMiss::Error)).await {
-                Ok(Executed::Answer(_)) => {
-                    assert!(asked < bound, "answered {asked:?} after the last sign");
-                    false
-                }
-                outcome => {
-                    let kind = outcome.map_err(|failure| failure.kind);
-                    assert_eq!(kind, Err(FailureKind::Stale));
-                    true
-                }
+    eventually("refused", async || {
+        let asked = paused.elapsed();
+        match world.execute(count(bound, OnMiss::Error)).await {
+            Ok(Executed::Answer(_)) => {
+                assert!(asked < bound, "answered {asked:?} after the last sign");
+                false
             }
-        })
-        .await;
+            outcome => {
+                let kind = outcome.map_err(|failure| failure.kind);
+                assert_eq!(kind, Err(FailureKind::Stale));
+                true
+            }
+        }
+    })
+    .await;
 }
 
 #[tokio::test(flavor = "multi_thread")]

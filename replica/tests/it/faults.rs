@@ -7,34 +7,26 @@ use tidemark_protocol::{PAGE_SIZE, PageNo, Term};
 use tidemark_replication::stream::{PagesBuilder, SourceMessage};
 
 use crate::source::{Spoil, Tamper};
-use crate::world::{DB, World, unconstrained};
+use crate::world::{DB, World, eventually};
 
 #[tokio::test(flavor = "multi_thread")]
 async fn source_of_an_older_term_is_refused_even_after_a_restart() {
     let mut world = World::new().await;
     world.source.state().term = Term(7);
     world.source.hang_up();
-    world
-        .source
-        .write(DB, "INSERT INTO t VALUES (1, 'of term 7')", vec![]);
+    world.write("INSERT INTO t VALUES (1, 'of term 7')");
     world.caught_up(DB).await;
     world.stop().await;
 
     // A deposed primary comes back, with something that was never committed.
     world.source.state().term = Term(6);
-    world
-        .source
-        .write(DB, "INSERT INTO t VALUES (2, 'never committed')", vec![]);
+    world.write("INSERT INTO t VALUES (2, 'never committed')");
     world.start().await;
-    world
-        .eventually("refused", async || {
-            world.metric("tidemark_replica_old_terms_total") >= 2
-        })
-        .await;
-    assert_eq!(
-        world.value(unconstrained("SELECT count(*) FROM t")).await,
-        1
-    );
+    eventually("refused", async || {
+        world.metric("tidemark_replica_old_terms_total") >= 2
+    })
+    .await;
+    assert_eq!(world.read("SELECT count(*) FROM t").await, 1);
     assert_eq!(
         world.source.state().seen.hellos.last().unwrap().1,
         Term(7),
@@ -43,10 +35,7 @@ async fn source_of_an_older_term_is_refused_even_after_a_restart() {
 
     world.source.state().term = Term(8);
     world.caught_up(DB).await;
-    assert_eq!(
-        world.value(unconstrained("SELECT count(*) FROM t")).await,
-        2
-    );
+    assert_eq!(world.read("SELECT count(*) FROM t").await, 2);
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -54,20 +43,12 @@ async fn transaction_of_an_older_term_ends_the_connection_unapplied() {
     let world = World::new().await;
     world.source.state().term = Term(5);
     world.source.hang_up();
-    world
-        .source
-        .write(DB, "INSERT INTO t VALUES (1, 'one')", vec![]);
+    world.write("INSERT INTO t VALUES (1, 'one')");
     world.caught_up(DB).await;
-    let hellos = world.source.state().seen.hellos.len();
+    let hellos = world.connections();
     world.source.state().tamper = Some(Tamper::Term(Term(4)));
-    world
-        .source
-        .write(DB, "INSERT INTO t VALUES (2, 'two')", vec![]);
-    world
-        .eventually("connected anew", async || {
-            world.source.state().seen.hellos.len() > hellos
-        })
-        .await;
+    world.write("INSERT INTO t VALUES (2, 'two')");
+    eventually("connected anew", async || world.connections() > hellos).await;
     assert_eq!(world.metric("tidemark_replica_old_terms_total"), 1);
     // Asked for again under the present term, it is fine.
     world.caught_up(DB).await;
@@ -78,15 +59,10 @@ async fn garbled_message_ends_the_connection_and_is_asked_for_again() {
     let world = World::new().await;
     let before = world.source.position(DB);
     world.source.state().tamper = Some(Tamper::Flip);
-    world
-        .source
-        .write(DB, "INSERT INTO t VALUES (1, 'one')", vec![]);
+    world.write("INSERT INTO t VALUES (1, 'one')");
     world.caught_up(DB).await;
-    assert_eq!(world.value(unconstrained("SELECT v FROM t")).await, "one");
-    assert_eq!(
-        world.metric("tidemark_replica_disconnects_total{reason=\"message\"}"),
-        1
-    );
+    assert_eq!(world.read("SELECT v FROM t").await, "one");
+    assert_eq!(world.disconnects("message"), 1);
     let state = world.source.state();
     let last = state.seen.follows.iter().rfind(|(id, _)| *id == DB);
     assert_eq!(last, Some(&(DB, Some(before))));
@@ -101,26 +77,23 @@ async fn packed_message_that_is_none_ends_the_connection_and_is_asked_for_again(
     let world = World::new().await;
     let spoils = [Spoil::Flip, Spoil::Lose, Spoil::Nest, Spoil::Shorten];
     for (n, spoil) in (0..).zip(spoils) {
-        let hellos = world.source.state().seen.hellos.len();
+        let hellos = world.connections();
         world.source.state().spoil = Some(spoil);
         // The second tells that the first was lost.
         for value in [2 * n, 2 * n + 1] {
             let insert = format!("INSERT INTO t VALUES ({value}, 'one')");
-            world.source.write(DB, &insert, vec![]);
+            world.write(&insert);
         }
         world.caught_up(DB).await;
         let state = world.source.state();
         assert!(state.spoil.is_none(), "{spoil:?}: nothing went out packed");
         assert!(state.seen.hellos.len() > hellos, "{spoil:?}");
     }
-    let rows = world.value(unconstrained("SELECT count(*) FROM t")).await;
+    let rows = world.read("SELECT count(*) FROM t").await;
     assert_eq!(rows, 8);
-    let reason = |name: &str| {
-        let metric = format!("tidemark_replica_disconnects_total{{reason=\"{name}\"}}");
-        world.metric(&metric)
-    };
-    assert_eq!(reason("protocol"), 1, "a message in a message");
-    assert_eq!(reason("message"), 3);
+
+    assert_eq!(world.disconnects("protocol"), 1, "a message in a message");
+    assert_eq!(world.disconnects("message"), 3);
     assert!(
         world.source.state().seen.hashes.is_empty(),
         "the copy itself was never in doubt"
@@ -137,14 +110,8 @@ async fn image_that_nobody_asked_for_ends_the_connection_and_changes_nothing() {
         position,
         page_count: u32::MAX,
     });
-    world
-        .eventually("complained", async || {
-            world.metric("tidemark_replica_disconnects_total{reason=\"protocol\"}") >= 1
-        })
-        .await;
-    world
-        .source
-        .write(DB, "INSERT INTO t VALUES (1, 'one')", vec![]);
+    eventually("complained", async || world.disconnects("protocol") >= 1).await;
+    world.write("INSERT INTO t VALUES (1, 'one')");
     world.caught_up(DB).await;
 }
 
@@ -161,27 +128,11 @@ async fn remains_of_an_earlier_image_do_not_get_into_the_next() {
         pages: pages.take(),
     });
     world.source.send(&SourceMessage::ImageEnd { database: DB });
-    world
-        .eventually("resynchronised", async || {
-            world
-                .source
-                .state()
-                .seen
-                .hashes
-                .iter()
-                .any(|(id, _)| *id == DB)
-        })
-        .await;
-    world
-        .source
-        .write(DB, "INSERT INTO t VALUES (1, 'one')", vec![]);
+    eventually("resynchronised", async || world.sent_hashes()).await;
+    world.write("INSERT INTO t VALUES (1, 'one')");
     world.caught_up(DB).await;
     assert!(world.node().verify(DB).await.unwrap().intact);
-    assert_eq!(
-        world.source.state().seen.hellos.len(),
-        1,
-        "the connection lives"
-    );
+    assert_eq!(world.connections(), 1, "the connection lives");
 }
 
 /// At stake: a proxy that keeps connections alive by pings must not end them; but what only looks like a ping may be a
@@ -189,15 +140,14 @@ async fn remains_of_an_earlier_image_do_not_get_into_the_next() {
 #[tokio::test(flavor = "multi_thread")]
 async fn ping_is_answered_and_a_message_that_became_one_ends_the_connection() {
     let world = World::new().await;
-    let ended = || world.metric("tidemark_replica_disconnects_total{reason=\"protocol\"}");
+    let ended = || world.disconnects("protocol");
     world.source.state().ping = Some(Bytes::from_static(b"alive?"));
-    world
-        .eventually("pings are answered", async || {
-            world.source.state().seen.pongs >= 3
-        })
-        .await;
-    assert_eq!((ended(), world.source.state().seen.hellos.len()), (0, 1));
+    eventually("pings are answered", async || {
+        world.source.state().seen.pongs >= 3
+    })
+    .await;
+    assert_eq!((ended(), world.connections()), (0, 1));
     let message = SourceMessage::Dropped { database: DB };
     world.source.state().ping = Some(message.encode());
-    world.eventually("it ends", async || ended() > 0).await;
+    eventually("it ends", async || ended() > 0).await;
 }

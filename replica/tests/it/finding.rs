@@ -7,7 +7,7 @@ use tidemark_replica::CONNECT_WAIT;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpListener;
 
-use crate::world::{DB, SILENCE_SLACK, World};
+use crate::world::{DB, SILENCE_SLACK, World, eventually};
 
 /// A voter that leads nothing and says who does. Returns its base URL.
 async fn follower(leader: &str) -> String {
@@ -88,11 +88,10 @@ async fn quiet_source_is_not_its_own_successor() {
     world.source.state().beating = false;
     let begun = Instant::now();
     world.start().await;
-    world
-        .eventually("the stream is given up", async || {
-            world.metric("tidemark_replica_disconnects_total{reason=\"silent\"}") > 0
-        })
-        .await;
+    eventually("the stream is given up", async || {
+        world.disconnects("silent") > 0
+    })
+    .await;
     let took = begun.elapsed();
     assert!(took > SILENCE_SLACK, "given up after {took:?}");
 }

@@ -9,22 +9,21 @@ use tidemark_protocol::{
 };
 
 use crate::source::KEY;
-use crate::world::{DB, World, at_least, first_value, here_at_least, ms, request, unconstrained};
+use crate::world::{
+    DB, World, at_least, eventually, first_value, here_at_least, ms, request, unconstrained,
+};
 
 #[tokio::test(flavor = "multi_thread")]
 async fn bookmark_ahead_is_waited_for() {
     let world = World::new().await;
     world.source.pause();
-    world
-        .source
-        .write(DB, "INSERT INTO t VALUES (1, 'one')", vec![]);
+    world.write("INSERT INTO t VALUES (1, 'one')");
     let waiting = here_at_least("SELECT v FROM t", world.source.bookmark(DB));
     let (value, ()) = tokio::join!(world.value(waiting), async {
-        world
-            .eventually("nothing yet", async || {
-                world.value(unconstrained("SELECT count(*) FROM t")).await == 0
-            })
-            .await;
+        eventually("nothing yet", async || {
+            world.read("SELECT count(*) FROM t").await == 0
+        })
+        .await;
         world.source.resume();
     });
     assert_eq!(value, "one");
@@ -43,9 +42,7 @@ async fn bookmark_missed_follows_the_rule_of_the_request() {
     world.caught_up(DB).await;
     world.source.pause();
     let reached = world.source.position(DB);
-    let wanted = world
-        .source
-        .write(DB, "INSERT INTO t VALUES (1, 'one')", vec![]);
+    let wanted = world.write("INSERT INTO t VALUES (1, 'one')");
     let mut request = at_least("SELECT count(*) FROM t", world.source.bookmark(DB));
     // A tenth of it must do for the read itself, on a machine that has more to do.
     request.deadline = ms(2000);
@@ -82,18 +79,15 @@ async fn bookmark_missed_follows_the_rule_of_the_request() {
 async fn without_a_stream_a_bookmark_ahead_is_forwarded_at_once() {
     let mut world = World::new().await;
     world.source.silence();
-    world
-        .source
-        .write(DB, "INSERT INTO t VALUES (1, 'one')", vec![]);
+    world.write("INSERT INTO t VALUES (1, 'one')");
     let request = at_least("SELECT v FROM t", world.source.bookmark(DB));
-    world
-        .eventually("forwarded at once", async || {
-            let started = Instant::now();
-            let behind = Ok(Executed::Forward(Why::Behind));
-            assert_eq!(world.execute(request.clone()).await, behind);
-            started.elapsed() < ms(1000)
-        })
-        .await;
+    eventually("forwarded at once", async || {
+        let started = Instant::now();
+        let behind = Ok(Executed::Forward(Why::Behind));
+        assert_eq!(world.execute(request.clone()).await, behind);
+        started.elapsed() < ms(1000)
+    })
+    .await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -141,10 +135,7 @@ async fn what_belongs_to_the_primary_is_forwarded() {
         );
     }
     // Nothing of the write happened here.
-    assert_eq!(
-        world.value(unconstrained("SELECT count(*) FROM t")).await,
-        0
-    );
+    assert_eq!(world.read("SELECT count(*) FROM t").await, 0);
 }
 
 /// SQLite says that a statement writes only once it has compiled it, against a schema that may be old here.
@@ -162,22 +153,21 @@ async fn statement_that_fails_at_the_state_asked_for_is_forwarded_unless_nobody_
     }
     world.source.silence();
     let request = at_least("SELECT * FROM nowhere", bookmark);
-    world
-        .eventually("refused here", async || {
-            match world.execute(request.clone()).await {
-                Ok(outcome) => {
-                    assert_eq!(outcome, Executed::Forward(Why::Sql));
-                    false
-                }
-                Err(failure) => {
-                    assert_eq!(failure.kind, FailureKind::Sql);
-                    let said = &failure.message;
-                    assert!(said.contains("no such table: nowhere"), "{said}");
-                    true
-                }
+    eventually("refused here", async || {
+        match world.execute(request.clone()).await {
+            Ok(outcome) => {
+                assert_eq!(outcome, Executed::Forward(Why::Sql));
+                false
             }
-        })
-        .await;
+            Err(failure) => {
+                assert_eq!(failure.kind, FailureKind::Sql);
+                let said = &failure.message;
+                assert!(said.contains("no such table: nowhere"), "{said}");
+                true
+            }
+        }
+    })
+    .await;
 }
 
 /// A trigger that this copy does not have yet would stay, though its removal was acknowledged.
@@ -212,7 +202,7 @@ async fn virtual_table_that_contradicts_itself_is_an_sql_error_here() {
         "CREATE VIRTUAL TABLE f USING fts5(v, content='t', content_rowid='id')",
         "INSERT INTO f(rowid, v) VALUES (1, 'a row that t does not have')",
     ] {
-        world.source.write(DB, sql, vec![]);
+        world.write(sql);
     }
     let request = here_at_least(
         "SELECT v FROM f WHERE f MATCH 'row'",
@@ -292,18 +282,12 @@ async fn long_read_leaves_the_thread_it_came_on_and_keeps_its_deadline() {
 #[tokio::test(flavor = "multi_thread")]
 async fn session_never_goes_back() {
     let world = World::new().await;
-    world
-        .source
-        .write(DB, "INSERT INTO t VALUES (0, '0')", vec![]);
+    world.write("INSERT INTO t VALUES (0, '0')");
     let mut bookmark = world.source.bookmark(DB);
     let mut last = 0;
     let mut answered = 0;
     for round in 1..=200_u64 {
-        world.source.write(
-            DB,
-            &format!("UPDATE t SET v = '{round}' WHERE id = 0"),
-            vec![],
-        );
+        world.write(&format!("UPDATE t SET v = '{round}' WHERE id = 0"));
         match round % 50 {
             20 => world.source.hang_up(),
             40 => {

@@ -7,7 +7,7 @@ use tidemark_protocol::node::Node;
 use tidemark_protocol::{DatabaseId, Term};
 
 use crate::source::Source;
-use crate::world::{DB, World, unconstrained};
+use crate::world::{DB, World, eventually};
 
 const TABLE: &str = "CREATE TABLE t(id INTEGER PRIMARY KEY, v TEXT)";
 const ROW: &str = "INSERT INTO t VALUES (1, 'the only copy')";
@@ -16,7 +16,7 @@ const OTHER: DatabaseId = DatabaseId::from_bytes([0xd2; 16]);
 /// A stopped replica that has one row.
 async fn survivor() -> World {
     let mut world = World::new().await;
-    world.source.write(DB, ROW, vec![]);
+    world.write(ROW);
     world.caught_up(DB).await;
     world.stop().await;
     world
@@ -33,10 +33,7 @@ async fn meet(world: &mut World, mut source: Source, introduces: bool) -> Source
 
 /// Waits until the source was refused twice.
 async fn assert_refuses(world: &World, reason: &str, words: &str) {
-    let metric = format!("tidemark_replica_disconnects_total{{reason=\"{reason}\"}}");
-    world
-        .eventually("refused", async || world.metric(&metric) >= 2)
-        .await;
+    eventually("refused", async || world.disconnects(reason) >= 2).await;
     let refused = world.node().refused();
     assert_eq!(refused.len(), 1);
     assert_eq!(refused[0].url, world.source.url());
@@ -47,7 +44,7 @@ async fn assert_refuses(world: &World, reason: &str, words: &str) {
 }
 
 async fn assert_has_its_row(world: &World) {
-    let value = world.value(unconstrained("SELECT v FROM t")).await;
+    let value = world.read("SELECT v FROM t").await;
     assert_eq!(value, "the only copy");
 }
 
@@ -61,7 +58,7 @@ fn stranger() -> Source {
 fn old_copy() -> Source {
     let source = Source::new();
     source.create(DB, "db");
-    source.write(DB, TABLE, vec![]);
+    source.write(DB, TABLE);
     source
 }
 
@@ -109,9 +106,7 @@ async fn wrong_address_in_the_list_is_passed_over() {
         world.source.state().introduces = introduces;
         world.upstreams = vec![stranger.url(), world.source.url()];
         world.start().await;
-        world
-            .source
-            .write(DB, "INSERT INTO t VALUES (2, 'more')", vec![]);
+        world.write("INSERT INTO t VALUES (2, 'more')");
         world.caught_up(DB).await;
         assert_eq!(world.node().upstream(), Some(world.source.url()));
         assert_eq!(world.node().refused(), []);
@@ -124,15 +119,14 @@ async fn source_that_went_back_stays_refused_when_it_has_written_more_than_it_lo
     meet(&mut world, old_copy(), false).await;
     assert_refuses(&world, "lacks", &DB.to_string()).await;
     for _ in 0..3 {
-        world
-            .source
-            .write(DB, "INSERT INTO t(v) VALUES ('other')", vec![]);
+        world.write("INSERT INTO t(v) VALUES ('other')");
     }
-    let metric = "tidemark_replica_disconnects_total{reason=\"lacks\"}";
-    let before = world.metric(metric);
-    world
-        .eventually("refused again", async || world.metric(metric) >= before + 2)
-        .await;
+
+    let before = world.disconnects("lacks");
+    eventually("refused again", async || {
+        world.disconnects("lacks") >= before + 2
+    })
+    .await;
     assert_has_its_row(&world).await;
 }
 
@@ -143,7 +137,6 @@ async fn catalogue_that_lacks_a_database_without_having_deleted_it_is_refused() 
         source.write(
             DatabaseId::CATALOGUE,
             tidemark_protocol::catalogue::CHANGES_SCHEMA,
-            vec![],
         );
         source
     };
@@ -152,8 +145,8 @@ async fn catalogue_that_lacks_a_database_without_having_deleted_it_is_refused() 
         let mut world = World::without_replica().await;
         let own = numbered();
         own.create(DB, "db");
-        own.write(DB, TABLE, vec![]);
-        own.write(DB, ROW, vec![]);
+        own.write(DB, TABLE);
+        own.write(DB, ROW);
         meet(&mut world, own, false).await;
         world.caught_up(DB).await;
         world.stop().await;
@@ -176,8 +169,6 @@ async fn catalogue_that_lacks_a_database_without_having_deleted_it_is_refused() 
         own.forget();
         world.source = own;
         world.start().await;
-        world
-            .eventually("deleted", async || !world.files_of(DB).exists())
-            .await;
+        eventually("deleted", async || !world.files_of(DB).exists()).await;
     }
 }

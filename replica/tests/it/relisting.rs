@@ -8,7 +8,7 @@ use std::sync::Arc;
 use tidemark_protocol::node::Node;
 use tidemark_protocol::{DatabaseId, Executed, FailureKind, Value};
 
-use crate::world::{DB, World, at_least, ms, unconstrained};
+use crate::world::{DB, World, at_least, eventually, ms, unconstrained};
 
 fn set_replicated(world: &World, replicated: bool) {
     let sql = "UPDATE databases SET replicated = ? WHERE uuid = ?";
@@ -16,22 +16,18 @@ fn set_replicated(world: &World, replicated: bool) {
         Value::Integer(i64::from(replicated)),
         Value::Text(DB.to_string()),
     ];
-    world.source.write(DatabaseId::CATALOGUE, sql, params);
+    world.source.write_with(DatabaseId::CATALOGUE, sql, params);
 }
 
 async fn until_listed(world: &World, listed: bool) {
     let what = if listed { "listed" } else { "let go of" };
-    world
-        .eventually(what, async || world.status(DB).await.is_some() == listed)
-        .await;
+    eventually(what, async || world.status(DB).await.is_some() == listed).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn database_listed_again_while_its_old_copy_is_read_begins_anew_when_that_is_gone() {
     let mut world = World::new().await;
-    world
-        .source
-        .write(DB, "INSERT INTO t VALUES (1, 'old')", vec![]);
+    world.write("INSERT INTO t VALUES (1, 'old')");
     world.caught_up(DB).await;
 
     let mut endless = unconstrained(
@@ -55,9 +51,7 @@ async fn database_listed_again_while_its_old_copy_is_read_begins_anew_when_that_
             set_replicated(&world, true);
             until_listed(&world, true).await;
         }
-        world
-            .source
-            .write(DB, "INSERT INTO t VALUES (2, 'new')", vec![]);
+        world.write("INSERT INTO t VALUES (2, 'new')");
         let request = at_least("SELECT count(*) FROM t", world.source.bookmark(DB));
         let executed = world.execute(request).await.unwrap();
         assert!(

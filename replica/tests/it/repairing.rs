@@ -9,29 +9,17 @@ use tidemark_protocol::node::Node;
 use tidemark_protocol::{Executed, FailureKind, OnMiss, Why};
 
 use crate::source::{Tamper, copy_tree};
-use crate::world::{DB, World, here_at_least, ms, unconstrained};
+use crate::world::{DB, World, eventually, here_at_least, ms, unconstrained};
 
 /// A database of some hundred pages at both ends.
 async fn grown_world() -> World {
     let world = World::new().await;
     for id in 0..40 {
         let sql = format!("INSERT INTO t VALUES ({id}, hex(randomblob(8000)))");
-        world.source.write(DB, &sql, vec![]);
+        world.write(&sql);
     }
     world.caught_up(DB).await;
     world
-}
-
-async fn assert_identical(world: &mut World) {
-    let verification = world.node().verify(DB).await.unwrap();
-    assert!(verification.intact, "{verification:?}");
-    assert_eq!(verification.position, world.source.position(DB));
-    world.stop().await;
-    let copy = std::fs::read(world.files_of(DB).join("main.db")).unwrap();
-    assert!(
-        copy == world.source.file(DB),
-        "the file differs from the source's"
-    );
 }
 
 fn flip_byte(path: &Path, offset: u64) {
@@ -51,9 +39,7 @@ fn flip_byte(path: &Path, offset: u64) {
 async fn copy_that_is_too_old_gets_only_the_pages_that_differ() {
     let mut world = grown_world().await;
     world.stop().await;
-    world
-        .source
-        .write(DB, "UPDATE t SET v = 'changed' WHERE id = 7", vec![]);
+    world.write("UPDATE t SET v = 'changed' WHERE id = 7");
     world.source.forget();
     world.start().await;
     world.caught_up(DB).await;
@@ -72,24 +58,14 @@ async fn copy_that_is_too_old_gets_only_the_pages_that_differ() {
             state.seen.pages_sent
         );
     }
-    assert_eq!(
-        world
-            .value(unconstrained("SELECT v FROM t WHERE id = 7"))
-            .await,
-        "changed"
-    );
+    assert_eq!(world.read("SELECT v FROM t WHERE id = 7").await, "changed");
     // The stream goes on behind the image.
-    world
-        .source
-        .write(DB, "UPDATE t SET v = 'again' WHERE id = 7", vec![]);
-    let bookmark = world.source.bookmark(DB);
+    world.write("UPDATE t SET v = 'again' WHERE id = 7");
     assert_eq!(
-        world
-            .value(here_at_least("SELECT v FROM t WHERE id = 7", bookmark))
-            .await,
+        world.read_newest("SELECT v FROM t WHERE id = 7").await,
         "again"
     );
-    assert_identical(&mut world).await;
+    world.assert_identical().await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -108,7 +84,7 @@ async fn truncated_file_is_repaired_from_what_is_left() {
         sent < pages * 2 / 3,
         "{sent} of {pages} pages were sent though half was there"
     );
-    assert_identical(&mut world).await;
+    world.assert_identical().await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -151,7 +127,7 @@ async fn byte_flipped_on_disk_is_noticed_before_anything_is_served_and_repaired(
         sent < pages / 2,
         "{sent} of {pages} pages were sent for one that was damaged"
     );
-    assert_identical(&mut world).await;
+    world.assert_identical().await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -161,7 +137,7 @@ async fn file_that_is_no_database_any_more_is_replaced() {
     std::fs::write(world.files_of(DB).join("main.db"), b"not a database").unwrap();
     world.start().await;
     world.caught_up(DB).await;
-    assert_identical(&mut world).await;
+    world.assert_identical().await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -173,9 +149,7 @@ async fn damaged_catalogue_is_repaired_and_the_node_gets_ready() {
         .join("main.db");
     flip_byte(&file, 4096 + 77);
     world.start().await;
-    world
-        .eventually("ready", async || world.node().ready().is_ok())
-        .await;
+    eventually("ready", async || world.node().ready().is_ok()).await;
     world.caught_up(DB).await;
 }
 
@@ -184,9 +158,7 @@ async fn transaction_with_other_content_than_it_says_is_never_visible() {
     let mut world = grown_world().await;
     let before = world.source.position(DB);
     world.source.state().tamper = Some(Tamper::OtherContent);
-    let after = world
-        .source
-        .write(DB, "UPDATE t SET v = 'x' WHERE id = 1", vec![]);
+    let after = world.write("UPDATE t SET v = 'x' WHERE id = 1");
     let request = here_at_least("SELECT v FROM t WHERE id = 1", world.source.bookmark(DB));
     let answer = world.answer(request).await;
     assert_eq!(answer.bookmark.claimed(), after);
@@ -195,7 +167,7 @@ async fn transaction_with_other_content_than_it_says_is_never_visible() {
         world.metric("tidemark_replica_resyncs_total{reason=\"diverged\"}"),
         1
     );
-    assert_identical(&mut world).await;
+    world.assert_identical().await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -203,38 +175,16 @@ async fn lost_transaction_is_noticed_and_old_content_stays_readable_meanwhile() 
     let mut world = grown_world().await;
     world.source.state().image_pages_max = Some(0);
     world.source.state().tamper = Some(Tamper::Lose);
-    world
-        .source
-        .write(DB, "UPDATE t SET v = 'lost' WHERE id = 1", vec![]);
-    world
-        .source
-        .write(DB, "UPDATE t SET v = 'next' WHERE id = 2", vec![]);
-    world
-        .eventually("asked for a resync", async || {
-            world
-                .source
-                .state()
-                .seen
-                .hashes
-                .iter()
-                .any(|(id, _)| *id == DB)
-        })
-        .await;
+    world.write("UPDATE t SET v = 'lost' WHERE id = 1");
+    world.write("UPDATE t SET v = 'next' WHERE id = 2");
+    eventually("asked for a resync", async || world.sent_hashes()).await;
     // Old, intact and of this history: whoever asks for no more gets it.
-    assert_eq!(
-        world.value(unconstrained("SELECT count(*) FROM t")).await,
-        40
-    );
+    assert_eq!(world.read("SELECT count(*) FROM t").await, 40);
     world.source.state().image_pages_max = None;
     world.source.hang_up();
     world.caught_up(DB).await;
-    assert_eq!(
-        world
-            .value(unconstrained("SELECT v FROM t WHERE id = 1"))
-            .await,
-        "lost"
-    );
-    assert_identical(&mut world).await;
+    assert_eq!(world.read("SELECT v FROM t WHERE id = 1").await, "lost");
+    world.assert_identical().await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -242,14 +192,14 @@ async fn killed_in_the_middle_of_an_image_it_starts_with_the_old_state_and_is_re
     let mut world = grown_world().await;
     let old = world.source.position(DB);
     world.source.pause();
-    world.source.write(DB, "UPDATE t SET v = v || 'x'", vec![]);
+    world.write("UPDATE t SET v = v || 'x'");
     world.source.forget();
     world.source.state().image_pages_max = Some(30);
     world.source.hang_up();
     world.source.resume();
     let image = world.files_of(DB).join("main.db.new");
     let is_begun = async || image.metadata().is_ok_and(|file| file.len() > 0);
-    world.eventually("an image is half there", is_begun).await;
+    eventually("an image is half there", is_begun).await;
 
     // The files as a kill would leave them, under a new process.
     let elsewhere = tempfile::tempdir().unwrap();
@@ -271,7 +221,7 @@ async fn killed_in_the_middle_of_an_image_it_starts_with_the_old_state_and_is_re
     world.source.state().image_pages_max = None;
     world.source.serve().await;
     world.caught_up(DB).await;
-    assert_identical(&mut world).await;
+    world.assert_identical().await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -287,21 +237,17 @@ async fn image_that_cannot_be_written_is_tried_again_until_it_can() {
     let obstacle = world.files_of(DB).join("main.db.new");
     std::fs::create_dir(&obstacle).unwrap();
     world.source.pause();
-    world
-        .source
-        .write(DB, "UPDATE t SET v = 'new' WHERE id = 1", vec![]);
+    world.write("UPDATE t SET v = 'new' WHERE id = 1");
     world.source.forget();
     world.source.hang_up();
     world.source.resume();
     let failed = "tidemark_replica_resyncs_total{reason=\"failed\"}";
-    world
-        .eventually("failed twice", async || world.metric(failed) >= 2)
-        .await;
+    eventually("failed twice", async || world.metric(failed) >= 2).await;
     // The old state is intact and stays readable.
     assert_eq!(world.value(count).await, 40);
     std::fs::remove_dir(&obstacle).unwrap();
     world.caught_up(DB).await;
-    assert_identical(&mut world).await;
+    world.assert_identical().await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -319,33 +265,17 @@ async fn long_read_of_the_old_copy_holds_the_exchange_back_and_ends_undisturbed(
         })
         .collect();
     world.source.pause();
-    world
-        .source
-        .write(DB, "UPDATE t SET v = 'new' WHERE id = 1", vec![]);
+    world.write("UPDATE t SET v = 'new' WHERE id = 1");
     world.source.forget();
     world.source.hang_up();
     world.source.resume();
     world.caught_up(DB).await;
-    assert!(
-        world
-            .source
-            .state()
-            .seen
-            .hashes
-            .iter()
-            .any(|(id, _)| *id == DB),
-        "exchanged"
-    );
+    assert!(world.sent_hashes(), "exchanged");
     for read in reads {
         let failure = read.await.unwrap().unwrap_err();
         assert_eq!(failure.kind, FailureKind::Deadline);
     }
-    assert_eq!(
-        world
-            .value(unconstrained("SELECT v FROM t WHERE id = 1"))
-            .await,
-        "new"
-    );
+    assert_eq!(world.read("SELECT v FROM t WHERE id = 1").await, "new");
 }
 
 /// Files as they lie there at any moment, taken one after the other while they change: worse than what
@@ -353,14 +283,14 @@ async fn long_read_of_the_old_copy_holds_the_exchange_back_and_ends_undisturbed(
 #[tokio::test(flavor = "multi_thread")]
 async fn files_taken_at_any_moment_never_show_a_state_that_never_was() {
     let mut world = grown_world().await;
-    world.source.write(DB, "UPDATE t SET v = '0'", vec![]);
+    world.write("UPDATE t SET v = '0'");
     world.caught_up(DB).await;
     for round in 1..=12 {
         let elsewhere = tempfile::tempdir().unwrap();
         let directory = elsewhere.path().join("data");
         for step in 0..40 {
             let sql = format!("UPDATE t SET v = '{round}-{step}' || substr(v, 1, {step})");
-            world.source.write(DB, &sql, vec![]);
+            world.write(&sql);
             if step == 3 * round {
                 copy_tree(&world.directory, &directory);
             }
@@ -389,5 +319,5 @@ async fn files_taken_at_any_moment_never_show_a_state_that_never_was() {
         assert!(world.node().verify(DB).await.unwrap().intact);
         world.keep(elsewhere);
     }
-    assert_identical(&mut world).await;
+    world.assert_identical().await;
 }

@@ -169,18 +169,18 @@ impl Source {
             serving: None,
         };
         source.open(DatabaseId::CATALOGUE);
-        source.write(DatabaseId::CATALOGUE, catalogue::SCHEMA, vec![]);
+        source.write(DatabaseId::CATALOGUE, catalogue::SCHEMA);
         let setting = "INSERT INTO settings VALUES (?, ?)";
         let key = vec![
             Value::Text(BOOKMARK_KEY.into()),
             Value::Blob(vec![byte; 16]),
         ];
-        source.write(DatabaseId::CATALOGUE, setting, key);
+        source.write_with(DatabaseId::CATALOGUE, setting, key);
         let region = vec![
             Value::Text(PRIMARY_REGION.into()),
             Value::Text("WEUR".into()),
         ];
-        source.write(DatabaseId::CATALOGUE, setting, region);
+        source.write_with(DatabaseId::CATALOGUE, setting, region);
         source
     }
 
@@ -260,13 +260,13 @@ impl Source {
     pub fn list(&self, id: DatabaseId, name: &str) {
         let row = "INSERT INTO databases VALUES (?, ?, '2026-01-01T00:00:00.000Z', NULL, NULL, 1)";
         let params = vec![Value::Text(id.to_string()), Value::Text(name.into())];
-        self.write(DatabaseId::CATALOGUE, row, params);
+        self.write_with(DatabaseId::CATALOGUE, row, params);
     }
 
     /// Deletes a database from the catalogue.
     pub fn delete(&self, id: DatabaseId) {
         let sql = "DELETE FROM databases WHERE uuid = ?";
-        self.write(
+        self.write_with(
             DatabaseId::CATALOGUE,
             sql,
             vec![Value::Text(id.to_string())],
@@ -274,7 +274,11 @@ impl Source {
     }
 
     /// Commits and ships one transaction. Returns the position it leads to.
-    pub fn write(&self, id: DatabaseId, sql: &str, params: Vec<Value>) -> Position {
+    pub fn write(&self, id: DatabaseId, sql: &str) -> Position {
+        self.write_with(id, sql, Vec::new())
+    }
+
+    pub fn write_with(&self, id: DatabaseId, sql: &str, params: Vec<Value>) -> Position {
         let mut state = self.state();
         let origin = state.databases.get_mut(&id).expect("the database exists");
         let statement = Statement {

@@ -67,7 +67,7 @@ impl World {
     pub async fn without_replica() -> Self {
         let mut source = Source::new();
         source.create(DB, "db");
-        source.write(DB, "CREATE TABLE t(id INTEGER PRIMARY KEY, v TEXT)", vec![]);
+        source.write(DB, "CREATE TABLE t(id INTEGER PRIMARY KEY, v TEXT)");
         source.serve().await;
         let temporary = tempfile::tempdir().unwrap();
         Self {
@@ -146,7 +146,7 @@ impl World {
     /// Waits until the replica shows the source's newest state of a database.
     pub async fn caught_up(&self, id: DatabaseId) {
         let wanted = self.source.position(id);
-        self.eventually("caught up", async || {
+        eventually("caught up", async || {
             self.status(id)
                 .await
                 .is_some_and(|(position, damaged)| position == wanted && damaged.is_none())
@@ -154,16 +154,47 @@ impl World {
         .await;
     }
 
-    /// Waits until `condition` holds.
-    pub async fn eventually(&self, what: &str, mut condition: impl AsyncFnMut() -> bool) {
-        let started = Instant::now();
-        while !condition().await {
-            assert!(
-                started.elapsed() < PATIENCE,
-                "not within {PATIENCE:?}: {what}"
-            );
-            tokio::time::sleep(Duration::from_millis(3)).await;
-        }
+    /// Commits a statement in [`DB`] at the source.
+    pub fn write(&self, sql: &str) -> Position {
+        self.source.write(DB, sql)
+    }
+
+    /// Returns the first value that a query finds in any state of [`DB`].
+    pub async fn read(&self, sql: &str) -> serde_json::Value {
+        self.value(unconstrained(sql)).await
+    }
+
+    /// Like [`Self::read`], but waits for the source's newest state.
+    pub async fn read_newest(&self, sql: &str) -> serde_json::Value {
+        let bookmark = self.source.bookmark(DB);
+        self.value(here_at_least(sql, bookmark)).await
+    }
+
+    /// Counts the replica's connections to the source so far.
+    pub fn connections(&self) -> usize {
+        self.source.state().seen.hellos.len()
+    }
+
+    pub fn disconnects(&self, reason: &str) -> u64 {
+        let metric = format!("tidemark_replica_disconnects_total{{reason=\"{reason}\"}}");
+        self.metric(&metric)
+    }
+
+    /// Whether the replica has sent the page hashes of [`DB`].
+    pub fn sent_hashes(&self) -> bool {
+        let state = self.source.state();
+        state.seen.hashes.iter().any(|(id, _)| *id == DB)
+    }
+
+    /// Verifies the copy of [`DB`], stops the replica, and compares its file with the source's.
+    pub async fn assert_identical(&mut self) {
+        let verification = self.node().verify(DB).await.unwrap();
+        assert!(verification.intact, "{verification:?}");
+        assert_eq!(verification.position, self.source.position(DB));
+        self.stop().await;
+        let copy = std::fs::read(self.files_of(DB).join("main.db")).unwrap();
+        let is_identical = copy == self.source.file(DB);
+        assert!(is_identical, "the file differs from the source's");
     }
 
     /// Whether this process has the files of a database closed.
@@ -198,6 +229,18 @@ impl World {
     /// The first column of the first row of a request that must be answered here.
     pub async fn value(&self, request: Execute) -> serde_json::Value {
         first_value(&self.answer(request).await)
+    }
+}
+
+/// Waits until `condition` holds.
+pub async fn eventually(what: &str, mut condition: impl AsyncFnMut() -> bool) {
+    let started = Instant::now();
+    while !condition().await {
+        assert!(
+            started.elapsed() < PATIENCE,
+            "not within {PATIENCE:?}: {what}"
+        );
+        tokio::time::sleep(Duration::from_millis(3)).await;
     }
 }
 
@@ -236,7 +279,7 @@ pub fn at_least(sql: &str, bookmark: Bookmark) -> Execute {
     request(sql, ReadContract::Bookmark(bookmark))
 }
 
-/// The same, and never forwarded. On a busy machine the stream may be late, and then waiting looks longer than the trip.
+/// Like [`at_least`], but never forwarded. On a busy machine the stream may be late, and then waiting looks longer than the trip.
 pub fn here_at_least(sql: &str, bookmark: Bookmark) -> Execute {
     Execute {
         on_miss: OnMiss::Error,

@@ -36,9 +36,7 @@ pub(crate) enum Principal {
     Anonymous,
     /// A client with an upload or download link.
     Link,
-    /// A client with this token.
     Token(Arc<Subject>),
-    /// A client without a valid token.
     Unauthenticated,
 }
 
@@ -183,7 +181,6 @@ impl Audit {
         }
     }
 
-    /// Records a refusal.
     pub(crate) fn refuse(&self, who: &Principal, object: Option<&Object>, why: &impl fmt::Display) {
         let Some(left_out) = self.0.refusals.admit() else {
             return;
@@ -261,12 +258,6 @@ impl Drop for AuditEvent {
             outcome: Some((*outcome).to_owned()),
             ..AuditEntry::default()
         });
-    }
-}
-
-impl fmt::Debug for Audit {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str("Audit(..)")
     }
 }
 

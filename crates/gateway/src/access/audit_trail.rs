@@ -19,7 +19,6 @@ use std::sync::mpsc::{Receiver, SyncSender, sync_channel};
 use std::thread::JoinHandle;
 use std::time::{Duration, SystemTime};
 
-use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 use tidemark_host::panic_text;
 use tidemark_protocol::{DatabaseId, Failure, FailureKind};
@@ -66,7 +65,6 @@ pub struct AuditEntry {
     pub left_out: Option<u64>,
 }
 
-/// Selects entries.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub(crate) struct AuditFilter {
     /// The first time that matches, in milliseconds since 1970.
@@ -85,8 +83,8 @@ pub struct AuditTrail(Arc<WriterHandle>);
 
 struct WriterHandle {
     /// It is `None` once the thread is to end.
-    commands: Mutex<Option<SyncSender<Command>>>,
-    thread: Mutex<Option<JoinHandle<()>>>,
+    commands: Option<SyncSender<Command>>,
+    thread: Option<JoinHandle<()>>,
 }
 
 enum Command {
@@ -117,8 +115,8 @@ impl AuditTrail {
             }
         })?;
         Ok(Self(Arc::new(WriterHandle {
-            commands: Mutex::new(Some(commands)),
-            thread: Mutex::new(Some(thread)),
+            commands: Some(commands),
+            thread: Some(thread),
         })))
     }
 
@@ -148,20 +146,16 @@ impl AuditTrail {
 impl WriterHandle {
     /// Returns false if the queue is full.
     fn send(&self, command: Command) -> bool {
-        let commands = self.commands.lock();
-        let sent = commands.as_ref().map(|commands| commands.try_send(command));
-        matches!(sent, Some(Ok(())))
+        let commands = self.commands.as_ref();
+        commands.is_some_and(|commands| commands.try_send(command).is_ok())
     }
 }
 
 impl Drop for WriterHandle {
     /// Waits until all queued entries are in the files.
     fn drop(&mut self) {
-        let commands = self.commands.get_mut();
-        *commands = None;
-        let thread = self.thread.get_mut();
-        let thread = thread.take();
-        if let Some(Err(_)) = thread.map(JoinHandle::join) {
+        self.commands = None;
+        if let Some(Err(_)) = self.thread.take().map(JoinHandle::join) {
             warn!("the thread of the audit trail panicked");
         }
     }

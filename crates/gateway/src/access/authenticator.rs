@@ -21,6 +21,7 @@ use tidemark_protocol::{Failure, FailureKind};
 use crate::access::audit::Principal;
 use crate::access::{Keyring, Permissions};
 use crate::http::cors::SEC_FETCH_SITE;
+use crate::http::header;
 
 /// Cloudflare's older header for a token. Its companion `x-auth-email` is ignored.
 const AUTH_KEY: HeaderName = HeaderName::from_static("x-auth-key");
@@ -114,7 +115,7 @@ fn is_foreign_page(headers: &HeaderMap) -> bool {
     {
         return true;
     }
-    let host = headers.get(HOST).and_then(|host| host.to_str().ok());
+    let host = header::text(headers, HOST);
     headers.get_all(ORIGIN).iter().any(|origin| {
         let origin = origin.to_str().unwrap_or_default();
         let plain = origin.strip_prefix("http://");

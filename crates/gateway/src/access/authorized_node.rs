@@ -28,7 +28,7 @@ use tidemark_protocol::{
 use tokio::time::Instant;
 
 use super::audit::{Audit, Object, Principal};
-use super::context::{CONTEXT, rights_on, who};
+use super::context::{CONTEXT, rights_by, rights_on, who};
 use super::owners::{Holder, Owners, Transaction};
 use super::{Permissions, RateLimit};
 use crate::http::paths::no_database;
@@ -108,19 +108,14 @@ impl AuthorizedNode {
     }
 
     fn rights_of<'a>(&self, database: DatabaseId, name: impl FnOnce() -> Cow<'a, str>) -> Rights {
-        let rights = CONTEXT.try_with(|context| match &context.permissions {
-            Permissions::All => Rights::ALL,
-            Permissions::None => Rights::NONE,
-            Permissions::Granted(grants) => match context.cached.get() {
-                Some((cached, rights)) if cached == database => rights,
-                _ => {
-                    let rights = grants.of(database, name);
-                    context.cached.set(Some((database, rights)));
-                    rights
-                }
-            },
-        });
-        rights.unwrap_or(Rights::NONE)
+        rights_by(|context, grants| match context.cached.get() {
+            Some((cached, rights)) if cached == database => rights,
+            _ => {
+                let rights = grants.of(database, name);
+                context.cached.set(Some((database, rights)));
+                rights
+            }
+        })
     }
 
     fn check(&self, database: DatabaseId, right: Right) -> Result<(), Failure> {
@@ -209,12 +204,7 @@ impl AuthorizedNode {
 
     /// Fails unless the current request has this right on all databases, as operations on the whole cluster require.
     pub(crate) fn check_everywhere(&self, right: Right) -> Result<(), Failure> {
-        let rights = CONTEXT.try_with(|context| match &context.permissions {
-            Permissions::All => Rights::ALL,
-            Permissions::None => Rights::NONE,
-            Permissions::Granted(grants) => grants.everywhere(),
-        });
-        if rights.is_ok_and(|rights| rights.has(right)) {
+        if rights_by(|_, grants| grants.everywhere()).has(right) {
             Ok(())
         } else {
             let text = format!("The token does not have the right '{right}' for all databases");

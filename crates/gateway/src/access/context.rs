@@ -70,32 +70,24 @@ pub(crate) async fn with_context<T>(
 
 /// Gives the current request's rights to work that continues in another task.
 pub(crate) fn inherit_context<F: Future>(work: F) -> impl Future<Output = F::Output> {
-    let context = CONTEXT
-        .try_with(|context| {
-            RequestContext::new(
-                context.who.clone(),
-                context.permissions.clone(),
-                context.need,
-            )
-        })
-        .unwrap_or_else(|_| {
-            RequestContext::new(
-                Principal::Unauthenticated,
-                Permissions::None,
-                Right::Administer,
-            )
-        });
-    CONTEXT.scope(context, work)
+    let inherited = CONTEXT.try_with(|context| (context.permissions.clone(), context.need));
+    let (permissions, need) = inherited.unwrap_or((Permissions::None, Right::Administer));
+    CONTEXT.scope(RequestContext::new(who(), permissions, need), work)
+}
+
+/// Returns the rights of the current request. `granted` finds those of a signed token.
+pub(super) fn rights_by(granted: impl FnOnce(&RequestContext, &Grants) -> Rights) -> Rights {
+    let rights = CONTEXT.try_with(|context| match &context.permissions {
+        Permissions::All => Rights::ALL,
+        Permissions::None => Rights::NONE,
+        Permissions::Granted(grants) => granted(context, grants),
+    });
+    rights.unwrap_or(Rights::NONE)
 }
 
 /// Returns what the current request may do with a database of this name.
 pub(super) fn rights_on(name: &str) -> Rights {
-    let rights = CONTEXT.try_with(|context| match &context.permissions {
-        Permissions::All => Rights::ALL,
-        Permissions::None => Rights::NONE,
-        Permissions::Granted(grants) => grants.on(&[name]),
-    });
-    rights.unwrap_or(Rights::NONE)
+    rights_by(|_, grants| grants.on(&[name]))
 }
 
 /// Returns the principal of the current request.

@@ -28,22 +28,13 @@ const PRIVATE: &str = "PRIVATE KEY";
 #[derive(Debug, thiserror::Error)]
 #[non_exhaustive]
 pub enum KeyError {
-    /// The file cannot be read.
     #[error("cannot read '{path}'")]
     Read {
-        /// The path of the file.
         path: PathBuf,
-        /// The error of the operating system.
         source: std::io::Error,
     },
-    /// The file holds something else.
     #[error("'{path}' has no usable key: {reason}")]
-    Unusable {
-        /// The path of the file.
-        path: PathBuf,
-        /// What is wrong with the content.
-        reason: String,
-    },
+    Unusable { path: PathBuf, reason: String },
 }
 
 /// The public keys, any of which may have signed a token.

@@ -1,9 +1,7 @@
 //! Lists this node's audit trail, for administrators of all databases.
 
-use std::sync::Arc;
-
 use axum::extract::rejection::QueryRejection;
-use axum::extract::{Query, Request, State};
+use axum::extract::{Query, Request};
 use axum::response::Response;
 use serde::Deserialize;
 use tidemark_protocol::{Failure, Right};
@@ -11,7 +9,7 @@ use tidemark_protocol::{Failure, Right};
 use crate::access::audit_trail::AuditFilter;
 use crate::d1::databases::number;
 use crate::d1::time_travel::moment_ms;
-use crate::gateway::Gateway;
+use crate::gateway::Shared;
 use crate::http::envelope;
 use crate::http::options::RequestOptions;
 use crate::http::paths::malformed;
@@ -30,7 +28,7 @@ pub(crate) struct Asked {
 
 /// Lists what this node has done and refused, newest first. The request is never forwarded.
 pub(crate) async fn list(
-    State(gateway): State<Arc<Gateway>>,
+    gateway: Shared,
     asked: Result<Query<Asked>, QueryRejection>,
     request: Request,
 ) -> Response {

@@ -9,7 +9,7 @@
 //! - The page's content security policy lets it load only what this node serves, and lets no other page frame it.
 
 use axum::body::Body;
-use axum::extract::{Path, rejection::PathRejection};
+use axum::extract::Path;
 use axum::http::header::{
     ACCEPT_ENCODING, CACHE_CONTROL, CONTENT_ENCODING, CONTENT_SECURITY_POLICY, CONTENT_TYPE, ETAG,
     IF_NONE_MATCH, REFERRER_POLICY, VARY, X_CONTENT_TYPE_OPTIONS,
@@ -17,6 +17,9 @@ use axum::http::header::{
 use axum::http::{HeaderMap, HeaderName, HeaderValue, StatusCode};
 use axum::response::{IntoResponse, Response};
 use bytes::Bytes;
+
+use crate::http::header;
+use crate::http::paths::NamePath;
 
 const CROSS_ORIGIN_OPENER_POLICY: HeaderName =
     HeaderName::from_static("cross-origin-opener-policy");
@@ -26,7 +29,6 @@ const POLICY: &str = "default-src 'none'; script-src 'self'; style-src 'self'; f
                       frame-ancestors 'none'";
 const PAGE: &str = "index.html";
 
-/// A file of the console.
 struct Asset {
     name: &'static str,
     media_type: &'static str,
@@ -67,16 +69,12 @@ const ASSETS: &[Asset] = &[
     asset!("licences.txt", "text/plain; charset=utf-8", packed),
 ];
 
-/// Serves the page.
 pub(crate) async fn page(headers: HeaderMap) -> Response {
     answer(PAGE, &headers)
 }
 
 /// Serves a file that the page loads.
-pub(crate) async fn asset(
-    path: Result<Path<String>, PathRejection>,
-    headers: HeaderMap,
-) -> Response {
+pub(crate) async fn asset(path: NamePath, headers: HeaderMap) -> Response {
     match path {
         Ok(Path(name)) => answer(&name, &headers),
         Err(rejection) => rejection.into_response(),
@@ -90,10 +88,8 @@ fn answer(name: &str, headers: &HeaderMap) -> Response {
     let packed = asset.packed.filter(|_| unpacks(headers));
     let content = packed.unwrap_or(asset.content);
     let tag = tag(content);
-    let known = headers.get_all(IF_NONE_MATCH).iter();
-    let known = known.filter_map(|value| value.to_str().ok());
-    let mut known = known.flat_map(|value| value.split(','));
-    let is_known = known.any(|known| known.trim().trim_start_matches("W/") == tag);
+    let mut known = header::list(headers, IF_NONE_MATCH);
+    let is_known = known.any(|known| known.trim_start_matches("W/") == tag);
     let common = [
         // The browser revalidates each time, so an upgraded node shows its new page at once.
         (CACHE_CONTROL, "no-cache"),
@@ -120,9 +116,7 @@ fn answer(name: &str, headers: &HeaderMap) -> Response {
 
 /// Whether the client accepts gzip.
 fn unpacks(headers: &HeaderMap) -> bool {
-    let accepted = headers.get_all(ACCEPT_ENCODING).iter();
-    let accepted = accepted.filter_map(|value| value.to_str().ok());
-    accepted.flat_map(|value| value.split(',')).any(|coding| {
+    header::list(headers, ACCEPT_ENCODING).any(|coding| {
         let mut parts = coding.split(';').map(str::trim);
         let is_gzip = parts
             .next()

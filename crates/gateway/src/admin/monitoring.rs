@@ -1,21 +1,19 @@
 //! Answers health checks, readiness checks and metrics scrapes.
 
-use std::sync::Arc;
-
+use axum::extract::Query;
 use axum::extract::rejection::QueryRejection;
-use axum::extract::{Query, State};
 use axum::http::header::CONTENT_TYPE;
-use axum::http::{HeaderMap, HeaderName, HeaderValue, StatusCode};
+use axum::http::{HeaderMap, HeaderValue, StatusCode};
 use axum::response::{IntoResponse, Response};
 use prometheus_client::encoding::text;
 use serde::Deserialize;
-use tidemark_protocol::{Failure, FailureKind, headers};
+use tidemark_protocol::{Failure, FailureKind};
 
-use crate::gateway::Gateway;
+use crate::gateway::Shared;
 use crate::http::envelope;
+use crate::http::header::CLUSTER;
 use crate::metrics::exposition;
 
-const CLUSTER: HeaderName = HeaderName::from_static(headers::CLUSTER);
 const OPENMETRICS: &str = "application/openmetrics-text; version=1.0.0; charset=utf-8";
 
 /// Answers as long as the process lives.
@@ -33,7 +31,7 @@ pub(crate) struct ReadyQuery {
 
 /// Answers whether the node can serve.
 pub(crate) async fn ready(
-    State(gateway): State<Arc<Gateway>>,
+    gateway: Shared,
     query: Result<Query<ReadyQuery>, QueryRejection>,
 ) -> Response {
     // Only `caught_up` can be malformed, and then the caller has asked for it.
@@ -64,7 +62,6 @@ pub(crate) async fn ready(
     }
 }
 
-/// Which metrics are wanted.
 #[derive(Deserialize)]
 pub(crate) struct MetricsQuery {
     /// Selects one family.
@@ -73,17 +70,14 @@ pub(crate) struct MetricsQuery {
 
 /// The metrics of the process: as OpenMetrics, or in the older text format for clients that accept that alone.
 pub(crate) async fn metrics(
-    State(gateway): State<Arc<Gateway>>,
+    gateway: Shared,
     query: Result<Query<MetricsQuery>, QueryRejection>,
     headers: HeaderMap,
 ) -> Response {
     let mut out = String::new();
     text::encode(&mut out, &gateway.registry).expect("a String takes every write");
     // A collector with any other query string gets all metrics.
-    if let Ok(Query(MetricsQuery {
-        family: Some(family),
-    })) = query
-    {
+    if let Some(family) = query.ok().and_then(|Query(query)| query.family) {
         out = exposition::only(&out, &family);
     }
     if exposition::is_plain_wanted(&headers) {

@@ -1,20 +1,18 @@
 //! Lists and revokes signed tokens. Both need the right to administer all databases.
 
-use std::sync::Arc;
-
-use axum::extract::{Request, State};
+use axum::extract::Request;
 use axum::response::Response;
 use tidemark_protocol::Right;
 use tidemark_protocol::node::RevokedToken;
 
-use crate::gateway::Gateway;
+use crate::gateway::Shared;
 use crate::http::envelope;
 use crate::http::options::RequestOptions;
 use crate::metrics::Route;
 use crate::route::outcome::await_outcome;
 
 /// Lists the revoked tokens that this node knows of. It learns of them a moment after the leader.
-pub(crate) async fn list(State(gateway): State<Arc<Gateway>>, request: Request) -> Response {
+pub(crate) async fn list(gateway: Shared, request: Request) -> Response {
     let (head, _) = request.into_parts();
     let work = async {
         gateway.node.check_everywhere(Right::Administer)?;
@@ -26,7 +24,7 @@ pub(crate) async fn list(State(gateway): State<Arc<Gateway>>, request: Request) 
     gateway.answer(Route::Tokens, &head, work).await
 }
 
-pub(crate) async fn revoke(State(gateway): State<Arc<Gateway>>, request: Request) -> Response {
+pub(crate) async fn revoke(gateway: Shared, request: Request) -> Response {
     let (head, body) = request.into_parts();
     let work = async {
         gateway.node.check_everywhere(Right::Administer)?;

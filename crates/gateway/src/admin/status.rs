@@ -1,24 +1,20 @@
 //! Reports the status of this node, the cluster and a database's replicas, and verifies a database.
 
-use std::sync::Arc;
-
-use axum::extract::rejection::PathRejection;
-use axum::extract::{Path, Request, State};
+use axum::extract::Request;
 use axum::response::Response;
 use serde::Serialize;
-use tidemark_protocol::DatabaseId;
 use tidemark_protocol::cluster::ClusterMap;
 use tidemark_protocol::node::{NodeStatus, RefusedSource};
+use tidemark_protocol::{DatabaseId, Failure};
 
-use crate::gateway::Gateway;
+use crate::gateway::{Gateway, Shared};
 use crate::http::envelope;
 use crate::http::options::RequestOptions;
-use crate::http::paths::{bad_path, check_database};
+use crate::http::paths::{NamePath, check_database, variables};
 use crate::metrics::Route;
 
 /// The name under which the catalogue can be verified.
 const CATALOGUE: &str = "catalogue";
-/// The answer of [`status`].
 #[derive(Serialize)]
 struct Status {
     #[serde(flatten)]
@@ -28,13 +24,11 @@ struct Status {
 }
 
 /// Returns this node's status. The request is never forwarded.
-pub(crate) async fn status(State(gateway): State<Arc<Gateway>>, request: Request) -> Response {
+pub(crate) async fn status(gateway: Shared, request: Request) -> Response {
     let (head, _) = request.into_parts();
     let work = async {
         let options = RequestOptions::read(&head.headers)?;
-        let status = options
-            .within_deadline(async { Ok(gateway.node.status().await) })
-            .await?;
+        let status = own_status(&gateway, &options).await?;
         let refused = gateway.node.refused();
         Ok(envelope::success(&Status { status, refused }, None))
     };
@@ -42,7 +36,7 @@ pub(crate) async fn status(State(gateway): State<Arc<Gateway>>, request: Request
 }
 
 /// Returns the leader's map of the cluster, or this node's if the leader does not answer.
-pub(crate) async fn cluster(State(gateway): State<Arc<Gateway>>, request: Request) -> Response {
+pub(crate) async fn cluster(gateway: Shared, request: Request) -> Response {
     let (head, _) = request.into_parts();
     let work = async {
         let options = RequestOptions::read(&head.headers)?;
@@ -53,33 +47,29 @@ pub(crate) async fn cluster(State(gateway): State<Arc<Gateway>>, request: Reques
         {
             return Ok(response);
         }
-        let status = options
-            .within_deadline(async { Ok(gateway.node.status().await) })
-            .await?;
+        let status = own_status(&gateway, &options).await?;
         let map = ClusterMap::drawn(&status, gateway.node.cluster(), gateway.url.as_deref());
         Ok(envelope::success(&map, None))
     };
     gateway.answer(Route::Status, &head, work).await
 }
 
+async fn own_status(gateway: &Gateway, options: &RequestOptions) -> Result<NodeStatus, Failure> {
+    let status = async { Ok(gateway.node.status().await) };
+    options.within_deadline(status).await
+}
+
 /// Verifies this node's copy of a database. The request is never forwarded.
-pub(crate) async fn verify(
-    State(gateway): State<Arc<Gateway>>,
-    path: Result<Path<String>, PathRejection>,
-    request: Request,
-) -> Response {
+pub(crate) async fn verify(gateway: Shared, path: NamePath, request: Request) -> Response {
     let (head, _) = request.into_parts();
     let work = async {
-        let Path(name) = path.map_err(|rejection| bad_path(&rejection))?;
+        let name = variables(path)?;
         let options = RequestOptions::read(&head.headers)?;
         let database = if name == CATALOGUE {
             DatabaseId::CATALOGUE
         } else {
             check_database(&name)?;
-            gateway
-                .node
-                .resolve(&name)
-                .ok_or_else(|| gateway.node.missing(&name))?
+            gateway.node.resolved(&name)?
         };
         let verification = options
             .within_deadline(gateway.node.verify(database))
@@ -90,14 +80,10 @@ pub(crate) async fn verify(
 }
 
 /// Reports how far each replica has applied a database, as the leader sees it.
-pub(crate) async fn replicas(
-    State(gateway): State<Arc<Gateway>>,
-    path: Result<Path<String>, PathRejection>,
-    request: Request,
-) -> Response {
+pub(crate) async fn replicas(gateway: Shared, path: NamePath, request: Request) -> Response {
     let (head, _) = request.into_parts();
     let work = async {
-        let Path(name) = path.map_err(|rejection| bad_path(&rejection))?;
+        let name = variables(path)?;
         check_database(&name)?;
         let options = RequestOptions::read(&head.headers)?;
         if let Some(response) = gateway
@@ -107,8 +93,7 @@ pub(crate) async fn replicas(
         {
             return Ok(response);
         }
-        let found = gateway.node.resolve(&name);
-        let database = found.ok_or_else(|| gateway.node.missing(&name))?;
+        let database = gateway.node.resolved(&name)?;
         let replicas = options
             .within_deadline(gateway.node.replicas(database))
             .await?;

@@ -1,16 +1,15 @@
 //! Answers the questions about users and accounts that D1's tools ask first. Every node answers them itself, since all
 //! accounts are the same.
 
-use std::sync::Arc;
-
-use axum::extract::rejection::{PathRejection, QueryRejection};
-use axum::extract::{Path, Query, Request, State};
+use axum::extract::rejection::QueryRejection;
+use axum::extract::{Query, Request};
 use axum::response::Response;
 use serde::{Deserialize, Serialize};
 use tidemark_protocol::Failure;
 use tidemark_protocol::d1::{ACCOUNT, Account, Membership, ResultInfo, TokenStatus, User};
 
-use crate::gateway::Gateway;
+use crate::gateway::{Gateway, Shared};
+use crate::http::paths::NamePath;
 use crate::http::{envelope, paths};
 use crate::metrics::Route;
 
@@ -22,22 +21,14 @@ pub(crate) struct PageQuery {
 
 type Page = Result<Query<PageQuery>, QueryRejection>;
 
-pub(crate) async fn accounts(
-    State(gateway): State<Arc<Gateway>>,
-    page: Page,
-    request: Request,
-) -> Response {
+pub(crate) async fn accounts(gateway: Shared, page: Page, request: Request) -> Response {
     answer(&gateway, request, async {
         Ok(only(&page, &Account::new(ACCOUNT)))
     })
     .await
 }
 
-pub(crate) async fn account(
-    State(gateway): State<Arc<Gateway>>,
-    path: Result<Path<String>, PathRejection>,
-    request: Request,
-) -> Response {
+pub(crate) async fn account(gateway: Shared, path: NamePath, request: Request) -> Response {
     answer(&gateway, request, async {
         let account = paths::account(path)?;
         Ok(envelope::success(&Account::new(account), None))
@@ -45,25 +36,21 @@ pub(crate) async fn account(
     .await
 }
 
-pub(crate) async fn memberships(
-    State(gateway): State<Arc<Gateway>>,
-    page: Page,
-    request: Request,
-) -> Response {
+pub(crate) async fn memberships(gateway: Shared, page: Page, request: Request) -> Response {
     answer(&gateway, request, async {
         Ok(only(&page, &Membership::default()))
     })
     .await
 }
 
-pub(crate) async fn user(State(gateway): State<Arc<Gateway>>, request: Request) -> Response {
+pub(crate) async fn user(gateway: Shared, request: Request) -> Response {
     answer(&gateway, request, async {
         Ok(envelope::success(&User::default(), None))
     })
     .await
 }
 
-pub(crate) async fn token(State(gateway): State<Arc<Gateway>>, request: Request) -> Response {
+pub(crate) async fn token(gateway: Shared, request: Request) -> Response {
     answer(&gateway, request, async {
         Ok(envelope::success(&TokenStatus::default(), None))
     })

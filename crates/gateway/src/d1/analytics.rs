@@ -7,10 +7,9 @@
 use std::cmp::Ordering;
 use std::collections::BTreeMap;
 use std::ops::RangeInclusive;
-use std::sync::Arc;
 
 use axum::body::Body;
-use axum::extract::{Request, State};
+use axum::extract::Request;
 use axum::http::StatusCode;
 use axum::response::Response;
 use graphql_parser::query::{
@@ -22,7 +21,7 @@ use serde::Deserialize;
 use serde_json::{Map, Value, json};
 use tidemark_protocol::{DatabaseId, Failure, FailureKind, Right};
 
-use crate::gateway::Gateway;
+use crate::gateway::{Gateway, Shared};
 use crate::http::envelope;
 use crate::http::options::RequestOptions;
 use crate::http::paths::{check_database, malformed};
@@ -59,7 +58,7 @@ struct Wanted {
     order: Vec<String>,
 }
 
-pub(crate) async fn graphql(State(gateway): State<Arc<Gateway>>, request: Request) -> Response {
+pub(crate) async fn graphql(gateway: Shared, request: Request) -> Response {
     let (head, body) = request.into_parts();
     let work = async {
         let options = RequestOptions::read(&head.headers)?;

@@ -12,46 +12,33 @@
 //!   for ever. The leader answers each time, since it has the newest state. A bookmark that is not in the database's
 //!   history is still refused, because what it promises is lost.
 
-use std::sync::Arc;
-
 use axum::body::Body;
-use axum::extract::rejection::PathRejection;
-use axum::extract::{Path, Request, State};
+use axum::extract::Request;
 use axum::http::{HeaderMap, HeaderName, HeaderValue, StatusCode, Uri};
 use axum::response::Response;
 use tidemark_protocol::render::{AnswerShape, Elements, RowShape};
 use tidemark_protocol::{Failure, FailureKind, ReadContract, d1, headers};
 
-use crate::gateway::Gateway;
-use crate::http::envelope;
+use crate::gateway::{Gateway, Shared};
 use crate::http::options::RequestOptions;
-use crate::http::paths::{bad_path, check_database};
+use crate::http::paths::{NamePath, check_database, variables};
+use crate::http::{envelope, header};
 use crate::metrics::Route;
 use crate::route::forwarder::Effect;
 use crate::sql_request::{SqlOutcome, SqlRequest};
 
 const SESSION: HeaderName = HeaderName::from_static(headers::SESSION);
 
-pub(crate) async fn by_path(
-    State(gateway): State<Arc<Gateway>>,
-    path: Result<Path<String>, PathRejection>,
-    request: Request,
-) -> Response {
-    let database = path
-        .map(|Path(database)| database)
-        .map_err(|rejection| bad_path(&rejection));
-    run(&gateway, database, request).await
+pub(crate) async fn by_path(gateway: Shared, path: NamePath, request: Request) -> Response {
+    run(&gateway, variables(path), request).await
 }
 
-pub(crate) async fn by_header(State(gateway): State<Arc<Gateway>>, request: Request) -> Response {
-    let named = request.headers().get(headers::DATABASE);
-    let database = named
-        .and_then(|name| name.to_str().ok())
-        .map(str::to_owned)
-        .ok_or_else(|| {
-            let text = format!("Invalid header: {} => Required", headers::DATABASE);
-            Failure::new(FailureKind::BadRequest, text)
-        });
+pub(crate) async fn by_header(gateway: Shared, request: Request) -> Response {
+    let named = header::text(request.headers(), headers::DATABASE);
+    let database = named.map(str::to_owned).ok_or_else(|| {
+        let text = format!("Invalid header: {} => Required", headers::DATABASE);
+        Failure::new(FailureKind::BadRequest, text)
+    });
     run(&gateway, database, request).await
 }
 

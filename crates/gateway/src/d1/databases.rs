@@ -3,23 +3,21 @@
 //! The leader answers all of these requests, and other nodes forward them. If the leader cannot be reached, a node
 //! answers reads from its own catalogue.
 
-use std::sync::Arc;
-
-use axum::extract::rejection::{PathRejection, QueryRejection};
-use axum::extract::{Path, Query, Request, State};
+use axum::extract::rejection::QueryRejection;
+use axum::extract::{Query, Request};
 use axum::http::Uri;
 use axum::response::Response;
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 use tidemark_protocol::d1::{CreateBody, Database, DatabaseSummary, EditBody, ResultInfo};
 use tidemark_protocol::node::{CreateDatabase, EditDatabase, ListDatabases};
-use tidemark_protocol::{DatabaseId, Failure, FailureKind};
+use tidemark_protocol::{DatabaseId, Failure};
 
 use crate::database_call::DatabaseCall;
-use crate::gateway::Gateway;
+use crate::gateway::{Gateway, Shared};
 use crate::http::envelope;
 use crate::http::options::RequestOptions;
-use crate::http::paths::{self, DatabasePath, malformed, no_database};
+use crate::http::paths::{self, DatabasePath, NamePath, invalid_property, malformed, no_database};
 use crate::metrics::Route;
 use crate::route::outcome::await_outcome;
 
@@ -27,11 +25,7 @@ use crate::route::outcome::await_outcome;
 const PER_PAGE_DEFAULT: u64 = 1000;
 const PER_PAGE_MAX: u64 = 10_000;
 
-pub(crate) async fn create(
-    State(gateway): State<Arc<Gateway>>,
-    account: Result<Path<String>, PathRejection>,
-    request: Request,
-) -> Response {
+pub(crate) async fn create(gateway: Shared, account: NamePath, request: Request) -> Response {
     let (head, body) = request.into_parts();
     let work = async {
         paths::account(account)?;
@@ -55,11 +49,7 @@ pub(crate) async fn create(
     gateway.answer(Route::Create, &head, work).await
 }
 
-pub(crate) async fn delete(
-    State(gateway): State<Arc<Gateway>>,
-    path: DatabasePath,
-    request: Request,
-) -> Response {
+pub(crate) async fn delete(gateway: Shared, path: DatabasePath, request: Request) -> Response {
     let (head, body) = request.into_parts();
     let work = async {
         let call = DatabaseCall::read(&gateway, path, &head, body).await?;
@@ -91,20 +81,12 @@ pub(crate) async fn delete(
 }
 
 /// Handles `PUT`, whose body has all properties that can be changed.
-pub(crate) async fn replace(
-    State(gateway): State<Arc<Gateway>>,
-    path: DatabasePath,
-    request: Request,
-) -> Response {
+pub(crate) async fn replace(gateway: Shared, path: DatabasePath, request: Request) -> Response {
     change(&gateway, path, request, true).await
 }
 
 /// Handles `PATCH`.
-pub(crate) async fn edit(
-    State(gateway): State<Arc<Gateway>>,
-    path: DatabasePath,
-    request: Request,
-) -> Response {
+pub(crate) async fn edit(gateway: Shared, path: DatabasePath, request: Request) -> Response {
     change(&gateway, path, request, false).await
 }
 
@@ -120,10 +102,7 @@ async fn change(gateway: &Gateway, path: DatabasePath, request: Request, whole: 
         }
         let id = call.resolved()?;
         if named.name.is_some()
-            && let Some(info) = call
-                .options
-                .within_deadline(gateway.node.database(&call.database))
-                .await?
+            && let Some(info) = call.info().await?
         {
             named.check_name(&info.name)?;
         }
@@ -138,11 +117,7 @@ async fn change(gateway: &Gateway, path: DatabasePath, request: Request, whole: 
 }
 
 /// Returns one database. `fields` selects properties, as one list or as repeated parameters.
-pub(crate) async fn get(
-    State(gateway): State<Arc<Gateway>>,
-    path: DatabasePath,
-    request: Request,
-) -> Response {
+pub(crate) async fn get(gateway: Shared, path: DatabasePath, request: Request) -> Response {
     let (head, body) = request.into_parts();
     let work = async {
         let call = DatabaseCall::read(&gateway, path, &head, body).await?;
@@ -151,11 +126,7 @@ pub(crate) async fn get(
             Ok(None) => None,
             Err(failure) => Some(failure),
         };
-        match call
-            .options
-            .within_deadline(gateway.node.database(&call.database))
-            .await?
-        {
+        match call.info().await? {
             Some(info) => Ok(envelope::success(
                 &shown(&Database::from(info), &head.uri),
                 None,
@@ -194,33 +165,25 @@ pub(crate) struct ListQuery {
 }
 
 pub(crate) async fn list(
-    State(gateway): State<Arc<Gateway>>,
-    account: Result<Path<String>, PathRejection>,
+    gateway: Shared,
+    account: NamePath,
     query: Result<Query<ListQuery>, QueryRejection>,
     request: Request,
 ) -> Response {
     let (head, _) = request.into_parts();
     let work = async {
         paths::account(account)?;
-        let Query(ListQuery {
-            name,
-            page,
-            per_page,
-        }) = query.map_err(|rejection| malformed(&rejection.body_text()))?;
-        let page = number("page", page.as_deref(), 1, u64::MAX)?;
-        let per_page = number(
-            "per_page",
-            per_page.as_deref(),
-            PER_PAGE_DEFAULT,
-            PER_PAGE_MAX,
-        )?;
+        let Query(asked) = query.map_err(|rejection| malformed(&rejection.body_text()))?;
+        let page = number("page", asked.page.as_deref(), 1, u64::MAX)?;
+        let per_page = asked.per_page.as_deref();
+        let per_page = number("per_page", per_page, PER_PAGE_DEFAULT, PER_PAGE_MAX)?;
         let options = RequestOptions::read(&head.headers)?;
         if let Ok(Some(response)) = gateway.route(None).forward_read(&head, &options).await {
             return Ok(response);
         }
         let offset = (page - 1).saturating_mul(per_page);
         let wanted = ListDatabases {
-            name,
+            name: asked.name,
             offset,
             limit: per_page,
         };
@@ -257,9 +220,8 @@ pub(crate) fn number(
     match text.parse() {
         Ok(number) if (1..=max).contains(&number) => Ok(number),
         _ => {
-            let text =
-                format!("Invalid property: {property} => '{text}' is not a number from 1 to {max}");
-            Err(Failure::new(FailureKind::BadRequest, text))
+            let reason = format!("'{text}' is not a number from 1 to {max}");
+            Err(invalid_property(property, reason))
         }
     }
 }

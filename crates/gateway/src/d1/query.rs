@@ -1,14 +1,12 @@
 //! The handlers of `query` and `raw`: SQL in, rows out.
 
-use std::sync::Arc;
-
-use axum::extract::{Path, Request, State};
+use axum::extract::{Path, Request};
 use axum::http::Method;
 use axum::response::Response;
 use tidemark_protocol::d1;
 use tidemark_protocol::render::RowShape;
 
-use crate::gateway::Gateway;
+use crate::gateway::{Gateway, Shared};
 use crate::http::envelope;
 use crate::http::options::RequestOptions;
 use crate::http::paths::{self, DatabasePath};
@@ -16,20 +14,12 @@ use crate::metrics::Route;
 use crate::route::forwarder::Effect;
 use crate::sql_request::{SqlOutcome, SqlRequest};
 
-pub(crate) async fn query(
-    State(gateway): State<Arc<Gateway>>,
-    path: DatabasePath,
-    request: Request,
-) -> Response {
+pub(crate) async fn query(gateway: Shared, path: DatabasePath, request: Request) -> Response {
     let shape = RowShape::Objects;
     run(&gateway, QueryPath { shape, path }, request).await
 }
 
-pub(crate) async fn raw(
-    State(gateway): State<Arc<Gateway>>,
-    path: DatabasePath,
-    request: Request,
-) -> Response {
+pub(crate) async fn raw(gateway: Shared, path: DatabasePath, request: Request) -> Response {
     let shape = RowShape::Arrays;
     run(&gateway, QueryPath { shape, path }, request).await
 }

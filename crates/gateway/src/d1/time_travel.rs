@@ -1,9 +1,7 @@
 //! Time travel: finds the bookmark of a past state, restores it, or creates a database from it. Only the leader can do
 //! this, and other nodes forward.
 
-use std::sync::Arc;
-
-use axum::extract::{Query, Request, State};
+use axum::extract::{Query, Request};
 use axum::http::Uri;
 use axum::http::request::Parts;
 use axum::response::Response;
@@ -14,10 +12,10 @@ use tidemark_protocol::node::{Branch, Difference, Past, Restore, Undelete};
 use tidemark_protocol::{Bookmark, Failure, FailureKind, ReadContract};
 
 use crate::database_call::DatabaseCall;
-use crate::gateway::Gateway;
+use crate::gateway::{Gateway, Shared};
 use crate::http::envelope;
 use crate::http::options::RequestOptions;
-use crate::http::paths::{self, DatabasePath, malformed};
+use crate::http::paths::{self, DatabasePath, invalid_property, malformed};
 use crate::metrics::Route;
 use crate::route::forwarder::Effect;
 use crate::route::outcome::await_outcome;
@@ -47,11 +45,7 @@ struct Done {
 }
 
 /// Returns the leader's newest acknowledged state, or the newest state at a given time.
-pub(crate) async fn bookmark(
-    State(gateway): State<Arc<Gateway>>,
-    path: DatabasePath,
-    request: Request,
-) -> Response {
+pub(crate) async fn bookmark(gateway: Shared, path: DatabasePath, request: Request) -> Response {
     let (head, _) = request.into_parts();
     let work = async {
         let database = paths::database(path)?;
@@ -68,16 +62,8 @@ async fn present(gateway: &Gateway, head: &Parts, database: &str) -> Result<Resp
         read: ReadContract::FirstPrimary,
         ..RequestOptions::read(&head.headers)?
     };
-    match probe(
-        gateway,
-        head,
-        &Bytes::new(),
-        database,
-        Effect::Reads,
-        &options,
-    )
-    .await?
-    {
+    let body = Bytes::new();
+    match probe(gateway, head, &body, database, Effect::Reads, &options).await? {
         Probed::Forwarded(response) => Ok(response),
         Probed::Here(bookmark) => Ok(named(&bookmark)),
     }
@@ -108,11 +94,7 @@ fn named(bookmark: &Bookmark) -> Response {
 }
 
 /// Brings a database back to what it was, as one more write.
-pub(crate) async fn restore(
-    State(gateway): State<Arc<Gateway>>,
-    path: DatabasePath,
-    request: Request,
-) -> Response {
+pub(crate) async fn restore(gateway: Shared, path: DatabasePath, request: Request) -> Response {
     let (head, body) = request.into_parts();
     let work = async {
         let call = DatabaseCall::read_long(&gateway, path, &head, body).await?;
@@ -155,11 +137,7 @@ struct Previewed {
 }
 
 /// Reports what a restore would change, and changes nothing.
-pub(crate) async fn preview(
-    State(gateway): State<Arc<Gateway>>,
-    path: DatabasePath,
-    request: Request,
-) -> Response {
+pub(crate) async fn preview(gateway: Shared, path: DatabasePath, request: Request) -> Response {
     let (head, body) = request.into_parts();
     let work = async {
         let call = DatabaseCall::read_long(&gateway, path, &head, body).await?;
@@ -183,11 +161,7 @@ pub(crate) async fn preview(
 }
 
 /// Creates a deleted database again, with its last state.
-pub(crate) async fn undelete(
-    State(gateway): State<Arc<Gateway>>,
-    path: DatabasePath,
-    request: Request,
-) -> Response {
+pub(crate) async fn undelete(gateway: Shared, path: DatabasePath, request: Request) -> Response {
     let (head, body) = request.into_parts();
     let work = async {
         let call = DatabaseCall::read_long(&gateway, path, &head, body).await?;
@@ -211,25 +185,13 @@ pub(crate) async fn undelete(
 }
 
 /// Creates a database from a present or past state of another one.
-pub(crate) async fn branch(
-    State(gateway): State<Arc<Gateway>>,
-    path: DatabasePath,
-    request: Request,
-) -> Response {
+pub(crate) async fn branch(gateway: Shared, path: DatabasePath, request: Request) -> Response {
     let (head, body) = request.into_parts();
     let work = async {
         let call = DatabaseCall::read_long(&gateway, path, &head, body).await?;
         let asked = BranchBody::parse(call.body())?;
         let name = asked.name()?.to_owned();
-        let BranchBody {
-            bookmark,
-            timestamp,
-            name: _,
-        } = asked;
-        let at = past_state(Asked {
-            timestamp,
-            bookmark,
-        })?;
+        let at = past_state(asked.bookmark, asked.timestamp)?;
         if let Some(response) = call.forward_write().await? {
             return Ok(response);
         }
@@ -255,16 +217,15 @@ fn asked(uri: &Uri) -> Result<Asked, Failure> {
 
 /// Returns the state to restore. The request must name exactly one.
 fn wanted(asked: Asked) -> Result<Past, Failure> {
-    past_state(asked)?.ok_or_else(|| {
-        let text =
-            "Invalid property: bookmark, timestamp => a restore takes one of them, neither given";
-        Failure::new(FailureKind::BadRequest, text)
+    past_state(asked.bookmark, asked.timestamp)?.ok_or_else(|| {
+        let reason = "a restore takes one of them, neither given";
+        invalid_property("bookmark, timestamp", reason)
     })
 }
 
 /// Returns the state that the request names, if any.
-fn past_state(asked: Asked) -> Result<Option<Past>, Failure> {
-    match (asked.bookmark, asked.timestamp) {
+fn past_state(bookmark: Option<String>, time: Option<String>) -> Result<Option<Past>, Failure> {
+    match (bookmark, time) {
         (Some(text), None) => {
             let bookmark = text.parse().map_err(|error| {
                 let text = format!("Invalid property: bookmark => '{text}': {error}");
@@ -275,9 +236,8 @@ fn past_state(asked: Asked) -> Result<Option<Past>, Failure> {
         (None, Some(text)) => moment_ms("timestamp", &text).map(|time| Some(Past::Time(time))),
         (None, None) => Ok(None),
         (Some(_), Some(_)) => {
-            let text =
-                "Invalid property: bookmark, timestamp => one of them names a state, both given";
-            Err(Failure::new(FailureKind::BadRequest, text))
+            let reason = "one of them names a state, both given";
+            Err(invalid_property("bookmark, timestamp", reason))
         }
     }
 }
@@ -285,10 +245,8 @@ fn past_state(asked: Asked) -> Result<Option<Past>, Failure> {
 /// Parses RFC 3339 or digits into milliseconds since 1970. `property` names the value in errors.
 pub(crate) fn moment_ms(property: &str, text: &str) -> Result<u64, Failure> {
     let invalid = |reason: String| {
-        let text = format!(
-            "Invalid property: {property} => '{text}' is neither RFC 3339 with its offset nor a number: {reason}"
-        );
-        Failure::new(FailureKind::BadRequest, text)
+        let forms = "neither RFC 3339 with its offset nor a number";
+        invalid_property(property, format!("'{text}' is {forms}: {reason}"))
     };
     if !text.is_empty() && text.bytes().all(|byte| byte.is_ascii_digit()) {
         let number: u64 = text.parse().map_err(|error| invalid(format!("{error}")))?;

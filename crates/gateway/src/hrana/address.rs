@@ -5,21 +5,31 @@ use axum::http::header::HOST;
 use axum::http::request::Parts;
 use tidemark_protocol::{Failure, FailureKind};
 
+use crate::http::header;
+use crate::http::paths::check_database;
+
 /// Names the database, for clients that can send it.
 const NAMESPACE: HeaderName = HeaderName::from_static("x-namespace");
 
 /// Comes with requests to a database that its client believes to be encrypted.
 const ENCRYPTION_KEY: HeaderName = HeaderName::from_static("x-turso-encryption-key");
 
+/// Returns the name of a request's database, after checking it. `in_path` is the name in the path, if that has one.
+pub(super) fn database(in_path: Option<String>, head: &Parts) -> Result<String, Failure> {
+    let name = in_path.map_or_else(|| outside_path(head), Ok)?;
+    check_database(&name)?;
+    refuse_key(head)?;
+    Ok(name)
+}
+
 /// Returns the database of a request whose path names none.
-pub(super) fn database(head: &Parts) -> Result<String, Failure> {
+pub(super) fn outside_path(head: &Parts) -> Result<String, Failure> {
     if let Some(named) = head.headers.get(&NAMESPACE) {
         let named = named.to_str().map(str::to_owned);
         return named
             .map_err(|_| Failure::new(FailureKind::BadRequest, "x-namespace is not plain text"));
     }
-    let host = head.headers.get(HOST).and_then(|host| host.to_str().ok());
-    let host = host.unwrap_or_default();
+    let host = header::text(&head.headers, HOST).unwrap_or_default();
     // The last label of a host name has a letter, and that of an IP address has none.
     let (name, _) = host.rsplit_once(':').unwrap_or((host, ""));
     let is_address = name.ends_with(|end: char| end.is_ascii_digit() || end == ']');

@@ -59,11 +59,7 @@ pub(super) async fn run(stream: &mut Stream<'_>, batch: &Batch) -> Result<Vec<Ou
         }
         stream.place.1 = outcomes.len();
         let ready = stream.ready(&step.stmt);
-        let mode = match &ready {
-            Ok(ready) => ready.kind.begins(),
-            Err(_) => None,
-        };
-        if let Some(mode) = mode
+        if let Ok(Kind::Begin(mode)) = ready.as_ref().map(|ready| ready.kind)
             && stream.state.may_begin(mode)
             && stream.is_autocommit()
             && !stream.is_interrupted()

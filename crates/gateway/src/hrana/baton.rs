@@ -30,7 +30,6 @@ const TEXTS_MAX: usize = 100;
 /// The bytes of all stored texts together. They travel with each request.
 const TEXT_BYTES_MAX: usize = 256 << 10;
 
-/// A parsed baton.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub(super) struct Baton {
     /// The newest state that the stream read or wrote.
@@ -45,20 +44,20 @@ pub(super) struct StreamState {
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     texts: BTreeMap<i32, String>,
     /// Foreign keys are not enforced.
-    #[serde(default, skip_serializing_if = "is_false")]
+    #[serde(default, skip_serializing_if = "is_default")]
     pub(super) keyless: bool,
     /// The other PRAGMAs that differ from their defaults.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     settings: BTreeMap<String, i64>,
-    #[serde(default, skip_serializing_if = "is_zero")]
+    #[serde(default, skip_serializing_if = "is_default")]
     pub(super) counters: Counters,
     #[serde(default, skip_serializing_if = "Savepoints::is_empty")]
     pub(super) savepoints: Savepoints,
     /// A transaction failed and was rolled back, and the client has not acknowledged that yet.
-    #[serde(default, skip_serializing_if = "is_false")]
+    #[serde(default, skip_serializing_if = "is_default")]
     pub(super) undone: bool,
     /// The last statement has rolled its own transaction back. Clients answer its failure with a ROLLBACK, which succeeds.
-    #[serde(default, skip_serializing_if = "is_false")]
+    #[serde(default, skip_serializing_if = "is_default")]
     pub(super) rolled_back: bool,
     /// The interactive transaction, if one is open.
     #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -69,13 +68,8 @@ pub(super) struct StreamState {
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub(super) struct Open(pub(super) RequestId, pub(super) u32);
 
-#[expect(clippy::trivially_copy_pass_by_ref, reason = "serde calls it")]
-fn is_false(value: &bool) -> bool {
-    !value
-}
-
-fn is_zero(counters: &Counters) -> bool {
-    *counters == Counters::default()
+fn is_default<T: Default + PartialEq>(value: &T) -> bool {
+    *value == T::default()
 }
 
 impl StreamState {

@@ -3,7 +3,7 @@
 
 use tidemark_protocol::connection::is_on;
 use tidemark_protocol::interactive::Mode;
-use tidemark_protocol::sql::{Token, TokenKind, tokens};
+use tidemark_protocol::sql::{TokenKind, tokens};
 
 /// SQLite's bound on the number of a parameter. One beyond it is refused when it is compiled.
 const PARAMETERS_MAX: usize = 32_766;
@@ -31,22 +31,6 @@ pub(super) enum Kind {
     Vacuum,
 }
 
-impl Kind {
-    /// Returns the mode of the transaction that the statement begins, if any.
-    pub(super) fn begins(self) -> Option<Mode> {
-        match self {
-            Self::Begin(mode) => Some(mode),
-            Self::Plain
-            | Self::Commit
-            | Self::Rollback
-            | Self::Savepoint
-            | Self::ForeignKeys(_)
-            | Self::JournalMode
-            | Self::Vacuum => None,
-        }
-    }
-}
-
 /// One statement of a text.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub(super) struct Statement<'t> {
@@ -65,17 +49,26 @@ pub(super) fn statements(sql: &str) -> impl Iterator<Item = Statement<'_>> {
     let mut is_first = true;
     std::iter::from_fn(move || {
         let first = tokens.find(|token| !token.ends_statement)?;
-        let mut open = Open::new(first.start);
+        let (start, mut end) = (first.start, first.start);
+        let mut head = Vec::with_capacity(HEAD_TOKENS);
+        let mut parameters = Vec::new();
         let rest = tokens.by_ref().take_while(|token| !token.ends_statement);
         for token in std::iter::once(first).chain(rest) {
-            let parameters = &mut open.statement.parameters;
             if is_first && token.kind == TokenKind::Parameter && parameters.len() < NOTED_MAX {
-                parameter(parameters, token.text);
+                parameter(&mut parameters, token.text);
             }
-            open.take(&token);
+            if head.len() < HEAD_TOKENS {
+                head.push(token.text);
+            }
+            end = token.end();
         }
         is_first = false;
-        Some(open.close())
+        Some(Statement {
+            start,
+            end,
+            kind: kind(&head),
+            parameters,
+        })
     })
 }
 
@@ -86,40 +79,6 @@ pub(super) fn only_statement(sql: &str) -> Result<Statement<'_>, usize> {
     match found.count() {
         0 => Ok(first),
         more => Err(1 + more),
-    }
-}
-
-/// A statement whose end is not found yet.
-struct Open<'t> {
-    statement: Statement<'t>,
-    head: Vec<&'t str>,
-}
-
-impl<'t> Open<'t> {
-    fn new(start: usize) -> Self {
-        Self {
-            statement: Statement {
-                start,
-                end: start,
-                kind: Kind::Plain,
-                parameters: Vec::new(),
-            },
-            head: Vec::with_capacity(HEAD_TOKENS),
-        }
-    }
-
-    fn take(&mut self, token: &Token<'t>) {
-        self.statement.end = token.end();
-        if self.head.len() < HEAD_TOKENS {
-            self.head.push(token.text);
-        }
-    }
-
-    fn close(self) -> Statement<'t> {
-        Statement {
-            kind: kind(&self.head),
-            ..self.statement
-        }
     }
 }
 

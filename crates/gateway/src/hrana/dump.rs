@@ -8,18 +8,16 @@
 //! Only a whole dump ends with `COMMIT`. A failure within the first [`HELD_BYTES_MAX`] has a status of its own. After a later
 //! one the text ends with `ROLLBACK` and the connection breaks, for clients that look at neither the status nor the text.
 
-use std::collections::HashMap;
 use std::io;
 use std::path::Path as FilePath;
 use std::sync::Arc;
 use std::time::Duration;
 
 use axum::body::Body;
-use axum::extract::rejection::PathRejection;
-use axum::extract::{Path, Request, State};
+use axum::extract::Request;
+use axum::http::HeaderValue;
 use axum::http::header::{CACHE_CONTROL, CONTENT_TYPE};
 use axum::http::request::Parts;
-use axum::http::{HeaderName, HeaderValue};
 use axum::response::Response;
 use bytes::Bytes;
 use futures_util::{StreamExt, stream};
@@ -32,16 +30,17 @@ use tidemark_protocol::{
 use tokio::fs::File;
 use tokio::io::AsyncReadExt;
 use tokio::sync::watch;
-use tokio::task::{spawn_blocking, yield_now};
+use tokio::task::yield_now;
 use tracing::warn;
 
-use super::address::{addressed, database, refuse_key};
+use super::address::{addressed, database};
 use super::refusal;
 use crate::access::context::inherit_context;
-use crate::gateway::Gateway;
+use crate::gateway::{Gateway, Shared};
 use crate::http::envelope;
+use crate::http::header::BOOKMARK;
 use crate::http::options::RequestOptions;
-use crate::http::paths::{bad_path, check_database};
+use crate::http::paths::{PathParts, invalid_property, variables};
 use crate::metrics::Route;
 use crate::route::forwarder::{Effect, is_outage};
 use crate::route::outcome::await_outcome;
@@ -55,7 +54,6 @@ const PIECE_BYTES: u64 = 256 << 10;
 /// The time that the export may take. The client may take longer to fetch it.
 const EXPORT_MAX: Duration = Duration::from_secs(600);
 
-const BOOKMARK: HeaderName = HeaderName::from_static(headers::BOOKMARK);
 const SQL: HeaderValue = HeaderValue::from_static("application/sql");
 const NEVER: HeaderValue = HeaderValue::from_static("private, no-store");
 
@@ -64,24 +62,15 @@ const NEVER: HeaderValue = HeaderValue::from_static("private, no-store");
 struct Progress {
     /// The bytes in its file. They are whole statements.
     bytes: u64,
-    /// How it ended.
     end: Option<Result<(), Failure>>,
     /// Keeps the file within the spool's bounds from the end of the export to the end of the answer.
     _file: Option<Arc<SpoolFile>>,
 }
 
-pub(crate) async fn dump(
-    State(gateway): State<Arc<Gateway>>,
-    path: Result<Path<HashMap<String, String>>, PathRejection>,
-    request: Request,
-) -> Response {
+pub(crate) async fn dump(gateway: Shared, path: PathParts, request: Request) -> Response {
     let (head, _) = request.into_parts();
     let work = async {
-        let Path(mut parts) = path.map_err(|rejection| bad_path(&rejection))?;
-        let name = parts.remove("database");
-        let name = name.map_or_else(|| database(&head), Ok)?;
-        check_database(&name)?;
-        refuse_key(&head)?;
+        let name = database(variables(path)?.remove("database"), &head)?;
         let dump_options = dump_options(&head)?;
         let options = RequestOptions::read_within(DEADLINE_MAX, &head.headers)?;
         let (seen, may_be_stale) = match catch_up(&gateway, &head, &name, options).await? {
@@ -118,10 +107,8 @@ fn dump_options(head: &Parts) -> Result<DumpOptions, Failure> {
         None | Some("false") => false,
         Some("true") => true,
         Some(other) => {
-            let text = format!(
-                "Invalid property: preserve_row_ids => '{other}' is neither 'true' nor 'false'"
-            );
-            return Err(Failure::new(FailureKind::BadRequest, text));
+            let reason = format!("'{other}' is neither 'true' nor 'false'");
+            return Err(invalid_property("preserve_row_ids", reason));
         }
     };
     Ok(DumpOptions {
@@ -136,7 +123,6 @@ enum DumpSource {
     Fresh(Bookmark),
     /// This node makes it, because it reaches no leader. It has this state or a later one.
     Stale(Bookmark),
-    /// The leader has answered.
     Forwarded(Response),
 }
 
@@ -205,10 +191,9 @@ async fn begin(
     database: DatabaseId,
     dump_options: DumpOptions,
 ) -> Result<Reader, Failure> {
-    let spool = Arc::clone(gateway.transfers.spool()?);
+    let spool = gateway.transfers.spool()?;
     let permit = gateway.transfers.enter()?;
-    let made = spawn_blocking(move || spool.create()).await;
-    let file = made.expect("making a file does not panic")?;
+    let file = spool.create_off_thread().await?;
     let (progress, watched) = watch::channel(Progress::default());
     let reader = Reader::open(file.path(), watched).await?;
     let writer = Arc::new(Mutex::new(Writer {
@@ -220,8 +205,7 @@ async fn begin(
         Box::new(move |piece| {
             // The permit is held for as long as a SQL thread works.
             let _ = &permit;
-            let mut writer = writer.lock();
-            writer.write(&piece)
+            writer.lock().write(&piece)
         })
     };
     let gateway = Arc::clone(gateway);
@@ -230,8 +214,7 @@ async fn begin(
             .node
             .export(database, dump_options, EXPORT_MAX, output);
         let exported = await_outcome(EXPORT_MAX, export).await;
-        let mut writer = writer.lock();
-        writer.end(exported.map(drop));
+        writer.lock().end(exported.map(drop));
     };
     // The reader notices if the task vanishes.
     drop(tokio::spawn(inherit_context(run)));

@@ -18,8 +18,7 @@ use std::collections::HashMap;
 use std::sync::Arc;
 
 use axum::body::Body;
-use axum::extract::rejection::PathRejection;
-use axum::extract::{Path, Request, State};
+use axum::extract::Request;
 use axum::http::header::{CACHE_CONTROL, CONTENT_TYPE};
 use axum::http::request::Parts;
 use axum::http::{HeaderValue, StatusCode};
@@ -31,12 +30,12 @@ use tidemark_protocol::dump::DumpOutput;
 use tidemark_protocol::embedded::{Pull, Pulled, Wanted};
 use tidemark_protocol::{Failure, FailureKind, RequestId};
 
-use super::address::{addressed, database, refuse_key};
+use super::address::{addressed, database};
 use super::refusal;
-use crate::gateway::Gateway;
+use crate::gateway::{Gateway, Shared};
 use crate::http::envelope;
 use crate::http::options::RequestOptions;
-use crate::http::paths::{bad_path, check_database};
+use crate::http::paths::{PathParts, invalid_property, variables};
 use crate::metrics::Route;
 use crate::route::forwarder::{Effect, Outgoing};
 use crate::route::{Attempt, ExtraRetry, Routable};
@@ -49,22 +48,11 @@ const PAGES: HeaderValue = HeaderValue::from_static("application/octet-stream");
 /// The same request has another answer a moment later.
 const NEVER: HeaderValue = HeaderValue::from_static("private, no-store");
 
-/// The parts of a path, by their names in the router.
-type PathParts = Result<Path<HashMap<String, String>>, PathRejection>;
-
-pub(crate) async fn info(
-    State(gateway): State<Arc<Gateway>>,
-    path: PathParts,
-    request: Request,
-) -> Response {
+pub(crate) async fn info(gateway: Shared, path: PathParts, request: Request) -> Response {
     answer(&gateway, path, request, |_| Ok(Wanted::Generation)).await
 }
 
-pub(crate) async fn export(
-    State(gateway): State<Arc<Gateway>>,
-    path: PathParts,
-    request: Request,
-) -> Response {
+pub(crate) async fn export(gateway: Shared, path: PathParts, request: Request) -> Response {
     let wanted = |parts: &_| {
         let generation = number(parts, "generation")?;
         Ok(Wanted::File { generation })
@@ -72,16 +60,11 @@ pub(crate) async fn export(
     answer(&gateway, path, request, wanted).await
 }
 
-pub(crate) async fn sync(
-    State(gateway): State<Arc<Gateway>>,
-    path: PathParts,
-    request: Request,
-) -> Response {
+pub(crate) async fn sync(gateway: Shared, path: PathParts, request: Request) -> Response {
     let wanted = |parts: &_| {
         let (from, to) = (number(parts, "from")?, number(parts, "to")?);
         if to <= from {
-            let text = format!("Invalid property: to => {to} is not behind {from}");
-            return Err(Failure::new(FailureKind::BadRequest, text));
+            return Err(invalid_property("to", format!("{to} is not behind {from}")));
         }
         let generation = number(parts, "generation")?;
         Ok(Wanted::Frames { generation, from })
@@ -90,7 +73,7 @@ pub(crate) async fn sync(
 }
 
 /// Refuses pages that a client has written itself. They would bypass every check of SQL.
-pub(crate) async fn push(State(gateway): State<Arc<Gateway>>, request: Request) -> Response {
+pub(crate) async fn push(gateway: Shared, request: Request) -> Response {
     let (head, _) = request.into_parts();
     let work = async {
         let text = "this server takes writes as SQL, not as pages: open the replica without `offline`, in Rust with \
@@ -109,13 +92,8 @@ async fn answer(
 ) -> Response {
     let (head, _) = request.into_parts();
     let work = async {
-        let Path(parts) = path.map_err(|rejection| bad_path(&rejection))?;
-        let name = match parts.get("database") {
-            Some(name) => name.clone(),
-            None => database(&head)?,
-        };
-        check_database(&name)?;
-        refuse_key(&head)?;
+        let mut parts = variables(path)?;
+        let name = database(parts.remove("database"), &head)?;
         let wanted = wanted(&parts)?;
         let options = RequestOptions::read_within(DEADLINE_MAX, &head.headers)?;
         let mut request = PullRequest {
@@ -136,8 +114,7 @@ fn number(parts: &HashMap<String, String>, name: &str) -> Result<u32, Failure> {
     let number = text.parse().ok().filter(|number| *number > 0);
     number.ok_or_else(|| {
         let max = u32::MAX;
-        let text = format!("Invalid property: {name} => '{text}' is no number from 1 to {max}");
-        Failure::new(FailureKind::BadRequest, text)
+        invalid_property(name, format!("'{text}' is no number from 1 to {max}"))
     })
 }
 
@@ -188,10 +165,8 @@ async fn pull_here(
         let (buffer, transfers) = (Arc::downgrade(&buffer), Arc::clone(&gateway.transfers));
         Box::new(move |piece| {
             // The buffer is dropped with the request, and the node then stops copying.
-            buffer.upgrade().is_some_and(|buffer| {
-                let mut buffer = buffer.lock();
-                buffer.take(&piece, &transfers)
-            })
+            let buffer = buffer.upgrade();
+            buffer.is_some_and(|buffer| buffer.lock().take(&piece, &transfers))
         })
     };
     let pull = Pull {

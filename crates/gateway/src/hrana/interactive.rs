@@ -27,7 +27,6 @@ use crate::route::outcome::await_outcome;
 const DONE: Bytes = Bytes::from_static(NOTHING.as_bytes());
 
 impl Stream<'_> {
-    /// Runs BEGIN.
     pub(super) async fn begin(&mut self, mode: Mode) -> Result<Result<Bytes, Refusal>, Stop> {
         self.state.open = Some(Open(self.transaction_id(), 0));
         let came = self.step(Action::Begin { mode }).await?;
@@ -96,7 +95,6 @@ impl Stream<'_> {
         Ok(Err(failed))
     }
 
-    /// Runs COMMIT.
     pub(super) async fn commit(&mut self) -> Result<Result<Bytes, Refusal>, Stop> {
         let (refused, is_open) = match self.step(Action::Commit).await? {
             Ok(StepResult::Answer(answer)) => {

@@ -3,11 +3,11 @@
 use std::borrow::Cow;
 
 use axum::http::request::Parts;
-use axum::http::{HeaderName, HeaderValue, StatusCode, Uri};
+use axum::http::{HeaderValue, StatusCode, Uri};
 use axum::response::Response;
 use bytes::Bytes;
 use serde::Serialize;
-use tidemark_protocol::{Failure, FailureKind, Freshness, ReadContract, RequestId, headers};
+use tidemark_protocol::{Failure, FailureKind, Freshness, ReadContract, RequestId};
 
 use super::address::addressed;
 use super::answers::{cursor_answer, perform, pipeline_answer, write};
@@ -16,14 +16,13 @@ use super::stream::{Stop, Stream};
 use super::v1::{self, V1Request};
 use super::wire::{self, Batch};
 use crate::gateway::{Answer, Gateway};
-use crate::http::envelope;
+use crate::http::header::BOOKMARK;
 use crate::http::options::RequestOptions;
+use crate::http::{envelope, header};
 use crate::route::bookmark_cache::{CacheKey, newer};
 use crate::route::forwarder::{Effect, Outgoing};
 use crate::route::{Attempt, ExtraRetry, Routable};
 use crate::trace;
-
-const BOOKMARK: HeaderName = HeaderName::from_static(headers::BOOKMARK);
 
 /// What a client asks of a stream.
 pub(super) enum Work {
@@ -51,7 +50,6 @@ impl Answer for Reply {
     }
 }
 
-/// A parsed request.
 pub(super) struct Job<'r> {
     pub(super) gateway: &'r Gateway,
     pub(super) head: &'r Parts,
@@ -206,8 +204,7 @@ impl Job<'_> {
 
     /// Caches the bookmark in another node's answer.
     fn note(&self, response: &Response) {
-        let bookmark = response.headers().get(&BOOKMARK);
-        let bookmark = bookmark.and_then(|text| text.to_str().ok()?.parse().ok());
+        let bookmark = header::parsed(response.headers(), BOOKMARK);
         if let (Some(bookmark), Some(database)) = (bookmark, self.gateway.node.resolve(self.name)) {
             let cache = &self.gateway.bookmarks;
             cache.note(cache.key(&self.head.headers, database), bookmark);

@@ -44,7 +44,7 @@ use std::sync::Arc;
 use axum::extract::rejection::PathRejection;
 use axum::extract::ws::WebSocketUpgrade;
 use axum::extract::ws::rejection::WebSocketUpgradeRejection;
-use axum::extract::{Path, Request, State};
+use axum::extract::{Path, Request};
 use axum::http::Method;
 use axum::http::request::Parts;
 use axum::response::{IntoResponse, Response};
@@ -52,14 +52,14 @@ use bytes::Bytes;
 use serde::de::DeserializeOwned;
 use tidemark_protocol::{Failure, FailureKind};
 
-use self::address::{database, refuse_key};
+use self::address::{database, outside_path, refuse_key};
 use self::job::{Job, Reply, Work};
 use self::v1::{Several, Single, V1Request};
 use self::wire::{Cursor, Pipeline, is_too_large};
 use crate::admin::console;
-use crate::gateway::Gateway;
+use crate::gateway::{Gateway, Shared};
 use crate::http::options::RequestOptions;
-use crate::http::paths::{bad_path, check_database, malformed};
+use crate::http::paths::{NamePath, check_database, malformed, variables};
 use crate::metrics::Route;
 
 /// The database in the path, if the route has one.
@@ -70,37 +70,21 @@ pub(crate) async fn version() -> &'static str {
     "Hrana over HTTP"
 }
 
-pub(crate) async fn pipeline(
-    State(gateway): State<Arc<Gateway>>,
-    path: DatabaseInPath,
-    request: Request,
-) -> Response {
+pub(crate) async fn pipeline(gateway: Shared, path: DatabaseInPath, request: Request) -> Response {
     run(&gateway, path, request, Form::Pipeline).await
 }
 
-pub(crate) async fn cursor(
-    State(gateway): State<Arc<Gateway>>,
-    path: DatabaseInPath,
-    request: Request,
-) -> Response {
+pub(crate) async fn cursor(gateway: Shared, path: DatabaseInPath, request: Request) -> Response {
     run(&gateway, path, request, Form::Cursor).await
 }
 
 /// Runs a statement of version 1.
-pub(crate) async fn execute(
-    State(gateway): State<Arc<Gateway>>,
-    path: DatabaseInPath,
-    request: Request,
-) -> Response {
+pub(crate) async fn execute(gateway: Shared, path: DatabaseInPath, request: Request) -> Response {
     run(&gateway, path, request, Form::Execute).await
 }
 
 /// Runs a batch of version 1.
-pub(crate) async fn batch(
-    State(gateway): State<Arc<Gateway>>,
-    path: DatabaseInPath,
-    request: Request,
-) -> Response {
+pub(crate) async fn batch(gateway: Shared, path: DatabaseInPath, request: Request) -> Response {
     run(&gateway, path, request, Form::Batch).await
 }
 
@@ -116,30 +100,25 @@ pub(crate) fn match_path(method: &Method, path: &str) -> Option<DatabaseInPath> 
 type Upgrade = Result<WebSocketUpgrade, WebSocketUpgradeRejection>;
 
 /// Serves `/`: a WebSocket for clients, and the console for browsers.
-pub(crate) async fn root(
-    State(gateway): State<Arc<Gateway>>,
-    upgrade: Upgrade,
-    request: Request,
-) -> Response {
+pub(crate) async fn root(gateway: Shared, upgrade: Upgrade, request: Request) -> Response {
     let (head, _) = request.into_parts();
     match upgrade {
-        Ok(upgrade) => connect(gateway, database(&head), head, upgrade),
+        Ok(upgrade) => connect(gateway.0, outside_path(&head), head, upgrade),
         Err(_) => console::page(head.headers).await,
     }
 }
 
 /// Serves the URL of a database, which only WebSockets use.
 pub(crate) async fn root_of(
-    State(gateway): State<Arc<Gateway>>,
-    named: Result<Path<String>, PathRejection>,
+    gateway: Shared,
+    named: NamePath,
     upgrade: Upgrade,
     request: Request,
 ) -> Response {
     let (head, _) = request.into_parts();
-    let name = named.map(|Path(name)| name);
-    let name = name.map_err(|rejection| bad_path(&rejection));
+
     match upgrade {
-        Ok(upgrade) => connect(gateway, name, head, upgrade),
+        Ok(upgrade) => connect(gateway.0, variables(named), head, upgrade),
         Err(rejection) => rejection.into_response(),
     }
 }
@@ -159,7 +138,7 @@ fn connect(
 
 /// Refuses a client whose URL ends with the database's name instead of a slash. Such a client resolves its paths
 /// against the parent, and so drops the name.
-pub(crate) async fn nameless(State(gateway): State<Arc<Gateway>>, request: Request) -> Response {
+pub(crate) async fn nameless(gateway: Shared, request: Request) -> Response {
     let (head, _) = request.into_parts();
     let text = "the name of the database is missing: the URL must end with a slash, as in http://host/db/NAME/";
     let work = async { Err(Failure::new(FailureKind::NoDatabase, text)) };
@@ -195,12 +174,8 @@ enum Form {
 async fn run(gateway: &Gateway, path: DatabaseInPath, request: Request, form: Form) -> Response {
     let (head, body) = request.into_parts();
     let work = async {
-        let name = match path.map_err(|rejection| bad_path(&rejection))? {
-            Some(Path(name)) => name,
-            None => database(&head)?,
-        };
-        check_database(&name)?;
-        refuse_key(&head)?;
+        let path = path.map_err(|rejection| malformed(&rejection.body_text()))?;
+        let name = database(path.map(|Path(name)| name), &head)?;
         let options = RequestOptions::read(&head.headers)?;
         let body = gateway.read_body(&head, body, &options).await?;
         let (baton, work) = match form {

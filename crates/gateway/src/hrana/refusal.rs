@@ -36,15 +36,11 @@ pub(super) fn of_statement(failure: &Failure) -> Refusal {
         refusal("SQLITE_BUSY", text)
     } else if failure.kind == FailureKind::Deadline {
         // A write that waited in vain for the writer is what SQLite calls busy.
-        let began = !text.starts_with("the write did not begin");
-        refusal(
-            if began {
-                "SQLITE_INTERRUPT"
-            } else {
-                "SQLITE_BUSY"
-            },
-            text,
-        )
+        if text.starts_with("the write did not begin") {
+            refusal("SQLITE_BUSY", text)
+        } else {
+            refusal("SQLITE_INTERRUPT", text)
+        }
     } else if failure.kind != FailureKind::TooLarge {
         refusal(&code(failure.kind), text)
     } else if text.starts_with("the answer") {

@@ -30,6 +30,7 @@ use tokio_tungstenite::tungstenite::error::{CapacityError, Error as SocketError}
 use self::connection::{Connection, Violation};
 use self::exchange::Client;
 use crate::gateway::Gateway;
+use crate::http::header;
 
 /// The subprotocols, in order of preference.
 const PROTOCOLS: [&str; 3] = ["hrana3", "hrana2", "hrana1"];
@@ -49,8 +50,7 @@ pub(super) fn upgrade(
     head: Parts,
     upgrade: WebSocketUpgrade,
 ) -> Response {
-    let offered = head.headers.get(SEC_WEBSOCKET_PROTOCOL);
-    let offered = offered.and_then(|offered| offered.to_str().ok());
+    let offered = header::text(&head.headers, SEC_WEBSOCKET_PROTOCOL);
     let is_known = offered.is_none_or(|offered| {
         let mut offered = offered.split(',');
         offered.any(|offered| PROTOCOLS.contains(&offered.trim()))

@@ -76,7 +76,6 @@ pub(super) struct Failed {
     pub(super) is_unknown: bool,
 }
 
-/// A statement that is ready to run.
 pub(super) struct Ready {
     pub(super) kind: Kind,
     pub(super) statement: Statement,
@@ -94,7 +93,6 @@ pub(super) struct Stream<'r> {
     pub(super) is_mid_step: bool,
     /// The newest state that was read or written.
     pub(super) seen: Option<Bookmark>,
-    /// Something was written.
     pub(super) wrote: bool,
     pub(super) delivered: Option<Delivered>,
     /// The index of the current request in the pipeline, and of the current statement in its batch or text.
@@ -254,10 +252,9 @@ impl<'r> Stream<'r> {
     /// Runs a text of statements: all of them or none, unless it begins or ends a transaction that stays open.
     pub(super) async fn sequence(&mut self, text: &Text) -> Result<Result<(), Refusal>, Stop> {
         let sql = match self.sql(text) {
-            Ok(sql) => sql,
+            Ok(sql) => sql.to_owned(),
             Err(refusal) => return Ok(Err(refusal)),
         };
-        let sql = sql.to_owned();
         if self.state.open.is_some() || self.is_interrupted() {
             return self.one_by_one(&sql).await;
         }
@@ -267,9 +264,7 @@ impl<'r> Stream<'r> {
         for one in statements(&sql) {
             match one.kind {
                 Kind::Plain => has_work = true,
-                Kind::Begin(_) if open => {
-                    return Ok(Err(begun_before()));
-                }
+                Kind::Begin(_) if open => return Ok(Err(begun_before())),
                 Kind::Begin(Mode::Read) => return self.one_by_one(&sql).await,
                 Kind::Begin(_) => open = true,
                 Kind::Commit if !open => return Ok(Err(no_transaction("commit"))),
@@ -369,10 +364,10 @@ impl<'r> Stream<'r> {
         let count = statements.len();
         let gateway = self.gateway;
         let query = gateway.statistics.identify(&statements);
-        let deadline = self.options.remaining().map_err(Stop::Failed);
-        let deadline = match deadline {
-            Err(Stop::Failed(failure)) if self.wrote => return Ok(Err(self.failed(&failure))),
-            deadline => deadline?,
+        let deadline = match self.options.remaining() {
+            Ok(deadline) => deadline,
+            Err(failure) if self.wrote => return Ok(Err(self.failed(&failure))),
+            Err(failure) => return Err(Stop::Failed(failure)),
         };
         let execute = Execute {
             database: self.database,

@@ -25,7 +25,6 @@ pub(super) struct Several {
     pub(super) batch: Batch,
 }
 
-/// A request of version 1.
 pub(super) enum V1Request {
     Stmt(Stmt),
     Batch(Batch),

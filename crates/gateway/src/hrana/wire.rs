@@ -33,12 +33,14 @@ pub(crate) struct Cursor {
 #[derive(Clone, PartialEq, Debug, Deserialize, Serialize)]
 #[serde(tag = "type", rename_all = "snake_case", try_from = "Fields")]
 pub(crate) enum Request {
-    /// End the stream.
     Close,
-    /// Run a statement.
-    Execute { stmt: Stmt },
+    Execute {
+        stmt: Stmt,
+    },
     /// Run statements, each under its condition.
-    Batch { batch: Batch },
+    Batch {
+        batch: Batch,
+    },
     /// Run a text of statements and return no rows.
     Sequence {
         #[serde(flatten)]
@@ -50,9 +52,13 @@ pub(crate) enum Request {
         text: Text,
     },
     /// Store a text under a number.
-    StoreSql { sql_id: i32, sql: String },
-    /// Forget a stored text.
-    CloseSql { sql_id: i32 },
+    StoreSql {
+        sql_id: i32,
+        sql: String,
+    },
+    CloseSql {
+        sql_id: i32,
+    },
     /// Report whether no transaction is open.
     GetAutocommit,
 }
@@ -86,13 +92,11 @@ pub(crate) enum Message {
 /// A request over a WebSocket. The client numbers its streams, texts and cursors.
 #[derive(Clone, PartialEq, Debug)]
 pub(crate) enum SocketRequest {
-    /// Begin a stream.
     OpenStream(i32),
     /// A request of this stream.
     InStream(i32, Request),
     /// Keep a text for all streams.
     StoreSql(i32, String),
-    /// Forget a text.
     CloseSql(i32),
     /// Run a batch whose results are fetched in pieces.
     OpenCursor {
@@ -102,7 +106,6 @@ pub(crate) enum SocketRequest {
     },
     /// Fetch at most so many entries of a cursor.
     FetchCursor(i32, usize),
-    /// Forget a cursor.
     CloseCursor(i32),
 }
 
@@ -130,7 +133,6 @@ pub(crate) struct Stmt {
     pub(crate) want_rows: Option<bool>,
 }
 
-/// A value by name.
 #[derive(Clone, PartialEq, Debug, Deserialize, Serialize)]
 pub(crate) struct NamedArgument {
     /// The name of the parameter, with or without its prefix character.

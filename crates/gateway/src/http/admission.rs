@@ -16,8 +16,8 @@ use tidemark_host::Deadline;
 use tidemark_protocol::{Failure, FailureKind};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 
-use crate::http::crc;
 use crate::http::options::deadline_passed;
+use crate::http::{crc, header};
 use crate::limits::Limits;
 
 /// Body bytes are counted in units of this.
@@ -82,12 +82,9 @@ impl Admission {
 
     /// Counts bytes that a WebSocket holds among the bodies, until the result is dropped.
     pub(crate) fn hold(&self, bytes: usize) -> Result<BodyPermit, Failure> {
-        let mut counted = Counted {
-            units: &self.body_units,
-            permit: None,
-        };
-        counted.grow(bytes)?;
-        Ok(counted.permit)
+        let mut counted = None;
+        self.grow(&mut counted, bytes)?;
+        Ok(counted)
     }
 
     /// Reads a whole body by `deadline`. The rest of a refused body is discarded until then, and the refusal is the
@@ -115,10 +112,7 @@ impl Admission {
         body: &mut BodyDataStream,
     ) -> Result<HeldBody, Failure> {
         let max = self.limits.body_bytes_max;
-        let announced = head
-            .get(CONTENT_LENGTH)
-            .and_then(|value| value.to_str().ok())
-            .and_then(|text| text.parse::<usize>().ok());
+        let announced = header::parsed::<usize>(head, CONTENT_LENGTH);
         let too_large = || {
             let text = format!("the body exceeds the limit of {max} bytes");
             Failure::new(FailureKind::TooLarge, text)
@@ -126,10 +120,7 @@ impl Admission {
         if announced.is_some_and(|bytes| bytes > max) {
             return Err(too_large());
         }
-        let mut counted = Counted {
-            units: &self.body_units,
-            permit: None,
-        };
+        let mut counted = None;
         let mut first = Bytes::new();
         let mut all = BytesMut::new();
         let mut got = 0;
@@ -145,7 +136,7 @@ impl Admission {
             if got > max {
                 return Err(too_large());
             }
-            counted.grow(got)?;
+            self.grow(&mut counted, got)?;
             if got == chunk.len() {
                 first = chunk; // a body in one piece is not copied
             } else {
@@ -159,8 +150,26 @@ impl Admission {
         let bytes = if all.is_empty() { first } else { all.freeze() };
         Ok(HeldBody {
             bytes,
-            _counted: counted.permit,
+            _counted: counted,
         })
+    }
+
+    /// Grows the share of the bound on all bodies that one body holds, so that it covers `bytes`.
+    fn grow(&self, counted: &mut BodyPermit, bytes: usize) -> Result<(), Failure> {
+        if bytes <= UNCOUNTED_BYTES_MAX {
+            return Ok(());
+        }
+        let held = counted.as_ref().map_or(0, |held| held.num_permits());
+        let more = bytes.div_ceil(UNIT_BYTES).saturating_sub(held);
+        let more = u32::try_from(more).map_err(|_| overloaded())?;
+        let permit = Arc::clone(&self.body_units)
+            .try_acquire_many_owned(more)
+            .map_err(|_| overloaded())?;
+        match counted {
+            Some(held) => held.merge(permit),
+            None => *counted = Some(permit),
+        }
+        Ok(())
     }
 }
 
@@ -171,34 +180,6 @@ pub(crate) async fn discard(mut body: BodyDataStream) {
         && let Some(Ok(chunk)) = body.next().await
     {
         discarded += chunk.len();
-    }
-}
-
-/// The part of the bound on all bodies that one body holds.
-struct Counted<'s> {
-    units: &'s Arc<Semaphore>,
-    permit: Option<OwnedSemaphorePermit>,
-}
-
-impl Counted<'_> {
-    fn grow(&mut self, bytes: usize) -> Result<(), Failure> {
-        if bytes <= UNCOUNTED_BYTES_MAX {
-            return Ok(());
-        }
-        let held = self
-            .permit
-            .as_ref()
-            .map_or(0, OwnedSemaphorePermit::num_permits);
-        let more = bytes.div_ceil(UNIT_BYTES).saturating_sub(held);
-        let more = u32::try_from(more).map_err(|_| overloaded())?;
-        let permit = Arc::clone(self.units)
-            .try_acquire_many_owned(more)
-            .map_err(|_| overloaded())?;
-        match &mut self.permit {
-            Some(held) => held.merge(permit),
-            None => self.permit = Some(permit),
-        }
-        Ok(())
     }
 }
 

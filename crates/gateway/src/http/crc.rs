@@ -26,9 +26,9 @@ use tidemark_protocol::{Failure, FailureKind, headers};
 use tracing::warn;
 
 use crate::http::envelope::{self, Pieces};
+use crate::http::header::{self, FORWARDED_BY};
 
 const GUARD: HeaderName = HeaderName::from_static(headers::GUARD);
-const FORWARDED_BY: HeaderName = HeaderName::from_static(headers::FORWARDED_BY);
 /// An answer up to this size is in memory anyway, so its body gets a CRC.
 const HELD_BYTES_MAX: u64 = 1 << 30;
 
@@ -48,7 +48,7 @@ fn text(message_crc: MessageCrc) -> HeaderValue {
 
 /// Reads the CRC that the sender declared.
 fn declared(headers: &HeaderMap) -> Result<MessageCrc, CrcError> {
-    let text = headers.get(GUARD).and_then(|text| text.to_str().ok());
+    let text = header::text(headers, GUARD);
     text.ok_or(CrcError::Missing)?.parse()
 }
 
@@ -62,7 +62,6 @@ pub(crate) fn add_to_request(head: &Parts, headers: &mut HeaderMap, body: Option
 
 /// An incoming request, by its sender.
 pub(crate) enum Arrival {
-    /// A client sent it.
     Client(Request<Incoming>),
     /// A node sent it, and its head is intact.
     Node(Request),
@@ -128,7 +127,7 @@ pub(crate) async fn add_to_response(response: Response) -> Response {
             }
         }
         let crc = body_crc(pieces.iter().map(|piece| &piece[..]));
-        (Body::new(Pieces::of(pieces)), Some(crc))
+        (Body::new(Pieces(pieces.into())), Some(crc))
     } else {
         (body, None)
     };

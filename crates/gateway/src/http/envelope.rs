@@ -1,5 +1,6 @@
 //! Builds responses: D1's envelope with Tidemark's headers.
 
+use std::collections::VecDeque;
 use std::convert::Infallible;
 use std::pin::Pin;
 use std::task::{Context, Poll};
@@ -18,6 +19,8 @@ use tidemark_protocol::d1::{
 use tidemark_protocol::node::Answer;
 use tidemark_protocol::{Bookmark, Delivered, Failure, FailureKind, Why, headers};
 
+use crate::http::header::{self, BOOKMARK};
+
 /// These failures are neither caused by the client nor a passing shortage.
 pub(crate) const FAULTS: [FailureKind; 3] = [
     FailureKind::Unknown,
@@ -29,7 +32,6 @@ pub(crate) const FAULTS: [FailureKind; 3] = [
 const COPIED_BYTES_MAX: usize = 16 << 10;
 
 pub(crate) const JSON: HeaderValue = HeaderValue::from_static("application/json");
-const BOOKMARK: HeaderName = HeaderName::from_static(headers::BOOKMARK);
 const REPEATED: HeaderName = HeaderName::from_static(headers::REPEATED);
 const DELIVERED: HeaderName = HeaderName::from_static(headers::DELIVERED);
 const FAILURE: HeaderName = HeaderName::from_static(headers::FAILURE);
@@ -37,27 +39,20 @@ const SHOULD_RETRY: HeaderName = HeaderName::from_static(headers::SHOULD_RETRY);
 
 /// Builds the response for statements that ran.
 pub(crate) fn answer(answer: Answer) -> Response {
-    let Answer {
-        connection: _,
-        tally: _,
-        results,
-        bookmark,
-        repeated,
-        delivered,
-    } = answer;
+    let results = answer.results;
     let body = if results.len() <= COPIED_BYTES_MAX {
         Body::from(write_success(&results, None))
     } else {
-        Body::new(Pieces::new(results))
+        let pieces = [ENVELOPE_HEAD.into(), results, ENVELOPE_TAIL.into()];
+        Body::new(Pieces(pieces.into()))
     };
     let mut response = json(StatusCode::OK, body);
-    note_bookmark(&mut response, &bookmark);
-    if repeated {
-        response
-            .headers_mut()
-            .insert(REPEATED, HeaderValue::from_static("true"));
+    if answer.repeated {
+        note_repeated(&mut response, &answer.bookmark);
+    } else {
+        note_bookmark(&mut response, &answer.bookmark);
     }
-    note_delivered(&mut response, delivered);
+    note_delivered(&mut response, answer.delivered);
     response
 }
 
@@ -95,8 +90,7 @@ pub(crate) fn note_delivered(response: &mut Response, delivered: Delivered) {
 
 /// Adds to another node's `tidemark-delivered` why the request was forwarded, and after how long.
 pub(crate) fn note_forwarded(response: &mut Response, why: Why, waited: Duration) {
-    let there = response.headers().get(DELIVERED);
-    let there = there.and_then(|there| there.to_str().ok()?.parse().ok());
+    let there = header::parsed(response.headers(), DELIVERED);
     if there.is_some() || response.status().is_success() {
         let there: Delivered = there.unwrap_or_default();
         note_delivered(response, there.forwarded(why, waited));
@@ -109,7 +103,6 @@ pub(crate) fn success(result: &impl Serialize, info: Option<&ResultInfo>) -> Res
     json(StatusCode::OK, Body::from(write_success(&result, info)))
 }
 
-/// Builds the response for a failure.
 pub(crate) fn failure(failure: &Failure) -> Response {
     refusal(status(failure), &ErrorItem::from(failure), failure)
 }
@@ -162,24 +155,7 @@ pub(crate) fn json(status: StatusCode, body: Body) -> Response {
 }
 
 /// A body in pieces, such as the envelope around large results, which are not copied.
-pub(crate) struct Pieces {
-    pieces: Vec<Bytes>,
-    next: usize,
-}
-
-impl Pieces {
-    fn new(results: Bytes) -> Self {
-        Self::of(vec![
-            Bytes::from_static(ENVELOPE_HEAD),
-            results,
-            Bytes::from_static(ENVELOPE_TAIL),
-        ])
-    }
-
-    pub(crate) fn of(pieces: Vec<Bytes>) -> Self {
-        Self { pieces, next: 0 }
-    }
-}
+pub(crate) struct Pieces(pub(crate) VecDeque<Bytes>);
 
 impl http_body::Body for Pieces {
     type Data = Bytes;
@@ -189,18 +165,14 @@ impl http_body::Body for Pieces {
         mut self: Pin<&mut Self>,
         _: &mut Context<'_>,
     ) -> Poll<Option<Result<Frame<Bytes>, Infallible>>> {
-        let this = &mut *self;
-        let piece = this.pieces.get_mut(this.next).map(std::mem::take);
-        this.next += 1;
-        Poll::Ready(piece.map(|piece| Ok(Frame::data(piece))))
+        Poll::Ready(self.0.pop_front().map(|piece| Ok(Frame::data(piece))))
     }
 
     fn is_end_stream(&self) -> bool {
-        self.next >= self.pieces.len()
+        self.0.is_empty()
     }
 
     fn size_hint(&self) -> SizeHint {
-        // Pieces that were sent are empty by now.
-        SizeHint::with_exact(self.pieces.iter().map(|piece| piece.len() as u64).sum())
+        SizeHint::with_exact(self.0.iter().map(|piece| piece.len() as u64).sum())
     }
 }

@@ -4,6 +4,6 @@ pub(crate) mod admission;
 pub(crate) mod cors;
 pub(crate) mod crc;
 pub(crate) mod envelope;
+pub(crate) mod header;
 pub(crate) mod options;
 pub(crate) mod paths;
-pub(crate) mod proxy_headers;

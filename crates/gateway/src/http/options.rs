@@ -3,7 +3,7 @@
 use std::str::FromStr;
 use std::time::Duration;
 
-use axum::http::{HeaderMap, HeaderName, HeaderValue};
+use axum::http::{HeaderMap, HeaderValue};
 use tidemark_host::Deadline;
 use tidemark_protocol::contract::{DEADLINE_DEFAULT, DEADLINE_MAX, ReadWish, ReadWishError};
 use tidemark_protocol::render::ValueForm;
@@ -11,9 +11,10 @@ use tidemark_protocol::{
     Failure, FailureKind, Freshness, OnMiss, ReadContract, RequestId, headers,
 };
 
+use crate::http::header::BOOKMARK;
+
 /// All headers that are read here have this prefix, except the session's bookmark.
 const OWN: &str = "tidemark-";
-const BOOKMARK: HeaderName = HeaderName::from_static(headers::BOOKMARK);
 
 /// What the headers of one request ask for.
 #[derive(Clone, Copy, Debug)]
@@ -36,23 +37,11 @@ impl RequestOptions {
 
     /// Like [`Self::read`], with `time` as the deadline of a request that names none.
     pub(crate) fn read_within(time: Duration, from: &HeaderMap) -> Result<Self, Failure> {
-        let session =
-            match plain(from.get(BOOKMARK), headers::BOOKMARK) {
-                Ok(None) => None,
-                Ok(Some(text)) => {
-                    let session = text.parse::<ReadContract>();
-                    Some(session.map_err(|error| {
-                        Failure::new(FailureKind::BadBookmark, error.to_string())
-                    })?)
-                }
-                Err(failure) => {
-                    return Err(Failure {
-                        kind: FailureKind::BadBookmark,
-                        ..failure
-                    });
-                }
-            };
-        Self::read_in(session, time, from)
+        let bad = |text: String| Failure::new(FailureKind::BadBookmark, text);
+        let session = plain(from.get(BOOKMARK), headers::BOOKMARK);
+        let session = session.map_err(|failure| bad(failure.message))?;
+        let session = session.map(str::parse::<ReadContract>).transpose();
+        Self::read_in(session.map_err(|error| bad(error.to_string()))?, time, from)
     }
 
     /// Like [`Self::read_within`], for a request whose session is in another header.
@@ -148,11 +137,7 @@ fn contract(
     session: Option<ReadContract>,
     wish: ReadWish,
 ) -> Result<(ReadContract, Freshness), Failure> {
-    let ReadWish {
-        freshness,
-        bookmark,
-    } = wish;
-    let session = match (session, bookmark) {
+    let session = match (session, wish.bookmark) {
         (Some(_), Some(bookmark)) => {
             let reason = format!("bookmark={bookmark} comes beside a session, which has its own");
             return Err(invalid(headers::READ, reason));
@@ -160,11 +145,11 @@ fn contract(
         (session, bookmark) => session.or(bookmark.map(ReadContract::Bookmark)),
     };
     // Without a session, any node that meets the bound may answer.
-    let read = session.unwrap_or(match freshness {
+    let read = session.unwrap_or(match wish.freshness {
         Freshness::MaxStaleness(_) => ReadContract::FirstUnconstrained,
         Freshness::Any | Freshness::Linearizable | Freshness::At(_) => ReadContract::Primary,
     });
-    Ok((read, freshness))
+    Ok((read, wish.freshness))
 }
 
 /// Returns the failure for a request whose time ended before anything ran.
@@ -176,18 +161,12 @@ pub(crate) fn deadline_passed() -> Failure {
 }
 
 fn deadline(text: &str) -> Result<Duration, Failure> {
-    let deadline = humantime::parse_duration(text).map_err(|error| {
-        invalid(
-            headers::DEADLINE,
-            format!("'{text}' is not a duration: {error}"),
-        )
-    })?;
+    let invalid = |reason: String| invalid(headers::DEADLINE, reason);
+    let deadline = humantime::parse_duration(text)
+        .map_err(|error| invalid(format!("'{text}' is not a duration: {error}")))?;
     if deadline > DEADLINE_MAX {
         let max = humantime::format_duration(DEADLINE_MAX);
-        return Err(invalid(
-            headers::DEADLINE,
-            format!("{text} exceeds the limit of {max}"),
-        ));
+        return Err(invalid(format!("{text} exceeds the limit of {max}")));
     }
     Ok(deadline)
 }

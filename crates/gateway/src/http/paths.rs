@@ -1,5 +1,6 @@
 //! Reads the account and the database from a path, and names the paths that several modules need.
 
+use std::collections::HashMap;
 use std::fmt::Display;
 
 use axum::extract::Path;
@@ -14,32 +15,42 @@ pub(crate) const HEALTH: &str = "/health";
 /// The prefix of Tidemark's additions to D1's API.
 pub(crate) const OWN: &str = "/tidemark/v1/";
 
-pub(crate) type AccountPath = Result<Path<String>, PathRejection>;
+/// A path with one variable part.
+pub(crate) type NamePath = Result<Path<String>, PathRejection>;
+/// The variable parts of a path, by their names in the router.
+pub(crate) type PathParts = Result<Path<HashMap<String, String>>, PathRejection>;
 pub(crate) type DatabasePath = Result<Path<(String, String)>, PathRejection>;
 
 /// Returns the account of a path, after checking its text.
-pub(crate) fn account(path: AccountPath) -> Result<String, Failure> {
-    let Path(account) = path.map_err(|rejection| bad_path(&rejection))?;
+pub(crate) fn account(path: NamePath) -> Result<String, Failure> {
+    let account = variables(path)?;
     check_account(&account)?;
     Ok(account)
 }
 
 /// Returns the database's name or UUID from a path, after checking its text.
 pub(crate) fn database(path: DatabasePath) -> Result<String, Failure> {
-    let Path((account, database)) = path.map_err(|rejection| bad_path(&rejection))?;
+    let (account, database) = variables(path)?;
     check_account(&account)?;
     check_database(&database)?;
     Ok(database)
 }
 
-/// Returns the failure for a path whose parts are not text.
-pub(crate) fn bad_path(rejection: &PathRejection) -> Failure {
-    malformed(&rejection.body_text())
+/// Returns the variable parts of a path. Fails if they are not text.
+pub(crate) fn variables<T>(path: Result<Path<T>, PathRejection>) -> Result<T, Failure> {
+    let Path(parts) = path.map_err(|rejection| malformed(&rejection.body_text()))?;
+    Ok(parts)
 }
 
 /// Returns the failure for a request that cannot be parsed.
 pub(crate) fn malformed(reason: &dyn Display) -> Failure {
     let text = format!("The request is malformed: {reason}");
+    Failure::new(FailureKind::BadRequest, text)
+}
+
+/// Returns the failure for a property of a body or a query string, in D1's words.
+pub(crate) fn invalid_property(name: &str, reason: impl Display) -> Failure {
+    let text = format!("Invalid property: {name} => {reason}");
     Failure::new(FailureKind::BadRequest, text)
 }
 

@@ -6,19 +6,19 @@
 use axum::http::HeaderMap;
 use axum::http::header::ACCEPT;
 
+use crate::http::header;
+
 /// The content type of [`plain`].
 pub(crate) const PLAIN: &str = "text/plain; version=0.0.4; charset=utf-8";
 
 /// Whether the client accepts plain text and does not name OpenMetrics.
 pub(crate) fn is_plain_wanted(headers: &HeaderMap) -> bool {
     let mut plain = false;
-    for accept in headers.get_all(ACCEPT) {
-        for range in accept.to_str().unwrap_or_default().split(',') {
-            match range.split(';').next().unwrap_or_default().trim() {
-                "application/openmetrics-text" => return false,
-                "text/plain" => plain = true,
-                _ => {}
-            }
+    for range in header::list(headers, ACCEPT) {
+        match range.split(';').next().unwrap_or_default().trim() {
+            "application/openmetrics-text" => return false,
+            "text/plain" => plain = true,
+            _ => {}
         }
     }
     plain

@@ -50,17 +50,15 @@ use self::withdrawable::withdrawable;
 use super::DatabaseRoute;
 use crate::access::AuthorizedNode;
 use crate::http::cors::SEC_FETCH_SITE;
-use crate::http::crc;
 use crate::http::envelope::FAULTS;
+use crate::http::header::{CLUSTER, FORWARDED_BY, forwarded_host};
 use crate::http::options::{RequestOptions, deadline_passed};
 use crate::http::paths::HEALTH;
-use crate::http::proxy_headers::forwarded_host;
+use crate::http::{crc, header};
 use crate::metrics::Metrics;
 use crate::route::outcome::unknown;
 use crate::trace;
 
-const FORWARDED_BY: HeaderName = HeaderName::from_static(headers::FORWARDED_BY);
-const CLUSTER: HeaderName = HeaderName::from_static(headers::CLUSTER);
 const REQUEST_ID: HeaderName = HeaderName::from_static(headers::REQUEST_ID);
 const DEADLINE: HeaderName = HeaderName::from_static(headers::DEADLINE);
 const KEEP_ALIVE: HeaderName = HeaderName::from_static("keep-alive");
@@ -102,15 +100,12 @@ const HOP_BY_HOP: [HeaderName; 9] = [
 /// What a request does at the leader, as far as this node knows.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) enum Effect {
-    /// It changes nothing.
     Reads,
-    /// It changes something.
     Writes,
     /// It has SQL that this node has not examined.
     MayWrite,
 }
 
-/// A request to forward.
 pub(crate) struct Outgoing<'r> {
     pub(crate) head: Cow<'r, Parts>,
     pub(crate) body: Bytes,
@@ -120,9 +115,7 @@ pub(crate) struct Outgoing<'r> {
     pub(crate) id: Option<RequestId>,
 }
 
-/// The outcome of forwarding a request.
 pub(crate) enum Forwarded {
-    /// The other node answered.
     Answered(Response),
     /// The request certainly did not run, and another node might run it. This is the answer if none does.
     NotRun(Result<Response, Failure>),
@@ -237,7 +230,8 @@ impl Forwarder {
                 } else {
                     warn!(%upstream, request, "a node that led is not heard of any more");
                     let failure = unknown(format!("{upstream} no longer leads and did not answer"));
-                    Err(InDoubt::unanswered(failure).silent(upstream).into())
+                    let (outcome, silent) = (Err(failure), Some(upstream.to_owned()));
+                    Err(ForwardError::InDoubt(InDoubt { outcome, silent }))
                 };
             }
         };
@@ -254,7 +248,7 @@ impl Forwarder {
                         warn!(%upstream, request, kind, "a request that was passed on failed there");
                     }
                     if fault == Some(FailureKind::Unknown.name()) {
-                        return Err(InDoubt::reported(answer).into());
+                        return Err(ForwardError::in_doubt(Ok(answer)));
                     }
                     Ok(Forwarded::Answered(answer))
                 }
@@ -265,7 +259,7 @@ impl Forwarder {
                         Ok(Forwarded::NotRun(Err(failure)))
                     } else {
                         let text = format!("the answer of {upstream} was damaged: {damaged}");
-                        Err(InDoubt::unanswered(unknown(text)).into())
+                        Err(ForwardError::in_doubt(Err(unknown(text))))
                     }
                 }
             },
@@ -279,7 +273,7 @@ impl Forwarder {
                     let cause = error.io_kind();
                     warn!(%upstream, request, %error, ?cause, "request was not passed on well");
                     let text = format!("the connection to {upstream} broke");
-                    Err(InDoubt::unanswered(unknown(text)).into())
+                    Err(ForwardError::in_doubt(Err(unknown(text))))
                 }
             }
             Err(_) if handle.withdraw() || effect == Effect::Reads => Err(deadline_passed().into()),
@@ -336,12 +330,9 @@ impl Forwarder {
         }
         out.insert(FORWARDED_BY, plain(self.node.to_string()));
         out.remove(CLUSTER);
-        out.extend(
-            route
-                .node
-                .cluster()
-                .map(|cluster| (CLUSTER, plain(cluster.to_string()))),
-        );
+        if let Some(cluster) = route.node.cluster() {
+            out.insert(CLUSTER, plain(cluster.to_string()));
+        }
         // Round up, since zero would leave no time at all.
         let remaining_ms = remaining.as_micros().div_ceil(1000);
         out.insert(DEADLINE, plain(format!("{remaining_ms}ms")));
@@ -351,7 +342,6 @@ impl Forwarder {
         out
     }
 
-    /// Generates a request id.
     pub(crate) fn new_request_id(&self) -> RequestId {
         let random = self.random.bytes16();
         RequestId::new(uuid::Builder::from_random_bytes(random).into_uuid())
@@ -374,8 +364,7 @@ pub(crate) fn check_cluster(node: &AuthorizedNode, head: &HeaderMap) -> Result<(
     if !head.contains_key(FORWARDED_BY) {
         return Ok(());
     }
-    let theirs = head.get(CLUSTER).and_then(|text| text.to_str().ok());
-    let theirs = theirs.and_then(|text| text.parse::<ClusterId>().ok());
+    let theirs = header::parsed::<ClusterId>(head, CLUSTER);
     match theirs.zip(node.cluster()) {
         Some((theirs, ours)) if theirs != ours => Err(unavailable(format!(
             "a node of cluster {theirs} forwarded this request to a node of cluster {ours}: the address is wrong, or the cell \
@@ -408,7 +397,7 @@ fn is_not_leader(answer: &Response) -> bool {
 
 /// Returns the kind of another node's failure, unless the client caused it or it is a passing shortage.
 fn fault(answer: &Response) -> Option<&str> {
-    let kind = answer.headers().get(headers::FAILURE)?.to_str().ok()?;
+    let kind = header::text(answer.headers(), headers::FAILURE)?;
     let faults = FAULTS.map(FailureKind::name);
     faults.contains(&kind).then_some(kind)
 }
@@ -448,10 +437,8 @@ fn returned(answer: Answer) -> Result<Response, CrcError> {
 /// Returns the headers without those that concern only one connection.
 fn end_to_end(headers: &HeaderMap) -> HeaderMap {
     let mut kept = headers.clone();
-    for value in headers.get_all(CONNECTION) {
-        for name in value.to_str().unwrap_or_default().split(',') {
-            kept.remove(name.trim_ascii());
-        }
+    for name in header::list(headers, CONNECTION) {
+        kept.remove(name);
     }
     for name in HOP_BY_HOP {
         kept.remove(name);

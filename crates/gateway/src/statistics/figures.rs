@@ -19,7 +19,6 @@ pub(crate) struct HourFigures {
     pub(crate) write_queries: u64,
     pub(crate) rows_read: u64,
     pub(crate) rows_written: u64,
-    /// Bytes of the answers.
     pub(crate) answer_bytes: u64,
     /// Time in SQLite.
     pub(crate) duration: Duration,
@@ -55,7 +54,6 @@ impl HourFigures {
         self.durations.take().is_some()
     }
 
-    /// Returns the number of requests.
     pub(crate) fn count(&self) -> u64 {
         self.read_queries + self.write_queries
     }
@@ -67,10 +65,9 @@ impl HourFigures {
     }
 }
 
-/// One query.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub(crate) struct QueryFigures {
-    /// Times it ran.
+    /// How often the query ran.
     pub(crate) count: u64,
     pub(crate) rows_read: u64,
     pub(crate) rows_written: u64,

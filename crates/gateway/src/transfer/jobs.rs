@@ -27,7 +27,6 @@ pub(crate) struct Jobs<K, R> {
     begun: u64,
 }
 
-/// Names a job.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) struct JobId {
     database: DatabaseId,
@@ -56,7 +55,6 @@ struct End<R> {
     fetched: Option<Instant>,
 }
 
-/// How far a job is.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) enum Stage {
     Running,
@@ -206,19 +204,14 @@ impl<K: PartialEq, R: Clone> Jobs<K, R> {
         let job = self.get(id).filter(|job| job.is_known(now))?;
         job.polled = now;
         let at = job.at.clone();
-        let Some(end) = &mut job.end else {
-            return Some(JobStatus {
-                at,
-                messages: std::mem::take(&mut job.unread),
-                end: None,
-            });
+        let (messages, end) = match &mut job.end {
+            None => (std::mem::take(&mut job.unread), None),
+            Some(end) => {
+                end.fetched.get_or_insert(now);
+                (job.unread.clone(), Some(end.outcome.clone()))
+            }
         };
-        end.fetched.get_or_insert(now);
-        Some(JobStatus {
-            at,
-            messages: job.unread.clone(),
-            end: Some(end.outcome.clone()),
-        })
+        Some(JobStatus { at, messages, end })
     }
 
     fn get(&mut self, id: JobId) -> Option<&mut Job<K, R>> {

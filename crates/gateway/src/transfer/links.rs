@@ -59,7 +59,6 @@ impl<F> Default for Links<F> {
 }
 
 impl<F: Clone> Links<F> {
-    /// Adds an upload link.
     pub(crate) fn announce(&mut self, secret: Secret, slot: UploadLink, now: Instant) {
         self.expire(now);
         if self.slots.len() >= SLOTS_MAX {
@@ -127,7 +126,6 @@ impl<F: Clone> Links<F> {
         }
     }
 
-    /// Adds a download link.
     pub(crate) fn offer(&mut self, secret: Secret, download: Download<F>) {
         self.downloads.insert(secret, download);
     }

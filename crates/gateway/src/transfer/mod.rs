@@ -10,7 +10,7 @@ pub(crate) mod spool;
 use std::sync::Arc;
 use std::time::Duration;
 
-use parking_lot::{Mutex, MutexGuard};
+use parking_lot::Mutex;
 use serde::Serialize;
 use serde_json::value::RawValue;
 use tidemark_protocol::{Failure, FailureKind};
@@ -18,11 +18,12 @@ use tokio::sync::{OwnedSemaphorePermit, Semaphore, SemaphorePermit, watch};
 use tokio::time::{Instant, sleep_until, timeout_at};
 
 use self::converter::Converter;
-use self::jobs::Jobs;
+use self::jobs::{JobId, JobStatus, Jobs};
 use self::links::Links;
 pub(crate) use self::secret::{Etag, Secret};
 use self::spool::SpoolFile;
 pub use self::spool::{Spool, SpoolConfig};
+use crate::http::options::RequestOptions;
 
 /// Imports and exports that run at a time, over all databases: each import has its whole file in memory.
 pub(crate) const RUNNING_MAX: usize = 4;
@@ -34,14 +35,12 @@ pub(crate) const HOLD: Duration = Duration::from_secs(1);
 /// a node remembers request ids.
 pub(crate) const RETRIED_MAX: Duration = Duration::from_secs(600);
 
-/// The result of an export.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub(crate) struct ExportFile {
     pub(crate) name: String,
     pub(crate) secret: Secret,
 }
 
-/// The result of an import.
 #[derive(Clone, Debug, Serialize)]
 pub(crate) struct Imported {
     pub(crate) num_queries: u64,
@@ -59,7 +58,7 @@ pub(crate) struct Transfers {
     pub(crate) converter: Converter,
     running: Arc<Semaphore>,
     received: Semaphore,
-    state: Mutex<TransferState>,
+    pub(crate) state: Mutex<TransferState>,
     /// Signals that a job has ended.
     ended: watch::Sender<()>,
 }
@@ -72,6 +71,9 @@ pub(crate) struct TransferState {
     pub(crate) links: Links<Arc<SpoolFile>>,
 }
 
+/// Selects the imports or the exports.
+pub(crate) type JobsOf<K, R> = fn(&mut TransferState) -> &mut Jobs<K, R>;
+
 impl Transfers {
     pub(crate) fn new(spool: Option<Arc<Spool>>) -> Arc<Self> {
         Arc::new(Self {
@@ -82,10 +84,6 @@ impl Transfers {
             state: Mutex::default(),
             ended: watch::Sender::new(()),
         })
-    }
-
-    pub(crate) fn state(&self) -> MutexGuard<'_, TransferState> {
-        self.state.lock()
     }
 
     pub(crate) fn spool(&self) -> Result<&Arc<Spool>, Failure> {
@@ -115,18 +113,23 @@ impl Transfers {
         })
     }
 
-    /// Waits while `running` is true, but no longer than `until`.
-    pub(crate) async fn while_running(
+    /// Returns the status of a job once it has ended, or after [`HOLD`] or half of the request's time. Returns `None` if
+    /// there is no such job.
+    pub(crate) async fn poll<K: PartialEq, R: Clone>(
         &self,
-        until: Instant,
-        running: impl Fn(&TransferState) -> bool,
-    ) {
+        jobs: JobsOf<K, R>,
+        job: Option<JobId>,
+        options: &RequestOptions,
+    ) -> Result<Option<JobStatus<R>>, Failure> {
+        let Some(job) = job else { return Ok(None) };
+        let until = Instant::now() + HOLD.min(options.remaining()? / 2);
         let mut ended = self.ended.subscribe();
-        while running(&self.state()) {
+        while jobs(&mut self.state.lock()).runs(job) {
             if timeout_at(until, ended.changed()).await.is_err() {
-                return;
+                break;
             }
         }
+        Ok(jobs(&mut self.state.lock()).poll(job, Instant::now()))
     }
 
     pub(crate) fn notify_end(&self) {
@@ -140,7 +143,7 @@ impl Transfers {
         drop(tokio::spawn(async move {
             sleep_until(at).await;
             if let Some(transfers) = transfers.upgrade() {
-                transfers.state().links.expire(Instant::now());
+                transfers.state.lock().links.expire(Instant::now());
             }
         }));
     }

@@ -3,7 +3,6 @@
 use std::fmt;
 use std::str::FromStr;
 
-/// A text is not 32 hex digits.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, thiserror::Error)]
 #[error("not 32 hexadecimal digits")]
 pub(crate) struct NotHex;

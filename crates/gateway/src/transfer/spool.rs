@@ -154,6 +154,13 @@ impl Spool {
         })
     }
 
+    /// Like [`Self::create`], for a caller that must not block.
+    pub(crate) async fn create_off_thread(self: &Arc<Self>) -> Result<SpoolWriter, SpoolError> {
+        let spool = Arc::clone(self);
+        let made = tokio::task::spawn_blocking(move || spool.create()).await;
+        made.expect("making a file does not panic")
+    }
+
     /// Takes room for a file.
     fn count(self: &Arc<Self>) -> Result<Counted, SpoolError> {
         let max = self.config.files_max;
@@ -257,7 +264,6 @@ impl SpoolWriter {
         &self.spooled.path
     }
 
-    /// Returns the finished file.
     pub(crate) fn finish(self) -> Arc<SpoolFile> {
         Arc::new(self.spooled)
     }

@@ -23,7 +23,7 @@ fn refused(got: &TestResponse, status: u16, error: &str) {
 
 #[tokio::test]
 async fn header_or_path_names_the_database_and_the_body_goes_out_bare() {
-    let server = Server::start(Double::leading()).await;
+    let server = Server::leading().await;
     for path in ["/query", "/execute"] {
         for name in [KNOWN, "shop"] {
             server.node.script([
@@ -33,7 +33,7 @@ async fn header_or_path_names_the_database_and_the_body_goes_out_bare() {
             let by_header = server.post(path, SELECT).header(DATABASE, name);
             let by_path = server.post(&format!("/d1/{name}{path}"), SELECT);
             for ask in [by_header, by_path] {
-                let got = ask.send().await;
+                let got = ask.await;
                 assert_eq!((got.status.as_u16(), got.text()), (200, RESULTS));
                 assert_eq!(got.header("content-type"), Some("application/json"));
                 assert_eq!(got.header(TOKEN), None, "no token without a session");
@@ -50,7 +50,7 @@ async fn header_or_path_names_the_database_and_the_body_goes_out_bare() {
 
 #[tokio::test]
 async fn results_format_decides_on_the_shape_and_rows_come_with_none_too() {
-    let server = Server::start(Double::leading()).await;
+    let server = Server::leading().await;
     for (query, rows) in [
         ("", RowShape::Objects),
         ("?resultsFormat=ARRAY_OF_OBJECTS", RowShape::Objects),
@@ -60,7 +60,7 @@ async fn results_format_decides_on_the_shape_and_rows_come_with_none_too() {
         ("?x=1&resultsFormat=ROWS_AND_COLUMNS&y", RowShape::Arrays),
     ] {
         let got = server.post(&format!("/d1/shop/query{query}"), SELECT);
-        assert_eq!(got.send().await.status.as_u16(), 200, "{query}");
+        assert_eq!(got.await.status.as_u16(), 200, "{query}");
         let shape = server.node.executed().pop().expect("a request").shape;
         let elements = Elements::Texts;
         assert_eq!(shape, AnswerShape { rows, elements }, "{query}");
@@ -69,9 +69,9 @@ async fn results_format_decides_on_the_shape_and_rows_come_with_none_too() {
 
 #[tokio::test]
 async fn batch_and_lines_without_params_reach_the_node_as_statements() {
-    let server = Server::start(Double::leading()).await;
+    let server = Server::leading().await;
     let body = r#"[{"sql":"a","params":[1,"x",null,[1,2]]},{"sql":"-- b\r"}]"#;
-    let got = server.post("/d1/shop/execute", body).send().await;
+    let got = server.post("/d1/shop/execute", body).await;
     assert_eq!(got.status.as_u16(), 200, "{}", got.text());
     let params = vec![
         Value::Real(1.0),
@@ -91,7 +91,7 @@ async fn batch_and_lines_without_params_reach_the_node_as_statements() {
 
 #[tokio::test]
 async fn session_gets_its_bookmark_back() {
-    let server = Server::start(Double::leading()).await;
+    let server = Server::leading().await;
     let own = bookmark().to_string();
     for (token, read) in [
         ("first-unconstrained", ReadContract::FirstUnconstrained),
@@ -106,7 +106,6 @@ async fn session_gets_its_bookmark_back() {
             .post("/d1/shop/query", SELECT)
             .header(TOKEN, token)
             .header("x-d1-bookmark", "is not looked at")
-            .send()
             .await;
         assert_eq!(got.status.as_u16(), 200, "{token}: {}", got.text());
         assert_eq!(got.header(TOKEN), Some(own.as_str()), "{token}");
@@ -117,72 +116,68 @@ async fn session_gets_its_bookmark_back() {
 
 #[tokio::test]
 async fn foreign_bookmark_is_answered_by_the_primary_and_a_lost_one_refused() {
-    let server = Server::start(Double::leading()).await;
+    let server = Server::leading().await;
     let fail = |kind| Reply::Fail(Failure::new(kind, "scripted"));
     let own = bookmark().to_string();
     let ask = || server.post("/d1/shop/query", SELECT).header(TOKEN, &own);
 
     server.node.script([fail(FailureKind::BadBookmark)]);
-    let got = ask().send().await;
+    let got = ask().await;
     assert_eq!(got.status.as_u16(), 200, "{}", got.text());
     let reads: Vec<_> = server.node.executed().iter().map(|e| e.read).collect();
     let given = ReadContract::Bookmark(bookmark());
     assert_eq!(reads, [given, ReadContract::FirstPrimary]);
 
     server.node.script([fail(FailureKind::LostBookmark)]);
-    refused(&ask().send().await, 400, "scripted");
+    refused(&ask().await, 400, "scripted");
     assert_eq!(server.node.executed().len(), 3);
 }
 
 #[tokio::test]
 async fn failures_are_one_object_whatever_goes_wrong() {
-    let server = Server::start(Double::leading()).await;
+    let server = Server::leading().await;
     let sql = "no such table: nope: SQLITE_ERROR";
     server
         .node
         .script([Reply::Fail(Failure::new(FailureKind::Sql, sql))]);
     let body = r#"[{"sql":"select 1"},{"sql":"select * from nope"}]"#;
-    let got = server.post("/d1/shop/query", body).send().await;
+    let got = server.post("/d1/shop/query", body).await;
     refused(&got, 400, sql);
     assert_eq!(got.header("tidemark-failure"), Some("sql"));
 
-    let got = server.post("/query", SELECT).send().await;
+    let got = server.post("/query", SELECT).await;
     refused(&got, 400, "Invalid header: x-d1-database-id => Required");
-    let got = server.post("/d1/nope/query", SELECT).send().await;
+    let got = server.post("/d1/nope/query", SELECT).await;
     refused(&got, 404, "The database nope could not be found");
-    let got = server.post("/d1/catalogue/query", SELECT).send().await;
+    let got = server.post("/d1/catalogue/query", SELECT).await;
     refused(&got, 404, "The database catalogue could not be found");
-    let got = server.post("/d1/shop/query", "[]").send().await;
+    let got = server.post("/d1/shop/query", "[]").await;
     refused(&got, 400, "No SQL statements detected.");
-    let got = server.post("/d1/shop/query", "{").send().await;
+    let got = server.post("/d1/shop/query", "{").await;
     assert_eq!(got.json()["success"], json!(false));
     server.node.script([Reply::Panic]);
-    let got = server.post("/d1/shop/query", SELECT).send().await;
+    let got = server.post("/d1/shop/query", SELECT).await;
     assert_eq!(got.status.as_u16(), 424);
     assert_eq!(got.header("x-should-retry"), Some("false"));
     assert_eq!(got.json()["success"], json!(false));
 
-    let locked = Server::start_with(Double::leading(), |config| {
-        config.keyring.set_tokens(vec!["secret".to_owned()]);
-    })
-    .await;
-    let got = locked.post("/d1/shop/query", SELECT).send().await;
+    let locked = Server::locked().await;
+    let got = locked.post("/d1/shop/query", SELECT).await;
     refused(&got, 401, "Authentication error");
     let got = locked.post("/d1/shop/query", SELECT);
-    let got = got.header("authorization", "Bearer secret").send().await;
+    let got = got.header("authorization", "Bearer secret").await;
     assert_eq!(got.status.as_u16(), 200);
 }
 
 #[tokio::test]
 async fn request_that_only_the_primary_can_do_is_passed_on_with_its_session() {
-    let primary = Server::start(Double::leading()).await;
+    let primary = Server::leading().await;
     let replica = Server::start(Double::following(&primary.base)).await;
     replica.node.script([Reply::Forward]);
     let got = replica
         .post("/query?resultsFormat=ROWS_AND_COLUMNS", SELECT)
         .header(DATABASE, KNOWN)
         .header(TOKEN, "first-unconstrained")
-        .send()
         .await;
     assert_eq!(got.status.as_u16(), 200, "{}", got.text());
     assert_eq!(got.header(TOKEN), Some(bookmark().to_string().as_str()));
@@ -193,7 +188,7 @@ async fn request_that_only_the_primary_can_do_is_passed_on_with_its_session() {
     // Nobody there to pass it on to: nothing happened, in words that programs know to repeat.
     let alone = Server::start(Double::following("http://127.0.0.1:9")).await;
     alone.node.script([Reply::Forward]);
-    let got = alone.post("/d1/shop/query", SELECT).send().await;
+    let got = alone.post("/d1/shop/query", SELECT).await;
     assert_eq!(got.status.as_u16(), 503);
     let error = got.json()["error"].as_str().unwrap_or_default().to_owned();
     assert!(error.starts_with("Network connection lost."), "{error}");

@@ -1,30 +1,13 @@
 //! The console's files, and the map that it and clients draw the cluster from.
 
-use tidemark_gateway::ServeConfig;
-use tidemark_protocol::node::Role;
-use tokio::net::TcpListener;
-
-use crate::double::Double;
-use crate::server::{DATABASES, Server};
+use crate::server::{DATABASES, Server, nobody};
 
 const MAP: &str = "/tidemark/v1/cluster";
 
-async fn locked() -> Server {
-    Server::start_with(Double::leading(), |config| {
-        config.keyring.set_tokens(vec!["secret".to_owned()]);
-    })
-    .await
-}
-
-async fn replica_of(upstream: &str) -> Server {
-    let node = Double::following(upstream);
-    Server::start_as(node, Role::Replica, |_| {}, ServeConfig::default()).await
-}
-
 #[tokio::test]
 async fn page_and_all_that_it_names_need_no_token() {
-    let server = locked().await;
-    let page = server.get("/").send().await;
+    let server = Server::locked().await;
+    let page = server.get("/").await;
     assert_eq!(page.status, 200);
     assert_eq!(
         page.header("content-type"),
@@ -44,33 +27,33 @@ async fn page_and_all_that_it_names_need_no_token() {
         }
     }
     for path in named {
-        let got = server.get(&path).send().await;
+        let got = server.get(&path).await;
         assert_eq!(got.status, 200, "{path}");
         assert!(!got.body.is_empty(), "{path}");
     }
-    assert_eq!(server.get(MAP).send().await.status, 401);
+    assert_eq!(server.get(MAP).await.status, 401);
 }
 
 /// At stake: a query can be typed and run within 3 s on a line of 400 kbit/s with 400 ms there and back. All that the page
 /// waits for takes 0.7 s of that; what is loaded later is in no tag.
 #[tokio::test]
 async fn page_waits_for_little() {
-    let server = Server::start(Double::leading()).await;
+    let server = Server::leading().await;
     let page = server.get("/").header("accept-encoding", "gzip");
-    let mut bytes = page.send().await.body.len();
-    let text = server.get("/").send().await.text().to_owned();
+    let mut bytes = page.await.body.len();
+    let text = server.get("/").await.text().to_owned();
     let named = text.split('"').filter(|part| part.starts_with("/console/"));
     for path in named.filter(|path| !path.ends_with(".txt")) {
         let got = server.get(path).header("accept-encoding", "gzip");
-        bytes += got.send().await.body.len();
+        bytes += got.await.body.len();
     }
     assert!(bytes < 35_000, "{bytes}");
 }
 
 #[tokio::test]
 async fn page_may_load_and_ask_nothing_but_its_node() {
-    let server = locked().await;
-    let page = server.get("/").send().await;
+    let server = Server::locked().await;
+    let page = server.get("/").await;
     let policy = page.header("content-security-policy").unwrap();
     assert!(policy.starts_with("default-src 'none';"), "{policy}");
     for source in policy
@@ -89,12 +72,12 @@ async fn page_may_load_and_ask_nothing_but_its_node() {
 
 #[tokio::test]
 async fn file_that_the_browser_has_is_not_sent_again() {
-    let server = Server::start(Double::leading()).await;
-    let first = server.get("/console/console.js").send().await;
+    let server = Server::leading().await;
+    let first = server.get("/console/console.js").await;
     let tag = first.header("etag").unwrap();
     for known in [tag.to_owned(), format!("\"other\", W/{tag}")] {
         let again = server.get("/console/console.js");
-        let again = again.header("if-none-match", &known).send().await;
+        let again = again.header("if-none-match", &known).await;
         assert_eq!(
             (again.status.as_u16(), again.body.len()),
             (304, 0),
@@ -102,37 +85,34 @@ async fn file_that_the_browser_has_is_not_sent_again() {
         );
     }
     let changed = server.get("/console/console.js");
-    let changed = changed.header("if-none-match", "\"other\"").send().await;
+    let changed = changed.header("if-none-match", "\"other\"").await;
     assert_eq!(changed.body, first.body);
-    assert_eq!(server.get("/console/nothing.js").send().await.status, 404);
+    assert_eq!(server.get("/console/nothing.js").await.status, 404);
 }
 
 /// The page must load in seconds on a slow line, and must also work for a client without gzip.
 #[tokio::test]
 async fn texts_are_sent_packed_to_those_who_unpack() {
-    let server = Server::start(Double::leading()).await;
+    let server = Server::leading().await;
     let script = || server.get("/console/console.js");
-    let plain = script().send().await;
+    let plain = script().await;
     assert_eq!(plain.header("content-encoding"), None);
-    let packed = script()
-        .header("accept-encoding", "br, GZIP;q=0.8")
-        .send()
-        .await;
+    let packed = script().header("accept-encoding", "br, GZIP;q=0.8").await;
     assert_eq!(packed.header("content-encoding"), Some("gzip"));
     assert!(packed.body.starts_with(b"\x1f\x8b"));
     assert!(packed.body.len() * 2 < plain.body.len());
     assert_ne!(packed.header("etag"), plain.header("etag"));
     for refused in ["gzip;q=0", "identity, gzip; q=0.0", "br"] {
-        let got = script().header("accept-encoding", refused).send().await;
+        let got = script().header("accept-encoding", refused).await;
         assert_eq!(got.body, plain.body, "{refused}");
     }
 }
 
 #[tokio::test]
 async fn map_is_drawn_by_the_node_that_leads_or_else_here() {
-    let primary = Server::start(Double::leading()).await;
-    let replica = replica_of(&primary.base).await;
-    let got = replica.get(MAP).send().await;
+    let primary = Server::leading().await;
+    let replica = Server::replica_of(&primary.base).await;
+    let got = replica.get(MAP).await;
     assert_eq!(
         got.header("tidemark-served-by"),
         Some("WEUR/primary/00000000000000a1")
@@ -143,12 +123,8 @@ async fn map_is_drawn_by_the_node_that_leads_or_else_here() {
     assert_eq!(map["nodes"][0]["region"], "WEUR");
     assert_eq!(map["commits"], 41);
 
-    // Nobody listens there any more.
-    let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
-    let gone = format!("http://{}", listener.local_addr().unwrap());
-    drop(listener);
-    let alone = replica_of(&gone).await;
-    let got = alone.get(MAP).send().await;
+    let alone = Server::replica_of(&nobody().await).await;
+    let got = alone.get(MAP).await;
     assert_eq!(
         got.header("tidemark-served-by"),
         Some("APAC/replica/00000000000000b2")
@@ -158,12 +134,12 @@ async fn map_is_drawn_by_the_node_that_leads_or_else_here() {
 
 #[tokio::test]
 async fn page_of_a_replica_may_write_without_tokens_and_pages_of_others_may_not() {
-    let primary = Server::start(Double::leading()).await;
-    let replica = replica_of(&primary.base).await;
+    let primary = Server::leading().await;
+    let replica = Server::replica_of(&primary.base).await;
     let from = async |origin: &str, site: &str, name: &str| {
         let body = format!(r#"{{"name":"{name}"}}"#);
         let ask = replica.post(DATABASES, body).header("origin", origin);
-        ask.header("sec-fetch-site", site).send().await
+        ask.header("sec-fetch-site", site).await
     };
     let own = from(&replica.base, "same-origin", "harbour").await;
     assert_eq!(own.result()["name"], "harbour");

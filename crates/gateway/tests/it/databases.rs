@@ -4,12 +4,12 @@ use reqwest::Method;
 use serde_json::json;
 use tidemark_protocol::node::CreateDatabase;
 
-use crate::double::{Double, KNOWN};
+use crate::double::KNOWN;
 use crate::server::{DATABASES, Server};
 
 #[tokio::test]
 async fn create_answers_the_whole_object() {
-    let server = Server::start(Double::leading()).await;
+    let server = Server::leading().await;
     let request = "11111111-2222-4333-8444-555555555555";
     let got = server
         .post(
@@ -17,7 +17,6 @@ async fn create_answers_the_whole_object() {
             r#"{"name":"Fresh_1-x","primary_location_hint":"EEUR","unknown":1}"#,
         )
         .header("tidemark-request-id", request)
-        .send()
         .await;
     assert_eq!(
         got.result(),
@@ -47,16 +46,16 @@ async fn create_answers_the_whole_object() {
 
 #[tokio::test]
 async fn create_passes_replication_and_jurisdiction_on() {
-    let server = Server::start(Double::leading()).await;
+    let server = Server::leading().await;
     let body = r#"{"name":"x","jurisdiction":"eu","read_replication":{"mode":"disabled"}}"#;
-    let result = server.post(DATABASES, body).send().await.result();
+    let result = server.post(DATABASES, body).await.result();
     assert_eq!(result["read_replication"], json!({"mode": "disabled"}));
     assert_eq!(result["jurisdiction"], "eu");
 }
 
 #[tokio::test]
 async fn create_refuses_what_cannot_be() {
-    let server = Server::start(Double::leading()).await;
+    let server = Server::leading().await;
     for (body, says) in [
         (r#"{}"#.to_owned(), "name => Required"),
         (r#"{"name":""}"#.to_owned(), "name"),
@@ -83,7 +82,7 @@ async fn create_refuses_what_cannot_be() {
         (r#"{"name":"a""#.to_owned(), "malformed"),
         (String::new(), "malformed"),
     ] {
-        let got = server.post(DATABASES, body.clone()).send().await;
+        let got = server.post(DATABASES, body.clone()).await;
         let message = got.failure(400, 7400, "bad_request");
         assert!(
             message.contains(says) || message.contains("malformed"),
@@ -92,14 +91,14 @@ async fn create_refuses_what_cannot_be() {
     }
     assert!(server.node.created().is_empty());
 
-    let got = server.post(DATABASES, r#"{"name":"shop"}"#).send().await;
+    let got = server.post(DATABASES, r#"{"name":"shop"}"#).await;
     let message = got.failure(400, 7502, "database_exists");
     assert_eq!(message, "Database with name 'shop' already exists");
 }
 
 #[tokio::test]
 async fn get_takes_a_uuid_or_a_name_and_any_fields() {
-    let server = Server::start(Double::leading()).await;
+    let server = Server::leading().await;
     for path in [
         KNOWN.to_owned(),
         KNOWN.to_uppercase(),
@@ -107,11 +106,7 @@ async fn get_takes_a_uuid_or_a_name_and_any_fields() {
         "shop?fields=uuid%2Cname".to_owned(),
         format!("{KNOWN}?fields=uuid&fields=name"),
     ] {
-        let result = server
-            .get(&format!("{DATABASES}/{path}"))
-            .send()
-            .await
-            .result();
+        let result = server.get(&format!("{DATABASES}/{path}")).await.result();
         assert_eq!(
             (&result["uuid"], &result["name"]),
             (&json!(KNOWN), &json!("shop")),
@@ -119,7 +114,7 @@ async fn get_takes_a_uuid_or_a_name_and_any_fields() {
         );
     }
     for path in ["nope", "00000000-0000-0000-0000-000000000000"] {
-        let got = server.get(&format!("{DATABASES}/{path}")).send().await;
+        let got = server.get(&format!("{DATABASES}/{path}")).await;
         let message = got.failure(404, 7404, "no_database");
         assert_eq!(message, format!("The database {path} could not be found"));
     }
@@ -127,30 +122,28 @@ async fn get_takes_a_uuid_or_a_name_and_any_fields() {
 
 #[tokio::test]
 async fn delete_is_null_once_and_404_then() {
-    let server = Server::start(Double::leading()).await;
+    let server = Server::leading().await;
     let path = format!("{DATABASES}/{KNOWN}");
     assert_eq!(
-        server.ask(Method::DELETE, &path).send().await.result(),
+        server.ask(Method::DELETE, &path).await.result(),
         json!(null)
     );
     server
         .ask(Method::DELETE, &path)
-        .send()
         .await
         .failure(404, 7404, "no_database");
     let got = server
         .ask(Method::DELETE, &format!("{DATABASES}/shop"))
-        .send()
         .await;
     got.failure(404, 7404, "no_database");
 }
 
 #[tokio::test]
 async fn delete_repeated_under_its_request_id_is_the_nodes_to_judge() {
-    let server = Server::start(Double::leading()).await;
+    let server = Server::leading().await;
     let delete = async |request: &str| {
         let ask = server.ask(Method::DELETE, &format!("{DATABASES}/{KNOWN}"));
-        ask.header("tidemark-request-id", request).send().await
+        ask.header("tidemark-request-id", request).await
     };
     let (first, other) = (KNOWN, "0192f3a4-5b6c-7d8e-9fa0-000000000001");
     for _ in ["first try", "retry"] {
@@ -161,7 +154,7 @@ async fn delete_repeated_under_its_request_id_is_the_nodes_to_judge() {
 
 /// Names and `result_info` of one page.
 async fn page(server: &Server, query: &str) -> (Vec<String>, serde_json::Value) {
-    let got = server.get(&format!("{DATABASES}{query}")).send().await;
+    let got = server.get(&format!("{DATABASES}{query}")).await;
     let result = got.result();
     let names = result.as_array().unwrap().iter().map(|database| {
         let keys: Vec<_> = database.as_object().unwrap().keys().cloned().collect();
@@ -176,7 +169,7 @@ async fn page(server: &Server, query: &str) -> (Vec<String>, serde_json::Value) 
 
 #[tokio::test]
 async fn list_ends_with_an_empty_page() {
-    let server = Server::start(Double::leading()).await;
+    let server = Server::leading().await;
     server.node.add_databases(24);
     let mut names = Vec::new();
     for number in 1.. {
@@ -200,14 +193,14 @@ async fn list_ends_with_an_empty_page() {
 
 #[tokio::test]
 async fn list_shows_the_fields_asked_for() {
-    let server = Server::start(Double::leading()).await;
-    let got = server.get(&format!("{DATABASES}?fields=uuid,name")).send();
-    assert_eq!(got.await.result(), json!([{"uuid": KNOWN, "name": "shop"}]));
+    let server = Server::leading().await;
+    let got = server.get(&format!("{DATABASES}?fields=uuid,name")).await;
+    assert_eq!(got.result(), json!([{"uuid": KNOWN, "name": "shop"}]));
 }
 
 #[tokio::test]
 async fn edit_refuses_another_name_and_takes_the_present_one() {
-    let server = Server::start(Double::leading()).await;
+    let server = Server::leading().await;
     let path = format!("{DATABASES}/{KNOWN}");
     let edit = |method, name: &str| {
         let body = json!({"name": name, "read_replication": {"mode": "disabled"}});
@@ -226,7 +219,7 @@ async fn edit_refuses_another_name_and_takes_the_present_one() {
 
 #[tokio::test]
 async fn list_filters_by_name() {
-    let server = Server::start(Double::leading()).await;
+    let server = Server::leading().await;
     server.node.add_databases(12);
     let (names, info) = page(&server, "?name=-001").await;
     assert_eq!(names, ["tenant-0010", "tenant-0011"]);
@@ -235,7 +228,7 @@ async fn list_filters_by_name() {
 
 #[tokio::test]
 async fn list_refuses_bad_numbers() {
-    let server = Server::start(Double::leading()).await;
+    let server = Server::leading().await;
     for query in [
         "?page=0",
         "?page=x",
@@ -244,12 +237,9 @@ async fn list_refuses_bad_numbers() {
         "?per_page=-1",
         "?page=",
     ] {
-        let got = server.get(&format!("{DATABASES}{query}")).send().await;
+        let got = server.get(&format!("{DATABASES}{query}")).await;
         got.failure(400, 7400, "bad_request");
     }
-    let got = server
-        .get(&format!("{DATABASES}?page=1&page=2"))
-        .send()
-        .await;
+    let got = server.get(&format!("{DATABASES}?page=1&page=2")).await;
     got.failure(400, 7400, "bad_request");
 }

@@ -339,13 +339,8 @@ impl Node for Double {
     }
 
     async fn databases(&self, list: ListDatabases) -> Result<DatabaseList, Failure> {
-        let ListDatabases {
-            name,
-            offset,
-            limit,
-        } = list;
         let matching: Vec<_> = self.with(|state| {
-            let wanted = name.unwrap_or_default();
+            let wanted = list.name.unwrap_or_default();
             state
                 .databases
                 .iter()
@@ -357,8 +352,8 @@ impl Node for Double {
         let size = |n: u64| usize::try_from(n).unwrap_or(usize::MAX);
         let databases = matching
             .into_iter()
-            .skip(size(offset))
-            .take(size(limit))
+            .skip(size(list.offset))
+            .take(size(list.limit))
             .collect();
         Ok(DatabaseList { databases, total })
     }

@@ -26,15 +26,15 @@ async fn start(node: Double, bytes_max: u64) -> (Server, tempfile::TempDir) {
 async fn a_dump_is_one_transaction_and_as_fresh_as_a_read_of_its_client() {
     let (server, _spool) = start(Double::leading(), 1 << 20).await;
     server.node.script_exports(vec![Reply::Answer(TABLE); 3]);
-    let got = server.get("/db/shop/dump").send().await;
+    let got = server.get("/db/shop/dump").await;
     assert_eq!((got.status.as_u16(), got.text()), (200, WHOLE));
     let named = server.get("/dump?preserve_row_ids=true");
     let named = named.header("x-namespace", "shop");
     let named = named.header("x-d1-bookmark", &bookmark().to_string());
-    assert_eq!(named.send().await.text(), WHOLE);
+    assert_eq!(named.await.text(), WHOLE);
     let recent = server.get("/db/shop//dump");
     let recent = recent.header("tidemark-read", "max-staleness=1s");
-    assert_eq!(recent.send().await.text(), WHOLE);
+    assert_eq!(recent.await.text(), WHOLE);
 
     let reads: Vec<_> = server.node.executed().iter().map(|ran| ran.read).collect();
     let expected = [
@@ -59,7 +59,7 @@ async fn a_node_that_is_behind_sends_the_leaders_dump() {
     let behind = Server::start_with(behind, tokens).await;
     let ask = behind.get("/dump?preserve_row_ids=true");
     let ask = ask.header("authorization", "Bearer secret");
-    let got = ask.header("host", "shop.db.example.org").send().await;
+    let got = ask.header("host", "shop.db.example.org").await;
     assert_eq!(got.text(), WHOLE);
     assert!(leader.node.exported()[0].keeps_rowids);
 }
@@ -69,14 +69,14 @@ async fn an_early_failure_has_a_status() {
     let (server, _spool) = start(Double::leading(), 1 << 20).await;
     let busy = Failure::new(FailureKind::Overloaded, "4 exports are running");
     server.node.script_exports([Reply::Fail(busy)]);
-    let got = server.get("/db/shop/dump").send().await;
+    let got = server.get("/db/shop/dump").await;
     assert_eq!(got.status.as_u16(), 429);
     assert_eq!(got.json()["error"], "4 exports are running");
-    let unknown = server.get("/db/other/dump").send().await;
+    let unknown = server.get("/db/other/dump").await;
     assert_eq!(unknown.status.as_u16(), 404);
     let past = format!("at={}", bookmark());
     let past = server.get("/db/shop/dump").header("tidemark-read", &past);
-    assert_eq!(past.send().await.status.as_u16(), 400);
+    assert_eq!(past.await.status.as_u16(), 400);
 }
 
 #[tokio::test]

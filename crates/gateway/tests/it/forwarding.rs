@@ -8,33 +8,20 @@ use std::time::Duration;
 use bytes::Bytes;
 use reqwest::Method;
 use serde_json::json;
-use tidemark_gateway::ServeConfig;
 use tidemark_protocol::crc::{MessageCrc, body_crc};
-use tidemark_protocol::node::Role;
 use tidemark_protocol::{Failure, FailureKind, OnMiss, ReadContract, RequestId};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::{TcpListener, TcpStream};
 
-use crate::double::{Double, KNOWN, Reply, bookmark};
-use crate::server::{DATABASES, Server};
+use crate::double::{KNOWN, Reply, bookmark};
+use crate::server::{DATABASES, Server, nobody, until};
 
 const INSERT: &str = r#"{"sql":"insert into t values (?)","params":["ü"]}"#;
-
-async fn replica_of(upstream: &str) -> Server {
-    let node = Double::following(upstream);
-    Server::start_as(node, Role::Replica, |_| {}, ServeConfig::default()).await
-}
 
 /// The whole answer of a node that has nothing to say.
 fn no_content() -> String {
     let guard = MessageCrc::of(&["204"], std::iter::empty(), Some(body_crc([])));
     format!("HTTP/1.1 204 No Content\r\ntidemark-guard: {guard}\r\n\r\n")
-}
-
-/// An address at which nobody listens.
-async fn nobody() -> String {
-    let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
-    format!("http://{}", listener.local_addr().unwrap())
 }
 
 /// A server that reads each request and then does `then` with the connection and what it read.
@@ -65,8 +52,8 @@ where
 
 #[tokio::test]
 async fn request_is_passed_on_as_it_came_and_the_answer_as_it_is() {
-    let primary = Server::start(Double::leading()).await;
-    let replica = replica_of(&format!("{}/", primary.base)).await;
+    let primary = Server::leading().await;
+    let replica = Server::replica_of(&format!("{}/", primary.base)).await;
     replica.node.script([Reply::Forward]);
     primary
         .node
@@ -80,7 +67,6 @@ async fn request_is_passed_on_as_it_came_and_the_answer_as_it_is() {
         .header("tidemark-request-id", request)
         .header("connection", "x-private")
         .header("x-private", "1")
-        .send()
         .await;
     assert_eq!(got.result(), json!([{"results": []}]));
     assert_eq!(
@@ -108,12 +94,12 @@ async fn request_is_passed_on_as_it_came_and_the_answer_as_it_is() {
 
 #[tokio::test]
 async fn failure_of_the_primary_is_passed_back_as_it_is() {
-    let primary = Server::start(Double::leading()).await;
-    let replica = replica_of(&primary.base).await;
+    let primary = Server::leading().await;
+    let replica = Server::replica_of(&primary.base).await;
     replica.node.script([Reply::Forward]);
     let failure = Failure::new(FailureKind::Overloaded, "too much").retry_after(Duration::ZERO);
     primary.node.script([Reply::Fail(failure)]);
-    let got = replica.query(INSERT).send().await;
+    let got = replica.query(INSERT).await;
     assert_eq!(got.failure(429, 7500, "overloaded"), "too much");
     assert_eq!(got.header("retry-after"), Some("0"));
     assert_eq!(
@@ -124,11 +110,11 @@ async fn failure_of_the_primary_is_passed_back_as_it_is() {
 
 #[tokio::test]
 async fn request_without_a_name_gets_one_on_the_way() {
-    let primary = Server::start(Double::leading()).await;
-    let replica = replica_of(&primary.base).await;
+    let primary = Server::leading().await;
+    let replica = Server::replica_of(&primary.base).await;
     replica.node.script([Reply::Forward, Reply::Forward]);
-    replica.query(INSERT).send().await.result();
-    replica.query(INSERT).send().await.result();
+    replica.query(INSERT).await.result();
+    replica.query(INSERT).await.result();
     let [first, second] = primary.node.executed().try_into().unwrap();
     assert!(first.request.is_some());
     assert_ne!(first.request, second.request, "they are two");
@@ -137,7 +123,7 @@ async fn request_without_a_name_gets_one_on_the_way() {
 /// At stake: other SQL than the client's, or the same under another name, counts.
 #[tokio::test]
 async fn request_that_was_damaged_between_nodes_is_not_run() {
-    let primary = Server::start(Double::leading()).await;
+    let primary = Server::leading().await;
     let passed = || primary.query(INSERT).passed_on();
     for damaged in [
         passed().header("x-d1-bookmark", "first-primary"),
@@ -147,14 +133,14 @@ async fn request_that_was_damaged_between_nodes_is_not_run() {
             .query(INSERT)
             .header("tidemark-forwarded-by", "00000000000000c3"),
     ] {
-        let got = damaged.send().await;
+        let got = damaged.await;
         assert_eq!(got.status, 503, "{}", got.text());
         assert_eq!(got.header("tidemark-failure"), Some("unavailable"));
         assert_eq!(got.header("retry-after"), None, "it may be sent again");
         assert!(got.text().contains("damaged"), "{}", got.text());
     }
     assert!(primary.node.executed().is_empty());
-    passed().send().await.result();
+    passed().await.result();
     assert_eq!(primary.node.executed().len(), 1);
 }
 
@@ -166,13 +152,13 @@ async fn answer_that_was_damaged_between_nodes_is_not_passed_back() {
         let answer = no_content().replace("204 No Content", "200 OK");
         stream.write_all(answer.as_bytes()).await.unwrap();
     });
-    let replica = replica_of(&damaged.await).await;
+    let replica = Server::replica_of(&damaged.await).await;
     replica.node.script([Reply::Forward]);
-    let got = replica.query(INSERT).send().await;
+    let got = replica.query(INSERT).await;
     got.failure(424, 7904, "unknown");
     replica.node.script([Reply::Forward]);
     let path = format!("{DATABASES}/{KNOWN}/time_travel/bookmark");
-    let got = replica.get(&path).send().await;
+    let got = replica.get(&path).await;
     got.failure(503, 7905, "unavailable");
 
     // Another body: it has to break off, as its head has left.
@@ -182,7 +168,7 @@ async fn answer_that_was_damaged_between_nodes_is_not_passed_back() {
             format!("HTTP/1.1 200 OK\r\ncontent-length: 3\r\ntidemark-guard: {guard}\r\n\r\ntwo");
         stream.write_all(answer.as_bytes()).await.unwrap();
     });
-    let replica = replica_of(&damaged.await).await;
+    let replica = Server::replica_of(&damaged.await).await;
     replica.node.script([Reply::Forward]);
     let client = reqwest::Client::builder().no_proxy().build().unwrap();
     let url = format!("{}{DATABASES}/shop/query", replica.base);
@@ -193,14 +179,14 @@ async fn answer_that_was_damaged_between_nodes_is_not_passed_back() {
 
 #[tokio::test]
 async fn large_answer_is_passed_back_whole() {
-    let primary = Server::start(Double::leading()).await;
-    let replica = replica_of(&primary.base).await;
+    let primary = Server::leading().await;
+    let replica = Server::replica_of(&primary.base).await;
     replica.node.script([Reply::Forward]);
     let results = json!([{"results": vec!["a tide of text"; 100_000]}]);
     primary
         .node
         .script([Reply::Answer(Bytes::from(results.to_string()))]);
-    let got = replica.query(INSERT).send().await;
+    let got = replica.query(INSERT).await;
     assert_eq!(
         got.header("content-length"),
         Some(got.body.len().to_string().as_str())
@@ -210,48 +196,42 @@ async fn large_answer_is_passed_back_whole() {
 
 #[tokio::test]
 async fn database_unknown_here_is_asked_for_there() {
-    let primary = Server::start(Double::leading()).await;
-    let replica = replica_of(&primary.base).await;
+    let primary = Server::leading().await;
+    let replica = Server::replica_of(&primary.base).await;
     replica.node.forget_databases();
-    replica.query(INSERT).send().await.result();
+    replica.query(INSERT).await.result();
     assert!(replica.node.executed().is_empty());
     assert_eq!(primary.node.executed().len(), 1);
     let got = replica
         .post(&format!("{DATABASES}/nope/query"), INSERT)
-        .send()
         .await;
     got.failure(404, 7404, "no_database");
 }
 
 #[tokio::test]
 async fn request_is_passed_on_once_only() {
-    let primary = Server::start(Double::leading()).await;
-    let replica = replica_of(&primary.base).await;
+    let primary = Server::leading().await;
+    let replica = Server::replica_of(&primary.base).await;
     replica.node.script([Reply::Forward]);
     let from = crate::server::TestRequest::passed_on;
     from(replica.query(INSERT))
-        .send()
         .await
         .failure(503, 7905, "unavailable");
-    let created = from(replica.post(DATABASES, r#"{"name":"x"}"#))
-        .send()
-        .await;
+    let created = from(replica.post(DATABASES, r#"{"name":"x"}"#)).await;
     created.failure(503, 7905, "unavailable");
-    let deleted = from(replica.ask(Method::DELETE, &format!("{DATABASES}/{KNOWN}")))
-        .send()
-        .await;
+    let deleted = from(replica.ask(Method::DELETE, &format!("{DATABASES}/{KNOWN}"))).await;
     deleted.failure(503, 7905, "unavailable");
     assert!(primary.node.executed().is_empty());
 }
 
 #[tokio::test]
 async fn nodes_that_believe_in_each_other_stop_after_one_hop() {
-    let one = replica_of("http://127.0.0.1:1").await;
-    let other = replica_of(&one.base).await;
+    let one = Server::replica_of("http://127.0.0.1:1").await;
+    let other = Server::replica_of(&one.base).await;
     one.node.follow(Some(other.base.clone()));
     one.node.script([Reply::Forward]);
     other.node.script([Reply::Forward]);
-    let got = one.query(INSERT).send().await;
+    let got = one.query(INSERT).await;
     got.failure(503, 7905, "unavailable");
     assert_eq!(
         (one.node.executed().len(), other.node.executed().len()),
@@ -261,16 +241,16 @@ async fn nodes_that_believe_in_each_other_stop_after_one_hop() {
 
 #[tokio::test]
 async fn primary_that_cannot_be_reached_is_unavailable() {
-    let replica = replica_of(&nobody().await).await;
+    let replica = Server::replica_of(&nobody().await).await;
     replica.node.script([Reply::Forward]);
-    let got = replica.query(INSERT).send().await;
+    let got = replica.query(INSERT).await;
     got.failure(503, 7905, "unavailable");
     assert_eq!(got.header("retry-after"), Some("1"), "nobody is to follow");
     assert_eq!(
         got.header("tidemark-served-by"),
         Some("APAC/replica/00000000000000b2")
     );
-    let got = replica.post(DATABASES, r#"{"name":"x"}"#).send().await;
+    let got = replica.post(DATABASES, r#"{"name":"x"}"#).await;
     got.failure(503, 7905, "unavailable");
     assert_eq!(got.header("retry-after"), Some("1"));
 
@@ -279,7 +259,7 @@ async fn primary_that_cannot_be_reached_is_unavailable() {
         .node
         .script(std::iter::repeat_n(Reply::Forward, 100));
     let ask = follower.query(INSERT).header("tidemark-deadline", "500ms");
-    let got = ask.send().await;
+    let got = ask.await;
     got.failure(503, 7905, "unavailable");
     assert_eq!(got.header("retry-after"), None, "a moment, not a second");
 }
@@ -288,10 +268,10 @@ async fn primary_that_cannot_be_reached_is_unavailable() {
 #[tokio::test]
 async fn silent_node_is_not_waited_for_where_nobody_is_to_follow_it() {
     let silent = TcpListener::bind("127.0.0.1:0").await.unwrap();
-    let replica = replica_of(&format!("http://{}", silent.local_addr().unwrap())).await;
+    let replica = Server::replica_of(&format!("http://{}", silent.local_addr().unwrap())).await;
     let got = replica.get(&format!("{DATABASES}/{KNOWN}/time_travel/bookmark"));
     replica.node.script([Reply::Forward]);
-    let got = got.header("tidemark-deadline", "60s").send().await;
+    let got = got.header("tidemark-deadline", "60s").await;
     got.failure(503, 7905, "unavailable");
     assert_eq!(got.header("retry-after"), Some("1"));
 }
@@ -318,8 +298,8 @@ async fn answer_of_a_leader_that_stops_is_waited_for() {
 
 #[tokio::test]
 async fn node_that_leads_no_more_passes_on_what_it_had_let_in() {
-    let successor = Server::start(Double::leading()).await;
-    let deposed = Server::start(Double::leading()).await;
+    let successor = Server::leading().await;
+    let deposed = Server::leading().await;
     deposed.node.set_election_wait(Duration::from_secs(2));
     deposed.node.script([not_leading(), Reply::Forward]);
     let asking = tokio::spawn(deposed.query(INSERT).send());
@@ -330,11 +310,11 @@ async fn node_that_leads_no_more_passes_on_what_it_had_let_in() {
     // Whoever passed it on looks for itself, and an outage is believed.
     deposed.node.script([not_leading()]);
     let passed = deposed.query(INSERT).passed_on();
-    passed.send().await.failure(503, 7905, "unavailable");
+    passed.await.failure(503, 7905, "unavailable");
     let outage = Failure::new(FailureKind::Unavailable, "no majority");
     let outage = Reply::Fail(outage.retry_after(Duration::from_secs(1)));
     deposed.node.script([outage]);
-    let got = deposed.query(INSERT).send().await;
+    let got = deposed.query(INSERT).await;
     assert_eq!(got.failure(503, 7905, "unavailable"), "no majority");
     assert_eq!(deposed.node.executed().len(), 4);
 }
@@ -342,43 +322,38 @@ async fn node_that_leads_no_more_passes_on_what_it_had_let_in() {
 #[tokio::test]
 async fn bookmark_that_was_asked_for_in_vain_leaves_no_doubt() {
     let broken = upstream(|stream, _| async { drop(stream) }).await;
-    let replica = replica_of(&broken).await;
+    let replica = Server::replica_of(&broken).await;
     replica.node.script([Reply::Forward]);
     let path = format!("{DATABASES}/{KNOWN}/time_travel/bookmark");
-    let got = replica.get(&path).send().await;
+    let got = replica.get(&path).await;
     got.failure(503, 7905, "unavailable");
 }
 
 #[tokio::test]
 async fn no_known_primary_is_unavailable() {
-    let server = Server::start(Double::leading()).await;
+    let server = Server::leading().await;
     server.node.script([Reply::Forward]);
-    server
-        .query(INSERT)
-        .send()
-        .await
-        .failure(503, 7905, "unavailable");
+    server.query(INSERT).await.failure(503, 7905, "unavailable");
 }
 
 #[tokio::test]
 async fn connection_that_breaks_after_the_request_is_unknown() {
-    let replica = replica_of(&upstream(|stream, _| async { drop(stream) }).await).await;
+    let replica = Server::replica_of(&upstream(|stream, _| async { drop(stream) }).await).await;
     replica.node.script([Reply::Forward]);
-    let got = replica.query(INSERT).send().await;
+    let got = replica.query(INSERT).await;
     got.failure(424, 7904, "unknown");
     assert_eq!(got.header("x-should-retry"), Some("false"));
-    let got = replica.post(DATABASES, r#"{"name":"x"}"#).send().await;
+    let got = replica.post(DATABASES, r#"{"name":"x"}"#).await;
     got.failure(424, 7904, "unknown");
     let got = replica
         .ask(Method::DELETE, &format!("{DATABASES}/{KNOWN}"))
-        .send()
         .await;
     got.failure(424, 7904, "unknown");
 }
 
 #[tokio::test]
 async fn primary_that_does_not_answer_in_time_is_unknown() {
-    let replica = replica_of(
+    let replica = Server::replica_of(
         &upstream(|stream, _| async move {
             std::future::pending::<()>().await;
             drop(stream); // held until the test ends
@@ -390,7 +365,6 @@ async fn primary_that_does_not_answer_in_time_is_unknown() {
     let got = replica
         .query(INSERT)
         .header("tidemark-deadline", "50ms")
-        .send()
         .await;
     got.failure(424, 7904, "unknown");
 }
@@ -404,7 +378,7 @@ async fn answer_that_breaks_off_is_not_taken_for_a_whole_one() {
         );
         stream.write_all(head.as_bytes()).await.unwrap();
     });
-    let replica = replica_of(&broken.await).await;
+    let replica = Server::replica_of(&broken.await).await;
     replica.node.script([Reply::Forward]);
     let client = reqwest::Client::builder().no_proxy().build().unwrap();
     let url = format!("{}{DATABASES}/shop/query", replica.base);
@@ -417,22 +391,17 @@ async fn what_is_not_http_in_return_is_unknown() {
     let odd = upstream(|mut stream, _| async move {
         stream.write_all(b"SSH-2.0-OpenSSH\r\n\r\n").await.unwrap();
     });
-    let replica = replica_of(&odd.await).await;
+    let replica = Server::replica_of(&odd.await).await;
     replica.node.script([Reply::Forward]);
-    replica
-        .query(INSERT)
-        .send()
-        .await
-        .failure(424, 7904, "unknown");
+    replica.query(INSERT).await.failure(424, 7904, "unknown");
 }
 
 #[tokio::test]
 async fn databases_are_the_primarys_business() {
-    let primary = Server::start(Double::leading()).await;
-    let replica = replica_of(&primary.base).await;
+    let primary = Server::leading().await;
+    let replica = Server::replica_of(&primary.base).await;
     let result = replica
         .post(DATABASES, r#"{"name":"fresh"}"#)
-        .send()
         .await
         .result();
     assert_eq!(result["name"], "fresh");
@@ -441,24 +410,18 @@ async fn databases_are_the_primarys_business() {
     assert!(replica.node.created().is_empty());
 
     // The replica has not heard of it yet and asks the primary.
-    let result = replica
-        .get(&format!("{DATABASES}/fresh"))
-        .send()
-        .await
-        .result();
+    let result = replica.get(&format!("{DATABASES}/fresh")).await.result();
     assert_eq!(result["name"], "fresh");
     let listed = replica
         .get(&format!("{DATABASES}?name=fresh&per_page=10"))
-        .send()
         .await;
     assert_eq!(listed.json()["result_info"]["total_count"], 1);
 
     let got = replica
         .ask(Method::DELETE, &format!("{DATABASES}/fresh"))
-        .send()
         .await;
     assert_eq!(got.result(), json!(null));
-    let got = replica.get(&format!("{DATABASES}/fresh")).send().await;
+    let got = replica.get(&format!("{DATABASES}/fresh")).await;
     got.failure(404, 7404, "no_database");
 }
 
@@ -468,17 +431,17 @@ async fn catalogue_is_looked_up_here_when_the_primary_is_gone() {
         nobody().await,
         upstream(|stream, _| async { drop(stream) }).await,
     ] {
-        let replica = replica_of(&base).await;
-        let got = replica.get(&format!("{DATABASES}/shop")).send().await;
+        let replica = Server::replica_of(&base).await;
+        let got = replica.get(&format!("{DATABASES}/shop")).await;
         assert_eq!(got.result()["uuid"], KNOWN);
         assert_eq!(
             got.header("tidemark-served-by"),
             Some("APAC/replica/00000000000000b2")
         );
-        let got = replica.get(DATABASES).send().await;
+        let got = replica.get(DATABASES).await;
         assert_eq!(got.json()["result_info"]["total_count"], 1);
         // It may have been created a moment ago.
-        let got = replica.get(&format!("{DATABASES}/fresh")).send().await;
+        let got = replica.get(&format!("{DATABASES}/fresh")).await;
         got.failure(503, 7905, "unavailable");
     }
 }
@@ -486,7 +449,7 @@ async fn catalogue_is_looked_up_here_when_the_primary_is_gone() {
 #[tokio::test]
 async fn only_what_concerns_the_request_travels() {
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
-    let replica = replica_of(&format!("http://{}", listener.local_addr().unwrap())).await;
+    let replica = Server::replica_of(&format!("http://{}", listener.local_addr().unwrap())).await;
     replica.node.script([Reply::Forward]);
     let seen = tokio::spawn(async move {
         let (mut stream, _) = listener.accept().await.unwrap();
@@ -504,7 +467,6 @@ async fn only_what_concerns_the_request_travels() {
         .header("x-private", "1")
         .header("te", "trailers")
         .header("x-public", "2")
-        .send()
         .await;
     assert_eq!(got.status, 204);
     let seen = seen.await.unwrap();
@@ -529,7 +491,7 @@ async fn only_what_concerns_the_request_travels() {
 
 /// A node that goes on looking for the leader, and follows `upstream` so far.
 async fn follower_of(upstream: &str) -> Server {
-    let server = replica_of(upstream).await;
+    let server = Server::replica_of(upstream).await;
     server.node.set_election_wait(Duration::from_secs(2));
     server.node.script([Reply::Forward, Reply::Forward]);
     server
@@ -543,24 +505,17 @@ fn not_leading() -> Reply {
 
 /// Has `follower` learn of `leader` once it has tried the one before.
 async fn learns(follower: &Server, leader: Option<String>) {
-    let tried = async {
-        while follower.node.executed().is_empty() {
-            tokio::time::sleep(Duration::from_millis(1)).await;
-        }
-    };
-    tokio::time::timeout(Duration::from_secs(10), tried)
-        .await
-        .unwrap();
+    until(|| !follower.node.executed().is_empty()).await;
     follower.node.follow(leader);
 }
 
 #[tokio::test]
 async fn what_a_dead_or_deposed_leader_did_not_do_is_done_by_its_successor() {
     let done = || Reply::Answer(Bytes::from(r#"[{"results":[]}]"#));
-    let deposed = Server::start(Double::leading()).await;
+    let deposed = Server::leading().await;
     deposed.node.script([not_leading()]);
     for old in [nobody().await, deposed.base.clone()] {
-        let successor = Server::start(Double::leading()).await;
+        let successor = Server::leading().await;
         successor.node.script([done()]);
         let follower = follower_of(&old).await;
         let asking = tokio::spawn(follower.query(INSERT).send());
@@ -577,7 +532,7 @@ async fn what_a_dead_or_deposed_leader_did_not_do_is_done_by_its_successor() {
 
 #[tokio::test]
 async fn follower_that_is_elected_does_itself_what_it_had_passed_on() {
-    let follower = replica_of(&nobody().await).await;
+    let follower = Server::replica_of(&nobody().await).await;
     follower.node.set_election_wait(Duration::from_secs(2));
     let answer = Reply::Answer(Bytes::from(r#"[{"results":[]}]"#));
     follower.node.script([Reply::Forward, answer]);
@@ -590,7 +545,7 @@ async fn follower_that_is_elected_does_itself_what_it_had_passed_on() {
 #[tokio::test]
 async fn follower_that_is_elected_repeats_a_read_that_its_leader_did_not_answer() {
     let leader = upstream(|stream, _| async move { drop(stream) }).await;
-    let follower = replica_of(&leader).await;
+    let follower = Server::replica_of(&leader).await;
     follower.node.set_election_wait(Duration::from_secs(2));
     let answer = Reply::Answer(Bytes::from(r#"[{"results":[]}]"#));
     follower.node.script([Reply::Forward, answer]);
@@ -604,7 +559,7 @@ async fn follower_that_is_elected_repeats_a_read_that_its_leader_did_not_answer(
 async fn without_leader(then: Reply) -> (Server, Server) {
     let leader = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let follower = follower_of(&format!("http://{}", leader.local_addr().unwrap())).await;
-    let successor = Server::start(Double::leading()).await;
+    let successor = Server::leading().await;
     successor.node.script([then]);
     let (node, next) = (Arc::clone(&follower.node), successor.base.clone());
     tokio::spawn(async move {
@@ -631,7 +586,7 @@ async fn what_may_have_been_done_is_asked_for_again_under_its_name() {
         } else {
             ask
         };
-        let got = ask.send().await;
+        let got = ask.await;
         assert_eq!(got.result()[0]["results"], json!([{"id": 1}]));
         let [done] = successor.node.executed().try_into().unwrap();
         let done = done.request.expect("one is made up where there is none");
@@ -646,7 +601,7 @@ async fn only_a_success_settles_what_may_have_been_done() {
     let forgotten = Reply::Repeat(Bytes::from_static(b"[]"));
     for then in [refusal, forgotten] {
         let (follower, successor) = without_leader(then).await;
-        let got = follower.query(INSERT).send().await;
+        let got = follower.query(INSERT).await;
         got.failure(424, 7904, "unknown");
         assert_eq!(successor.node.executed().len(), 1);
     }
@@ -664,7 +619,7 @@ async fn request_that_ends_two_leaders_is_not_passed_on_to_a_third() {
         }
     });
     let follower = follower_of(&deadly.await).await;
-    let got = follower.query(INSERT).send().await;
+    let got = follower.query(INSERT).await;
     got.failure(424, 7904, "unknown");
     assert_eq!(TAKEN.load(Ordering::Relaxed), 2);
 }
@@ -682,15 +637,8 @@ async fn node_that_is_gone_behind_a_proxy_is_not_asked_again() {
     });
     let follower = follower_of(&proxy.await).await;
     let asking = tokio::spawn(follower.query(INSERT).send());
-    let looked = async {
-        while LOOKED.load(Ordering::Relaxed) < 3 {
-            tokio::time::sleep(Duration::from_millis(1)).await;
-        }
-    };
-    tokio::time::timeout(Duration::from_secs(10), looked)
-        .await
-        .unwrap();
-    let successor = Server::start(Double::leading()).await;
+    until(|| LOOKED.load(Ordering::Relaxed) >= 3).await;
+    let successor = Server::leading().await;
     follower.node.follow(Some(successor.base.clone()));
     asking.await.unwrap().result();
     assert_eq!(TAKEN.load(Ordering::Relaxed), 1);
@@ -698,13 +646,13 @@ async fn node_that_is_gone_behind_a_proxy_is_not_asked_again() {
 
 #[tokio::test]
 async fn leader_that_speaks_of_an_outage_is_believed() {
-    let leader = Server::start(Double::leading()).await;
+    let leader = Server::leading().await;
     let outage = Failure::new(FailureKind::Unavailable, "no majority");
     leader
         .node
         .script([Reply::Fail(outage.retry_after(Duration::from_secs(1)))]);
     let follower = follower_of(&leader.base).await;
-    let got = follower.query(INSERT).send().await;
+    let got = follower.query(INSERT).await;
     assert_eq!(got.failure(503, 7905, "unavailable"), "no majority");
     assert_eq!(got.header("retry-after"), Some("1"));
     assert_eq!(leader.node.executed().len(), 1);
@@ -720,7 +668,7 @@ async fn search_for_a_leader_ends_and_never_goes_in_circles() {
         server.node.script(std::iter::repeat_n(Reply::Forward, 100));
     }
     let ask = one.query(INSERT).header("tidemark-deadline", "1s");
-    ask.send().await.failure(503, 7905, "unavailable");
+    ask.await.failure(503, 7905, "unavailable");
     assert!(
         one.node.executed().len() < 20,
         "it pauses between its tries"

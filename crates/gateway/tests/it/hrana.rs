@@ -5,7 +5,7 @@ use serde_json::{Value, json};
 use tidemark_protocol::interactive::{Action, EndReason, StepResult};
 use tidemark_protocol::{Failure, FailureKind, ReadContract};
 
-use crate::double::{Double, Reply, answer, bookmark};
+use crate::double::{Reply, answer, bookmark};
 use crate::server::Server;
 
 const RESULT: &str = concat!(
@@ -25,7 +25,7 @@ fn execute(sql: &str) -> Value {
 async fn pipeline(server: &Server, token: &str, requests: &Value) -> Value {
     let body = json!({ "requests": requests }).to_string();
     let ask = server.post("/db/shop/v2/pipeline", body);
-    let got = ask.header("authorization", token).send().await;
+    let got = ask.header("authorization", token).await;
     assert_eq!(got.status.as_u16(), 200, "{}", got.text());
     let bookmark = bookmark().to_string();
     assert_eq!(got.header("x-d1-bookmark"), Some(bookmark.as_str()));
@@ -35,7 +35,7 @@ async fn pipeline(server: &Server, token: &str, requests: &Value) -> Value {
 /// The first read of a token goes to the leader, which has everything; later ones rest on what was seen then.
 #[tokio::test]
 async fn reads_are_as_fresh_as_what_their_token_has_seen() {
-    let server = Server::start(Double::leading()).await;
+    let server = Server::leading().await;
     server.node.script(vec![Reply::Answer(results(1)); 4]);
     let one = json!([execute("SELECT 1")]);
     for token in ["Bearer a", "Bearer a", "Bearer b"] {
@@ -50,7 +50,7 @@ async fn reads_are_as_fresh_as_what_their_token_has_seen() {
 /// A database that was set back, or made anew, must not lock out those who saw more of it.
 #[tokio::test]
 async fn a_state_that_is_lost_is_forgotten_unless_the_client_named_it() {
-    let server = Server::start(Double::leading()).await;
+    let server = Server::leading().await;
     let lost = Failure::new(FailureKind::LostBookmark, "not in this history");
     server.node.script([
         Reply::Answer(results(1)),
@@ -65,7 +65,7 @@ async fn a_state_that_is_lost_is_forgotten_unless_the_client_named_it() {
     let body = json!({ "requests": one }).to_string();
     let ask = server.post("/db/shop/v2/pipeline", body);
     let named = bookmark().to_string();
-    let got = ask.header("x-d1-bookmark", &named).send().await;
+    let got = ask.header("x-d1-bookmark", &named).await;
     assert_eq!(
         (got.status.as_u16(), &got.json()["code"]),
         (400, &json!("LOST_BOOKMARK"))
@@ -74,7 +74,7 @@ async fn a_state_that_is_lost_is_forgotten_unless_the_client_named_it() {
 
 #[tokio::test]
 async fn a_program_is_one_request_to_the_node_and_other_steps_are_one_each() {
-    let server = Server::start(Double::leading()).await;
+    let server = Server::leading().await;
     server
         .node
         .script([Reply::Answer(results(1)), Reply::Answer(results(2))]);
@@ -113,7 +113,7 @@ async fn a_program_is_one_request_to_the_node_and_other_steps_are_one_each() {
 /// What may have been committed is no rollback, and nothing is done again because of it.
 #[tokio::test]
 async fn a_commit_of_unknown_outcome_does_not_look_like_a_rollback() {
-    let server = Server::start(Double::leading()).await;
+    let server = Server::leading().await;
     server.node.script([
         Reply::Repeat(results(1)),
         Reply::Fail(Failure::new(FailureKind::Unknown, "nobody knows")),
@@ -138,14 +138,14 @@ async fn a_commit_of_unknown_outcome_does_not_look_like_a_rollback() {
 /// A retry of a request counts each of its parts once, because each part has a stable id of its own.
 #[tokio::test]
 async fn the_parts_of_a_request_have_names_that_follow_from_its_own() {
-    let server = Server::start(Double::leading()).await;
+    let server = Server::leading().await;
     server.node.script(vec![Reply::Answer(results(1)); 4]);
     let id = "00000000-0000-4000-8000-000000000007";
     let requests = json!([execute("DELETE FROM t"), execute("DELETE FROM u")]);
     let body = json!({ "requests": requests }).to_string();
     for _ in 0..2 {
         let ask = server.post("/db/shop/v2/pipeline", body.clone());
-        let got = ask.header("tidemark-request-id", id).send().await;
+        let got = ask.header("tidemark-request-id", id).await;
         assert_eq!(got.status.as_u16(), 200, "{}", got.text());
     }
     let names = server
@@ -162,14 +162,14 @@ async fn the_parts_of_a_request_have_names_that_follow_from_its_own() {
 /// Posts to a stream. The status and the answer.
 async fn go_on(server: &Server, baton: &Value, requests: &Value) -> (u16, Value) {
     let body = json!({ "baton": baton, "requests": requests }).to_string();
-    let got = server.post("/db/shop/v2/pipeline", body).send().await;
+    let got = server.post("/db/shop/v2/pipeline", body).await;
     (got.status.as_u16(), got.json())
 }
 
 /// The baton names the transaction and counts its turns; nothing else goes on with it.
 #[tokio::test]
 async fn a_transaction_continues_under_its_id_step_by_step() {
-    let server = Server::start(Double::leading()).await;
+    let server = Server::leading().await;
     let done = || Ok(StepResult::Answer(answer(results(1))));
     let used = Ok(StepResult::OutOfOrder);
     server
@@ -203,7 +203,7 @@ async fn a_transaction_continues_under_its_id_step_by_step() {
 /// What was meant for a transaction must not happen without it, however late its client learns that it is gone.
 #[tokio::test]
 async fn a_transaction_that_was_taken_away_fails_until_its_client_ends_it() {
-    let server = Server::start(Double::leading()).await;
+    let server = Server::leading().await;
     let after = std::time::Duration::from_secs(5);
     server.node.script_steps([
         Ok(StepResult::Answer(answer(results(1)))),
@@ -228,7 +228,7 @@ async fn a_transaction_that_was_taken_away_fails_until_its_client_ends_it() {
 /// Of a COMMIT that may have happened nobody may hear that it was rolled back, nor is any of it done again.
 #[tokio::test]
 async fn an_open_transaction_whose_commit_is_unknown_is_not_said_to_be_undone() {
-    let server = Server::start(Double::leading()).await;
+    let server = Server::leading().await;
     server.node.script_steps([
         Ok(StepResult::Answer(answer(results(1)))),
         Err(Failure::new(FailureKind::Unknown, "nobody knows")),
@@ -245,7 +245,7 @@ async fn an_open_transaction_whose_commit_is_unknown_is_not_said_to_be_undone() 
 /// To an embedded replica a 400 that names a generation is no failure: only an answer to a sound question has one.
 #[tokio::test]
 async fn questions_of_embedded_replicas_that_make_no_sense_are_refused() {
-    let server = Server::start(Double::leading()).await;
+    let server = Server::leading().await;
     for (path, why) in [
         ("sync/0/1/129", "generation => '0'"),
         ("sync/one/1/129", "generation => 'one'"),
@@ -254,7 +254,7 @@ async fn questions_of_embedded_replicas_that_make_no_sense_are_refused() {
         ("sync/1/129/129", "to => 129 is not behind 129"),
         ("export/-1", "generation => '-1'"),
     ] {
-        let got = server.get(&format!("/db/shop//{path}")).send().await;
+        let got = server.get(&format!("/db/shop//{path}")).await;
         let answer = got.json();
         assert_eq!(got.status.as_u16(), 400, "{path}: {answer}");
         assert_eq!(answer["code"], "BAD_REQUEST", "{path}");
@@ -263,20 +263,20 @@ async fn questions_of_embedded_replicas_that_make_no_sense_are_refused() {
         assert!(message.contains(why), "{path}: {message}");
     }
     let key = server.get("/db/shop/info");
-    let key = key.header("x-turso-encryption-key", "k").send().await;
+    let key = key.header("x-turso-encryption-key", "k").await;
     assert_eq!(key.status.as_u16(), 400);
-    let push = server.post("/db/shop/sync/1/1/2", Vec::new()).send().await;
+    let push = server.post("/db/shop/sync/1/1/2", Vec::new()).await;
     assert_eq!(push.status.as_u16(), 403);
     assert!(push.text().contains("offline"), "{}", push.text());
-    let nameless = server.get("/info").send().await;
+    let nameless = server.get("/info").await;
     assert_eq!(nameless.status.as_u16(), 404);
 }
 
 /// At stake: each try of a client would leave a thread behind that copies a whole database into the spool.
 #[tokio::test]
 async fn a_copy_for_an_embedded_replica_ends_with_its_request() {
-    let server = Server::start(Double::leading()).await;
-    let got = server.get("/db/shop/export/1").send().await;
+    let server = Server::leading().await;
+    let got = server.get("/db/shop/export/1").await;
     assert!(!got.status.is_success(), "{}", got.text());
     let output = server.node.pulling.0.lock().unwrap().take();
     let mut output = output.expect("the node was asked");

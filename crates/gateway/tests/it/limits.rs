@@ -3,12 +3,11 @@
 use std::time::Duration;
 
 use tidemark_protocol::d1::QueryBounds;
-use tokio::io::{AsyncReadExt, AsyncWriteExt};
-use tokio::net::TcpStream;
+use tokio::io::AsyncWriteExt;
 use tokio::time::timeout;
 
-use crate::double::{Double, Reply};
-use crate::server::{Server, WAIT_MAX};
+use crate::double::Reply;
+use crate::server::{Server, in_time, until};
 
 const SELECT: &str = r#"{"sql":"select 1"}"#;
 const OVERLOADED: &str = "D1 DB is overloaded. Too many requests queued.";
@@ -21,18 +20,14 @@ fn body_of(bytes: usize) -> String {
 #[tokio::test]
 async fn body_up_to_the_bound_runs_and_one_byte_more_is_413() {
     let max = 100_000;
-    let server = Server::start_with(Double::leading(), |config| {
-        config.limits.body_bytes_max = max
-    })
-    .await;
-    server.query(body_of(max)).send().await.result();
-    let got = server.query(body_of(max + 1)).send().await;
+    let server = Server::leading_with(|config| config.limits.body_bytes_max = max).await;
+    server.query(body_of(max)).await.result();
+    let got = server.query(body_of(max + 1)).await;
     let message = got.failure(413, 7907, "too_large");
     assert!(message.contains("100000"), "{message}");
     // Much more than the sockets hold: the client must still get to read the refusal.
     server
         .query(vec![b' '; 20 << 20])
-        .send()
         .await
         .failure(413, 7907, "too_large");
     assert_eq!(server.node.executed().len(), 1);
@@ -40,10 +35,7 @@ async fn body_up_to_the_bound_runs_and_one_byte_more_is_413() {
 
 #[tokio::test]
 async fn chunked_body_is_bounded_too() {
-    let server = Server::start_with(Double::leading(), |config| {
-        config.limits.body_bytes_max = 1000
-    })
-    .await;
+    let server = Server::leading_with(|config| config.limits.body_bytes_max = 1000).await;
     for (bytes, status) in [(1000, "200"), (1001, "413")] {
         let body = body_of(bytes);
         let (first, second) = body.split_at(500);
@@ -54,7 +46,7 @@ async fn chunked_body_is_bounded_too() {
             first.len(),
             second.len()
         );
-        let answer = raw(&server, &request).await;
+        let answer = server.exchange(&request).await;
         assert!(
             answer.starts_with(&format!("HTTP/1.1 {status} ")),
             "{answer}"
@@ -64,26 +56,26 @@ async fn chunked_body_is_bounded_too() {
 
 #[tokio::test]
 async fn sql_text_is_bounded_by_the_body_alone() {
-    let server = Server::start(Double::leading()).await;
-    let got = server.query(body_of(20 << 20)).send().await;
+    let server = Server::leading().await;
+    let got = server.query(body_of(20 << 20)).await;
     got.result(); // the engine bounds each of its statements
 }
 
 /// A parameter takes sixteen times its bytes in memory, so the size of the body is no bound for them.
 #[tokio::test]
 async fn parameters_of_all_statements_together_are_bounded() {
-    let server = Server::start_with(Double::leading(), |config| {
+    let server = Server::leading_with(|config| {
         config.limits.query.values_max = 4;
     })
     .await;
     let batch = |last| format!(r#"[{{"sql":"a","params":[1,2]}},{{"sql":"b","params":{last}}}]"#);
     let rest = |last| server.query(format!(r#"{{"batch":{}}}"#, batch(last)));
-    rest("[3,4]").send().await.result();
+    rest("[3,4]").await.result();
     for ask in [
         rest("[3,4,5]"),
         server.post("/d1/shop/query", batch("[3,4,5]")),
     ] {
-        let got = ask.send().await;
+        let got = ask.await;
         assert_eq!(got.status, 413, "{}", got.text());
         let words = "limit of 4 parameters at batch[1].params[2]";
         assert!(got.text().contains(words), "{}", got.text());
@@ -94,7 +86,7 @@ async fn parameters_of_all_statements_together_are_bounded() {
 /// A list of statements is refused while it is read, before it fills the memory. What follows is never looked at.
 #[tokio::test]
 async fn endless_statements_of_libsql_are_refused_before_their_end() {
-    let server = Server::start(Double::leading()).await;
+    let server = Server::leading().await;
     let steps = |count| vec![r#"{"stmt":{}}"#; count].join(",");
     let batch = format!(
         r#"{{"type":"batch","batch":{{"steps":[{}]}}}},"#,
@@ -110,7 +102,7 @@ async fn endless_statements_of_libsql_are_refused_before_their_end() {
             format!(r#"{{"requests":[{}"#, batch.repeat(21)),
         ),
     ] {
-        let got = server.post(&format!("/db/shop/{path}"), body).send().await;
+        let got = server.post(&format!("/db/shop/{path}"), body).await;
         assert_eq!(got.status, 413, "{path}: {}", got.text());
         assert!(got.text().contains("the limit is 10000"), "{}", got.text());
     }
@@ -118,17 +110,17 @@ async fn endless_statements_of_libsql_are_refused_before_their_end() {
 
 #[tokio::test]
 async fn endless_tables_of_an_export_are_refused_unread() {
-    let server = Server::start(Double::leading()).await;
+    let server = Server::leading().await;
     let tables = r#""","#.repeat(3_000_000);
     let body = format!(r#"{{"dump_options":{{"tables":[{tables}"#);
     let path = "/client/v4/accounts/a1/d1/database/shop/export";
-    let got = server.post(path, body).send().await;
+    let got = server.post(path, body).await;
     assert_eq!(got.status, 413, "{}", got.text());
 }
 
 #[tokio::test]
 async fn batch_and_parameters_are_bounded() {
-    let server = Server::start_with(Double::leading(), |config| {
+    let server = Server::leading_with(|config| {
         config.limits.query = QueryBounds {
             statements_max: 2,
             params_max: 3,
@@ -140,20 +132,16 @@ async fn batch_and_parameters_are_bounded() {
         r#"{"sql":"0123456789","params":[1,2,3]}"#,
         r#"{"batch":[{"sql":"a"},{"sql":"b","params":[1,2,3]}]}"#,
     ] {
-        server.query(within).send().await.result();
+        server.query(within).await.result();
     }
     let got = server
         .query(r#"{"batch":[{"sql":"a"},{"sql":"b"},{"sql":"c"}]}"#)
-        .send()
         .await;
     assert_eq!(
         got.failure(413, 7907, "too_large"),
         "the batch has more than 2 statements"
     );
-    let got = server
-        .query(r#"{"sql":"a","params":[1,2,3,4]}"#)
-        .send()
-        .await;
+    let got = server.query(r#"{"sql":"a","params":[1,2,3,4]}"#).await;
     let message = got.failure(413, 7907, "too_large");
     assert_eq!(message, "params[3] exceeds the limit of 3 parameters");
     assert_eq!(server.node.executed().len(), 2);
@@ -161,8 +149,7 @@ async fn batch_and_parameters_are_bounded() {
 
 #[tokio::test]
 async fn one_request_too_many_is_429_until_another_ends() {
-    let server =
-        Server::start_with(Double::leading(), |config| config.limits.requests_max = 1).await;
+    let server = Server::leading_with(|config| config.limits.requests_max = 1).await;
     server.node.script([Reply::Hang]);
     let busy = tokio::spawn(
         server
@@ -172,23 +159,23 @@ async fn one_request_too_many_is_429_until_another_ends() {
     );
     until(|| server.node.executed().len() == 1).await;
 
-    let got = server.query(SELECT).send().await;
+    let got = server.query(SELECT).await;
     assert_eq!(got.failure(429, 7500, "overloaded"), OVERLOADED);
     assert_eq!(got.header("retry-after"), Some("1"));
-    assert_eq!(server.get("/health").send().await.status, 200);
+    assert_eq!(server.get("/health").await.status, 200);
 
     busy.abort(); // the client goes away, and with it its request
     let again = async {
-        while server.query(SELECT).send().await.status != 200 {
+        while server.query(SELECT).await.status != 200 {
             tokio::task::yield_now().await;
         }
     };
-    timeout(WAIT_MAX, again).await.unwrap();
+    in_time(again).await;
 }
 
 #[tokio::test]
 async fn token_with_its_share_of_requests_waits_while_others_are_served() {
-    let server = Server::start_with(Double::leading(), |config| {
+    let server = Server::leading_with(|config| {
         config.limits.token_requests_max = Some(1);
         let tokens = ["of-the-shop", "of-the-blog"].map(str::to_owned);
         config.keyring.set_tokens(tokens.into());
@@ -203,24 +190,24 @@ async fn token_with_its_share_of_requests_waits_while_others_are_served() {
     let busy = tokio::spawn(busy.send());
     until(|| server.node.executed().len() == 1).await;
 
-    let got = ask("of-the-shop").send().await;
+    let got = ask("of-the-shop").await;
     let message = got.failure(429, 7500, "overloaded");
     assert!(message.contains("1 requests in progress"), "{message}");
     assert_eq!(got.header("retry-after"), Some("1"));
-    ask("of-the-blog").send().await.result();
+    ask("of-the-blog").await.result();
 
     busy.abort();
     let again = async {
-        while ask("of-the-shop").send().await.status != 200 {
+        while ask("of-the-shop").await.status != 200 {
             tokio::task::yield_now().await;
         }
     };
-    timeout(WAIT_MAX, again).await.unwrap();
+    in_time(again).await;
 }
 
 #[tokio::test]
 async fn token_that_reads_too_much_waits_while_others_are_served() {
-    let server = Server::start_with(Double::leading(), |config| {
+    let server = Server::leading_with(|config| {
         config.limits.token_rows_max = Some(100);
         config.limits.sql_time_max = Some(Duration::from_secs(5));
         let tokens = ["of-the-shop", "of-the-blog"].map(str::to_owned);
@@ -234,13 +221,13 @@ async fn token_that_reads_too_much_waits_while_others_are_served() {
     server
         .node
         .script([Reply::Read(100), Reply::Read(1_000_000)]);
-    ask("of-the-shop").send().await.result();
-    ask("of-the-shop").send().await.result();
-    let got = ask("of-the-shop").send().await;
+    ask("of-the-shop").await.result();
+    ask("of-the-shop").await.result();
+    let got = ask("of-the-shop").await;
     let message = got.failure(429, 7500, "overloaded");
     assert!(message.contains("limit of 100 a second"), "{message}");
     assert!(got.header("retry-after").is_some());
-    ask("of-the-blog").send().await.result();
+    ask("of-the-blog").await.result();
     let executed = server.node.executed();
     assert_eq!(executed.len(), 3);
     assert_eq!(executed[0].run_max, Some(Duration::from_secs(5)));
@@ -248,7 +235,7 @@ async fn token_that_reads_too_much_waits_while_others_are_served() {
 
 #[tokio::test]
 async fn bodies_held_at_once_are_bounded_together() {
-    let server = Server::start_with(Double::leading(), |config| {
+    let server = Server::leading_with(|config| {
         config.limits.bodies_bytes_max = 100_000;
     })
     .await;
@@ -259,31 +246,25 @@ async fn bodies_held_at_once_are_bounded_together() {
     let held = tokio::spawn(held.send());
     until(|| server.node.executed().len() == 1).await;
 
-    let got = server.query(body_of(60_000)).send().await;
+    let got = server.query(body_of(60_000)).await;
     assert_eq!(got.failure(429, 7500, "overloaded"), OVERLOADED);
     // Small ones are not counted.
-    server.query(SELECT).send().await.result();
+    server.query(SELECT).await.result();
     held.abort();
     let again = async {
-        while server.query(body_of(60_000)).send().await.status != 200 {
+        while server.query(body_of(60_000)).await.status != 200 {
             tokio::task::yield_now().await;
         }
     };
-    timeout(WAIT_MAX, again).await.unwrap();
+    in_time(again).await;
 }
 
 #[tokio::test]
 async fn body_that_does_not_come_by_the_deadline_is_408() {
-    let server = Server::start(Double::leading()).await;
-    let mut stream = connect(&server).await;
+    let server = Server::leading().await;
     let head = "POST /client/v4/accounts/a/d1/database/shop/query HTTP/1.1\r\nhost: x\r\n\
                 connection: close\r\ntidemark-deadline: 50ms\r\ncontent-length: 100\r\n\r\n{\"sql\"";
-    stream.write_all(head.as_bytes()).await.unwrap();
-    let mut answer = String::new();
-    timeout(WAIT_MAX, stream.read_to_string(&mut answer))
-        .await
-        .unwrap()
-        .unwrap();
+    let answer = server.exchange(head).await;
     assert!(answer.starts_with("HTTP/1.1 408 "), "{answer}");
     assert!(answer.contains("\"code\":7903"), "{answer}");
     assert!(server.node.executed().is_empty());
@@ -291,10 +272,7 @@ async fn body_that_does_not_come_by_the_deadline_is_408() {
 
 #[tokio::test]
 async fn body_over_the_bound_is_413_however_slowly_it_comes() {
-    let server = Server::start_with(Double::leading(), |config| {
-        config.limits.body_bytes_max = 10
-    })
-    .await;
+    let server = Server::leading_with(|config| config.limits.body_bytes_max = 10).await;
     for body in [
         "content-length: 100\r\n\r\n",
         "content-length: 100\r\n\r\n{\"sql\"",
@@ -304,15 +282,15 @@ async fn body_over_the_bound_is_413_however_slowly_it_comes() {
             "POST /client/v4/accounts/a/d1/database/shop/query HTTP/1.1\r\nhost: x\r\n\
              connection: close\r\ntidemark-deadline: 50ms\r\n{body}"
         );
-        let answer = raw(&server, &request).await;
+        let answer = server.exchange(&request).await;
         assert!(answer.starts_with("HTTP/1.1 413 "), "{body}: {answer}");
     }
 }
 
 #[tokio::test]
 async fn body_that_breaks_off_runs_nothing() {
-    let server = Server::start(Double::leading()).await;
-    let mut stream = connect(&server).await;
+    let server = Server::leading().await;
+    let mut stream = server.connect().await;
     let head = "POST /client/v4/accounts/a/d1/database/shop/query HTTP/1.1\r\nhost: x\r\n\
                 content-length: 100\r\n\r\n{\"sql\":\"select 1\"}";
     stream.write_all(head.as_bytes()).await.unwrap();
@@ -321,32 +299,6 @@ async fn body_that_breaks_off_runs_nothing() {
     let wait = Duration::from_millis(20);
     let settled = timeout(wait, until(|| !server.node.executed().is_empty())).await;
     assert!(settled.is_err());
-    server.query(SELECT).send().await.result();
+    server.query(SELECT).await.result();
     assert_eq!(server.node.executed().len(), 1);
-}
-
-async fn connect(server: &Server) -> TcpStream {
-    TcpStream::connect(server.base.trim_start_matches("http://"))
-        .await
-        .unwrap()
-}
-
-async fn raw(server: &Server, request: &str) -> String {
-    let mut stream = connect(server).await;
-    stream.write_all(request.as_bytes()).await.unwrap();
-    let mut answer = String::new();
-    timeout(WAIT_MAX, stream.read_to_string(&mut answer))
-        .await
-        .unwrap()
-        .unwrap();
-    answer
-}
-
-async fn until(mut condition: impl FnMut() -> bool) {
-    let met = async {
-        while !condition() {
-            tokio::time::sleep(Duration::from_millis(1)).await;
-        }
-    };
-    timeout(WAIT_MAX, met).await.unwrap();
 }

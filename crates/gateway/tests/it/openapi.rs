@@ -6,7 +6,6 @@ use serde_json::Value;
 use tidemark_gateway::{DESCRIPTION, routes};
 use tidemark_protocol::cell::{CELL_PATH, JOIN_PATH, REMOVE_PATH, TRANSFER_PATH};
 
-use crate::double::Double;
 use crate::server::Server;
 
 fn description() -> Value {
@@ -54,8 +53,8 @@ async fn description_is_open_to_everybody() {
     let with_tokens = |config: &mut tidemark_gateway::GatewayConfig| {
         config.keyring.set_tokens(vec!["secret".to_owned()]);
     };
-    let server = Server::start_with(Double::leading(), with_tokens).await;
-    let got = server.get("/tidemark/v1/openapi.json").send().await;
+    let server = Server::leading_with(with_tokens).await;
+    let got = server.get("/tidemark/v1/openapi.json").await;
     assert_eq!(got.status, 200);
     assert_eq!(got.header("content-type"), Some("application/json"));
     assert_eq!(got.json(), description());

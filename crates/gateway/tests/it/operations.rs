@@ -3,13 +3,13 @@
 use reqwest::Method;
 use serde_json::json;
 
-use crate::double::{Double, KNOWN, bookmark};
+use crate::double::{KNOWN, bookmark};
 use crate::server::{DATABASES, Server};
 
 #[tokio::test]
 async fn status_is_the_nodes_own_account() {
-    let server = Server::start(Double::leading()).await;
-    let result = server.get("/tidemark/v1/status").send().await.result();
+    let server = Server::leading().await;
+    let result = server.get("/tidemark/v1/status").await.result();
     assert_eq!(result["region"], "WEUR");
     assert_eq!(result["role"], "primary");
     assert_eq!(result["databases"][0]["uuid"], KNOWN);
@@ -18,10 +18,10 @@ async fn status_is_the_nodes_own_account() {
 
 #[tokio::test]
 async fn verify_takes_a_uuid_a_name_or_the_catalogue() {
-    let server = Server::start(Double::leading()).await;
+    let server = Server::leading().await;
     for name in [KNOWN, "shop", "catalogue"] {
         let path = format!("/tidemark/v1/databases/{name}/verify");
-        let result = server.post(&path, "").send().await.result();
+        let result = server.post(&path, "").await.result();
         let checksum = bookmark().claimed().checksum.0;
         assert_eq!(
             (&result["intact"], &result["computed"]),
@@ -32,7 +32,6 @@ async fn verify_takes_a_uuid_a_name_or_the_catalogue() {
         let path = format!("/tidemark/v1/databases/{name}/verify");
         server
             .post(&path, "")
-            .send()
             .await
             .failure(404, 7404, "no_database");
     }
@@ -40,27 +39,27 @@ async fn verify_takes_a_uuid_a_name_or_the_catalogue() {
 
 #[tokio::test]
 async fn readiness_follows_the_node_and_health_does_not() {
-    let server = Server::start(Double::leading()).await;
-    let got = server.get("/ready").send().await;
+    let server = Server::leading().await;
+    let got = server.get("/ready").await;
     assert_eq!(got.status, 200);
     // A client can check which node has this address before it sends a token.
     let signature = "WEUR/primary/00000000000000a1";
     assert_eq!(got.header("tidemark-served-by"), Some(signature));
     assert_eq!(got.header("tidemark-cluster"), Some("00000000000000c1"));
     server.node.not_ready();
-    let got = server.get("/ready").send().await;
+    let got = server.get("/ready").await;
     assert_eq!(got.failure(503, 7905, "unavailable"), "still recovering");
-    let got = server.get("/health").send().await;
+    let got = server.get("/health").await;
     assert_eq!((got.status.as_u16(), got.text()), (200, "ok"));
 }
 
 #[tokio::test]
 async fn metrics_count_requests_by_route_and_status() {
-    let server = Server::start(Double::leading()).await;
-    server.query(r#"{"sql":"select 1"}"#).send().await;
-    server.query("{}").send().await;
-    server.get("/nowhere").send().await;
-    let got = server.get("/metrics").send().await;
+    let server = Server::leading().await;
+    server.query(r#"{"sql":"select 1"}"#).await;
+    server.query("{}").await;
+    server.get("/nowhere").await;
+    let got = server.get("/metrics").await;
     let text = got.text();
     for line in [
         r#"tidemark_http_requests_total{route="query",status="200"} 1"#,
@@ -73,14 +72,14 @@ async fn metrics_count_requests_by_route_and_status() {
         assert!(text.contains(line), "{line} is not in\n{text}");
     }
     let one = server.get("/metrics?family=tidemark_http_requests");
-    let one = one.send().await;
+    let one = one.await;
     let samples = one.text().lines().filter(|line| !line.starts_with('#'));
     assert_eq!(samples.count(), 3, "{}", one.text());
 }
 
 #[tokio::test]
 async fn node_that_is_not_ready_does_not_say_what_does_not_exist() {
-    let server = Server::start(Double::leading()).await;
+    let server = Server::leading().await;
     server.node.forget_databases();
     server.node.not_ready();
     let one = format!("{DATABASES}/shop");
@@ -90,13 +89,13 @@ async fn node_that_is_not_ready_does_not_say_what_does_not_exist() {
         server.ask(Method::DELETE, &one),
         server.post("/tidemark/v1/databases/shop/verify", ""),
     ] {
-        ask.send().await.failure(503, 7905, "unavailable");
+        ask.await.failure(503, 7905, "unavailable");
     }
 }
 
 #[tokio::test]
 async fn metrics_come_in_the_format_that_the_collector_accepts() {
-    let server = Server::start(Double::leading()).await;
+    let server = Server::leading().await;
     let accepted = |accept| server.get("/metrics").header("accept", accept).send();
     for openmetrics in [
         "*/*",

@@ -3,7 +3,6 @@
 use reqwest::Method;
 use tidemark_gateway::Origin;
 
-use crate::double::Double;
 use crate::server::Server;
 
 const PIPELINE: &str = "/db/shop/v2/pipeline";
@@ -12,7 +11,7 @@ const ALLOWED: &str = "access-control-allow-origin";
 #[tokio::test]
 async fn only_pages_of_allowed_origins_are_answered() {
     let origins = vec!["HTTPS://App.example:443/".parse().unwrap()];
-    let server = Server::start_with(Double::leading(), |config| config.origins = origins).await;
+    let server = Server::leading_with(|config| config.origins = origins).await;
     for (origin, is_allowed) in [
         ("https://app.example", true),
         ("http://app.example", false),
@@ -24,7 +23,6 @@ async fn only_pages_of_allowed_origins_are_answered() {
             .header("origin", origin);
         let asked = asked
             .header("access-control-request-headers", "authorization")
-            .send()
             .await;
         assert_eq!(asked.header(ALLOWED), is_allowed.then_some(origin));
         assert_eq!(
@@ -34,7 +32,7 @@ async fn only_pages_of_allowed_origins_are_answered() {
         let sent = server
             .post(PIPELINE, r#"{"requests":[]}"#)
             .header("origin", origin);
-        let got = sent.header("sec-fetch-site", "cross-site").send().await;
+        let got = sent.header("sec-fetch-site", "cross-site").await;
         assert_eq!(got.status.as_u16(), if is_allowed { 200 } else { 403 });
         assert_eq!(got.header(ALLOWED), is_allowed.then_some(origin));
         // A page needs the bookmark.

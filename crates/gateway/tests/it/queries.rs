@@ -9,17 +9,16 @@ use tidemark_protocol::render::{RowShape, ValueForm};
 use tidemark_protocol::value::Value;
 use tidemark_protocol::{Failure, FailureKind, OnMiss, ReadContract, Statement};
 
-use crate::double::{Double, KNOWN, Reply, bookmark};
+use crate::double::{KNOWN, Reply, bookmark};
 use crate::server::{DATABASES, Server};
 
 const SELECT: &str = r#"{"sql":"select 1"}"#;
 
 #[tokio::test]
 async fn plain_query_reaches_the_node_with_the_defaults() {
-    let server = Server::start(Double::leading()).await;
+    let server = Server::leading().await;
     server
         .query(r#"{"sql":"select ?","params":[1,"x",null,[1,2]],"other":{}}"#)
-        .send()
         .await;
     let [execute] = server.node.executed().try_into().unwrap();
     assert_eq!(execute.database, KNOWN.parse().unwrap());
@@ -47,7 +46,7 @@ async fn plain_query_reaches_the_node_with_the_defaults() {
 
 #[tokio::test]
 async fn every_header_reaches_the_node() {
-    let server = Server::start(Double::leading()).await;
+    let server = Server::leading().await;
     let request = "11111111-2222-4333-8444-555555555555";
     server
         .post(
@@ -59,7 +58,6 @@ async fn every_header_reaches_the_node() {
         .header("tidemark-on-miss", "stale")
         .header("tidemark-request-id", request)
         .header("tidemark-values", "exact")
-        .send()
         .await;
     let [execute] = server.node.executed().try_into().unwrap();
     let statements: Vec<_> = execute.statements.iter().map(|s| s.sql.as_str()).collect();
@@ -80,24 +78,20 @@ async fn every_header_reaches_the_node() {
         ("first-primary", ReadContract::FirstPrimary),
         (" first-unconstrained ", ReadContract::FirstUnconstrained),
     ] {
-        server
-            .query(SELECT)
-            .header("x-d1-bookmark", text)
-            .send()
-            .await;
+        server.query(SELECT).header("x-d1-bookmark", text).await;
         assert_eq!(server.node.executed().last().unwrap().read, read);
     }
 }
 
 #[tokio::test]
 async fn answer_has_the_nodes_bytes_and_the_bookmark() {
-    let server = Server::start(Double::leading()).await;
+    let server = Server::leading().await;
     let results = r#"[{"results":[{"x":"ü🌊"}],"success":true,"meta":{}}]"#;
     server.node.script([
         Reply::Answer(Bytes::from(results)),
         Reply::Repeat(Bytes::from("[]")),
     ]);
-    let got = server.query(SELECT).send().await;
+    let got = server.query(SELECT).await;
     assert_eq!(
         got.result(),
         json!([{"results":[{"x":"ü🌊"}],"success":true,"meta":{}}])
@@ -116,14 +110,14 @@ async fn answer_has_the_nodes_bytes_and_the_bookmark() {
         Some(got.body.len().to_string().as_str())
     );
 
-    let got = server.query(SELECT).send().await;
+    let got = server.query(SELECT).await;
     assert_eq!(got.header("tidemark-repeated"), Some("true"));
 }
 
 /// An answer in a shape that nobody expects here would be none.
 #[tokio::test]
 async fn request_id_of_a_request_for_another_shape_is_refused() {
-    let server = Server::start(Double::leading()).await;
+    let server = Server::leading().await;
     let objects = r#"[{"results":[{"n":1}]}]"#;
     let arrays = r#"[{"results":{"columns":["n"],"rows":[[1]]}}]"#;
     let raw = format!("{DATABASES}/{KNOWN}/raw");
@@ -134,7 +128,7 @@ async fn request_id_of_a_request_for_another_shape_is_refused() {
                 "raw" => server.post(&raw, SELECT),
                 _ => server.query(SELECT),
             };
-            let got = ask.send().await;
+            let got = ask.await;
             if way == good {
                 assert_eq!(got.status, 200, "{got:?}");
             } else {
@@ -152,12 +146,12 @@ async fn request_id_of_a_request_for_another_shape_is_refused() {
 
 #[tokio::test]
 async fn large_answer_arrives_whole_with_its_length() {
-    let server = Server::start(Double::leading()).await;
+    let server = Server::leading().await;
     let results = json!([{"results": vec!["a tide of text"; 100_000]}]);
     server
         .node
         .script([Reply::Answer(Bytes::from(results.to_string()))]);
-    let got = server.query(SELECT).send().await;
+    let got = server.query(SELECT).await;
     assert_eq!(got.result(), results);
     assert_eq!(
         got.header("content-length"),
@@ -167,25 +161,23 @@ async fn large_answer_arrives_whole_with_its_length() {
 
 #[tokio::test]
 async fn large_body_reaches_the_node_whole_or_is_explained() {
-    let server = Server::start(Double::leading()).await;
+    let server = Server::leading().await;
     let text = "a tide of text".repeat(100_000);
     let body = json!({"sql": "select ?", "params": [text]}).to_string();
-    server.query(body.clone()).send().await.result();
+    server.query(body.clone()).await.result();
     let [execute] = server.node.executed().try_into().unwrap();
     assert_eq!(execute.statements[0].params, [Value::Text(text)]);
     server
         .query(body[1..].to_owned())
-        .send()
         .await
         .failure(400, 7400, "bad_request");
 }
 
 #[tokio::test]
 async fn unicode_sql_and_values_reach_the_node_unchanged() {
-    let server = Server::start(Double::leading()).await;
+    let server = Server::leading().await;
     server
         .query(r#"{"sql":"select 'ü\u0000🌊'","params":["\ud83c\udf0a\u0000é"]}"#)
-        .send()
         .await;
     let [execute] = server.node.executed().try_into().unwrap();
     assert_eq!(execute.statements[0].sql, "select 'ü\0🌊'");
@@ -197,13 +189,13 @@ async fn unicode_sql_and_values_reach_the_node_unchanged() {
 
 #[tokio::test]
 async fn every_kind_of_failure_has_its_status_code_and_headers() {
-    let server = Server::start(Double::leading()).await;
+    let server = Server::leading().await;
     for kind in FailureKind::ALL {
         let wait = Duration::from_millis(1200);
         server.node.script([Reply::Fail(
             Failure::new(kind, "because \"of\" this").retry_after(wait),
         )]);
-        let got = server.query(SELECT).send().await;
+        let got = server.query(SELECT).await;
         let message = got.failure(kind.status(), kind.code(), kind.name());
         assert_eq!(message, "because \"of\" this");
         assert_eq!(got.header("retry-after"), Some("2"));
@@ -215,7 +207,7 @@ async fn every_kind_of_failure_has_its_status_code_and_headers() {
 
 #[tokio::test]
 async fn waits_below_a_second_are_kept_quiet_by_the_unavailable_alone() {
-    let server = Server::start(Double::leading()).await;
+    let server = Server::leading().await;
     let moment = Some(Duration::from_millis(50));
     for (kind, wait, told) in [
         (FailureKind::Unavailable, moment, None),
@@ -230,14 +222,14 @@ async fn waits_below_a_second_are_kept_quiet_by_the_unavailable_alone() {
             ..Failure::new(kind, "wait")
         };
         server.node.script([Reply::Fail(failure)]);
-        let got = server.query(SELECT).send().await;
+        let got = server.query(SELECT).await;
         assert_eq!(got.header("retry-after"), told, "{kind:?} {wait:?}");
     }
 }
 
 #[tokio::test]
 async fn bad_header_is_named_and_nothing_runs() {
-    let server = Server::start(Double::leading()).await;
+    let server = Server::leading().await;
     for (name, value) in [
         ("tidemark-deadline", "soon"),
         ("tidemark-deadline", "121s"),
@@ -250,28 +242,22 @@ async fn bad_header_is_named_and_nothing_runs() {
         ),
         ("tidemark-values", "lossy"),
     ] {
-        let got = server.query(SELECT).header(name, value).send().await;
+        let got = server.query(SELECT).header(name, value).await;
         let message = got.failure(400, 7400, "bad_request");
         assert!(message.contains(name), "{message}");
     }
     let got = server
         .query(SELECT)
         .header_bytes("tidemark-on-miss", b"\xff")
-        .send()
         .await;
     got.failure(400, 7400, "bad_request");
     for bad in ["", "first", "00000000-00000000"] {
-        let got = server
-            .query(SELECT)
-            .header("x-d1-bookmark", bad)
-            .send()
-            .await;
+        let got = server.query(SELECT).header("x-d1-bookmark", bad).await;
         got.failure(400, 7900, "bad_bookmark");
     }
     let got = server
         .query(SELECT)
         .header_bytes("x-d1-bookmark", b"\xff")
-        .send()
         .await;
     got.failure(400, 7900, "bad_bookmark");
     assert!(server.node.executed().is_empty());
@@ -279,7 +265,7 @@ async fn bad_header_is_named_and_nothing_runs() {
 
 #[tokio::test]
 async fn bad_body_is_explained_and_nothing_runs() {
-    let server = Server::start(Double::leading()).await;
+    let server = Server::leading().await;
     let required = "Invalid property: sql => Required | Invalid property: batch => Required";
     for (body, says) in [
         ("", "malformed"),
@@ -295,20 +281,20 @@ async fn bad_body_is_explained_and_nothing_runs() {
         (r#"{"sql":"a","params":[1,{"a":1}]}"#, "params[1]"),
         (r#"{"batch":[{"sql":"a"},{"params":[]}]}"#, "batch[1].sql"),
     ] {
-        let got = server.query(body).send().await;
+        let got = server.query(body).await;
         let message = got.failure(400, 7400, "bad_request");
         assert!(message.contains(says), "{body}: {message}");
     }
-    let got = server.query(&b"{\"sql\":\"\xff\"}"[..]).send().await;
+    let got = server.query(&b"{\"sql\":\"\xff\"}"[..]).await;
     got.failure(400, 7400, "bad_request");
-    let got = server.query(r#"{"batch":[]}"#).send().await;
+    let got = server.query(r#"{"batch":[]}"#).await;
     assert_eq!(got.failure(400, 7500, "sql"), "No SQL statements detected.");
     assert!(server.node.executed().is_empty());
 }
 
 #[tokio::test]
 async fn unknown_database_is_404_however_it_is_spelt() {
-    let server = Server::start(Double::leading()).await;
+    let server = Server::leading().await;
     for database in [
         "nope",
         "0192f3a4-5b6c-7d8e-9fa0-b1c2d3e4f507",
@@ -320,7 +306,6 @@ async fn unknown_database_is_404_however_it_is_spelt() {
     ] {
         let got = server
             .post(&format!("{DATABASES}/{database}/query"), SELECT)
-            .send()
             .await;
         let message = got.failure(404, 7404, "no_database");
         assert!(message.ends_with("could not be found"), "{message}");
@@ -328,7 +313,6 @@ async fn unknown_database_is_404_however_it_is_spelt() {
     let long = "x".repeat(5000);
     let got = server
         .post(&format!("{DATABASES}/{long}/query"), SELECT)
-        .send()
         .await;
     assert!(got.failure(404, 7404, "no_database").len() < 200);
     assert!(server.node.executed().is_empty());
@@ -336,24 +320,19 @@ async fn unknown_database_is_404_however_it_is_spelt() {
 
 #[tokio::test]
 async fn panic_of_the_node_leaves_the_outcome_unknown_and_the_connection_open() {
-    let server = Server::start(Double::leading()).await;
+    let server = Server::leading().await;
     server.node.script([Reply::Panic]);
-    server
-        .query(SELECT)
-        .send()
-        .await
-        .failure(424, 7904, "unknown");
-    server.query(SELECT).send().await.result();
+    server.query(SELECT).await.failure(424, 7904, "unknown");
+    server.query(SELECT).await.result();
 }
 
 #[tokio::test]
 async fn node_that_does_not_answer_leaves_the_outcome_unknown() {
-    let server = Server::start(Double::leading()).await;
+    let server = Server::leading().await;
     server.node.script([Reply::Hang]);
     let got = server
         .query(SELECT)
         .header("tidemark-deadline", "10ms")
-        .send()
         .await;
     got.failure(424, 7904, "unknown");
     assert_eq!(got.header("x-should-retry"), Some("false"));
@@ -361,12 +340,8 @@ async fn node_that_does_not_answer_leaves_the_outcome_unknown() {
 
 #[tokio::test]
 async fn deadline_of_zero_passes_before_anything_runs() {
-    let server = Server::start(Double::leading()).await;
-    let got = server
-        .query(SELECT)
-        .header("tidemark-deadline", "0s")
-        .send()
-        .await;
+    let server = Server::leading().await;
+    let got = server.query(SELECT).header("tidemark-deadline", "0s").await;
     got.failure(408, 7903, "deadline");
     assert!(server.node.executed().is_empty());
 }
@@ -374,12 +349,12 @@ async fn deadline_of_zero_passes_before_anything_runs() {
 /// The two paths of queries go past the router, unless something in them is encoded.
 #[tokio::test]
 async fn path_with_encoded_names_leads_where_the_plain_one_does() {
-    let server = Server::start(Double::leading()).await;
+    let server = Server::leading().await;
     for last in ["query", "raw"] {
         let mut answers = Vec::new();
         for database in ["shop", "%73hop"] {
             let got = server.post(&format!("{DATABASES}/{database}/{last}"), SELECT);
-            let got = got.send().await;
+            let got = got.await;
             assert!(got.header("date").is_some());
             let headers = got
                 .headers
@@ -403,12 +378,12 @@ async fn path_with_encoded_names_leads_where_the_plain_one_does() {
 
 #[tokio::test]
 async fn path_that_is_almost_that_of_a_query_is_none() {
-    let server = Server::start(Double::leading()).await;
+    let server = Server::leading().await;
     let others = ["shop/query/", "shop/raw/x", "shop/quer", "shop/QUERY"];
     let others = others.map(|path| format!("{DATABASES}/{path}"));
     let d2 = DATABASES.replace("/d1/", "/d2/");
     for path in others.into_iter().chain([format!("{d2}/shop/query")]) {
-        let got = server.post(&path, SELECT).send().await;
+        let got = server.post(&path, SELECT).await;
         got.failure(404, 7000, "bad_request");
     }
     assert!(server.node.executed().is_empty());

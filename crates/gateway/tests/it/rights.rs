@@ -7,7 +7,7 @@ use serde_json::Value;
 use tidemark_gateway::{Claims, DESCRIPTION, GatewayConfig, SigningKey, TokenKeys};
 use tidemark_protocol::{Right, Rights};
 
-use crate::double::{Double, KNOWN};
+use crate::double::KNOWN;
 use crate::server::{Server, TestRequest};
 
 /// What a request has to bring.
@@ -251,7 +251,7 @@ async fn server(key: &SigningKey) -> Server {
         config.keyring.set_tokens(vec![SECRET.to_owned()]);
         config.keyring.set_keys(keys);
     };
-    Server::start_with(Double::leading(), change).await
+    Server::leading_with(change).await
 }
 
 fn ask(server: &Server, token: Option<&str>, row: usize, database: &str) -> TestRequest {
@@ -291,9 +291,7 @@ async fn each_token_opens_what_it_says_and_nothing_else() {
                 (Everywhere, Some(_)) if kind.name != "the file" => 403,
                 (Token | Everywhere | Needs::Right(_) | Needs::Copy, Some(_)) => 0,
             };
-            let got = ask(&server, kind.token.as_deref(), row, "shop")
-                .send()
-                .await;
+            let got = ask(&server, kind.token.as_deref(), row, "shop").await;
             let status = got.status.as_u16();
             // Without the right it may be anything else: it is the handler's affair.
             let is_so = match expected {
@@ -324,10 +322,10 @@ async fn refusal_does_not_tell_whether_a_database_exists() {
         if !matches!(needs, Needs::Right(_) | Needs::Copy) || !of.contains("{database}") {
             continue;
         }
-        let there = ask(&server, token, row, "shop").send().await;
+        let there = ask(&server, token, row, "shop").await;
         assert_eq!(there.status, 403, "{of}");
         for other in ["nosuch", KNOWN, &nobody] {
-            let got = ask(&server, token, row, other).send().await;
+            let got = ask(&server, token, row, other).await;
             let got = (got.status, got.text());
             assert_eq!(got, (there.status, there.text()), "{of} {other}");
         }
@@ -358,14 +356,14 @@ async fn lists_and_status_show_what_is_the_tokens_business() {
     ] {
         let list = DATABASES.replace("{account}", "me") + "?per_page=2";
         let got = server.get(&list).header("authorization", &token(databases));
-        let got = got.send().await.json();
+        let got = got.await.json();
         let shown = got["result"].as_array().unwrap().iter();
         let shown: Vec<_> = shown.map(|database| &database["name"]).collect();
         assert_eq!(shown, &names[..names.len().min(2)], "{databases}");
         assert_eq!(got["result_info"]["total_count"], names.len());
         let status = server.get("/tidemark/v1/status");
         let status = status.header("authorization", &token(databases));
-        let status = status.send().await.result();
+        let status = status.await.result();
         let shown = status["databases"].as_array().unwrap().len();
         assert_eq!(shown, usize::from(names == ["shop"]), "{databases}");
     }

@@ -1,5 +1,6 @@
 //! Serves a double, and sends requests to it.
 
+use std::pin::Pin;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
@@ -14,7 +15,8 @@ use tidemark_protocol::NodeId;
 use tidemark_protocol::crc::{MessageCrc, body_crc};
 use tidemark_protocol::env::{Clock, Random};
 use tidemark_protocol::node::Role;
-use tokio::net::TcpListener;
+use tokio::io::{AsyncReadExt, AsyncWriteExt};
+use tokio::net::{TcpListener, TcpStream};
 use tokio::task::JoinHandle;
 use tokio_util::sync::CancellationToken;
 
@@ -52,6 +54,25 @@ pub(crate) struct Server {
 }
 
 impl Server {
+    pub(crate) async fn leading() -> Self {
+        Self::start(Double::leading()).await
+    }
+
+    pub(crate) async fn leading_with(change: impl FnOnce(&mut GatewayConfig)) -> Self {
+        Self::start_with(Double::leading(), change).await
+    }
+
+    /// Starts a leader that requires the token `secret`.
+    pub(crate) async fn locked() -> Self {
+        let tokens = vec!["secret".to_owned()];
+        Self::leading_with(|config| config.keyring.set_tokens(tokens)).await
+    }
+
+    pub(crate) async fn replica_of(upstream: &str) -> Self {
+        let node = Double::following(upstream);
+        Self::start_as(node, Role::Replica, |_| {}, ServeConfig::default()).await
+    }
+
     pub(crate) async fn start(node: Double) -> Self {
         Self::start_as(node, Role::Primary, |_| {}, ServeConfig::default()).await
     }
@@ -68,11 +89,9 @@ impl Server {
     ) -> Self {
         tidemark_net::choose_cryptography();
         let node = Arc::new(node);
-        let id = if role == Role::Primary { 0xa1 } else { 0xb2 };
-        let region = if role == Role::Primary {
-            "WEUR"
-        } else {
-            "APAC"
+        let (id, region) = match role {
+            Role::Primary => (0xa1, "WEUR"),
+            Role::Replica => (0xb2, "APAC"),
         };
         let identity = Identity {
             node: NodeId(id),
@@ -103,6 +122,20 @@ impl Server {
         }
     }
 
+    pub(crate) async fn connect(&self) -> TcpStream {
+        let address = self.base.trim_start_matches("http://");
+        TcpStream::connect(address).await.unwrap()
+    }
+
+    /// Sends these bytes on a connection of their own, and reads until the server closes it.
+    pub(crate) async fn exchange(&self, request: &str) -> String {
+        let mut stream = self.connect().await;
+        stream.write_all(request.as_bytes()).await.unwrap();
+        let mut answer = String::new();
+        in_time(stream.read_to_string(&mut answer)).await.unwrap();
+        answer
+    }
+
     pub(crate) fn ask(&self, method: Method, path: &str) -> TestRequest {
         TestRequest(self.client.request(method, format!("{}{path}", self.base)))
     }
@@ -131,6 +164,27 @@ impl Server {
     }
 }
 
+/// Returns an address at which nobody listens.
+pub(crate) async fn nobody() -> String {
+    let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+    format!("http://{}", listener.local_addr().unwrap())
+}
+
+/// Waits for something that must happen.
+pub(crate) async fn in_time<T>(work: impl Future<Output = T>) -> T {
+    tokio::time::timeout(WAIT_MAX, work).await.unwrap()
+}
+
+pub(crate) async fn until(mut condition: impl FnMut() -> bool) {
+    in_time(async {
+        while !condition() {
+            tokio::time::sleep(Duration::from_millis(1)).await;
+        }
+    })
+    .await
+}
+
+/// A request that is sent when it is awaited.
 pub(crate) struct TestRequest(reqwest::RequestBuilder);
 
 impl TestRequest {
@@ -163,15 +217,9 @@ impl TestRequest {
     }
 
     pub(crate) async fn send(self) -> TestResponse {
-        let answer = tokio::time::timeout(WAIT_MAX, self.0.send())
-            .await
-            .unwrap()
-            .unwrap();
+        let answer = in_time(self.0.send()).await.unwrap();
         let (status, headers) = (answer.status(), answer.headers().clone());
-        let body = tokio::time::timeout(WAIT_MAX, answer.bytes())
-            .await
-            .unwrap()
-            .unwrap();
+        let body = in_time(answer.bytes()).await.unwrap();
         TestResponse {
             status,
             headers,
@@ -180,7 +228,15 @@ impl TestRequest {
     }
 }
 
-/// An answer.
+impl IntoFuture for TestRequest {
+    type Output = TestResponse;
+    type IntoFuture = Pin<Box<dyn Future<Output = TestResponse> + Send>>;
+
+    fn into_future(self) -> Self::IntoFuture {
+        Box::pin(self.send())
+    }
+}
+
 #[derive(Debug)]
 pub(crate) struct TestResponse {
     pub(crate) status: StatusCode,

@@ -9,18 +9,12 @@ use tokio::net::TcpStream;
 use tokio::time::timeout;
 
 use crate::double::{Double, Reply};
-use crate::server::{Server, WAIT_MAX};
+use crate::server::{Server, WAIT_MAX, in_time, until};
 
-const HEALTH: &[u8] = b"GET /health HTTP/1.1\r\nhost: x\r\n\r\n";
+const HEALTH: &str = "GET /health HTTP/1.1\r\nhost: x\r\n\r\n";
 
 async fn start(serving: ServeConfig) -> Server {
     Server::start_as(Double::leading(), Role::Primary, |_| {}, serving).await
-}
-
-async fn connect(server: &Server) -> TcpStream {
-    TcpStream::connect(server.base.trim_start_matches("http://"))
-        .await
-        .unwrap()
 }
 
 /// Reads one answer to [`HEALTH`].
@@ -28,7 +22,7 @@ async fn healthy(stream: &mut TcpStream) -> bool {
     let mut seen = Vec::new();
     while !seen.ends_with(b"\r\n\r\nok") {
         let mut chunk = [0; 1024];
-        match timeout(WAIT_MAX, stream.read(&mut chunk)).await.unwrap() {
+        match in_time(stream.read(&mut chunk)).await {
             Ok(0) | Err(_) => return false,
             Ok(got) => seen.extend_from_slice(&chunk[..got]),
         }
@@ -39,8 +33,8 @@ async fn healthy(stream: &mut TcpStream) -> bool {
 #[tokio::test]
 async fn stop_closes_idle_connections_and_waits_for_busy_ones() {
     let server = start(ServeConfig::default()).await;
-    let mut idle = connect(&server).await;
-    idle.write_all(HEALTH).await.unwrap();
+    let mut idle = server.connect().await;
+    idle.write_all(HEALTH.as_bytes()).await.unwrap();
     assert!(healthy(&mut idle).await);
 
     server.node.script([Reply::Hang]);
@@ -48,23 +42,12 @@ async fn stop_closes_idle_connections_and_waits_for_busy_ones() {
         .query(r#"{"sql":"x"}"#)
         .header("tidemark-deadline", "100ms");
     let busy = tokio::spawn(ask.send());
-    let began = async {
-        while server.node.executed().is_empty() {
-            tokio::time::sleep(Duration::from_millis(1)).await;
-        }
-    };
-    timeout(WAIT_MAX, began).await.unwrap();
+    until(|| !server.node.executed().is_empty()).await;
     server.stop.cancel();
 
-    assert_eq!(
-        timeout(WAIT_MAX, idle.read(&mut [0; 1]))
-            .await
-            .unwrap()
-            .unwrap(),
-        0
-    );
+    assert_eq!(in_time(idle.read(&mut [0; 1])).await.unwrap(), 0);
     busy.await.unwrap().failure(424, 7904, "unknown");
-    timeout(WAIT_MAX, server.ended).await.unwrap().unwrap();
+    in_time(server.ended).await.unwrap();
 }
 
 /// The head of one answer, to a request for this path.
@@ -74,7 +57,7 @@ async fn head(stream: &mut TcpStream, path: &str) -> String {
     let mut seen = Vec::new();
     while !seen.windows(4).any(|end| end == b"\r\n\r\n") {
         let mut chunk = [0; 1024];
-        let got = timeout(WAIT_MAX, stream.read(&mut chunk)).await.unwrap();
+        let got = in_time(stream.read(&mut chunk)).await;
         let got = got.unwrap();
         assert_ne!(got, 0, "closed after {:?}", String::from_utf8_lossy(&seen));
         seen.extend_from_slice(&chunk[..got]);
@@ -90,7 +73,7 @@ async fn stop_sends_everybody_elsewhere_before_it_closes() {
         ..ServeConfig::default()
     })
     .await;
-    let mut kept = connect(&server).await;
+    let mut kept = server.connect().await;
     let before = head(&mut kept, "/ready").await;
     assert!(before.starts_with("HTTP/1.1 200"), "{before}");
     assert!(!before.contains("connection: close"), "{before}");
@@ -99,12 +82,10 @@ async fn stop_sends_everybody_elsewhere_before_it_closes() {
     assert!(goodbye.starts_with("HTTP/1.1 200"), "{goodbye}");
     assert!(goodbye.contains("connection: close"), "{goodbye}");
     let mut rest = Vec::new();
-    let closed = timeout(WAIT_MAX, kept.read_to_end(&mut rest))
-        .await
-        .unwrap();
+    let closed = in_time(kept.read_to_end(&mut rest)).await;
     closed.unwrap();
     // Whoever has not heard yet is still served.
-    let mut late = connect(&server).await;
+    let mut late = server.connect().await;
     let refused = head(&mut late, "/ready").await;
     assert!(refused.starts_with("HTTP/1.1 503"), "{refused}");
 }
@@ -118,22 +99,15 @@ async fn stop_cuts_what_does_not_finish() {
     })
     .await;
     server.node.script([Reply::Hang]);
-    let mut busy = connect(&server).await;
+    let mut busy = server.connect().await;
     let request = "POST /client/v4/accounts/a/d1/database/shop/query HTTP/1.1\r\nhost: x\r\n\
                    tidemark-deadline: 120s\r\ncontent-length: 11\r\n\r\n{\"sql\":\"x\"}";
     busy.write_all(request.as_bytes()).await.unwrap();
-    let began = async {
-        while server.node.executed().is_empty() {
-            tokio::time::sleep(Duration::from_millis(1)).await;
-        }
-    };
-    timeout(WAIT_MAX, began).await.unwrap();
+    until(|| !server.node.executed().is_empty()).await;
     server.stop.cancel();
-    timeout(WAIT_MAX, server.ended).await.unwrap().unwrap();
+    in_time(server.ended).await.unwrap();
     let mut rest = Vec::new();
-    let _ = timeout(WAIT_MAX, busy.read_to_end(&mut rest))
-        .await
-        .unwrap();
+    let _ = in_time(busy.read_to_end(&mut rest)).await;
     assert!(rest.is_empty());
 }
 
@@ -144,11 +118,11 @@ async fn connection_over_the_bound_waits_for_another_to_close() {
         ..ServeConfig::default()
     })
     .await;
-    let mut first = connect(&server).await;
-    first.write_all(HEALTH).await.unwrap();
+    let mut first = server.connect().await;
+    first.write_all(HEALTH.as_bytes()).await.unwrap();
     assert!(healthy(&mut first).await);
-    let mut second = connect(&server).await;
-    second.write_all(HEALTH).await.unwrap();
+    let mut second = server.connect().await;
+    second.write_all(HEALTH.as_bytes()).await.unwrap();
     let early = timeout(Duration::from_millis(50), second.read(&mut [0; 1])).await;
     assert!(early.is_err(), "served beyond the bound");
     drop(first);
@@ -163,14 +137,12 @@ async fn connection_that_sends_no_request_is_closed() {
         ..ServeConfig::default()
     })
     .await;
-    let mut silent = connect(&server).await;
-    let mut slow = connect(&server).await;
+    let mut silent = server.connect().await;
+    let mut slow = server.connect().await;
     slow.write_all(b"GET /health HT").await.unwrap();
     for stream in [&mut silent, &mut slow] {
         let mut rest = Vec::new();
-        let _ = timeout(WAIT_MAX, stream.read_to_end(&mut rest))
-            .await
-            .unwrap();
+        let _ = in_time(stream.read_to_end(&mut rest)).await;
         assert!(!rest.ends_with(b"ok"));
     }
 }
@@ -186,7 +158,7 @@ async fn client_that_takes_nothing_of_its_answer_is_cut_off() {
     // More than the sockets hold.
     let results = bytes::Bytes::from(vec![b' '; 64 << 20]);
     server.node.script([Reply::Answer(results)]);
-    let mut stream = connect(&server).await;
+    let mut stream = server.connect().await;
     let request = "POST /client/v4/accounts/a/d1/database/shop/query HTTP/1.1\r\nhost: x\r\n\
                    content-length: 11\r\n\r\n{\"sql\":\"x\"}";
     stream.write_all(request.as_bytes()).await.unwrap();
@@ -196,28 +168,14 @@ async fn client_that_takes_nothing_of_its_answer_is_cut_off() {
             tokio::time::sleep(Duration::from_millis(5)).await;
         }
     };
-    timeout(WAIT_MAX, cut).await.unwrap();
+    in_time(cut).await;
 }
 
 #[tokio::test]
 async fn pipelined_requests_are_answered_in_order() {
     let server = start(ServeConfig::default()).await;
-    let mut stream = connect(&server).await;
-    stream
-        .write_all(
-            &[
-                HEALTH,
-                b"GET /nowhere HTTP/1.1\r\nhost: x\r\nconnection: close\r\n\r\n",
-            ]
-            .concat(),
-        )
-        .await
-        .unwrap();
-    let mut all = String::new();
-    timeout(WAIT_MAX, stream.read_to_string(&mut all))
-        .await
-        .unwrap()
-        .unwrap();
+    let last = "GET /nowhere HTTP/1.1\r\nhost: x\r\nconnection: close\r\n\r\n";
+    let all = server.exchange(&[HEALTH, last].concat()).await;
     let statuses: Vec<_> = all
         .lines()
         .filter(|line| line.contains("HTTP/1.1"))

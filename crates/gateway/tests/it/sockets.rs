@@ -13,7 +13,7 @@ use tokio_tungstenite::tungstenite::{Error, Message};
 use tokio_tungstenite::{MaybeTlsStream, WebSocketStream, connect_async};
 
 use crate::double::Double;
-use crate::server::{Server, WAIT_MAX};
+use crate::server::{Server, WAIT_MAX, in_time};
 
 type Socket = WebSocketStream<MaybeTlsStream<TcpStream>>;
 
@@ -30,14 +30,14 @@ async fn start(connections_max: usize) -> Server {
 
 async fn connect(server: &Server) -> Result<Socket, Error> {
     let url = format!("{}/db/shop/", server.base.replace("http", "ws"));
-    let connected = timeout(WAIT_MAX, connect_async(url)).await.unwrap();
+    let connected = in_time(connect_async(url)).await;
     connected.map(|(socket, _)| socket)
 }
 
 /// Returns the next message that is not a ping.
 async fn receive(socket: &mut Socket) -> Message {
     loop {
-        let message = timeout(WAIT_MAX, socket.next()).await.unwrap();
+        let message = in_time(socket.next()).await;
         let message = message.unwrap().unwrap();
         if !message.is_ping() {
             return message;
@@ -81,7 +81,7 @@ async fn sockets_leave_places_for_other_requests_and_do_not_delay_a_stop() {
         panic!("the tenth socket was not refused");
     };
     assert_eq!(refusal.status(), 429);
-    assert_eq!(server.get("/health").send().await.status, 200);
+    assert_eq!(server.get("/health").await.status, 200);
     server.stop.cancel();
     let drain = ServeConfig::default().drain;
     timeout(drain / 2, server.ended).await.unwrap().unwrap();

@@ -7,7 +7,6 @@ use base64::prelude::BASE64_URL_SAFE_NO_PAD;
 use ring::signature::{Ed25519KeyPair, KeyPair as _};
 use tidemark_gateway::{GatewayConfig, TokenKeys};
 
-use crate::double::Double;
 use crate::server::{Server, TestRequest};
 
 fn key() -> Ed25519KeyPair {
@@ -22,7 +21,7 @@ async fn start(audiences: &[&str]) -> Server {
         let audiences = audiences.iter().map(|&name| name.to_owned());
         config.keyring.set_audiences(audiences.collect());
     };
-    Server::start_with(Double::leading(), change).await
+    Server::leading_with(change).await
 }
 
 fn query(server: &Server, claims: &str) -> TestRequest {
@@ -35,7 +34,7 @@ fn query(server: &Server, claims: &str) -> TestRequest {
 
 /// Checks that a token is accepted, or refused with these words.
 async fn check(server: &Server, claims: &str, refusal: Option<&str>) {
-    let got = query(server, claims).send().await;
+    let got = query(server, claims).await;
     let status = if refusal.is_some() { 401 } else { 200 };
     assert_eq!(got.status, status, "{claims}: {}", got.text());
     let words = refusal.unwrap_or_default();
@@ -95,7 +94,7 @@ async fn token_that_cannot_write_does_not_ask_for_a_remembered_answer() {
     for claims in [r#"{"a":"ro"}"#, r#"{"a":"rw"}"#] {
         let id = "0190a000-0000-7000-8000-000000000001";
         let ask = query(&server, claims).header("tidemark-request-id", id);
-        ask.send().await.result();
+        ask.await.result();
     }
     let executed = server.node.executed();
     let named: Vec<_> = executed.iter().map(|ran| ran.request.is_some()).collect();

@@ -10,7 +10,7 @@ use crate::server::{DATABASES, Server};
 
 #[tokio::test]
 async fn replication_is_changed_by_put_and_patch() {
-    let server = Server::start(Double::leading()).await;
+    let server = Server::leading().await;
     let path = format!("{DATABASES}/shop");
     let off = r#"{"read_replication":{"mode":"disabled"}}"#;
     for (method, body, mode) in [
@@ -25,7 +25,6 @@ async fn replication_is_changed_by_put_and_patch() {
         let got = server
             .ask_with(method, &path, body)
             .header("tidemark-request-id", KNOWN)
-            .send()
             .await;
         let database = got.result();
         assert_eq!(database["read_replication"]["mode"], json!(mode), "{body}");
@@ -47,24 +46,24 @@ async fn replication_is_changed_by_put_and_patch() {
         ),
         (reqwest::Method::PATCH, "[", "malformed"),
     ] {
-        let got = server.ask_with(method, &path, body).send().await;
+        let got = server.ask_with(method, &path, body).await;
         let message = got.failure(400, 7400, "bad_request");
         assert!(message.contains(says), "{message}");
     }
     let unknown = format!("{DATABASES}/nope");
     let got = server.ask_with(reqwest::Method::PUT, &unknown, off);
-    got.send().await.failure(404, 7404, "no_database");
+    got.await.failure(404, 7404, "no_database");
     assert_eq!(server.node.edited().len(), 3);
 }
 
 #[tokio::test]
 async fn change_is_passed_on_to_the_primary() {
-    let primary = Server::start(Double::leading()).await;
+    let primary = Server::leading().await;
     let replica = Server::start(Double::following(&primary.base)).await;
     let off = r#"{"read_replication":{"mode":"disabled"}}"#;
     let path = format!("{DATABASES}/shop");
     let got = replica.ask_with(reqwest::Method::PUT, &path, off);
-    let database = got.send().await.result();
+    let database = got.await.result();
     assert_eq!(database["read_replication"]["mode"], json!("disabled"));
     assert_eq!(primary.node.edited().len(), 1);
     assert!(replica.node.edited().is_empty());
@@ -72,7 +71,7 @@ async fn change_is_passed_on_to_the_primary() {
 
 #[tokio::test]
 async fn fields_are_named_in_one_list_or_one_by_one() {
-    let server = Server::start(Double::leading()).await;
+    let server = Server::leading().await;
     let some = json!({ "uuid": KNOWN, "name": "shop" });
     for query in [
         "?fields=uuid%2Cname",
@@ -80,19 +79,19 @@ async fn fields_are_named_in_one_list_or_one_by_one() {
         "?fields=uuid&fields=name",
         "?fields=uuid&x=1&fields=name,nonsense",
     ] {
-        let got = server.get(&format!("{DATABASES}/shop{query}")).send().await;
+        let got = server.get(&format!("{DATABASES}/shop{query}")).await;
         assert_eq!(got.result(), some, "{query}");
     }
-    let whole = server.get(&format!("{DATABASES}/shop?x=uuid")).send().await;
+    let whole = server.get(&format!("{DATABASES}/shop?x=uuid")).await;
     assert_eq!(whole.result()["version"], json!("production"));
 }
 
 #[tokio::test]
 async fn present_has_a_bookmark() {
-    let server = Server::start(Double::leading()).await;
+    let server = Server::leading().await;
     let path = format!("{DATABASES}/{KNOWN}/time_travel");
     for query in ["", "?"] {
-        let got = server.get(&format!("{path}/bookmark{query}")).send().await;
+        let got = server.get(&format!("{path}/bookmark{query}")).await;
         let present = json!({ "bookmark": bookmark().to_string() });
         assert_eq!(got.result(), present, "{query}");
         let executed = server.node.executed().pop().expect("a read");
@@ -100,14 +99,14 @@ async fn present_has_a_bookmark() {
     }
     let replica = Server::start(Double::following(&server.base)).await;
     replica.node.script([Reply::Forward]);
-    let got = replica.get(&format!("{path}/bookmark?")).send().await;
+    let got = replica.get(&format!("{path}/bookmark?")).await;
     assert_eq!(got.result()["bookmark"], json!(bookmark().to_string()));
 }
 
 /// As wrangler and the SDKs ask, at the leader and at a node that passes it on.
 #[tokio::test]
 async fn past_has_a_bookmark_and_can_be_restored() {
-    let server = Server::start(Double::leading()).await;
+    let server = Server::leading().await;
     let replica = Server::start(Double::following(&server.base)).await;
     let path = format!("{DATABASES}/{KNOWN}/time_travel");
     let mark = bookmark().to_string();
@@ -118,11 +117,11 @@ async fn past_has_a_bookmark_and_can_be_restored() {
             "1793491200000",
         ] {
             let past = format!("{path}/bookmark?timestamp={time}");
-            let got = asked.get(&past).send().await;
+            let got = asked.get(&past).await;
             assert_eq!(got.result(), json!({ "bookmark": mark }), "{time}");
         }
         let to = format!("{path}/restore?bookmark={mark}");
-        let got = asked.post(&to, "").send().await.result();
+        let got = asked.post(&to, "").await.result();
         assert_eq!(got["bookmark"], json!(mark));
         assert_eq!(got["previous_bookmark"], json!(mark));
         assert!(got["message"].is_string(), "{got}");
@@ -131,19 +130,17 @@ async fn past_has_a_bookmark_and_can_be_restored() {
     }
     assert_eq!(server.node.restored().len(), 2);
     for wrong in ["", "?bookmark=x&timestamp=1", "?timestamp=yesterday"] {
-        let got = server.post(&format!("{path}/restore{wrong}"), "").send();
-        got.await.failure(400, 7400, "bad_request");
+        let got = server.post(&format!("{path}/restore{wrong}"), "").await;
+        got.failure(400, 7400, "bad_request");
     }
-    let got = server
-        .post(&format!("{path}/restore?bookmark=x"), "")
-        .send();
-    got.await.failure(400, 7900, "bad_bookmark");
+    let got = server.post(&format!("{path}/restore?bookmark=x"), "").await;
+    got.failure(400, 7900, "bad_bookmark");
 }
 
 /// At the leader and at a node that passes it on: the present, a bookmark, a time.
 #[tokio::test]
 async fn branch_begins_with_the_state_that_is_named() {
-    let server = Server::start(Double::leading()).await;
+    let server = Server::leading().await;
     let replica = Server::start(Double::following(&server.base)).await;
     let path = format!("{DATABASES}/shop/branch");
     let mark = bookmark().to_string();
@@ -160,7 +157,7 @@ async fn branch_begins_with_the_state_that_is_named() {
     ];
     for asked in [&server, &replica] {
         for (body, at) in &named {
-            let got = asked.post(&path, body.to_string()).send().await.result();
+            let got = asked.post(&path, body.to_string()).await.result();
             assert_eq!(got["name"], "copy");
             let branch = server.node.branched().pop().expect("a branch");
             assert_eq!(
@@ -181,7 +178,7 @@ async fn branch_begins_with_the_state_that_is_named() {
             "'yesterday'",
         ),
     ] {
-        let got = server.post(&path, wrong.to_string()).send().await;
+        let got = server.post(&path, wrong.to_string()).await;
         let said = got.failure(400, 7400, "bad_request");
         assert!(said.contains(says), "{said}");
     }
@@ -190,30 +187,24 @@ async fn branch_begins_with_the_state_that_is_named() {
 
 #[tokio::test]
 async fn account_user_and_token_are_served_to_every_admitted_client() {
-    let server = Server::start_with(Double::leading(), |config| {
-        config.keyring.set_tokens(vec!["secret".to_owned()]);
-    })
-    .await;
+    let server = Server::locked().await;
     let ask = |path: &str| {
         let path = format!("/client/v4{path}");
         server.get(&path).header("authorization", "Bearer secret")
     };
     let account = json!({ "id": "tidemark", "name": "Tidemark" });
-    assert_eq!(
-        ask("/accounts?page=1").send().await.result(),
-        json!([account])
-    );
-    assert_eq!(ask("/accounts?page=2").send().await.result(), json!([]));
-    assert_eq!(ask("/accounts/tidemark").send().await.result(), account);
-    let memberships = ask("/memberships?page=1").send().await.result();
+    assert_eq!(ask("/accounts?page=1").await.result(), json!([account]));
+    assert_eq!(ask("/accounts?page=2").await.result(), json!([]));
+    assert_eq!(ask("/accounts/tidemark").await.result(), account);
+    let memberships = ask("/memberships?page=1").await.result();
     assert_eq!(memberships[0]["account"], account);
     assert_eq!(memberships[0]["status"], json!("accepted"));
-    assert_eq!(ask("/memberships?page=2").send().await.result(), json!([]));
-    let token = ask("/user/tokens/verify").send().await.result();
+    assert_eq!(ask("/memberships?page=2").await.result(), json!([]));
+    let token = ask("/user/tokens/verify").await.result();
     assert_eq!(token["status"], json!("active"));
-    assert!(ask("/user").send().await.result()["email"].is_string());
+    assert!(ask("/user").await.result()["email"].is_string());
     for path in ["/accounts", "/memberships", "/user", "/user/tokens/verify"] {
-        let got = server.get(&format!("/client/v4{path}")).send().await;
+        let got = server.get(&format!("/client/v4{path}")).await;
         got.failure(401, 10000, "unauthenticated");
     }
 }
@@ -224,7 +215,7 @@ async fn figures(server: &Server, field: &str, filter: Value) -> Value {
         "query q($filter: F) {{ viewer {{ accounts(filter: {{accountTag: \"a\"}}) {{ {field} {{ count }} }} }} }}"
     );
     let body = json!({ "query": query, "variables": { "filter": filter } }).to_string();
-    let got = server.post("/client/v4/graphql", body).send().await;
+    let got = server.post("/client/v4/graphql", body).await;
     assert_eq!(got.status.as_u16(), 200, "{}", got.text());
     let json = got.json();
     assert_eq!(json["errors"], json!(null));
@@ -234,7 +225,7 @@ async fn figures(server: &Server, field: &str, filter: Value) -> Value {
 
 #[tokio::test]
 async fn graphql_has_figures_of_what_ran() {
-    let server = Server::start(Double::leading()).await;
+    let server = Server::leading().await;
     for sql in [
         "SELECT a FROM t WHERE b = 1",
         "SELECT a FROM t WHERE b = 2",
@@ -242,7 +233,7 @@ async fn graphql_has_figures_of_what_ran() {
     ] {
         let body = json!({ "sql": sql }).to_string();
         let path = format!("{DATABASES}/{KNOWN}/query");
-        assert_eq!(server.post(&path, body).send().await.status.as_u16(), 200);
+        assert_eq!(server.post(&path, body).await.status.as_u16(), 200);
     }
     let day = |from: &str, to: &str| json!({ "AND": [{ "datetimeHour_geq": from, "datetimeHour_leq": to, "databaseId": KNOWN }] });
     let now = day("2025-12-31T00:00:00Z", "2026-01-01T00:40:00.000Z");
@@ -290,14 +281,14 @@ async fn graphql_has_figures_of_what_ran() {
 
 #[tokio::test]
 async fn graphql_that_is_none_is_refused_in_its_own_form() {
-    let server = Server::start(Double::leading()).await;
+    let server = Server::leading().await;
     let deep = format!("{{ a {} }}", "{ a ".repeat(3_000));
     let many = "d1StorageAdaptiveGroups ".repeat(20);
     let many = format!("{{ viewer {{ accounts {{ {many} }} }} }}");
     let unknown = r#"{ viewer { accounts { d1QueriesAdaptiveGroups(filter: {colour: "red"}) } } }"#;
     for query in ["query {", "mutation { a }", &deep, &many, unknown] {
         let body = json!({ "query": query }).to_string();
-        let got = server.post("/client/v4/graphql", body).send().await;
+        let got = server.post("/client/v4/graphql", body).await;
         assert_eq!(got.status.as_u16(), 200);
         assert!(
             got.json()["errors"][0]["message"].is_string(),
@@ -305,6 +296,6 @@ async fn graphql_that_is_none_is_refused_in_its_own_form() {
             got.text()
         );
     }
-    let got = server.post("/client/v4/graphql", "{").send().await;
+    let got = server.post("/client/v4/graphql", "{").await;
     got.failure(400, 7400, "bad_request");
 }

@@ -75,7 +75,7 @@ impl Model {
         self.log.push(numbered.map(PageNo).collect());
     }
 
-    /// As the node does before each answer.
+    /// Updates the log, as the node does before each answer.
     fn page_log(&mut self) -> &PageLog {
         let at = self.at();
         let (mut known, mut since) = (self.record, None);

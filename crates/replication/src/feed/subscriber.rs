@@ -18,7 +18,6 @@ const UNCONFIRMED_MAX: usize = 65_536;
 pub(crate) struct Subscriber {
     node: NodeId,
     region: Region,
-    /// The URL that the replica advertises.
     url: Option<String>,
     wake: Notify,
     state: Mutex<State>,
@@ -100,7 +99,6 @@ impl Subscriber {
         )
     }
 
-    /// Returns the databases that changed.
     pub(crate) fn changed(&self) -> Vec<DatabaseId> {
         self.state.lock().changed.iter().copied().collect()
     }
@@ -173,34 +171,27 @@ impl Subscriber {
         let from = from.map_or(0, |at| at.seq.0);
         let queue = state.unconfirmed.get(&database);
         let oldest = queue.and_then(|queue| queue.front());
-        let lag = oldest.map_or(0, |(_, since)| {
-            now.saturating_duration_since(*since).as_millis()
-        });
+
         Some(DatabaseReplica {
             node: self.node,
             region: self.region.clone(),
             url: self.url.clone(),
             applied,
             behind: newest.seq.0.saturating_sub(from),
-            lag_ms: u64::try_from(lag).unwrap_or(u64::MAX),
+            lag_ms: lag_ms(oldest, now),
         })
     }
 
     pub(super) fn status(&self, now: Instant) -> ReplicaStatus {
         let state = self.state.lock();
-        let oldest = state
-            .unconfirmed
-            .values()
-            .filter_map(|queue| queue.front())
-            .map(|e| e.1)
-            .min();
-        let lag = oldest.map_or(0, |since| now.saturating_duration_since(since).as_millis());
+        let fronts = state.unconfirmed.values().filter_map(VecDeque::front);
+        let oldest = fronts.min_by_key(|(_, since)| *since);
         ReplicaStatus {
             node: self.node,
             region: self.region.clone(),
             databases: state.followed.len() as u64,
             behind: state.unconfirmed_count as u64,
-            confirm_lag_ms: u64::try_from(lag).unwrap_or(u64::MAX),
+            confirm_lag_ms: lag_ms(oldest, now),
             url: self.url.clone(),
             round_trip_us: state
                 .round_trip
@@ -219,4 +210,10 @@ impl State {
             .map_or(0, |queue| queue.len());
         self.unconfirmed_count -= forgotten;
     }
+}
+
+/// Returns the age of the oldest unconfirmed transaction, or zero if there is none.
+fn lag_ms(oldest: Option<&(Position, Instant)>, now: Instant) -> u64 {
+    let lag = oldest.map(|(_, since)| now.saturating_duration_since(*since));
+    u64::try_from(lag.unwrap_or_default().as_millis()).unwrap_or(u64::MAX)
 }

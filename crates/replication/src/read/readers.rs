@@ -22,7 +22,6 @@ pub struct Readers<'a> {
     pub threads: &'a dyn Threads,
     /// The VM steps that a read may take on the thread that received it.
     pub inline_steps_max: u64,
-    /// The bounds of one answer.
     pub bounds: AnswerBounds,
     /// What the answer says about this node.
     pub served_by: &'a ServedBy,

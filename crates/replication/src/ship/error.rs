@@ -10,7 +10,6 @@ use crate::stream::StreamError;
 /// The time for the first message to arrive, and for a small one to be sent.
 pub(super) const REPLICA_WAIT: Duration = Duration::from_secs(60);
 
-/// Why the stream to a replica ended.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum ShipError {
     #[error("the connection broke: {0}")]

@@ -77,6 +77,12 @@ pub fn send_image(
     if !deliver(Some(begin)) {
         return Ok(None);
     }
+    let message = |pages| {
+        Some(SourceMessage::Pages {
+            database: id,
+            pages,
+        })
+    };
     let mut batch = PagesBuilder::default();
     let mut image = [0; PAGE_SIZE];
     for number in 1..=page_count {
@@ -89,24 +95,12 @@ pub fn send_image(
             continue;
         }
         batch.push(page, &image);
-        if batch.len() == PAGES_PER_MESSAGE_MAX {
-            let pages = batch.take();
-            if !deliver(Some(SourceMessage::Pages {
-                database: id,
-                pages,
-            })) {
-                return Ok(None);
-            }
-        }
-    }
-    if !batch.is_empty() {
-        let pages = batch.take();
-        if !deliver(Some(SourceMessage::Pages {
-            database: id,
-            pages,
-        })) {
+        if batch.len() == PAGES_PER_MESSAGE_MAX && !deliver(message(batch.take())) {
             return Ok(None);
         }
+    }
+    if !batch.is_empty() && !deliver(message(batch.take())) {
+        return Ok(None);
     }
     let ended = deliver(Some(SourceMessage::ImageEnd { database: id }));
     Ok(ended.then_some(position))

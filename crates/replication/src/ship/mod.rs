@@ -52,9 +52,7 @@ const LINEAGE_WAIT: Duration = Duration::from_secs(2);
 /// The settings of a [`Shipper`].
 #[derive(Debug)]
 pub struct ShipperConfig {
-    /// This node's id.
     pub node: NodeId,
-    /// This node's region.
     pub region: Region,
     /// The regions that each jurisdiction allows.
     pub regions: Regions,

@@ -61,9 +61,7 @@ const UNANSWERED_MAX: u32 = 20;
 pub(crate) struct Request {
     /// The proof that it knows the cluster secret.
     pub(crate) admitted: Admitted,
-    /// The URL that it advertises.
     pub(crate) url: Option<String>,
-    /// Whether it wants to know who votes.
     pub(crate) wants_voters: bool,
     /// Whether it wants large messages compressed.
     pub(crate) packed: bool,
@@ -375,15 +373,11 @@ impl<'a> ReplicaStream<'a> {
         database: DatabaseId,
         position: Option<Position>,
     ) -> Result<(), ShipError> {
-        let Shipper {
-            jurisdictions,
-            config,
-            source,
-            ..
-        } = &**self.shipper;
-        let may_leave =
-            jurisdictions.may_lie_in(database, self.subscriber.region(), &config.regions);
-        if !source.has(database) || !may_leave {
+        let (shipper, region) = (self.shipper, self.subscriber.region());
+        let may_leave = shipper
+            .jurisdictions
+            .may_lie_in(database, region, &shipper.config.regions);
+        if !shipper.source.has(database) || !may_leave {
             return self.sender.send(SourceMessage::Dropped { database }).await;
         }
         match position {
@@ -391,16 +385,17 @@ impl<'a> ReplicaStream<'a> {
                 self.check_lineage(database, position).await?;
                 self.sent.insert(database, Sent::UpTo(position));
             }
-            None => {
-                self.sent.insert(database, Sent::Image);
-                self.sender
-                    .send(SourceMessage::NeedHashes { database })
-                    .await?;
-            }
+            None => self.ask_for_hashes(database).await?,
         }
         // From now on commits mark the database. Earlier ones are found by the position.
         self.subscriber.follow(database, position);
         Ok(())
+    }
+
+    async fn ask_for_hashes(&mut self, database: DatabaseId) -> Result<(), ShipError> {
+        self.sent.insert(database, Sent::Image);
+        let message = SourceMessage::NeedHashes { database };
+        self.sender.send(message).await
     }
 
     /// Ends the stream if the replica holds a state that this cell lacks. An image would overwrite the only copy of it.
@@ -456,10 +451,7 @@ impl<'a> ReplicaStream<'a> {
         {
             After::UpToDate => Ok(false),
             After::Gap => {
-                self.sent.insert(database, Sent::Image);
-                self.sender
-                    .send(SourceMessage::NeedHashes { database })
-                    .await?;
+                self.ask_for_hashes(database).await?;
                 Ok(false)
             }
             After::Transactions(transactions) => {

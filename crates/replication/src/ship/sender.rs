@@ -44,7 +44,6 @@ const SLOWEST_BYTES_PER_SECOND: usize = 32 << 10;
 
 type Connection = Pin<Box<dyn Sink<Message, Error = axum::Error> + Send>>;
 
-/// The measured speed of the link.
 #[derive(Debug, Default)]
 struct LinkSpeed {
     fast: bool,

@@ -14,7 +14,6 @@ pub const QUERIES_MAX: usize = 64;
 /// The largest message, in both directions.
 pub const MESSAGE_BYTES_MAX: usize = 64 << 10;
 
-/// Returns the message with these queries.
 pub fn encode_queries(queries: &[AncestryQuery]) -> Vec<u8> {
     serde_json::to_vec(queries).expect("numbers and UUIDs")
 }
@@ -25,12 +24,10 @@ pub fn decode_queries(message: &[u8]) -> Option<Vec<AncestryQuery>> {
     (queries.len() <= QUERIES_MAX).then_some(queries)
 }
 
-/// Returns the message with these answers.
 pub fn encode_answers(answers: &[Lineage]) -> Vec<u8> {
     serde_json::to_vec(answers).expect("words")
 }
 
-/// Reads a message with answers.
 pub fn decode_answers(message: &[u8]) -> Option<Vec<Lineage>> {
     serde_json::from_slice(message).ok()
 }

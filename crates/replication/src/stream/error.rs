@@ -14,10 +14,8 @@ pub enum StreamError {
     /// The bytes are not of this protocol.
     #[error("stream message starts with {got:02x?}, expected {want:02x?}", want = MAGIC)]
     Magic { got: [u8; 4] },
-    /// The peer speaks another version.
     #[error("stream message has version {got}, this build speaks {want}", want = STREAM_VERSION)]
     Version { got: u8 },
-    /// The message has flags that this build does not know.
     #[error("stream message has flags {got:04x}, this build knows none")]
     Flags { got: u16 },
     /// The message is damaged.
@@ -26,7 +24,6 @@ pub enum StreamError {
     /// No message of this kind exists in this direction.
     #[error("stream message of unknown kind {got}")]
     Kind { got: u8 },
-    /// The message has too many elements.
     #[error("stream message lists {got} elements, at most {max} are allowed")]
     TooMany { got: usize, max: usize },
     /// A page number is zero, or not above the one before it.
@@ -36,13 +33,10 @@ pub enum StreamError {
         /// The one before it, 0 at the start.
         previous: u32,
     },
-    /// The name of a region is invalid.
     #[error("stream message names a region badly: {reason}")]
     Region { reason: String },
-    /// The URL of a voter is invalid.
     #[error("stream message names the URL of a voter badly: {reason}")]
     Url { reason: String },
-    /// A transaction record inside is bad.
     #[error("stream message carries a bad transaction")]
     Transaction(#[from] TransactionError),
 }

@@ -3,7 +3,7 @@
 use std::borrow::Cow;
 use std::sync::Arc;
 
-use axum::extract::{Request, State};
+use axum::extract::Request;
 use axum::http::HeaderValue;
 use axum::http::header::{CONTENT_DISPOSITION, CONTENT_TYPE};
 use axum::response::Response;
@@ -11,19 +11,16 @@ use bytes::Bytes;
 use tidemark_protocol::Failure;
 use tokio::time::Instant;
 
-use super::upload::{SecretPath, nowhere, parsed, unknown_link};
-use crate::gateway::Gateway;
+use super::upload::{nowhere, parsed, unknown_link};
+use crate::gateway::Shared;
 use crate::http::options::RequestOptions;
+use crate::http::paths::NamePath;
 use crate::metrics::Route;
 use crate::route::forwarder::{Effect, Outgoing};
 use crate::transfer::links::Download;
 use crate::transfer::spool::SpoolFile;
 
-pub(crate) async fn download(
-    State(gateway): State<Arc<Gateway>>,
-    secret: SecretPath,
-    request: Request,
-) -> Response {
+pub(crate) async fn download(gateway: Shared, secret: NamePath, request: Request) -> Response {
     let (head, _) = request.into_parts();
     let work = async {
         let Some(secret) = parsed(secret) else {
@@ -31,7 +28,7 @@ pub(crate) async fn download(
         };
         let options = RequestOptions::read(&head.headers)?;
         let now = Instant::now();
-        let download = gateway.transfers.state().links.download(secret, now);
+        let download = gateway.transfers.state.lock().links.download(secret, now);
         if let Some(download) = download {
             return sent(download).await;
         }

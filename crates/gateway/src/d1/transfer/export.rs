@@ -7,7 +7,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
-use axum::extract::{Request, State};
+use axum::extract::Request;
 use axum::response::Response;
 use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
@@ -19,22 +19,19 @@ use tokio::time::Instant;
 use tracing::{info, warn};
 
 use super::link_base::{LinkBase, Purpose};
-use super::report::{Kind, Outcome, Refused, Report};
+use super::report::{self, Kind};
 use super::routing::{Routed, route_export};
-use super::{BROKEN, OnDrop, RUN_MAX};
-use crate::access::context::inherit_context;
+use super::{RUN_MAX, spawn_job};
 use crate::database_call::DatabaseCall;
-use crate::gateway::Gateway;
-use crate::http::envelope;
-use crate::http::options::RequestOptions;
-use crate::http::paths::{DatabasePath, malformed};
+use crate::gateway::{Gateway, Shared};
+use crate::http::paths::{DatabasePath, invalid_property, malformed};
 use crate::metrics::Route;
 use crate::route::forwarder::Effect;
 use crate::route::outcome::await_outcome;
 use crate::transfer::jobs::{Busy, JobId, JobStatus};
 use crate::transfer::links::Download;
 use crate::transfer::spool::{SpoolError, SpoolFile, SpoolWriter};
-use crate::transfer::{ExportFile, HOLD, Secret, TransferState, Transfers};
+use crate::transfer::{ExportFile, JobsOf, Secret};
 
 /// An export is cancelled after this long without a poll. The figure is D1's.
 const UNPOLLED_MAX: Duration = Duration::from_secs(15);
@@ -46,10 +43,10 @@ const BODY_BYTES_MAX: usize = 8 * TABLES_MAX * TABLE_BYTES_MAX;
 /// The job gets a message each time that the file has grown by this much.
 const PART_BYTES: u64 = 8 << 20;
 
-const NOTHING: &str = "Not currently exporting anything.";
 /// D1's words for a second export.
 const BUSY: &str = "Currently processing a long-running export. Cannot start a new export until that completes or times out.";
 const UNPOLLED: &str = "Cancelled due to no poll() received in 15000ms.";
+const EXPORTS: JobsOf<(), ExportFile> = |state| &mut state.exports;
 
 /// The result of an export, as the client gets it.
 #[derive(Serialize)]
@@ -74,7 +71,6 @@ struct Options {
     tables: Option<Vec<String>>,
 }
 
-/// What a request asks for.
 pub(super) enum Action {
     Begin(DumpOptions, FileFormat),
     Poll { at: String },
@@ -87,30 +83,19 @@ impl Action {
                 format!("the request for an export exceeds the limit of {BODY_BYTES_MAX} bytes");
             return Err(Failure::new(FailureKind::TooLarge, text));
         }
-        let invalid = |text: String| Failure::new(FailureKind::BadRequest, text);
-        let Body {
-            output_format,
-            current_bookmark,
-            dump_options,
-            file_format,
-        } = serde_json::from_slice(body).map_err(|error| malformed(&error))?;
-        match output_format.as_deref() {
+        let body: Body = serde_json::from_slice(body).map_err(|error| malformed(&error))?;
+        match body.output_format.as_deref() {
             Some("polling") => {}
             Some(other) => {
-                return Err(invalid(format!(
-                    "Invalid property: output_format => '{other}' is not 'polling'"
-                )));
+                let reason = format!("'{other}' is not 'polling'");
+                return Err(invalid_property("output_format", reason));
             }
-            None => {
-                return Err(invalid(
-                    "Invalid property: output_format => Required".to_owned(),
-                ));
-            }
+            None => return Err(invalid_property("output_format", "Required")),
         }
-        if let Some(at) = current_bookmark {
+        if let Some(at) = body.current_bookmark {
             return Ok(Self::Poll { at });
         }
-        let options = dump_options.map(|options| DumpOptions {
+        let options = body.dump_options.map(|options| DumpOptions {
             no_schema: options.no_schema.unwrap_or_default(),
             no_data: options.no_data.unwrap_or_default(),
             tables: options.tables.unwrap_or_default(),
@@ -119,26 +104,18 @@ impl Action {
         let options = options.unwrap_or_default();
         let tables = &options.tables;
         if tables.len() > TABLES_MAX {
-            let text = format!(
-                "Invalid property: dump_options.tables => {} names, the limit is {TABLES_MAX}",
-                tables.len()
-            );
-            return Err(invalid(text));
+            let reason = format!("{} names, the limit is {TABLES_MAX}", tables.len());
+            return Err(invalid_property("dump_options.tables", reason));
         }
         if let Some(long) = tables.iter().find(|name| name.len() > TABLE_BYTES_MAX) {
-            let text = format!(
-                "Invalid property: dump_options.tables => a name of {} bytes, the limit is {TABLE_BYTES_MAX}",
-                long.len()
-            );
-            return Err(invalid(text));
+            let bytes = long.len();
+            let reason = format!("a name of {bytes} bytes, the limit is {TABLE_BYTES_MAX}");
+            return Err(invalid_property("dump_options.tables", reason));
         }
-        let format = file_format.unwrap_or_default();
+        let format = body.file_format.unwrap_or_default();
         if options.no_schema && format != FileFormat::Sql {
-            let text = format!(
-                "Invalid property: dump_options.no_schema => only for 'sql', not for '{}'",
-                format.ending()
-            );
-            return Err(invalid(text));
+            let reason = format!("only for 'sql', not for '{}'", format.ending());
+            return Err(invalid_property("dump_options.no_schema", reason));
         }
         Ok(Self::Begin(options, format))
     }
@@ -151,11 +128,7 @@ impl Action {
     }
 }
 
-pub(crate) async fn export(
-    State(gateway): State<Arc<Gateway>>,
-    path: DatabasePath,
-    request: Request,
-) -> Response {
+pub(crate) async fn export(gateway: Shared, path: DatabasePath, request: Request) -> Response {
     let (head, body) = request.into_parts();
     let work = async {
         let call = DatabaseCall::read(&gateway, path, &head, body).await?;
@@ -169,23 +142,20 @@ pub(crate) async fn export(
             Action::Begin(options, format) => match begin(&gateway, database, options, format, at)?
             {
                 Ok(job) => Some(job),
-                Err(Busy) => {
-                    let refused = Outcome::<Exported>::Refused(Refused::new(Kind::Export, BUSY));
-                    return Ok(envelope::success(&refused, None));
-                }
+                Err(Busy) => return Ok(report::refusal(Kind::Export, BUSY)),
             },
             Action::Poll { at } => {
-                let state = gateway.transfers.state();
+                let state = gateway.transfers.state.lock();
                 state.exports.named(database, &at, Instant::now())
             }
         };
-        let answer = poll_job(&gateway.transfers, job, &call.options, &link).await?;
-        Ok(envelope::success(&answer, None))
+        let status = gateway.transfers.poll(EXPORTS, job, &call.options).await?;
+        let status = status.map(|status| linked(status, &link));
+        Ok(report::status(Kind::Export, status))
     };
     gateway.answer(Route::Export, &head, work).await
 }
 
-/// Begins an export.
 fn begin(
     gateway: &Arc<Gateway>,
     database: DatabaseId,
@@ -195,32 +165,19 @@ fn begin(
 ) -> Result<Result<JobId, Busy>, Failure> {
     let transfers = &gateway.transfers;
     transfers.spool()?;
-    let mut state = transfers.state();
+    let mut state = transfers.state.lock();
     if state.exports.is_running(database) {
         return Ok(Err(Busy));
     }
     let permit = Arc::new(transfers.enter()?);
-    let job = match state.exports.begin(database, (), at, Instant::now()) {
-        Ok(job) => job,
-        Err(Busy) => return Ok(Err(Busy)),
+    let Ok(job) = state.exports.begin(database, (), at, Instant::now()) else {
+        return Ok(Err(Busy));
     };
     state.exports.add_message(job, "Starting export...");
     drop(state);
     let gateway = Arc::clone(gateway);
-    let ended = {
-        let transfers = Arc::clone(&gateway.transfers);
-        OnDrop(move || {
-            let end = Err(BROKEN.to_owned());
-            transfers.state().exports.end(job, end, Instant::now());
-            transfers.notify_end();
-        })
-    };
-    let run = async move {
-        run(&gateway, database, options, format, job, permit).await;
-        drop(ended);
-    };
-    // The task is detached. Any failure in it, even a panic of the node, ends the job.
-    drop(tokio::spawn(inherit_context(run)));
+    let work = async move { run(&gateway, database, options, format, job, permit).await };
+    spawn_job(transfers, EXPORTS, job, work);
     Ok(Ok(job))
 }
 
@@ -243,7 +200,8 @@ async fn run(
         if format == FileFormat::Sql {
             return Ok((sql, bookmark));
         }
-        transfers.state().exports.add_message(job, "Converting...");
+        let message = "Converting...";
+        transfers.state.lock().exports.add_message(job, message);
         let (converter, spool) = (&transfers.converter, transfers.spool()?);
         let (file, _) = converter.convert(spool, sql, conversion, RUN_MAX).await?;
         Ok::<_, Failure>((file, bookmark))
@@ -263,7 +221,7 @@ async fn run(
                 name: name.clone(),
                 expires,
             };
-            transfers.state().links.offer(secret, download);
+            transfers.state.lock().links.offer(secret, download);
             transfers.expire_later(expires);
             Ok(ExportFile { name, secret })
         }
@@ -272,7 +230,7 @@ async fn run(
             Err(failure.message)
         }
     };
-    transfers.state().exports.end(job, end, now);
+    transfers.state.lock().exports.end(job, end, now);
     transfers.notify_end();
 }
 
@@ -307,10 +265,8 @@ async fn write(
     permit: Arc<OwnedSemaphorePermit>,
 ) -> Result<(Arc<SpoolFile>, Bookmark), Failure> {
     let transfers = Arc::clone(&gateway.transfers);
-    let spool = Arc::clone(transfers.spool()?);
-    let made = tokio::task::spawn_blocking(move || spool.create()).await;
     let sink = Arc::new(Mutex::new(Sink {
-        writer: Some(made.expect("making a file does not panic")?),
+        writer: Some(transfers.spool()?.create_off_thread().await?),
         ..Sink::default()
     }));
     let unpolled = Arc::new(AtomicBool::new(false));
@@ -319,12 +275,10 @@ async fn write(
         Box::new(move |piece| {
             // The permit is held while a SQL thread works, even if no task waits for it any more.
             let _ = &permit;
-            let now = Instant::now();
-            if transfers
-                .state()
-                .exports
-                .is_unpolled(job, UNPOLLED_MAX, now)
-            {
+            let mut state = transfers.state.lock();
+            let is_unpolled = state.exports.is_unpolled(job, UNPOLLED_MAX, Instant::now());
+            drop(state);
+            if is_unpolled {
                 unpolled.store(true, Ordering::Relaxed);
                 return false;
             }
@@ -334,7 +288,7 @@ async fn write(
             };
             if part_is_full {
                 let message = format!("Uploaded part {}", sink.parts);
-                transfers.state().exports.add_message(job, message);
+                transfers.state.lock().exports.add_message(job, message);
             }
             true
         })
@@ -353,29 +307,14 @@ async fn write(
     Ok((writer.finish(), bookmark))
 }
 
-/// Waits briefly for the export to end, and reports its status.
-async fn poll_job(
-    transfers: &Transfers,
-    job: Option<JobId>,
-    options: &RequestOptions,
-    link: &LinkBase,
-) -> Result<Outcome<Exported>, Failure> {
-    let Some(job) = job else {
-        return Ok(Outcome::Refused(Refused::new(Kind::Export, NOTHING)));
-    };
-    let until = Instant::now() + HOLD.min(options.remaining()? / 2);
-    let running = |state: &TransferState| state.exports.runs(job);
-    transfers.while_running(until, running).await;
-    let status = transfers.state().exports.poll(job, Instant::now());
-    let Some(JobStatus { at, messages, end }) = status else {
-        return Ok(Outcome::Refused(Refused::new(Kind::Export, NOTHING)));
-    };
+/// Gives the file of a finished export its download link.
+fn linked(status: JobStatus<ExportFile>, link: &LinkBase) -> JobStatus<Exported> {
+    let JobStatus { at, messages, end } = status;
     let end = end.map(|end| {
         end.map(|ExportFile { name, secret }| Exported {
             filename: name,
             signed_url: link.url(Purpose::Download, secret),
         })
     });
-    let status = JobStatus { at, messages, end };
-    Ok(Outcome::Report(Report::new(Kind::Export, status)))
+    JobStatus { at, messages, end }
 }

@@ -13,7 +13,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use axum::extract::{Request, State};
+use axum::extract::Request;
 use axum::response::Response;
 use serde::{Deserialize, Serialize};
 use serde_json::value::RawValue;
@@ -26,27 +26,24 @@ use tracing::{info, warn};
 
 use super::conversion::to_sql;
 use super::link_base::{LinkBase, Purpose};
-use super::report::{Kind, Outcome, Refused, Report};
+use super::report::{self, Kind};
 use super::routing::{Routed, route_to_leader};
-use super::{BROKEN, OnDrop, RUN_MAX, encoding, file_name};
-use crate::access::context::inherit_context;
+use super::{RUN_MAX, encoding, file_name, spawn_job};
 use crate::database_call::DatabaseCall;
-use crate::gateway::Gateway;
+use crate::gateway::{Gateway, Shared};
 use crate::http::envelope;
 use crate::http::options::RequestOptions;
-use crate::http::paths::{DatabasePath, malformed};
+use crate::http::paths::{DatabasePath, invalid_property, malformed};
 use crate::metrics::Route;
 use crate::route::forwarder::Effect;
 use crate::route::outcome::await_outcome;
-use crate::transfer::jobs::{Busy, JobId, Stage};
+use crate::transfer::jobs::{JobId, Stage};
 use crate::transfer::links::{Upload, UploadLink};
 use crate::transfer::spool::SpoolFile;
-use crate::transfer::{Etag, HOLD, Imported, Secret, TransferState, Transfers};
+use crate::transfer::{Etag, Imported, JobsOf, Secret};
 
 /// Characters of a file's name in a message.
 const NAME_SHOWN_MAX: usize = 100;
-/// D1's words for a poll that comes too late.
-const NOTHING: &str = "Not currently importing anything.";
 /// D1's words for a second import.
 const BUSY: &str = "Currently processing a long-running import.";
 /// A node remembers for at least this long that a request id took effect.
@@ -55,8 +52,8 @@ const REMEMBERED_MIN: Duration = Duration::from_secs(14 * 60);
 const FORGOTTEN: &[u8] = b"[]";
 /// The `meta` that is reported in that case.
 const META_FORGOTTEN: &str = r#"{"duration":0,"changes":0,"last_row_id":0,"changed_db":true,"size_after":0,"rows_read":0,"rows_written":0}"#;
+const IMPORTS: JobsOf<Etag, Imported> = |state| &mut state.imports;
 
-/// What a request asks for.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub(super) enum Action {
     Init(Etag),
@@ -77,35 +74,30 @@ struct Body {
 impl Action {
     /// Also returns what the client says of a file that is to be converted.
     pub(super) fn parse(body: &[u8]) -> Result<(Self, Option<SourceFile>), Failure> {
-        let invalid = |text: String| Failure::new(FailureKind::BadRequest, text);
-        let Body {
-            action,
-            etag,
-            filename,
-            current_bookmark,
-            source,
-        } = serde_json::from_slice(body).map_err(|error| malformed(&error))?;
-        let required = |name: &str| invalid(format!("Invalid property: {name} => Required"));
+        let body: Body = serde_json::from_slice(body).map_err(|error| malformed(&error))?;
+        let required = |name| invalid_property(name, "Required");
         let etag = || {
-            let etag = etag.as_deref().ok_or_else(|| required("etag"))?;
+            let etag = body.etag.as_deref().ok_or_else(|| required("etag"))?;
             etag.parse()
-                .map_err(|error| invalid(format!("Invalid property: etag => {error}")))
+                .map_err(|error| invalid_property("etag", error))
         };
-        let action = match action.as_deref() {
-            Some("init") => Ok(Self::Init(etag()?)),
-            Some("ingest") => Ok(Self::Ingest {
+        let action = match body.action.as_deref().ok_or_else(|| required("action"))? {
+            "init" => Self::Init(etag()?),
+            "ingest" => Self::Ingest {
                 etag: etag()?,
-                filename: filename.ok_or_else(|| required("filename"))?,
-            }),
-            Some("poll") => Ok(Self::Poll {
-                at: current_bookmark.ok_or_else(|| required("current_bookmark"))?,
-            }),
-            Some(other) => Err(invalid(format!(
-                "Invalid property: action => '{other}' is none of 'init', 'ingest' and 'poll'"
-            ))),
-            None => Err(required("action")),
+                filename: body.filename.ok_or_else(|| required("filename"))?,
+            },
+            "poll" => Self::Poll {
+                at: body
+                    .current_bookmark
+                    .ok_or_else(|| required("current_bookmark"))?,
+            },
+            other => {
+                let reason = format!("'{other}' is none of 'init', 'ingest' and 'poll'");
+                return Err(invalid_property("action", reason));
+            }
         };
-        Ok((action?, source))
+        Ok((action, body.source))
     }
 
     fn effect(&self) -> Effect {
@@ -127,11 +119,7 @@ struct UploadOffer {
     messages: [&'static str; 0],
 }
 
-pub(crate) async fn import(
-    State(gateway): State<Arc<Gateway>>,
-    path: DatabasePath,
-    request: Request,
-) -> Response {
+pub(crate) async fn import(gateway: Shared, path: DatabasePath, request: Request) -> Response {
     let (head, body) = request.into_parts();
     let work = async {
         let call = DatabaseCall::read(&gateway, path, &head, body).await?;
@@ -140,11 +128,13 @@ pub(crate) async fn import(
             Routed::Forwarded(response) => return Ok(response),
             Routed::Here(database, at) => (database, at),
         };
-        let now = Instant::now();
         let job = match action {
-            Action::Poll { at } => gateway.transfers.state().imports.named(database, &at, now),
+            Action::Poll { at } => {
+                let state = gateway.transfers.state.lock();
+                state.imports.named(database, &at, Instant::now())
+            }
             Action::Ingest { etag, filename } if filename != file_name(database, etag) => {
-                return Ok(refusal(missing(&filename)));
+                return Ok(missing(&filename));
             }
             Action::Init(etag) | Action::Ingest { etag, .. } => {
                 let phase = if matches!(action, Action::Init(_)) {
@@ -154,23 +144,19 @@ pub(crate) async fn import(
                 };
                 match begin(&gateway, database, etag, source, phase, &call.options, at)? {
                     Begun::Job(job) => Some(job),
-                    Begun::Busy => return Ok(refusal(Refused::new(Kind::Import, BUSY))),
+                    Begun::Busy => return Ok(report::refusal(Kind::Import, BUSY)),
                     Begun::NoFile if phase == Phase::Init => {
                         let link = LinkBase::back(&head.headers)?;
                         return offer_upload(&gateway, &link, database, etag);
                     }
-                    Begun::NoFile => return Ok(refusal(missing(&file_name(database, etag)))),
+                    Begun::NoFile => return Ok(missing(&file_name(database, etag))),
                 }
             }
         };
-        let answer = poll_job(&gateway.transfers, job, &call.options).await?;
-        Ok(envelope::success(&answer, None))
+        let status = gateway.transfers.poll(IMPORTS, job, &call.options).await?;
+        Ok(report::status(Kind::Import, status))
     };
     gateway.answer(Route::Import, &head, work).await
-}
-
-fn refusal(refused: Refused) -> Response {
-    envelope::success(&Outcome::<Imported>::Refused(refused), None)
 }
 
 /// The action that asks to run a file.
@@ -185,7 +171,6 @@ enum Begun {
     Job(JobId),
     /// Another import of the database is running.
     Busy,
-    /// The file is not here.
     NoFile,
 }
 
@@ -203,7 +188,7 @@ fn offer_upload(
         etag,
         expires: now + transfers.spool()?.config().age_max,
     };
-    transfers.state().links.announce(secret, slot, now);
+    transfers.state.lock().links.announce(secret, slot, now);
     let offer = UploadOffer {
         success: true,
         kind: Kind::Import,
@@ -226,7 +211,7 @@ fn begin(
 ) -> Result<Begun, Failure> {
     let transfers = &gateway.transfers;
     let now = Instant::now();
-    let mut state = transfers.state();
+    let mut state = transfers.state.lock();
     let is_here = state.links.upload(database, etag, now).is_some();
     match state.imports.about(database, &etag, now) {
         Some((job, Stage::Running)) => return Ok(Begun::Job(job)),
@@ -246,29 +231,17 @@ fn begin(
     let Some(upload) = state.links.begin(database, etag, options.request, now) else {
         return Ok(Begun::NoFile);
     };
-    let job = match state.imports.begin(database, etag, at, now) {
-        Ok(job) => job,
-        Err(Busy) => return Ok(Begun::Busy),
+    let Ok(job) = state.imports.begin(database, etag, at, now) else {
+        return Ok(Begun::Busy);
     };
     state.imports.add_message(job, "Starting import...");
     drop(state);
     transfers.expire_later(upload.expires);
     let gateway = Arc::clone(gateway);
-    let ended = {
-        let transfers = Arc::clone(transfers);
-        OnDrop(move || {
-            let end = Err(BROKEN.to_owned());
-            transfers.state().imports.end(job, end, Instant::now());
-            transfers.notify_end();
-        })
-    };
-    let run = async move {
+    spawn_job(transfers, IMPORTS, job, async move {
         run(&gateway, database, etag, upload, source, job).await;
-        drop(ended);
         drop(permit);
-    };
-    // The task is detached. Any failure in it, even a panic of the node, ends the job.
-    drop(tokio::spawn(inherit_context(run)));
+    });
     Ok(Begun::Job(job))
 }
 
@@ -305,7 +278,7 @@ async fn run(
             warn!(%database, %request, kind = failure.kind.name(), %failure, "import failed")
         }
     }
-    let mut state = gateway.transfers.state();
+    let mut state = gateway.transfers.state.lock();
     // Keep the file after a retryable failure: the retry needs no upload, and counts once.
     if !outcome
         .as_ref()
@@ -345,7 +318,8 @@ async fn convert_and_execute(
     let sql = to_sql(gateway, database, file, source, deadline).await;
     let (sql, converted) = sql.map_err(|failure| located(&Converted::default(), failure))?;
     for note in &converted.notes {
-        gateway.transfers.state().imports.add_message(job, note);
+        let mut state = gateway.transfers.state.lock();
+        state.imports.add_message(job, note);
     }
     let left = deadline.saturating_sub(begun.elapsed());
     let imported = execute(gateway, database, sql, request, left).await;
@@ -407,29 +381,8 @@ fn imported(answer: &Answer) -> Result<Imported, Failure> {
     })
 }
 
-/// Waits briefly for the import to end, and reports its status.
-async fn poll_job(
-    transfers: &Transfers,
-    job: Option<JobId>,
-    options: &RequestOptions,
-) -> Result<Outcome<Imported>, Failure> {
-    let Some(job) = job else {
-        return Ok(Outcome::Refused(Refused::new(Kind::Import, NOTHING)));
-    };
-    let until = Instant::now() + HOLD.min(options.remaining()? / 2);
-    let running = |state: &TransferState| state.imports.runs(job);
-    transfers.while_running(until, running).await;
-    let status = transfers.state().imports.poll(job, Instant::now());
-    Ok(match status {
-        Some(status) => Outcome::Report(Report::new(Kind::Import, status)),
-        None => Outcome::Refused(Refused::new(Kind::Import, NOTHING)),
-    })
-}
-
-fn missing(filename: &str) -> Refused {
+fn missing(filename: &str) -> Response {
     let shown: String = filename.chars().take(NAME_SHOWN_MAX).collect();
-    Refused::new(
-        Kind::Import,
-        format!("Input file {shown} missing or invalid"),
-    )
+    let error = format!("Input file {shown} missing or invalid");
+    report::refusal(Kind::Import, &error)
 }

@@ -9,10 +9,9 @@ use axum::http::uri::Authority;
 use axum::http::{HeaderMap, HeaderName};
 use tidemark_protocol::{Failure, FailureKind};
 
-use crate::http::proxy_headers::{FORWARDED_HOST, FORWARDED_PROTO};
+use crate::http::header::{self, FORWARDED_HOST, FORWARDED_PROTO};
 use crate::transfer::Secret;
 
-/// What a link is for.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(super) enum Purpose {
     Upload,
@@ -62,6 +61,5 @@ impl LinkBase {
 
 /// Returns the first value of a list. With several proxies, that is what the client itself used.
 fn first<'h>(headers: &'h HeaderMap, name: &HeaderName) -> Option<&'h str> {
-    let value = headers.get(name)?.to_str().ok()?;
-    Some(value.split(',').next()?.trim())
+    Some(header::text(headers, name)?.split(',').next()?.trim())
 }

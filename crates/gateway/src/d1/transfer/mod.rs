@@ -36,11 +36,15 @@ mod routing;
 mod tests;
 pub(crate) mod upload;
 
+use std::sync::Arc;
 use std::time::Duration;
 
 use tidemark_protocol::DatabaseId;
+use tokio::time::Instant;
 
-use crate::transfer::Etag;
+use crate::access::context::inherit_context;
+use crate::transfer::jobs::JobId;
+use crate::transfer::{Etag, JobsOf, Transfers};
 
 /// Parses a body as that of `import` and of `export`.
 #[cfg(feature = "fuzzing")]
@@ -53,6 +57,26 @@ pub(crate) fn fuzz(body: &[u8]) {
 const RUN_MAX: Duration = Duration::from_secs(600);
 /// The error of a job whose task ended without a result.
 const BROKEN: &str = "the node failed during the work; whether it took effect is unknown";
+
+/// Runs `work` as a detached task with the rights of the current request. Any failure in it, even a panic of the node, ends
+/// the job.
+fn spawn_job<K: PartialEq + 'static, R: Clone + 'static>(
+    transfers: &Arc<Transfers>,
+    jobs: JobsOf<K, R>,
+    job: JobId,
+    work: impl Future<Output = ()> + Send + 'static,
+) {
+    let transfers = Arc::clone(transfers);
+    let ended = OnDrop(move || {
+        let end = Err(BROKEN.to_owned());
+        jobs(&mut transfers.state.lock()).end(job, end, Instant::now());
+        transfers.notify_end();
+    });
+    drop(tokio::spawn(inherit_context(async move {
+        work.await;
+        drop(ended);
+    })));
+}
 
 /// Calls the function when it is dropped, even during a panic.
 struct OnDrop<F: FnMut()>(F);

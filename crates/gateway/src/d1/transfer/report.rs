@@ -2,11 +2,12 @@
 //!
 //! A failed job is reported inside a successful answer: `success` of the envelope is true.
 
+use axum::response::Response;
 use serde::Serialize;
 
+use crate::http::envelope;
 use crate::transfer::jobs::JobStatus;
 
-/// Which kind of job it is.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize)]
 #[serde(rename_all = "lowercase")]
 pub(super) enum Kind {
@@ -16,7 +17,7 @@ pub(super) enum Kind {
 
 /// The status of a job.
 #[derive(Serialize)]
-pub(super) struct Report<R> {
+struct Report<R> {
     success: bool,
     #[serde(rename = "type")]
     kind: Kind,
@@ -40,49 +41,47 @@ enum Status {
     Error,
 }
 
-impl<R> Report<R> {
-    pub(super) fn new(kind: Kind, job: JobStatus<R>) -> Self {
-        let JobStatus { at, messages, end } = job;
-        let (status, result, error) = match end {
-            None => (Status::Active, None, None),
-            Some(Ok(result)) => (Status::Complete, Some(result), None),
-            Some(Err(error)) => (Status::Error, None, Some(error)),
+/// Reports the status of a job, or that there is no such job.
+pub(super) fn status<R: Serialize>(kind: Kind, job: Option<JobStatus<R>>) -> Response {
+    let Some(JobStatus { at, messages, end }) = job else {
+        // These are D1's words for a poll that comes too late.
+        return match kind {
+            Kind::Import => refusal(kind, "Not currently importing anything."),
+            Kind::Export => refusal(kind, "Not currently exporting anything."),
         };
-        Self {
-            success: true,
-            kind,
-            status,
-            at_bookmark: at,
-            messages,
-            errors: error.iter().cloned().collect(),
-            error,
-            result,
-        }
-    }
+    };
+    let (status, result, error) = match end {
+        None => (Status::Active, None, None),
+        Some(Ok(result)) => (Status::Complete, Some(result), None),
+        Some(Err(error)) => (Status::Error, None, Some(error)),
+    };
+    let report = Report {
+        success: true,
+        kind,
+        status,
+        at_bookmark: at,
+        messages,
+        errors: error.iter().cloned().collect(),
+        error,
+        result,
+    };
+    envelope::success(&report, None)
 }
 
 /// The answer if there is no such job, or it cannot begin.
 #[derive(Serialize)]
-pub(super) struct Refused {
+struct Refused {
     success: bool,
     #[serde(rename = "type")]
     kind: Kind,
     error: String,
 }
 
-impl Refused {
-    pub(super) fn new(kind: Kind, error: impl Into<String>) -> Self {
-        Self {
-            success: false,
-            kind,
-            error: error.into(),
-        }
-    }
-}
-
-#[derive(Serialize)]
-#[serde(untagged)]
-pub(super) enum Outcome<R> {
-    Report(Report<R>),
-    Refused(Refused),
+pub(super) fn refusal(kind: Kind, error: &str) -> Response {
+    let refused = Refused {
+        success: false,
+        kind,
+        error: error.to_owned(),
+    };
+    envelope::success(&refused, None)
 }

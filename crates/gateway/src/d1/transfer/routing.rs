@@ -15,7 +15,6 @@ use crate::sql_request::{Probed, probe};
 pub(super) enum Routed {
     /// This node answers, from this state.
     Here(DatabaseId, Bookmark),
-    /// Another node has answered.
     Forwarded(Response),
 }
 
@@ -33,19 +32,12 @@ pub(super) async fn route_export(
     call: &DatabaseCall<'_>,
     effect: Effect,
 ) -> Result<Routed, Failure> {
-    let RequestOptions {
-        read,
-        freshness,
-        on_miss,
-        ..
-    } = call.options;
-    let takes_any = (
-        ReadContract::FirstUnconstrained,
-        Freshness::Any,
-        OnMiss::Stale,
-    );
-    if (read, freshness, on_miss) == takes_any {
-        return route_by(read, call, effect).await;
+    let options = &call.options;
+    let takes_any = options.read == ReadContract::FirstUnconstrained
+        && options.freshness == Freshness::Any
+        && options.on_miss == OnMiss::Stale;
+    if takes_any {
+        return route_by(options.read, call, effect).await;
     }
     route_to_leader(call, effect).await
 }
@@ -59,16 +51,8 @@ async fn route_by(
         read,
         ..call.options
     };
-    match probe(
-        call.gateway,
-        call.head,
-        call.body(),
-        &call.database,
-        effect,
-        &options,
-    )
-    .await?
-    {
+    let (gateway, head, body) = (call.gateway, call.head, call.body());
+    match probe(gateway, head, body, &call.database, effect, &options).await? {
         Probed::Forwarded(response) => Ok(Routed::Forwarded(response)),
         Probed::Here(bookmark) => Ok(Routed::Here(call.resolved()?, bookmark)),
     }

@@ -7,8 +7,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use axum::body::Body;
-use axum::extract::rejection::PathRejection;
-use axum::extract::{Path, Request, State};
+use axum::extract::{Path, Request};
 use axum::http::header::{CONTENT_LENGTH, ETAG, EXPECT};
 use axum::http::request::Parts;
 use axum::http::{HeaderValue, StatusCode};
@@ -23,10 +22,11 @@ use tokio::task::spawn_blocking;
 use tokio::time::{Instant, timeout, timeout_at};
 
 use crate::access::AuthorizedNode;
-use crate::gateway::Gateway;
+use crate::gateway::{Gateway, Shared};
 use crate::http::admission::discard;
-use crate::http::envelope;
 use crate::http::options::RequestOptions;
+use crate::http::paths::NamePath;
+use crate::http::{envelope, header};
 use crate::metrics::Route;
 use crate::transfer::links::{Upload, UploadLink};
 use crate::transfer::spool::{Spool, SpoolFile, SpoolWriter};
@@ -43,14 +43,7 @@ const BATCH_BYTES: usize = 1 << 20;
 /// The number of pieces in one batch, however small they are.
 const BATCH_PIECES_MAX: usize = 1024;
 
-/// The secret in a link.
-pub(crate) type SecretPath = Result<Path<String>, PathRejection>;
-
-pub(crate) async fn upload(
-    State(gateway): State<Arc<Gateway>>,
-    secret: SecretPath,
-    request: Request,
-) -> Response {
+pub(crate) async fn upload(gateway: Shared, secret: NamePath, request: Request) -> Response {
     let (head, body) = request.into_parts();
     let work = async {
         match destination(&gateway, secret, &head) {
@@ -71,7 +64,6 @@ pub(crate) async fn upload(
     gateway.answer_link(Route::Upload, &head, work).await
 }
 
-/// Where a file goes.
 enum Destination<'g> {
     Here(UploadLink, SemaphorePermit<'g>),
     There,
@@ -80,7 +72,7 @@ enum Destination<'g> {
 
 fn destination<'g>(
     gateway: &'g Gateway,
-    secret: SecretPath,
+    secret: NamePath,
     head: &Parts,
 ) -> Result<Destination<'g>, Failure> {
     let Some(secret) = parsed(secret) else {
@@ -89,7 +81,7 @@ fn destination<'g>(
     let options = RequestOptions::read(&head.headers)?;
     let node = &gateway.node;
     let transfers = &gateway.transfers;
-    let slot = transfers.state().links.slot(secret, Instant::now());
+    let slot = transfers.state.lock().links.slot(secret, Instant::now());
     match slot {
         Some(slot) => Ok(Destination::Here(slot, transfers.receive()?)),
         None if options.forwarded || node.upstream().is_none() => {
@@ -116,7 +108,7 @@ fn leads(node: &AuthorizedNode) -> Result<(), Failure> {
 }
 
 /// Parses the secret of a link.
-pub(super) fn parsed(secret: SecretPath) -> Option<Secret> {
+pub(super) fn parsed(secret: NamePath) -> Option<Secret> {
     let Path(text) = secret.ok()?;
     text.parse().ok()
 }
@@ -144,7 +136,7 @@ async fn take(
         begun: None,
         expires: slot.expires,
     };
-    if transfers.state().links.put(slot, upload) {
+    if transfers.state.lock().links.put(slot, upload) {
         transfers.expire_later(slot.expires);
     }
     let mut response = envelope::success(&(), None);
@@ -161,10 +153,7 @@ async fn received(
 ) -> Result<Arc<SpoolFile>, Failure> {
     let etag = slot.etag;
     let max = spool.config().import_bytes_max;
-    let announced = head.headers.get(CONTENT_LENGTH);
-    let announced = announced
-        .and_then(|value| value.to_str().ok())
-        .and_then(|text| text.parse::<u64>().ok());
+    let announced = header::parsed::<u64>(&head.headers, CONTENT_LENGTH);
     let mut body = body.into_data_stream();
     let read = async {
         if let Some(bytes) = announced.filter(|bytes| *bytes > max) {
@@ -230,7 +219,6 @@ async fn on_disk<T: Send + 'static>(
         .expect("writing a file does not panic")
 }
 
-/// A file that is being received.
 struct Receiving {
     writer: SpoolWriter,
     hash: Md5,

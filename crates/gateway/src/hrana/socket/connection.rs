@@ -203,7 +203,10 @@ impl Connection {
         request: SocketRequest,
         bytes: usize,
     ) -> Result<Option<Result<Bytes, Refusal>>, Violation> {
-        let unknown = |what, number| violation(format!("{what} {number} is not open"));
+        let key_of = |open: &BTreeMap<i32, Option<Key>>, what: &str, number: i32| {
+            let key = open.get(&number).copied();
+            key.ok_or_else(|| violation(format!("{what} {number} is not open")))
+        };
         let (key, operation) = match request {
             SocketRequest::OpenStream(number) => return self.open_stream(number).map(Some),
             SocketRequest::StoreSql(number, sql) => return Ok(Some(self.store(number, sql))),
@@ -212,30 +215,22 @@ impl Connection {
                 return Ok(Some(Ok(plain("close_sql"))));
             }
             SocketRequest::InStream(number, request) => {
-                let key = *self
-                    .numbers
-                    .get(&number)
-                    .ok_or_else(|| unknown("stream", number))?;
+                let key = key_of(&self.numbers, "stream", number)?;
                 let then = if request == Request::Close {
                     self.numbers.remove(&number);
                     Then::CloseStream
                 } else {
                     Then::Answer
                 };
-                (
-                    key,
-                    Operation::Run(self.prepare(Work::Message(request), bytes), then),
-                )
+                let work = self.prepare(Work::Message(request), bytes);
+                (key, Operation::Run(work, then))
             }
             SocketRequest::OpenCursor {
                 stream,
                 cursor,
                 batch,
             } => {
-                let key = *self
-                    .numbers
-                    .get(&stream)
-                    .ok_or_else(|| unknown("stream", stream))?;
+                let key = key_of(&self.numbers, "stream", stream)?;
                 if self.cursors.len() >= STREAMS_MAX || self.cursors.insert(cursor, key).is_some() {
                     return Err(violation(format!(
                         "cursor {cursor} is open, or {STREAMS_MAX} are"
@@ -245,10 +240,7 @@ impl Connection {
                 (key, Operation::Run(work, Then::OpenCursor(cursor)))
             }
             SocketRequest::FetchCursor(cursor, count) => {
-                let key = *self
-                    .cursors
-                    .get(&cursor)
-                    .ok_or_else(|| unknown("cursor", cursor))?;
+                let key = key_of(&self.cursors, "cursor", cursor)?;
                 (key, Operation::Fetch(cursor, count))
             }
             SocketRequest::CloseCursor(cursor) => (

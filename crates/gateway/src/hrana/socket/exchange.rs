@@ -35,25 +35,19 @@ pub(super) struct Client {
 impl Client {
     /// Runs the work and advances the baton. Returns the response as JSON, or a cursor's entries, one per line.
     pub(super) async fn exchange(&self, baton: &mut Baton, work: &Work) -> Result<Bytes, Refusal> {
-        let Self {
-            gateway,
-            name,
-            head,
-        } = self;
+        let (gateway, head) = (&self.gateway, &self.head);
         let job = Job {
             gateway,
             head,
             body: None,
-            name,
+            name: &self.name,
             baton,
             work,
         };
         let run = async { job.run(&RequestOptions::read(&head.headers)?).await };
         let refuse = |failure: &_| Reply::Http(of_request(failure));
-        match (
-            gateway.answer_as(refuse, Route::Hrana, head, run).await,
-            work,
-        ) {
+        let reply = gateway.answer_as(refuse, Route::Hrana, head, run).await;
+        match (reply, work) {
             (Reply::Message(result, next), Work::Message(request)) => {
                 *baton = next;
                 let value = result?;

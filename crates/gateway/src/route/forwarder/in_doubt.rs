@@ -15,6 +15,7 @@ use axum::response::Response;
 use tidemark_protocol::{Failure, headers};
 
 use super::{Forwarded, Forwarder, Outgoing};
+use crate::http::header;
 use crate::http::options::RequestOptions;
 use crate::http::paths::READY;
 use crate::route::DatabaseRoute;
@@ -33,9 +34,10 @@ pub(super) enum ForwardError {
 
 /// A request that may have run, with the answer to give unless the retry succeeds.
 pub(super) struct InDoubt {
-    outcome: Result<Response, Failure>,
-    /// The node that did not answer, if it gives no sign of life.
-    silent: Option<String>,
+    /// The other node's answer that it does not know the outcome either, or this node's failure to get one.
+    pub(super) outcome: Result<Response, Failure>,
+    /// The node that did not answer, if it gives no sign of life. The retry avoids it.
+    pub(super) silent: Option<String>,
 }
 
 impl From<Failure> for ForwardError {
@@ -44,35 +46,13 @@ impl From<Failure> for ForwardError {
     }
 }
 
-impl From<InDoubt> for ForwardError {
-    fn from(doubt: InDoubt) -> Self {
-        Self::InDoubt(doubt)
-    }
-}
-
-impl InDoubt {
-    /// This node got no answer.
-    pub(super) fn unanswered(failure: Failure) -> Self {
-        Self {
-            outcome: Err(failure),
+impl ForwardError {
+    /// Builds the error for a node that still gives signs of life.
+    pub(super) fn in_doubt(outcome: Result<Response, Failure>) -> Self {
+        Self::InDoubt(InDoubt {
+            outcome,
             silent: None,
-        }
-    }
-
-    /// The other node answered that it does not know the outcome either.
-    pub(super) fn reported(answer: Response) -> Self {
-        Self {
-            outcome: Ok(answer),
-            silent: None,
-        }
-    }
-
-    /// Excludes `upstream` from the retry.
-    pub(super) fn silent(self, upstream: &str) -> Self {
-        Self {
-            silent: Some(upstream.to_owned()),
-            ..self
-        }
+        })
     }
 }
 
@@ -117,8 +97,7 @@ impl Forwarder {
 /// Whether this answer to the retry can stand for the first one.
 fn ends_doubt(answer: &Response, options: &RequestOptions) -> bool {
     let head = answer.headers();
-    let length = head.get(CONTENT_LENGTH).and_then(|text| text.to_str().ok());
-    let length = length.and_then(|text| text.parse::<u64>().ok());
+    let length = header::parsed::<u64>(head, CONTENT_LENGTH);
     let is_short = length.is_some_and(|bytes| bytes < ANSWER_BYTES_MIN);
     // A client that sent an id knows that an answer may be forgotten. Any other client would miss its rows.
     let is_forgotten =

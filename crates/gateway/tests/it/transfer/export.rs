@@ -41,7 +41,7 @@ async fn export_is_polled_to_its_end_and_fetched_under_a_link() {
     let path = url.strip_prefix(&world.base).unwrap();
     assert!(path.starts_with("/tidemark/v1/downloads/"), "{path}");
     for _ in 0..2 {
-        let got = world.get(path).send().await;
+        let got = world.get(path).await;
         assert_eq!(got.status.as_u16(), 200);
         assert_eq!(got.body, text);
         let disposition = format!("attachment; filename=\"{name}\"");

@@ -71,7 +71,6 @@ async fn import_asked_for_with_a_request_id_counts_once_over_a_change_of_leader(
         let ended = world
             .post(&path, ingest.to_string())
             .header("tidemark-request-id", id)
-            .send()
             .await
             .result();
         // The node has forgotten its answer, not that it was done.
@@ -227,19 +226,18 @@ async fn request_that_makes_no_sense_is_refused() {
     let path = format!("{DATABASES}/nope/import");
     let got = world
         .post(&path, r#"{"action":"poll","current_bookmark":""}"#)
-        .send()
         .await;
     got.failure(404, 7404, "no_database");
     let path = format!("{DATABASES}/shop/export");
     let wish =
         |tables: Value| json!({ "output_format": "polling", "dump_options": { "tables": tables } });
     for tables in [json!(vec!["t"; 1001]), json!(["t".repeat(1025)])] {
-        let got = world.post(&path, wish(tables).to_string()).send().await;
+        let got = world.post(&path, wish(tables).to_string()).await;
         let message = got.failure(400, 7400, "bad_request");
         assert!(message.contains("dump_options.tables"), "{message}");
     }
     for body in ["{}", r#"{"output_format":"file"}"#] {
-        let got = world.post(&path, body).send().await;
+        let got = world.post(&path, body).await;
         let message = got.failure(400, 7400, "bad_request");
         assert!(message.contains("output_format"), "{message}");
     }

@@ -8,10 +8,10 @@ async fn voter_that_knows_no_leader_does_not_say_that_a_link_is_bad() {
     world.node.not_ready();
     let secret = "ab".repeat(16);
     let path = format!("/tidemark/v1/uploads/{secret}");
-    let got = world.ask_with(Method::PUT, &path, "x").send().await;
+    let got = world.ask_with(Method::PUT, &path, "x").await;
     got.failure(503, 7905, "unavailable");
     let got = world.get(&format!("/tidemark/v1/downloads/{secret}"));
-    got.send().await.failure(503, 7905, "unavailable");
+    got.await.failure(503, 7905, "unavailable");
 }
 
 #[tokio::test]
@@ -23,7 +23,6 @@ async fn links_lead_to_the_host_that_the_client_used() {
     let proxied = ask()
         .header("x-forwarded-host", "db.example.com:8443, inner")
         .header("x-forwarded-proto", "https")
-        .send()
         .await
         .result();
     let url = proxied["upload_url"].as_str().unwrap();
@@ -31,7 +30,7 @@ async fn links_lead_to_the_host_that_the_client_used() {
     assert_eq!(head, "https://db.example.com:8443/tidemark/v1/uploads");
     assert_eq!(secret.len(), 32);
     for bad in ["a b", "user@host", ""] {
-        let got = ask().header("x-forwarded-host", bad).send().await;
+        let got = ask().header("x-forwarded-host", bad).await;
         let message = got.failure(400, 7400, "bad_request");
         assert!(message.contains("x-forwarded-host"), "{message}");
     }
@@ -63,7 +62,7 @@ async fn every_node_imports_and_exports_through_the_one_that_leads() {
     let ended = follower.export(json!({ "output_format": "polling" })).await;
     let url = ended["result"]["signed_url"].as_str().unwrap();
     let path = url.strip_prefix(&follower.base).expect("it leads back");
-    let got = follower.get(path).send().await;
+    let got = follower.get(path).await;
     assert_eq!(got.text(), "SELECT 1;\n");
     assert_eq!(got.header("content-length"), Some("10"));
 }
@@ -76,12 +75,10 @@ async fn unknown_link_leads_nowhere_at_any_node() {
     for world in [&leader, &follower] {
         for secret in [unknown, "short", "%ff"] {
             let path = format!("/tidemark/v1/uploads/{secret}");
-            let got = world.ask_with(Method::PUT, &path, "x").send().await;
+            let got = world.ask_with(Method::PUT, &path, "x").await;
             got.failure(404, 7400, "bad_request");
-            let got = world
-                .get(&format!("/tidemark/v1/downloads/{secret}"))
-                .send();
-            got.await.failure(404, 7400, "bad_request");
+            let got = world.get(&format!("/tidemark/v1/downloads/{secret}")).await;
+            got.failure(404, 7400, "bad_request");
         }
     }
     // A ring of nodes that each believe in another must not spin.
@@ -92,11 +89,7 @@ async fn unknown_link_leads_nowhere_at_any_node() {
             "downloads"
         };
         let path = format!("/tidemark/v1/{folder}/{unknown}");
-        let got = follower
-            .ask_with(method, &path, "")
-            .passed_on()
-            .send()
-            .await;
+        let got = follower.ask_with(method, &path, "").passed_on().await;
         got.failure(503, 7905, "unavailable");
         assert_eq!(
             got.header("tidemark-served-by"),
@@ -117,7 +110,6 @@ async fn links_need_no_token_and_all_else_does() {
     let invited = world
         .post(&path, init.to_string())
         .header("authorization", "Bearer secret")
-        .send()
         .await
         .result();
     let url = invited["upload_url"].as_str().unwrap();

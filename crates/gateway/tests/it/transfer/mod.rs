@@ -76,7 +76,7 @@ impl World {
 
     async fn import_got(&self, body: Value) -> TestResponse {
         let path = format!("{DATABASES}/shop/import");
-        self.post(&path, body.to_string()).send().await
+        self.post(&path, body.to_string()).await
     }
 
     async fn init(&self, file: &[u8]) -> Value {
@@ -108,12 +108,12 @@ impl World {
 
     async fn put(&self, url: &str, file: Vec<u8>) -> TestResponse {
         let path = url.strip_prefix(&self.base).expect("it leads back");
-        self.ask_with(Method::PUT, path, file).send().await
+        self.ask_with(Method::PUT, path, file).await
     }
 
     async fn export(&self, body: Value) -> Value {
         let path = format!("{DATABASES}/shop/export");
-        self.post(&path, body.to_string()).send().await.result()
+        self.post(&path, body.to_string()).await.result()
     }
 
     fn spooled(&self) -> usize {

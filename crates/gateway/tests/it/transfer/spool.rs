@@ -79,10 +79,10 @@ async fn files_leave_when_their_hour_is_over() {
 
 #[tokio::test]
 async fn node_without_a_spool_says_so() {
-    let server = Server::start(Double::leading()).await;
+    let server = Server::leading().await;
     let init = json!({ "action": "init", "etag": etag(b"") });
     let path = format!("{DATABASES}/shop/import");
-    let got = server.post(&path, init.to_string()).send().await;
+    let got = server.post(&path, init.to_string()).await;
     let message = got.failure(400, 7400, "bad_request");
     assert!(message.contains("spool"), "{message}");
 }
