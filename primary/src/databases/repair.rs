@@ -125,7 +125,12 @@ impl Repairer {
         } else {
             return false;
         };
-        repair.next_try = Instant::now() + repair.backoff.pause().min(pause_max);
+        let pause = repair.backoff.pause();
+        if pause > pause_max {
+            // If this node is elected, its pauses grow from the follower's longest one.
+            repair.backoff = Backoff::new(2 * pause_max, LEADER_PAUSE_MAX);
+        }
+        repair.next_try = Instant::now() + pause.min(pause_max);
         is_repaired
     }
 

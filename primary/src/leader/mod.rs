@@ -119,6 +119,11 @@ impl Deref for Leader<'_> {
 }
 
 impl Leader<'_> {
+    /// Whether this node still serves the term, as far as it knows.
+    pub(crate) fn is_current(&self) -> bool {
+        self.tracker.term() == Some(self.term)
+    }
+
     /// Asks a majority whether this term still lasts. If it does, no other node has committed anything newer.
     async fn confirm_by_quorum(&self, deadline: Deadline) -> bool {
         let confirmed = self.consensus.confirm(deadline.remaining());

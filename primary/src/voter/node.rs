@@ -319,7 +319,8 @@ impl Primary {
         // Without a majority nothing commits, and a request would only queue behind the writes in flight.
         let (leader, contact) = (leader?, &self.tracker.contact);
         let has_quorum = contact.is_certainly_fresh(&self.consensus).await;
-        has_quorum.then_some(leader)
+        // The contact is also fresh if another leader has just been heard.
+        (has_quorum && leader.is_current()).then_some(leader)
     }
 
     async fn require_leader(&self) -> Result<Leader<'_>, Failure> {
