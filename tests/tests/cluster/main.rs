@@ -25,6 +25,7 @@ mod secured;
 mod shell;
 mod sql;
 mod steady;
+mod suites;
 mod tls;
 mod tracing;
 mod transfer;
