@@ -8,11 +8,10 @@ mod invariants;
 
 use std::collections::VecDeque;
 use std::path::PathBuf;
-use std::sync::{Arc, Weak};
+use std::sync::{Arc, Mutex, MutexGuard, Weak};
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
-use parking_lot::Mutex;
 use tidemark_consensus::RequestTable;
 use tidemark_engine::{ApplyError, Control, Database, EngineError, ExecuteError, Owner, Stamp};
 use tidemark_host::{Deadline, eager};
@@ -136,7 +135,7 @@ impl Writer {
         let batch = ProposalBatch::new(handle.clone(), Arc::clone(&context));
         let batch = Arc::new(Mutex::new(batch));
         let while_running = Arc::clone(&batch);
-        owner.set_pulse(move || while_running.lock().propose_if_overdue());
+        owner.set_pulse(move || lock(&while_running).propose_if_overdue());
         Self {
             handle,
             owner,
@@ -169,7 +168,7 @@ impl Writer {
         write: PendingWrite,
     ) {
         // This execution may be long, and so may those that follow.
-        self.batch.lock().propose_if_overdue();
+        lock(&self.batch).propose_if_overdue();
         let Some(write) = self.unless_repeated(write) else {
             return;
         };
@@ -178,7 +177,7 @@ impl Writer {
         let took = began.elapsed();
         self.context.metrics.stage(Stage::Execute, took);
         self.conclude(execution, write);
-        let batch = self.batch.lock();
+        let batch = lock(&self.batch);
         // If no earlier proposal is in flight, waiting gains nothing.
         let alone = batch.len() >= self.in_flight.len();
         let due = alone || batch.is_full() || took > SHORT_MAX;
@@ -367,7 +366,7 @@ impl Writer {
             Some(transaction) => {
                 self.proposed.set(up_to.seq);
                 let bytes = transaction.encoded().len();
-                self.batch.lock().push(write.term, transaction, stage);
+                lock(&self.batch).push(write.term, transaction, stage);
                 let consensus = self.context.consensus.get();
                 if consensus.is_some_and(|consensus| consensus.is_interleaved(bytes)) {
                     self.write_lock().hold_for_large(up_to);
@@ -379,7 +378,7 @@ impl Writer {
     /// Step 3. It runs before every job but an execution, and before the writer becomes idle.
     pub(crate) fn propose_batch(&mut self) {
         eager::scope(|| {
-            let mut batch = self.batch.lock();
+            let mut batch = lock(&self.batch);
             // No write may build on a refused transaction. The job that reports the refusal comes later and fails the
             // rest.
             self.stalled |= batch.is_refused();
@@ -651,4 +650,12 @@ fn execute_failure(error: ExecuteError, limit: Duration) -> Failure {
             Failure::new(FailureKind::Internal, error.to_string())
         }
     }
+}
+
+/// SQLite's progress handler catches a panic of a proposal. The poisoned lock then stops the writer, whose batch may be half
+/// proposed.
+fn lock(batch: &Mutex<ProposalBatch>) -> MutexGuard<'_, ProposalBatch> {
+    batch
+        .lock()
+        .expect("a proposal that panicked ended the writer")
 }
