@@ -248,7 +248,7 @@ impl ClientBuilder {
                 .user_agent(concat!("tidemark-client/", env!("CARGO_PKG_VERSION")));
             match route {
                 Route::ToCluster => http,
-                Route::ToNode if self.token.is_some() => http.no_proxy(),
+                // A proxy may redirect a link to HTTPS. reqwest drops the token if the host or port changes.
                 Route::ToNode => http.no_proxy().redirect(Policy::default()),
             }
         };

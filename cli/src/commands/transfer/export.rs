@@ -198,6 +198,7 @@ fn deliver(made: &Path, output: Option<&Path>) -> anyhow::Result<()> {
             written => Ok(written?),
         };
     };
-    tidemark_host::rename_durably(made, output)
-        .with_context(|| format!("write {}", output.display()))
+    // The directory is the user's, and may be one that cannot be synced.
+    std::fs::File::open(made)?.sync_all()?;
+    std::fs::rename(made, output).with_context(|| format!("write {}", output.display()))
 }
