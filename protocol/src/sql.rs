@@ -19,7 +19,7 @@ pub enum TokenKind {
     Quoted,
     /// A number, a string or a blob.
     Literal,
-    /// `?`, `?1`, `:a`, `@a` or `$a`.
+    /// `?`, `?1`, `:a`, `@a`, `#a` or `$a`.
     Parameter,
     /// Any other character. An operator such as `<=` is two of them.
     Sign,
@@ -141,7 +141,7 @@ pub fn first_token(text: &[u8]) -> Option<(TokenKind, usize)> {
         [b'[', ..] => quoted(text, 1, b']', TokenKind::Quoted),
         [b'0'..=b'9', ..] | [b'.', b'0'..=b'9', ..] => (TokenKind::Literal, number(text)),
         [b'?', rest @ ..] => (TokenKind::Parameter, 1 + digits(rest)),
-        [b'$' | b'@' | b':', ..] => variable(text),
+        [b'$' | b'@' | b':' | b'#', ..] => variable(text),
         _ if begins_word(text) => (TokenKind::Word, word(text)),
         _ => (TokenKind::Sign, 1),
     })
@@ -275,7 +275,7 @@ fn word(text: &[u8]) -> usize {
         .count()
 }
 
-/// Reads `:a`, `@a` or `$a`. SQLite also takes `$a::b` and `$a(b)` for one name.
+/// Reads `:a`, `@a`, `#a` or `$a`. SQLite also takes `$a::b` and `$a(b)` for one name.
 fn variable(text: &[u8]) -> (TokenKind, usize) {
     let mut bytes = 1 + word(&text[1..]);
     while text[bytes..].starts_with(b"::") {
@@ -341,6 +341,7 @@ mod tests {
             "größe",
             "?12",
             "$a::b(c)",
+            "#a(')",
             "'open",
         ];
         let sql = texts.join("/* ; */-- ;\n");
