@@ -12,6 +12,7 @@ use tidemark_protocol::{
 };
 
 use crate::harness::{create, request, rows, run, start};
+use crate::voters::Cell;
 
 /// A transaction and how many steps it has had.
 pub(crate) struct Open<'p> {
@@ -100,7 +101,7 @@ pub(crate) async fn numbers(primary: &Primary, database: DatabaseId) -> serde_js
     rows(&run(primary, read).await.unwrap())[0][0].clone()
 }
 
-/// A write neither slips into somebody's transaction nor overtakes it; and it happens once its step comes.
+/// A write neither slips into somebody's transaction nor overtakes it; and it happens once its turn comes.
 #[tokio::test(flavor = "multi_thread")]
 async fn writes_wait_for_the_end_and_see_it() {
     let directory = tempfile::tempdir().unwrap();
@@ -159,7 +160,7 @@ async fn transactions_that_want_to_begin_queue() {
 
 /// A step that comes twice, because its answer was lost, must not do its work twice.
 #[tokio::test(flavor = "multi_thread")]
-async fn a_turn_is_taken_once() {
+async fn a_step_is_taken_once() {
     let directory = tempfile::tempdir().unwrap();
     let (primary, database) = begun(directory.path()).await;
     let mut open = Open::begun(1, &primary, database).await;
@@ -289,4 +290,38 @@ async fn a_transaction_that_was_begun_to_read_never_writes() {
     let gone = open.take(statement("SELECT 1")).await;
     assert_eq!(gone, Ok(StepResult::Ended(EndReason::Lost)));
     primary.stop().await;
+}
+
+/// The Rust client takes "committed" for success, so a retry must not hear it while the COMMIT can still be lost.
+#[tokio::test(flavor = "multi_thread")]
+async fn retry_is_not_told_of_a_commit_that_no_majority_has() {
+    let cell = Cell::start().await;
+    let database = crate::cell::database(&cell).await;
+    let (leading, leader) = cell.leader().await;
+    let mut open = Open::begun(1, &leader, database).await;
+    open.run("CREATE TABLE doubtful(n)").await;
+    let followers = cell.running().into_iter().map(|(node, _)| node);
+    for node in followers
+        .filter(|node| *node != leading)
+        .collect::<Vec<_>>()
+    {
+        cell.kill(node);
+    }
+    open.patience = Duration::from_millis(500);
+    let retries = async {
+        tokio::time::sleep(Duration::from_millis(100)).await;
+        tokio::join!(
+            open.take(statement("SELECT 1")),
+            open.take(begin(Mode::Write))
+        )
+    };
+    let (committed, (ran, began)) = tokio::join!(open.take(Action::Commit), retries);
+    assert!(
+        !matches!(committed, Ok(StepResult::Answer(_))),
+        "{committed:?}"
+    );
+    assert_ne!(ran, Ok(StepResult::Ended(EndReason::Committed)));
+    assert!(!began.is_err_and(|failure| failure.message.contains("committed the transaction")));
+    drop(leader);
+    cell.kill_all();
 }

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use parking_lot::Mutex;
 use tidemark_engine::{Control, ReadError, ReadPermit};
 use tidemark_host::Deadline;
-use tidemark_protocol::interactive::{Mode, Run};
+use tidemark_protocol::interactive::{EndReason, Mode, Run};
 use tidemark_protocol::render::Rendered;
 use tidemark_protocol::{Failure, FailureKind, Position, RequestId, Right, Rights, Seq, Term};
 use tidemark_replication::read::INLINE_WAIT;
@@ -270,7 +270,23 @@ impl<C: Fn() -> F, F: Future<Output = Result<bool, Failure>>> StepRunner<'_, C> 
             }
             return Err(late());
         };
-        position.map_err(|_closed| shut_down())?
+        if let Some(position) = position.map_err(|_closed| shut_down())?? {
+            return Ok(position);
+        }
+        self.await_earlier_commit().await?;
+        let text = "an earlier try of this request committed the transaction: it is not done again";
+        Err(Failure::new(FailureKind::BadRequest, text))
+    }
+
+    /// Waits for the outcome of a COMMIT that an earlier try proposed. No client may hear "committed" before that.
+    async fn await_earlier_commit(&self) -> Result<(), Failure> {
+        let (name, (answer, written)) = (Some(self.name), oneshot::channel());
+        self.handle
+            .post(move |writer| _ = writer.write_lock().join_commit(name, answer));
+        match timeout_at(self.deadline.expires + GRACE, written).await {
+            Ok(Ok(written)) => written.map(drop),
+            Ok(Err(_)) | Err(_) => Err(unknown(name, "an earlier try has no outcome yet")),
+        }
     }
 
     async fn confirm_or_abandon(&self) -> Result<bool, Failure> {
@@ -288,7 +304,11 @@ impl<C: Fn() -> F, F: Future<Output = Result<bool, Failure>>> StepRunner<'_, C> 
             self.handle.abandon(self.name);
             return Err(timed_out(deadline.limit));
         };
-        outcome.map_err(|_closed| shut_down())
+        let outcome = outcome.map_err(|_closed| shut_down())?;
+        if matches!(outcome, StepOutcome::Ended(EndReason::Committed)) {
+            self.await_earlier_commit().await?;
+        }
+        Ok(outcome)
     }
 }
 

@@ -69,7 +69,8 @@ pub(crate) struct LockRequest {
     pub(crate) claim: Arc<Claim>,
     pub(crate) permit: OwnedSemaphorePermit,
     /// Receives the state on which the transaction begins.
-    pub(crate) granted: oneshot::Sender<Result<Position, Failure>>,
+    /// It gets `None` if an earlier try has already reached its COMMIT.
+    pub(crate) granted: oneshot::Sender<Result<Option<Position>, Failure>>,
 }
 
 /// The outcome of a step.
@@ -176,11 +177,8 @@ impl WriteLock<'_> {
     pub(crate) fn request(&mut self, begin: LockRequest) {
         // If this is a retry, no client can continue what the first try began.
         if self.roll_back(begin.name) == Some(EndReason::Committed) {
-            let text =
-                "an earlier try of this request committed the transaction: it is not done again";
-            let refused = Failure::new(FailureKind::BadRequest, text);
             // The caller may be gone.
-            let _ = begin.granted.send(Err(refused));
+            let _ = begin.granted.send(Ok(None));
             return;
         }
         self.writer.lock.begins.push_back(begin);
@@ -257,7 +255,7 @@ impl WriteLock<'_> {
         } else {
             self.writer.end_if_failed();
         }
-        if request.granted.send(began).is_err() {
+        if request.granted.send(began.map(Some)).is_err() {
             self.end(None);
         }
         None
@@ -319,11 +317,7 @@ impl WriteLock<'_> {
     ) -> Option<StepOutcome> {
         if let Err(outcome) = self.count_step(name, number) {
             let request = matches!(outcome, StepOutcome::Ended(_)).then_some(name);
-            let waiter = Waiter {
-                answer,
-                _permit: None,
-            };
-            return self.writer.earlier_try(request, waiter).map(|_| outcome);
+            return (!self.join_commit(request, answer)).then_some(outcome);
         }
         let Holder::Transaction(holder) = &self.writer.lock.holder else {
             return Some(StepOutcome::Ended(EndReason::Lost));
@@ -353,6 +347,19 @@ impl WriteLock<'_> {
         self.writer.propose((no_results(), transaction), write);
         self.writer.propose_batch();
         None
+    }
+
+    /// Has the outcome of an earlier COMMIT sent to `answer`, once it is known. Returns whether there was such a COMMIT.
+    pub(crate) fn join_commit(
+        &mut self,
+        name: Option<RequestId>,
+        answer: oneshot::Sender<Result<WriteResult, Failure>>,
+    ) -> bool {
+        let waiter = Waiter {
+            answer,
+            _permit: None,
+        };
+        self.writer.earlier_try(name, waiter).is_none()
     }
 
     /// Rolls back the transaction of this name if it holds the lock. Otherwise returns how it ended.
@@ -410,6 +417,7 @@ impl WriteLock<'_> {
         Err(StepOutcome::Ended(self.how_it_ended(name)))
     }
 
+    /// A COMMIT that is only proposed counts as committed here. [`Self::join_commit`] gives its outcome.
     fn how_it_ended(&self, name: RequestId) -> EndReason {
         let is_committed = self.writer.requests.get(&name).is_some();
         let in_flight = || {
