@@ -12,7 +12,7 @@ mod access;
 mod commands;
 mod convert;
 #[cfg(test)]
-mod manual;
+mod manual_tests;
 mod output;
 mod shell;
 

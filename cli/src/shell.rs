@@ -16,13 +16,13 @@ mod console;
 mod dump;
 mod editor;
 mod interrupt;
-mod kind;
 mod layout;
 mod mode;
 mod pager;
 mod plan;
 mod render;
 mod statement;
+mod statement_kind;
 mod statement_queue;
 
 use std::io::{self, BufRead, BufReader, IsTerminal as _, Write};

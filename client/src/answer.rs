@@ -9,7 +9,7 @@ use serde::{Deserialize, Serialize};
 use tidemark_protocol::{Delivered, RequestId, Value};
 
 use crate::error::Error;
-use crate::exact::Exact;
+use crate::exact_json::Exact;
 use crate::row;
 
 /// The server's account of one statement: D1's `meta`.

@@ -20,8 +20,8 @@ use tokio::time::{sleep, timeout};
 
 use crate::answer::{Answers, Meta, RawResult};
 use crate::error::Error;
-use crate::exact::Exact;
-use crate::unread::UnreadResult;
+use crate::exact_json::Exact;
+use crate::unread_rows::UnreadResult;
 
 /// What is read of an answer before its first row is given away: until then a try that breaks off is made again.
 pub(crate) const BEGINNING_BYTES: usize = 64 << 10;

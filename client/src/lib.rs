@@ -102,7 +102,7 @@ mod connection;
 mod database;
 mod discovery;
 mod error;
-mod exact;
+mod exact_json;
 mod hrana;
 mod liveness;
 mod node_client;
@@ -117,7 +117,7 @@ mod tls;
 mod transaction;
 mod transfer;
 mod transport;
-mod unread;
+mod unread_rows;
 
 pub use tidemark_protocol::cell::{
     CellRefusal, CellRefusalCode, RemoveAnswer, RemoveRequest, TransferAnswer, TransferRequest,
@@ -142,11 +142,11 @@ pub use crate::client::Client;
 pub use crate::connection::{Connection, Progress, TransactionState};
 pub use crate::database::Database;
 pub use crate::error::Error;
-pub use crate::exact::ExactJson;
+pub use crate::exact_json::ExactJson;
 pub use crate::node_client::{AuditQuery, NodeClient, NodeError, Rejection};
 pub use crate::nodes::KnownNode;
 pub use crate::query::{Batch, Query};
 pub use crate::session::{Session, SessionStart};
 pub use crate::transaction::Transaction;
 pub use crate::transfer::{ExportFrom, ExportRequest, ImportRequest, JobReport, JobStatus};
-pub use crate::unread::{UnreadResult, UnreadRows};
+pub use crate::unread_rows::{UnreadResult, UnreadRows};

@@ -12,7 +12,7 @@ use crate::answer::{Answers, Outcome, QueryResult, RawResult};
 use crate::answer_stream::AnswerStream;
 use crate::error::Error;
 use crate::target::{Options, Target};
-use crate::unread::UnreadResult;
+use crate::unread_rows::UnreadResult;
 
 /// The methods that set the options of a [`Query`] or a [`Batch`].
 macro_rules! request_options {

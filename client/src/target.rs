@@ -16,10 +16,10 @@ use crate::answer::{Answers, StatementResult};
 use crate::answer_stream::{self, AnswerStream, BEGINNING_BYTES};
 use crate::client::{Client, path_segment};
 use crate::error::Error;
-use crate::exact::ExactJson;
+use crate::exact_json::ExactJson;
 use crate::session::SessionState;
 use crate::transport::{Call, Effect, Reply};
-use crate::unread::UnreadResult;
+use crate::unread_rows::UnreadResult;
 
 /// The options of one request. The client's settings supply the defaults.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]

@@ -25,9 +25,9 @@ mod leader_tracker;
 mod membership;
 mod metrics;
 mod pipeline;
-mod restored;
+mod recovered_cell;
+mod replication_source;
 mod sabotage;
-mod source;
 mod state_machine;
 #[cfg(test)]
 mod testing;
@@ -39,5 +39,5 @@ pub use config::{
 };
 pub use databases::DatabasesError;
 pub use error::{MembershipError, PrimaryError};
-pub use restored::{begin_restore, end_restore, inherit_history, restore_is_unfinished};
+pub use recovered_cell::{begin_restore, end_restore, inherit_history, restore_is_unfinished};
 pub use voter::Primary;

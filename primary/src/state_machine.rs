@@ -109,7 +109,7 @@ impl StateMachine {
             }
             return Ok(());
         }
-        let handle = match self.databases.open_replaced(header.database).await {
+        let handle = match self.databases.open_current(header.database).await {
             Ok(handle) => handle,
             Err(DatabasesError::Gone { .. }) => {
                 self.committed.positions.remove(&header.database);

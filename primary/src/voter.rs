@@ -35,8 +35,8 @@ use crate::leader_tracker::LeaderTracker;
 use crate::membership::Membership;
 use crate::metrics::Metrics;
 use crate::pipeline::PipelineContext;
-use crate::restored::seed_cell;
-use crate::source::VoterSource;
+use crate::recovered_cell::seed_cell;
+use crate::replication_source::VoterSource;
 use crate::state_machine::StateMachine;
 
 /// The time for the last checkpoint at a graceful stop.

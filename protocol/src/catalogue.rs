@@ -4,7 +4,7 @@
 //! This module has its schema and, in `reader`, the sink that turns its rows into [`Catalogue`], so that every
 //! role reads it the same way.
 
-mod ends;
+mod epoch_ends;
 mod origin;
 mod reader;
 
@@ -13,8 +13,8 @@ use std::sync::Arc;
 
 use foldhash::fast::FixedState;
 
-use self::ends::Ends;
-pub use self::ends::{AncestryQuery, EpochEnd, Fate, lost_bookmark};
+use self::epoch_ends::Ends;
+pub use self::epoch_ends::{AncestryQuery, EpochEnd, Fate, lost_bookmark};
 pub use self::origin::Origin;
 pub use self::reader::{CatalogueReader, CatalogueReading};
 use crate::bookmark::BookmarkKey;
@@ -399,8 +399,7 @@ impl Catalogue {
         AncestryQuery::between(database, state, self.ends.end_for(database, state)?)
     }
 
-    /// Fails if a bookmark names a state beyond or beside the one that a restore of the cluster brought back. For a state before
-    /// that one, returns the question for the history.
+    /// Fails if the recovery of the cell lost this position. For an older position, returns the ancestry query that decides.
     pub fn check_kept(
         &self,
         database: DatabaseId,

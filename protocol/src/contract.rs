@@ -20,10 +20,10 @@ use crate::bookmark::{Bookmark, BookmarkError};
 /// How fresh a read must be. The value of `x-d1-bookmark` on the way in.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub enum ReadContract {
-    /// No session: D1's plain query, answered by the primary whichever node was asked.
+    /// No session: D1's plain query, answered by the leader whichever node was asked.
     #[default]
     Primary,
-    /// A session that starts with everything committed so far: answered by the primary.
+    /// A session that starts with everything committed so far: answered by the leader.
     FirstPrimary,
     /// A session that starts with whatever the asked node has.
     FirstUnconstrained,
@@ -220,7 +220,7 @@ const FORWARD_WAIT_MAX: Duration = Duration::from_secs(7);
 /// What a node does if it cannot meet the contract in time. Header `tidemark-on-miss`.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub enum OnMiss {
-    /// Ask the primary instead.
+    /// Ask the leader instead.
     #[default]
     Forward,
     /// Answer from what is here; the bookmark of the answer says how old it is.

@@ -1,7 +1,7 @@
-//! Interactive transactions: they stay open between requests, and each request is one [`Step`].
+//! Interactive transactions: they stay open between requests, and run one [`Step`] at a time.
 //!
-//! Only the leader has them. The gateway that begins one gives it a random name. The record of its commit has that name as its
-//! request id, so any later leader can say how a commit ended whose answer was lost.
+//! Only the leader has them. The gateway names each one after the id of its first request, or else at random. The record of
+//! its commit has that name as its request id, so any later leader can say how a commit ended whose answer was lost.
 
 use std::time::Duration;
 
@@ -14,7 +14,7 @@ use crate::render::{AnswerBounds, AnswerShape, Renderer, ServedBy, ValueForm};
 use crate::rights::Rights;
 use crate::value::Statement;
 
-/// One request of an interactive transaction.
+/// One action in an interactive transaction.
 #[derive(Clone, PartialEq, Debug)]
 pub struct Step {
     /// The database.

@@ -6,13 +6,13 @@
 //!
 //! Both sender and receiver keep a large record in a memory-mapped file, so it takes only memory that is spare.
 
-mod backing;
+mod buffer;
 mod builder;
 mod reassembly;
 
 use bytes::{Buf, BufMut, Bytes};
 
-pub use self::backing::Backing;
+pub use self::buffer::Backing;
 pub use self::builder::TransactionBuilder;
 pub use self::reassembly::Arriving;
 

@@ -20,7 +20,6 @@
 //! - No session gets less than its bookmark.
 //! - No source overwrites a state that it is known to lack, unless that state was set aside.
 
-mod audit;
 mod catalogue_reader;
 mod cluster_file;
 mod config;
@@ -35,6 +34,7 @@ mod recovery_metrics;
 mod replica;
 mod resources;
 mod sabotage;
+mod scrub;
 mod sources;
 mod state;
 mod status;

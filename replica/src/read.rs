@@ -42,7 +42,7 @@ struct ReplicaCopy<'a> {
     staleness: Option<Duration>,
 }
 
-/// Answers a request, or says that the primary should.
+/// Answers a request, or says that the leader should.
 pub(crate) async fn execute(
     state: &ReplicaState,
     mut request: Execute,
@@ -179,7 +179,7 @@ impl LocalCopy for ReplicaCopy<'_> {
                     self.copy.send(Command::Verify);
                     return self.damaged(request, &error.message);
                 }
-                // Only the primary knows whether an earlier try took effect. The on-miss rule is about reads, and does not count.
+                // Only the leader knows whether an earlier try took effect. So a possible retry is forwarded whatever `on_miss` says.
                 let may_be_a_retry = request.request.is_some();
                 if may_be_a_retry || self.may_be_too_old_for(request, error.code) {
                     return Declined::Forward(Why::Sql);
@@ -372,8 +372,7 @@ impl ReplicaCopy<'_> {
 
     /// Whether a newer state might accept the statement, for example because it has a new table. SQLite's code for that is generic.
     ///
-    /// A session that asked for this state gets the refusal only while there is no leader. The statement may be a write, and a
-    /// write runs on the newest state, whatever the session has seen.
+    /// Such a request is forwarded whenever there is a leader: it may be a write that compiles on the newest schema.
     fn may_be_too_old_for(&self, request: &Execute, code: &str) -> bool {
         let is_any_state = self.wanted.is_none() && request.on_miss == OnMiss::Forward;
         code == "SQLITE_ERROR" && (is_any_state || self.has_leader())

@@ -17,7 +17,6 @@ use tokio::sync::{Semaphore, oneshot};
 use tokio::time::{Instant, timeout_at};
 use tokio_util::sync::CancellationToken;
 
-use crate::audit::audit;
 use crate::catalogue_reader::{keep_catalogue, read_catalogue_once};
 use crate::cluster_file::ClusterFile;
 use crate::config::{RESYNCS_MAX, ReplicaConfig};
@@ -26,6 +25,7 @@ use crate::freshness::FreshnessProbes;
 use crate::metrics::{Age, Metrics, ScrapeCollector};
 use crate::recovery_metrics::RecoveryCollector;
 use crate::resources::Resources;
+use crate::scrub::audit;
 use crate::sources::Sources;
 use crate::state::ReplicaState;
 use crate::status::{Condition, Status};

@@ -7,7 +7,7 @@
 //!    that are only mentioned.
 //! 4. [`rebuild`] begins at a whole state and applies transactions from any source. Each state must give the checksum of its position.
 //! 5. [`losses`] compares the result with the newest position that is mentioned, and judges damage that may hide a later one.
-//!    [`forks`] finds sources that contradict each other, and [`unlisted`] databases that the catalogue lacks.
+//!    [`forks`] finds sources that contradict each other, and [`uncatalogued`] databases that the catalogue lacks.
 //! 6. [`new_cell`] prints the result, and fills the data directory of a new node.
 
 mod evidence;
@@ -17,7 +17,7 @@ mod new_cell;
 mod rebuild;
 mod remains;
 mod source;
-mod unlisted;
+mod uncatalogued;
 mod workspace;
 
 use std::path::PathBuf;
@@ -28,9 +28,9 @@ use tidemark_protocol::ClusterId;
 pub(crate) use self::evidence::Goal;
 pub(crate) use self::new_cell::{Abandoned, Recovery, make_cell};
 pub(crate) use self::remains::{Found, Remains};
-use self::source::Source;
 use tidemark_server::config::JurisdictionStore;
 
+use self::source::Source;
 use self::workspace::Workspace;
 
 /// What is left, and where the new cell begins.

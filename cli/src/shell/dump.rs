@@ -15,8 +15,8 @@ use std::path::Path;
 use tempfile::NamedTempFile;
 use tidemark_protocol::dump::{FIRST_LINE, TRANSACTION_BEGIN};
 
-use super::kind::{self, Kind};
 use super::statement::{is_complete, skip_blank};
+use super::statement_kind::{self, Kind};
 use super::statement_queue::STATEMENTS_MAX;
 
 /// The settings that a dump may have after its first lines.
@@ -77,9 +77,11 @@ pub(crate) fn is_whole(statements: &[&str]) -> bool {
 pub(crate) fn belongs(statement: &str) -> bool {
     match Kind::of(statement) {
         Kind::Insert | Kind::Write => true,
-        Kind::Other => match kind::setting(statement) {
+        Kind::Other => match statement_kind::setting(statement) {
             Some(name) => SETTINGS.contains(&&*name),
-            None => !is_complete(statement) || kind::names(statement).all(|it| it != "pragma"),
+            None => {
+                !is_complete(statement) || statement_kind::names(statement).all(|it| it != "pragma")
+            }
         },
         Kind::Begin
         | Kind::Commit
@@ -93,7 +95,7 @@ pub(crate) fn belongs(statement: &str) -> bool {
 
 /// Whether a statement writes a virtual table into the schema, as dumps do. Only an import can run that.
 pub(crate) fn writes_schema(statement: &str) -> bool {
-    kind::setting(statement).is_some_and(|name| name == "writable_schema")
+    statement_kind::setting(statement).is_some_and(|name| name == "writable_schema")
         || ["INSERT INTO sqlite_schema", "INSERT INTO sqlite_master"]
             .iter()
             .any(|row| skip_blank(statement).starts_with(row))
@@ -143,7 +145,7 @@ impl Dump {
         };
         self.is_special = self.is_special
             || statement.len() > STATEMENT_BYTES_MAX
-            || kind::names(statement).any(is_internal);
+            || statement_kind::names(statement).any(is_internal);
         self.writes_schema |= writes_schema(statement);
         self.statements += 1;
         writeln!(self.file, "{statement}")?;

@@ -13,7 +13,7 @@ use std::time::Duration;
 
 use tidemark_protocol::sql::tokens;
 
-use super::kind::{self, Kind};
+use super::statement_kind::{self, Kind};
 
 /// Statements of one request. A node takes 10,000.
 pub(crate) const STATEMENTS_MAX: usize = 2_000;
@@ -94,8 +94,9 @@ impl StatementQueue {
     /// Takes the next request. `has_settings`: the connection has settings that queries must heed.
     pub(crate) fn next(&mut self, in_transaction: bool, has_settings: bool) -> Option<Request> {
         let group = self.groups.pop_front()?;
-        let is_query =
-            |step: &QueuedStatement| step.kind == Kind::Read && !kind::asks_connection(&step.sql);
+        let is_query = |step: &QueuedStatement| {
+            step.kind == Kind::Read && !statement_kind::asks_connection(&step.sql)
+        };
         if !in_transaction && !has_settings && group.iter().all(is_query) {
             let texts: Vec<String> = group.into_iter().map(|step| step.sql).collect();
             return Some(Request::Queries(texts.join("\n")));

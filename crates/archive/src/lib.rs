@@ -20,32 +20,32 @@ mod ancestry;
 pub mod block;
 mod error;
 mod files;
+mod gaps;
 mod header;
 mod history;
 pub mod image;
 mod inventory;
 mod merge;
-mod missing;
 mod page_lookup;
+mod rebuilt_state;
 mod replay;
 mod restore_test;
 mod retention;
 mod salvage;
 pub mod segment;
-mod state;
 
 pub use block::Point;
 pub use error::ArchiveError;
 pub use merge::Merge;
 
+pub use gaps::{MissingRange, MissingTail};
 pub use history::{Found, History, Stretch};
 pub use inventory::FileInfo;
-pub use missing::{MissingRange, MissingTail};
 pub use page_lookup::PageMap;
+pub use rebuilt_state::State;
 pub use restore_test::{RestoreTest, Target};
 pub use salvage::{Salvage, Salvaged, TornEnd};
 pub use segment::{Appender, Start};
-pub use state::State;
 
 use tidemark_protocol::{PAGE_SIZE, PageNo};
 

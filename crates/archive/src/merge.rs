@@ -18,9 +18,9 @@ use tidemark_protocol::Position;
 
 use crate::error::{ArchiveError, at, damaged};
 use crate::files::{self, IMAGE, SEGMENT};
+use crate::gaps::MissingRange;
 use crate::history::History;
 use crate::image::Image;
-use crate::missing::MissingRange;
 use crate::restore_test::Target;
 use crate::segment::{self, LocatedBlock, Segment, Start};
 use crate::{PageFormat, block};

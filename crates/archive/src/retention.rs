@@ -11,7 +11,7 @@ use crate::error::{ArchiveError, at};
 use crate::files::{self, NEW, SEGMENT};
 use crate::history::History;
 use crate::image::{self, Image, ImageHeader};
-use crate::state::State;
+use crate::rebuilt_state::State;
 use crate::{PageFormat, inventory, segment};
 
 /// A new image is written once the expired segments have a quarter of the old image's size.

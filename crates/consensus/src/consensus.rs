@@ -21,11 +21,11 @@ use tokio_util::sync::CancellationToken;
 use crate::budget::Budget;
 use crate::entry::interleaved_reassembly::OwnCommand;
 use crate::failure::Failure;
-use crate::hold::ProposalHold;
 use crate::log::purge_mark::PurgeMark;
 use crate::log::store::LogStore;
 use crate::state_machine::adapter::{MachineAdapter, Persists};
 use crate::state_machine::snapshot_receiver::SnapshotReceiver;
+use crate::transfer_pause::ProposalHold;
 use crate::types::Cell;
 use crate::{Disk, Fence, Leadership, Transport, WaitError};
 

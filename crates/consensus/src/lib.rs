@@ -54,7 +54,6 @@ mod failure;
 mod fence;
 #[cfg(feature = "fuzzing")]
 pub mod fuzzing;
-mod hold;
 mod leadership;
 mod lifecycle;
 mod log;
@@ -73,6 +72,7 @@ mod state_machine;
 pub mod testing;
 #[cfg(test)]
 mod tests;
+mod transfer_pause;
 mod transport;
 mod types;
 

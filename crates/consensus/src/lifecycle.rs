@@ -17,7 +17,6 @@ use crate::budget::Budget;
 use crate::consensus::Inner;
 use crate::entry::interleaved_reassembly::OwnCommand;
 use crate::failure::Failure;
-use crate::hold::ProposalHold;
 use crate::leadership::publish_leadership;
 use crate::log::purge_mark::PurgeMark;
 use crate::log::store::LogStore;
@@ -26,6 +25,7 @@ use crate::rpc::network::Network;
 use crate::state_machine::adapter::{MachineAdapter, Persists, Signals};
 use crate::state_machine::applied::Applied;
 use crate::state_machine::snapshot_receiver::SnapshotReceiver;
+use crate::transfer_pause::ProposalHold;
 use crate::types::{Cell, LogId};
 use crate::{
     Consensus, ConsensusConfig, ConsensusError, Disk, Fence, Leadership, LogIndex, Machine, Member,

@@ -14,18 +14,17 @@
 //! The crate is synchronous. SQL runs on the caller's [`tidemark_host::Threads`], where a [`tidemark_host::Strand`] turns an
 //! owner into an actor. No libSQL type leaves this crate, and all `unsafe` code is in `ffi`.
 
-mod assembly;
 mod authorizer;
 mod backfill;
 mod branch_view;
 mod cache_metrics;
-mod closed_position;
 mod comparison;
 mod control;
 mod database;
 mod error;
 mod export;
 mod ffi;
+mod file_assembly;
 mod files;
 mod finding;
 mod genesis;
@@ -50,14 +49,13 @@ mod spill;
 mod sql;
 mod sql_buffer;
 mod sql_file;
+mod stored_position;
 mod verify;
 mod wal_format;
 
-pub use assembly::{Assembled, Assembly, AssemblyError, OldPages, PageError, PageSource};
 pub use backfill::{Copied, Copier};
 pub use branch_view::StatePages;
 pub use cache_metrics::{CacheFigures, cache_figures};
-pub use closed_position::claimed_position;
 pub use control::{Control, Stamp};
 pub use database::{Database, Opened};
 pub use error::{
@@ -66,6 +64,7 @@ pub use error::{
 };
 pub use export::{FileError, SqliteFile};
 pub use ffi::{bound_statement_memory, caches_share_a_lock, write_back};
+pub use file_assembly::{Assembled, Assembly, AssemblyError, OldPages, PageError, PageSource};
 pub use files::{is_marked, mark_damaged};
 pub use finding::{Finding, Severity};
 pub use genesis::position as genesis_position;
@@ -81,6 +80,7 @@ pub use rebuild::{Installed, Prepared, Rebuild};
 pub use snapshot::Snapshot;
 pub use spill::Spill;
 pub use sql_file::{SqlFile, SqlFileError};
+pub use stored_position::claimed_position;
 pub use verify::{VERIFY_RATE, VERIFY_WAIT, VerifyError};
 
 #[doc(no_inline)]

@@ -1,7 +1,7 @@
 //! Runs a request's statements on one connection, for the owner and the readers alike.
 //!
 //! [`Sql`] is a connection with its prepared statements. [`Sql::run`] compiles the statements of one request, streams their
-//! rows into the sink, and then clears the parameters and limits. The caller begins and ends the transaction. [`settings`]
+//! rows into the sink, and then clears the parameters and limits. The caller begins and ends the transaction. [`client_state`]
 //! describes how the connection takes on the client's state meanwhile.
 //!
 //! A request or a file may turn foreign keys off, as a migration that recreates a table must. [`Sql::run`] then ends with a
@@ -12,12 +12,12 @@
 //! would no longer line up with the texts.
 
 mod cache;
+mod client_state;
 mod compile;
 mod errors;
 mod foreign_keys;
 mod internal;
 mod run;
-mod settings;
 mod statement_kind;
 mod texts;
 mod vectors;

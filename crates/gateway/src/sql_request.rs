@@ -99,6 +99,7 @@ impl Routable for SqlRequest<'_> {
             shape: self.shape,
             form: options.form,
             rules: Rules::Request,
+            // `AuthorizedNode` fills these in.
             rights: Rights::NONE,
             run_max: None,
             connection: None,

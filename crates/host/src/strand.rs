@@ -48,7 +48,7 @@ struct Inner<T> {
     threads: Arc<dyn Threads>,
     jobs_max: usize,
     /// Called with the value at the end of each turn.
-    rest: fn(&mut T),
+    on_idle: fn(&mut T),
     state: Mutex<State<T>>,
 }
 
@@ -82,16 +82,16 @@ impl<T> fmt::Debug for Strand<T> {
 impl<T: Send + 'static> Strand<T> {
     /// Makes `value` an actor whose queue holds `jobs_max` jobs of [`Strand::try_post`].
     pub fn new(value: T, threads: Arc<dyn Threads>, jobs_max: usize) -> Self {
-        Self::with_rest(value, threads, jobs_max, |_| {})
+        Self::with_on_idle(value, threads, jobs_max, |_| {})
     }
 
-    /// Like [`Strand::new`], for a value that defers work from job to job: `rest` is called when its thread is about to
+    /// Like [`Strand::new`], for a value that defers work from job to job: `on_idle` is called when its thread is about to
     /// leave it, because no job waits or because others are let in. The next may be long in coming.
-    pub fn with_rest(
+    pub fn with_on_idle(
         value: T,
         threads: Arc<dyn Threads>,
         jobs_max: usize,
-        rest: fn(&mut T),
+        on_idle: fn(&mut T),
     ) -> Self {
         let state = State {
             value: Some(value),
@@ -103,7 +103,7 @@ impl<T: Send + 'static> Strand<T> {
             inner: Arc::new(Inner {
                 threads,
                 jobs_max,
-                rest,
+                on_idle,
                 state: Mutex::new(state),
             }),
         }
@@ -182,7 +182,7 @@ impl<T: Send + 'static> Inner<T> {
                 return this.poison(&*panic);
             }
         }
-        if let Err(panic) = catch_unwind(AssertUnwindSafe(|| (this.rest)(&mut value))) {
+        if let Err(panic) = catch_unwind(AssertUnwindSafe(|| (this.on_idle)(&mut value))) {
             return this.poison(&*panic);
         }
         let mut state = this.state();

@@ -33,7 +33,7 @@ impl Drop for CopyReservation {
 
 impl Databases {
     /// Opens a database, and waits if it is being replaced. The state machine cannot continue without it.
-    pub(crate) async fn open_replaced(
+    pub(crate) async fn open_current(
         self: &Arc<Self>,
         database: DatabaseId,
     ) -> Result<Arc<DatabaseHandle>, DatabasesError> {

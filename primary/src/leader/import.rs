@@ -21,7 +21,7 @@ impl Leader<'_> {
         let written = handle.import(file, import.rights, import.request, self.term, deadline);
         let written = written.await?;
         // Without a commit, nothing proves yet that this node still leads.
-        if !written.wrote && !self.confirm(deadline).await? {
+        if !written.wrote && !self.confirm_or_time_out(deadline).await? {
             return Err(not_leading());
         }
         Ok(written.into_answer(catalogue.bookmark_key(), import.database))

@@ -17,7 +17,7 @@ impl Leader<'_> {
             number: step.number,
             term: self.term,
             deadline,
-            confirm: || self.confirm(deadline),
+            confirm: || self.confirm_or_time_out(deadline),
         };
         let outcome = match step.action {
             Action::Begin { mode } => {

@@ -72,7 +72,7 @@ impl Leader<'_> {
             }
         }
         let written = Box::pin(handle.write(request, after, self.term, deadline)).await?;
-        if !written.wrote && !self.confirm(deadline).await? {
+        if !written.wrote && !self.confirm_or_time_out(deadline).await? {
             return Ok(None);
         }
         if written.wrote || written.repeated {
@@ -81,8 +81,8 @@ impl Leader<'_> {
         Ok(Some(answer(written, delivered)))
     }
 
-    /// Step 2. Returns the bookmark's sequence number, which the next write must exceed (Lamport's rule). Returns `None` if
-    /// this node may no longer lead.
+    /// Step 2. Returns the bookmark's sequence number, or `None` if this node may no longer lead. The next write gets a higher
+    /// number. That matters if the bookmark is from an earlier epoch, whose numbers may have gone further.
     pub(super) async fn check_bookmark(
         &self,
         catalogue: &Catalogue,

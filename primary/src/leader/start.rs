@@ -2,7 +2,7 @@
 //!
 //! 1. It waits until every writer has applied what earlier leaders committed. A read before that could miss a write.
 //! 2. It writes the catalogue if the cell is new, and reads it.
-//! 3. If the cell was restored, it records that ([`crate::restored`]).
+//! 3. If the cell was restored, it records that ([`crate::recovered_cell`]).
 //! 4. It removes the files of databases that were deleted while it was down.
 
 use futures_util::future::join_all;
@@ -12,7 +12,7 @@ use tidemark_protocol::{DatabaseId, Seq, Statement, Term, Value};
 use super::{Leader, LeaderResources};
 use crate::catalogue::{statement, text};
 use crate::error::PrimaryError;
-use crate::restored::{ENDS_FILE, RESTORED_FILE, read_ends, record_ends};
+use crate::recovered_cell::{ENDS_FILE, RESTORED_FILE, read_ends, record_ends};
 
 impl LeaderResources {
     /// Begins to serve in `term`, unless this node is stopping.

@@ -25,7 +25,7 @@ use tokio::sync::RwLockReadGuard;
 use tokio::time::sleep;
 
 use super::Membership;
-use super::record::set_region;
+use super::members_table::set_region;
 use crate::error::MembershipError;
 
 /// The time between two probes. It is far shorter than a connection is kept.

@@ -144,7 +144,7 @@ impl DatabaseHandle {
                 id,
                 database,
                 durable,
-                strand: Strand::with_rest(writer, threads, writes_max, Writer::propose_batch),
+                strand: Strand::with_on_idle(writer, threads, writes_max, Writer::propose_batch),
                 inbox: Mutex::default(),
                 newest: CommittedPosition::default(),
                 advice: Mutex::default(),

@@ -6,7 +6,7 @@
 //! 3. The writer proposes the record in the term that admitted the request, and continues with the next request. Short
 //!    writes that run back to back are proposed together ([`proposal_batch`]).
 //! 4. Consensus commits the record. The state machine checks that its base is the committed position. It then passes the
-//!    record to the replicas and, within the [`memory_budget`], to [`DatabaseHandle::enqueue_committed`].
+//!    record to the archive, to [`DatabaseHandle::enqueue_committed`] within the [`memory_budget`], and to the replicas.
 //! 5. [`Writer::apply_committed`] writes all records that were committed meanwhile to the WAL at once. Readers now see
 //!    them.
 //! 6. Only then does the writer send the answers.

@@ -200,7 +200,7 @@ impl Writer {
     /// Adds an executed write to the batch, or refuses one that failed.
     fn conclude(&mut self, execution: Result<Execution, Failure>, write: PendingWrite) {
         match execution {
-            Ok(execution) => self.propose(execution, write),
+            Ok(execution) => self.add_to_batch(execution, write),
             Err(failure) => self.refuse(failure, write.waiter, write.spans),
         }
         self.meter.overlay(self.owner.overlay_bytes());
@@ -331,7 +331,7 @@ impl Writer {
     }
 
     /// Holds the answer back, and adds the transaction to the batch.
-    pub(super) fn propose(&mut self, (rendered, transaction): Execution, write: PendingWrite) {
+    pub(super) fn add_to_batch(&mut self, (rendered, transaction): Execution, write: PendingWrite) {
         let (request, mut spans) = (write.request, write.spans);
         spans.enter(Stage::Replicate);
         let stage = spans.stage();
@@ -473,6 +473,7 @@ impl Writer {
         foreign: &[Transaction],
     ) -> Result<(), ApplyFailure> {
         if let Some(seq) = acknowledged {
+            // These records were executed here, so their pages are in the overlay.
             self.owner.acknowledge(seq)?;
         }
         if foreign.is_empty() {

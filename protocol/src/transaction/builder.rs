@@ -4,7 +4,7 @@ use std::io;
 
 use bytes::{BufMut, BytesMut};
 
-use super::backing::{Backing, Buffer};
+use super::buffer::{Backing, Buffer};
 use super::{
     ANSWER_BYTES_MAX, CRC_FROM, ENTRY_BYTES, HEADER_BYTES, MAGIC, PageOrder, RECORD_BYTES_MAX,
     Transaction, TransactionError, TransactionHeader, VERSION, entry, put_header,

@@ -18,7 +18,7 @@ use tidemark_protocol::{Catalogue, CatalogueReader, DatabaseId, Epoch, Position,
 
 use super::evidence::{Age, Evidence, Goal, Logs, age};
 use super::rebuild::{self, Proved};
-use super::{Options, Source, Workspace, forks, unlisted};
+use super::{Options, Source, Workspace, forks, uncatalogued};
 
 /// Time for reading a catalogue.
 const CATALOGUE_WAIT: Duration = Duration::from_secs(60);
@@ -311,7 +311,7 @@ fn read_catalogue(
     opened.database.read(&statements, &control, &mut reader)?;
     match reader.finish()? {
         CatalogueReading::Whole(catalogue) => {
-            let changed = unlisted::changed(&opened.database, &catalogue, &control)?;
+            let changed = uncatalogued::changed(&opened.database, &catalogue, &control)?;
             Ok((catalogue, changed))
         }
         CatalogueReading::Changes(_) | CatalogueReading::Lost => bail!("it was read in part"),

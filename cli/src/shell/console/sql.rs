@@ -16,7 +16,7 @@ use tidemark_client::{
 };
 
 use super::{Console, Form};
-use crate::shell::kind::{self, Kind};
+use crate::shell::statement_kind::{self, Kind};
 use crate::shell::statement_queue::{QueuedStatement, Request};
 use crate::shell::{dump, render, statement};
 
@@ -219,7 +219,9 @@ impl Console {
         let (request, form) = (self.client.new_request_id(), self.form);
         let commits_each = !self.in_transaction() && steps[0].kind == Kind::Insert;
         let open = self.opened_mut()?;
-        open.has_settings |= steps.iter().any(|step| kind::affects_reads(&step.sql));
+        open.has_settings |= steps
+            .iter()
+            .any(|step| statement_kind::affects_reads(&step.sql));
         open.has_new_schema |= steps.iter().any(|it| statement::changes_schema(&it.sql));
         let statements = steps.iter().map(|step| Statement {
             sql: step.sql.clone(),

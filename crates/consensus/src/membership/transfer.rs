@@ -16,7 +16,7 @@ use tidemark_protocol::{NodeId, Term};
 use tokio::time::timeout;
 
 use super::MembershipError;
-use crate::hold::HoldGuard;
+use crate::transfer_pause::HoldGuard;
 use crate::types::{Cell, LogId};
 use crate::{Consensus, LeaderInfo};
 

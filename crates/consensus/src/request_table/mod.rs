@@ -20,7 +20,7 @@
 //! them. If requests are rarer than one per step, each stays until `AGE_MAX_MS / STEP_MAX_MS` others have followed. The
 //! table alone gives all ages, so every voter forgets the same request at the same log index.
 
-mod restored;
+mod after_recovery;
 mod shared_queue;
 
 use std::collections::BTreeMap;
@@ -32,7 +32,7 @@ use bytes::{Buf, BufMut, Bytes};
 use tidemark_engine::Finding;
 use tidemark_protocol::{Epoch, Position, RequestId, Seq, StateChecksum, Transaction};
 
-pub use self::restored::RestoredRequests;
+pub use self::after_recovery::RestoredRequests;
 use self::shared_queue::SharedQueue;
 use crate::offline::voter_files::inspect_file;
 

@@ -2,7 +2,7 @@
 //!
 //! Clients share connections, and how files are written is the node's decision. So SQLite never sees a client set anything
 //! but the two numbers in the file's header. It ignores such a statement, and the engine answers in its place
-//! (`sql/settings.rs`).
+//! (`sql/client_state.rs`).
 
 use std::ffi::CStr;
 

@@ -5,7 +5,7 @@
 //! ```
 //!
 //! The transaction runs on the owner's connection, so nothing else is written meanwhile. Its changes stay in SQLite's cache and
-//! in the overlay until [`Owner::finish`] makes an ordinary record of them. A crash before that leaves nothing behind.
+//! in the overlay until [`Owner::commit_transaction`] makes an ordinary record of them. A crash before that leaves nothing behind.
 //!
 //! Any other change of the files first rolls the transaction back, because its base would be outdated and its locks would be in
 //! the way. When SQLite refuses a statement, only that statement is undone. Any other failure ends the transaction.
@@ -52,7 +52,7 @@ impl Owner {
 
     /// Runs a client's statements in the open transaction. They may use savepoints. After a failure, [`Owner::is_interactive`]
     /// says whether the transaction is still open.
-    pub fn go_on<S: ResultSink>(
+    pub fn run_in_transaction<S: ResultSink>(
         &mut self,
         rights: Rights,
         statements: &[Statement],
@@ -106,7 +106,7 @@ impl Owner {
 
     /// Commits the open transaction, as [`Owner::execute`] does. Returns `None` if it changed nothing. After some failures,
     /// such as a violated deferred constraint, it stays open and the client can repair it: see [`Owner::is_interactive`].
-    pub fn finish(
+    pub fn commit_transaction(
         &mut self,
         stamp: &Stamp,
         control: &Control,
@@ -126,7 +126,7 @@ impl Owner {
     }
 
     /// Undoes the open transaction, if there is one.
-    pub fn give_up(&mut self) -> Result<(), EngineError> {
+    pub fn roll_back(&mut self) -> Result<(), EngineError> {
         self.roll_back_open()
     }
 

@@ -6,9 +6,9 @@ use tidemark_protocol::render::ResultSink;
 use tidemark_protocol::sql::skip_to_statement;
 use tidemark_protocol::{Rules, Value};
 
+use super::client_state::NOTHING;
 use super::errors::{coded, failure, own_error};
 use super::run::{Run, WRONG_COUNT};
-use super::settings::NOTHING;
 use super::statement_kind::{StatementKind, Verb, is_vacuum_into};
 use super::texts::Text;
 use super::{Access, NO_STATEMENT, RunError, Sql};

@@ -91,7 +91,7 @@ fn a_write_that_meets_damage_fails_as_a_whole() {
             node.owner.begin(&soon()).unwrap();
             let rights = tidemark_protocol::Rights::ALL;
             node.owner
-                .go_on(rights, &write, &soon(), &mut Rows::default())
+                .run_in_transaction(rights, &write, &soon(), &mut Rows::default())
         } else {
             node.try_execute(&write).map(drop)
         };

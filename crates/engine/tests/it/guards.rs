@@ -156,6 +156,6 @@ fn views_may_read_from_each_other_in_a_chain_of_2000() {
     node.begin();
     node.try_go_on("CREATE VIEW more AS SELECT * FROM v1999")
         .unwrap_err();
-    let made = node.go_on("SELECT count(*) FROM sqlite_schema WHERE name = 'more'");
+    let made = node.run_in_transaction("SELECT count(*) FROM sqlite_schema WHERE name = 'more'");
     assert_eq!(made.integer(), 0);
 }

@@ -14,17 +14,20 @@ impl Node {
         let mut rows = Rows::default();
         let run = self
             .owner
-            .go_on(Rights::ALL, &[statement(sql)], &soon(), &mut rows);
+            .run_in_transaction(Rights::ALL, &[statement(sql)], &soon(), &mut rows);
         run.map(|()| rows)
     }
 
-    pub(crate) fn go_on(&mut self, sql: &str) -> Rows {
+    pub(crate) fn run_in_transaction(&mut self, sql: &str) -> Rows {
         let ran = self.try_go_on(sql);
         ran.unwrap_or_else(|error| panic!("{sql}: {error}"))
     }
 
     pub(crate) fn finish(&mut self) -> Option<Transaction> {
-        let made = self.owner.finish(&stamp(), &soon()).expect("it commits");
+        let made = self
+            .owner
+            .commit_transaction(&stamp(), &soon())
+            .expect("it commits");
         if let Some(made) = &made {
             self.owner
                 .acknowledge(made.header().next.seq)
@@ -44,9 +47,16 @@ fn changes_are_its_own_until_it_ends() {
     let mut node = Node::new();
     let table = node.commit("CREATE TABLE t(a PRIMARY KEY, b)");
     node.begin();
-    node.go_on("INSERT INTO t VALUES(1, 1), (2, 2)");
-    assert_eq!(node.go_on("SELECT count(*) FROM t").integer(), 2);
-    assert_eq!(node.go_on("SELECT last_insert_rowid()").integer(), 2);
+    node.run_in_transaction("INSERT INTO t VALUES(1, 1), (2, 2)");
+    assert_eq!(
+        node.run_in_transaction("SELECT count(*) FROM t").integer(),
+        2
+    );
+    assert_eq!(
+        node.run_in_transaction("SELECT last_insert_rowid()")
+            .integer(),
+        2
+    );
     assert_eq!(counted(&node), 0);
     assert!(node.owner.is_interactive());
     // The files are read beside it, as another voter may ask.
@@ -58,11 +68,14 @@ fn changes_are_its_own_until_it_ends() {
     assert_eq!(counted(&node), 2);
 
     node.begin();
-    assert_eq!(node.go_on("SELECT count(*) FROM t").integer(), 2);
+    assert_eq!(
+        node.run_in_transaction("SELECT count(*) FROM t").integer(),
+        2
+    );
     assert_eq!(node.finish(), None, "it only read");
     node.begin();
-    node.go_on("DELETE FROM t");
-    node.owner.give_up().expect("undone");
+    node.run_in_transaction("DELETE FROM t");
+    node.owner.roll_back().expect("undone");
     assert!(!node.owner.is_interactive());
     assert_eq!(node.execute("SELECT count(*) FROM t").1.integer(), 2);
 }
@@ -73,7 +86,7 @@ fn refused_statement_is_undone_alone() {
     let mut node = Node::new();
     node.commit("CREATE TABLE t(a PRIMARY KEY)");
     node.begin();
-    node.go_on("INSERT INTO t VALUES(1)");
+    node.run_in_transaction("INSERT INTO t VALUES(1)");
     for sql in [
         "INSERT INTO t VALUES(2), (1)",
         "SELECT nope",
@@ -87,7 +100,11 @@ fn refused_statement_is_undone_alone() {
         );
         assert!(node.owner.is_interactive(), "{sql}");
     }
-    assert_eq!(node.go_on("SELECT group_concat(a) FROM t").text(), "1");
+    assert_eq!(
+        node.run_in_transaction("SELECT group_concat(a) FROM t")
+            .text(),
+        "1"
+    );
     node.try_go_on("INSERT OR ROLLBACK INTO t VALUES(1)")
         .expect_err("it is there");
     assert!(!node.owner.is_interactive());
@@ -110,7 +127,9 @@ fn more_than_a_refusal_ends_it() {
         ..Rows::default()
     };
     let insert = [statement("INSERT INTO t VALUES(1), (2), (3) RETURNING a")];
-    let ran = node.owner.go_on(Rights::ALL, &insert, &soon(), &mut rows);
+    let ran = node
+        .owner
+        .run_in_transaction(Rights::ALL, &insert, &soon(), &mut rows);
     assert!(matches!(ran, Err(ExecuteError::Answer(_))), "{ran:?}");
     assert!(!node.owner.is_interactive());
     assert_eq!(node.execute("SELECT count(*) FROM t").1.integer(), 0);
@@ -134,19 +153,19 @@ fn savepoints_bring_back_what_was_there() {
     for _ in 0..120 {
         match random.below(4) {
             0 if marks.len() < 6 => {
-                node.go_on(&format!("SAVEPOINT s{}", marks.len()));
-                let content = node.go_on(digest).text();
+                node.run_in_transaction(&format!("SAVEPOINT s{}", marks.len()));
+                let content = node.run_in_transaction(digest).text();
                 marks.push(content);
             }
             1 if !marks.is_empty() => {
                 let to = random.below(marks.len() as u64) as usize;
-                node.go_on(&format!("ROLLBACK TO s{to}"));
-                assert_eq!(node.go_on(digest).text(), marks[to]);
+                node.run_in_transaction(&format!("ROLLBACK TO s{to}"));
+                assert_eq!(node.run_in_transaction(digest).text(), marks[to]);
                 marks.truncate(to + 1);
             }
             2 if marks.len() > 2 => {
                 let to = marks.len() - 1;
-                node.go_on(&format!("RELEASE s{to}"));
+                node.run_in_transaction(&format!("RELEASE s{to}"));
                 marks.truncate(to);
             }
             _ => {
@@ -154,11 +173,11 @@ fn savepoints_bring_back_what_was_there() {
                 let sql = format!(
                     "UPDATE t SET b = randomblob(900) WHERE a BETWEEN {from} AND {from} + 150"
                 );
-                node.go_on(&sql);
+                node.run_in_transaction(&sql);
             }
         }
     }
-    let left = node.go_on(digest).text();
+    let left = node.run_in_transaction(digest).text();
     node.finish().expect("it wrote");
     assert_eq!(node.read(digest).1.text(), left);
     assert_eq!(node.read("PRAGMA integrity_check").1.text(), "ok");
@@ -181,10 +200,10 @@ fn other_work_on_the_files_ends_it() {
     ];
     for work in works {
         node.begin();
-        node.go_on("DELETE FROM t");
+        node.run_in_transaction("DELETE FROM t");
         work(&mut node);
         assert!(!node.owner.is_interactive());
-        let over = node.owner.finish(&stamp(), &soon());
+        let over = node.owner.commit_transaction(&stamp(), &soon());
         assert!(
             matches!(over, Err(ExecuteError::NotOpen { .. })),
             "{over:?}"
@@ -199,11 +218,11 @@ fn foreign_keys_that_are_violated_at_the_end_keep_it_open() {
     let mut node = Node::new();
     node.commit("CREATE TABLE p(id INTEGER PRIMARY KEY); CREATE TABLE t(p REFERENCES p DEFERRABLE INITIALLY DEFERRED)");
     node.begin();
-    node.go_on("INSERT INTO t VALUES(7)");
-    let refused = node.owner.finish(&stamp(), &soon());
+    node.run_in_transaction("INSERT INTO t VALUES(7)");
+    let refused = node.owner.commit_transaction(&stamp(), &soon());
     assert!(matches!(refused, Err(ExecuteError::Sql(_))), "{refused:?}");
     assert!(node.owner.is_interactive());
-    node.go_on("INSERT OR IGNORE INTO p VALUES(7)");
+    node.run_in_transaction("INSERT OR IGNORE INTO p VALUES(7)");
     node.finish().expect("it wrote");
     node.refused("INSERT INTO t VALUES(8)");
 }

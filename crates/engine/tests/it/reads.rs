@@ -88,14 +88,14 @@ fn a_run_past_its_deadline_is_stopped() {
 /// Waits in the middle of a row for a word from the test.
 struct Slow {
     reached: mpsc::Sender<()>,
-    go_on: mpsc::Receiver<()>,
+    run_in_transaction: mpsc::Receiver<()>,
 }
 
 impl ResultSink for Slow {
     fn cell(&mut self, _index: usize, _value: ValueRef<'_>) {}
     fn end_row(&mut self) -> Result<(), AnswerLimit> {
         self.reached.send(()).unwrap();
-        self.go_on.recv().unwrap();
+        self.run_in_transaction.recv().unwrap();
         Ok(())
     }
     fn reset(&mut self) {}
@@ -109,13 +109,13 @@ fn readers_are_bounded_and_waited_for() {
     });
     node.commit("CREATE TABLE t(a); INSERT INTO t VALUES(1)");
     let (reached, is_reached) = mpsc::channel();
-    let (go_on, may_go_on) = mpsc::channel();
+    let (run_in_transaction, may_go_on) = mpsc::channel();
     let database = node.database.clone();
     std::thread::scope(|scope| {
         scope.spawn(|| {
             let mut slow = Slow {
                 reached,
-                go_on: may_go_on,
+                run_in_transaction: may_go_on,
             };
             database
                 .read(&[statement("SELECT a FROM t")], &soon(), &mut slow)
@@ -138,7 +138,7 @@ fn readers_are_bounded_and_waited_for() {
             node.database
                 .read(&[statement("SELECT 1")], &soon(), &mut Rows::default())
         });
-        go_on.send(()).unwrap();
+        run_in_transaction.send(()).unwrap();
         waiting.join().unwrap().unwrap();
     });
     node.bytes();

@@ -92,8 +92,8 @@ fn explaining_or_describing_a_statement_changes_nothing() {
         let insert = "INSERT INTO v VALUES(vector32('[1, 2]'))";
         node.commit(&format!("{insert}; {explained}; {insert}"));
         node.begin();
-        node.go_on(&explained);
-        node.go_on(insert);
+        node.run_in_transaction(&explained);
+        node.run_in_transaction(insert);
         node.finish().expect("it wrote");
         assert_eq!(node.read(TABLES).1.text(), before, "{sql}");
         assert_eq!(node.read(SEARCH).1.integer(), 3, "{sql}");
@@ -106,10 +106,10 @@ fn an_index_that_fails_in_an_open_transaction_leaves_no_tables() {
     node.commit("CREATE TABLE v(e F32_BLOB(2)); INSERT INTO v VALUES(vector32('[1, 2, 3]'))");
     node.begin();
     node.try_go_on(INDEX).unwrap_err();
-    assert_eq!(node.go_on(TABLES).text(), "v");
-    node.go_on("UPDATE v SET e = vector32('[1, 2]')");
-    node.go_on(INDEX);
-    assert_eq!(node.go_on(SEARCH).integer(), 1);
+    assert_eq!(node.run_in_transaction(TABLES).text(), "v");
+    node.run_in_transaction("UPDATE v SET e = vector32('[1, 2]')");
+    node.run_in_transaction(INDEX);
+    assert_eq!(node.run_in_transaction(SEARCH).integer(), 1);
 }
 
 #[test]

@@ -29,7 +29,7 @@ use tokio::time::Instant;
 
 use super::audit::{Audit, Object, Principal};
 use super::context::{CONTEXT, rights_by, rights_on, who};
-use super::owners::{Holder, Owners, Transaction};
+use super::transaction_owners::{Holder, Owners, Transaction};
 use super::{Permissions, RateLimit};
 use crate::http::paths::no_database;
 use crate::limits::Limits;

@@ -3,7 +3,7 @@
 //! 1. [`authenticator`] finds the principal and the permissions of a request, from its token alone.
 //! 2. [`mod@required_right`] says what each route needs on the database that it names. [`context`] holds both for the request.
 //! 3. [`authorized_node`] checks each call to the node. Statements carry their rights to SQLite, which refuses one that needs
-//!    more. [`owners`] ties each interactive transaction to the token that began it.
+//!    more. [`transaction_owners`] ties each interactive transaction to the token that began it.
 //! 4. [`audit`] records what was done and refused, and [`audit_trail`] keeps the entries for administrators.
 
 pub(crate) mod audit;
@@ -14,10 +14,10 @@ mod claims;
 pub(crate) mod context;
 mod keyring;
 mod keys;
-mod owners;
 mod rate_limit;
 mod required_right;
 mod token_permit;
+mod transaction_owners;
 
 pub use self::audit_trail::{AuditEntry, AuditTrail};
 pub(crate) use self::authenticator::Authenticator;
@@ -27,7 +27,7 @@ pub(crate) use self::claims::{Grants, PresentedClaims};
 pub(crate) use self::context::Permissions;
 pub use self::keyring::Keyring;
 pub use self::keys::{KeyError, SigningKey, TokenKeys};
-pub(crate) use self::owners::Owner;
 pub(crate) use self::rate_limit::RateLimit;
 pub(crate) use self::required_right::required_right;
 pub(crate) use self::token_permit::TokenPermit;
+pub(crate) use self::transaction_owners::Owner;

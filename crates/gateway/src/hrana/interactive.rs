@@ -160,6 +160,7 @@ impl Stream<'_> {
             action,
             read: self.options.read,
             deadline,
+            // `AuthorizedNode` fills these in.
             rights: Rights::NONE,
         };
         let has_begun = std::mem::replace(&mut self.is_mid_step, true);

@@ -380,6 +380,7 @@ impl<'r> Stream<'r> {
             shape: shape.into(),
             form: self.options.form,
             rules,
+            // `AuthorizedNode` fills these in.
             rights: Rights::NONE,
             run_max: None,
             connection: Some(self.state.connection()),

@@ -17,7 +17,7 @@
 mod in_doubt;
 mod streaming;
 mod unreachable;
-mod withdrawable;
+mod withdrawable_body;
 
 use std::borrow::Cow;
 use std::io::ErrorKind;
@@ -46,7 +46,7 @@ use tracing::{Instrument, Span, warn};
 
 use self::in_doubt::{ForwardError, InDoubt};
 use self::unreachable::UnreachableNodes;
-use self::withdrawable::withdrawable;
+use self::withdrawable_body::withdrawable;
 use super::DatabaseRoute;
 use crate::access::AuthorizedNode;
 use crate::http::cors::SEC_FETCH_SITE;

@@ -83,7 +83,7 @@ pub(crate) enum Attempt<T> {
 /// One more case in which a request starts over.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(crate) enum ExtraRetry {
-    /// Step 3 also applies if another node forwarded the request. Otherwise that node looks for the leader itself.
+    /// Wait and retry here (step 3) even if another node forwarded the request. Normally that node looks for the leader.
     EvenIfForwarded,
     /// Step 5 applies to every failure to forward. The request must only read.
     AnyForwardingFailure,

@@ -94,7 +94,7 @@ fn an_idle_strand_asks_for_no_thread_and_a_busy_one_lets_others_in() {
 fn a_value_is_told_when_its_thread_leaves_it() {
     let threads = Arc::new(ByHand::default());
     // Jobs since the last rest, and what they were at each.
-    let strand = Strand::with_rest((0, Vec::new()), threads.clone(), 1000, |(jobs, rests)| {
+    let strand = Strand::with_on_idle((0, Vec::new()), threads.clone(), 1000, |(jobs, rests)| {
         rests.push(std::mem::take(jobs));
     });
     for _ in 0..50 {

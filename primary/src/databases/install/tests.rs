@@ -233,7 +233,7 @@ async fn log_and_another_try_wait_for_a_replacement_that_its_caller_left() {
         databases.open(DATABASE).await,
         Err(DatabasesError::Replacing { .. })
     ));
-    let opened = async { tokio::join!(databases.open_replaced(DATABASE), async { gate.open() }).0 };
+    let opened = async { tokio::join!(databases.open_current(DATABASE), async { gate.open() }).0 };
     let handle = tokio::time::timeout(DEADLINE, opened)
         .await
         .unwrap()

@@ -9,7 +9,7 @@ use tidemark_history::{FOLDER, PAGES};
 use tidemark_protocol::{DatabaseId, Epoch, Position};
 
 use super::archive;
-use crate::restored::{begin_restore, end_restore, inherit_history};
+use crate::recovered_cell::{begin_restore, end_restore, inherit_history};
 use crate::testing::{INSERT, TABLE, database, serving_after, start, write};
 
 #[tokio::test(flavor = "multi_thread")]

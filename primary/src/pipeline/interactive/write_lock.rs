@@ -1,8 +1,8 @@
 //! The write lock of a database: the writer's side of an interactive transaction.
 //!
 //! A transaction gets the lock only when no proposal is in flight. It would otherwise block their apply, and its reads,
-//! which are answered at once, must rest on committed state. A large transaction also holds the lock until its outcome is
-//! known.
+//! which are answered at once, must rest on committed state. An ordinary write whose record is proposed in interleaved
+//! chunks also holds the lock, so that no later write of this database overtakes it.
 //!
 //! Waiting writes go before the next interactive transaction, so a write waits for at most one of those. If many clients
 //! in a row forget to commit, each gets half the idle time of the one before, down to a bound.
@@ -110,7 +110,7 @@ enum Holder {
     /// This transaction is next, and waits until earlier proposals are applied.
     Next(LockRequest),
     Transaction(OpenTransaction),
-    /// The large transaction that leads here has no outcome yet. Those of other databases may overtake it, but not those
+    /// The large record that leads to this position has no outcome yet. Those of other databases may overtake it, but not those
     /// of this one.
     Large(Position),
 }
@@ -275,9 +275,11 @@ impl WriteLock<'_> {
             let shape = AnswerShape::from(RowShape::Typed);
             let mut unread = Renderer::new(shape, ValueForm::default(), answer, served_by);
             let (owner, rights) = (&mut writer.owner, Right::Write.into());
-            if let Err(error) = owner.go_on(rights, &start.savepoints, &control, &mut unread) {
+            if let Err(error) =
+                owner.run_in_transaction(rights, &start.savepoints, &control, &mut unread)
+            {
                 // `failure` notices if this fails.
-                let _ = owner.give_up();
+                let _ = owner.roll_back();
                 return Err(writer.failure(error, limit));
             }
         }
@@ -298,7 +300,7 @@ impl WriteLock<'_> {
         let mut sink = run.renderer(self.writer.context.answer, &self.writer.context.served_by);
         let control = Control::until(deadline.expires.into_std());
         let owner = &mut self.writer.owner;
-        let ran = owner.go_on(rights, &run.statements, &control, &mut sink);
+        let ran = owner.run_in_transaction(rights, &run.statements, &control, &mut sink);
         self.note_use();
         match (ran, self.writer.owner.position()) {
             (Ok(()), Some(position)) => StepOutcome::Done(sink.finish(), position),
@@ -326,7 +328,7 @@ impl WriteLock<'_> {
         let stamp = self.writer.stamp(Some(name), after);
         spans.enter(Stage::Execute);
         let control = Control::until(deadline.expires.into_std());
-        let transaction = match self.writer.owner.finish(&stamp, &control) {
+        let transaction = match self.writer.owner.commit_transaction(&stamp, &control) {
             Ok(transaction) => transaction,
             Err(error) => {
                 self.note_use();
@@ -344,7 +346,7 @@ impl WriteLock<'_> {
             },
             spans,
         };
-        self.writer.propose((no_results(), transaction), write);
+        self.writer.add_to_batch((no_results(), transaction), write);
         self.writer.propose_batch();
         None
     }
@@ -458,7 +460,7 @@ impl WriteLock<'_> {
         if let Some(reason) = reason {
             self.writer.lock.note_ended(holder.name, reason);
         }
-        if let Err(error) = self.writer.owner.give_up() {
+        if let Err(error) = self.writer.owner.roll_back() {
             tracing::error!(database = %self.writer.database.id(), %error, "a transaction could not be undone");
             self.writer.end_if_failed();
         }

@@ -7,7 +7,7 @@ use tidemark_protocol::Value;
 
 use crate::answer::Meta;
 use crate::error::Error;
-use crate::exact::Exact;
+use crate::exact_json::Exact;
 
 /// Rows of one statement, read one at a time: a million of them take no more room than their text.
 ///
