@@ -6,8 +6,8 @@
 mod calls;
 
 use std::path::{Path, PathBuf};
-use std::process::{Command};
-use std::time::{Duration};
+use std::process::Command;
+use std::time::Duration;
 
 use anyhow::{Context, Result, bail, ensure};
 use libsql::{Builder, Connection, Database, TransactionBehavior, Value};
