@@ -174,6 +174,10 @@ impl Membership {
         self.leading_term()?;
         if let Some(to) = request.to {
             match self.cell_member(to) {
+                Some(_) if to == self.config.node => {
+                    let text = format!("node {to} leads already: name another voter");
+                    return Err(CellRefusal::new(CellRefusalCode::LastVoter, text));
+                }
                 Some(member) if member.voter => {}
                 _ => {
                     let text = format!("node {to} is no voter of this cell");
