@@ -43,7 +43,7 @@ const PARTS: [&str; 10] = [
     "dist",
     "test",
     // How values travel, which the console has from the JavaScript client.
-    "../../client/js/src",
+    "../../../client/js/src",
 ];
 /// Where Chromium may be.
 const BROWSERS: [&str; 3] = [
