@@ -126,7 +126,11 @@ impl Pieces {
 #[cfg(any(test, feature = "fuzzing"))]
 pub(super) fn sample_bodies() -> Vec<Vec<u8>> {
     let database = DatabaseId::CATALOGUE;
-    let position = tidemark_engine::genesis_position();
+    let position = tidemark_protocol::Position {
+        epoch: tidemark_protocol::Epoch::FIRST,
+        seq: tidemark_protocol::Seq(9),
+        checksum: tidemark_protocol::StateChecksum(1),
+    };
     let begin = SourceMessage::ImageBegin {
         database,
         term: tidemark_protocol::Term(3),
