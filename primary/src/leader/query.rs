@@ -169,6 +169,10 @@ impl Leader<'_> {
         let (sees_all, waited) = if first_primary || bounded {
             let begun = Instant::now();
             deadline.timeout(handle.caught_up()).await.ok()?;
+            if handle.is_damaged() {
+                // The writer may have failed to apply what this read waited for.
+                return None;
+            }
             (true, begun.elapsed())
         } else {
             (handle.is_caught_up(), Duration::ZERO)

@@ -130,6 +130,10 @@ impl<C: Fn() -> F, F: Future<Output = Result<bool, Failure>>> StepRunner<'_, C> 
                 None => {
                     // A replica may have shown a state that is not applied here yet.
                     within(deadline, handle.caught_up()).await?;
+                    if handle.is_damaged() {
+                        // The writer may have failed to apply it.
+                        return Err(not_leading());
+                    }
                     let transactions = &handle.read_transactions;
                     match transactions.pin_reader(handle.database(), deadline).await {
                         Ok(reader) => Arc::new(Mutex::new(reader)),
