@@ -10,7 +10,7 @@ use tidemark_server::config::{Secret, SecretFileError};
 /// How long a node may take to answer. This is longer than the node's own deadline.
 const ANSWER_WAIT: Duration = Duration::from_secs(60);
 
-/// Which token to present.
+/// These flags choose the token that a command presents.
 #[derive(clap::Args, Clone, Debug, Default)]
 pub(crate) struct TokenArgs {
     /// Token to present

@@ -52,7 +52,7 @@ pub(crate) struct NodeSelection {
     /// Index of the one to ask.
     current: usize,
     cluster: Option<ClusterId>,
-    /// When the newest round began.
+    /// The newest round of discovery began at this time.
     round_began: Option<Instant>,
     round_due: Option<Instant>,
     rounds_until_map: u32,

@@ -50,7 +50,7 @@ pub struct BlockHeader {
     pub base: Position,
     /// The state that its last one leads to.
     pub last: Position,
-    /// When `last` was committed.
+    /// The transaction `last` was committed at this time.
     pub clock_ms: u64,
     /// The number of pages in the database at `last`.
     pub pages: u32,

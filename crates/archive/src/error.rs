@@ -16,7 +16,6 @@ pub enum ArchiveError {
         doing: &'static str,
         /// The path of the file or folder.
         path: PathBuf,
-        /// Why it failed.
         #[source]
         source: io::Error,
     },

@@ -41,7 +41,7 @@ pub struct Stretch {
 /// The state that was the newest at some moment.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Found {
-    /// It was this state.
+    /// The database was at this position.
     At(Position),
     /// The history ends with this state. It was the newest one, unless the history lacks later commits.
     Last(Position),

@@ -47,7 +47,7 @@ impl PartialEq for Origin {
 
 impl Eq for Origin {}
 
-/// Why bytes are not a chunk.
+/// The bytes cannot be decoded as a chunk.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, thiserror::Error)]
 pub(crate) enum ChunkError {
     /// The header is incomplete.

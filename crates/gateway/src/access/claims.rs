@@ -30,7 +30,7 @@ pub struct Claims {
     /// When the token becomes valid.
     #[serde(skip_serializing_if = "Option::is_none", deserialize_with = "seconds")]
     pub nbf: Option<u64>,
-    /// When the token expires.
+    /// The token expires at this time.
     #[serde(skip_serializing_if = "Option::is_none", deserialize_with = "seconds")]
     pub exp: Option<u64>,
     /// Databases by right: names, UUIDs, or patterns in which `*` stands for any text.

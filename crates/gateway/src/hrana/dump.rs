@@ -117,7 +117,7 @@ fn dump_options(head: &Parts) -> Result<DumpOptions, Failure> {
     })
 }
 
-/// Which node makes a dump.
+/// This says which node makes a dump.
 enum DumpSource {
     /// This node makes it, and has this state or a later one, as the client asked.
     Fresh(Bookmark),

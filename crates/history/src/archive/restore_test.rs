@@ -109,7 +109,7 @@ impl Finding {
     }
 }
 
-/// Why a test did not pass.
+/// A restore test of the archive did not pass.
 #[derive(Debug)]
 enum TestError {
     Failed(Finding),

@@ -101,7 +101,6 @@ pub enum BackupError {
         doing: &'static str,
         /// The path of the file.
         path: PathBuf,
-        /// Why it failed.
         #[source]
         source: std::io::Error,
     },

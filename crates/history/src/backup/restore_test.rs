@@ -76,7 +76,7 @@ impl Allowance {
     }
 }
 
-/// Why a test did not pass.
+/// A restore test of the backup did not pass.
 #[derive(Debug)]
 enum TestError {
     /// The backup is damaged or incomplete.

@@ -11,7 +11,7 @@ use crate::http::options::RequestOptions;
 use crate::route::forwarder::Effect;
 use crate::sql_request::{Probed, probe};
 
-/// Where a request is answered.
+/// This says whether this node or another one answers a request.
 pub(super) enum Routed {
     /// This node answers, from this state.
     Here(DatabaseId, Bookmark),

@@ -22,7 +22,7 @@ use crate::backup::BackupStore;
 /// What is wrong with a store.
 #[derive(Debug)]
 pub(super) enum Fault {
-    /// It works.
+    /// The store works normally.
     None,
     /// Every other request fails, is late, or succeeds without an answer.
     Shaky(Mutex<fastrand::Rng>),
