@@ -25,7 +25,7 @@ use tidemark_engine::{
     Database, Options, SMALL_BYTES_MAX, genesis_position, is_marked, is_open, mark_damaged,
 };
 use tidemark_host::on_thread;
-use tidemark_protocol::{DatabaseId, Failure, FailureKind, Position, Seq, with_causes};
+use tidemark_protocol::{DatabaseId, Failure, Position, Seq, with_causes};
 use tidemark_replication::read::{EXPORTS_MAX, export_permit};
 use tokio::sync::{Mutex, OwnedSemaphorePermit, Semaphore};
 
@@ -265,12 +265,7 @@ impl Databases {
         database: DatabaseId,
     ) -> Result<Arc<DatabaseHandle>, Failure> {
         let handle = self.open(database).await?;
-        if handle.is_damaged()
-            && let Some(cause) = handle.damage()
-        {
-            let text = format!("the copy of database {database} on this node is damaged: {cause}");
-            return Err(Failure::new(FailureKind::Damaged, text));
-        }
+        handle.check_intact()?;
         Ok(handle)
     }
 

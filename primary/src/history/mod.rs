@@ -130,7 +130,8 @@ impl OpenDatabase for DatabaseHandle {
     }
 
     async fn caught_up(&self) {
-        DatabaseHandle::caught_up(self).await;
+        // The archive compares the position of the copy itself.
+        let _ = DatabaseHandle::caught_up(self).await;
     }
 
     fn is_leaving(&self) -> bool {

@@ -240,7 +240,7 @@ impl PastStates {
         })?;
         let failures = self.failures(catalogue, database);
         let since_ms = archive.since_ms();
-        handle.caught_up().await;
+        handle.caught_up().await?;
         let present = (database == handle.id()).then_some(present_position(handle)?);
         match archive
             .position_at(database, time_ms, since_ms, present)

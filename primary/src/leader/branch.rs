@@ -96,7 +96,7 @@ impl<'a> Leader<'a> {
         let (database, position) = match branch.at {
             Some(past) => self.history.find(&catalogue, &handle, past).await?,
             None => {
-                handle.caught_up().await;
+                handle.caught_up().await?;
                 let bytes = usize::try_from(handle.database().file_size());
                 if self.consensus.is_interleaved(bytes.unwrap_or(usize::MAX)) {
                     // Pin it before the parent's next write, so that no page has to come from the history.

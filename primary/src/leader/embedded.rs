@@ -81,7 +81,7 @@ impl Leader<'_> {
         if self.consensus.has_other_voters() && !self.confirm_by_lease(deadline).await {
             return Err(not_leading());
         }
-        handle.caught_up().await;
+        handle.caught_up().await?;
         let named = NamedDatabase { name, handle, term };
         if let Some(newest) = named.nothing_new(log.lock().await.as_ref(), wanted) {
             return Ok(Pulled::Newest(newest));

@@ -168,11 +168,7 @@ impl Leader<'_> {
         // A replica may have shown a state that is not applied here yet.
         let (sees_all, waited) = if first_primary || bounded {
             let begun = Instant::now();
-            deadline.timeout(handle.caught_up()).await.ok()?;
-            if handle.is_damaged() {
-                // The writer may have failed to apply what this read waited for.
-                return None;
-            }
+            deadline.timeout(handle.caught_up()).await.ok()?.ok()?;
             (true, begun.elapsed())
         } else {
             (handle.is_caught_up(), Duration::ZERO)

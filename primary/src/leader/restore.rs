@@ -76,7 +76,7 @@ impl Leader<'_> {
             present: Bookmark::issue(key, database, present),
             differences,
         };
-        handle.caught_up().await;
+        handle.caught_up().await?;
         if present_position(&handle)? == position {
             return Ok(preview((position, Vec::new())));
         }
@@ -110,7 +110,7 @@ impl Leader<'_> {
         let prepared = async {
             let (catalogue, handle) = self.open(database, deadline).await?;
             let (kept_as, position) = self.history.find(&catalogue, &handle, restore.to).await?;
-            handle.caught_up().await;
+            handle.caught_up().await?;
             let mut state = None;
             if handle.database().position() != Some(position) {
                 state = Some(self.history.build(&catalogue, kept_as, position).await?);

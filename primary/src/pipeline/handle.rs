@@ -348,10 +348,24 @@ impl DatabaseHandle {
     }
 
     /// Waits until readers see every transaction that was committed before. Replicas may already show those.
-    pub(crate) async fn caught_up(&self) {
-        if !self.is_caught_up() {
-            self.drained().await;
+    /// Fails if the writer could not apply them.
+    pub(crate) async fn caught_up(&self) -> Result<(), Failure> {
+        if !self.is_caught_up() && !self.drained().await {
+            return Err(shut_down());
         }
+        self.check_intact()
+    }
+
+    /// Fails if no request may be answered from the files.
+    pub(crate) fn check_intact(&self) -> Result<(), Failure> {
+        if self.is_damaged()
+            && let Some(cause) = self.damage()
+        {
+            let database = self.id;
+            let text = format!("the copy of database {database} on this node is damaged: {cause}");
+            return Err(Failure::new(FailureKind::Damaged, text));
+        }
+        Ok(())
     }
 
     /// Whether readers see every transaction that the writer was given.

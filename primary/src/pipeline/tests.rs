@@ -122,6 +122,22 @@ async fn propose(primary: &Primary, term: Term, transaction: &Transaction) {
     assert!(matches!(outcome, Ok(Proposed::Committed { .. })));
 }
 
+/// Replicas may show a committed transaction. If this node fails to apply it, its older state must not pass for the newest.
+#[tokio::test(flavor = "multi_thread")]
+async fn wait_for_a_transaction_that_cannot_be_applied_fails() {
+    let (twin, directory) = (tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
+    let (transactions, positions) = three_transactions(twin.path()).await;
+    let primary = start(directory.path()).await;
+    let handle = database(&primary).await;
+    let held = handle.hold_writer().await;
+    // The copy lacks the first transaction, so the second does not fit.
+    handle.enqueue_committed(transactions[1].clone()).await;
+    assert!(!handle.is_damaged());
+    let (waited, ()) = tokio::join!(biased; handle.caught_up(), async { drop(held) });
+    assert_eq!(waited.unwrap_err().kind, FailureKind::Damaged);
+    assert_ne!(handle.database().position(), Some(positions[2]));
+}
+
 /// The third transaction is in the log before the second: it was built on one that was refused, whose retry
 /// then led to the very same state. It changed nothing when it came. After a crash the log repeats all three
 /// to files at whose position the third would fit.

@@ -30,7 +30,7 @@ impl Primary {
             .await?;
         let permit = self.databases.begin_export()?;
         // A replica may have shown a state that is not applied here yet.
-        within(deadline, handle.caught_up()).await?;
+        within(deadline, handle.caught_up()).await??;
         let export = move || {
             let _held = permit;
             let output = Arc::clone(&handle).while_open(output);

@@ -105,10 +105,7 @@ impl Leader<'_> {
     /// A snapshot of the newest state. `None`: the database is deleted, or cannot be read.
     pub(super) async fn pin(&self, parent: DatabaseId) -> Option<ParentSnapshot> {
         let handle = self.databases.wake(parent).await?;
-        if handle.is_damaged() {
-            return None;
-        }
-        handle.caught_up().await;
+        handle.caught_up().await.ok()?;
         let parent = Arc::clone(handle.database());
         let pinned = self.context.on_sql_thread(move || {
             Some(ParentSnapshot {

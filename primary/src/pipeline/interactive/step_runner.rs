@@ -129,11 +129,8 @@ impl<C: Fn() -> F, F: Future<Output = Result<bool, Failure>>> StepRunner<'_, C> 
                 Some(reader) => reader,
                 None => {
                     // A replica may have shown a state that is not applied here yet.
-                    within(deadline, handle.caught_up()).await?;
-                    if handle.is_damaged() {
-                        // The writer may have failed to apply it.
-                        return Err(not_leading());
-                    }
+                    let applied = within(deadline, handle.caught_up()).await?;
+                    applied.map_err(|_| not_leading())?;
                     let transactions = &handle.read_transactions;
                     match transactions.pin_reader(handle.database(), deadline).await {
                         Ok(reader) => Arc::new(Mutex::new(reader)),
