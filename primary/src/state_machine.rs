@@ -62,7 +62,7 @@ struct NotOpen {
 
 /// A database could not be made durable up to its committed position.
 #[derive(Debug, thiserror::Error)]
-#[error("database {database} is durable at {durable}, expected {committed}: readers hold its log")]
+#[error("database {database} is durable at {durable}, expected {committed}: readers hold its WAL")]
 struct NotDurable {
     database: DatabaseId,
     durable: Position,
@@ -183,7 +183,7 @@ async fn save(
 ) -> Result<(), MachineError> {
     let saved = on_thread(&*threads, move || file.save(index, &manifest)).await;
     let saved = saved.unwrap_or_else(|| Err(io::Error::other("the thread panicked")));
-    saved.map_err(|error| MachineError::new("write the file chain", error))
+    saved.map_err(|error| MachineError::new("write the manifest (the file `chain`)", error))
 }
 
 #[async_trait]

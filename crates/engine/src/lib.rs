@@ -4,7 +4,7 @@
 //! handles:
 //!
 //! * The [`Owner`] is the only writer. It keeps the transactions that it has executed in memory until the cell has committed
-//!   them and [`Owner::acknowledge`] applies them. So no reader sees a write that may still be lost.
+//!   them and [`Owner::apply_pending`] applies them. So no reader sees a write that may still be lost.
 //! * The [`Database`] is shared by all readers. Every read reports the exact [`Position`] of its snapshot.
 //!
 //! ```text

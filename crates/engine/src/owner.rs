@@ -6,7 +6,7 @@
 //!    transactions. SQLite hands the changed pages to the overlay, and their hashes give the next position. The record is
 //!    encoded once. The overlay keeps these bytes, the log stores them and the replicas receive them.
 //! 2. The cell commits the record. Until then the transaction is *pending*.
-//! 3. [`Owner::acknowledge`] applies it and all earlier ones to the WAL file, where readers see them. [`Owner::discard`] drops
+//! 3. [`Owner::apply_pending`] applies it and all earlier ones to the WAL file, where readers see them. [`Owner::discard`] drops
 //!    pending transactions that will never be committed.
 //!
 //! On a follower or replica, [`Owner::apply`] takes committed records. It checks that each continues the one before and gives

@@ -155,7 +155,7 @@ mod tests {
             .owner
             .execute(&[statement], &stamp, &Control::until(soon), &mut sink);
         let next = written.unwrap().unwrap().header().next;
-        opened.owner.acknowledge(next.seq).unwrap();
+        opened.owner.apply_pending(next.seq).unwrap();
         let found = opened.database.verify().unwrap();
         assert!(found.intact && found.position == next && found.pages > 2000);
         opened.database.verifying.store(true, Ordering::Relaxed);

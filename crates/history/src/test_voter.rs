@@ -126,7 +126,7 @@ impl Voter {
         tokio::task::yield_now().await;
         self.archive.record(to, &transaction).await;
         let position = transaction.header().next;
-        to.owner.lock().acknowledge(position.seq).unwrap();
+        to.owner.lock().apply_pending(position.seq).unwrap();
         position
     }
 

@@ -4,7 +4,7 @@
 //!
 //! 1. **Contract.** The node forwards a request that only the leader may answer ([`needs_leader`]), and one for a database that
 //!    it lacks.
-//! 2. **Bookmark.** Its key is verified, which gives the position that the session has seen. If a restore of the cluster may
+//! 2. **Bookmark.** Its signature is verified. It names the position that the session has seen. If a recovery of the cluster may
 //!    have lost that position, the leader must look it up ([`needs_history`]).
 //! 3. **Empty copy.** A new database or branch has its name before its content arrives. The node does not answer as if it were
 //!    empty.
@@ -16,7 +16,7 @@
 //!    ([`LocalCopy::check`]).
 //! 7. **Answer.** Its bookmark names exactly the state that was read ([`answer`]).
 //!
-//! The leader has every committed state and cannot forward. So it [compares](compare) the bookmark with its copy, confirms that
+//! The leader has every committed state and no node to forward to. So it [compares](compare) the bookmark with its copy, confirms that
 //! it still leads, and then runs steps 5 and 7.
 
 mod readers;
@@ -175,7 +175,7 @@ fn target<C: LocalCopy>(
     })
 }
 
-/// Returns whether the leader must look up `wanted` in its history. Fails if the catalogue shows that a restore lost that state.
+/// Returns whether the leader must look up `wanted` in its history. Fails if the catalogue shows that a recovery lost that state.
 ///
 /// A read that accepts a stale state does without the lookup while there is no leader.
 pub fn needs_history(

@@ -33,6 +33,7 @@ impl Leader<'_> {
         };
         Ok(match outcome {
             StepOutcome::Done(rendered, position) => {
+                // A COMMIT ends here too. An answer does not say whether its request wrote.
                 let result = WriteResult::of_read(rendered, position);
                 StepResult::Answer(result.into_answer(catalogue.bookmark_key(), step.database))
             }

@@ -82,7 +82,7 @@ impl Leader<'_> {
     }
 
     /// Step 2. Returns the bookmark's sequence number, or `None` if this node may no longer lead. The next write gets a higher
-    /// number. That matters if the bookmark is from an earlier epoch, whose numbers may have gone further.
+    /// number. That matters if the bookmark is from before the recovery of a lost cell, whose numbers may have gone further.
     pub(super) async fn check_bookmark(
         &self,
         catalogue: &Catalogue,

@@ -474,7 +474,7 @@ impl Writer {
     ) -> Result<(), ApplyFailure> {
         if let Some(seq) = acknowledged {
             // These records were executed here, so their pages are in the overlay.
-            self.owner.acknowledge(seq)?;
+            self.owner.apply_pending(seq)?;
         }
         if foreign.is_empty() {
             return Ok(());

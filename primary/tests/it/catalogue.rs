@@ -43,7 +43,7 @@ fn rewrite(directory: &std::path::Path, sql: &str) {
     );
     let executed = owner.execute(&[statement], &stamp, &control, &mut sink);
     let transaction = executed.unwrap().unwrap();
-    owner.acknowledge(transaction.header().next.seq).unwrap();
+    owner.apply_pending(transaction.header().next.seq).unwrap();
     owner.checkpoint(CheckpointMode::Truncate).unwrap();
     let chain = directory.join("chain");
     let bytes = chained(std::fs::read(&chain).unwrap(), &transaction.header().next);

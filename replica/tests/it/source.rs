@@ -298,7 +298,7 @@ impl Source {
             .expect("the statement runs")
             .expect("the statement writes");
         let next = transaction.header().next;
-        origin.owner.acknowledge(next.seq).unwrap();
+        origin.owner.apply_pending(next.seq).unwrap();
         origin.history.push(transaction);
         state.ship();
         next

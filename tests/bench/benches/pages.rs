@@ -57,7 +57,7 @@ impl Node {
         let table = "CREATE TABLE item(id INTEGER PRIMARY KEY, value INTEGER NOT NULL, note TEXT)";
         let made = [table, &fill].map(|sql| {
             let transaction = node.execute(sql, Vec::new());
-            node.acknowledge();
+            node.apply_pending();
             transaction
         });
         (node, made.into())
@@ -86,7 +86,7 @@ impl Node {
     fn update(&mut self) -> Transaction {
         self.writes += 1;
         if self.writes.is_multiple_of(CHECKPOINT_EVERY) {
-            self.acknowledge();
+            self.apply_pending();
             let checkpoint = self.owner.checkpoint(CheckpointMode::Truncate);
             checkpoint.expect("checkpoint");
         }
@@ -96,9 +96,11 @@ impl Node {
     }
 
     /// Flushes what the overlay has.
-    fn acknowledge(&mut self) {
+    fn apply_pending(&mut self) {
         let tip = self.owner.tip().expect("written to");
-        self.owner.acknowledge(tip.seq).expect("flush the overlay");
+        self.owner
+            .apply_pending(tip.seq)
+            .expect("flush the overlay");
     }
 }
 
@@ -122,7 +124,7 @@ fn writing(criterion: &mut Criterion) {
                 let began = Instant::now();
                 black_box(node.update());
                 spent += began.elapsed();
-                node.acknowledge();
+                node.apply_pending();
             }
             spent
         });
@@ -131,7 +133,7 @@ fn writing(criterion: &mut Criterion) {
     group.bench_function("commit and flush into the WAL", |bencher| {
         bencher.iter(|| {
             let transaction = node.update();
-            node.acknowledge();
+            node.apply_pending();
             transaction
         });
     });
@@ -150,7 +152,7 @@ fn applying(criterion: &mut Criterion) {
                 let mut spent = Duration::ZERO;
                 for _ in 0..iterations {
                     let updates: Vec<_> = (0..together).map(|_| primary.update()).collect();
-                    primary.acknowledge();
+                    primary.apply_pending();
                     let began = Instant::now();
                     follower.owner.apply(&updates).expect("apply updates");
                     spent += began.elapsed();

@@ -63,7 +63,7 @@ fn commit(owner: &mut Owner, sql: &str) {
     let made = execute(owner, Rules::Script, &[sql]);
     let made = made.expect("sound SQL").expect("it writes");
     let seq = made.header().next.seq;
-    owner.acknowledge(seq).expect("the newest one");
+    owner.apply_pending(seq).expect("the newest one");
 }
 
 /// Which file is changed: the first byte of an input.
@@ -126,7 +126,7 @@ fn used(path: &Path) {
     if let Ok(Some(made)) = execute(&mut opened.owner, Rules::Request, &[CHANGES]) {
         assert_eq!(made.header().base, position);
         let next = made.header().next;
-        if opened.owner.acknowledge(next.seq).is_ok() {
+        if opened.owner.apply_pending(next.seq).is_ok() {
             assert_eq!(opened.database.position(), Some(next));
         }
     }

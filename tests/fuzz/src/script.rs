@@ -34,7 +34,7 @@ pub fn check(bytes: &[u8]) {
     let next = transaction.header().next;
     let again = Transaction::decode(transaction.encoded().clone());
     assert_eq!(again.as_ref(), Ok(&transaction));
-    first.owner.acknowledge(next.seq).expect("the newest one");
+    first.owner.apply_pending(next.seq).expect("the newest one");
     assert_eq!(first.database.position(), Some(next));
 
     let mut copy = open(&place.path().join("copy")).expect("an empty database opens");
@@ -51,7 +51,7 @@ pub fn check(bytes: &[u8]) {
     let mut read = open(&place.path().join("read")).expect("an empty database opens");
     if let Ok(Some(transaction)) = execute(&mut read.owner, Rules::Script, &[&text]) {
         let seq = transaction.header().next.seq;
-        read.owner.acknowledge(seq).expect("the newest one");
+        read.owner.apply_pending(seq).expect("the newest one");
         if let Some(again) = exported(&read.database) {
             assert_eq!(again, text);
         }

@@ -13,7 +13,7 @@ use crate::sabotage;
 
 impl Owner {
     /// Applies all pending transactions up to `up_to` as one WAL transaction. Readers see them from now on.
-    pub fn acknowledge(&mut self, up_to: Seq) -> Result<(), EngineError> {
+    pub fn apply_pending(&mut self, up_to: Seq) -> Result<(), EngineError> {
         self.check_poison()?;
         self.roll_back_open()?;
         let wal = self.lock()?;

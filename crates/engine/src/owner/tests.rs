@@ -53,15 +53,15 @@ fn a_failed_write_closes_the_owner_while_readers_go_on() {
         .expect("valid")
         .expect("writes");
     let last = made.header().next;
-    owner.acknowledge(last.seq).expect("applied");
+    owner.apply_pending(last.seq).expect("applied");
     let lost = execute(&mut owner, "INSERT INTO t VALUES(1)")
         .expect("valid")
         .expect("writes");
     owner.journal.sabotage();
-    let failed = owner.acknowledge(lost.header().next.seq);
+    let failed = owner.apply_pending(lost.header().next.seq);
     assert!(matches!(failed, Err(EngineError::Io { .. })), "{failed:?}");
 
-    let refused = owner.acknowledge(lost.header().next.seq);
+    let refused = owner.apply_pending(lost.header().next.seq);
     assert!(
         matches!(refused, Err(EngineError::Poisoned { .. })),
         "{refused:?}"
@@ -137,7 +137,7 @@ fn applying_waits_for_a_reader_of_the_header() {
         other.run_internal(c"ROLLBACK")
     });
     let next = made.header().next;
-    owner.acknowledge(next.seq).expect("applied");
+    owner.apply_pending(next.seq).expect("applied");
     unlocks.join().expect("no panic").expect("unlocked");
     assert_eq!(database.position(), Some(next));
     scenario.teardown();

@@ -34,10 +34,12 @@ fn a_write_is_invisible_until_acknowledged() {
     let inserted = node.execute("INSERT INTO t VALUES(1),(2)").0.unwrap();
     assert_eq!(inserted.header().base, created.header().next);
 
-    node.owner.acknowledge(created.header().next.seq).unwrap();
+    node.owner.apply_pending(created.header().next.seq).unwrap();
     assert_eq!(node.read("SELECT count(*) FROM t").0, created.header().next);
     assert_eq!(node.read("SELECT count(*) FROM t").1.integer(), 0);
-    node.owner.acknowledge(inserted.header().next.seq).unwrap();
+    node.owner
+        .apply_pending(inserted.header().next.seq)
+        .unwrap();
     assert_eq!(node.owner.overlay_bytes(), 0);
     let (at, rows) = node.read("SELECT count(*) FROM t");
     assert_eq!((at, rows.integer()), (inserted.header().next, 2));

@@ -56,7 +56,7 @@ fn commit(node: &mut Node, sql: &str, params: Vec<Value>) {
     let (transaction, _) = node.try_execute(&[with(sql, params)]).unwrap();
     if let Some(transaction) = transaction {
         let next = transaction.header().next.seq;
-        node.owner.acknowledge(next).unwrap();
+        node.owner.apply_pending(next).unwrap();
     }
 }
 

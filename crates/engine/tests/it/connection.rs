@@ -34,7 +34,7 @@ impl Client {
         match ran {
             Ok(made) => {
                 if let Some(made) = made {
-                    node.owner.acknowledge(made.header().next.seq).unwrap();
+                    node.owner.apply_pending(made.header().next.seq).unwrap();
                 }
                 self.0 = rows.connection.take().unwrap();
                 Ok(rows)

@@ -59,7 +59,7 @@ fn writes_go_on_while_the_wal_is_copied_and_the_power_may_fail() {
     let commit = |node: &mut Node, random: &mut Random, log: &mut Vec<Transaction>| {
         let transaction = write(node, random);
         let next = transaction.header().next;
-        node.owner.acknowledge(next.seq).unwrap();
+        node.owner.apply_pending(next.seq).unwrap();
         assert_eq!(node.read("SELECT n FROM n").0, next, "readers see it");
         log.push(transaction);
     };
@@ -135,7 +135,7 @@ fn nothing_is_lost_between_copiers_and_a_wal_that_starts_over() {
         let frames = node.owner.wal_frames();
         let transaction = write(&mut node, &mut random);
         let next = transaction.header().next;
-        node.owner.acknowledge(next.seq).unwrap();
+        node.owner.apply_pending(next.seq).unwrap();
         log.push(transaction);
         started_over += u32::from(node.owner.wal_frames() < frames);
         if copying.as_ref().is_some_and(JoinHandle::is_finished) {

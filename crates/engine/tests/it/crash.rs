@@ -72,7 +72,7 @@ fn a_killed_process_loses_no_acknowledged_transaction() {
         pending.push(write(&mut node, &mut random).header().next);
         if random.below(3) == 0 {
             let count = 1 + random.below(pending.len() as u64) as usize;
-            node.owner.acknowledge(pending[count - 1].seq).unwrap();
+            node.owner.apply_pending(pending[count - 1].seq).unwrap();
             pending.drain(..count);
         }
         match random.below(20) {
@@ -138,7 +138,7 @@ fn a_power_loss_is_repaired_from_the_log() {
         let transaction = write(&mut node, &mut random);
         let frames_before = node.owner.wal_frames();
         node.owner
-            .acknowledge(transaction.header().next.seq)
+            .apply_pending(transaction.header().next.seq)
             .unwrap();
         log.push(transaction);
         if node.owner.wal_frames() < frames_before {
@@ -314,7 +314,7 @@ fn a_crash_between_any_two_steps_leaves_the_state_before_or_after() {
     for step in 0..12 {
         let before = node.owner.position();
         let next = write(&mut node, &mut random).header().next;
-        node.owner.acknowledge(next.seq).unwrap();
+        node.owner.apply_pending(next.seq).unwrap();
         if step % 3 == 2 {
             node.owner.checkpoint(CheckpointMode::Truncate).unwrap();
         }

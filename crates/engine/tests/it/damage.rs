@@ -172,7 +172,7 @@ fn sound_files_raise_no_alarm_under_writes_checkpoints_and_old_snapshots() {
                     });
                 }
                 let tip = node.owner.tip().unwrap();
-                node.owner.acknowledge(tip.seq).unwrap();
+                node.owner.apply_pending(tip.seq).unwrap();
                 if let Some(copier) = copying.take() {
                     let copied = std::thread::ScopedJoinHandle::join(copier).unwrap();
                     node.owner.copied(copied).unwrap();

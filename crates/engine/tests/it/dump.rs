@@ -52,7 +52,7 @@ fn import(node: &mut Node, text: &str) {
         )
         .unwrap_or_else(|error| panic!("{error} in\n{text}"));
     let made = made.expect("an import writes").header().next;
-    node.owner.acknowledge(made.seq).unwrap();
+    node.owner.apply_pending(made.seq).unwrap();
 }
 
 /// One of every kind, and names and values that need care.
@@ -165,7 +165,7 @@ fn with_everything() -> Node {
         .collect();
     let (made, _) = node.try_execute(&inserts).unwrap();
     let made = made.expect("rows").header().next;
-    node.owner.acknowledge(made.seq).unwrap();
+    node.owner.apply_pending(made.seq).unwrap();
     node
 }
 
@@ -293,7 +293,7 @@ fn every_double_comes_back_bit_by_bit() {
         .collect();
     let (made, _) = node.try_execute(&inserts).unwrap();
     let made = made.expect("rows").header().next;
-    node.owner.acknowledge(made.seq).unwrap();
+    node.owner.apply_pending(made.seq).unwrap();
     let mut copy = Node::new();
     import(&mut copy, &export(&node));
     let back = copy.read("SELECT a FROM t").1;

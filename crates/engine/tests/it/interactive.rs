@@ -30,7 +30,7 @@ impl Node {
             .expect("it commits");
         if let Some(made) = &made {
             self.owner
-                .acknowledge(made.header().next.seq)
+                .apply_pending(made.header().next.seq)
                 .expect("flushed");
         }
         made

@@ -91,7 +91,7 @@ fn a_batch_may_begin_so() {
         .collect();
     let (made, _) = node.try_execute(&texts).expect("a valid migration");
     let made = made.expect("a migration writes").header().next;
-    node.owner.acknowledge(made.seq).expect("flushed");
+    node.owner.apply_pending(made.seq).expect("flushed");
     assert_eq!(children(&node), 3);
     assert_enforced(&mut node);
 }
@@ -126,7 +126,7 @@ fn a_statement_compiled_before_does_not_remember_the_switch() {
     ];
     let (made, _) = node.try_execute(&texts).expect("what is gone came back");
     let made = made.expect("it writes").header().next;
-    node.owner.acknowledge(made.seq).expect("flushed");
+    node.owner.apply_pending(made.seq).expect("flushed");
     assert_eq!(children(&node), 2);
     // Compiled without, and kept.
     node.commit("DELETE FROM parent WHERE id = 2");

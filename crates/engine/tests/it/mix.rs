@@ -95,7 +95,7 @@ fn mix(seed: u64) {
             }
             let acknowledged = random.below(3).min(pending.len() as u64) as usize;
             if let Some(last) = acknowledged.checked_sub(1).map(|last| &pending[last]) {
-                primary.owner.acknowledge(last.header().next.seq).unwrap();
+                primary.owner.apply_pending(last.header().next.seq).unwrap();
             }
             outbox.extend(pending.drain(..acknowledged));
             if random.below(40) == 0 {
@@ -123,7 +123,7 @@ fn mix(seed: u64) {
             }
         }
         if let Some(last) = pending.last() {
-            primary.owner.acknowledge(last.header().next.seq).unwrap();
+            primary.owner.apply_pending(last.header().next.seq).unwrap();
         }
         outbox.append(&mut pending);
     });

@@ -283,7 +283,7 @@ fn what_is_too_large_fails_cleanly() {
         other => panic!("{other:?}"),
     }
     let tip = node.owner.tip().unwrap();
-    node.owner.acknowledge(tip.seq).unwrap();
+    node.owner.apply_pending(tip.seq).unwrap();
     node.commit("INSERT INTO t VALUES(1)");
     assert_eq!(node.read("PRAGMA integrity_check").1.text(), "ok");
 }

@@ -33,7 +33,7 @@ fn try_import(
 fn import(node: &mut Node, text: &str) -> serde_json::Value {
     let (made, results) = try_import(node, text).expect("a valid file");
     let made = made.expect("it writes").header().next;
-    node.owner.acknowledge(made.seq).expect("flushed");
+    node.owner.apply_pending(made.seq).expect("flushed");
     results
 }
 

@@ -202,7 +202,7 @@ impl Node {
             .0
             .unwrap_or_else(|| panic!("{sql} wrote nothing"));
         self.owner
-            .acknowledge(transaction.header().next.seq)
+            .apply_pending(transaction.header().next.seq)
             .unwrap();
         transaction
     }

@@ -166,7 +166,7 @@ impl DatabaseRoute<'_> {
     }
 
     /// Returns the base URL of the database's leader, or `None` if this node leads or knows of no leader. A cluster has one
-    /// cell, so all databases have the same leader.
+    /// Raft group, so all databases have the same leader.
     fn upstream(self) -> Option<String> {
         self.node.upstream()
     }

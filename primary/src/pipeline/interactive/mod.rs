@@ -1,6 +1,6 @@
-//! Interactive transactions stay open between requests. Each request is a *step*.
+//! Interactive transactions stay open between requests. Each BEGIN, run of statements, COMMIT or ROLLBACK is a *step*.
 //!
-//! 1. The leader checks the database and the bookmark, and passes each step to a [`StepRunner`].
+//! 1. The leader passes each step to a [`StepRunner`]. At BEGIN it checks the bookmark first.
 //! 2. `BEGIN IMMEDIATE` continues at 4. Any other BEGIN only adds the transaction to the database's
 //!    [`read_transactions`].
 //! 3. The first statement pins a snapshot of all that was committed, and a majority then confirms that this node still
@@ -10,8 +10,8 @@
 //!    now.
 //! 5. Further steps run on the writer. Other writes to this database wait, each within its deadline. Readers, replicas
 //!    and other databases notice nothing.
-//! 6. COMMIT makes one transaction record and releases the lock. The record continues as any write does, at step 3 of
-//!    [`super`]. It carries the transaction's name, so any later leader knows how the transaction ended.
+//! 6. COMMIT makes one transaction record and releases the lock. The record continues as any write does, at number 3 in
+//!    [`super`]. It carries the transaction's id, so any later leader knows how the transaction ended.
 //!
 //! Before its COMMIT, a transaction exists only in the leader's memory. It can also end in these ways:
 //!

@@ -74,7 +74,7 @@ fn load(text: &str) -> Result<Node, ExecuteError> {
         &mut Rows::default(),
     )?;
     let made = made.expect("it writes").header().next;
-    node.owner.acknowledge(made.seq).expect("flushed");
+    node.owner.apply_pending(made.seq).expect("flushed");
     Ok(node)
 }
 
@@ -319,7 +319,7 @@ fn index(random: &mut Random, options: &str, can_delete: bool) -> Node {
         }
         sql += "INSERT INTO t(t, rank) VALUES('merge', 3);";
         node.execute(&sql).0.inspect(|made| {
-            node.owner.acknowledge(made.header().next.seq).unwrap();
+            node.owner.apply_pending(made.header().next.seq).unwrap();
         });
     }
     node

@@ -72,7 +72,7 @@ impl World {
             .owner
             .execute(&statement(sql), &stamp, &soon(), &mut sink());
         let next = made.unwrap().unwrap().header().next;
-        self.owner.acknowledge(next.seq).unwrap();
+        self.owner.apply_pending(next.seq).unwrap();
     }
 
     /// Begins a transaction that has read the newest state.
