@@ -21,6 +21,7 @@ pub mod env;
 pub mod error;
 pub mod headers;
 pub mod id;
+pub mod index_advice;
 pub mod interactive;
 pub mod node;
 pub mod position;

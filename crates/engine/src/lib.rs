@@ -30,6 +30,7 @@ mod finding;
 mod genesis;
 mod hash;
 mod idle;
+mod index_advice;
 mod inspect;
 mod known_hashes;
 mod open_directory;

@@ -31,8 +31,8 @@ use tidemark_protocol::render::{AnswerLimit, Interest, ResultSink, StatementStat
 use tidemark_protocol::{PAGE_SIZE, Right, Rights, Rules, Seq, Statement};
 
 use self::cache::StatementCache;
-pub(crate) use self::errors::engine_error;
 use self::errors::own_error;
+pub(crate) use self::errors::{engine_error, failure, zero_byte};
 use self::run::Run;
 pub(crate) use self::texts::Texts;
 pub(crate) use self::vectors::{Touched, Vacuum, before_node_is_deleted, deletes_node};

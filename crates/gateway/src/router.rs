@@ -12,7 +12,7 @@ use tidemark_host::Environment;
 use tidemark_protocol::d1::ErrorItem;
 use tidemark_protocol::{Failure, FailureKind, Node};
 
-use crate::admin::{audit, console, monitoring, openapi, revocation, status};
+use crate::admin::{audit, console, index_advice, monitoring, openapi, revocation, status};
 use crate::config::GatewayConfig;
 use crate::d1::transfer::{download, export, import, upload};
 use crate::d1::{accounts, analytics, binding, databases, query, time_travel};
@@ -115,6 +115,10 @@ fn entries() -> Vec<Entry> {
         get(
             "/tidemark/v1/databases/{database}/replicas",
             status::replicas,
+        ),
+        post(
+            "/tidemark/v1/databases/{database}/suggest-index",
+            index_advice::suggest,
         ),
         get("/tidemark/v1/tokens/revoked", revocation::list),
         post("/tidemark/v1/tokens/revoked", revocation::revoke),

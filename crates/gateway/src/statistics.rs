@@ -24,6 +24,7 @@ use tidemark_protocol::render::Tally;
 use tidemark_protocol::{DatabaseId, Statement};
 
 pub(crate) use self::figures::{HourFigures, QueryFigures};
+pub(crate) use self::text::is_cut;
 #[cfg(feature = "fuzzing")]
 pub(crate) use self::text::without_literals;
 

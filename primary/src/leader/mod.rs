@@ -13,6 +13,7 @@ mod branch;
 mod create;
 mod embedded;
 mod import;
+mod index_advice;
 mod interactive;
 mod query;
 mod restore;

@@ -13,6 +13,7 @@ use async_trait::async_trait;
 use tidemark_host::Deadline;
 use tidemark_protocol::dump::{DumpOptions, DumpOutput};
 use tidemark_protocol::embedded::{Pull, Pulled};
+use tidemark_protocol::index_advice::IndexAdvice;
 use tidemark_protocol::interactive::{Step, StepResult};
 use tidemark_protocol::node::{
     Answer, Branch, CreateDatabase, DatabaseInfo, DatabaseList, DatabaseReplicas, DatabaseStatus,
@@ -266,6 +267,16 @@ impl tidemark_protocol::Leader for Primary {
     async fn restore(&self, restore: Restore) -> Result<Restored, Failure> {
         let (leader, deadline) = self.leader_within(restore.deadline).await?;
         leader.restore(restore, deadline).await
+    }
+
+    async fn suggest_indexes(
+        &self,
+        database: DatabaseId,
+        sql: String,
+        limit: Duration,
+    ) -> Result<IndexAdvice, Failure> {
+        let (leader, deadline) = self.leader_within(limit).await?;
+        within(deadline, leader.suggest_indexes(database, sql, deadline)).await?
     }
 
     async fn preview(&self, id: DatabaseId, to: Past, limit: Duration) -> Result<Preview, Failure> {

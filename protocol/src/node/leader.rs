@@ -13,6 +13,7 @@ use crate::dump::DumpOutput;
 use crate::embedded::{Pull, Pulled};
 use crate::error::Failure;
 use crate::id::{DatabaseId, RequestId};
+use crate::index_advice::IndexAdvice;
 use crate::interactive::{Step, StepResult};
 use crate::rights::Rights;
 
@@ -49,6 +50,14 @@ pub trait Leader: Send + Sync {
         time_ms: u64,
         deadline: Duration,
     ) -> Result<Bookmark, Failure>;
+
+    /// Finds indexes that improve the plan of a query, and changes nothing.
+    async fn suggest_indexes(
+        &self,
+        database: DatabaseId,
+        sql: String,
+        deadline: Duration,
+    ) -> Result<IndexAdvice, Failure>;
 
     /// Brings a database back to a past state.
     async fn restore(&self, restore: Restore) -> Result<Restored, Failure>;

@@ -6,7 +6,6 @@ use std::ffi::CStr;
 use std::fs::OpenOptions;
 use std::io::{self, Read as _};
 use std::path::{Path, PathBuf};
-use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 
 use tidemark_protocol::convert::SQLITE_MAGIC;
@@ -17,7 +16,7 @@ use tidemark_protocol::{Rules, Statement, ValueRef};
 use super::{dump, modules, read};
 use crate::control::Control;
 use crate::error::{EngineError, ExportError, ReadError};
-use crate::ffi::{Code, Connection, InnerWal, Setup, VirtualWal};
+use crate::ffi::{Code, Connection, Setup};
 use crate::options::Limits;
 use crate::sql::{Access, RunError, RunOptions, Sql, Texts, engine_error};
 
@@ -95,8 +94,7 @@ impl SqliteFile {
             limits: &limits,
             busy_timeout: LOCKED_MAX,
         };
-        let wal = Arc::new(Mutex::new(ReadOnlyWal { inner: None }));
-        let connection = Connection::open(path, wal, &setup).map_err(|code| FileError::Sqlite {
+        let connection = Connection::open_plain(path, &setup).map_err(|code| FileError::Sqlite {
             path: path.to_owned(),
             reason: code.name().to_owned(),
         })?;
@@ -203,21 +201,11 @@ impl ResultSink for Nothing {
     fn reset(&mut self) {}
 }
 
-/// The WAL that a file may have. One that is made here has a journal instead.
-#[derive(Debug)]
-struct ReadOnlyWal {
-    inner: Option<InnerWal>,
-}
-
-impl VirtualWal for ReadOnlyWal {
-    fn inner_slot(&mut self) -> &mut Option<InnerWal> {
-        &mut self.inner
-    }
-}
-
 #[cfg(test)]
 mod tests {
     #![allow(clippy::unwrap_used)]
+
+    use std::sync::{Arc, Mutex};
 
     use bytes::Bytes;
 

@@ -17,6 +17,7 @@ use std::{fmt, ptr};
 
 use libsql_ffi as c;
 
+use super::inner_wal::InnerWal;
 use super::result_code::Code;
 use super::statement::Prepared;
 use super::virtual_wal::{VirtualWal, manager};
@@ -103,6 +104,15 @@ pub(crate) struct CheckpointCounts {
     pub(crate) backfilled: i32,
 }
 
+#[derive(Debug)]
+struct ReadOnlyWal(Option<InnerWal>);
+
+impl VirtualWal for ReadOnlyWal {
+    fn inner_slot(&mut self) -> &mut Option<InnerWal> {
+        &mut self.0
+    }
+}
+
 /// A connection. Used by one thread at a time.
 #[derive(Debug)]
 pub(crate) struct Connection {
@@ -148,6 +158,11 @@ impl Connection {
         Code::check(code)?;
         connection.set_up(setup)?;
         Ok(connection)
+    }
+
+    /// Opens a database that no node owns. If it has a WAL, that can only be read.
+    pub(crate) fn open_plain(path: &Path, setup: &Setup<'_>) -> Result<Self, Code> {
+        Self::open(path, Arc::new(Mutex::new(ReadOnlyWal(None))), setup)
     }
 
     fn set_up(&self, setup: &Setup<'_>) -> Result<(), Code> {

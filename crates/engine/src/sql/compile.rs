@@ -7,7 +7,7 @@ use tidemark_protocol::sql::skip_to_statement;
 use tidemark_protocol::{Rules, Value};
 
 use super::client_state::NOTHING;
-use super::errors::{coded, failure, own_error};
+use super::errors::{coded, failure, own_error, zero_byte};
 use super::run::{Run, WRONG_COUNT};
 use super::statement_kind::{StatementKind, Verb, is_vacuum_into};
 use super::texts::Text;
@@ -105,10 +105,7 @@ impl Sql {
         let sql = &text.sql[run.start..];
         let kept = sql.len() <= CACHED_TEXT_BYTES_MAX;
         let (prepared, used) = loop {
-            let Ok(shown) = window.at(run.start) else {
-                let message = "unrecognized token: \"\\0\": SQLITE_ERROR";
-                return Err(RunError::Sql(own_error(message, run.statement)));
-            };
+            let shown = window.at(run.start).map_err(|_| zero_byte(run.statement))?;
             let compiled = self.compile(shown, head, kept, run);
             let ends_inside = matches!(&compiled, Ok((_, used)) if *used < shown.count_bytes());
             // Perhaps it is only cut off.

@@ -16,6 +16,12 @@ pub(super) fn own_error(message: &str, statement: usize) -> SqlError {
     }
 }
 
+/// The failure of a text with a zero byte, at which SQLite would stop reading.
+pub(crate) fn zero_byte(statement: usize) -> RunError {
+    let message = "unrecognized token: \"\\0\": SQLITE_ERROR";
+    RunError::Sql(own_error(message, statement))
+}
+
 /// A failure in our words, with one of SQLite's codes behind them.
 pub(super) fn coded(message: String, code: Code, statement: usize) -> RunError {
     RunError::Sql(SqlError {
@@ -38,7 +44,7 @@ pub(crate) fn engine_error(
 }
 
 /// SQLite's last failure, sorted by whose fault it is. `start`: where the statement's text begins.
-pub(super) fn failure(
+pub(crate) fn failure(
     connection: &Connection,
     code: Code,
     start: Option<usize>,

@@ -17,6 +17,7 @@ mod differences;
 mod dump;
 mod functions;
 mod guards;
+mod index_advice;
 mod inspect;
 mod interactive;
 mod migrations;

@@ -15,6 +15,7 @@ use futures_util::TryFutureExt;
 use futures_util::future::Either;
 use tidemark_protocol::dump::{DumpOptions, DumpOutput};
 use tidemark_protocol::embedded::{Pull, Pulled, Wanted};
+use tidemark_protocol::index_advice::IndexAdvice;
 use tidemark_protocol::interactive::{Action, Mode, Step, StepResult};
 use tidemark_protocol::node::{
     Answer, Branch, CreateDatabase, DatabaseInfo, DatabaseList, DatabaseReplicas, EditDatabase,
@@ -500,6 +501,17 @@ impl AuthorizedNode {
         self.check(restore.database, Right::Schema)?;
         let work = self.leader()?.restore(restore);
         self.audited("restore", restore.database, work).await
+    }
+
+    pub(crate) async fn suggest_indexes(
+        &self,
+        database: DatabaseId,
+        sql: String,
+        deadline: Duration,
+    ) -> Result<IndexAdvice, Failure> {
+        self.check(database, Right::Read)?;
+        let leader = self.leader()?;
+        leader.suggest_indexes(database, sql, deadline).await
     }
 
     /// A preview reveals row counts, so it needs the right to read.

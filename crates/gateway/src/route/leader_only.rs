@@ -31,7 +31,19 @@ impl DatabaseRoute<'_> {
             .await
     }
 
-    /// Like [`Self::forward_write`], for a read without a body. It uses half of the time that is left, so that the caller
+    /// Like [`Self::forward_write`], for a request that changes nothing.
+    pub(crate) async fn forward_question(
+        self,
+        head: &Parts,
+        body: &Bytes,
+        options: &RequestOptions,
+    ) -> Result<Option<Response>, Failure> {
+        let effect = Effect::Reads;
+        self.run(&mut LeaderOnly { head, body, effect }, options)
+            .await
+    }
+
+    /// Like [`Self::forward_question`], without a body. It uses half of the time that is left, so that the caller
     /// can answer from this node's own catalogue if it fails.
     pub(crate) async fn forward_read(
         self,
@@ -40,10 +52,7 @@ impl DatabaseRoute<'_> {
     ) -> Result<Option<Response>, Failure> {
         let mut half = *options;
         half.deadline.expires -= options.remaining()? / 2;
-        let (body, effect) = (&Bytes::new(), Effect::Reads);
-        let answer = self
-            .run(&mut LeaderOnly { head, body, effect }, &half)
-            .await;
+        let answer = self.forward_question(head, &Bytes::new(), &half).await;
         answer.inspect_err(|failure| warn!(%failure, "looking into this node's own catalogue"))
     }
 }

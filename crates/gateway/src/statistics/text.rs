@@ -36,8 +36,16 @@ pub(crate) fn without_literals(statements: &[Statement]) -> String {
         all.push_str(&text);
         before = Some(text);
     }
-    all.truncate(all.floor_char_boundary(TEXT_BYTES_MAX));
+    if all.len() > TEXT_BYTES_MAX {
+        all.truncate(all.floor_char_boundary(TEXT_BYTES_MAX - MORE.len()));
+        all.push_str(MORE);
+    }
     all
+}
+
+/// Whether [`without_literals`] left out the end of this text.
+pub(crate) fn is_cut(text: &str) -> bool {
+    text.ends_with(MORE)
 }
 
 /// Replaces each literal by `?`, and each comment or run of blanks by one blank. It drops what is not SQL or exceeds

@@ -8,6 +8,7 @@ use async_trait::async_trait;
 use bytes::Bytes;
 use tidemark_protocol::dump::{DumpOptions, DumpOutput};
 use tidemark_protocol::embedded::{Pull, Pulled};
+use tidemark_protocol::index_advice::IndexAdvice;
 use tidemark_protocol::interactive::{self, StepResult};
 use tidemark_protocol::node::{
     Answer, Branch, CreateDatabase, DatabaseInfo, DatabaseList, DatabaseReplicas, DatabaseStatus,
@@ -531,6 +532,15 @@ impl Leader for Double {
         let made = info("bbbbbbbb-0000-7000-8000-000000000001", &branch.name);
         self.with(|state| state.branched.push(branch));
         Ok(made)
+    }
+
+    async fn suggest_indexes(
+        &self,
+        _: DatabaseId,
+        _: String,
+        _: Duration,
+    ) -> Result<IndexAdvice, Failure> {
+        unscripted()
     }
 
     async fn preview(&self, _: DatabaseId, _: Past, _: Duration) -> Result<Preview, Failure> {

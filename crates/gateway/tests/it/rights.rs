@@ -144,6 +144,12 @@ const TABLE: [(&str, &str, &str, Needs); 66] = [
         "",
         READ,
     ),
+    (
+        "POST",
+        "/tidemark/v1/databases/{database}/suggest-index",
+        r#"{"sql":"SELECT 1"}"#,
+        READ,
+    ),
     ("GET", "/tidemark/v1/tokens/revoked", "", Everywhere),
     (
         "POST",

@@ -215,6 +215,23 @@ async fn replicas(walk: &mut Walk, node: &Node) {
     }
 }
 
+async fn suggests_an_index(walk: &mut Walk, node: &Node) {
+    let create = json!({ "sql": "CREATE TABLE IF NOT EXISTS visits (page TEXT)" });
+    walk.post(node, &format!("{D}/shop/query"), create).await;
+    let path = "/tidemark/v1/databases/shop/suggest-index";
+    let sql = "SELECT * FROM visits WHERE page = ?";
+    let advice = walk.post(node, path, json!({ "sql": sql })).await;
+    assert_eq!(advice.json["result"]["plan"], json!(["SCAN visits"]));
+    assert_eq!(
+        advice.json["result"]["suggestions"][0]["statement"],
+        r#"CREATE INDEX idx_visits_page ON "visits" ("page")"#
+    );
+    for wrong in ["SELECT * FROM visits …", "SELECT * FROM missing"] {
+        let refused = walk.post(node, path, json!({ "sql": wrong })).await;
+        assert_eq!(refused.status, 400, "{}", refused.text);
+    }
+}
+
 async fn travels(walk: &mut Walk, node: &Node) {
     let travel = format!("{D}/shop/time_travel");
     let named = walk.get(node, &format!("{travel}/bookmark")).await;
@@ -236,6 +253,7 @@ async fn travels(walk: &mut Walk, node: &Node) {
 }
 
 async fn the_rest(walk: &mut Walk, node: &Node) {
+    suggests_an_index(walk, node).await;
     for path in [
         &format!("{D}/shop/time_travel/bookmark"),
         "/client/v4/accounts",

@@ -11,6 +11,7 @@ use tidemark_host::{Environment, Pool, TcpConnector};
 use tidemark_protocol::dump::{DumpOptions, DumpOutput};
 use tidemark_protocol::embedded::{Pull, Pulled};
 use tidemark_protocol::env::{Clock, Random};
+use tidemark_protocol::index_advice::IndexAdvice;
 use tidemark_protocol::interactive::{Step, StepResult};
 use tidemark_protocol::node::{
     Answer, Branch, CreateDatabase, DatabaseInfo, DatabaseList, DatabaseReplicas, EditDatabase,
@@ -131,6 +132,15 @@ impl Leader for Failing {
     }
 
     async fn restore(&self, _: Restore) -> Result<Restored, Failure> {
+        self.fail()
+    }
+
+    async fn suggest_indexes(
+        &self,
+        _: DatabaseId,
+        _: String,
+        _: Duration,
+    ) -> Result<IndexAdvice, Failure> {
         self.fail()
     }
 

@@ -1,0 +1,55 @@
+//! Suggests indexes for a query.
+
+use axum::extract::Request;
+use axum::response::Response;
+use serde::Deserialize;
+use tidemark_protocol::Failure;
+
+use crate::gateway::Shared;
+use crate::http::envelope;
+use crate::http::options::RequestOptions;
+use crate::http::paths::{NamePath, check_database, invalid_property, malformed, variables};
+use crate::metrics::Route;
+use crate::statistics::is_cut;
+
+/// The statement is planned hundreds of times, so it must be short.
+const SQL_BYTES_MAX: usize = 16 << 10;
+
+#[derive(Deserialize)]
+struct Question {
+    sql: String,
+}
+
+pub(crate) async fn suggest(gateway: Shared, path: NamePath, request: Request) -> Response {
+    let (head, body) = request.into_parts();
+    let work = async {
+        let name = variables(path)?;
+        check_database(&name)?;
+        let options = RequestOptions::read(&head.headers)?;
+        let body = gateway.read_body(&head, body, &options).await?;
+        let sql = parse(&body.bytes)?;
+        let route = gateway.route(Some(&name));
+        if let Some(response) = route.forward_question(&head, &body.bytes, &options).await? {
+            return Ok(response);
+        }
+        let database = gateway.node.resolved(&name)?;
+        let advice = gateway
+            .node
+            .suggest_indexes(database, sql, options.remaining()?);
+        Ok(envelope::success(&advice.await?, None))
+    };
+    gateway.answer(Route::Analytics, &head, work).await
+}
+
+fn parse(body: &[u8]) -> Result<String, Failure> {
+    let Question { sql } = serde_json::from_slice(body).map_err(|error| malformed(&error))?;
+    if sql.len() > SQL_BYTES_MAX {
+        let reason = format!("has {} bytes; send at most {SQL_BYTES_MAX}", sql.len());
+        return Err(invalid_property("sql", reason));
+    }
+    if is_cut(&sql) {
+        let reason = "the statistics kept only the start of this query; send its whole text";
+        return Err(invalid_property("sql", reason));
+    }
+    Ok(sql)
+}

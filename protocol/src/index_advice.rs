@@ -1,0 +1,23 @@
+//! The answer to the question which indexes would help a query.
+
+use serde::Serialize;
+
+/// The plan of a text's statements, and the indexes that improve it.
+#[derive(Clone, PartialEq, Eq, Debug, Default, Serialize)]
+pub struct IndexAdvice {
+    /// The lines of `EXPLAIN QUERY PLAN` with today's indexes. Each level is indented by two spaces.
+    pub plan: Vec<String>,
+    /// Empty if no index was found that improves the plan.
+    pub suggestions: Vec<SuggestedIndex>,
+}
+
+/// An index that the database does not have.
+#[derive(Clone, PartialEq, Eq, Debug, Serialize)]
+pub struct SuggestedIndex {
+    /// The table that gets the index.
+    pub table: String,
+    /// The `CREATE INDEX` statement.
+    pub statement: String,
+    /// The plan once all suggested indexes exist. A join may need several.
+    pub plan: Vec<String>,
+}
