@@ -7,6 +7,7 @@ use std::process::ExitCode;
 ///
 /// Only the program sets it, not the library. The nodes that tests start use glibc's, because jemalloc deadlocks with libfiu,
 /// which the tests preload.
+#[cfg(target_os = "linux")]
 #[global_allocator]
 static ALLOCATOR: tikv_jemallocator::Jemalloc = tikv_jemallocator::Jemalloc;
 

@@ -64,6 +64,8 @@ pub fn is_disk_broken(error: &(dyn Error + 'static)) -> bool {
 
 #[cfg(test)]
 mod tests {
+    use rustix::io::Errno;
+
     use super::*;
 
     #[derive(Debug, thiserror::Error)]
@@ -83,7 +85,8 @@ mod tests {
 
     #[test]
     fn a_full_disk_is_not_broken_and_one_with_io_errors_is() {
-        let [input_output, no_space, over_quota] = [5, 28, 122].map(io::Error::from_raw_os_error);
+        let [input_output, no_space, over_quota] =
+            [Errno::IO, Errno::NOSPC, Errno::DQUOT].map(io::Error::from);
         assert!(is_disk_broken(&Above(input_output)));
         assert!(!is_disk_broken(&Above(no_space)));
         assert!(!is_disk_broken(&over_quota));

@@ -9,6 +9,7 @@
 //! | the time that a request has left | [`Deadline`] |
 //! | pauses between tries | [`Backoff`] |
 //! | a file that must survive a crash | [`replace_file`], [`rename_durably`] |
+//! | what only Linux has | [`os`] |
 
 mod address;
 mod backoff;
@@ -18,6 +19,7 @@ mod disk;
 pub mod eager;
 mod environment;
 mod files;
+pub mod os;
 mod pool;
 mod strand;
 mod system;

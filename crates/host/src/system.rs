@@ -23,7 +23,7 @@ pub struct SystemRandom;
 impl Random for SystemRandom {
     fn bytes16(&self) -> [u8; 16] {
         let mut bytes = [0; 16];
-        getrandom::fill(&mut bytes).expect("Linux gives random bytes from early boot on");
+        getrandom::fill(&mut bytes).expect("the system gives random bytes from early boot on");
         bytes
     }
 }

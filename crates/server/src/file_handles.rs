@@ -1,17 +1,18 @@
 //! Decides how many file handles databases may use.
 
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
+use tidemark_host::os::FILE_HANDLES_MAX;
 
 /// Raises the soft limit, which is often only 1024, to the hard limit. Returns the share for databases, which is half.
 /// Connections and the log use the rest.
 pub(crate) fn for_databases() -> usize {
     let limit = getrlimit(Resource::Nofile);
     let raised = Rlimit {
-        current: limit.maximum,
+        current: limit.maximum.or(Some(FILE_HANDLES_MAX)),
         maximum: limit.maximum,
     };
     let current = match setrlimit(Resource::Nofile, raised) {
-        Ok(()) => limit.maximum,
+        Ok(()) => raised.current,
         Err(error) => {
             tracing::warn!(%error, soft = ?limit.current, hard = ?limit.maximum, "the limit of file handles stays as it is");
             limit.current

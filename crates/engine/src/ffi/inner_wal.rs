@@ -11,12 +11,12 @@ use tidemark_protocol::{PAGE_SIZE, PageNo};
 use super::result_code::Code;
 use super::write_back::{begin_write_back, filled_pieces};
 use super::write_buffer::WriteBuffer;
-use super::write_hook::{OwnFile, with_writes_diverted};
+use super::write_hook::{DURABLE_SYNC, OwnFile, with_writes_diverted};
 use crate::wal_format::wal_bytes;
 
 /// Flags for `xFrames` and `xCheckpoint` that amount to `synchronous=NORMAL`: no sync at a commit, a
 /// sync of the WAL header when the WAL starts over (bits 2 and 3 are for everything but commits).
-const SYNC_NORMAL: c_int = c::SQLITE_SYNC_NORMAL << 2;
+pub(super) const SYNC_NORMAL: c_int = DURABLE_SYNC << 2;
 /// Pages handed over at once: SQLite wants a list, which takes memory.
 const FRAMES_AT_ONCE: usize = 16_384;
 /// Longest that a reader may take for a look at the WAL's header, should its thread be kept from running.
@@ -278,7 +278,7 @@ impl InnerWal {
         // SAFETY: the file is open as long as the WAL object is.
         Code::check(unsafe {
             let sync = (*(*file).pMethods).xSync.expect("every VFS can sync");
-            sync(file, c::SQLITE_SYNC_NORMAL)
+            sync(file, DURABLE_SYNC)
         })
     }
 

@@ -18,7 +18,7 @@ use std::sync::{Arc, Mutex};
 use libsql_ffi as c;
 use tidemark_protocol::{PAGE_SIZE, PageNo};
 
-use super::inner_wal::InnerWal;
+use super::inner_wal::{InnerWal, SYNC_NORMAL};
 use super::result_code::Code;
 use super::write_back::{synced_in_steps, write_back};
 
@@ -173,7 +173,7 @@ impl CheckpointCall {
                 self.mode,
                 self.busy,
                 self.busy_argument,
-                self.sync_flags,
+                self.sync_flags | SYNC_NORMAL,
                 self.buffer_bytes,
                 self.buffer,
                 self.frames,

@@ -8,6 +8,9 @@ use libsql_ffi as c;
 
 use super::result_code::Code;
 
+/// Every sync has this flag. Without it, macOS leaves the data in the drive's cache. On Linux it changes nothing.
+pub(super) const DURABLE_SYNC: c_int = c::SQLITE_SYNC_FULL;
+
 /// A file of SQLite's with the methods that it came with.
 pub(super) struct OwnFile {
     file: *mut c::sqlite3_file,
@@ -28,7 +31,7 @@ impl OwnFile {
         // SAFETY: as above.
         Code::check(unsafe {
             let sync = (*self.methods).xSync.expect("every VFS can sync");
-            sync(self.file, c::SQLITE_SYNC_NORMAL)
+            sync(self.file, DURABLE_SYNC)
         })
     }
 }

@@ -210,10 +210,10 @@ impl Writer {
     fn sync_files(&mut self) -> Result<(), ArchiveError> {
         let unsynced = std::mem::take(&mut self.unsynced);
         let failed = |path, error| failed("sync", path, error);
-        if unsynced.len() > SYNCED_ALONE_MAX {
-            let root =
-                std::fs::File::open(&self.root).map_err(|error| failed(&self.root, error))?;
-            rustix::fs::syncfs(&root).map_err(|error| failed(&self.root, error.into()))?;
+        if unsynced.len() > SYNCED_ALONE_MAX
+            && tidemark_host::os::try_sync_file_system(&self.root)
+                .map_err(|error| failed(&self.root, error))?
+        {
             unsynced
                 .iter()
                 .for_each(|path| self.shared.report_synced(path));

@@ -1,0 +1,21 @@
+//! What only Linux has, with a fallback for macOS and other Unix systems.
+//!
+//! Two such things lie elsewhere: the engine's `write_back`, which needs `unsafe`, and the program's allocator.
+//! `.ci/macos` compiles this module by itself, so it may use only `std` and `rustix`.
+//!
+//! Trap: on macOS, `fsync` leaves data in the drive's cache. [`std::fs::File::sync_all`] and `sync_data` flush that too, so
+//! sync files only through them.
+
+#[cfg(target_os = "linux")]
+mod linux;
+#[cfg(not(target_os = "linux"))]
+mod portable;
+
+#[cfg(target_os = "linux")]
+use linux as this;
+#[cfg(not(target_os = "linux"))]
+use portable as this;
+pub use this::{
+    FILE_HANDLES_MAX, end_first_when_out_of_memory, memory_bytes, running_program,
+    try_sync_file_system,
+};

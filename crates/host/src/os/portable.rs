@@ -1,0 +1,33 @@
+//! The fallback for macOS and other Unix systems.
+
+use std::path::{Path, PathBuf};
+use std::process::Command;
+use std::{env, io};
+
+/// A machine that does not report its memory counts as having this much.
+const ASSUMED_MEMORY_BYTES: u64 = 4 << 30;
+
+/// A process may open this many files if its hard limit says "unlimited". It is `OPEN_MAX` of macOS.
+pub const FILE_HANDLES_MAX: u64 = 10_240;
+
+/// Returns `false`, so the caller must sync each file. POSIX's `sync` may return before the data is on the disk.
+pub fn try_sync_file_system(_path: &Path) -> io::Result<bool> {
+    Ok(false)
+}
+
+/// Returns a path that starts this program.
+pub fn running_program() -> Option<PathBuf> {
+    env::current_exe().ok()
+}
+
+/// Does nothing, because only Linux lets a process ask for that.
+pub fn end_first_when_out_of_memory() {}
+
+/// Returns the memory of this machine.
+pub fn memory_bytes() -> u64 {
+    // The system call would need `unsafe`, and a node asks only at its start.
+    let mut sysctl = Command::new("/usr/sbin/sysctl");
+    let output = sysctl.args(["-n", "hw.memsize"]).output().ok();
+    let bytes = output.and_then(|output| str::from_utf8(&output.stdout).ok()?.trim().parse().ok());
+    bytes.unwrap_or(ASSUMED_MEMORY_BYTES)
+}
