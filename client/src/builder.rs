@@ -243,6 +243,8 @@ impl ClientBuilder {
                 .connect_timeout(self.connect_wait)
                 .pool_idle_timeout(POOL_IDLE)
                 .tcp_nodelay(true)
+                // With HTTP/2, retries and health checks would share the connection that has gone silent.
+                .http1_only()
                 // A node never redirects; following one would carry the token to a stranger.
                 .redirect(Policy::none())
                 .user_agent(concat!("tidemark-client/", env!("CARGO_PKG_VERSION")));

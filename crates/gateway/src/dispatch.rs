@@ -19,6 +19,7 @@ use tower::Service as _;
 use crate::d1::query;
 use crate::gateway::Gateway;
 use crate::hrana;
+use crate::http::compression::Compressor;
 use crate::http::cors::{self, Origin};
 
 /// The routes of a node, as [`crate::serve()`] takes them.
@@ -45,13 +46,17 @@ impl Dispatch {
         Self { router, ..self }
     }
 
+    pub(crate) fn compressor(&self) -> &Compressor {
+        &self.gateway.compressor
+    }
+
     pub(crate) async fn answer<B>(&self, request: Request<B>) -> Result<Response, Infallible>
     where
         B: HttpBody<Data = Bytes, Error: Into<axum::BoxError>> + Send + 'static,
     {
         let (method, path) = (request.method(), request.uri().path());
         if cors::allow(&self.origins, request.headers()) {
-            let request = hrana::collapse_slashes(request).map(Body::new);
+            let request = trim_slashes(request).map(Body::new);
             Box::pin(cors::answer(self.router.clone(), request)).await
         } else if let Some(query) = query::match_path(method, path) {
             Ok(Box::pin(query::run(&self.gateway, query, request.map(Body::new))).await)
@@ -59,12 +64,35 @@ impl Dispatch {
             let state = State(Arc::clone(&self.gateway));
             Ok(Box::pin(hrana::pipeline(state, named, request.map(Body::new))).await)
         } else {
-            self.router
-                .clone()
-                .call(hrana::collapse_slashes(request))
-                .await
+            self.router.clone().call(trim_slashes(request)).await
         }
     }
+}
+
+/// Removes a slash at the end of the path. Below `/db/` it also collapses repeated slashes, since some of libSQL's clients
+/// add one to a URL that ends with one.
+fn trim_slashes<B>(mut request: Request<B>) -> Request<B> {
+    let path = request.uri().path();
+    let mut target = if path.starts_with("/db/") && path.contains("//") {
+        let parts = path.split('/').filter(|part| !part.is_empty());
+        parts.flat_map(|part| ["/", part]).collect()
+    } else if let Some(path) = path.strip_suffix('/').filter(|path| !path.is_empty()) {
+        path.to_owned()
+    } else {
+        return request;
+    };
+    target.extend(
+        request
+            .uri()
+            .query()
+            .into_iter()
+            .flat_map(|query| ["?", query]),
+    );
+    // A valid path stays valid with fewer slashes.
+    if let Ok(uri) = target.parse() {
+        *request.uri_mut() = uri;
+    }
+    request
 }
 
 impl fmt::Debug for Dispatch {

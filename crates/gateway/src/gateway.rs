@@ -20,6 +20,7 @@ use crate::access::context::with_context;
 use crate::access::{Authenticator, AuthorizedNode, Permissions, TokenPermit, required_right};
 use crate::config::GatewayConfig;
 use crate::http::admission::{Admission, HeldBody};
+use crate::http::compression::Compressor;
 use crate::http::envelope::{self, FAULTS};
 use crate::http::header;
 use crate::http::options::RequestOptions;
@@ -54,6 +55,7 @@ impl Answer for Response {
 pub(crate) struct Gateway {
     pub(crate) node: AuthorizedNode,
     pub(crate) admission: Admission,
+    pub(crate) compressor: Compressor,
     pub(crate) forwarder: Forwarder,
     pub(crate) environment: Environment,
     pub(crate) metrics: Metrics,
@@ -90,7 +92,8 @@ impl Gateway {
             .expect("regions and identifiers are plain ASCII");
         Self {
             node: AuthorizedNode::new(node, &limits, audit),
-            admission: Admission::new(limits),
+            admission: Admission::new(limits, Arc::clone(&environment.threads)),
+            compressor: Compressor::new(Arc::clone(&environment.threads)),
             forwarder: Forwarder::new(identity.node, &environment, metrics.clone()),
             authenticator: Authenticator::new(keyring, &urls),
             served_by,

@@ -11,10 +11,13 @@
 //! take only nine tenths of the permits: other nodes and health checks must still get in. Stopping does not wait for
 //! WebSockets.
 //!
+//! A TLS client may choose HTTP/2, which [`http2`] serves with the same bounds and steps.
+//!
 //! Trap: HTTP/1.1 cannot close an idle connection without the risk that a request is just on its way, and meets a
 //! reset. Step 1 makes that rare, because clients that send often have left by then.
 
 mod header_timer;
+mod http2;
 mod returning_stream;
 mod write_timeout;
 
@@ -25,7 +28,7 @@ use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use axum::extract::Request;
-use axum::http::header::CONNECTION;
+use axum::http::header::{ACCEPT_ENCODING, CONNECTION};
 use axum::http::{HeaderMap, HeaderValue, StatusCode};
 use axum::response::{IntoResponse, Response};
 use futures_util::FutureExt;
@@ -46,6 +49,7 @@ use tokio_util::task::TaskTracker;
 use tracing::{debug, warn};
 
 use crate::dispatch::Dispatch;
+use crate::http::compression::{self, NODE_ACCEPT_ENCODING, ZSTD};
 use crate::http::crc::{self, Arrival};
 use crate::http::envelope;
 use crate::http::header::FORWARDED_PROTO;
@@ -117,6 +121,7 @@ pub async fn serve<L: Listen>(
         leaving: Arc::default(),
         sockets: Arc::new(Semaphore::new(sockets_max)),
         sockets_max,
+        streams: Arc::new(Semaphore::new(permits_max)),
         socket: Arc::default(),
     };
     let leaving = Arc::clone(&service.leaving);
@@ -142,7 +147,7 @@ pub async fn serve<L: Listen>(
                 accepted = accept(&listener, &permits) => accepted,
             }
         };
-        let (stream, permit) = match accepted {
+        let (mut stream, permit) = match accepted {
             Ok(accepted) => accepted,
             Err(error) => {
                 warn!(%error, "cannot accept a connection");
@@ -161,7 +166,10 @@ pub async fn serve<L: Listen>(
             cut: cut.clone(),
         };
         connections.spawn(async move {
-            connection(Box::new(stream), service, signals, config).await;
+            let handshake = L::handshake(&mut stream);
+            if let Some(Ok(())) = signals.closing.run_until_cancelled(handshake).await {
+                connection(Box::new(stream), service, signals, config).await;
+            }
             drop(permit);
         });
     }
@@ -200,6 +208,8 @@ struct Service {
     /// The permits for the WebSockets of clients, and their number.
     sockets: Arc<Semaphore>,
     sockets_max: usize,
+    /// An HTTP/2 stream takes one of these permits, unless it is the only one of its connection.
+    streams: Arc<Semaphore>,
     /// This connection's permit, once it is a client's WebSocket.
     socket: Arc<OnceLock<Permit>>,
 }
@@ -209,7 +219,7 @@ impl Service {
         self: Arc<Self>,
         mut request: Request<Incoming>,
     ) -> Result<Response, Infallible> {
-        let asks_for_readiness = request.uri().path() == READY;
+        let asks_for_readiness = matches!(request.uri().path().strip_prefix(READY), Some("" | "/"));
         let transport = self.way.as_ref().map(Way::transport);
         if transport == Some(Transport::Unwanted) {
             return Ok(plain_is_refused());
@@ -226,10 +236,26 @@ impl Service {
                 if transport == Some(Transport::Encrypted) {
                     mark_https(request.headers_mut());
                 }
-                self.dispatch.answer(request).await?
+                let accepted = request.headers().get(ACCEPT_ENCODING).cloned();
+                let mut response = self.dispatch.answer(request).await?;
+                if let Some(accepted) = &accepted
+                    && !compression::is_short(&response)
+                {
+                    let compressor = self.dispatch.compressor();
+                    Box::pin(compressor.for_client(&mut response, accepted)).await;
+                }
+                response
             }
             Arrival::Node(request) => {
-                crc::add_to_response(self.dispatch.answer(request).await?).await
+                let accepts = request
+                    .headers()
+                    .get(NODE_ACCEPT_ENCODING)
+                    .is_some_and(|coding| coding == ZSTD);
+                let mut response = crc::add_to_response(self.dispatch.answer(request).await?).await;
+                if accepts && !compression::is_short(&response) {
+                    Box::pin(self.dispatch.compressor().for_node(&mut response)).await;
+                }
+                response
             }
             Arrival::Damaged(refusal) => crc::add_to_response(refusal).await,
         };
@@ -296,6 +322,9 @@ fn connection(
     signals: StopSignals,
     config: ServeConfig,
 ) -> BoxFuture<'static, ()> {
+    if service.way.as_ref().is_some_and(Way::is_http2) {
+        return Box::pin(eager(http2::serve(stream, service, signals, config)));
+    }
     Box::pin(async move {
         let (stream, returned) = ReturningStream::new(stream);
         let (socket, closing) = (Arc::clone(&service.socket), signals.closing.clone());

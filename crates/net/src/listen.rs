@@ -16,6 +16,11 @@ pub trait Listen: Send + Sync + 'static {
 
     fn local_address(&self) -> io::Result<SocketAddr>;
 
+    /// Completes the TLS handshake, if there is one. The first read would do that too.
+    fn handshake(_io: &mut Self::Io) -> impl Future<Output = io::Result<()>> + Send {
+        async { Ok(()) }
+    }
+
     /// Returns the transport and peer of a connection, or `None` if this listener has no TLS.
     fn way(_io: &Self::Io) -> Option<Way> {
         None

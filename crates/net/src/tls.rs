@@ -31,6 +31,8 @@ pub use trust::{Trust, TrustError};
 
 /// What HTTP/1.1 is called in a handshake (RFC 7301).
 const HTTP_1_1: &[u8] = b"http/1.1";
+/// A listener offers HTTP/2 under this name. Nodes do not use it among themselves.
+const HTTP_2: &[u8] = b"h2";
 
 /// Makes ring the default provider of this process, unless it has one. reqwest panics without a default.
 pub fn choose_cryptography() {

@@ -146,20 +146,6 @@ pub(crate) async fn nameless(gateway: Shared, request: Request) -> Response {
     gateway.answer_as(refuse, Route::Hrana, &head, work).await
 }
 
-/// Collapses repeated slashes in the path. Some clients add a slash to a URL that ends with one.
-pub(crate) fn collapse_slashes<B>(mut request: Request<B>) -> Request<B> {
-    let path = request.uri().path();
-    if path.starts_with("/db/") && path.contains("//") {
-        let parts: Vec<&str> = path.split('/').filter(|part| !part.is_empty()).collect();
-        // Joining the parts of a valid path gives a valid path.
-        let query = request.uri().query().map(|query| format!("?{query}"));
-        if let Ok(tidy) = format!("/{}{}", parts.join("/"), query.unwrap_or_default()).parse() {
-            *request.uri_mut() = tidy;
-        }
-    }
-    request
-}
-
 /// The kind of an HTTP request's body.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Form {

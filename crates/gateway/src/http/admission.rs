@@ -3,6 +3,8 @@
 //! A request over a limit is refused at once and never queued. Only the node has queues, because it knows what waits
 //! for what.
 
+mod decoding;
+
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
@@ -12,7 +14,7 @@ use axum::http::HeaderMap;
 use axum::http::header::CONTENT_LENGTH;
 use bytes::{Bytes, BytesMut};
 use futures_util::StreamExt;
-use tidemark_host::Deadline;
+use tidemark_host::{Deadline, Threads};
 use tidemark_protocol::{Failure, FailureKind};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 
@@ -27,6 +29,8 @@ const UNCOUNTED_BYTES_MAX: usize = 16 << 10;
 /// How much of an oversized body is read and discarded. A client that does not read while it sends would otherwise miss
 /// the refusal.
 const DISCARDED_BYTES_MAX: usize = 64 << 20;
+/// Compressed bodies take turns on this many threads, and leave the others to SQL.
+const DECODING_THREADS_MAX: usize = 8;
 /// How long a client should wait after the node refused it as overloaded.
 const OVERLOADED_WAIT: Duration = Duration::from_secs(1);
 
@@ -36,6 +40,8 @@ pub(crate) struct Admission {
     /// Counts admitted requests. No request waits for a permit, and a semaphore would take a lock to release one.
     inside: AtomicUsize,
     body_units: Arc<Semaphore>,
+    threads: Arc<dyn Threads>,
+    decoding: Semaphore,
 }
 
 /// The permit of one admitted request.
@@ -53,16 +59,18 @@ pub(crate) type BodyPermit = Option<OwnedSemaphorePermit>;
 /// A body in memory, counted as long as this lives.
 pub(crate) struct HeldBody {
     pub(crate) bytes: Bytes,
-    _counted: BodyPermit,
+    counted: BodyPermit,
 }
 
 impl Admission {
-    pub(crate) fn new(limits: Limits) -> Self {
+    pub(crate) fn new(limits: Limits, threads: Arc<dyn Threads>) -> Self {
         let units = limits.bodies_bytes_max / UNIT_BYTES;
         Self {
             limits,
             inside: AtomicUsize::new(0),
             body_units: Arc::new(Semaphore::new(units.min(Semaphore::MAX_PERMITS))),
+            threads,
+            decoding: Semaphore::new(DECODING_THREADS_MAX),
         }
     }
 
@@ -87,7 +95,7 @@ impl Admission {
         Ok(counted)
     }
 
-    /// Reads a whole body by `deadline`. The rest of a refused body is discarded until then, and the refusal is the
+    /// Reads and decodes a whole body by `deadline`. The rest of a refused body is discarded until then, and the refusal is the
     /// same however long that takes.
     pub(crate) async fn read(
         &self,
@@ -148,10 +156,11 @@ impl Admission {
             }
         }
         let bytes = if all.is_empty() { first } else { all.freeze() };
-        Ok(HeldBody {
-            bytes,
-            _counted: counted,
-        })
+        let body = HeldBody { bytes, counted };
+        if body.bytes.first() == Some(&b'{') {
+            return Ok(body);
+        }
+        Box::pin(self.decode(head, body)).await
     }
 
     /// Grows the share of the bound on all bodies that one body holds, so that it covers `bytes`.

@@ -5,7 +5,7 @@
 //! 2. The request leaves unchanged, with a CRC, its id (`tidemark-request-id`), the ids of this node
 //!    (`tidemark-forwarded-by`) and its cluster, and the time that is left. It does not go to a source that this node
 //!    refuses, and a node of another cluster refuses it.
-//! 3. The answer is streamed back unchanged.
+//! 3. The answer is streamed back unchanged. Between the nodes it may be compressed.
 //! 4. If no node was reached, or the node said that it does not lead, the request certainly did not run
 //!    ([`Forwarded::NotRun`]). The caller may look for the leader again.
 //! 5. If the other node no longer leads, or no leader is expected, the wait ends as soon as that node is silent. A node
@@ -26,8 +26,8 @@ use std::time::Duration;
 
 use axum::body::Body;
 use axum::http::header::{
-    CONNECTION, CONTENT_LENGTH, EXPECT, HOST, ORIGIN, PROXY_AUTHENTICATE, PROXY_AUTHORIZATION,
-    RETRY_AFTER, TE, TRAILER, TRANSFER_ENCODING, UPGRADE,
+    CONNECTION, CONTENT_ENCODING, CONTENT_LENGTH, EXPECT, HOST, ORIGIN, PROXY_AUTHENTICATE,
+    PROXY_AUTHORIZATION, RETRY_AFTER, TE, TRAILER, TRANSFER_ENCODING, UPGRADE,
 };
 use axum::http::request::Parts;
 use axum::http::{HeaderMap, HeaderName, HeaderValue, Method, Request, StatusCode};
@@ -49,12 +49,13 @@ use self::unreachable::UnreachableNodes;
 use self::withdrawable_body::withdrawable;
 use super::DatabaseRoute;
 use crate::access::AuthorizedNode;
+use crate::http::compression::{NODE_ACCEPT_ENCODING, ZSTD};
 use crate::http::cors::SEC_FETCH_SITE;
 use crate::http::envelope::FAULTS;
 use crate::http::header::{CLUSTER, FORWARDED_BY, forwarded_host};
 use crate::http::options::{RequestOptions, deadline_passed};
 use crate::http::paths::HEALTH;
-use crate::http::{crc, header};
+use crate::http::{crc, decompression, header};
 use crate::metrics::Metrics;
 use crate::route::outcome::unknown;
 use crate::trace;
@@ -208,6 +209,8 @@ impl Forwarder {
         let (effect, id) = (*effect, *id);
         let span = trace::forward(upstream, id);
         let mut headers = self.outgoing_headers(route, &span, &head.headers, id, remaining);
+        // This node has decoded the body.
+        headers.remove(CONTENT_ENCODING);
         crc::add_to_request(head, &mut headers, Some(body));
         let (body, handle) = withdrawable(body.clone());
         let request = addressed(upstream, head, headers, Body::new(body))?;
@@ -329,6 +332,7 @@ impl Forwarder {
             out.insert(REQUEST_ID, plain(request.to_string()));
         }
         out.insert(FORWARDED_BY, plain(self.node.to_string()));
+        out.insert(NODE_ACCEPT_ENCODING, ZSTD);
         out.remove(CLUSTER);
         if let Some(cluster) = route.node.cluster() {
             out.insert(CLUSTER, plain(cluster.to_string()));
@@ -428,6 +432,7 @@ fn addressed(
 fn returned(answer: Answer) -> Result<Response, CrcError> {
     let (mut head, body) = answer.into_parts();
     let body = Body::new(TimeoutBody::new(SILENCE_MAX, body));
+    let body = decompression::from_node(&mut head.headers, body);
     let body = crc::check_response(head.status, &mut head.headers, body)?;
     head.headers = end_to_end(&head.headers);
     head.extensions.clear();

@@ -19,7 +19,7 @@ async fn path_that_leads_nowhere_is_7000() {
     let server = Server::leading_with(with_tokens).await;
     for path in [
         "/client/v4/zones",
-        "/client/v4/accounts/a/d1/database/",
+        "/client/v4/accounts/a/d1/",
         "/tidemark/v2",
     ] {
         let got = server.get(path).await;

@@ -3,6 +3,7 @@
 #![allow(clippy::unwrap_used)]
 
 mod binding;
+mod compression;
 mod console;
 mod databases;
 mod double;
@@ -10,6 +11,7 @@ mod dump;
 mod envelopes;
 mod forwarding;
 mod hrana;
+mod http2;
 mod limits;
 mod openapi;
 mod operations;

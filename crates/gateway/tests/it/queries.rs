@@ -377,9 +377,23 @@ async fn path_with_encoded_names_leads_where_the_plain_one_does() {
 }
 
 #[tokio::test]
+async fn slash_at_the_end_is_ignored_also_when_the_request_is_forwarded() {
+    let primary = Server::leading().await;
+    let replica = Server::replica_of(&primary.base).await;
+    replica.node.script([Reply::Forward]);
+    let path = format!("{DATABASES}/shop/query/");
+    replica.post(&path, SELECT).await.result();
+    assert_eq!(primary.node.executed().len(), 1);
+    for (name, count) in [("shop", 1), ("other", 0)] {
+        let listed = primary.get(&format!("{DATABASES}/?name={name}")).await;
+        assert_eq!(listed.result().as_array().unwrap().len(), count);
+    }
+}
+
+#[tokio::test]
 async fn path_that_is_almost_that_of_a_query_is_none() {
     let server = Server::leading().await;
-    let others = ["shop/query/", "shop/raw/x", "shop/quer", "shop/QUERY"];
+    let others = ["shop/query/x", "shop/raw/x", "shop/quer", "shop/QUERY"];
     let others = others.map(|path| format!("{DATABASES}/{path}"));
     let d2 = DATABASES.replace("/d1/", "/d2/");
     for path in others.into_iter().chain([format!("{d2}/shop/query")]) {

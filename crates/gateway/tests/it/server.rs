@@ -11,6 +11,7 @@ use reqwest::{Method, StatusCode};
 use serde_json::Value;
 use tidemark_gateway::{GatewayConfig, Identity, ServeConfig, router, serve};
 use tidemark_host::{Environment, Pool, TcpConnector};
+use tidemark_net::Listen;
 use tidemark_protocol::NodeId;
 use tidemark_protocol::crc::{MessageCrc, body_crc};
 use tidemark_protocol::env::{Clock, Random};
@@ -87,6 +88,17 @@ impl Server {
         change: impl FnOnce(&mut GatewayConfig),
         serving: ServeConfig,
     ) -> Self {
+        let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+        Self::start_on(listener, node, role, change, serving)
+    }
+
+    pub(crate) fn start_on(
+        listener: impl Listen,
+        node: Double,
+        role: Role,
+        change: impl FnOnce(&mut GatewayConfig),
+        serving: ServeConfig,
+    ) -> Self {
         tidemark_net::choose_cryptography();
         let node = Arc::new(node);
         let (id, region) = match role {
@@ -107,8 +119,7 @@ impl Server {
             connector: Arc::new(TcpConnector),
             slow_disk: None,
         };
-        let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
-        let base = format!("http://{}", listener.local_addr().unwrap());
+        let base = format!("http://{}", listener.local_address().unwrap());
         let stop = CancellationToken::new();
         let router = router(node.clone(), config, environment, Registry::default());
         let ended = tokio::spawn(serve(listener, router, stop.clone(), serving));

@@ -3,7 +3,7 @@
 use std::future::Future;
 use std::net::SocketAddr;
 use std::pin::Pin;
-use std::sync::atomic::{AtomicU8, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU8, Ordering};
 use std::sync::{Arc, OnceLock};
 use std::task::{Context, Poll, ready};
 use std::time::Duration;
@@ -16,7 +16,7 @@ use tokio::time::timeout;
 use tokio_rustls::TlsAcceptor;
 use tracing::debug;
 
-use super::Trust;
+use super::{HTTP_2, Trust};
 
 /// Time from the connection to the end of the handshake, for a client at the other end of the world and a bad line.
 const HANDSHAKE_WAIT: Duration = Duration::from_secs(10);
@@ -43,6 +43,7 @@ pub struct Way(Arc<Found>);
 struct Found {
     peer: SocketAddr,
     transport: AtomicU8,
+    is_http2: AtomicBool,
     /// The result of verifying the peer's certificate, if it sent one.
     certificate: OnceLock<Result<(), String>>,
 }
@@ -65,6 +66,7 @@ impl Way {
         Self(Arc::new(Found {
             peer,
             transport: AtomicU8::new(Transport::Plain as u8),
+            is_http2: AtomicBool::new(false),
             certificate: OnceLock::new(),
         }))
     }
@@ -75,6 +77,11 @@ impl Way {
             byte if byte == Transport::Unwanted as u8 => Transport::Unwanted,
             _ => Transport::Plain,
         }
+    }
+
+    /// Returns whether the handshake has chosen HTTP/2.
+    pub fn is_http2(&self) -> bool {
+        self.0.is_http2.load(Ordering::Relaxed)
     }
 
     pub fn peer(&self) -> SocketAddr {
@@ -133,7 +140,7 @@ impl Accepted {
         self.way.clone()
     }
 
-    fn poll_open(&mut self, cx: &mut Context<'_>) -> Poll<io::Result<Pin<&mut dyn Io>>> {
+    pub(super) fn poll_open(&mut self, cx: &mut Context<'_>) -> Poll<io::Result<Pin<&mut dyn Io>>> {
         if let State::Opening(opening) = &mut self.state {
             self.state = match ready!(opening.as_mut().poll(cx)) {
                 Ok(stream) => State::Open(stream),
@@ -175,6 +182,8 @@ async fn open(
             // Set once, here.
             let _ = way.0.certificate.set(trust.verify_client(chain));
         }
+        let is_http2 = session.alpn_protocol() == Some(HTTP_2);
+        way.0.is_http2.store(is_http2, Ordering::Relaxed);
         way.set_transport(Transport::Encrypted);
         Ok(Box::new(stream) as Box<dyn Io>)
     };

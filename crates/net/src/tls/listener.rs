@@ -1,5 +1,6 @@
 //! Accepts TLS and plain connections on one port.
 
+use std::future::poll_fn;
 use std::net::SocketAddr;
 use std::sync::Arc;
 use std::{fmt, io};
@@ -9,7 +10,7 @@ use tokio::net::TcpListener;
 use tokio_rustls::TlsAcceptor;
 
 use super::accepted::{Accepted, Way};
-use super::{Certificate, HTTP_1_1, Trust, provider};
+use super::{Certificate, HTTP_1_1, HTTP_2, Trust, provider};
 use crate::listen::Listen;
 
 /// Who may speak plain HTTP where TLS is spoken, on the same port.
@@ -49,7 +50,7 @@ impl TlsListener {
             None => builder.with_no_client_auth(),
         };
         let mut config = builder.with_cert_resolver(certificate.shown());
-        config.alpn_protocols = vec![HTTP_1_1.to_vec()];
+        config.alpn_protocols = vec![HTTP_2.to_vec(), HTTP_1_1.to_vec()];
         Self {
             listener,
             acceptor: Arc::new(config).into(),
@@ -76,6 +77,10 @@ impl Listen for TlsListener {
 
     fn local_address(&self) -> io::Result<SocketAddr> {
         self.listener.local_addr()
+    }
+
+    async fn handshake(io: &mut Accepted) -> io::Result<()> {
+        poll_fn(|cx| io.poll_open(cx).map_ok(drop)).await
     }
 
     fn way(io: &Accepted) -> Option<Way> {

@@ -1,8 +1,8 @@
 //! Builds links that lead back to the host that the client used.
 //!
 //! The client may not be able to reach the leader, but it has just reached that host. A proxy or a forwarding node
-//! reports it in `x-forwarded-host` and `x-forwarded-proto`. The gateway trusts these headers only for this purpose: a
-//! client that forges them gets a bad link and nothing else.
+//! reports it in `x-forwarded-host`, `x-forwarded-proto` and `x-forwarded-prefix`. The gateway trusts these headers only
+//! for this purpose: a client that forges them gets a bad link and nothing else.
 
 use axum::http::header::HOST;
 use axum::http::uri::Authority;
@@ -12,17 +12,21 @@ use tidemark_protocol::{Failure, FailureKind};
 use crate::http::header::{self, FORWARDED_HOST, FORWARDED_PROTO};
 use crate::transfer::Secret;
 
+/// A proxy reports here what it has removed from the start of the path.
+const FORWARDED_PREFIX: HeaderName = HeaderName::from_static("x-forwarded-prefix");
+
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(super) enum Purpose {
     Upload,
     Download,
 }
 
-/// The scheme and host of a client's links.
+/// The scheme, host and path prefix of a client's links.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub(super) struct LinkBase {
     scheme: &'static str,
     host: Authority,
+    prefix: String,
 }
 
 impl LinkBase {
@@ -41,7 +45,11 @@ impl LinkBase {
             _ => "http",
         };
         match host {
-            Some(host) => Ok(Self { scheme, host }),
+            Some(host) => Ok(Self {
+                scheme,
+                host,
+                prefix: prefix(headers)?,
+            }),
             None => {
                 let text = format!("Invalid header: {name} => '{given}' is not a host");
                 Err(Failure::new(FailureKind::BadRequest, text))
@@ -54,9 +62,26 @@ impl LinkBase {
             Purpose::Upload => "uploads",
             Purpose::Download => "downloads",
         };
-        let Self { scheme, host } = self;
-        format!("{scheme}://{host}/tidemark/v1/{folder}/{secret}")
+        let Self {
+            scheme,
+            host,
+            prefix,
+        } = self;
+        format!("{scheme}://{host}{prefix}/tidemark/v1/{folder}/{secret}")
     }
+}
+
+/// Returns the prefix as `/a/b`, or an empty one. Each of several proxies may have added its part.
+fn prefix(headers: &HeaderMap) -> Result<String, Failure> {
+    let parts = header::list(headers, FORWARDED_PREFIX).flat_map(|path| path.split('/'));
+    let parts = parts.filter(|part| !part.is_empty());
+    let prefix: String = parts.flat_map(|part| ["/", part]).collect();
+    let is_of_path = |c: char| c.is_ascii_alphanumeric() || "/-._~%!$&'()*+;=:@".contains(c);
+    if !prefix.chars().all(is_of_path) {
+        let text = format!("Invalid header: {FORWARDED_PREFIX} => '{prefix}' is not a path");
+        return Err(Failure::new(FailureKind::BadRequest, text));
+    }
+    Ok(prefix)
 }
 
 /// Returns the first value of a list. With several proxies, that is what the client itself used.

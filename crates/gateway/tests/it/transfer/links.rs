@@ -29,6 +29,19 @@ async fn links_lead_to_the_host_that_the_client_used() {
     let (head, secret) = url.rsplit_once('/').unwrap();
     assert_eq!(head, "https://db.example.com:8443/tidemark/v1/uploads");
     assert_eq!(secret.len(), 32);
+    for (given, path) in [("/", ""), ("/sql/", "/sql"), ("/a, b/c", "/a/b/c")] {
+        let got = ask().header("x-forwarded-prefix", given).await.result();
+        let start = format!("{}{path}/tidemark/v1/uploads/", world.base);
+        assert!(
+            got["upload_url"].as_str().unwrap().starts_with(&start),
+            "{got}"
+        );
+    }
+    let got = ask().header("x-forwarded-prefix", "/a?b").await;
+    assert!(
+        got.failure(400, 7400, "bad_request")
+            .contains("x-forwarded-prefix")
+    );
     for bad in ["a b", "user@host", ""] {
         let got = ask().header("x-forwarded-host", bad).await;
         let message = got.failure(400, 7400, "bad_request");

@@ -1,0 +1,98 @@
+//! Turns a body that is compressed, or has a byte-order mark, into plain UTF-8.
+//!
+//! The first bytes decide, because no JSON begins like them. `Content-Encoding` only explains a refusal: clients send it
+//! with values such as `utf-8`, and leave it out for gzip.
+
+use std::io::{self, Read};
+
+use axum::http::HeaderMap;
+use axum::http::header::CONTENT_ENCODING;
+use bytes::{Buf, Bytes};
+use encoding_rs::{Encoding, UTF_8};
+use tidemark_host::on_thread;
+use tidemark_protocol::{Failure, FailureKind};
+
+use super::{Admission, BodyPermit, HeldBody};
+use crate::http::coding::Coding;
+use crate::http::header;
+use crate::http::paths::malformed;
+
+/// The limits are checked after each step of this size.
+const STEP_BYTES: u64 = 256 << 10;
+const COMPRESSIONS: [&str; 6] = ["gzip", "x-gzip", "zstd", "br", "deflate", "compress"];
+
+impl Admission {
+    pub(super) async fn decode(
+        &self,
+        head: &HeaderMap,
+        mut body: HeldBody,
+    ) -> Result<HeldBody, Failure> {
+        let is_compression = |name: &&str| COMPRESSIONS.contains(&name.to_lowercase().as_str());
+        if let Some(coding) = Coding::of(&body.bytes) {
+            body = self.decompress(coding, body.bytes.clone()).await?;
+        } else if let Some(name) = header::list(head, CONTENT_ENCODING).find(is_compression)
+            && !matches!(body.bytes.trim_ascii_start(), [] | [b'{' | b'[', ..])
+        {
+            return Err(malformed(&format!(
+                "its Content-Encoding is {name}, and its body is neither gzip nor zstd: send one of these, or plain JSON"
+            )));
+        }
+        let Some((encoding, mark_bytes)) = Encoding::for_bom(&body.bytes) else {
+            return Ok(body);
+        };
+        body.bytes.advance(mark_bytes);
+        if encoding == UTF_8 {
+            return Ok(body);
+        }
+        let bytes = body.bytes.clone();
+        let text = self.blocking(move || {
+            let text = encoding.decode_without_bom_handling_and_without_replacement(&bytes);
+            text.map(String::from)
+        });
+        let text = text
+            .await?
+            .ok_or_else(|| malformed(&"its body begins as UTF-16, but is not valid UTF-16"))?;
+        self.count_decoded(&mut body.counted, text.len())?;
+        body.bytes = text.into();
+        Ok(body)
+    }
+
+    async fn decompress(&self, coding: Coding, data: Bytes) -> Result<HeldBody, Failure> {
+        let damaged = |error: io::Error| {
+            malformed(&format!("its body is not valid {}: {error}", coding.name()))
+        };
+        let mut decoder = coding.decoder(data).map_err(damaged)?;
+        let (mut plain, mut counted) = (Vec::new(), None);
+        loop {
+            let step = self.blocking(move || {
+                let read = decoder.by_ref().take(STEP_BYTES).read_to_end(&mut plain);
+                (decoder, plain, read)
+            });
+            let read;
+            (decoder, plain, read) = step.await?;
+            self.count_decoded(&mut counted, plain.len())?;
+            if (read.map_err(damaged)? as u64) < STEP_BYTES {
+                let bytes = plain.into();
+                return Ok(HeldBody { bytes, counted });
+            }
+        }
+    }
+
+    fn count_decoded(&self, counted: &mut BodyPermit, bytes: usize) -> Result<(), Failure> {
+        let max = self.limits.body_bytes_max;
+        if bytes > max {
+            let text = format!("the body exceeds the limit of {max} bytes once it is decoded");
+            return Err(Failure::new(FailureKind::TooLarge, text));
+        }
+        self.grow(counted, bytes)
+    }
+
+    async fn blocking<T: Send + 'static>(
+        &self,
+        job: impl FnOnce() -> T + Send + 'static,
+    ) -> Result<T, Failure> {
+        let _turn = self.decoding.acquire().await;
+        let done = on_thread(&*self.threads, job).await;
+        done.ok_or_else(|| Failure::new(FailureKind::Internal, "the body could not be decoded"))
+    }
+}

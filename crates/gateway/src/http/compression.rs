@@ -1,0 +1,241 @@
+//! Compresses answers, for clients that accept it and for nodes that have forwarded a request.
+//!
+//! An answer is compressed in steps, as its receiver takes them. The first step runs before the head leaves: if it saves
+//! little, the answer goes as it is.
+//!
+//! Between nodes, compression lies outside the CRC, and has headers of its own. The forwarding node undoes it
+//! ([`super::decompression`]), so its handlers see plain answers.
+//!
+//! Trap: `Accept-Encoding` in a forwarded request is the client's. A node of 0.1.0 passes it on even for a WebSocket, whose
+//! answers it must read itself.
+
+use std::io;
+use std::sync::Arc;
+
+use axum::body::{Body, BodyDataStream};
+use axum::http::header::{CONTENT_ENCODING, CONTENT_LENGTH, ETAG, VARY};
+use axum::http::{HeaderName, HeaderValue};
+use axum::response::Response;
+use bytes::Bytes;
+use futures_util::future::poll_immediate;
+use futures_util::{StreamExt, stream};
+use http_body::Body as _;
+use tidemark_host::{Threads, on_thread};
+use tokio::sync::Semaphore;
+use tokio::task::yield_now;
+
+use crate::http::coding::{Coding, Encoder};
+use crate::http::header;
+
+/// A node asks for zstd in this header.
+pub(crate) const NODE_ACCEPT_ENCODING: HeaderName =
+    HeaderName::from_static("tidemark-accept-encoding");
+/// The answer to it has this header if it is compressed, and the next if its plain length is known.
+pub(super) const NODE_ENCODING: HeaderName = HeaderName::from_static("tidemark-content-encoding");
+pub(super) const NODE_LENGTH: HeaderName = HeaderName::from_static("tidemark-content-length");
+pub(crate) const ZSTD: HeaderValue = HeaderValue::from_static("zstd");
+
+/// A shorter answer fits into about one packet anyway.
+const ANSWER_BYTES_MIN: u64 = 1400;
+/// One step takes at most this much of the answer.
+const STEP_BYTES_MAX: usize = 256 << 10;
+/// A step up to this size is too short to be worth another thread.
+const INLINE_BYTES_MAX: usize = 16 << 10;
+/// Compression must save one byte in this many.
+const SAVED_ONE_IN: usize = 10;
+/// This bounds the memory and the threads of encoders. Further answers go as they are.
+const ENCODERS_MAX: usize = 128;
+
+/// Returns whether an answer is certainly too short to compress. Point reads pay for nothing but this check.
+pub(crate) fn is_short(response: &Response) -> bool {
+    let bytes = response.body().size_hint().upper();
+    bytes.is_some_and(|bytes| bytes < ANSWER_BYTES_MIN)
+}
+
+/// Compresses the answers of one node.
+pub(crate) struct Compressor {
+    threads: Arc<dyn Threads>,
+    encoders: Arc<Semaphore>,
+}
+
+impl Compressor {
+    pub(crate) fn new(threads: Arc<dyn Threads>) -> Self {
+        let encoders = Arc::new(Semaphore::new(ENCODERS_MAX));
+        Self { threads, encoders }
+    }
+
+    /// Compresses the answer to a client that sent `accepted` as its `Accept-Encoding`.
+    pub(crate) async fn for_client(&self, response: &mut Response, accepted: &HeaderValue) {
+        // An ETag names exact bytes.
+        if !response.headers().contains_key(ETAG)
+            && let Some(coding) = accepted.to_str().ok().and_then(Coding::preferred)
+            && self.compress(response, coding).await
+        {
+            let headers = response.headers_mut();
+            headers.insert(CONTENT_ENCODING, HeaderValue::from_static(coding.name()));
+            headers.append(VARY, HeaderValue::from_static("accept-encoding"));
+        }
+    }
+
+    /// Compresses the answer to another node. It must have its CRC already.
+    pub(crate) async fn for_node(&self, response: &mut Response) {
+        let length = length(response);
+        if self.compress(response, Coding::Zstd).await {
+            let headers = response.headers_mut();
+            headers.insert(NODE_ENCODING, ZSTD);
+            headers.extend(length.map(|length| (NODE_LENGTH, length.into())));
+        }
+    }
+
+    /// Returns whether it has compressed the body.
+    async fn compress(&self, response: &mut Response, coding: Coding) -> bool {
+        let length = length(response);
+        if length.is_some_and(|bytes| bytes < ANSWER_BYTES_MIN)
+            || response.headers().contains_key(CONTENT_ENCODING)
+        {
+            return false;
+        }
+        let Ok(permit) = Arc::clone(&self.encoders).try_acquire_owned() else {
+            return false;
+        };
+        let Ok(encoder) = Encoder::new(coding, length) else {
+            return false;
+        };
+        let mut source = Source::new(std::mem::take(response.body_mut()));
+        let sample = source.next_step().await;
+        let (plain_bytes, is_whole) = (bytes_of(&sample), source.is_complete());
+        // The first few bytes of a stream say nothing about the rest.
+        let is_conclusive = is_whole || plain_bytes > INLINE_BYTES_MAX;
+        let pays = |output: &Bytes| {
+            !is_conclusive || output.len() < plain_bytes - plain_bytes / SAVED_ONE_IN
+        };
+        match encode(&*self.threads, encoder, sample.clone(), is_whole).await {
+            Ok((encoder, first)) if pays(&first) => {
+                response.headers_mut().remove(CONTENT_LENGTH);
+                *response.body_mut() = if is_whole {
+                    Body::from(first)
+                } else {
+                    let state = (source, encoder, Arc::clone(&self.threads), permit);
+                    let rest = stream::try_unfold(
+                        state,
+                        async |(mut source, encoder, threads, permit)| {
+                            let Some(pieces) = source.try_next_step().await? else {
+                                return Ok(None);
+                            };
+                            let (encoder, output) =
+                                encode(&*threads, encoder, pieces, source.is_complete()).await?;
+                            io::Result::Ok(Some((output, (source, encoder, threads, permit))))
+                        },
+                    );
+                    Body::from_stream(stream::iter([Ok(first)]).chain(rest))
+                };
+                true
+            }
+            Ok(_) | Err(_) => {
+                let length = length.map(|length| (CONTENT_LENGTH, length.into()));
+                response.headers_mut().extend(length);
+                *response.body_mut() = source.into_body(sample);
+                false
+            }
+        }
+    }
+}
+
+fn length(response: &Response) -> Option<u64> {
+    let exact = response.body().size_hint().exact();
+    exact.or_else(|| header::parsed(response.headers(), CONTENT_LENGTH))
+}
+
+fn bytes_of(pieces: &[Bytes]) -> usize {
+    pieces.iter().map(Bytes::len).sum()
+}
+
+async fn encode(
+    threads: &dyn Threads,
+    mut encoder: Encoder,
+    pieces: Vec<Bytes>,
+    is_last: bool,
+) -> io::Result<(Encoder, Bytes)> {
+    let is_small = bytes_of(&pieces) <= INLINE_BYTES_MAX;
+    let step = move || {
+        encoder
+            .encode(&pieces, is_last)
+            .map(|output| (encoder, output))
+    };
+    if is_small {
+        return step();
+    }
+    let encoded = on_thread(threads, step).await;
+    encoded.unwrap_or_else(|| Err(io::Error::other("the compression did not finish")))
+}
+
+/// Divides a plain body into steps.
+struct Source {
+    body: BodyDataStream,
+    /// This part of the last piece did not fit into its step.
+    rest: Bytes,
+    end: Option<Result<(), axum::Error>>,
+}
+
+impl Source {
+    fn new(body: Body) -> Self {
+        Self {
+            body: body.into_data_stream(),
+            rest: Bytes::new(),
+            end: None,
+        }
+    }
+
+    fn is_complete(&self) -> bool {
+        matches!(self.end, Some(Ok(())))
+    }
+
+    /// Waits for one piece, and adds those that are ready. So a slow stream is not held back.
+    async fn next_step(&mut self) -> Vec<Bytes> {
+        let (mut pieces, mut room) = (Vec::new(), STEP_BYTES_MAX);
+        while room > 0 && self.end.is_none() {
+            if !self.rest.is_empty() {
+                let piece = self.rest.split_to(room.min(self.rest.len()));
+                room -= piece.len();
+                pieces.push(piece);
+                continue;
+            }
+            let next = match poll_immediate(self.body.next()).await {
+                Some(next) => next,
+                None if pieces.is_empty() => self.body.next().await,
+                None => break,
+            };
+            match next {
+                Some(Ok(piece)) => self.rest = piece,
+                Some(Err(error)) => self.end = Some(Err(error)),
+                None => self.end = Some(Ok(())),
+            }
+        }
+        pieces
+    }
+
+    /// Like [`Self::next_step`], but reports the end or the error that the step before has met.
+    async fn try_next_step(&mut self) -> io::Result<Option<Vec<Bytes>>> {
+        match self.end.take() {
+            None => Ok(Some(self.next_step().await)),
+            Some(Ok(())) => Ok(None),
+            Some(Err(error)) => {
+                // The server sends what it has before it drops the connection.
+                yield_now().await;
+                Err(io::Error::other(error))
+            }
+        }
+    }
+
+    /// Returns the whole plain body again, given the pieces that were `taken`.
+    fn into_body(self, taken: Vec<Bytes>) -> Body {
+        let first = stream::iter(taken.into_iter().chain([self.rest]).map(Ok));
+        match self.end {
+            None => Body::from_stream(first.chain(self.body)),
+            Some(end) => Body::from_stream(first.chain(stream::iter(end.err().map(Err)))),
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests;

@@ -1,0 +1,137 @@
+//! Serves an HTTP/2 connection, with the bounds that HTTP/1.1 has.
+//!
+//! Each stream is a task that ends with its connection. A connection that is idle, or whose server stops, sends GOAWAY and
+//! finishes the streams that it has. WebSockets are not offered here, so clients open an HTTP/1.1 connection for them.
+
+mod stream;
+
+use std::convert::Infallible;
+use std::pin::pin;
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+use std::time::Duration;
+
+use axum::extract::Request;
+use axum::http::header::HOST;
+use axum::response::Response;
+use futures_util::future::BoxFuture;
+use hyper::body::Incoming;
+use hyper::rt::Executor;
+use hyper::server::conn::http2::Builder;
+use hyper::service::service_fn;
+use hyper_util::rt::TokioIo;
+use tidemark_host::Io;
+use tidemark_host::eager::eager;
+use tidemark_protocol::{Failure, FailureKind};
+use tokio::sync::mpsc;
+use tokio::task::JoinSet;
+use tokio::time::{Instant, sleep};
+use tracing::debug;
+
+use self::stream::{Stream, StreamBody};
+use super::write_timeout::WriteTimeout;
+use super::{ServeConfig, Service, StopSignals};
+use crate::http::envelope;
+
+/// A client holds further requests back, or opens another connection.
+const STREAMS_MAX: u32 = 256;
+/// A client may send this much of one body ahead, and twice as much in all. It allows 20 MB/s over a round trip of 200 ms.
+const WINDOW_BYTES: u32 = 4 << 20;
+/// This much of one answer may wait for the socket.
+const SEND_BUFFER_BYTES: usize = 128 << 10;
+/// The library's default would refuse a token that names many databases.
+const HEAD_BYTES_MAX: u32 = 256 << 10;
+/// After GOAWAY, an idle connection waits this long for requests that are on their way. An idle client may never confirm it.
+const GOAWAY_WAIT: Duration = Duration::from_secs(1);
+
+pub(super) async fn serve(
+    io: Box<dyn Io>,
+    service: Service,
+    signals: StopSignals,
+    config: ServeConfig,
+) {
+    let service = Arc::new(service);
+    let (opener, mut opened) = mpsc::unbounded_channel();
+    let connection = Builder::new(Opener(opener))
+        .max_concurrent_streams(STREAMS_MAX)
+        .initial_stream_window_size(WINDOW_BYTES)
+        .initial_connection_window_size(2 * WINDOW_BYTES)
+        .max_send_buf_size(SEND_BUFFER_BYTES)
+        .max_header_list_size(HEAD_BYTES_MAX)
+        .serve_connection(
+            TokioIo::new(WriteTimeout::new(io, config.write_wait)),
+            service_fn(|request| answer(Arc::clone(&service), request)),
+        );
+    let mut connection = pin!(connection);
+    let mut idle = pin!(sleep(config.head_wait));
+    let mut streams = JoinSet::new();
+    let mut is_closing = false;
+    loop {
+        let closes = tokio::select! {
+            biased;
+            () = signals.cut.cancelled(), if is_closing => return,
+            () = signals.closing.cancelled(), if !is_closing => true,
+            Some(_) = streams.join_next() => service.leaving.load(Ordering::Acquire),
+            Some(work) = opened.recv() => {
+                let permits = u32::from(!streams.is_empty());
+                let permit = Arc::clone(&service.streams).try_acquire_many_owned(permits);
+                streams.spawn(eager(stream::run(work, permit.ok(), config.write_wait)));
+                false
+            }
+            () = &mut idle, if streams.is_empty() => {
+                if is_closing {
+                    return;
+                }
+                true
+            }
+            ended = &mut connection => {
+                if let Err(error) = ended {
+                    debug!(%error, "connection ended");
+                }
+                return;
+            }
+        };
+        if closes && !is_closing {
+            is_closing = true;
+            connection.as_mut().graceful_shutdown();
+        }
+        if streams.is_empty() {
+            let wait = if is_closing {
+                GOAWAY_WAIT
+            } else {
+                config.head_wait
+            };
+            idle.as_mut().reset(Instant::now() + wait);
+        }
+    }
+}
+
+async fn answer(
+    service: Arc<Service>,
+    mut request: Request<Incoming>,
+) -> Result<Response<StreamBody>, Infallible> {
+    // Handlers read the host where HTTP/1.1 has it.
+    if let Some(Ok(host)) = request.uri().authority().map(|host| host.as_str().parse()) {
+        request.headers_mut().insert(HOST, host);
+    }
+    let stream = Stream::current();
+    let response = if stream.has_permit() {
+        service.answer(request).await?
+    } else {
+        let text =
+            "This node has too many HTTP/2 streams open: try again later, or use another node";
+        envelope::failure(&Failure::new(FailureKind::Overloaded, text))
+    };
+    Ok(response.map(|body| StreamBody::new(body, stream)))
+}
+
+/// Hands new streams to [`serve`]. That takes them before it reads more, so [`STREAMS_MAX`] bounds the queue.
+#[derive(Clone)]
+struct Opener(mpsc::UnboundedSender<BoxFuture<'static, ()>>);
+
+impl<F: Future<Output = ()> + Send + 'static> Executor<F> for Opener {
+    fn execute(&self, work: F) {
+        // Without a receiver, the connection has ended.
+        drop(self.0.send(Box::pin(work)));
+    }
+}

@@ -1,0 +1,138 @@
+//! Runs one HTTP/2 stream, and resets it if the client stops taking its answer.
+//!
+//! Such a client need not block the socket: it just grants no window. hyper then stops polling the body, and has no timeout
+//! for that. So the body notes when it has handed over a piece, and the stream's task watches that time.
+
+use std::future::poll_fn;
+use std::pin::{Pin, pin};
+use std::sync::Arc;
+use std::task::{Context, Poll, ready};
+use std::time::Duration;
+
+use axum::body::Body;
+use bytes::Bytes;
+use futures_util::future::BoxFuture;
+use http_body::{Frame, SizeHint};
+use parking_lot::Mutex;
+use tokio::sync::oneshot;
+use tokio::time::{Instant, sleep, timeout};
+
+use crate::serve::Permit;
+
+/// hyper would queue a piece of any size at once, which hides a stall.
+const PIECE_BYTES_MAX: usize = 16 << 10;
+
+tokio::task_local! {
+    static CURRENT: Arc<Stream>;
+}
+
+/// This lives until the last piece of the answer is written or dropped.
+pub(super) struct Stream {
+    permit: Option<Permit>,
+    /// This is `None` while the node works on the next piece.
+    waits_for_client_since: Mutex<Option<Instant>>,
+    _alive: oneshot::Sender<()>,
+}
+
+impl Stream {
+    /// Returns the stream of the calling task. Panics outside of [`run`].
+    pub(super) fn current() -> Arc<Self> {
+        CURRENT.get()
+    }
+
+    pub(super) fn has_permit(&self) -> bool {
+        self.permit.is_some()
+    }
+}
+
+/// Runs hyper's `work` for a stream, until its answer has left or has stalled for `write_wait`.
+pub(super) async fn run(
+    mut work: BoxFuture<'static, ()>,
+    permit: Option<Permit>,
+    write_wait: Duration,
+) {
+    let (alive, gone) = oneshot::channel();
+    let stream = Stream {
+        permit,
+        waits_for_client_since: Mutex::default(),
+        _alive: alive,
+    };
+    let mut stalled = pin!(sleep(write_wait));
+    let watched = poll_fn(move |cx| {
+        if work.as_mut().poll(cx).is_ready() {
+            return Poll::Ready(());
+        }
+        let Some(since) = CURRENT.with(|stream| *stream.waits_for_client_since.lock()) else {
+            return Poll::Pending;
+        };
+        stalled.as_mut().reset(since + write_wait);
+        stalled.as_mut().poll(cx)
+    });
+    // Dropping unfinished work resets the stream.
+    CURRENT.scope(Arc::new(stream), watched).await;
+    // The connection is not idle while the last pieces are in its queue.
+    let _ = timeout(write_wait, gone).await;
+}
+
+/// Hands an answer to hyper in small pieces.
+pub(super) struct StreamBody {
+    body: Body,
+    rest: Bytes,
+    stream: Arc<Stream>,
+}
+
+/// This is a copy, so that a queued piece does not keep a large answer in memory.
+struct Piece {
+    bytes: Vec<u8>,
+    _stream: Arc<Stream>,
+}
+
+impl AsRef<[u8]> for Piece {
+    fn as_ref(&self) -> &[u8] {
+        &self.bytes
+    }
+}
+
+impl StreamBody {
+    pub(super) fn new(body: Body, stream: Arc<Stream>) -> Self {
+        let rest = Bytes::new();
+        Self { body, rest, stream }
+    }
+}
+
+impl http_body::Body for StreamBody {
+    type Data = Bytes;
+    type Error = axum::Error;
+
+    fn poll_frame(
+        mut self: Pin<&mut Self>,
+        cx: &mut Context<'_>,
+    ) -> Poll<Option<Result<Frame<Bytes>, axum::Error>>> {
+        let Self { body, rest, stream } = &mut *self;
+        *stream.waits_for_client_since.lock() = None;
+        while rest.is_empty() {
+            match ready!(Pin::new(&mut *body).poll_frame(cx)) {
+                // No answer has trailers.
+                Some(Ok(frame)) => *rest = frame.into_data().unwrap_or_default(),
+                end => return Poll::Ready(end),
+            }
+        }
+        *stream.waits_for_client_since.lock() = Some(Instant::now());
+        let piece = Piece {
+            bytes: rest.split_to(rest.len().min(PIECE_BYTES_MAX)).to_vec(),
+            _stream: Arc::clone(stream),
+        };
+        Poll::Ready(Some(Ok(Frame::data(Bytes::from_owner(piece)))))
+    }
+
+    fn is_end_stream(&self) -> bool {
+        self.rest.is_empty() && self.body.is_end_stream()
+    }
+
+    fn size_hint(&self) -> SizeHint {
+        let exact = self.body.size_hint().exact();
+        exact.map_or_else(SizeHint::default, |bytes| {
+            SizeHint::with_exact(bytes + self.rest.len() as u64)
+        })
+    }
+}
