@@ -44,7 +44,7 @@ macro_rules! request_options {
 
         /// Answers from a past state, which it can only read: `"2026-12-17T23:49:31Z".parse()`, or a bookmark.
         pub fn at(mut self, past: Past) -> Self {
-            self.options.freshness = Freshness::At(past);
+            self.options.freshness = Freshness::At(past.into());
             self
         }
 

@@ -161,6 +161,7 @@ impl Primary {
             databases: Arc::clone(&databases),
             catalogue: Arc::clone(&catalogue),
             archive,
+            unrecorded: tokio::sync::Mutex::default(),
         });
         let resources = LeaderResources::new(
             Arc::clone(&history),

@@ -4,6 +4,7 @@
 //! This module has its schema and, in `reader`, the sink that turns its rows into [`Catalogue`], so that every
 //! role reads it the same way.
 
+mod deletions;
 mod epoch_ends;
 mod origin;
 mod reader;
@@ -13,6 +14,7 @@ use std::sync::Arc;
 
 use foldhash::fast::FixedState;
 
+pub use self::deletions::{Deletion, DeletionReader};
 use self::epoch_ends::Ends;
 pub use self::epoch_ends::{AncestryQuery, EpochEnd, Fate, lost_bookmark};
 pub use self::origin::Origin;

@@ -4,7 +4,7 @@
 //! seen. `tidemark-read` ([`Freshness`]) names a time:
 //!
 //! * `linearizable`: the read sees everything that was acknowledged to anybody before the request arrived.
-//! * `at=2026-12-17T23:49:31Z`, or `at=` and a bookmark: the read sees exactly the state that was the newest then.
+//! * `at=2026-12-17T23:49:31Z`, or any other [`Moment`]: the read sees exactly the state that was the newest then.
 //! * `max-staleness=500ms`: at some moment after the request arrived, the read's state had every transaction that had been
 //!   committed for longer than that.
 //!
@@ -13,9 +13,10 @@
 
 use std::fmt;
 use std::str::FromStr;
-use std::time::{Duration, UNIX_EPOCH};
+use std::time::Duration;
 
 use crate::bookmark::{Bookmark, BookmarkError};
+use crate::moment::{Moment, MomentError};
 
 /// How fresh a read must be. The value of `x-d1-bookmark` on the way in.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
@@ -54,7 +55,7 @@ pub enum Freshness {
     /// The read misses nothing that was acknowledged before the request arrived.
     Linearizable,
     /// The read sees exactly this past state.
-    At(Past),
+    At(Moment),
 }
 
 /// A past state of a database.
@@ -111,7 +112,7 @@ pub enum ReadWishError {
         reason: String,
     },
     /// Neither a time nor a bookmark.
-    #[error("'{text}' is neither a bookmark nor a time such as 2026-12-17T23:49:31Z: {reason}")]
+    #[error("'{text}' is neither a bookmark nor a time: {reason}")]
     Past {
         /// What was given.
         text: String,
@@ -159,34 +160,27 @@ impl FromStr for ReadWish {
     }
 }
 
+impl From<MomentError> for ReadWishError {
+    fn from(MomentError { text, reason }: MomentError) -> Self {
+        Self::Past { text, reason }
+    }
+}
+
 impl FromStr for Past {
     type Err = ReadWishError;
 
     fn from_str(text: &str) -> Result<Self, Self::Err> {
-        if let Ok(bookmark) = text.parse() {
-            return Ok(Self::Bookmark(bookmark));
-        }
-        let wrong = |reason: String| ReadWishError::Past {
+        let past = text.parse::<Moment>()?.as_past();
+        past.ok_or_else(|| ReadWishError::Past {
             text: text.to_owned(),
-            reason,
-        };
-        let time = humantime::parse_rfc3339(text).map_err(|error| wrong(error.to_string()))?;
-        let since = time.duration_since(UNIX_EPOCH);
-        let since = since.map_err(|_| wrong("it is before 1970".to_owned()))?;
-        let ms = u64::try_from(since.as_millis());
-        ms.map(Self::Time).map_err(|error| wrong(error.to_string()))
+            reason: "parse it as a `Moment`, and ask the leader for its bookmark".to_owned(),
+        })
     }
 }
 
 impl fmt::Display for Past {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
-            Self::Bookmark(bookmark) => bookmark.fmt(f),
-            Self::Time(ms) => {
-                let time = UNIX_EPOCH + Duration::from_millis(*ms);
-                humantime::format_rfc3339_millis(time).fmt(f)
-            }
-        }
+        Moment::from(*self).fmt(f)
     }
 }
 
@@ -456,9 +450,9 @@ mod tests {
                  'at=TIME' or 'bookmark=BOOKMARK'",
             ),
         );
-        let past = fresh(Freshness::At(Past::Bookmark(bookmark)));
+        let past = fresh(Freshness::At(Moment::Bookmark(bookmark)));
         check(&format!("at={text}"), &past);
-        let past = fresh(Freshness::At(Past::Time(1_797_551_371_000)));
+        let past = fresh(Freshness::At(Moment::Time(1_797_551_371_000)));
         check("at=2026-12-17T23:49:31Z", &past);
         let yesterday = "at=yesterday".parse::<ReadWish>();
         assert!(matches!(yesterday, Err(ReadWishError::Past { .. })));
@@ -478,7 +472,7 @@ mod tests {
             Freshness::MaxStaleness(Duration::from_micros(1500)),
             Freshness::MaxStaleness(Duration::from_secs(77_785_555_554)),
             Freshness::MaxStaleness(Duration::from_secs(u64::MAX)),
-            Freshness::At(Past::Time(1_797_551_371_042)),
+            Freshness::At(Moment::Time(1_797_551_371_042)),
         ] {
             let read: ReadWish = freshness.to_string().parse().expect("one part");
             assert_eq!(read.freshness, freshness);

@@ -23,6 +23,7 @@ pub mod headers;
 pub mod id;
 pub mod index_advice;
 pub mod interactive;
+mod moment;
 pub mod node;
 pub mod position;
 pub mod regions;
@@ -41,6 +42,7 @@ pub use error::{Failure, FailureKind, with_causes};
 pub use id::{
     ClusterId, DatabaseId, Incarnation, IncarnationError, NodeId, Region, RequestId, Term,
 };
+pub use moment::{Moment, MomentError, ShortBookmark};
 pub use node::{Execute, Executed, Exported, Leader, Node, Rules};
 pub use position::{Epoch, PAGE_SIZE, PageNo, Position, Seq, StateChecksum};
 pub use regions::Regions;

@@ -1,6 +1,7 @@
 //! The interface between the gateway and a node. Voters and replicas implement [`Node`]; only voters implement
 //! [`Leader`].
 
+mod history;
 mod leader;
 mod status;
 
@@ -10,6 +11,7 @@ use async_trait::async_trait;
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
+pub use self::history::{DeletedDatabase, HistoryEntry, HistoryQuery, SchemaEdit, SchemaEditKind};
 pub use self::leader::{
     Branch, CreateDatabase, Difference, EditDatabase, Import, Leader, Preview, Restore, Restored,
     SchemaChange, Undelete,
@@ -20,12 +22,12 @@ pub use self::status::{
 };
 use crate::bookmark::Bookmark;
 use crate::connection::ConnectionState;
-pub use crate::contract::Past;
 use crate::contract::{Delivered, Freshness, OnMiss, ReadContract, Why};
 use crate::d1::parsed;
 use crate::dump::{DumpOptions, DumpOutput};
 use crate::error::{Failure, FailureKind};
 use crate::id::{ClusterId, DatabaseId, Region, RequestId};
+pub use crate::moment::Moment;
 use crate::render::{AnswerBounds, AnswerShape, Renderer, ServedBy, Tally, ValueForm};
 use crate::rights::Rights;
 use crate::value::Statement;

@@ -1,6 +1,6 @@
 //! Whether one state of a history led to another.
 
-use tidemark_protocol::Position;
+use tidemark_protocol::{Position, ShortBookmark, StateChecksum};
 
 use crate::error::ArchiveError;
 use crate::history::History;
@@ -19,6 +19,40 @@ impl History {
             Err(ArchiveError::Unknown { .. }) if covers => Some(false),
             Err(_) => None,
         }
+    }
+
+    /// Returns the recorded state that has this epoch and sequence number.
+    pub fn find_short(&self, short: ShortBookmark) -> Result<Option<Position>, ArchiveError> {
+        let at = Position {
+            epoch: short.epoch,
+            seq: short.seq,
+            checksum: StateChecksum::default(),
+        };
+        self.ranges()
+            .find_map(|range| in_place_of(&self.segments[range], at).transpose())
+            .transpose()
+    }
+
+    /// Returns `first` and the states that follow it without a gap, at most `count` in all.
+    pub fn states_from(
+        &self,
+        first: Position,
+        count: usize,
+    ) -> Result<Vec<Position>, ArchiveError> {
+        let mut states = vec![first];
+        for segment in &self.segments {
+            for located in &segment.blocks {
+                let (last, header) = (states[states.len() - 1], &located.header);
+                if states.len() < count && last.reached(&header.base) && !last.reached(&header.last)
+                {
+                    let block = segment.read(located)?;
+                    let all = block.points().iter().map(|point| point.position);
+                    states.extend(all.filter(|state| !last.reached(state)));
+                }
+            }
+        }
+        states.truncate(count);
+        Ok(states)
     }
 
     /// Whether the transactions that led to `end` went through `state`, an earlier one of the same epoch. `None`: they were not

@@ -32,7 +32,9 @@ mod replay;
 mod restore_test;
 mod retention;
 mod salvage;
+mod schema;
 pub mod segment;
+mod timeline;
 
 pub use block::Point;
 pub use error::ArchiveError;
@@ -46,6 +48,7 @@ pub use rebuilt_state::State;
 pub use restore_test::{RestoreTest, Target};
 pub use salvage::{Salvage, Salvaged, TornEnd};
 pub use segment::{Appender, Start};
+pub use timeline::Commit;
 
 use tidemark_protocol::{PAGE_SIZE, PageNo};
 

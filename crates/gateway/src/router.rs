@@ -65,6 +65,10 @@ fn entries() -> Vec<Entry> {
             databases!("/{database}/time_travel/preview"),
             time_travel::preview,
         ),
+        get(
+            databases!("/{database}/time_travel/history"),
+            time_travel::history,
+        ),
         post(databases!("/{database}/undelete"), time_travel::undelete),
         post(databases!("/{database}/branch"), time_travel::branch),
         post(databases!("/{database}/import"), import::import),
@@ -156,7 +160,6 @@ pub fn router(
         .route("/", routing::get(hrana::root))
         .route("/console/{file}", routing::get(console::asset))
         .route("/db/{database}", routing::get(hrana::root_of))
-        .route("/db/{database}/", routing::get(hrana::root_of))
         // A client whose URL lacks its trailing slash sends these paths.
         .route("/db/v1/execute", routing::post(hrana::nameless))
         .route("/db/v1/batch", routing::post(hrana::nameless))

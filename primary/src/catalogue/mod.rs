@@ -14,7 +14,7 @@ use parking_lot::RwLock;
 use tidemark_engine::{Control, Database};
 use tidemark_history::Archive;
 use tidemark_host::Deadline;
-use tidemark_protocol::catalogue::{CatalogueReader, CatalogueReading};
+use tidemark_protocol::catalogue::{CatalogueReader, CatalogueReading, Deletion, DeletionReader};
 use tidemark_protocol::render::{RowShape, ValueForm};
 use tidemark_protocol::{
     Catalogue, DatabaseId, Execute, Failure, FailureKind, Freshness, OnMiss, Position,
@@ -241,6 +241,19 @@ fn read_with(
         .map_err(PrimaryError::catalogue)?;
     let read = reader.finish().map_err(PrimaryError::catalogue)?;
     Ok((position, read))
+}
+
+/// Reads the recorded deletion of one database, or all of them. Blocks.
+pub(crate) fn read_deletions(
+    database: &Database,
+    only: Option<DatabaseId>,
+) -> Result<Vec<Deletion>, PrimaryError> {
+    let control = Control::until(std::time::Instant::now() + CATALOGUE_DEADLINE);
+    let read = DeletionReader::read(only, |statement, sink| {
+        database.read(&[statement], &control, sink).map(drop)
+    });
+    let reader = read.map_err(PrimaryError::catalogue)?;
+    reader.finish().map_err(PrimaryError::catalogue)
 }
 
 /// Reads a whole catalogue. Blocks.

@@ -3,6 +3,7 @@
 mod deleted;
 mod origins;
 
+use std::collections::HashMap;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -10,9 +11,11 @@ use tidemark_archive::{ArchiveError, History, State};
 use tidemark_consensus::{Consensus, RpcServer};
 use tidemark_history::{Archive, Gap, HistoryError, PastState};
 use tidemark_host::timestamp;
-use tidemark_protocol::node::Past;
+use tidemark_protocol::catalogue::Deletion;
+use tidemark_protocol::node::{HistoryEntry, HistoryQuery, Moment};
 use tidemark_protocol::{
     Bookmark, BookmarkKey, Catalogue, DatabaseId, Failure, FailureKind, Position, Seq,
+    ShortBookmark,
 };
 
 use crate::catalogue::CatalogueView;
@@ -110,6 +113,8 @@ pub(crate) struct PastStates {
     pub(crate) catalogue: Arc<CatalogueView>,
     /// This is `None` if the voter keeps no history.
     pub(crate) archive: Option<Arc<Archive>>,
+    /// This caches the deletions that the catalogue has no record of. `None` marks a database that no client ever saw.
+    pub(crate) unrecorded: tokio::sync::Mutex<HashMap<DatabaseId, Option<Deletion>>>,
 }
 
 impl PastStates {
@@ -140,11 +145,18 @@ impl PastStates {
         &self,
         catalogue: &Catalogue,
         handle: &DatabaseHandle,
-        past: Past,
+        past: Moment,
     ) -> Result<(DatabaseId, Position), Failure> {
         match past {
-            Past::Time(time_ms) => self.position_at(catalogue, handle, time_ms).await,
-            Past::Bookmark(bookmark) => {
+            Moment::Time(_) | Moment::Ago(_) => {
+                let time_ms = past.time_ms(self.archive()?.now_ms()).expect("a time");
+                self.position_at(catalogue, handle, time_ms).await
+            }
+            Moment::Short(short) => Ok((
+                handle.id(),
+                self.find_short(catalogue, handle, short).await?,
+            )),
+            Moment::Bookmark(bookmark) => {
                 let of = |uuid| {
                     bookmark
                         .verify(catalogue.bookmark_key(), uuid)
@@ -158,6 +170,68 @@ impl PastStates {
                 })
             }
         }
+    }
+
+    /// Former UUIDs are not searched, because each of them counted its transactions from 1.
+    async fn find_short(
+        &self,
+        catalogue: &Catalogue,
+        handle: &DatabaseHandle,
+        short: ShortBookmark,
+    ) -> Result<Position, Failure> {
+        handle.caught_up().await?;
+        let present = present_position(handle)?;
+        let newest = ShortBookmark::from(present);
+        if short == newest {
+            return Ok(present);
+        }
+        let what = format!("the state {short}");
+        if short > newest {
+            let text = format!("{what} does not exist: the database is at {newest}");
+            return Err(Failure::new(FailureKind::BadRequest, text));
+        }
+        let failures = self.failures(catalogue, handle.id());
+        let found = self
+            .archive()?
+            .read(handle.id(), move |history| history.find_short(short));
+        let found = found
+            .await
+            .map_err(|error| failures.failure(&what, error))?;
+        found.ok_or_else(|| failures.not_kept(&what, &Gap::default()))
+    }
+
+    /// Lists the transactions of a database, newest first, also those under its former UUIDs.
+    pub(crate) async fn list(
+        &self,
+        catalogue: &Catalogue,
+        handle: &DatabaseHandle,
+        mut query: HistoryQuery,
+    ) -> Result<Vec<HistoryEntry>, Failure> {
+        handle.caught_up().await?;
+        let (newest, until) = match query.until {
+            Some(moment) => self.find(catalogue, handle, moment).await?,
+            None => (handle.id(), present_position(handle)?),
+        };
+        let former = catalogue.former(newest).map(|former| (former.uuid, None));
+        let mut entries = Vec::new();
+        for (uuid, until) in Vec::from_iter([(newest, Some(until))].into_iter().chain(former)) {
+            if query.limit == 0 {
+                break;
+            }
+            let failures = self.failures(catalogue, uuid);
+            let commits = self.archive()?.commits(uuid, until, query).await;
+            let commits = commits.map_err(|error| failures.failure("the transactions", error))?;
+            query.limit -= commits.len();
+            entries.extend(commits.into_iter().map(|commit| HistoryEntry {
+                time: timestamp(commit.point.clock_ms),
+                bookmark: failures.bookmark(commit.point.position),
+                previous_bookmark: failures.bookmark(commit.base),
+                pages: commit.pages.len().try_into().unwrap_or(u32::MAX),
+                before_undelete: uuid != handle.id(),
+                schema: commit.schema,
+            }));
+        }
+        Ok(entries)
     }
 
     /// Makes sure that the history has the present state of a database.
@@ -223,7 +297,7 @@ impl PastStates {
     }
 
     /// The newest state at this time.
-    pub(crate) async fn position_at(
+    async fn position_at(
         &self,
         catalogue: &Catalogue,
         handle: &DatabaseHandle,

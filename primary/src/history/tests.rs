@@ -9,7 +9,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use tidemark_history::{Archive, Databases, FOLDER};
-use tidemark_protocol::node::{Past, Restore};
+use tidemark_protocol::node::{Moment, Restore};
 use tidemark_protocol::{Bookmark, FailureKind, Leader as _, Position};
 
 use crate::pipeline::DatabaseHandle;
@@ -31,7 +31,7 @@ async fn restored(
     let bookmark = Bookmark::issue(catalogue.bookmark_key(), handle.id(), to);
     let restore = Restore {
         database: handle.id(),
-        to: Past::Bookmark(bookmark),
+        to: Moment::Bookmark(bookmark),
         request: None,
         deadline: Duration::from_secs(20),
     };

@@ -4,8 +4,12 @@ use std::sync::Arc;
 
 use tidemark_engine::{Control, ReadError, genesis_position};
 use tidemark_host::Deadline;
-use tidemark_protocol::node::{Answer, Past, Preview, Restore, Restored};
-use tidemark_protocol::{Bookmark, DatabaseId, Execute, Failure, FailureKind};
+use tidemark_protocol::dump::{DumpOptions, DumpOutput};
+use tidemark_protocol::node::{
+    Answer, HistoryEntry, HistoryQuery, Moment, Preview, Restore, Restored,
+};
+use tidemark_protocol::{Bookmark, DatabaseId, Execute, Exported, Failure, FailureKind};
+use tidemark_replication::read::export_failure;
 
 use super::Leader;
 use crate::failures::{read_failure, within};
@@ -13,24 +17,63 @@ use crate::history::present_position;
 use crate::pipeline::WriteResult;
 
 impl Leader<'_> {
-    /// The bookmark of the newest state at a time.
+    /// The bookmark of the state at a moment.
     pub(crate) async fn bookmark_at(
         &self,
         database: DatabaseId,
-        time_ms: u64,
+        moment: Moment,
         deadline: Deadline,
     ) -> Result<Bookmark, Failure> {
         let (catalogue, handle) = self.open(database, deadline).await?;
-        let found = self.history.position_at(&catalogue, &handle, time_ms);
+        let found = self.history.find(&catalogue, &handle, moment);
         let (kept_as, position) = found.await?;
         Ok(Bookmark::issue(catalogue.bookmark_key(), kept_as, position))
+    }
+
+    pub(crate) async fn list_history(
+        &self,
+        database: DatabaseId,
+        query: HistoryQuery,
+        deadline: Deadline,
+    ) -> Result<Vec<HistoryEntry>, Failure> {
+        let (catalogue, handle) = self.open(database, deadline).await?;
+        self.history.list(&catalogue, &handle, query).await
+    }
+
+    pub(crate) async fn export_past(
+        &self,
+        database: DatabaseId,
+        at: Moment,
+        options: DumpOptions,
+        deadline: Deadline,
+        output: DumpOutput,
+    ) -> Result<Exported, Failure> {
+        let (catalogue, handle) = self.open(database, deadline).await?;
+        let (kept_as, position) = self.history.find(&catalogue, &handle, at).await?;
+        let permit = self.databases.begin_export()?;
+        if (kept_as, position) == (database, present_position(&handle)?) {
+            // An idle database may have no history yet.
+            self.history
+                .keep_present(&catalogue, database, position)
+                .await?;
+        }
+        let state = self.history.open(&catalogue, kept_as, position).await?;
+        let exported = self.context.on_sql_thread(move || {
+            let _permit = permit;
+            let (expires, output) = (deadline.expires.into_std(), handle.while_open(output));
+            state.database().export(&options, expires, output)
+        });
+        let failure = |error| export_failure(error, |error| read_failure(error, deadline.limit));
+        exported.await?.map_err(failure)?;
+        let bookmark = Bookmark::issue(catalogue.bookmark_key(), kept_as, position);
+        Ok(Exported { bookmark })
     }
 
     /// Runs statements on a past state. The answer has the bookmark of that state.
     pub(crate) async fn read_past(
         &self,
         request: Execute,
-        past: Past,
+        past: Moment,
         deadline: Deadline,
     ) -> Result<Answer, Failure> {
         let (database, limit) = (request.database, request.time_max());
@@ -65,7 +108,7 @@ impl Leader<'_> {
     pub(crate) async fn preview(
         &self,
         database: DatabaseId,
-        to: Past,
+        to: Moment,
         deadline: Deadline,
     ) -> Result<Preview, Failure> {
         let (catalogue, handle) = self.open(database, deadline).await?;

@@ -8,14 +8,14 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use tidemark_host::Deadline;
-use tidemark_protocol::catalogue::{FORMER, Former, ORIGIN};
-use tidemark_protocol::node::{DatabaseInfo, Undelete};
-use tidemark_protocol::{Catalogue, DatabaseId, Failure, FailureKind, Statement};
+use tidemark_protocol::catalogue::{Deletion, FORMER, Former, ORIGIN};
+use tidemark_protocol::node::{DatabaseInfo, DeletedDatabase, Undelete};
+use tidemark_protocol::{Catalogue, DatabaseId, Failure, FailureKind, Seq, Statement};
 
 use super::Leader;
 use super::create::{NewDatabase, Plan, check_size, with_settings_of};
 use crate::catalogue::{remove_setting, set_setting};
-use crate::failures::within;
+use crate::failures::{no_database, within};
 
 /// How much longer than its history a former UUID stays on record. Voters remove old files in their own time.
 const FORMER_MARGIN: Duration = Duration::from_secs(24 * 3600);
@@ -37,15 +37,21 @@ impl Leader<'_> {
         let catalogue = self.catalogue_without(database)?;
         self.history.check_fetched(database).await?;
         let deleted = self.history.deleted(database).await?;
-        let (entry, position) = (deleted.entry, deleted.position);
-        // A database without a write since its creation is found as it was just before it got its name.
+        let entry = deleted.entry;
         let name = undelete.new_name;
         let name = name.unwrap_or_else(|| entry.final_name().to_owned());
         if let Some(created) = self.created_before(&name, request).await? {
             return Ok(Plan::Done(created));
         }
-        let state = self.history.build(&catalogue, database, position).await?;
-        check_size(database, state.hashes().len())?;
+        let content = match self.history.last_stretch(database).await? {
+            Some(kept) => {
+                let state = self.history.build(&catalogue, database, kept.last).await?;
+                check_size(database, state.hashes().len())?;
+                Some(state)
+            }
+            None if deleted.was_empty => None,
+            None => return Err(no_database(database)),
+        };
         let create = with_settings_of(&entry, name, request);
         let former = Former {
             uuid: database,
@@ -53,7 +59,7 @@ impl Leader<'_> {
             undeleted_ms: self.now_ms(),
         };
         let new = self.new_database_id();
-        let mut settings = self.forget_former(&catalogue, former.undeleted_ms);
+        let mut settings = self.forget_former(&catalogue);
         settings.push(set_setting(FORMER, new, former));
         // Without its origin, a branch would look empty for the time before its first transaction.
         let origin = deleted.origin;
@@ -61,9 +67,13 @@ impl Leader<'_> {
         Ok(Plan::Create(NewDatabase {
             database: new,
             create,
-            content: Some(state),
+            content,
             settings,
         }))
+    }
+
+    pub(crate) async fn list_deleted(&self) -> Result<Vec<DeletedDatabase>, Failure> {
+        self.history.list_deleted().await
     }
 
     /// The name that a deleted database had.
@@ -87,12 +97,36 @@ impl Leader<'_> {
         Ok(catalogue)
     }
 
-    /// The statements that remove the records of former UUIDs whose history has expired.
-    fn forget_former(&self, catalogue: &Catalogue, now_ms: u64) -> Vec<Statement> {
+    /// Returns the statements that record a deletion, if the database is listed and history is kept.
+    pub(super) fn record_deletion(&self, database: DatabaseId) -> Option<[Statement; 3]> {
+        self.history.archive.as_ref()?;
+        let catalogue = self.catalogue.get()?;
+        let origin = catalogue.origin(database);
+        let is_unwritten = match self.databases.position(database) {
+            Some(position) => position.seq == Seq::ZERO,
+            None => !self.databases.has(database),
+        };
+        let deletion = Deletion {
+            entry: catalogue.get(database)?.clone(),
+            origin,
+            deleted_ms: self.now_ms(),
+            was_empty: is_unwritten && origin.is_none(),
+        };
+        Some(deletion.record(self.records_horizon_ms()))
+    }
+
+    /// Deletions and undeletions before this time are forgotten.
+    fn records_horizon_ms(&self) -> u64 {
         let kept = self.config.history.saturating_add(FORMER_MARGIN);
-        let horizon_ms = u128::from(now_ms).saturating_sub(kept.as_millis());
+        self.now_ms()
+            .saturating_sub(kept.as_millis().try_into().unwrap_or(u64::MAX))
+    }
+
+    /// The statements that remove the records of former UUIDs whose history has expired.
+    fn forget_former(&self, catalogue: &Catalogue) -> Vec<Statement> {
+        let horizon_ms = self.records_horizon_ms();
         let all = catalogue.undeleted();
-        let old = all.filter(|(_, former)| u128::from(former.undeleted_ms) < horizon_ms);
+        let old = all.filter(|(_, former)| former.undeleted_ms < horizon_ms);
         let removals = old.take(FORGOTTEN_MAX).flat_map(|(database, former)| {
             [
                 remove_setting(FORMER, database),

@@ -17,8 +17,8 @@ use tidemark_protocol::index_advice::IndexAdvice;
 use tidemark_protocol::interactive::{Step, StepResult};
 use tidemark_protocol::node::{
     Answer, Branch, CreateDatabase, DatabaseInfo, DatabaseList, DatabaseReplicas, DatabaseStatus,
-    EditDatabase, Import, ListDatabases, NodeStatus, Past, Preview, Restore, Restored,
-    RevokedToken, Role, Undelete, Verification,
+    DeletedDatabase, EditDatabase, HistoryEntry, HistoryQuery, Import, ListDatabases, Moment,
+    NodeStatus, Preview, Restore, Restored, RevokedToken, Role, Undelete, Verification,
 };
 use tidemark_protocol::{
     Bookmark, CatalogueEntry, ClusterId, DatabaseId, Execute, Executed, Exported, Failure,
@@ -257,11 +257,39 @@ impl tidemark_protocol::Leader for Primary {
     async fn bookmark_at(
         &self,
         id: DatabaseId,
-        time_ms: u64,
+        moment: Moment,
         limit: Duration,
     ) -> Result<Bookmark, Failure> {
         let (leader, deadline) = self.leader_within(limit).await?;
-        within(deadline, leader.bookmark_at(id, time_ms, deadline)).await?
+        within(deadline, leader.bookmark_at(id, moment, deadline)).await?
+    }
+
+    async fn history(
+        &self,
+        id: DatabaseId,
+        query: HistoryQuery,
+        limit: Duration,
+    ) -> Result<Vec<HistoryEntry>, Failure> {
+        let (leader, deadline) = self.leader_within(limit).await?;
+        within(deadline, leader.list_history(id, query, deadline)).await?
+    }
+
+    async fn export_past(
+        &self,
+        id: DatabaseId,
+        at: Moment,
+        options: DumpOptions,
+        limit: Duration,
+        output: DumpOutput,
+    ) -> Result<Exported, Failure> {
+        let (leader, deadline) = self.leader_within(limit).await?;
+        let export = leader.export_past(id, at, options, deadline, output);
+        within(deadline, export).await?
+    }
+
+    async fn deleted(&self, limit: Duration) -> Result<Vec<DeletedDatabase>, Failure> {
+        let (leader, deadline) = self.leader_within(limit).await?;
+        within(deadline, leader.list_deleted()).await?
     }
 
     async fn restore(&self, restore: Restore) -> Result<Restored, Failure> {
@@ -279,7 +307,12 @@ impl tidemark_protocol::Leader for Primary {
         within(deadline, leader.suggest_indexes(database, sql, deadline)).await?
     }
 
-    async fn preview(&self, id: DatabaseId, to: Past, limit: Duration) -> Result<Preview, Failure> {
+    async fn preview(
+        &self,
+        id: DatabaseId,
+        to: Moment,
+        limit: Duration,
+    ) -> Result<Preview, Failure> {
         let (leader, deadline) = self.leader_within(limit).await?;
         within(deadline, leader.preview(id, to, deadline)).await?
     }

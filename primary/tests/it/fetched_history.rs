@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use serde_json::json;
-use tidemark_protocol::node::{Past, Restore, Undelete};
+use tidemark_protocol::node::{Moment, Restore, Undelete};
 use tidemark_protocol::{Leader, Value};
 
 use crate::harness::{named, request, rows};
@@ -40,7 +40,7 @@ async fn voter_that_missed_history_has_it_when_it_leads() {
 
     let restore = Restore {
         database: db,
-        to: Past::Bookmark(missed),
+        to: Moment::Bookmark(missed),
         request: None,
         deadline: LIMIT,
     };

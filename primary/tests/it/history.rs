@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use serde_json::{Value as Json, json};
 use tidemark_primary::{Primary, PrimaryConfig};
-use tidemark_protocol::node::{Branch, DatabaseInfo, Past, Restore, Restored, Undelete};
+use tidemark_protocol::node::{Branch, DatabaseInfo, Moment, Restore, Restored, Undelete};
 use tidemark_protocol::{
     Bookmark, DatabaseId, Execute, Failure, FailureKind, Freshness, Incarnation, Leader, Node,
     NodeId, RequestId, Value,
@@ -31,7 +31,7 @@ async fn read(primary: &Primary, database: DatabaseId, sql: &str) -> Json {
 async fn restore(
     primary: &Primary,
     database: DatabaseId,
-    to: Past,
+    to: Moment,
     request: Option<RequestId>,
 ) -> Result<Restored, Failure> {
     let restore = Restore {
@@ -44,7 +44,7 @@ async fn restore(
 }
 
 async fn go_back(primary: &Primary, database: DatabaseId, to: Bookmark) -> Restored {
-    let restored = restore(primary, database, Past::Bookmark(to), None).await;
+    let restored = restore(primary, database, Moment::Bookmark(to), None).await;
     restored.unwrap_or_else(|failure| panic!("restore {to}: {failure}"))
 }
 
@@ -52,7 +52,7 @@ async fn branch(
     primary: &Primary,
     source: DatabaseId,
     name: &str,
-    at: Option<Past>,
+    at: Option<Moment>,
     request: Option<RequestId>,
 ) -> Result<DatabaseInfo, Failure> {
     let branch = Branch {
@@ -178,7 +178,7 @@ async fn history_of_an_older_directory_begins_before_its_first_write() {
         let primary = start_without(directory.path()).await;
         let db = create(&primary, "old").await;
         let good = write(&primary, db, "CREATE TABLE t(v); INSERT INTO t VALUES (7)").await;
-        let refused = restore(&primary, db, Past::Time(0), None)
+        let refused = restore(&primary, db, Moment::Time(0), None)
             .await
             .unwrap_err();
         assert_eq!(refused.kind, FailureKind::BadRequest, "{refused}");
@@ -206,15 +206,23 @@ async fn times_name_the_state_that_was_the_newest() {
         marks.push((committed + 1, mark));
     }
     for (time, mark) in &marks {
-        let found = primary.bookmark_at(db, *time, LIMIT).await.unwrap();
+        let found = primary
+            .bookmark_at(db, Moment::Time(*time), LIMIT)
+            .await
+            .unwrap();
         assert_eq!(found, *mark, "at {time}");
     }
     let (time, mark) = marks[1];
-    let restored = restore(&primary, db, Past::Time(time), None).await.unwrap();
+    let restored = restore(&primary, db, Moment::Time(time), None)
+        .await
+        .unwrap();
     assert_eq!(restored.past, mark);
     let tables = "SELECT name FROM sqlite_schema ORDER BY 1";
     assert_eq!(read(&primary, db, tables).await, json!([["t0"], ["t1"]]));
-    let unborn = primary.bookmark_at(db, 1, LIMIT).await.unwrap_err();
+    let unborn = primary
+        .bookmark_at(db, Moment::Time(1), LIMIT)
+        .await
+        .unwrap_err();
     assert!(unborn.message.contains("was made at"), "{unborn}");
     primary.stop().await;
 }
@@ -239,11 +247,11 @@ async fn repeated_restore_counts_once() {
     let good = write(&primary, db, "CREATE TABLE t(v)").await;
     let before = write(&primary, db, "INSERT INTO t VALUES (1)").await;
     let name = Some(RequestId::from_bytes([9; 16]));
-    let first = restore(&primary, db, Past::Bookmark(good), name)
+    let first = restore(&primary, db, Moment::Bookmark(good), name)
         .await
         .unwrap();
     write(&primary, db, "INSERT INTO t VALUES (2)").await;
-    let again = restore(&primary, db, Past::Bookmark(good), name)
+    let again = restore(&primary, db, Moment::Bookmark(good), name)
         .await
         .unwrap();
     assert_eq!(again, first);
@@ -301,7 +309,7 @@ async fn every_bookmark_brings_back_what_was_there() {
                 continue;
             }
             4 | 5 => {
-                let (name, at) = (format!("branch-{round}"), Some(Past::Bookmark(past)));
+                let (name, at) = (format!("branch-{round}"), Some(Moment::Bookmark(past)));
                 let id = branch(&primary, *id, &name, at, None).await.unwrap().uuid;
                 let first = now(&primary, id).await;
                 assert_eq!(first.claimed().checksum, past.claimed().checksum, "{past}");
@@ -339,7 +347,7 @@ async fn past_states_are_read_beside_the_present_one() {
     let old = write(&primary, db, "CREATE TABLE t(v); INSERT INTO t VALUES (1)").await;
     write(&primary, db, "DROP TABLE t").await;
     let at = |sql| Execute {
-        freshness: Freshness::At(Past::Bookmark(old)),
+        freshness: Freshness::At(Moment::Bookmark(old)),
         ..request(db, sql, &[])
     };
     for _ in 0..2 {
@@ -367,7 +375,7 @@ async fn branch_has_the_state_of_its_bookmark_and_goes_its_own_way() {
     .await;
     write(&primary, shop, "DROP TABLE t").await;
 
-    let at = Some(Past::Bookmark(good));
+    let at = Some(Moment::Bookmark(good));
     let made = branch(&primary, shop, "copy", at, None).await.unwrap();
     assert_eq!((&*made.name, made.num_tables), ("copy", 1));
     let copy = made.uuid;
@@ -380,9 +388,12 @@ async fn branch_has_the_state_of_its_bookmark_and_goes_its_own_way() {
     assert_eq!(gone.unwrap_err().kind, FailureKind::Sql);
 
     // Its history is its own, and begins with it.
-    let of_shop = restore(&primary, copy, Past::Bookmark(good), None).await;
+    let of_shop = restore(&primary, copy, Moment::Bookmark(good), None).await;
     assert_eq!(of_shop.unwrap_err().kind, FailureKind::BadBookmark);
-    let unborn = primary.bookmark_at(copy, 1, LIMIT).await.unwrap_err();
+    let unborn = primary
+        .bookmark_at(copy, Moment::Time(1), LIMIT)
+        .await
+        .unwrap_err();
     assert!(unborn.message.contains("was made at"), "{unborn}");
     go_back(&primary, copy, first).await;
     assert_eq!(read(&primary, copy, all).await, json!([[1]]));
@@ -458,5 +469,75 @@ async fn present_state_that_is_in_no_history_yet_can_be_branched() {
         .unwrap()
         .uuid;
     assert_eq!(read(&primary, copy, "SELECT v FROM t").await, json!([[7]]));
+    primary.stop().await;
+}
+
+/// The schema grows beyond one page, and some definitions beyond one page each.
+#[tokio::test(flavor = "multi_thread")]
+async fn history_says_what_each_transaction_did_to_the_schema() {
+    use tidemark_protocol::node::HistoryQuery;
+    use tidemark_protocol::node::SchemaEditKind::{Altered, Created, Dropped};
+
+    let home = tempfile::tempdir().unwrap();
+    let primary = start(home.path()).await;
+    let db = create(&primary, "shop").await;
+    let list = async |until, schema_only, limit| {
+        let query = HistoryQuery {
+            until,
+            schema_only,
+            limit,
+        };
+        primary.history(db, query, LIMIT).await.unwrap()
+    };
+    assert_eq!(list(None, false, 9).await, []);
+    let mut expected = Vec::new();
+    for round in 0..12 {
+        let (name, text) = (format!("tä{round}"), "x".repeat(round * 1001));
+        let steps = [
+            (
+                format!("CREATE TABLE {name}(a UNIQUE DEFAULT '{text}')"),
+                Some(Created),
+            ),
+            (format!("INSERT INTO {name} VALUES (zeroblob(9000))"), None),
+            (format!("ALTER TABLE {name} ADD b"), Some(Altered)),
+            (format!("DROP TABLE {name}"), Some(Dropped)),
+        ];
+        for (sql, change) in steps.into_iter().take(1 + round % 4) {
+            let before = now(&primary, db).await;
+            let after = write(&primary, db, &sql).await;
+            let edits = Vec::from_iter(change.map(|change| (change, name.clone())));
+            expected.insert(0, (before, after, edits));
+        }
+        // This also ends a block of the history.
+        assert_eq!(list(None, false, 1).await[0].bookmark, expected[0].1);
+    }
+    let undone = go_back(&primary, db, expected[0].0).await;
+    expected.insert(
+        0,
+        (
+            undone.previous,
+            undone.bookmark,
+            vec![(Created, "tä11".to_owned())],
+        ),
+    );
+
+    let mut all = list(None, false, 100).await;
+    let seen = all.iter().map(|entry| {
+        let edits = entry.schema.iter().map(|it| (it.change, it.name.clone()));
+        (
+            entry.previous_bookmark,
+            entry.bookmark,
+            Vec::from_iter(edits),
+        )
+    });
+    assert_eq!(Vec::from_iter(seen), expected);
+    for (index, entry) in all.iter().enumerate() {
+        let short = Moment::Short(entry.bookmark.claimed().into());
+        assert_eq!(list(Some(short), false, 1).await, all[index..=index]);
+    }
+    all.retain(|entry| !entry.schema.is_empty());
+    assert_eq!(list(None, true, 7).await, all[..7]);
+    let future = primary.bookmark_at(db, "9.1".parse().unwrap(), LIMIT).await;
+    assert!(future.unwrap_err().message.contains("9.1 does not exist"));
     primary.stop().await;
 }

@@ -240,7 +240,7 @@ fn listed(row: &[Value]) -> Result<CatalogueEntry, CatalogueError> {
     entry(row).ok_or_else(|| bad_row(row))
 }
 
-fn entry(row: &[Value]) -> Option<CatalogueEntry> {
+pub(super) fn entry(row: &[Value]) -> Option<CatalogueEntry> {
     let [uuid, name, created_at, hint, jurisdiction, replicated] = row else {
         return None;
     };
@@ -267,7 +267,7 @@ fn changed(row: &[Value]) -> Result<(DatabaseId, Option<Arc<CatalogueEntry>>), C
     Ok((id, entry))
 }
 
-fn bad_row(row: &[Value]) -> CatalogueError {
+pub(super) fn bad_row(row: &[Value]) -> CatalogueError {
     CatalogueError::Row {
         row: format!("{row:?}"),
     }

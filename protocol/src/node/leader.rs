@@ -6,10 +6,12 @@ use std::time::Duration;
 use async_trait::async_trait;
 use serde::{Deserialize, Serialize};
 
-use super::{Answer, DatabaseInfo, DatabaseReplicas, RevokedToken};
+use super::{
+    Answer, DatabaseInfo, DatabaseReplicas, DeletedDatabase, Exported, HistoryEntry, HistoryQuery,
+    Moment, RevokedToken,
+};
 use crate::bookmark::Bookmark;
-use crate::contract::Past;
-use crate::dump::DumpOutput;
+use crate::dump::{DumpOptions, DumpOutput};
 use crate::embedded::{Pull, Pulled};
 use crate::error::Failure;
 use crate::id::{DatabaseId, RequestId};
@@ -43,13 +45,34 @@ pub trait Leader: Send + Sync {
     /// Writes what an embedded replica lacks to `output`.
     async fn pull(&self, pull: Pull, output: DumpOutput) -> Result<Pulled, Failure>;
 
-    /// Finds the newest state that a database had at a time, given in milliseconds since 1970.
+    /// Finds the state that a database had at a moment.
     async fn bookmark_at(
         &self,
         database: DatabaseId,
-        time_ms: u64,
+        moment: Moment,
         deadline: Duration,
     ) -> Result<Bookmark, Failure>;
+
+    /// Lists the transactions of a database, newest first.
+    async fn history(
+        &self,
+        database: DatabaseId,
+        query: HistoryQuery,
+        deadline: Duration,
+    ) -> Result<Vec<HistoryEntry>, Failure>;
+
+    /// Like [`Node::export`](super::Node::export), for a past state.
+    async fn export_past(
+        &self,
+        database: DatabaseId,
+        at: Moment,
+        options: DumpOptions,
+        deadline: Duration,
+        output: DumpOutput,
+    ) -> Result<Exported, Failure>;
+
+    /// Lists the deleted databases whose last state is kept, the last deletion first.
+    async fn deleted(&self, deadline: Duration) -> Result<Vec<DeletedDatabase>, Failure>;
 
     /// Finds indexes that improve the plan of a query, and changes nothing.
     async fn suggest_indexes(
@@ -66,7 +89,7 @@ pub trait Leader: Send + Sync {
     async fn preview(
         &self,
         database: DatabaseId,
-        to: Past,
+        to: Moment,
         deadline: Duration,
     ) -> Result<Preview, Failure>;
 
@@ -111,7 +134,7 @@ pub struct Restore {
     /// The database to restore.
     pub database: DatabaseId,
     /// The state to restore.
-    pub to: Past,
+    pub to: Moment,
     /// The client's id for this request.
     pub request: Option<RequestId>,
     /// The time that the request has left.
@@ -137,7 +160,7 @@ pub struct Branch {
     /// The parent database.
     pub source: DatabaseId,
     /// The state of the parent. `None` means the newest that was acknowledged.
-    pub at: Option<Past>,
+    pub at: Option<Moment>,
     /// The name of the new database.
     pub name: String,
     /// The client's id for this request.

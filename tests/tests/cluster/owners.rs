@@ -110,6 +110,44 @@ async fn undeleting_under_a_new_name_needs_the_right_to_read() {
     }
 }
 
+#[tokio::test(flavor = "multi_thread")]
+async fn deleted_database_is_found_by_name_only_by_its_administrators() {
+    let secured = Secured::start().await;
+    let api = secured.cluster.replicas[0].api();
+    let token = |rights| secured.token(None, "1", rights);
+    let owner = token(&[(Administer, "p*"), (Schema, "preview-*")]);
+    let other = token(&[(Administer, "shop"), (Schema, "*")]);
+    let listed = async |token: &str| {
+        let path = Api::path("") + "?deleted=true";
+        let list = send(&api, Method::GET, token, &path, String::new()).await;
+        list.json["result"].as_array().expect("a list").len()
+    };
+    send(&api, Method::DELETE, ROOT, &Api::path("pay"), String::new()).await;
+    assert_eq!((listed(&owner).await, listed(&other).await), (1, 0));
+    for name in ["pay", &secured.uuid, "never-there"] {
+        let path = Api::path(&format!("{name}/undelete"));
+        for (token, body) in [
+            (&other, json!({})),
+            (&owner, json!({ "new_name": "preview-1" })),
+        ] {
+            let refused = post(&api, token, &path, &body).await;
+            assert_eq!(refused.status, 403, "{name}: {}", refused.text);
+        }
+    }
+
+    // A retry gets the answer of the first try.
+    let (bearer, id) = (format!("Bearer {owner}"), uuid::Uuid::new_v4().to_string());
+    let headers = [("authorization", &*bearer), ("tidemark-request-id", &*id)];
+    let path = Api::path("pay/undelete");
+    let undelete = async || {
+        let sent = api.send(Method::POST, &path, &headers, String::new()).await;
+        uuid(&sent.expect("the node answers"))
+    };
+    assert_eq!(undelete().await, undelete().await);
+    assert_eq!(sql(&api, "pay", "SELECT v FROM t").await.rows()[0]["v"], 0);
+    assert_eq!(listed(ROOT).await, 0);
+}
+
 /// Returns a token that may do everything with one database, but may not make another.
 fn token_by_uuid(secured: &Secured, uuid: &str) -> String {
     secured.token(None, "2", &[(Administer, uuid), (Schema, uuid)])

@@ -18,9 +18,10 @@ use tidemark_protocol::embedded::{Pull, Pulled, Wanted};
 use tidemark_protocol::index_advice::IndexAdvice;
 use tidemark_protocol::interactive::{Action, Mode, Step, StepResult};
 use tidemark_protocol::node::{
-    Answer, Branch, CreateDatabase, DatabaseInfo, DatabaseList, DatabaseReplicas, EditDatabase,
-    Execute, Executed, Exported, Import, ListDatabases, NodeStatus, Past, Preview, RefusedSource,
-    Restore, Restored, RevokedToken, Undelete, Verification,
+    Answer, Branch, CreateDatabase, DatabaseInfo, DatabaseList, DatabaseReplicas, DeletedDatabase,
+    EditDatabase, Execute, Executed, Exported, HistoryEntry, HistoryQuery, Import, ListDatabases,
+    Moment, NodeStatus, Preview, RefusedSource, Restore, Restored, RevokedToken, Undelete,
+    Verification,
 };
 use tidemark_protocol::{
     Bookmark, ClusterId, DatabaseId, Failure, FailureKind, Leader, Node, RequestId, Right, Rights,
@@ -488,12 +489,70 @@ impl AuthorizedNode {
     pub(crate) async fn bookmark_at(
         &self,
         database: DatabaseId,
-        time_ms: u64,
+        moment: Moment,
         deadline: Duration,
     ) -> Result<Bookmark, Failure> {
         self.check(database, Right::Read)?;
         let leader = self.leader()?;
-        leader.bookmark_at(database, time_ms, deadline).await
+        leader.bookmark_at(database, moment, deadline).await
+    }
+
+    pub(crate) async fn history(
+        &self,
+        database: DatabaseId,
+        query: HistoryQuery,
+        deadline: Duration,
+    ) -> Result<Vec<HistoryEntry>, Failure> {
+        self.check(database, Right::Read)?;
+        self.leader()?.history(database, query, deadline).await
+    }
+
+    pub(crate) async fn export_past(
+        &self,
+        database: DatabaseId,
+        at: Moment,
+        options: DumpOptions,
+        deadline: Duration,
+        output: DumpOutput,
+    ) -> Result<Exported, Failure> {
+        self.check(database, Right::Read)?;
+        let work = self
+            .leader()?
+            .export_past(database, at, options, deadline, output);
+        self.audited("export", database, work).await
+    }
+
+    /// Lists only the deleted databases that the request may undelete.
+    pub(crate) async fn deleted(
+        &self,
+        deadline: Duration,
+    ) -> Result<Vec<DeletedDatabase>, Failure> {
+        let mut deleted = self.leader()?.deleted(deadline).await?;
+        deleted.retain(|it| {
+            let rights = rights_by(|_, grants| grants.of(it.uuid, || Cow::Borrowed(&it.name)));
+            !it.is_undeleted && rights.has(Right::Administer)
+        });
+        Ok(deleted)
+    }
+
+    /// Finds the database that an undeletion means. Of several with one name, that is the one deleted last.
+    pub(crate) async fn resolve_deleted(
+        &self,
+        name_or_id: &str,
+        deadline: Duration,
+    ) -> Result<DatabaseId, Failure> {
+        if let Ok(database) = name_or_id.parse() {
+            return Ok(database);
+        }
+        if rights_on(name_or_id).has(Right::Administer) {
+            let deleted = self.leader()?.deleted(deadline).await?;
+            let named = deleted.iter().filter(|it| it.name == name_or_id);
+            // A retry must still find the database that its first try has undeleted.
+            if let Some(found) = named.min_by_key(|it| it.is_undeleted) {
+                return Ok(found.uuid);
+            }
+        }
+        self.resolved(name_or_id)
     }
 
     /// A restore changes rows and schema, so it needs the right to change the schema.
@@ -518,7 +577,7 @@ impl AuthorizedNode {
     pub(crate) async fn preview(
         &self,
         database: DatabaseId,
-        to: Past,
+        to: Moment,
         deadline: Duration,
     ) -> Result<Preview, Failure> {
         self.check(database, Right::Read)?;
@@ -527,11 +586,20 @@ impl AuthorizedNode {
 
     pub(crate) async fn undelete(&self, mut undelete: Undelete) -> Result<DatabaseInfo, Failure> {
         let (database, begun) = (undelete.database, Instant::now());
-        self.check(database, Right::Administer)?;
+        if !self.rights(database).has(Right::Administer) {
+            // The refusal must not reveal whether the database existed.
+            let former = self
+                .leader()?
+                .former_name(database, undelete.deadline)
+                .await;
+            if !former.is_ok_and(|name| rights_on(&name).has(Right::Administer)) {
+                return Err(self.lacks(Right::Administer, database));
+            }
+        }
         if let Some(new_name) = &undelete.new_name {
             self.may_rename(&undelete, new_name).await?;
-            undelete.deadline = undelete.deadline.saturating_sub(begun.elapsed());
         }
+        undelete.deadline = undelete.deadline.saturating_sub(begun.elapsed());
         let work = self.leader()?.undelete(undelete);
         self.audited("undelete", database, work).await
     }

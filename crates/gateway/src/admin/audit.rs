@@ -8,11 +8,11 @@ use tidemark_protocol::{Failure, Right};
 
 use crate::access::audit_trail::AuditFilter;
 use crate::d1::databases::number;
-use crate::d1::time_travel::moment_ms;
+use crate::d1::time_travel::moment;
 use crate::gateway::Shared;
 use crate::http::envelope;
 use crate::http::options::RequestOptions;
-use crate::http::paths::malformed;
+use crate::http::paths::{invalid_property, malformed};
 use crate::metrics::Route;
 
 const LIMIT_DEFAULT: u64 = 100;
@@ -37,8 +37,9 @@ pub(crate) async fn list(
         gateway.node.check_everywhere(Right::Administer)?;
         let Query(asked) = asked.map_err(|rejection| malformed(&rejection.body_text()))?;
         let options = RequestOptions::read(&head.headers)?;
+        let filter = asked.filter(gateway.environment.clock.unix_ms())?;
         let entries = options
-            .within_deadline(gateway.node.audit.query(asked.filter()?))
+            .within_deadline(gateway.node.audit.query(filter))
             .await?;
         Ok(envelope::success(&entries, None))
     };
@@ -46,8 +47,9 @@ pub(crate) async fn list(
 }
 
 impl Asked {
-    fn filter(self) -> Result<AuditFilter, Failure> {
-        let time = |name, text: Option<String>| text.map(|text| moment_ms(name, &text)).transpose();
+    fn filter(self, now_ms: u64) -> Result<AuditFilter, Failure> {
+        let time =
+            |name, text: Option<String>| text.map(|text| time_ms(name, &text, now_ms)).transpose();
         let count = number("limit", self.limit.as_deref(), LIMIT_DEFAULT, LIMIT_MAX)?;
         Ok(AuditFilter {
             since: time("since", self.since)?.unwrap_or(0),
@@ -56,4 +58,12 @@ impl Asked {
             count: usize::try_from(count).unwrap_or(usize::MAX),
         })
     }
+}
+
+fn time_ms(property: &str, text: &str, now_ms: u64) -> Result<u64, Failure> {
+    moment(property, text)?.time_ms(now_ms).ok_or_else(|| {
+        let reason =
+            format!("'{text}' is a bookmark, and the audit trail needs a time such as '5m ago'");
+        invalid_property(property, reason)
+    })
 }

@@ -6,9 +6,11 @@
 use axum::extract::rejection::QueryRejection;
 use axum::extract::{Query, Request};
 use axum::http::Uri;
+use axum::http::request::Parts;
 use axum::response::Response;
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
+use tidemark_protocol::contract::DEADLINE_MAX;
 use tidemark_protocol::d1::{CreateBody, Database, DatabaseSummary, EditBody, ResultInfo};
 use tidemark_protocol::node::{CreateDatabase, EditDatabase, ListDatabases};
 use tidemark_protocol::{DatabaseId, Failure};
@@ -162,6 +164,7 @@ pub(crate) struct ListQuery {
     name: Option<String>,
     page: Option<String>,
     per_page: Option<String>,
+    deleted: Option<String>,
 }
 
 pub(crate) async fn list(
@@ -177,6 +180,10 @@ pub(crate) async fn list(
         let page = number("page", asked.page.as_deref(), 1, u64::MAX)?;
         let per_page = asked.per_page.as_deref();
         let per_page = number("per_page", per_page, PER_PAGE_DEFAULT, PER_PAGE_MAX)?;
+        if flag("deleted", asked.deleted.as_deref())? {
+            let part = asked.name.unwrap_or_default();
+            return list_deleted(&gateway, &head, &part, (page, per_page)).await;
+        }
         let options = RequestOptions::read(&head.headers)?;
         if let Ok(Some(response)) = gateway.route(None).forward_read(&head, &options).await {
             return Ok(response);
@@ -205,6 +212,39 @@ pub(crate) async fn list(
         Ok(envelope::success(&databases, Some(&info)))
     };
     gateway.answer(Route::List, &head, work).await
+}
+
+/// Lists the deleted databases whose names contain `part`. Only the leader knows them.
+async fn list_deleted(
+    gateway: &Gateway,
+    head: &Parts,
+    part: &str,
+    (page, per_page): (u64, u64),
+) -> Result<Response, Failure> {
+    let options = RequestOptions::read_within(DEADLINE_MAX, &head.headers)?;
+    if let Some(response) = gateway.route(None).forward_read(head, &options).await? {
+        return Ok(response);
+    }
+    let mut all = gateway.node.deleted(options.remaining()?).await?;
+    all.retain(|database| database.name.contains(part));
+    let wanted = (0..)
+        .zip(&all)
+        .filter(|(index, _)| index / per_page == page - 1);
+    let databases: Vec<_> = wanted.map(|(_, it)| shown(it, &head.uri)).collect();
+    let info = ResultInfo {
+        page,
+        per_page,
+        count: databases.len() as u64,
+        total_count: all.len() as u64,
+    };
+    Ok(envelope::success(&databases, Some(&info)))
+}
+
+/// Reads `true` or `false` from the query string.
+pub(crate) fn flag(property: &str, text: Option<&str>) -> Result<bool, Failure> {
+    let text = text.unwrap_or("false");
+    let invalid = |_| invalid_property(property, format!("'{text}' is neither true nor false"));
+    text.parse().map_err(invalid)
 }
 
 /// Reads a number from 1 to `max` from the query string.

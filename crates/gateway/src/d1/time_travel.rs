@@ -8,9 +8,10 @@ use axum::response::Response;
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 use tidemark_protocol::d1::{BranchBody, Database, UndeleteBody};
-use tidemark_protocol::node::{Branch, Difference, Past, Restore, Undelete};
+use tidemark_protocol::node::{Branch, Difference, HistoryQuery, Moment, Restore, Undelete};
 use tidemark_protocol::{Bookmark, Failure, FailureKind, ReadContract};
 
+use super::databases::{flag, number};
 use crate::database_call::DatabaseCall;
 use crate::gateway::{Gateway, Shared};
 use crate::http::envelope;
@@ -21,14 +22,16 @@ use crate::route::forwarder::Effect;
 use crate::route::outcome::await_outcome;
 use crate::sql_request::{Probed, probe};
 
-/// A time with this many digits is in seconds, and any other in milliseconds, as in wrangler.
-const SECONDS_DIGITS: usize = 10;
+const HISTORY_LIMIT_DEFAULT: u64 = 20;
+const HISTORY_LIMIT_MAX: u64 = 1000;
 
 /// Names a state, in the query string or in a body. It is read as text, so that we word the refusals.
 #[derive(Deserialize)]
 struct Asked {
     timestamp: Option<String>,
     bookmark: Option<String>,
+    limit: Option<String>,
+    schema: Option<String>,
 }
 
 #[derive(Serialize)]
@@ -44,14 +47,16 @@ struct Done {
     message: String,
 }
 
-/// Returns the leader's newest acknowledged state, or the newest state at a given time.
+/// Returns the leader's newest acknowledged state, or the state at a given moment.
 pub(crate) async fn bookmark(gateway: Shared, path: DatabasePath, request: Request) -> Response {
     let (head, _) = request.into_parts();
     let work = async {
         let database = paths::database(path)?;
-        match asked(&head.uri)?.timestamp {
+        let asked = asked(&head.uri)?;
+        let bookmark = asked.bookmark.filter(|_| asked.timestamp.is_none());
+        match past_state(bookmark, asked.timestamp)? {
             None => present(&gateway, &head, &database).await,
-            Some(text) => past(&gateway, &head, &database, moment_ms("timestamp", &text)?).await,
+            Some(moment) => past(&gateway, &head, &database, moment).await,
         }
     };
     gateway.answer(Route::TimeTravel, &head, work).await
@@ -73,7 +78,7 @@ async fn past(
     gateway: &Gateway,
     head: &Parts,
     database: &str,
-    time_ms: u64,
+    moment: Moment,
 ) -> Result<Response, Failure> {
     let options = RequestOptions::read(&head.headers)?;
     if let Some(response) = gateway
@@ -84,13 +89,36 @@ async fn past(
         return Ok(response);
     }
     let id = gateway.node.resolved(database)?;
-    let found = gateway.node.bookmark_at(id, time_ms, options.remaining()?);
+    let found = gateway.node.bookmark_at(id, moment, options.remaining()?);
     Ok(named(&found.await?))
 }
 
 fn named(bookmark: &Bookmark) -> Response {
     let bookmark = bookmark.to_string();
     envelope::success(&Named { bookmark }, None)
+}
+
+/// Lists the transactions of a database, newest first.
+pub(crate) async fn history(gateway: Shared, path: DatabasePath, request: Request) -> Response {
+    let (head, body) = request.into_parts();
+    let work = async {
+        let call = DatabaseCall::read_long(&gateway, path, &head, body).await?;
+        let asked = asked(&head.uri)?;
+        let limit = asked.limit.as_deref();
+        let limit = number("limit", limit, HISTORY_LIMIT_DEFAULT, HISTORY_LIMIT_MAX)?;
+        let query = HistoryQuery {
+            until: past_state(asked.bookmark, asked.timestamp)?,
+            schema_only: flag("schema", asked.schema.as_deref())?,
+            limit: limit.try_into().unwrap_or(usize::MAX),
+        };
+        if let Some(response) = call.route().forward_read(&head, &call.options).await? {
+            return Ok(response);
+        }
+        let (id, deadline) = (call.resolved()?, call.options.remaining()?);
+        let entries = gateway.node.history(id, query, deadline).await?;
+        Ok(envelope::success(&entries, None))
+    };
+    gateway.answer(Route::TimeTravel, &head, work).await
 }
 
 /// Brings a database back to what it was, as one more write.
@@ -169,8 +197,10 @@ pub(crate) async fn undelete(gateway: Shared, path: DatabasePath, request: Reque
         if let Some(response) = call.forward_write().await? {
             return Ok(response);
         }
-        // Another database may have the deleted one's name by now.
-        let id = call.database.parse().or_else(|_| call.resolved())?;
+        let id = gateway
+            .node
+            .resolve_deleted(&call.database, call.options.remaining()?)
+            .await?;
         let undelete = Undelete {
             database: id,
             new_name,
@@ -216,7 +246,7 @@ fn asked(uri: &Uri) -> Result<Asked, Failure> {
 }
 
 /// Returns the state to restore. The request must name exactly one.
-fn wanted(asked: Asked) -> Result<Past, Failure> {
+fn wanted(asked: Asked) -> Result<Moment, Failure> {
     past_state(asked.bookmark, asked.timestamp)?.ok_or_else(|| {
         let reason = "a restore takes one of them, neither given";
         invalid_property("bookmark, timestamp", reason)
@@ -224,16 +254,19 @@ fn wanted(asked: Asked) -> Result<Past, Failure> {
 }
 
 /// Returns the state that the request names, if any.
-fn past_state(bookmark: Option<String>, time: Option<String>) -> Result<Option<Past>, Failure> {
+fn past_state(bookmark: Option<String>, time: Option<String>) -> Result<Option<Moment>, Failure> {
     match (bookmark, time) {
         (Some(text), None) => {
-            let bookmark = text.parse().map_err(|error| {
+            // Digits alone are more likely a part of a bookmark than a time.
+            let is_digits = text.bytes().all(|byte| byte.is_ascii_digit());
+            let moment = text.parse::<Moment>().ok().filter(|_| !is_digits);
+            let moment = moment.map_or_else(|| text.parse().map(Moment::Bookmark), Ok);
+            moment.map(Some).map_err(|error| {
                 let text = format!("Invalid property: bookmark => '{text}': {error}");
                 Failure::new(FailureKind::BadBookmark, text)
-            });
-            bookmark.map(|bookmark| Some(Past::Bookmark(bookmark)))
+            })
         }
-        (None, Some(text)) => moment_ms("timestamp", &text).map(|time| Some(Past::Time(time))),
+        (None, Some(text)) => moment("timestamp", &text).map(Some),
         (None, None) => Ok(None),
         (Some(_), Some(_)) => {
             let reason = "one of them names a state, both given";
@@ -242,67 +275,8 @@ fn past_state(bookmark: Option<String>, time: Option<String>) -> Result<Option<P
     }
 }
 
-/// Parses RFC 3339 or digits into milliseconds since 1970. `property` names the value in errors.
-pub(crate) fn moment_ms(property: &str, text: &str) -> Result<u64, Failure> {
-    let invalid = |reason: String| {
-        let forms = "neither RFC 3339 with its offset nor a number";
-        invalid_property(property, format!("'{text}' is {forms}: {reason}"))
-    };
-    if !text.is_empty() && text.bytes().all(|byte| byte.is_ascii_digit()) {
-        let number: u64 = text.parse().map_err(|error| invalid(format!("{error}")))?;
-        let factor = if text.len() == SECONDS_DIGITS {
-            1000
-        } else {
-            1
-        };
-        return Ok(number * factor);
-    }
-    // A `+` that was not encoded arrives as a space.
-    let offset = text.len().checked_sub("+hh:mm".len());
-    let parsed = match offset.and_then(|at| text.split_at_checked(at)) {
-        Some((time, offset)) if offset.starts_with(' ') && time.contains(':') => {
-            format!("{time}+{}", &offset[1..]).parse()
-        }
-        _ => text.parse::<jiff::Timestamp>(),
-    };
-    let parsed = parsed.map_err(|error| invalid(error.to_string()))?;
-    u64::try_from(parsed.as_millisecond()).map_err(|_| invalid("it is before 1970".to_owned()))
-}
-
-#[cfg(test)]
-mod tests {
-    #![allow(clippy::unwrap_used)]
-
-    use super::*;
-
-    #[test]
-    fn times_are_read_as_people_and_wrangler_write_them() {
-        let same = [
-            "1797551371000",
-            "1797551371",
-            "2026-12-17T23:49:31Z",
-            "2026-12-17T23:49:31.000Z",
-            "2026-12-18T01:49:31+02:00",
-            "2026-12-18T01:49:31 02:00",
-            "2026-12-17 23:49:31Z",
-        ];
-        for text in same {
-            assert_eq!(
-                moment_ms("timestamp", text).unwrap(),
-                1_797_551_371_000,
-                "{text}"
-            );
-        }
-        for text in [
-            "",
-            "yesterday",
-            "2026-12-17",
-            "2026-12-17T23:49:31",
-            "99999999999999999999",
-        ] {
-            let failure = moment_ms("timestamp", text).unwrap_err();
-            assert_eq!(failure.kind, FailureKind::BadRequest);
-            assert!(failure.message.contains(&format!("'{text}'")), "{failure}");
-        }
-    }
+/// Parses a moment. `property` names the value in errors.
+pub(crate) fn moment(property: &str, text: &str) -> Result<Moment, Failure> {
+    text.parse::<Moment>()
+        .map_err(|error| invalid_property(property, error))
 }

@@ -12,8 +12,8 @@ use tidemark_protocol::index_advice::IndexAdvice;
 use tidemark_protocol::interactive::{self, StepResult};
 use tidemark_protocol::node::{
     Answer, Branch, CreateDatabase, DatabaseInfo, DatabaseList, DatabaseReplicas, DatabaseStatus,
-    EditDatabase, Import, Leader, ListDatabases, NodeStatus, Past, Preview, Restore, Restored,
-    RevokedToken, Role, Undelete, Verification,
+    DeletedDatabase, EditDatabase, HistoryEntry, HistoryQuery, Import, Leader, ListDatabases,
+    Moment, NodeStatus, Preview, Restore, Restored, RevokedToken, Role, Undelete, Verification,
 };
 use tidemark_protocol::render::{AnswerShape, Tally, ValueForm};
 use tidemark_protocol::{
@@ -512,10 +512,10 @@ impl Leader for Double {
     async fn bookmark_at(
         &self,
         _: DatabaseId,
-        time_ms: u64,
+        moment: Moment,
         _: Duration,
     ) -> Result<Bookmark, Failure> {
-        assert_eq!(time_ms, THEN_MS);
+        assert_eq!(moment, Moment::Time(THEN_MS));
         Ok(bookmark())
     }
 
@@ -543,7 +543,31 @@ impl Leader for Double {
         unscripted()
     }
 
-    async fn preview(&self, _: DatabaseId, _: Past, _: Duration) -> Result<Preview, Failure> {
+    async fn preview(&self, _: DatabaseId, _: Moment, _: Duration) -> Result<Preview, Failure> {
+        unscripted()
+    }
+
+    async fn history(
+        &self,
+        _: DatabaseId,
+        _: HistoryQuery,
+        _: Duration,
+    ) -> Result<Vec<HistoryEntry>, Failure> {
+        unscripted()
+    }
+
+    async fn export_past(
+        &self,
+        _: DatabaseId,
+        _: Moment,
+        _: DumpOptions,
+        _: Duration,
+        _: DumpOutput,
+    ) -> Result<Exported, Failure> {
+        unscripted()
+    }
+
+    async fn deleted(&self, _: Duration) -> Result<Vec<DeletedDatabase>, Failure> {
         unscripted()
     }
 

@@ -3,7 +3,7 @@
 
 use serde_json::{Value, json};
 use tidemark_protocol::ReadContract;
-use tidemark_protocol::node::{EditDatabase, Past};
+use tidemark_protocol::node::{EditDatabase, Moment};
 
 use crate::double::{Double, KNOWN, Reply, THEN_MS, bookmark};
 use crate::server::{DATABASES, Server};
@@ -126,7 +126,7 @@ async fn past_has_a_bookmark_and_can_be_restored() {
         assert_eq!(got["previous_bookmark"], json!(mark));
         assert!(got["message"].is_string(), "{got}");
         let restored = server.node.restored().pop().expect("a restore");
-        assert_eq!(restored.to, Past::Bookmark(bookmark()));
+        assert_eq!(restored.to, Moment::Bookmark(bookmark()));
     }
     assert_eq!(server.node.restored().len(), 2);
     for wrong in ["", "?bookmark=x&timestamp=1", "?timestamp=yesterday"] {
@@ -148,11 +148,11 @@ async fn branch_begins_with_the_state_that_is_named() {
         (json!({ "name": "copy" }), None),
         (
             json!({ "name": "copy", "bookmark": mark, "timestamp": null }),
-            Some(Past::Bookmark(bookmark())),
+            Some(Moment::Bookmark(bookmark())),
         ),
         (
             json!({ "name": "copy", "timestamp": "2026-11-01T00:00:00Z" }),
-            Some(Past::Time(THEN_MS)),
+            Some(Moment::Time(THEN_MS)),
         ),
     ];
     for asked in [&server, &replica] {

@@ -13,7 +13,7 @@ use super::{Archive, HistoryError, SyncedFiles};
 
 impl Archive {
     /// Returns the databases that have a history.
-    pub(crate) async fn histories(&self) -> Result<Vec<DatabaseId>, HistoryError> {
+    pub async fn histories(&self) -> Result<Vec<DatabaseId>, HistoryError> {
         let root = self.root.clone();
         let found = self.on_thread(move || folders(&root)).await?;
         found.map_err(|error| failed("list", &self.root, error).into())

@@ -1,14 +1,18 @@
 //! Answers questions about the past of a database without rebuilding a state.
 
+use std::ops::ControlFlow;
 use std::sync::Arc;
 
-use tidemark_archive::{ArchiveError, Found, History};
+use tidemark_archive::{ArchiveError, Commit, Found, History};
+use tidemark_protocol::node::HistoryQuery;
 use tidemark_protocol::{DatabaseId, Position, Seq, with_causes};
 
-use super::{Archive, HistoryError};
+use super::{Archive, HistoryError, PAGES};
 
 /// At most this many histories are read at a time to look up states from before a restore.
 pub(super) const ANCESTRY_LOOKUPS_MAX: usize = 2;
+/// At most this many histories are read at a time to list their transactions.
+pub(super) const LISTINGS_MAX: usize = 2;
 
 /// The recorded states on both sides of a state that the history lacks.
 #[derive(Clone, Copy, Debug, Default)]
@@ -38,6 +42,34 @@ impl Archive {
             }
         });
         found.await
+    }
+
+    /// Lists the transactions up to `until` that the query asks for, newest first. The caller sets the deadline.
+    pub async fn commits(
+        &self,
+        database: DatabaseId,
+        until: Option<Position>,
+        query: HistoryQuery,
+    ) -> Result<Vec<Commit>, HistoryError> {
+        // The thread stops when this future is dropped.
+        let caller = Arc::new(());
+        let waits = Arc::downgrade(&caller);
+        let permit = Arc::clone(&self.listings).acquire_owned().await;
+        let listed = self.read(database, move |history| {
+            let _permit = permit;
+            let mut commits = Vec::new();
+            history.walk_back(until, PAGES, |commit| {
+                if !query.schema_only || !commit.schema.is_empty() {
+                    commits.push(commit);
+                }
+                match commits.len() < query.limit && waits.strong_count() > 0 {
+                    true => ControlFlow::Continue(()),
+                    false => ControlFlow::Break(()),
+                }
+            })?;
+            Ok(commits)
+        });
+        listed.await
     }
 
     /// Whether a database went through `state`. `None` means that the history cannot tell. The caller sets the deadline.

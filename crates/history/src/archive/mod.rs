@@ -115,6 +115,7 @@ pub struct Archive {
     shared: Arc<Shared>,
     images: Arc<Semaphore>,
     ancestry_lookups: Arc<Semaphore>,
+    listings: Arc<Semaphore>,
     /// This lock is held while the history of a database is begun or continued.
     beginning: tokio::sync::Mutex<()>,
     /// Counts the scratch paths that were given out.
@@ -210,6 +211,7 @@ impl Archive {
             backup,
             pins: RetentionPins::default(),
             ancestry_lookups: Arc::new(Semaphore::new(lookup::ANCESTRY_LOOKUPS_MAX)),
+            listings: Arc::new(Semaphore::new(lookup::LISTINGS_MAX)),
         }))
     }
 
@@ -359,7 +361,7 @@ impl Archive {
     }
 
     /// Returns the oldest time of which states are kept, in milliseconds since 1970.
-    pub(crate) fn horizon_ms(&self) -> u64 {
+    pub fn horizon_ms(&self) -> u64 {
         self.now_ms().saturating_sub(self.retention_ms())
     }
 

@@ -1,14 +1,19 @@
-//! What the history knows about deleted databases.
+//! What a voter knows about deleted databases.
+//!
+//! The catalogue records each deletion. Earlier versions did not, so their deletions are looked up in the catalogue's history.
 
+use std::collections::HashSet;
 use std::time::Duration;
 
-use tidemark_archive::Found;
-use tidemark_protocol::catalogue::Origin;
-use tidemark_protocol::{CatalogueEntry, DatabaseId, Failure, FailureKind, Position};
+use tidemark_archive::{Found, Stretch};
+use tidemark_host::timestamp;
+use tidemark_protocol::catalogue::Deletion;
+use tidemark_protocol::node::DeletedDatabase;
+use tidemark_protocol::{DatabaseId, Failure, FailureKind};
 use tokio::time::{sleep, timeout};
 
 use super::{PastStates, still_fetching};
-use crate::catalogue::read_whole;
+use crate::catalogue::{read_deletions, read_whole};
 use crate::failures::no_database;
 
 /// How long to wait until the catalogue lists a database that has files here.
@@ -17,12 +22,8 @@ const CATALOGUE_WAIT: Duration = Duration::from_secs(30);
 /// The time between two checks of the catalogue.
 const CHECK_EVERY: Duration = Duration::from_millis(20);
 
-/// The last position of a deleted database, and its entry in the catalogue of that time.
-pub(crate) struct DeletedDatabase {
-    pub(crate) position: Position,
-    pub(crate) entry: CatalogueEntry,
-    pub(crate) origin: Option<Origin>,
-}
+/// A database that begins with content gets its name within this many writes to the catalogue, or is assumed to.
+const NAMING_WRITES_MAX: usize = 16;
 
 impl PastStates {
     /// Fails while this voter fetches history, unless it saw the last write to the database itself. Otherwise its history
@@ -32,8 +33,7 @@ impl PastStates {
             return Ok(());
         }
         let archive = self.archive()?;
-        let newest = archive.read(database, |history| Ok(history.stretches().pop()));
-        match newest.await {
+        match self.last_stretch(database).await {
             Ok(Some(newest)) if newest.last_ms >= archive.since_ms() => Ok(()),
             Ok(_) | Err(_) => Err(still_fetching(&format!(
                 "the last state of database {database}"
@@ -70,40 +70,118 @@ impl PastStates {
         }
     }
 
-    /// Looks up a database that the catalogue no longer lists.
-    pub(crate) async fn deleted(&self, database: DatabaseId) -> Result<DeletedDatabase, Failure> {
-        let archive = self.archive()?;
-        let unreadable = |error: &dyn std::fmt::Display| {
-            let text = format!("the history of database {database} cannot be read: {error}");
-            Failure::new(FailureKind::Internal, text)
+    /// Lists the deleted databases whose last state is kept, the last deletion first.
+    pub(crate) async fn list_deleted(&self) -> Result<Vec<DeletedDatabase>, Failure> {
+        let Some(archive) = &self.archive else {
+            return Ok(Vec::new());
         };
-        let newest = archive.read(database, |history| Ok(history.stretches().last().copied()));
-        let newest = newest.await.map_err(|error| unreadable(&error))?;
-        let newest = newest.ok_or_else(|| no_database(database))?;
-        // The catalogue listed it at its last write. That time may be in a gap of the catalogue's history.
-        let then = archive.read(DatabaseId::CATALOGUE, move |history| {
-            history.at_time(newest.last_ms)
+        // In this order, a database that is created or deleted meanwhile does not pass for an unrecorded deletion.
+        let histories = archive.histories().await.map_err(unreadable)?;
+        let catalogue = self.catalogue.require()?;
+        let mut deletions = self.recorded(None).await?;
+
+        let is_gone =
+            |id: &DatabaseId| *id != DatabaseId::CATALOGUE && catalogue.get(*id).is_none();
+        let mut others: HashSet<_> = histories.into_iter().filter(is_gone).collect();
+        let (is_fetching, horizon_ms) = (self.is_fetching(), archive.horizon_ms());
+        deletions.retain(|it| {
+            others.remove(&it.entry.uuid)
+                || (it.was_empty || is_fetching) && it.deleted_ms > horizon_ms
         });
-        let (Found::At(then) | Found::Last(then) | Found::Gap { before: then, .. }) =
-            then.await.map_err(|error| unreadable(&error))?
-        else {
-            return Err(unreadable(
-                &"that of the catalogue does not reach back to it",
-            ));
-        };
-        let options = self.config.engine.clone();
-        let copy = archive
-            .past_state(DatabaseId::CATALOGUE, then, options)
-            .await;
-        let copy = copy.map_err(|error| unreadable(&error))?;
-        let context = &self.databases.context;
-        let read = context.on_sql_thread(move || read_whole(copy.database()));
-        let (_, catalogue) = read.await?.map_err(|error| unreadable(&error))?;
-        let entry = catalogue.get(database).cloned();
-        Ok(DeletedDatabase {
-            position: newest.last,
-            origin: catalogue.origin(database),
-            entry: entry.ok_or_else(|| no_database(database))?,
-        })
+        let mut cache = self.unrecorded.lock().await;
+        cache.retain(|database, _| others.contains(database));
+        others.retain(|database| !cache.contains_key(database));
+        for database in others {
+            match self.look_up(database).await {
+                Ok((deletion, was_named)) => {
+                    drop(cache.insert(database, was_named.then_some(deletion)))
+                }
+                Err(error) => {
+                    tracing::warn!(%database, %error, "a deleted database cannot be undeleted")
+                }
+            }
+        }
+        deletions.extend(cache.values().flatten().cloned());
+        deletions.sort_by_key(|it| (it.deleted_ms, it.entry.uuid.to_bytes()));
+
+        let undeleted: HashSet<_> = catalogue.undeleted().map(|(_, it)| it.uuid).collect();
+        let listed = deletions.into_iter().rev().map(|it| DeletedDatabase {
+            uuid: it.entry.uuid,
+            name: it.entry.final_name().to_owned(),
+            created_at: it.entry.created_at,
+            deleted_at: timestamp(it.deleted_ms),
+            is_undeleted: undeleted.contains(&it.entry.uuid),
+        });
+        Ok(listed.collect())
     }
+
+    /// Looks up a database that the catalogue no longer lists.
+    pub(crate) async fn deleted(&self, database: DatabaseId) -> Result<Deletion, Failure> {
+        match self.recorded(Some(database)).await?.pop() {
+            Some(deletion) => Ok(deletion),
+            None => Ok(self.look_up(database).await?.0),
+        }
+    }
+
+    /// Returns the end of a database's history, if it has one.
+    pub(crate) async fn last_stretch(
+        &self,
+        database: DatabaseId,
+    ) -> Result<Option<Stretch>, Failure> {
+        let last = self
+            .archive()?
+            .read(database, |history| Ok(history.stretches().pop()));
+        last.await.map_err(unreadable)
+    }
+
+    async fn recorded(&self, only: Option<DatabaseId>) -> Result<Vec<Deletion>, Failure> {
+        let handle = self.databases.handle(DatabaseId::CATALOGUE).await?;
+        let context = &self.databases.context;
+        let read = context.on_sql_thread(move || read_deletions(handle.database(), only));
+        read.await?.map_err(unreadable)
+    }
+
+    /// Finds a database in the catalogue of the time of its last write. Also returns whether it ever got its name.
+    async fn look_up(&self, database: DatabaseId) -> Result<(Deletion, bool), Failure> {
+        let archive = self.archive()?;
+        let last = self.last_stretch(database).await?;
+        let written_ms = last.ok_or_else(|| no_database(database))?.last_ms;
+        let states = archive.read(DatabaseId::CATALOGUE, move |history| {
+            let then = match history.at_time(written_ms)? {
+                Found::At(then) | Found::Last(then) | Found::Gap { before: then, .. } => Some(then),
+                Found::Before => history.stretches().iter().find_map(|it| it.restorable),
+            };
+            then.map_or(Ok(Vec::new()), |then| {
+                history.states_from(then, NAMING_WRITES_MAX)
+            })
+        });
+        let (mut found, mut was_named) = (None, true);
+        for state in states.await.map_err(unreadable)? {
+            let options = self.config.engine.clone();
+            let copy = archive.past_state(DatabaseId::CATALOGUE, state, options);
+            let copy = copy.await.map_err(unreadable)?;
+            let context = &self.databases.context;
+            let read = context.on_sql_thread(move || read_whole(copy.database()));
+            let (_, catalogue) = read.await?.map_err(unreadable)?;
+            let Some(entry) = catalogue.get(database) else {
+                was_named = false;
+                break;
+            };
+            found = Some(Deletion {
+                entry: entry.clone(),
+                origin: catalogue.origin(database),
+                deleted_ms: written_ms,
+                was_empty: false,
+            });
+            if !entry.is_unfinished() {
+                break;
+            }
+        }
+        Ok((found.ok_or_else(|| no_database(database))?, was_named))
+    }
+}
+
+fn unreadable(error: impl std::fmt::Display) -> Failure {
+    let text = format!("the history of deleted databases cannot be read: {error}");
+    Failure::new(FailureKind::Internal, text)
 }

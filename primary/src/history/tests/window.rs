@@ -4,7 +4,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use tidemark_protocol::env::Clock;
-use tidemark_protocol::node::{Branch, Past, Restore, Undelete};
+use tidemark_protocol::node::{Branch, Moment, Restore, Undelete};
 use tidemark_protocol::{
     Bookmark, DatabaseId, Execute, Executed, Failure, Freshness, Leader as _, Node,
 };
@@ -35,7 +35,7 @@ async fn run(primary: &Primary, request: Execute) -> Result<Bookmark, Failure> {
 async fn restore(primary: &Primary, database: DatabaseId, to: Bookmark) -> Bookmark {
     let restore = Restore {
         database,
-        to: Past::Bookmark(to),
+        to: Moment::Bookmark(to),
         request: None,
         deadline: LIMIT,
     };
@@ -81,7 +81,7 @@ async fn every_bookmark_of_the_window_restores_to_its_checksum() {
                 0 => {
                     let branch = Branch {
                         source: *id,
-                        at: Some(Past::Bookmark(past)),
+                        at: Some(Moment::Bookmark(past)),
                         name: format!("branch-{day}-{step}"),
                         request: None,
                         deadline: LIMIT,
@@ -124,7 +124,7 @@ async fn every_bookmark_of_the_window_restores_to_its_checksum() {
         }
     }
     let too_old = Execute {
-        freshness: Freshness::At(Past::Bookmark(oldest)),
+        freshness: Freshness::At(Moment::Bookmark(oldest)),
         ..request(root, look)
     };
     let refused = run(&primary, too_old).await.unwrap_err();

@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use serde_json::{Value as Json, json};
 use tidemark_history::FOLDER;
-use tidemark_protocol::node::{Past, Undelete};
+use tidemark_protocol::node::{Moment, Undelete};
 use tidemark_protocol::{
     Bookmark, DatabaseId, Execute, Executed, FailureKind, Freshness, Leader as _, Node, Position,
     ReadContract, RequestId, Term,
@@ -32,7 +32,7 @@ async fn large(home: &Path, clock: Arc<Ticking>) -> (Arc<Primary>, DatabaseId, P
     (primary, handle.id(), position)
 }
 
-fn branch(source: DatabaseId, name: &str, at: Option<Past>) -> Branch {
+fn branch(source: DatabaseId, name: &str, at: Option<Moment>) -> Branch {
     Branch {
         source,
         at,
@@ -87,7 +87,7 @@ async fn branch_is_read_before_its_content_comes_and_its_bookmarks_stay_valid() 
     let (_, before) = sql(&primary, parent, "SELECT 1").await;
     let change = "UPDATE t SET v = 'later'; CREATE TABLE more AS SELECT randomblob(20000)";
     sql(&primary, parent, change).await;
-    let at = Some(Past::Bookmark(before));
+    let at = Some(Moment::Bookmark(before));
     let (past, creation_past) = held_back(&primary, branch(parent, "past", at)).await;
     let shown = primary
         .databases
@@ -143,7 +143,9 @@ async fn branch_is_read_before_its_content_comes_and_its_bookmarks_stay_valid() 
         };
         run(&primary, insert).await.unwrap();
         check(&primary, branch, "first,own").await;
-        let found = primary.bookmark_at(branch, meanwhile, LIMIT).await;
+        let found = primary
+            .bookmark_at(branch, Moment::Time(meanwhile), LIMIT)
+            .await;
         assert_eq!(found.unwrap(), mark);
         assert!(primary.verify(branch).await.unwrap().intact);
     }
@@ -159,7 +161,7 @@ async fn branch_is_read_before_its_content_comes_and_its_bookmarks_stay_valid() 
     };
     let back = primary.undelete(undelete).await.unwrap().uuid;
     let then = Execute {
-        freshness: Freshness::At(Past::Time(meanwhile)),
+        freshness: Freshness::At(Moment::Time(meanwhile)),
         ..request(back, ALL)
     };
     let (row, _) = run(&primary, then).await.unwrap();

@@ -95,6 +95,8 @@ async fn databases(walk: &mut Walk, node: &Node) {
     walk.ask(node, Method::DELETE, &format!("{D}/doomed"), &[], "")
         .await;
     let uuid = doomed.json["result"]["uuid"].as_str().expect("a UUID");
+    let deleted = walk.get(node, &format!("{D}?deleted=true")).await;
+    assert_eq!(deleted.json["result"][0]["uuid"], uuid, "{}", deleted.text);
     let name = json!({ "new_name": "saved" });
     let undeleted = walk.post(node, &format!("{D}/{uuid}/undelete"), name).await;
     assert_eq!(undeleted.json["result"]["name"], "saved");
@@ -240,6 +242,14 @@ async fn travels(walk: &mut Walk, node: &Node) {
         .expect("a bookmark");
     let drop = json!({ "sql": "DROP TABLE t" });
     walk.post(node, &format!("{D}/shop/query"), drop).await;
+    let history = format!("{travel}/history?schema=true&limit=1&timestamp=0s+ago");
+    let history = walk.get(node, &history).await;
+    let dropped = json!({ "type": "table", "name": "t", "change": "dropped" });
+    assert_eq!(
+        history.json["result"][0]["schema"][0], dropped,
+        "{}",
+        history.text
+    );
     let preview = format!("{travel}/preview?bookmark={bookmark}");
     let preview = walk.get(node, &preview).await;
     let lost = &preview.json["result"]["differences"][0];

@@ -14,9 +14,9 @@ use tidemark_protocol::env::{Clock, Random};
 use tidemark_protocol::index_advice::IndexAdvice;
 use tidemark_protocol::interactive::{Step, StepResult};
 use tidemark_protocol::node::{
-    Answer, Branch, CreateDatabase, DatabaseInfo, DatabaseList, DatabaseReplicas, EditDatabase,
-    Import, ListDatabases, NodeStatus, Past, Preview, Restore, Restored, RevokedToken, Role,
-    Undelete, Verification,
+    Answer, Branch, CreateDatabase, DatabaseInfo, DatabaseList, DatabaseReplicas, DeletedDatabase,
+    EditDatabase, HistoryEntry, HistoryQuery, Import, ListDatabases, Moment, NodeStatus, Preview,
+    Restore, Restored, RevokedToken, Role, Undelete, Verification,
 };
 use tidemark_protocol::{
     Bookmark, DatabaseId, Execute, Executed, Exported, Failure, FailureKind, Leader, Node, NodeId,
@@ -144,7 +144,31 @@ impl Leader for Failing {
         self.fail()
     }
 
-    async fn preview(&self, _: DatabaseId, _: Past, _: Duration) -> Result<Preview, Failure> {
+    async fn preview(&self, _: DatabaseId, _: Moment, _: Duration) -> Result<Preview, Failure> {
+        self.fail()
+    }
+
+    async fn history(
+        &self,
+        _: DatabaseId,
+        _: HistoryQuery,
+        _: Duration,
+    ) -> Result<Vec<HistoryEntry>, Failure> {
+        self.fail()
+    }
+
+    async fn export_past(
+        &self,
+        _: DatabaseId,
+        _: Moment,
+        _: DumpOptions,
+        _: Duration,
+        _: DumpOutput,
+    ) -> Result<Exported, Failure> {
+        self.fail()
+    }
+
+    async fn deleted(&self, _: Duration) -> Result<Vec<DeletedDatabase>, Failure> {
         self.fail()
     }
 
@@ -164,7 +188,12 @@ impl Leader for Failing {
         self.fail()
     }
 
-    async fn bookmark_at(&self, _: DatabaseId, _: u64, _: Duration) -> Result<Bookmark, Failure> {
+    async fn bookmark_at(
+        &self,
+        _: DatabaseId,
+        _: Moment,
+        _: Duration,
+    ) -> Result<Bookmark, Failure> {
         unavailable()
     }
 

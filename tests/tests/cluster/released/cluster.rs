@@ -148,7 +148,8 @@ async fn primary_answers(examiner: &Examiner, expected: &Value) {
 /// Undeletes a database, branches from a past state and undoes a restore.
 async fn history_is_usable(examiner: &Examiner, expected: &Value) {
     let deleted = &expected["deleted"];
-    let undelete = format!("{}/undelete", word(&deleted["uuid"]));
+    // That release did not record its deletions.
+    let undelete = format!("{}/undelete", word(&deleted["database"]));
     examiner.post(&undelete, &json!({})).await;
     examiner.query(deleted, &[]).await;
     read_past(examiner, &deleted["earlier"], "bookmark").await;
