@@ -31,9 +31,9 @@ use axum::extract::Request;
 use axum::http::header::{ACCEPT_ENCODING, CONNECTION};
 use axum::http::{HeaderMap, HeaderValue, StatusCode};
 use axum::response::{IntoResponse, Response};
+use bytes::Bytes;
 use futures_util::FutureExt;
 use futures_util::future::BoxFuture;
-use hyper::body::Incoming;
 use hyper::server::conn::http1;
 use hyper::service::service_fn;
 use hyper_util::rt::TokioIo;
@@ -215,10 +215,10 @@ struct Service {
 }
 
 impl Service {
-    async fn answer(
-        self: Arc<Self>,
-        mut request: Request<Incoming>,
-    ) -> Result<Response, Infallible> {
+    async fn answer<B>(self: Arc<Self>, mut request: Request<B>) -> Result<Response, Infallible>
+    where
+        B: http_body::Body<Data = Bytes, Error: Into<axum::BoxError>> + Send + Unpin + 'static,
+    {
         let asks_for_readiness = matches!(request.uri().path().strip_prefix(READY), Some("" | "/"));
         let transport = self.way.as_ref().map(Way::transport);
         if transport == Some(Transport::Unwanted) {

@@ -20,7 +20,6 @@ use axum::response::Response;
 use bytes::Bytes;
 use futures_util::StreamExt;
 use http_body::{Frame, SizeHint};
-use hyper::body::Incoming;
 use tidemark_protocol::crc::{BodyCrc, CrcError, MessageCrc, body_crc};
 use tidemark_protocol::{Failure, FailureKind, headers};
 use tracing::warn;
@@ -61,8 +60,8 @@ pub(crate) fn add_to_request(head: &Parts, headers: &mut HeaderMap, body: Option
 }
 
 /// An incoming request, by its sender.
-pub(crate) enum Arrival {
-    Client(Request<Incoming>),
+pub(crate) enum Arrival<B> {
+    Client(Request<B>),
     /// A node sent it, and its head is intact.
     Node(Request),
     /// A node sent it, and it was damaged. This is the refusal.
@@ -70,7 +69,10 @@ pub(crate) enum Arrival {
 }
 
 /// Checks a request that has just arrived.
-pub(crate) fn check_request(request: Request<Incoming>) -> Arrival {
+pub(crate) fn check_request<B>(request: Request<B>) -> Arrival<B>
+where
+    B: http_body::Body<Data = Bytes, Error: Into<axum::BoxError>> + Send + Unpin + 'static,
+{
     // One pass over the few header names costs less than two lookups.
     let mut names = request.headers().keys();
     if !names.any(|name| *name == FORWARDED_BY || *name == GUARD) {

@@ -11,26 +11,31 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
+use axum::body::Body;
 use axum::extract::Request;
 use axum::http::header::HOST;
 use axum::response::Response;
+use futures_util::StreamExt;
 use futures_util::future::BoxFuture;
+use futures_util::stream::poll_fn;
 use hyper::body::Incoming;
 use hyper::rt::Executor;
 use hyper::server::conn::http2::Builder;
 use hyper::service::service_fn;
 use hyper_util::rt::TokioIo;
+use parking_lot::Mutex;
 use tidemark_host::Io;
 use tidemark_host::eager::eager;
 use tidemark_protocol::{Failure, FailureKind};
 use tokio::sync::mpsc;
 use tokio::task::JoinSet;
-use tokio::time::{Instant, sleep};
+use tokio::time::{Instant, sleep, timeout};
 use tracing::debug;
 
 use self::stream::{Stream, StreamBody};
 use super::write_timeout::WriteTimeout;
 use super::{ServeConfig, Service, StopSignals};
+use crate::http::admission::discard;
 use crate::http::envelope;
 
 /// A client holds further requests back, or opens another connection.
@@ -43,6 +48,8 @@ const SEND_BUFFER_BYTES: usize = 128 << 10;
 const HEAD_BYTES_MAX: u32 = 256 << 10;
 /// After GOAWAY, an idle connection waits this long for requests that are on their way. An idle client may never confirm it.
 const GOAWAY_WAIT: Duration = Duration::from_secs(1);
+/// An answer waits this long for the rest of a body that its handler did not read.
+const UNREAD_WAIT: Duration = Duration::from_secs(2);
 
 pub(super) async fn serve(
     io: Box<dyn Io>,
@@ -116,13 +123,30 @@ async fn answer(
     }
     let stream = Stream::current();
     let response = if stream.has_permit() {
-        service.answer(request).await?
+        answer_and_discard(service, request).await?
     } else {
         let text =
             "This node has too many HTTP/2 streams open: try again later, or use another node";
         envelope::failure(&Failure::new(FailureKind::Overloaded, text))
     };
     Ok(response.map(|body| StreamBody::new(body, stream)))
+}
+
+/// Answers a request, and discards what is left of its body. Otherwise the stream would be reset, and curl would report that
+/// instead of the refusal.
+async fn answer_and_discard(
+    service: Arc<Service>,
+    request: Request<Incoming>,
+) -> Result<Response, Infallible> {
+    let (head, body) = request.into_parts();
+    let body = Arc::new(Mutex::new(Body::new(body).into_data_stream()));
+    let lent = Arc::clone(&body);
+    let lent = Body::from_stream(poll_fn(move |cx| lent.lock().poll_next_unpin(cx)));
+    let response = service.answer(Request::from_parts(head, lent)).await;
+    if let Some(rest) = Arc::into_inner(body) {
+        let _ = timeout(UNREAD_WAIT, discard(rest.into_inner())).await;
+    }
+    response
 }
 
 /// Hands new streams to [`serve`]. That takes them before it reads more, so [`STREAMS_MAX`] bounds the queue.

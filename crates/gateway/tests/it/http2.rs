@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use axum::body::{Body, to_bytes};
 use bytes::Bytes;
+use futures_util::{StreamExt, stream};
 use hyper::body::Incoming;
 use hyper::client::conn::http2::{Builder, SendRequest};
 use hyper::{Request, Response};
@@ -14,7 +15,7 @@ use tidemark_net::{Certificate, PlainHttp, TlsListener, Trust};
 use tidemark_protocol::node::Role;
 use tokio::io::AsyncReadExt;
 use tokio::net::{TcpListener, TcpStream};
-use tokio::sync::Semaphore;
+use tokio::sync::{Semaphore, oneshot};
 use tokio::task::JoinHandle;
 use tokio_rustls::TlsConnector;
 use tokio_rustls::client::TlsStream;
@@ -97,6 +98,32 @@ async fn authority_counts_as_the_host_and_websockets_use_the_same_port() {
     let stream = encrypted(&server, &trust, b"http/1.1").await;
     let socket = tokio_tungstenite::client_async("wss://localhost/db/shop/", stream);
     assert_eq!(in_time(socket).await.unwrap().1.status(), 101);
+}
+
+#[tokio::test]
+async fn refused_request_may_finish_its_body() {
+    let (server, trust) = start(|_| {}).await;
+    let mut client = connect(&server, &trust).await;
+    // More than the window holds, so the client reaches the end only if the node reads.
+    let (finished, end) = oneshot::channel();
+    let last = stream::once(async {
+        finished
+            .send(())
+            .map(|()| Bytes::new())
+            .map_err(|()| "gone")
+    });
+    let body = Body::from_stream(stream::repeat(Ok(large())).take(6).chain(last));
+    let request = Request::post("https://localhost/nowhere")
+        .body(body)
+        .unwrap();
+    assert_eq!(
+        in_time(client.send_request(request))
+            .await
+            .unwrap()
+            .status(),
+        404
+    );
+    in_time(end).await.unwrap();
 }
 
 #[tokio::test]
