@@ -1,14 +1,41 @@
-//! How a command connects to nodes: the token that it presents, and the authorities that it trusts.
+//! How a command connects to nodes: their URLs, the token that it presents, and the authorities that it trusts.
+//!
+//! Flags win over the environment, and both win over the saved connection. A saved token goes only to the saved URLs.
+
+mod saved;
 
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use anyhow::{Context as _, anyhow};
+use anyhow::{Context as _, anyhow, bail};
 use tidemark_client::{Client, ClientBuilder, FailureKind, NodeClient, NodeError};
 use tidemark_server::config::{Secret, SecretFileError};
 
+pub(crate) use self::saved::SavedConnection;
+pub use self::saved::use_configuration_folder;
+
+/// This is where `tidemark dev` listens.
+const URL_DEFAULT: &str = "http://127.0.0.1:8787";
+
 /// How long a node may take to answer. This is longer than the node's own deadline.
 const ANSWER_WAIT: Duration = Duration::from_secs(60);
+
+/// These flags choose the nodes that a command talks to.
+#[derive(clap::Args, Clone, Debug, Default)]
+pub(crate) struct NodeArgs {
+    /// Base URL of a node; more than one are tried in order [default: the saved connection, or http://127.0.0.1:8787]
+    #[arg(
+        long = "url",
+        env = "TIDEMARK_URL",
+        value_name = "URL",
+        value_delimiter = ',',
+        help_heading = "Connection"
+    )]
+    pub(crate) urls: Vec<String>,
+
+    #[command(flatten)]
+    token: TokenArgs,
+}
 
 /// These flags choose the token that a command presents.
 #[derive(clap::Args, Clone, Debug, Default)]
@@ -18,12 +45,13 @@ pub(crate) struct TokenArgs {
         long,
         env = "TIDEMARK_TOKEN",
         hide_env_values = true,
-        value_name = "TOKEN"
+        value_name = "TOKEN",
+        help_heading = "Connection"
     )]
     token: Option<Secret>,
 
-    /// File whose first token to present: one a line, as nodes have it. Wins over a token given directly
-    #[arg(long, value_name = "FILE")]
+    /// File with the token on its first line; wins over --token
+    #[arg(long, value_name = "FILE", help_heading = "Connection")]
     token_file: Option<PathBuf>,
 
     #[command(flatten)]
@@ -33,10 +61,21 @@ pub(crate) struct TokenArgs {
 /// Whose certificates a command believes.
 #[derive(clap::Args, Clone, Debug, Default)]
 pub(crate) struct TrustArgs {
-    /// File with the authorities in PEM whose certificates are believed at https:// URLs, and no others
-    /// [default: those of the system]
-    #[arg(long, env = "TIDEMARK_TLS_CA", value_name = "FILE")]
+    /// Certificate authorities to trust, in PEM [default: the system's]
+    #[arg(
+        long,
+        env = "TIDEMARK_TLS_CA",
+        value_name = "FILE",
+        help_heading = "Connection"
+    )]
     tls_ca: Option<PathBuf>,
+}
+
+/// The nodes that a command talks to. There is at least one.
+#[derive(Clone, Debug)]
+pub(crate) struct Nodes {
+    pub(crate) urls: Vec<String>,
+    pub(crate) access: Access,
 }
 
 /// The token and the authorities, read from their files.
@@ -44,19 +83,97 @@ pub(crate) struct TrustArgs {
 pub(crate) struct Access {
     token: Option<Secret>,
     roots: Option<Vec<u8>>,
+    /// Its token is presented if no other was given.
+    saved: Option<SavedConnection>,
+}
+
+impl NodeArgs {
+    /// Fills in what the flags leave out, and reads the files that they name.
+    pub(crate) fn resolve(&self) -> anyhow::Result<Nodes> {
+        let urls = given_or_saved(&self.urls)?;
+        self.token
+            .nodes(&urls.unwrap_or_else(|| vec![URL_DEFAULT.to_owned()]))
+    }
+
+    /// Builds a client of these nodes.
+    pub(crate) fn client(&self, deadline: Duration) -> anyhow::Result<Client> {
+        let Nodes { urls, access } = self.resolve()?;
+        let first = access.client(&urls[0]).deadline(deadline);
+        Ok(urls[1..]
+            .iter()
+            .fold(first, |builder, url| builder.url(url))
+            .build()?)
+    }
+
+    /// Returns what `tidemark login` saves of these flags.
+    pub(crate) fn to_saved(&self) -> anyhow::Result<SavedConnection> {
+        let Nodes { urls, access } = self.resolve()?;
+        let tls_ca = self.token.trust.file(access.saved.as_ref());
+        Ok(SavedConnection {
+            token: access.token_for(&urls[0]).cloned(),
+            tls_ca: tls_ca.map(std::path::absolute).transpose()?,
+            urls,
+        })
+    }
+
+    /// Writes another command for the same nodes, for the user to copy. It never shows a token.
+    pub(crate) fn command_line(&self, words: &[&str]) -> String {
+        let urls = self.urls.iter().map(|url| ["--url", url]);
+        let files = [
+            ("--token-file", &self.token.token_file),
+            ("--tls-ca", &self.token.trust.tls_ca),
+        ];
+        let files = files
+            .into_iter()
+            .filter_map(|(flag, file)| Some([flag, file.as_ref()?.to_str()?]));
+        let words = words.iter().copied().chain(urls.chain(files).flatten());
+        let line = shlex::Quoter::new().allow_nul(true).join(words);
+        format!("tidemark {}", line.expect("every character is allowed"))
+    }
+}
+
+impl From<SavedConnection> for NodeArgs {
+    fn from(
+        SavedConnection {
+            urls,
+            token,
+            tls_ca,
+        }: SavedConnection,
+    ) -> Self {
+        let token = TokenArgs {
+            token,
+            token_file: None,
+            trust: TrustArgs { tls_ca },
+        };
+        Self { urls, token }
+    }
+}
+
+/// Returns the given URLs, or else the saved ones, if there are any.
+pub(crate) fn given_or_saved(urls: &[String]) -> anyhow::Result<Option<Vec<String>>> {
+    match urls {
+        [] => Ok(SavedConnection::get()?.map(|saved| saved.urls.clone())),
+        urls => Ok(Some(urls.to_vec())),
+    }
 }
 
 impl Access {
     /// Sets up a client that asks the node at `url`.
     pub(crate) fn client(&self, url: &str) -> ClientBuilder {
         let mut builder = Client::builder(url);
-        if let Some(token) = &self.token {
+        if let Some(token) = self.token_for(url) {
             builder = builder.token(token.reveal());
         }
         if let Some(roots) = &self.roots {
             builder = builder.root_certificates(roots.clone());
         }
         builder
+    }
+
+    /// The URL may be one that a node has named, such as its leader's.
+    fn token_for(&self, url: &str) -> Option<&Secret> {
+        let saved = self.saved.as_ref().filter(|saved| saved.is_for(url));
+        self.token.as_ref().or_else(|| saved?.token.as_ref())
     }
 
     /// Builds a client for one question to the node at `url`.
@@ -67,22 +184,66 @@ impl Access {
 }
 
 impl TokenArgs {
-    /// Reads the files that the arguments name.
+    /// Reads the files that the arguments name, and ignores the saved connection.
     pub(crate) fn access(&self) -> anyhow::Result<Access> {
-        let token = first_secret(self.token_file.as_deref(), self.token.as_ref())?;
-        self.trust.access(token)
+        self.trust.access(self.given()?, None)
+    }
+
+    /// Returns the nodes at these URLs, or else the saved ones.
+    pub(crate) fn nodes(&self, urls: &[String]) -> anyhow::Result<Nodes> {
+        self.trust
+            .nodes_with_saved(urls, self.given()?, SavedConnection::get()?)
+    }
+
+    fn given(&self) -> Result<Option<Secret>, SecretFileError> {
+        first_secret(self.token_file.as_deref(), self.token.as_ref())
     }
 }
 
 impl TrustArgs {
-    /// Reads the file that the arguments name.
-    pub(crate) fn access(&self, token: Option<Secret>) -> anyhow::Result<Access> {
-        let roots = self.tls_ca.as_ref().map(|path| {
+    /// Like [`TokenArgs::nodes`], for a command that presents only this secret.
+    pub(crate) fn nodes(&self, urls: &[String], secret: Option<Secret>) -> anyhow::Result<Nodes> {
+        let mut nodes = self.nodes_with_saved(urls, secret, SavedConnection::get()?)?;
+        nodes.access.saved = None;
+        Ok(nodes)
+    }
+
+    fn nodes_with_saved(
+        &self,
+        urls: &[String],
+        token: Option<Secret>,
+        saved: Option<&SavedConnection>,
+    ) -> anyhow::Result<Nodes> {
+        let urls = match (urls, saved) {
+            ([], Some(saved)) => saved.urls.clone(),
+            ([], None) => bail!("name a node with --url, or save one with `tidemark login URL`"),
+            (urls, _) => urls.to_vec(),
+        };
+        // A client presents one token to all of its nodes.
+        let saved = saved.filter(|saved| urls.iter().all(|url| saved.is_for(url)));
+        let access = self.access(token, saved)?;
+        Ok(Nodes { urls, access })
+    }
+
+    fn access(
+        &self,
+        token: Option<Secret>,
+        saved: Option<&SavedConnection>,
+    ) -> anyhow::Result<Access> {
+        let roots = self.file(saved).map(|path| {
             std::fs::read(path)
                 .with_context(|| format!("--tls-ca: cannot read '{}'", path.display()))
         });
-        let roots = roots.transpose()?;
-        Ok(Access { token, roots })
+        let (roots, saved) = (roots.transpose()?, saved.cloned());
+        Ok(Access {
+            token,
+            roots,
+            saved,
+        })
+    }
+
+    fn file<'a>(&'a self, saved: Option<&'a SavedConnection>) -> Option<&'a Path> {
+        self.tls_ca.as_deref().or_else(|| saved?.tls_ca.as_deref())
     }
 }
 
@@ -124,7 +285,7 @@ pub(crate) fn hint(error: &anyhow::Error) -> Option<&'static str> {
         .filter_map(tidemark_client::Error::kind)
         .any(|kind| kind == FailureKind::Unauthenticated);
     is_refused.then_some(
-        "the node wants a token that it knows: --token-file FILE, --token TOKEN, or TIDEMARK_TOKEN",
+        "the node wants a token that it knows: --token-file FILE, --token TOKEN, or TIDEMARK_TOKEN; `tidemark login` saves it",
     )
 }
 
@@ -145,6 +306,40 @@ mod tests {
     fn parse(line: &[&str]) -> TokenArgs {
         let line = std::iter::once("x").chain(line.iter().copied());
         Line::try_parse_from(line).unwrap().token
+    }
+
+    #[test]
+    fn saved_token_goes_only_to_the_saved_urls() {
+        let own = "https://db.example";
+        let saved = SavedConnection {
+            urls: vec![own.to_owned()],
+            token: Some("saved-token".parse().unwrap()),
+            tls_ca: None,
+        };
+        let check = |urls: &[&str], given: Option<&str>, asked, expected| {
+            let urls: Vec<_> = urls.iter().map(ToString::to_string).collect();
+            let given = given.map(|token| token.parse().unwrap());
+            let nodes = TrustArgs::default().nodes_with_saved(&urls, given, Some(&saved));
+            let access = nodes.unwrap().access;
+            assert_eq!(
+                access.token_for(asked).map(Secret::reveal),
+                expected,
+                "{urls:?}, {asked}"
+            );
+        };
+        check(&[], None, own, Some("saved-token"));
+        check(&["https://db.example/"], None, own, Some("saved-token"));
+        check(&[], Some("given-token"), own, Some("given-token"));
+        for other in [
+            "http://db.example",
+            "https://db.example:444",
+            "https://db.example.test",
+            "https://db.example/other",
+        ] {
+            check(&[other], None, other, None);
+            check(&[own, other], None, own, None);
+            check(&[], None, other, None);
+        }
     }
 
     #[test]

@@ -3,9 +3,13 @@
 pub(crate) mod audit;
 pub(crate) mod cell;
 pub(crate) mod cluster;
+pub(crate) mod completions;
 pub(crate) mod convert;
+pub(crate) mod db;
 pub(crate) mod dev;
 pub(crate) mod health;
+pub(crate) mod login;
+pub(crate) mod migrations;
 mod private_file;
 pub(crate) mod recover;
 pub(crate) mod restore;

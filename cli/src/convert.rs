@@ -10,10 +10,14 @@
 mod csv;
 mod encoding;
 mod from_sql;
+mod input;
 mod json;
+mod number;
+mod options;
 mod row_writer;
 mod script;
 mod source;
+mod sql;
 mod table;
 #[cfg(test)]
 mod tests;
@@ -35,7 +39,7 @@ pub(crate) enum Format {
     Sql,
     /// A SQLite database file
     Sqlite,
-    /// A table with a header, its cells between commas, semicolons or tabs
+    /// A table with a header, its cells between commas, semicolons, tabs or bars
     Csv,
     /// JSON objects: a list of them, or one after another
     Json,
@@ -52,5 +56,14 @@ impl Format {
             "json" | "jsonl" | "ndjson" => Some(Self::Json),
             _ => None,
         }
+    }
+}
+
+/// Shortens a piece of a file for a message.
+fn shown(text: &str) -> String {
+    const CHARS_MAX: usize = 40;
+    match text.char_indices().nth(CHARS_MAX) {
+        Some((end, _)) => format!("{}…", &text[..end]),
+        None => text.to_owned(),
     }
 }

@@ -11,19 +11,27 @@
 mod access;
 mod commands;
 mod convert;
+mod help;
 #[cfg(test)]
 mod manual_tests;
+mod moment;
 mod output;
+mod progress;
 mod shell;
+mod terminal;
 
 use std::process::ExitCode;
 
-use clap::{Parser, Subcommand};
+use clap::{FromArgMatches as _, Parser, Subcommand};
 use tidemark_protocol::node::Role;
 
+pub use crate::access::use_configuration_folder;
 use crate::commands::{
-    audit, cell, cluster, dev, health, recover, restore, serve, token, transfer, verify, wan,
+    audit, cell, cluster, completions, db, dev, health, login, migrations, recover, restore, serve,
+    token, transfer, verify, wan,
 };
+use crate::progress::during;
+use crate::terminal::note;
 
 /// The exit code of `verify` if it found no damage but could not read everything.
 const EXIT_UNREAD: u8 = 2;
@@ -39,52 +47,63 @@ struct CommandLine {
 
 #[derive(Subcommand, Debug)]
 enum Command {
-    /// Run a primary and replicas an ocean apart in this process, with a sample database
+    /// Run a local cluster with a sample database (the default command)
     Dev(dev::Args),
-    /// Serve the primary copy of every database
+    /// Run a node that stores all databases and takes writes
     Primary(serve::Args),
-    /// Serve read-only copies in another region; writes are handed on to the primary
+    /// Run a node that answers reads from copies and forwards writes
     Replica(serve::Args),
-    /// Make what the nodes of a secure cluster need: keys, certificates, configuration
+    /// Create the keys, certificates and configuration of a cluster
     Cluster(cluster::Args),
-    /// Look at a cell and change who is in it
+    /// Show the voters, remove one, or change the leader
     Cell(cell::Args),
-    /// Type SQL, see rows, bookmarks and who served them
+    /// Run SQL, interactively or from a script
     Shell(shell::Args),
-    /// Bring a file into a database: SQL, a SQLite file, CSV or JSON
+    /// Create, list and apply numbered SQL files, as wrangler does
+    Migrations(migrations::Args),
+    /// Create, list, delete, branch and restore databases
+    Db(db::Args),
+    /// Save a node's URL and your token for all later commands
+    Login(login::Args),
+    /// Forget the saved connection
+    Logout,
+    /// Load a file into a database: SQL, SQLite, CSV or JSON
     Import(transfer::ImportArgs),
-    /// Write a database to a file: SQL, a SQLite file, CSV or JSON
+    /// Write a database to a file: SQL, SQLite, CSV or JSON
     Export(transfer::ExportArgs),
     /// Convert a file for the node that started this process
     #[command(hide = true)]
     Convert,
-    /// Compare positions and checksums of all databases on several nodes, or look at the files of one that does not run
+    /// Compare the copies of running nodes, or check the files of a stopped one
     Verify(verify::Args),
-    /// Write past states of databases as SQLite files, out of the history that a voter keeps
+    /// Rebuild a cluster or SQLite files from a backup (see also `db restore`)
     Restore(restore::Args),
-    /// Find the newest state of every database in what is left of a cluster, and make a cell of these
+    /// Rebuild a lost cluster from its remaining disks and backups
     Recover(recover::Args),
-    /// Make keys, and tokens that say who may do what, without a server
+    /// Create and revoke access tokens
     Token(token::Args),
-    /// Show who did what, and was refused what
+    /// Show who did what, and what was refused
     Audit(audit::Args),
-    /// Ask a node whether it can serve; the exit code tells
+    /// Check whether a node can serve; the exit code is 0 if it can
     Health(health::Args),
-    /// Stand between the regions of a cluster on one machine: delay, cut and heal the ways between them
+    /// Emulate slow and broken links between regions on one machine
     Wan(wan::Args),
+    /// Print the completion script for bash, zsh, fish or another shell
+    Completions(completions::Args),
 }
 
 /// Runs the program of this process's command line.
 pub fn main() -> ExitCode {
     tidemark_net::choose_cryptography();
-    let CommandLine { command } = CommandLine::parse();
+    let parsed = CommandLine::from_arg_matches(&help::command().get_matches());
+    let CommandLine { command } = parsed.unwrap_or_else(|error| error.exit());
     match run(command) {
         Ok(()) => ExitCode::SUCCESS,
         Err(error) => {
             // Logging may not have been started.
-            eprintln!("tidemark: {error:#}");
+            note!("tidemark: {error:#}");
             if let Some(hint) = access::hint(&error) {
-                eprintln!("{hint}");
+                note!("{hint}");
             }
             if error.is::<verify::Unread>() {
                 return ExitCode::from(EXIT_UNREAD);
@@ -106,17 +125,22 @@ fn run(command: Option<Command>) -> anyhow::Result<()> {
             Some(Command::Primary(args)) => serve::run(Role::Primary, args).await,
             Some(Command::Replica(args)) => serve::run(Role::Replica, args).await,
             Some(Command::Cluster(args)) => cluster::run(&args),
-            Some(Command::Cell(args)) => cell::run(args).await,
+            Some(Command::Cell(args)) => during("waiting for the cell", cell::run(args)).await,
+            Some(Command::Db(args)) => db::run(args).await,
+            Some(Command::Login(args)) => login::login(args).await,
+            Some(Command::Logout) => login::logout(),
             Some(Command::Shell(args)) => shell::run(args).await,
+            Some(Command::Migrations(args)) => migrations::run(args).await,
             Some(Command::Import(args)) => transfer::import(args).await,
             Some(Command::Export(args)) => transfer::export(args).await,
             Some(Command::Convert) => commands::convert::run(),
-            Some(Command::Verify(args)) => verify::run(args).await,
-            Some(Command::Restore(args)) => restore::run(args).await,
-            Some(Command::Recover(args)) => recover::run(args).await,
-            Some(Command::Token(args)) => token::run(args).await,
-            Some(Command::Audit(args)) => audit::run(args).await,
-            Some(Command::Health(args)) => health::run(args).await,
+            Some(Command::Verify(args)) => during("verifying", verify::run(args)).await,
+            Some(Command::Restore(args)) => during("restoring", restore::run(args)).await,
+            Some(Command::Recover(args)) => during("recovering", recover::run(args)).await,
+            Some(Command::Token(args)) => during("waiting for the node", token::run(args)).await,
+            Some(Command::Audit(args)) => during("reading the audit trail", audit::run(args)).await,
+            Some(Command::Health(args)) => during("waiting for the node", health::run(args)).await,
+            Some(Command::Completions(args)) => completions::run(&args),
             Some(Command::Wan(args)) => wan::run(args).await,
         }
     });

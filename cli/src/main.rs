@@ -12,5 +12,6 @@ use std::process::ExitCode;
 static ALLOCATOR: tikv_jemallocator::Jemalloc = tikv_jemallocator::Jemalloc;
 
 fn main() -> ExitCode {
+    tidemark_cli::use_configuration_folder();
     tidemark_cli::main()
 }

@@ -1,11 +1,12 @@
-//! Tables, counts and progress bars, as all commands print them.
+//! Tables and counts, as all commands print them.
 
-use std::time::Duration;
+pub(crate) mod fit;
 
+use comfy_table::Table;
 use comfy_table::presets::UTF8_FULL_CONDENSED;
-use comfy_table::{ContentArrangement, Table};
-use indicatif::{ProgressBar, ProgressStyle};
 use tidemark_client::DatabaseInfo;
+
+pub(crate) use self::fit::fitted;
 
 /// The number of names that a message lists, at most.
 const NAMED_MAX: usize = 10;
@@ -23,19 +24,10 @@ pub(crate) fn named(databases: &[DatabaseInfo]) -> String {
     names.join(", ")
 }
 
-/// Tables are not fitted to a narrower terminal. Some terminals report a width of zero.
-const TERMINAL_WIDTH_MIN: u16 = 20;
-
-/// Returns an empty table in the program's style.
+/// Returns an empty table in the program's style. Print it through [`fitted`].
 pub(crate) fn blank_table() -> Table {
     let mut table = Table::new();
     table.load_style(UTF8_FULL_CONDENSED);
-    if table
-        .width()
-        .is_some_and(|width| width >= TERMINAL_WIDTH_MIN)
-    {
-        table.set_content_arrangement(ContentArrangement::Dynamic);
-    }
     table
 }
 
@@ -45,23 +37,4 @@ pub(crate) fn counted(count: u64, of: &str) -> String {
         1 => format!("1 {of}"),
         count => format!("{count} {of}s"),
     }
-}
-
-/// Returns a progress bar, which is shown only on a terminal.
-pub(crate) fn bytes_bar(doing: &'static str, bytes: u64) -> ProgressBar {
-    let style = "{msg} {bar:30} {bytes}/{total_bytes}, {bytes_per_sec}";
-    let style = ProgressStyle::with_template(style).expect("a template that is tested");
-    ProgressBar::new(bytes)
-        .with_style(style)
-        .with_message(doing)
-}
-
-pub(crate) fn spinner(doing: impl Into<String>) -> ProgressBar {
-    let style = ProgressStyle::with_template("{spinner} {msg} {elapsed}")
-        .expect("a template that is tested");
-    let bar = ProgressBar::new_spinner()
-        .with_style(style)
-        .with_message(doing.into());
-    bar.enable_steady_tick(Duration::from_millis(200));
-    bar
 }

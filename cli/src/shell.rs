@@ -39,6 +39,8 @@ use self::editor::{LineEditor, Typed, Wanted};
 use self::mode::Mode;
 use crate::access::hint;
 use crate::commands::transfer::Target;
+use crate::progress;
+use crate::terminal::{self, note};
 
 /// How long the greeting waits for the node before the prompt comes without it.
 const GREETING_WAIT: Duration = Duration::from_secs(2);
@@ -49,6 +51,10 @@ const PIPE_BYTES: usize = 256 << 10;
 /// The arguments of `tidemark shell`.
 #[derive(clap::Args, Debug)]
 pub(crate) struct Args {
+    /// Database to open, by name or UUID; wins over --database
+    #[arg(value_name = "DATABASE")]
+    name: Option<String>,
+
     #[command(flatten)]
     target: Target,
 
@@ -56,7 +62,7 @@ pub(crate) struct Args {
     #[arg(long, value_name = "HOW", default_value = "unconstrained")]
     session: Scope,
 
-    /// How long a request may take, retries included; .branch and .preview have two minutes
+    /// How long a request may take, retries included; .branch, .history, .preview and .restore have two minutes
     #[arg(long, value_name = "TIME", default_value = "30s", value_parser = humantime::parse_duration)]
     deadline: Duration,
 
@@ -77,6 +83,10 @@ pub(crate) struct Args {
         conflicts_with = "json"
     )]
     mode: Mode,
+
+    /// In the mode csv, put ' before texts that a spreadsheet would run as formulas
+    #[arg(long)]
+    escape_formulas: bool,
 }
 
 /// Runs the shell.
@@ -90,14 +100,15 @@ pub(crate) async fn run(args: Args) -> anyhow::Result<()> {
     let (target, scope) = (args.target.clone(), args.session);
     let mut console = Console::new(target, args.deadline, form, scope)?;
     console.set_mode(args.mode);
+    console.escape_formulas = args.escape_formulas;
     if io::stdin().is_terminal() && io::stdout().is_terminal() {
         console.use_pager();
     }
-    let database = args.target.database();
+    let database = args.name.as_deref().or(args.target.database());
     let outcome = if interactive {
         run_interactive(&mut console, database).await
     } else {
-        console.start(database).await?;
+        progress::during("connecting", console.start(database)).await?;
         run_script(&mut console, &args.commands).await
     };
     let outcome = match outcome {
@@ -113,20 +124,20 @@ pub(crate) async fn run(args: Args) -> anyhow::Result<()> {
 
 /// Runs the shell at a terminal.
 async fn run_interactive(console: &mut Console, database: Option<&str>) -> anyhow::Result<()> {
-    let mut out = io::stdout();
+    let mut out = terminal::stdout();
     match timeout(GREETING_WAIT, console.greet()).await {
         Ok(Ok(who)) => writeln!(out, "{who}; .help tells what can be done here")?,
-        Ok(Err(error)) => eprintln!("the node does not tell its status: {error:#}"),
-        Err(_) => eprintln!("no node has answered in {GREETING_WAIT:?} yet"),
+        Ok(Err(error)) => note!("the node does not tell its status: {error:#}"),
+        Err(_) => note!("no node has answered in {GREETING_WAIT:?} yet"),
     }
-    if let Err(error) = console.start(database).await {
+    if let Err(error) = progress::during("connecting", console.start(database)).await {
         print_error(&error);
     }
     let known = SharedNames::default();
     console.enable_completion(known.clone());
     let mut editor = LineEditor::open(known).context("open the terminal")?;
     loop {
-        let (prompt, wanted) = (console.prompt(), console.wanted());
+        let (prompt, wanted) = (terminal::escape_line(&console.prompt()), console.wanted());
         // Reading the terminal blocks, so it runs on another thread.
         let typed;
         (editor, typed) = spawn_blocking(move || {
@@ -148,15 +159,15 @@ async fn run_interactive(console: &mut Console, database: Option<&str>) -> anyho
 }
 
 fn print_error(error: &anyhow::Error) {
-    eprintln!("error: {error:#}");
+    note!("error: {error:#}");
     if let Some(hint) = hint(error) {
-        eprintln!("{hint}");
+        note!("{hint}");
     }
 }
 
 /// Runs the given commands, or else standard input, up to the first error.
 async fn run_script(console: &mut Console, commands: &[String]) -> anyhow::Result<()> {
-    let mut out = io::stdout();
+    let mut out = terminal::stdout();
     console.expect_script();
     if commands.is_empty() {
         let pipe = BufReader::with_capacity(PIPE_BYTES, io::stdin());

@@ -5,9 +5,10 @@ use std::time::Duration;
 use reqwest::Method;
 use reqwest::header::HeaderMap;
 use serde::{Deserialize, Serialize};
+use tidemark_protocol::FailureKind;
 use tidemark_protocol::contract::{DEADLINE_MAX, Past};
 use tidemark_protocol::d1::{BranchBody, CreateBody, Envelope, ReadReplication, ReplicationMode};
-use tidemark_protocol::node::{Difference, NodeStatus, Verification};
+use tidemark_protocol::node::{NodeStatus, Verification};
 
 use crate::client::{Client, path_segment};
 use crate::error::Error;
@@ -17,7 +18,7 @@ use crate::transport::{Call, Effect, Reply};
 const PAGE_LENGTH: u32 = 100;
 
 /// A database as the cluster describes it.
-#[derive(Clone, PartialEq, Eq, Debug, Default, Deserialize)]
+#[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
 #[serde(default)]
 #[non_exhaustive]
 pub struct DatabaseInfo {
@@ -28,17 +29,26 @@ pub struct DatabaseInfo {
     /// When it was created: ISO 8601 with milliseconds and `Z`.
     pub created_at: String,
     /// Bytes of its file. A list leaves it out.
+    #[serde(skip_serializing_if = "Option::is_none")]
     pub file_size: Option<u64>,
     /// Its tables. A list leaves it out.
+    #[serde(skip_serializing_if = "Option::is_none")]
     pub num_tables: Option<u64>,
     /// Region of its primary. A list leaves it out.
+    #[serde(skip_serializing_if = "Option::is_none")]
     pub running_in_region: Option<String>,
     /// Whether replicas hold it. A list leaves it out.
+    #[serde(skip_serializing_if = "Option::is_none")]
     pub read_replication: Option<ReadReplication>,
     /// Where the data may lie.
+    #[serde(skip_serializing_if = "Option::is_none")]
     pub jurisdiction: Option<String>,
     /// Where its creator would have liked the primary.
+    #[serde(skip_serializing_if = "Option::is_none")]
     pub primary_location_hint: Option<String>,
+    /// When it was deleted. Only [`Client::list_deleted_databases`] sets it.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub deleted_at: Option<String>,
 }
 
 /// A database to be made. A plain name is one too.
@@ -140,28 +150,15 @@ impl Client {
         self.make(path, &branch, DEADLINE_MAX).await
     }
 
-    /// Says what a restore of a past state would change in a database, by table, and changes nothing. This reads
-    /// both states whole, so its deadline is two minutes instead of the client's.
-    pub async fn preview_restore(
+    /// Brings back a deleted database under a new UUID. A name means the database of that name that was deleted last.
+    pub async fn undelete_database(
         &self,
         name_or_uuid: &str,
-        to: Past,
-    ) -> Result<Vec<Difference>, Error> {
-        #[derive(Deserialize)]
-        struct Preview {
-            differences: Vec<Difference>,
-        }
-
-        let moment = match to {
-            Past::Bookmark(bookmark) => format!("bookmark={bookmark}"),
-            time @ Past::Time(_) => format!("timestamp={time}"),
-        };
-        let below = format!("time_travel/preview?{moment}");
-        let path = self.database_path(name_or_uuid, Some(&below))?;
-        let mut call = self.plain(Method::GET, path, Effect::None);
-        call.deadline = DEADLINE_MAX;
-        let preview: Preview = self.call(&call).await?.result()?;
-        Ok(preview.differences)
+        new_name: Option<&str>,
+    ) -> Result<DatabaseInfo, Error> {
+        let path = self.database_path(name_or_uuid, Some("undelete"))?;
+        let body = serde_json::json!({ "new_name": new_name });
+        self.make(path, &body, DEADLINE_MAX).await
     }
 
     async fn make(
@@ -180,15 +177,30 @@ impl Client {
 
     /// All databases.
     pub async fn list_databases(&self) -> Result<Vec<DatabaseInfo>, Error> {
+        self.list("", self.deadline()).await
+    }
+
+    /// Lists the deleted databases that this client may undelete, the last deletion first.
+    pub async fn list_deleted_databases(&self) -> Result<Vec<DatabaseInfo>, Error> {
+        let databases = self.list("&deleted=true", DEADLINE_MAX).await?;
+        // An earlier version ignores the parameter, and lists the databases that exist.
+        if databases.iter().any(|it| it.deleted_at.is_none()) {
+            let text = "the leader runs an earlier version, which cannot list deleted databases: upgrade it";
+            return Err(Error::failed(FailureKind::BadRequest, text));
+        }
+        Ok(databases)
+    }
+
+    async fn list(&self, filter: &str, deadline: Duration) -> Result<Vec<DatabaseInfo>, Error> {
         let mut databases: Vec<DatabaseInfo> = Vec::new();
         for number in 1_u32.. {
             let path = format!(
-                "{}?page={number}&per_page={PAGE_LENGTH}",
+                "{}?page={number}&per_page={PAGE_LENGTH}{filter}",
                 self.databases_path()
             );
-            let reply = self
-                .call(&self.plain(Method::GET, path, Effect::None))
-                .await?;
+            let mut call = self.plain(Method::GET, path, Effect::None);
+            call.deadline = deadline;
+            let reply = self.call(&call).await?;
             let page: Envelope<Vec<DatabaseInfo>> = reply.envelope()?;
             let result = page.result.unwrap_or_default();
             // A server that does not page would repeat its only page for ever.
@@ -244,7 +256,7 @@ impl Client {
             .result()
     }
 
-    fn plain(&self, method: Method, path: String, effect: Effect) -> Call {
+    pub(crate) fn plain(&self, method: Method, path: String, effect: Effect) -> Call {
         Call {
             method,
             path,

@@ -12,13 +12,13 @@ use std::collections::VecDeque;
 use std::time::Duration;
 
 use bytes::{Buf as _, Bytes, BytesMut};
-use reqwest::Response;
 use serde::Deserialize;
 use tidemark_protocol::Value;
 use tokio::sync::mpsc::{Receiver, Sender, channel};
 use tokio::time::{sleep, timeout};
 
 use crate::answer::{Answers, Meta, RawResult};
+use crate::answer_body::AnswerBody;
 use crate::error::Error;
 use crate::exact_json::Exact;
 use crate::unread_rows::UnreadResult;
@@ -432,7 +432,7 @@ impl Scan {
 
 /// Brings the rest of an answer, at most `left` bytes. Each piece may take `wait`.
 pub(crate) fn receive_rest(
-    response: Response,
+    response: AnswerBody,
     left: usize,
     wait: Duration,
 ) -> Receiver<Result<Bytes, Error>> {
@@ -443,7 +443,7 @@ pub(crate) fn receive_rest(
 
 async fn carry_to(
     to: Sender<Result<Bytes, Error>>,
-    mut response: Response,
+    mut response: AnswerBody,
     mut left: usize,
     wait: Duration,
 ) {

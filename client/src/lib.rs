@@ -95,6 +95,7 @@
 
 mod admin;
 mod answer;
+mod answer_body;
 mod answer_stream;
 mod builder;
 mod client;
@@ -109,9 +110,11 @@ mod node_client;
 mod node_selection;
 mod nodes;
 mod query;
+mod request_body;
 mod row;
 mod session;
 mod target;
+mod time_travel;
 #[cfg(feature = "tls")]
 mod tls;
 mod transaction;
@@ -126,10 +129,13 @@ pub use tidemark_protocol::contract::Past;
 pub use tidemark_protocol::d1::{ReadReplication, ReplicationMode};
 pub use tidemark_protocol::dump::DumpOptions;
 pub use tidemark_protocol::node::{
-    DatabaseStatus, Difference, NodeStatus, ReplicaStatus, RevokedToken, Role, SchemaChange,
-    Verification,
+    DatabaseStatus, Difference, HistoryEntry, HistoryQuery, NodeStatus, ReplicaStatus,
+    RevokedToken, Role, SchemaChange, SchemaEdit, SchemaEditKind, Verification,
 };
-pub use tidemark_protocol::{Delivered, FailureKind, OnMiss, RequestId, Statement, Value, Why};
+pub use tidemark_protocol::{
+    Bookmark, Delivered, FailureKind, Moment, MomentError, OnMiss, RequestId, ShortBookmark,
+    Statement, Value, Why,
+};
 
 pub use crate::admin::{DatabaseInfo, NewDatabase};
 pub use crate::answer::{Answers, Meta, Outcome, QueryResult, RawResult, ServedBy};
@@ -147,6 +153,7 @@ pub use crate::node_client::{AuditQuery, NodeClient, NodeError, Rejection};
 pub use crate::nodes::KnownNode;
 pub use crate::query::{Batch, Query};
 pub use crate::session::{Session, SessionStart};
+pub use crate::time_travel::Restored;
 pub use crate::transaction::Transaction;
 pub use crate::transfer::{ExportFrom, ExportRequest, ImportRequest, JobReport, JobStatus};
 pub use crate::unread_rows::{UnreadResult, UnreadRows};

@@ -15,6 +15,7 @@ use tidemark_protocol::node::RevokedToken;
 
 use crate::client::Client;
 use crate::error::Error;
+use crate::transport::leaves_doubt;
 
 const REVOKED_PATH: &str = "/tidemark/v1/tokens/revoked";
 
@@ -47,7 +48,7 @@ pub enum NodeError {
     /// The request cannot work, and was not sent.
     #[error(transparent)]
     Invalid(#[from] Error),
-    /// No answer began. The request may have taken effect.
+    /// No answer began. The request may have taken effect, unless no connection was made.
     #[error(transparent)]
     Unanswered(Cause),
     /// The answer broke off. The request may have taken effect.
@@ -62,6 +63,20 @@ pub enum NodeError {
     /// The local file of a download cannot be written.
     #[error(transparent)]
     File(std::io::Error),
+}
+
+impl NodeError {
+    /// Whether the request may have taken effect.
+    pub fn may_have_happened(&self) -> bool {
+        match self {
+            Self::Invalid(_) | Self::File(_) => false,
+            Self::Unanswered(cause) => !cause
+                .downcast_ref::<reqwest::Error>()
+                .is_some_and(|error| error.is_connect() || error.is_builder()),
+            Self::Rejected(answer) => leaves_doubt(answer.status, &answer.headers),
+            Self::Broken(_) | Self::Malformed(_) => true,
+        }
+    }
 }
 
 /// An answer with a status outside 2xx. It is displayed as the node's first message, or else as its status and text.

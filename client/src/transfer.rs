@@ -10,9 +10,9 @@ use bytes::Bytes;
 use http_body::{Body as HttpBody, Frame, SizeHint};
 use reqwest::Body;
 use serde::{Deserialize, Serialize};
-use tidemark_protocol::RequestId;
 use tidemark_protocol::dump::DumpOptions;
-use tidemark_protocol::headers::{BOOKMARK, ON_MISS, REQUEST_ID};
+use tidemark_protocol::headers::{BOOKMARK, ON_MISS, READ, REQUEST_ID};
+use tidemark_protocol::{Bookmark, RequestId};
 use tokio::io::AsyncWriteExt as _;
 use tokio::sync::mpsc;
 
@@ -22,6 +22,8 @@ use crate::node_client::{NodeClient, NodeError, result, send};
 const CHUNK_BYTES: usize = 256 << 10;
 /// The chunks that wait to be sent, at most.
 const CHUNKS_MAX: usize = 4;
+/// Every node serves the links below these paths.
+const LINK_PATHS: [&str; 2] = ["/tidemark/v1/uploads/", "/tidemark/v1/downloads/"];
 
 /// One request of an import.
 #[derive(Clone, Copy, Debug, Serialize)]
@@ -64,6 +66,8 @@ pub enum ExportFrom {
     Leader,
     /// The node exports its own copy, which may be stale. No other node knows of this export.
     OwnCopy,
+    /// The leader exports this past state. Earlier versions export the newest instead: check the bookmark in `filename`.
+    Past(Bookmark),
 }
 
 /// The state of an import or an export.
@@ -124,11 +128,13 @@ impl NodeClient {
         let mut body = serde_json::json!(request);
         body["output_format"] = "polling".into();
         let mut request = self.post(&path, &body).header(REQUEST_ID, id.to_string());
-        if from == ExportFrom::OwnCopy {
-            request = request
+        request = match from {
+            ExportFrom::Leader => request,
+            ExportFrom::OwnCopy => request
                 .header(BOOKMARK, "first-unconstrained")
-                .header(ON_MISS, "stale");
-        }
+                .header(ON_MISS, "stale"),
+            ExportFrom::Past(bookmark) => request.header(READ, format!("at={bookmark}")),
+        };
         result(request).await
     }
 
@@ -162,7 +168,7 @@ impl NodeClient {
             left: bytes,
             progress: Box::new(progress),
         });
-        send(self.client.http().put(link).body(body))
+        send(self.client.http().put(self.resolve(link)).body(body))
             .await
             .map(drop)
     }
@@ -176,7 +182,7 @@ impl NodeClient {
         into: &Path,
         progress: impl Fn(u64, Option<u64>),
     ) -> Result<(), NodeError> {
-        let mut response = send(self.client.http().get(link)).await?;
+        let mut response = send(self.client.http().get(self.resolve(link))).await?;
         let (mut received, total) = (0, response.content_length());
         let mut file = tokio::fs::File::create(into)
             .await
@@ -188,6 +194,14 @@ impl NodeClient {
             progress(received, total);
         }
         file.flush().await.map_err(NodeError::File)
+    }
+
+    /// Puts a link below this client's base URL. A node behind a proxy may not know its public host or path prefix.
+    fn resolve(&self, link: &str) -> String {
+        match LINK_PATHS.iter().find_map(|path| link.rfind(path)) {
+            Some(start) => format!("{}{}", self.url, &link[start..]),
+            None => link.to_owned(),
+        }
     }
 }
 

@@ -23,8 +23,8 @@ use std::time::Duration;
 
 use backon::{BackoffBuilder as _, ExponentialBuilder};
 use bytes::{Bytes, BytesMut};
-use reqwest::header::{CONTENT_TYPE, HeaderMap, HeaderValue, RETRY_AFTER};
-use reqwest::{Method, Response, StatusCode};
+use reqwest::header::{ACCEPT_ENCODING, CONTENT_TYPE, HeaderMap, HeaderValue, RETRY_AFTER};
+use reqwest::{Body, Method, Response, StatusCode};
 use serde::Deserialize;
 use serde::de::value::{Error as ValueError, StrDeserializer};
 use serde::de::{DeserializeOwned, IntoDeserializer as _};
@@ -33,9 +33,11 @@ use tidemark_protocol::headers::{BOOKMARK, DEADLINE, FAILURE, REQUEST_ID};
 use tidemark_protocol::{FailureKind, RequestId, with_causes};
 use tokio::time::{Instant, sleep, timeout};
 
+use crate::answer_body::{AnswerBody, ENCODING};
 use crate::client::Client;
 use crate::error::Error;
 use crate::node_selection::NodeUrl;
+use crate::request_body::RequestBody;
 use crate::session::SessionState;
 
 /// A try with less time than this would sooner end in doubt than in an answer, so it is not made.
@@ -46,6 +48,8 @@ const ANSWER_TRIP_MAX: Duration = Duration::from_millis(500);
 const OWN_CODES: RangeInclusive<u32> = 7900..=7999;
 /// Characters of a foreign error page that are worth repeating.
 const FOREIGN_TEXT_MAX: usize = 200;
+/// rustls reports an untrusted certificate with these words.
+const UNTRUSTED: &str = "invalid peer certificate";
 
 /// Whether a call can change anything.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -78,7 +82,7 @@ pub(crate) struct Reply {
     pub(crate) headers: HeaderMap,
     body: Bytes,
     /// The body from there on, if it has not ended yet.
-    pub(crate) rest: Option<Response>,
+    pub(crate) rest: Option<AnswerBody>,
     pub(crate) attempts: u32,
 }
 
@@ -137,14 +141,17 @@ impl FailedAttempt {
             self.error.kind(),
             Some(FailureKind::Unavailable | FailureKind::Damaged)
         );
-        self.delivery == Delivery::NotSent || (self.delivery == Delivery::Answered && unable)
+        matches!(self.delivery, Delivery::NotSent | Delivery::Untrusted)
+            || (self.delivery == Delivery::Answered && unable)
     }
 }
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 enum Delivery {
-    /// No connection was made.
+    /// No connection was made, or it ended before the request was complete.
     NotSent,
+    /// Nothing was sent, because the node's certificate is not trusted.
+    Untrusted,
     /// It was sent, or may have been.
     Sent,
     /// A node answered with a failure.
@@ -163,7 +170,7 @@ impl Client {
             .without_max_times()
             .with_jitter()
             .build();
-        let (mut attempts, mut hops) = (0, 0);
+        let (mut attempts, mut hops, mut untrusted) = (0, 0, 0);
         let mut doubt = None;
         // The longest that a node has asked the client to wait, in this round through all of them.
         let mut retry_after_max = Duration::ZERO;
@@ -181,6 +188,14 @@ impl Client {
             }
             if let Error::Unknown { reason, .. } = &failed.error {
                 doubt = Some(reason.clone());
+            }
+            untrusted = match failed.delivery {
+                Delivery::Untrusted => untrusted + 1,
+                Delivery::NotSent | Delivery::Sent | Delivery::Answered => 0,
+            };
+            // Waiting does not mend a certificate.
+            if untrusted >= self.nodes().count() {
+                break failed.error;
             }
             let is_overloaded = failed.error.kind() == Some(FailureKind::Overloaded);
             self.nodes()
@@ -227,7 +242,15 @@ impl Client {
             node: Arc::clone(&node),
             delivery,
         };
+        let body = call.body.clone().map(RequestBody::new);
         let lost = |reason: String| {
+            if body.as_ref().is_some_and(RequestBody::withdraw) {
+                let reason = format!("the request could not be sent: {reason}");
+                return failed(
+                    Delivery::NotSent,
+                    Error::failed(FailureKind::Unavailable, reason),
+                );
+            }
             let error = match call.effect {
                 Effect::None => Error::failed(FailureKind::Unavailable, reason),
                 Effect::Possible => Error::Unknown {
@@ -239,15 +262,22 @@ impl Client {
         };
 
         let exchange = async {
-            let mut response = match self.request(call, &node, left).send().await {
+            let response = match self.request(call, body.clone(), &node, left).send().await {
                 Ok(response) => response,
                 Err(error) if error.is_builder() => {
                     let reason = format!("write request: {}", with_causes(&error));
                     return Err(failed(Delivery::NotSent, Error::config(reason)));
                 }
                 Err(error) if error.is_connect() => {
-                    let error = Error::failed(FailureKind::Unavailable, with_causes(&error));
-                    return Err(failed(Delivery::NotSent, error));
+                    let reason = with_causes(&error);
+                    let delivery = match reason.contains(UNTRUSTED) {
+                        true => Delivery::Untrusted,
+                        false => Delivery::NotSent,
+                    };
+                    return Err(failed(
+                        delivery,
+                        Error::failed(FailureKind::Unavailable, reason),
+                    ));
                 }
                 Err(error) => return Err(lost(with_causes(&error))),
             };
@@ -263,6 +293,7 @@ impl Client {
             } else {
                 usize::MAX
             };
+            let mut response = AnswerBody::new(response);
             match self.read_until(&mut response, enough).await {
                 Ok((body, has_ended)) if status.is_success() => {
                     self.nodes().record_success(&node);
@@ -276,16 +307,12 @@ impl Client {
                     Delivery::Answered,
                     failure(call, status, &headers, &body),
                 )),
-                // A failure is in the header as well; its text is all that was lost.
-                Err(ReadError::Broken(_)) if headers.contains_key(FAILURE) => Err(failed(
+                // The head says what a failure means. Only its text was lost.
+                Err(_) if !status.is_success() => Err(failed(
                     Delivery::Answered,
                     failure(call, status, &headers, &[]),
                 )),
                 Err(ReadError::Broken(reason)) => Err(lost(reason)),
-                Err(ReadError::TooLong { .. }) if !status.is_success() => Err(failed(
-                    Delivery::Answered,
-                    failure(call, status, &headers, &[]),
-                )),
                 Err(ReadError::TooLong { max }) => Err(failed(
                     Delivery::Answered,
                     Error::decode(format!("answer exceeds the client's limit of {max} bytes")),
@@ -312,7 +339,13 @@ impl Client {
         }
     }
 
-    fn request(&self, call: &Call, node: &NodeUrl, left: Duration) -> reqwest::RequestBuilder {
+    fn request(
+        &self,
+        call: &Call,
+        body: Option<RequestBody>,
+        node: &NodeUrl,
+        left: Duration,
+    ) -> reqwest::RequestBuilder {
         let for_node = left
             .saturating_sub((left / 10).min(ANSWER_TRIP_MAX))
             .min(DEADLINE_MAX);
@@ -321,21 +354,23 @@ impl Client {
             .http()
             .request(call.method.clone(), format!("{node}{}", call.path))
             .headers(call.headers.clone())
+            .header(ACCEPT_ENCODING, HeaderValue::from_static(ENCODING))
             .header(DEADLINE, format!("{deadline_ms}ms"))
             .header(REQUEST_ID, call.request.to_string());
         if let Some(token) = self.authorization() {
             request = request.header(reqwest::header::AUTHORIZATION, token);
         }
-        if let Some(body) = &call.body {
+        if let Some(body) = body {
             request = request
                 .header(CONTENT_TYPE, HeaderValue::from_static("application/json"))
-                .body(body.clone());
+                .body(Body::wrap(body));
         }
         request
     }
 
     /// The whole body.
-    pub(crate) async fn read(&self, mut response: Response) -> Result<Bytes, ReadError> {
+    pub(crate) async fn read(&self, response: Response) -> Result<Bytes, ReadError> {
+        let mut response = AnswerBody::new(response);
         let (body, _) = self.read_until(&mut response, usize::MAX).await?;
         Ok(body)
     }
@@ -343,7 +378,7 @@ impl Client {
     /// The body until it has ended or is `enough`, and whether it has ended.
     async fn read_until(
         &self,
-        response: &mut Response,
+        response: &mut AnswerBody,
         enough: usize,
     ) -> Result<(Bytes, bool), ReadError> {
         let max = self.answer_bytes_max();
@@ -433,6 +468,15 @@ fn bookmark(headers: &HeaderMap) -> Option<&str> {
     headers.get(BOOKMARK)?.to_str().ok()
 }
 
+/// Whether the head of an answer outside 2xx leaves open that the request took effect.
+pub(crate) fn leaves_doubt(status: StatusCode, headers: &HeaderMap) -> bool {
+    let kind = headers.get(FAILURE).and_then(kind_of);
+    matches!(
+        kind.or_else(|| kind_of_status(status)),
+        None | Some(FailureKind::Unknown)
+    )
+}
+
 fn kind_of(value: &HeaderValue) -> Option<FailureKind> {
     let text: StrDeserializer<'_, ValueError> = value.to_str().ok()?.into_deserializer();
     FailureKind::deserialize(text).ok()
@@ -455,6 +499,10 @@ fn kind_of_status(status: StatusCode) -> Option<FailureKind> {
         StatusCode::TOO_MANY_REQUESTS => Some(FailureKind::Overloaded),
         // The second is how a node says that it does not know.
         StatusCode::REQUEST_TIMEOUT | StatusCode::FAILED_DEPENDENCY => None,
+        // A proxy gives these answers instead of forwarding.
+        StatusCode::NOT_IMPLEMENTED
+        | StatusCode::HTTP_VERSION_NOT_SUPPORTED
+        | StatusCode::NETWORK_AUTHENTICATION_REQUIRED => Some(FailureKind::BadRequest),
         status if status.is_server_error() => None,
         _ => Some(FailureKind::BadRequest),
     }

@@ -24,6 +24,11 @@ impl TransferTool {
         }
     }
 
+    /// Creates a tool that uses a proxy. `base` is the URL of `api`.
+    pub fn through(api: Api, base: String) -> Self {
+        Self { api, base }
+    }
+
     /// Sends one request of an import or export, and returns its result.
     pub async fn ask(&self, database: &str, operation: &str, body: Value) -> Value {
         let path = Api::path(&format!("{database}/{operation}"));
@@ -74,22 +79,39 @@ impl TransferTool {
 
     /// Starts an import, and returns the answer that comes within its first second.
     pub async fn begin_import(&self, database: &str, text: &str) -> Value {
-        let hash: [u8; 16] = Md5::digest(text).into();
+        self.begin_file(database, text.as_bytes(), Value::Null)
+            .await
+    }
+
+    /// Returns the last answer of an import of any file. `source` describes it for the node's converter, or is null.
+    pub async fn try_import_file(&self, database: &str, file: &[u8], source: Value) -> Value {
+        let first = self.begin_file(database, file, source).await;
+        self.ended(database, "import", first).await
+    }
+
+    async fn begin_file(&self, database: &str, file: &[u8], source: Value) -> Value {
+        let hash: [u8; 16] = Md5::digest(file).into();
         let etag = format!("{:032x}", u128::from_be_bytes(hash));
         let init = json!({ "action": "init", "etag": etag });
         let invited = self.ask(database, "import", init).await;
         let path = self.path(&invited["upload_url"]);
-        let put = self.api.send(Method::PUT, path, &[], text.to_owned());
+        let put = self.api.send(Method::PUT, path, &[], file.to_owned());
         let put = put.await.expect("the node answers");
         assert_eq!(put.status, 200, "{}", put.text);
         let filename = &invited["filename"];
-        let ingest = json!({ "action": "ingest", "etag": etag, "filename": filename });
+        let ingest =
+            json!({ "action": "ingest", "etag": etag, "filename": filename, "source": source });
         self.ask(database, "import", ingest).await
     }
 
     /// Exports a database as SQL.
     pub async fn export(&self, database: &str) -> String {
         let begin = json!({ "output_format": "polling", "dump_options": {} });
+        self.export_with(database, begin).await
+    }
+
+    /// Returns the text of the export that this request begins.
+    pub async fn export_with(&self, database: &str, begin: Value) -> String {
         let first = self.ask(database, "export", begin).await;
         let result = self.complete(database, "export", first).await;
         let got = self.api.get(self.path(&result["signed_url"])).await;

@@ -1,36 +1,37 @@
 //! `tidemark audit`: who did what, and was refused what, at one node or at several.
 
 use std::io::Write as _;
-use std::time::Duration;
 
 use serde::Serialize;
-use tidemark_client::AuditQuery;
+use tidemark_client::{AuditQuery, Moment};
 use tidemark_gateway::AuditEntry;
 use tidemark_host::SystemClock;
 use tidemark_protocol::env::Clock as _;
 
-use crate::access::{TokenArgs, explain};
-use crate::output::blank_table;
+use crate::access::{Nodes, TokenArgs, explain};
+use crate::output::{blank_table, fitted};
+use crate::terminal;
 
 /// What to show.
 #[derive(clap::Args, Debug)]
 pub(crate) struct Args {
     /// Base URL of a node; repeat it for more. Each knows what it did itself: changes are with the voter that led then
+    /// [default: the saved connection]
     #[arg(
         long = "url",
         env = "TIDEMARK_URL",
         value_name = "URL",
         value_delimiter = ',',
-        required = true
+        help_heading = "Connection"
     )]
     urls: Vec<String>,
 
     #[command(flatten)]
     access: TokenArgs,
 
-    /// Only what is no older than this, such as 7days
-    #[arg(long, value_name = "TIME", value_parser = humantime::parse_duration)]
-    since: Option<Duration>,
+    /// Only what happened since this time: '2h ago' or 2h, '2026-12-26 09:46'
+    #[arg(long, value_name = "TIME", value_parser = since_ms)]
+    since: Option<u64>,
 
     /// Only what is about this database: its name, or its UUID
     #[arg(long, value_name = "DATABASE")]
@@ -55,18 +56,14 @@ struct Line<'a> {
 
 /// Runs the command.
 pub(crate) async fn run(args: Args) -> anyhow::Result<()> {
-    let since_ms = args.since.map(|since| {
-        let since = u64::try_from(since.as_millis()).unwrap_or(u64::MAX);
-        SystemClock.unix_ms().saturating_sub(since)
-    });
     let query = AuditQuery {
         limit: args.limit,
         database: args.database,
-        since_ms,
+        since_ms: args.since,
     };
-    let access = args.access.access()?;
+    let Nodes { urls, access } = args.access.nodes(&args.urls)?;
     let mut lines = Vec::new();
-    for node in &args.urls {
+    for node in &urls {
         let client = access.node(node)?;
         let entries = client
             .audit_trail(&query)
@@ -77,18 +74,25 @@ pub(crate) async fn run(args: Args) -> anyhow::Result<()> {
     // The newest is the last, as in a log.
     lines.sort_by(|one, other| one.entry.time.cmp(&other.entry.time));
     lines.drain(..lines.len().saturating_sub(args.limit));
-    let mut out = std::io::stdout();
+    let mut out = terminal::stdout();
     if args.json {
         for line in &lines {
             writeln!(out, "{}", serde_json::to_string(line)?)?;
         }
     } else {
-        writeln!(out, "{}", table(lines, args.urls.len() > 1))?;
+        writeln!(out, "{}", table(lines, urls.len() > 1))?;
     }
     Ok(())
 }
 
-fn table(lines: Vec<Line<'_>>, with_node: bool) -> comfy_table::Table {
+fn since_ms(text: &str) -> anyhow::Result<u64> {
+    let ago = humantime::parse_duration(text).map(Moment::Ago);
+    let moment = ago.or_else(|_| crate::moment::parse(text))?;
+    let time_ms = moment.time_ms(SystemClock.unix_ms());
+    time_ms.ok_or_else(|| anyhow::anyhow!("the audit trail needs a time, not a bookmark"))
+}
+
+fn table(lines: Vec<Line<'_>>, with_node: bool) -> String {
     let mut table = blank_table();
     let node = with_node.then_some("node");
     let columns = ["time", "who", "token", "action", "object", "outcome"];
@@ -122,5 +126,5 @@ fn table(lines: Vec<Line<'_>>, with_node: bool) -> comfy_table::Table {
         let node = with_node.then(|| node.to_owned());
         table.add_row(cells.into_iter().chain(node));
     }
-    table
+    fitted(table)
 }

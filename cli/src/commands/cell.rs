@@ -21,7 +21,8 @@ use tokio::time::timeout;
 
 use self::leader::Leader;
 use self::table::show;
-use crate::access::{Access, TokenArgs, TrustArgs, first_secret};
+use crate::access::{Access, Nodes, TokenArgs, TrustArgs, first_secret};
+use crate::terminal;
 
 /// How long one node may take to report its status.
 const STATUS_WAIT: Duration = Duration::from_secs(3);
@@ -88,13 +89,13 @@ struct TransferArgs {
 
 #[derive(clap::Args, Debug)]
 struct MembersArgs {
-    /// Base URL of a member of the cell; repeat it for more, in case one is down
+    /// Base URL of a member of the cell; repeat it for more, in case one is down [default: the saved connection]
     #[arg(
         long = "url",
         env = "TIDEMARK_URL",
         value_name = "URL",
         value_delimiter = ',',
-        required = true
+        help_heading = "Connection"
     )]
     urls: Vec<String>,
 }
@@ -123,16 +124,13 @@ struct AccessArgs {
 }
 
 impl AccessArgs {
-    fn leader(&self, members: MembersArgs) -> anyhow::Result<Leader> {
+    fn leader(&self, members: &MembersArgs) -> anyhow::Result<Leader> {
         let secret = first_secret(
             self.cluster_secret_file.as_deref(),
             self.cluster_secret.as_ref(),
         )?;
-        Leader::new(
-            self.trust.access(secret)?,
-            members.urls,
-            Deadline::after(self.deadline),
-        )
+        let Nodes { urls, access } = self.trust.nodes(&members.urls, secret)?;
+        Leader::new(access, urls, Deadline::after(self.deadline))
     }
 }
 
@@ -146,9 +144,9 @@ pub(crate) async fn run(args: Args) -> anyhow::Result<()> {
 }
 
 async fn status(args: StatusArgs) -> anyhow::Result<()> {
-    let access = args.token.access()?;
-    let (status, cell) = find_status(&args.members.urls, &access).await?;
-    let mut out = std::io::stdout();
+    let Nodes { urls, access } = args.token.nodes(&args.members.urls)?;
+    let (status, cell) = find_status(&urls, &access).await?;
+    let mut out = terminal::stdout();
     if args.json {
         writeln!(out, "{}", serde_json::to_string_pretty(&cell)?)?;
     } else {
@@ -197,12 +195,12 @@ async fn remove(args: RemoveArgs) -> anyhow::Result<()> {
         node,
         force: args.force,
     };
-    let leader = args.access.leader(args.members)?;
+    let leader = args.access.leader(&args.members)?;
     let answer = leader
         .ask(async |node| node.remove_member(&request).await)
         .await?;
     let left = answer.members.iter().filter(|member| member.voter).count();
-    let mut out = std::io::stdout();
+    let mut out = terminal::stdout();
     writeln!(
         out,
         "{} is no member any more; {left} voters are left",
@@ -215,11 +213,11 @@ async fn transfer(args: TransferArgs) -> anyhow::Result<()> {
     let request = TransferRequest {
         to: args.to.map(|HexNodeId(node)| node),
     };
-    let leader = args.access.leader(args.members)?;
+    let leader = args.access.leader(&args.members)?;
     let answer = leader
         .ask(async |node| node.transfer_leadership(&request).await)
         .await?;
-    writeln!(std::io::stdout(), "{} leads now", short(answer.leader))?;
+    writeln!(terminal::stdout(), "{} leads now", short(answer.leader))?;
     Ok(())
 }
 

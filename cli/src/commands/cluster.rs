@@ -18,6 +18,7 @@ use tidemark_server::config::credentials::CERTIFICATE;
 use self::authority::VALID_MAX;
 use self::folder::{CONFIGURATION, ExistingNode, Folder, NODES, Node, Peers};
 use self::site::Site;
+use crate::terminal;
 
 /// What to make.
 #[derive(clap::Args, Debug)]
@@ -94,7 +95,7 @@ pub(crate) fn run(args: &Args) -> anyhow::Result<()> {
         Command::Add(args) => add(args)?,
         Command::Renew(args) => renew(args)?,
     };
-    std::io::stdout().write_all(output.as_bytes())?;
+    terminal::stdout().write_all(output.as_bytes())?;
     Ok(())
 }
 

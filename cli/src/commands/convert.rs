@@ -3,9 +3,9 @@
 use std::fs;
 use std::path::{Path, PathBuf};
 
-use anyhow::{Context as _, bail};
+use anyhow::Context as _;
 use rustix::process::{Resource, Rlimit, setrlimit};
-use tidemark_engine::{FileError, bound_statement_memory};
+use tidemark_engine::bound_statement_memory;
 use tidemark_protocol::convert::{Conversion, Converted, INPUT, JOB, Job, OUTPUT};
 
 use crate::convert::{Table, from_sql, to_sql};
@@ -17,9 +17,7 @@ const ORIGINS_MAX: usize = 200_000;
 
 /// Returns the path of this program, which a node starts to convert a file.
 pub(crate) fn program() -> Option<PathBuf> {
-    // On Linux this stays the running version when an upgrade replaces the file.
-    let running = Some(PathBuf::from("/proc/self/exe")).filter(|path| path.exists());
-    running.or_else(|| std::env::current_exe().ok())
+    tidemark_host::os::running_program()
 }
 
 /// Does the job in the working directory.
@@ -32,22 +30,23 @@ pub(crate) fn run() -> anyhow::Result<()> {
     confine(file_bytes_max);
     let input = Path::new(INPUT);
     let mut converted = match conversion {
-        Conversion::ToSql(file, columns) => {
-            let script = to_sql(&file.into(), input, Table::of(columns).as_ref());
-            // The node names the file as its client knows it.
-            if let Err(error) = &script
-                && let Some(FileError::Sqlite { reason, .. }) = error.downcast_ref()
-            {
-                bail!("{reason}");
-            }
-            let script = script?;
+        Conversion::ToSql(file, columns, allowed) => {
+            let script = to_sql(
+                &file.try_into()?,
+                input,
+                Table::of(columns).as_ref(),
+                allowed,
+            )?;
             script.file.persist(OUTPUT)?;
             script.converted
         }
-        Conversion::FromSql(format, tables) => {
-            let made = from_sql(input, format, &tables, Path::new("."))?;
+        Conversion::FromSql(output) => {
+            let (made, notes) = from_sql(input, &output, Path::new("."))?;
             fs::rename(made, OUTPUT)?;
-            Converted::default()
+            Converted {
+                notes,
+                origins: None,
+            }
         }
     };
     if let Some(origins) = &mut converted.origins
@@ -67,6 +66,5 @@ fn confine(file_bytes_max: u64) {
         // Fails only where the limit is lower already.
         let _ = setrlimit(resource, Rlimit { current, maximum });
     }
-    // If memory runs out all the same, Linux ends this process first. Other systems have no such file.
-    let _ = fs::write("/proc/self/oom_score_adj", "1000");
+    tidemark_host::os::end_first_when_out_of_memory();
 }

@@ -9,7 +9,7 @@ use anyhow::{Context as _, bail};
 use tidemark_client::NodeError;
 use tidemark_server::config::LISTEN_DEFAULT;
 
-use crate::access::TrustArgs;
+use crate::access::{TrustArgs, given_or_saved};
 
 /// Bytes of a refusal that are shown.
 const SHOWN_BYTES_MAX: usize = 300;
@@ -17,13 +17,13 @@ const SHOWN_BYTES_MAX: usize = 300;
 /// Whom to look at.
 #[derive(clap::Args, Debug)]
 pub(crate) struct Args {
-    /// Base URL of the node [default: that of --listen, on this machine]
+    /// Base URL of the node [default: that of --listen on this machine, or the saved connection, or port 8787 here]
     #[arg(long, env = "TIDEMARK_URL", value_name = "URL")]
     url: Option<String>,
 
     /// Address that the node listens on
-    #[arg(long, env = "TIDEMARK_LISTEN", value_name = "ADDRESS", default_value_t = LISTEN_DEFAULT)]
-    listen: SocketAddr,
+    #[arg(long, env = "TIDEMARK_LISTEN", value_name = "ADDRESS")]
+    listen: Option<SocketAddr>,
 
     /// Ask only whether the process lives, and not whether it can serve
     #[arg(long)]
@@ -41,7 +41,10 @@ impl Args {
     fn base_url(&self) -> String {
         match &self.url {
             Some(url) => url.trim_end_matches('/').to_owned(),
-            None => format!("http://{}", reached_here(self.listen)),
+            None => format!(
+                "http://{}",
+                reached_here(self.listen.unwrap_or(LISTEN_DEFAULT))
+            ),
         }
     }
 
@@ -52,8 +55,12 @@ impl Args {
 }
 
 /// Runs the command. Fails if the node is not healthy.
-pub(crate) async fn run(args: Args) -> anyhow::Result<()> {
-    let builder = args.trust.access(None)?.client(&args.base_url());
+pub(crate) async fn run(mut args: Args) -> anyhow::Result<()> {
+    if args.listen.is_none() {
+        args.url = given_or_saved(args.url.as_slice())?.map(|mut urls| urls.remove(0));
+    }
+    let access = args.trust.nodes(&[args.base_url()], None)?.access;
+    let builder = access.client(&args.base_url());
     let node = builder
         .connect_wait(args.deadline)
         .build_for_node(args.deadline)?;
@@ -95,7 +102,7 @@ mod tests {
     fn args(listen: SocketAddr, alive: bool) -> Args {
         Args {
             url: None,
-            listen,
+            listen: Some(listen),
             alive,
             deadline: Duration::from_millis(300),
             trust: TrustArgs::default(),

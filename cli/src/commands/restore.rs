@@ -8,9 +8,12 @@ use std::io::Write as _;
 use std::path::PathBuf;
 
 use anyhow::{Context as _, ensure};
-use tidemark_protocol::{Bookmark, Catalogue, DatabaseId, Seq};
+use tidemark_host::SystemClock;
+use tidemark_protocol::env::Clock as _;
+use tidemark_protocol::{Bookmark, Catalogue, DatabaseId, Moment, Seq};
 
 use crate::commands::recover::{Abandoned, Found, Goal, Options, Recovery, Remains, make_cell};
+use crate::terminal;
 
 /// What is wanted.
 #[derive(clap::Args, Debug)]
@@ -23,34 +26,15 @@ pub(crate) struct Args {
     /// SQLite files. Made if it is not there
     #[arg(long, value_name = "DIR")]
     data: PathBuf,
-    /// Time to go back to, such as 2026-12-17T23:49:31Z, or, with one database, a bookmark of it
+    /// State to go back to: '5m ago', '2026-12-26 09:46', or, with one database, a bookmark or its short form
     /// [default: the newest state there is]
-    #[arg(long, value_name = "TIME")]
-    at: Option<When>,
+    #[arg(long, value_name = "MOMENT", value_parser = crate::moment::parse)]
+    at: Option<Moment>,
     /// Database to write as an SQLite file, by name or UUID; repeat it for more [default: a cluster of all of them]
     #[arg(long, value_name = "NAME")]
     database: Vec<String>,
     #[command(flatten)]
     options: Options,
-}
-
-/// Which state is wanted.
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
-enum When {
-    Time(jiff::Timestamp),
-    Bookmark(Bookmark),
-}
-
-impl std::str::FromStr for When {
-    type Err = String;
-
-    fn from_str(text: &str) -> Result<Self, Self::Err> {
-        if let Ok(bookmark) = text.parse() {
-            return Ok(Self::Bookmark(bookmark));
-        }
-        let time = text.parse().map(Self::Time);
-        time.map_err(|error| format!("neither a time with its offset nor a bookmark: {error}"))
-    }
 }
 
 pub(crate) async fn run(args: Args) -> anyhow::Result<()> {
@@ -61,16 +45,10 @@ pub(crate) async fn run(args: Args) -> anyhow::Result<()> {
 
 fn restore(args: &Args) -> anyhow::Result<()> {
     // A bookmark is of a database that the newest catalogue knows by its name.
-    let (goal, bookmark) = match args.at {
-        None => (Goal::Newest, None),
-        Some(When::Bookmark(bookmark)) => (Goal::Newest, Some(bookmark)),
-        Some(When::Time(time)) => {
-            let time_ms = time.as_millisecond().try_into();
-            (Goal::Time(time_ms.context("--at is before 1970")?), None)
-        }
-    };
+    let time_ms = args.at.and_then(|at| at.time_ms(SystemClock.unix_ms()));
+    let goal = time_ms.map_or(Goal::Newest, Goal::Time);
     ensure!(
-        bookmark.is_none() || args.database.len() == 1,
+        args.at.is_none() || time_ms.is_some() || args.database.len() == 1,
         "a bookmark is of one database: name it with --database"
     );
     let (options, data) = (&args.options, &args.data);
@@ -84,31 +62,30 @@ fn restore(args: &Args) -> anyhow::Result<()> {
         return make_cell(recovery, data);
     }
     std::fs::create_dir_all(data).with_context(|| format!("make '{}'", data.display()))?;
-    recovery.open(data, |remains| write_files(args, remains, goal, bookmark))
+    recovery.open(data, |remains| write_files(args, remains, goal))
 }
 
 /// Writes each database that `args` names as a SQLite file.
-fn write_files(
-    args: &Args,
-    remains: &Remains<'_>,
-    goal: Goal,
-    bookmark: Option<Bookmark>,
-) -> anyhow::Result<()> {
+fn write_files(args: &Args, remains: &Remains<'_>, goal: Goal) -> anyhow::Result<()> {
     let (options, data) = (&args.options, &args.data);
     let (names, catalogue) = remains.catalogue(goal)?;
     let catalogue = catalogue.as_ref();
-    let mut out = std::io::stdout().lock();
+    let mut out = terminal::stdout();
     for name in &args.database {
         let path = data.join(format!("{name}.db"));
         ensure!(!path.exists(), "'{}' is there already", path.display());
         let (database, mut losses) = resolve(name, remains, &names, catalogue)?;
         let draft = remains.workspace.new_path();
-        let found = match bookmark {
-            Some(bookmark) => {
+        let found = match args.at {
+            Some(Moment::Bookmark(bookmark)) => {
                 let database = owner(bookmark, database, catalogue)?;
                 let wanted = bookmark.claimed();
-                let found =
-                    remains.state(database, catalogue, Goal::Exactly(wanted), Some(&draft))?;
+                let found = remains.state(
+                    database,
+                    catalogue,
+                    Goal::Exactly(wanted.into()),
+                    Some(&draft),
+                )?;
                 // The bookmark of a branch that has no content yet stands for its first state.
                 ensure!(
                     found.proved.position == wanted || wanted.seq == Seq::ZERO,
@@ -118,7 +95,19 @@ fn write_files(
                 losses.clear();
                 found
             }
-            None => remains.state(database, catalogue, goal, Some(&draft))?,
+            Some(Moment::Short(wanted)) => {
+                let found =
+                    remains.state(database, catalogue, Goal::Exactly(wanted), Some(&draft))?;
+                let nearest = found.proved.position;
+                ensure!(
+                    wanted == nearest.into(),
+                    "no source leads to position {wanted} of database {name}; the nearest state before it is {nearest}"
+                );
+                found
+            }
+            Some(Moment::Time(_) | Moment::Ago(_)) | None => {
+                remains.state(database, catalogue, goal, Some(&draft))?
+            }
         };
         losses.extend(remains.losses(&found));
         let lacking = losses.join("; ");

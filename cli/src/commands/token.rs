@@ -15,6 +15,7 @@ use tidemark_protocol::env::{Clock as _, Random as _};
 
 use self::revocation::{NodeArgs, RevokeArgs};
 use super::private_file;
+use crate::terminal::{self, note};
 
 /// What to make.
 #[derive(clap::Args, Debug)]
@@ -80,16 +81,13 @@ pub(crate) async fn run(args: Args) -> anyhow::Result<()> {
         Command::Create(args) => {
             let Created { token, id } = create(args)?;
             // This goes to standard error, so that standard output has only the token.
-            writeln!(
-                std::io::stderr(),
-                "`tidemark token revoke` knows this token as {id}"
-            )?;
+            note!("`tidemark token revoke` knows this token as {id}");
             token + "\n"
         }
         Command::Revoke(args) => revocation::revoke(&args).await?,
         Command::List(args) => revocation::list(&args).await?,
     };
-    std::io::stdout().write_all(made.as_bytes())?;
+    terminal::stdout().write_all(made.as_bytes())?;
     Ok(())
 }
 

@@ -15,7 +15,8 @@ pub(crate) use self::export::{Args as ExportArgs, Destination, dump, export_to, 
 pub(crate) use self::import::{Args as ImportArgs, import_file, import_sql, run as import};
 pub(crate) use self::remote::Refused;
 use self::remote::Remote;
-use crate::access::TokenArgs;
+use crate::access::{NodeArgs, Nodes};
+use crate::convert::ScriptFile;
 use crate::output::named;
 
 /// How long a query of the schema may take.
@@ -24,18 +25,8 @@ const QUESTION_WAIT: Duration = Duration::from_secs(30);
 /// Which database of which node.
 #[derive(clap::Args, Clone, Debug)]
 pub(crate) struct Target {
-    /// Base URL of a node; more than one are tried in order
-    #[arg(
-        long = "url",
-        env = "TIDEMARK_URL",
-        value_name = "URL",
-        value_delimiter = ','
-    )]
-    #[arg(default_value = "http://127.0.0.1:8787")]
-    urls: Vec<String>,
-
     #[command(flatten)]
-    token: TokenArgs,
+    nodes: NodeArgs,
 
     /// Database, by name or UUID [default: the only one there is]
     #[arg(long, short, env = "TIDEMARK_DATABASE", value_name = "NAME")]
@@ -45,14 +36,11 @@ pub(crate) struct Target {
 impl Target {
     /// A client of these nodes.
     pub(crate) fn client(&self, deadline: Duration) -> anyhow::Result<Client> {
-        let mut urls = self.urls.iter();
-        let first = urls.next().context("no --url was given")?;
-        let access = self.token.access()?;
-        let mut builder = access.client(first).deadline(deadline);
-        for url in urls {
-            builder = builder.url(url);
-        }
-        Ok(builder.build()?)
+        self.nodes.client(deadline)
+    }
+
+    pub(crate) fn nodes(&self) -> &NodeArgs {
+        &self.nodes
     }
 
     /// The database that was named.
@@ -62,11 +50,11 @@ impl Target {
 
     /// Returns the endpoint of an existing database.
     pub(crate) fn endpoint(&self, client: &Client, database: &str) -> anyhow::Result<Endpoint> {
-        let access = self.token.access()?;
+        let Nodes { urls, access } = self.nodes.resolve()?;
         Ok(Endpoint {
             client: client.clone(),
             database: database.to_owned(),
-            remote: Remote::new(&self.urls, &access, database)?,
+            remote: Remote::new(&urls, &access, database)?,
             is_new: false,
         })
     }
@@ -109,9 +97,10 @@ impl Target {
 
     #[cfg(test)]
     pub(crate) fn at(url: &str) -> Self {
+        let mut nodes = NodeArgs::default();
+        nodes.urls.push(url.to_owned());
         Self {
-            urls: vec![url.to_owned()],
-            token: TokenArgs::default(),
+            nodes,
             database: None,
         }
     }
@@ -124,4 +113,12 @@ pub(crate) struct Endpoint {
     remote: Remote,
     /// Whether this import created the database.
     is_new: bool,
+}
+
+impl Endpoint {
+    /// Imports SQL as it is, and prints nothing. Returns the bookmark of the new state.
+    pub(crate) async fn run_sql(&self, sql: &str) -> anyhow::Result<Option<String>> {
+        let request = self.client.new_request_id();
+        self.remote.import(&ScriptFile::of_sql(sql)?, request).await
+    }
 }

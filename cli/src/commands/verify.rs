@@ -28,8 +28,9 @@ use tokio::time::{sleep, timeout};
 
 use self::copies::{Copy, Verdict, all_at_one_position, judge};
 pub(crate) use self::offline::Unread;
-use crate::access::{Access, TokenArgs};
-use crate::output::blank_table;
+use crate::access::{Access, Nodes, TokenArgs};
+use crate::output::{blank_table, fitted};
+use crate::terminal::{self, note};
 
 /// The pause before databases that do not agree yet are compared again.
 const RETRY_PAUSE: Duration = Duration::from_millis(200);
@@ -44,13 +45,13 @@ const CATALOGUE: &str = "catalogue";
 /// What to verify.
 #[derive(clap::Args, Debug)]
 pub(crate) struct Args {
-    /// Base URL of a node to compare; repeat it for more
+    /// Base URL of a node to compare; repeat it for more [default: the saved connection]
     #[arg(
         long = "url",
         env = "TIDEMARK_URL",
         value_name = "URL",
         value_delimiter = ',',
-        required_unless_present = "data"
+        help_heading = "Connection"
     )]
     urls: Vec<String>,
 
@@ -78,18 +79,18 @@ pub(crate) struct Args {
 /// Compares the nodes. An error if any copy differs, is not intact, or stays behind.
 pub(crate) async fn run(args: Args) -> anyhow::Result<()> {
     let deadline = Deadline::after(args.deadline);
-    let access = args.token.access()?;
     if let Some(directory) = &args.data {
         let options = offline::Options {
             directory,
             depth: if args.full { Depth::Full } else { Depth::Quick },
             repair: args.repair,
-            access,
+            access: args.token.access()?,
         };
         return offline::run(options).await;
     }
+    let Nodes { urls, access } = args.token.nodes(&args.urls)?;
     let mut nodes = Vec::new();
-    for url in &args.urls {
+    for url in &urls {
         nodes.push(Node::reach(url, &access).await?);
     }
     add_primary(&mut nodes, &access).await;
@@ -208,7 +209,7 @@ async fn add_primary(nodes: &mut Vec<Node>, access: &Access) {
     match Node::reach(&url, access).await {
         Ok(primary) if nodes.iter().all(|node| node.id() != primary.id()) => nodes.push(primary),
         Ok(_) => {}
-        Err(error) => eprintln!("the primary is left out: {error:#}"),
+        Err(error) => note!("the primary is left out: {error:#}"),
     }
 }
 
@@ -343,8 +344,8 @@ fn report(nodes: &[Node], databases: &BTreeMap<DatabaseId, Database>) -> anyhow:
             ]);
         }
     }
-    let mut out = std::io::stdout();
-    writeln!(out, "{table}")?;
+    let mut out = terminal::stdout();
+    writeln!(out, "{}", fitted(table))?;
 
     let named = |verdict: Verdict| -> Vec<&str> {
         let databases = databases

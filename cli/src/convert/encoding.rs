@@ -28,12 +28,6 @@ pub(super) fn decode<'b>(
             encoding.name()
         );
     }
-    if let Some(at) = text.find('\0') {
-        let line = 1 + text[..at].matches('\n').count();
-        bail!(
-            "line {line} has a zero byte: this is no text, or one of another encoding (--encoding)"
-        );
-    }
     Ok((text, encoding))
 }
 
@@ -43,6 +37,10 @@ fn detect(bytes: &[u8]) -> &'static Encoding {
         return encoding;
     }
     let sample = &bytes[..bytes.len().min(SAMPLE_BYTES) & !1];
+    // Zeros that begin below a first line of plain text are in cells.
+    let mut before_zero = sample.iter().take_while(|byte| **byte != 0).skip(1);
+    let has_plain_line =
+        before_zero.any(|byte| *byte == b'\n') && std::str::from_utf8(bytes).is_ok();
     let zeros = |from: usize| {
         sample
             .iter()
@@ -52,7 +50,9 @@ fn detect(bytes: &[u8]) -> &'static Encoding {
             .count()
     };
     // Most letters and all separators are below 256.
-    if zeros(1) > sample.len() / 4 {
+    if has_plain_line {
+        UTF_8
+    } else if zeros(1) > sample.len() / 4 {
         UTF_16LE
     } else if zeros(0) > sample.len() / 4 {
         UTF_16BE

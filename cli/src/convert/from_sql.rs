@@ -5,41 +5,47 @@ use std::path::{Path, PathBuf};
 
 use anyhow::{Context as _, bail};
 use tidemark_engine::{SqlFile, SqliteFile};
-use tidemark_protocol::convert::FileFormat;
+use tidemark_protocol::convert::{FileFormat, OutputFile};
 use tidemark_protocol::dump::quoted;
 
 use super::{RowFormat, RowWriter};
-use crate::output::spinner;
+use crate::progress::Progress;
 
-/// Writes the SQL of an export in another format, into the folder `work`. Returns the file. Blocks.
+/// Writes the SQL of an export in another format, into the folder `work`. Returns the file, and notes for the user. Blocks.
 pub(crate) fn from_sql(
     sql: &Path,
-    format: FileFormat,
-    tables: &[String],
+    output: &OutputFile,
     work: &Path,
-) -> anyhow::Result<PathBuf> {
-    let form = match format {
-        FileFormat::Sql => return Ok(sql.to_owned()),
-        FileFormat::Sqlite => return built(sql, work).map(|_| work.join(BUILT)),
+) -> anyhow::Result<(PathBuf, Vec<String>)> {
+    let _writing = Progress::spinner("writing");
+    let form = match output.format {
+        FileFormat::Sql => return Ok((sql.to_owned(), Vec::new())),
+        FileFormat::Sqlite => return built(sql, work).map(|_| (work.join(BUILT), Vec::new())),
         FileFormat::Csv => RowFormat::Csv,
         FileFormat::Tsv => RowFormat::Tsv,
         FileFormat::Json => RowFormat::Json,
         FileFormat::Jsonl => RowFormat::JsonLines,
     };
     let mut file = built(sql, work)?;
-    let table = only_table(&mut file, tables)?;
-    rows(&mut file, &table, form, work)
+    let table = only_table(&mut file, &output.tables)?;
+    let path = work.join("rows");
+    let out = std::fs::File::create(&path).context("write the rows")?;
+    let mut rows =
+        RowWriter::new(BufWriter::new(out), form).escape_formulas(output.escape_formulas);
+    let read = file.read(&format!("SELECT * FROM {}", quoted(&table)), &mut rows);
+    let notes = rows.formula_note().into_iter().chain(rows.bytes_note());
+    // What went wrong with the output explains why the read ended.
+    rows.finish().context("write the rows")?;
+    read?;
+    Ok((path, notes.collect()))
 }
 
 /// The name of the SQLite file before it takes its place.
 const BUILT: &str = "export.db";
 
 fn built(sql: &Path, work: &Path) -> anyhow::Result<SqliteFile> {
-    let bar = spinner("writing");
     let sql = SqlFile::open(std::fs::File::open(sql)?).context("read the export")?;
-    let file = SqliteFile::create(&work.join(BUILT), sql.text())?;
-    bar.finish_and_clear();
-    Ok(file)
+    Ok(SqliteFile::create(&work.join(BUILT), sql.text())?)
 }
 
 /// The table that is meant.
@@ -70,20 +76,4 @@ fn only_table(file: &mut SqliteFile, wanted: &[String]) -> anyhow::Result<String
             several.join(", ")
         ),
     }
-}
-
-fn rows(
-    file: &mut SqliteFile,
-    table: &str,
-    form: RowFormat,
-    work: &Path,
-) -> anyhow::Result<PathBuf> {
-    let path = work.join("rows");
-    let out = std::fs::File::create(&path).context("write the rows")?;
-    let mut rows = RowWriter::new(BufWriter::new(out), form);
-    let read = file.read(&format!("SELECT * FROM {}", quoted(table)), &mut rows);
-    // What went wrong with the output explains why the read ended.
-    rows.finish().context("write the rows")?;
-    read?;
-    Ok(path)
 }

@@ -1,21 +1,24 @@
-//! Converts JSON objects to SQL. They may be in a list, or follow each other, usually one a line.
+//! Converts JSON objects to SQL.
 //!
 //! Values that JSON lacks are written as in exact answers: `{"base64":"…"}` for bytes, and `{"real":"Infinity"}`. Other lists and
 //! objects are stored as JSON text, and `true` and `false` as 1 and 0.
 
-use std::collections::HashMap;
-use std::fmt;
+mod objects;
 
-use anyhow::{Context as _, anyhow, bail};
+use std::collections::{HashMap, HashSet};
+
+use anyhow::{Context as _, bail};
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use serde::Deserialize;
-use serde::de::{Deserializer, MapAccess, Visitor};
 use serde_json::value::RawValue;
 use tidemark_protocol::{ValueRef, dump};
 
+use self::objects::{Object, Objects};
+use super::number::Number;
 use super::script::{Script, text as quote};
-use super::table::{Affinity, Column, Table, check_names, create, insert};
+use super::shown;
+use super::table::{Affinity, COLUMNS_MAX, Column, Insert, Table, create};
 
 /// Writes the objects of `text` for a table, which is made if there is none. Returns how many there are.
 pub(super) fn write(
@@ -23,232 +26,230 @@ pub(super) fn write(
     text: &str,
     name: &str,
     known: Option<&Table>,
+    may_round: bool,
 ) -> anyhow::Result<u64> {
-    if known.is_none() {
-        create(script, name, &columns(text)?, 1)?;
-    }
-    let table = known.map_or(name, |table| &table.name);
-    // A column that an object lacks gets its default.
-    let mut names: Vec<String> = Vec::new();
-    let mut before = Vec::new();
-    let mut line = Vec::new();
-    let mut count = 0;
-    let mut objects = Objects::new(text);
-    while let Some(object) = objects.next()? {
-        let at = objects.line;
-        let is_same = object.0.iter().map(|(name, _)| name).eq(&names);
-        if !is_same || count == 0 {
-            names = object.0.iter().map(|(name, _)| name.clone()).collect();
-            let checked = check_names(&names)
-                .and_then(|()| known.map(|table| table.named(&names)).transpose());
-            checked.with_context(|| format!("line {at}"))?;
-            before = insert(table, names.iter().map(String::as_str));
+    let made;
+    let table = match known {
+        Some(table) => table,
+        None if Objects::new(text, true).next()?.is_none() => {
+            script.note(format!(
+                "the table {name} is not made, because the file names no columns"
+            ));
+            return Ok(0);
         }
-        line.clear();
-        line.extend_from_slice(&before);
-        for (index, (name, value)) in object.0.iter().enumerate() {
-            if index > 0 {
-                line.push(b',');
+        None => {
+            made = Table::new(name, infer_columns(text, may_round, script)?);
+            create(script, name, &made.columns, 1)?;
+            &made
+        }
+    };
+    let stores_answers = |table: &Table| {
+        table
+            .column("success")
+            .and(table.column("results").or(table.column("result")))
+            .is_some()
+    };
+    let mut objects = Objects::new(text, !known.is_some_and(stores_answers));
+    let mut insert = Insert::new(&table.name);
+    let (mut names, mut columns): (Vec<String>, _) = (Vec::new(), Vec::new());
+    let mut padded = None;
+    while let Some(Object(pairs)) = objects.next()? {
+        let line = objects.line;
+        if !pairs.iter().map(|(name, _)| name).eq(&names) {
+            names = pairs.iter().map(|(name, _)| name.clone()).collect();
+            columns = columns_of(table, &names, script).with_context(|| format!("line {line}"))?;
+        }
+        // A column that an object lacks gets its default.
+        for ((name, value), column) in pairs.iter().zip(&columns) {
+            let Some(column) = column else { continue };
+            let place = || format!("line {line}, \"{name}\"");
+            let field = Field::read(value).with_context(place)?;
+            let is_padded = column.affinity != Affinity::Text
+                && matches!(field, Field::Number(number) if !number.fits_real() && number.is_padded_real());
+            if is_padded {
+                padded.get_or_insert_with(place);
             }
-            let written = Field::read(value).map(|cell| cell.write(&mut line));
-            written.with_context(|| format!("line {at}, \"{name}\""))?;
+            field
+                .write(
+                    column.affinity,
+                    may_round || is_padded,
+                    insert.value_for(column),
+                )
+                .with_context(place)?;
         }
-        line.extend_from_slice(b");");
-        script.line(&line, at)?;
-        count += 1;
+        insert.end_row(script, line)?;
     }
-    Ok(count)
+    if let Some(place) = padded {
+        script.note(format!(
+            "{place}: digits beyond the 18th, as sqlite3 prints them, are rounded"
+        ));
+    }
+    if objects.has_opened_answer {
+        script.note("the file is the answer to a query: its \"results\" are the rows".to_owned());
+    }
+    Ok(insert.rows())
+}
+
+/// Returns the column for each name of an object, or `None` where the value is left out.
+fn columns_of<'t>(
+    table: &'t Table,
+    names: &[String],
+    script: &mut Script,
+) -> anyhow::Result<Vec<Option<&'t Column>>> {
+    let mut seen = HashSet::new();
+    let column = |name: &String| {
+        let column = table.settable(name, script)?;
+        if column.is_some_and(|column| !seen.insert(&column.name)) {
+            bail!("the object has two values for the column \"{name}\"");
+        }
+        Ok(column)
+    };
+    names.iter().map(column).collect()
+}
+
+/// What the values of a new column have in common.
+struct Survey {
+    name: String,
+    affinity: Option<Affinity>,
+    /// The first number that a double does not hold, with its line.
+    long: Option<String>,
 }
 
 /// Infers the columns of a new table, in the order of their first appearance.
-fn columns(text: &str) -> anyhow::Result<Vec<Column>> {
-    let mut columns: Vec<Column> = Vec::new();
-    let mut index_of: HashMap<String, usize> = HashMap::new();
-    let mut types: Vec<Option<Affinity>> = Vec::new();
-    let mut objects = Objects::new(text);
-    while let Some(object) = objects.next()? {
-        for (name, value) in object.0 {
-            let index = *index_of.entry(name).or_insert_with_key(|name| {
-                columns.push(Column {
-                    name: name.clone(),
-                    affinity: Affinity::None,
-                    is_required: false,
+fn infer_columns(text: &str, may_round: bool, script: &mut Script) -> anyhow::Result<Vec<Column>> {
+    let mut surveys = Vec::new();
+    let mut index_of = HashMap::new();
+    let mut objects = Objects::new(text, true);
+    let (mut count, mut nested) = (0_u64, None);
+    while let Some(Object(pairs)) = objects.next()? {
+        count += 1;
+        for (name, value) in pairs {
+            let index = *index_of
+                .entry(name.to_ascii_lowercase())
+                .or_insert(surveys.len());
+            if index == COLUMNS_MAX {
+                bail!(
+                    "line {}: the objects have more names than a table can have columns",
+                    objects.line
+                );
+            } else if index == surveys.len() {
+                surveys.push(Survey {
+                    name,
+                    affinity: None,
+                    long: None,
                 });
-                types.push(None);
-                columns.len() - 1
-            });
-            let seen = match Field::read(&value).ok() {
+            }
+            let survey = &mut surveys[index];
+            let seen = match Field::read(value).ok() {
                 None | Some(Field::Null) => continue,
-                Some(Field::Integer(_)) => Affinity::Integer,
-                Some(Field::Real(_)) => Affinity::Real,
+                Some(Field::Number(number)) if number.is_whole() => Affinity::Integer,
+                Some(Field::Number(number)) => {
+                    if !may_round && !number.fits_real() && !number.is_padded_real() {
+                        survey.long.get_or_insert_with(|| {
+                            format!("{} on line {}", shown(number.text), objects.line)
+                        });
+                    }
+                    Affinity::Real
+                }
+                Some(Field::Infinite(_)) => Affinity::Real,
                 Some(Field::Text(_)) => Affinity::Text,
+                Some(Field::Nested(_)) => {
+                    nested.get_or_insert(index);
+                    Affinity::Text
+                }
                 Some(Field::Bytes(_)) => Affinity::None,
             };
             // A column with mixed values gets no type, so that each value keeps its own.
-            let known = types[index].get_or_insert(seen);
-            if *known != seen {
-                *known = Affinity::None;
+            if *survey.affinity.get_or_insert(seen) != seen {
+                survey.affinity = Some(Affinity::None);
             }
         }
     }
-    if columns.is_empty() {
-        bail!("there is no object with a name in it");
+    if let Some(index) = nested.filter(|_| count == 1) {
+        script.note(format!(
+            "the file is one row, with \"{}\" as JSON text: if the rows are in there, save them as a list of objects",
+            surveys[index].name
+        ));
     }
-    for (column, seen) in columns.iter_mut().zip(types) {
-        column.affinity = seen.unwrap_or(Affinity::None);
-    }
-    Ok(columns)
-}
-
-/// One object after another.
-struct Objects<'t> {
-    text: &'t str,
-    at: usize,
-    /// Lines are counted up to here.
-    counted: usize,
-    /// Where the last object begins.
-    line: u64,
-    is_list: bool,
-}
-
-impl<'t> Objects<'t> {
-    fn new(text: &'t str) -> Self {
-        let blank = text.len() - text.trim_start().len();
-        let is_list = text[blank..].starts_with('[');
-        Self {
-            text,
-            at: blank + usize::from(is_list),
-            counted: 0,
-            line: 1,
-            is_list,
-        }
-    }
-
-    fn next(&mut self) -> anyhow::Result<Option<Object>> {
-        let rest = self.text[self.at..]
-            .trim_start_matches(|c: char| c.is_whitespace() || (self.is_list && c == ','));
-        self.at = self.text.len() - rest.len();
-        self.line += self.text[self.counted..self.at].matches('\n').count() as u64;
-        self.counted = self.at;
-        if self.is_list && rest.starts_with(']') {
-            if let Some(more) = rest[1..].split_whitespace().next() {
-                bail!(
-                    "line {}: \"{}\" behind the end of the list",
-                    self.line,
-                    shown(more)
-                );
-            }
-            return Ok(None);
-        }
-        if rest.is_empty() {
-            if self.is_list {
-                bail!("line {}: the list has no end", self.line);
-            }
-            return Ok(None);
-        }
-        let mut objects = serde_json::Deserializer::from_str(rest).into_iter::<Object>();
-        let object = objects.next().expect("there is text");
-        let object = object.map_err(|error| {
-            // The parser counts lines from the start of this object.
-            let line = self.line + error.line() as u64 - 1;
-            let text = error.to_string();
-            let text = text.split(" at line ").next().unwrap_or(&text).to_owned();
-            anyhow!("line {line}, column {}: {text}", error.column())
-        })?;
-        self.at += objects.byte_offset();
-        Ok(Some(object))
-    }
-}
-
-/// An object with its names in order, and its values as they are written.
-struct Object(Vec<(String, Box<RawValue>)>);
-
-impl<'de> Deserialize<'de> for Object {
-    fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
-        struct Pairs;
-
-        impl<'de> Visitor<'de> for Pairs {
-            type Value = Object;
-
-            fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-                f.write_str("an object, which is a row")
-            }
-
-            fn visit_map<A: MapAccess<'de>>(self, mut map: A) -> Result<Object, A::Error> {
-                let mut pairs = Vec::new();
-                while let Some(pair) = map.next_entry()? {
-                    pairs.push(pair);
-                }
-                Ok(Object(pairs))
-            }
-        }
-
-        deserializer.deserialize_map(Pairs)
-    }
+    let column = |Survey {
+                      name,
+                      affinity,
+                      long,
+                  }| {
+        let Some(long) = long else {
+            return Column::new(name, affinity.unwrap_or(Affinity::None));
+        };
+        script.note(format!("column {name} is text, because {long} has more digits than SQLite's numbers (--round-numbers)"));
+        Column::new(name, Affinity::Text)
+    };
+    Ok(surveys.into_iter().map(column).collect())
 }
 
 /// What SQLite makes of a value.
-enum Field {
+enum Field<'t> {
     Null,
-    Integer(i64),
-    Real(f64),
+    Number(Number<'t>),
+    Infinite(f64),
     Text(String),
+    /// A list or an object.
+    Nested(&'t str),
     Bytes(Vec<u8>),
 }
 
 #[derive(Deserialize)]
-#[serde(deny_unknown_fields)]
-struct Tagged {
-    base64: Option<String>,
-    real: Option<String>,
+#[serde(rename_all = "lowercase")]
+enum Tagged {
+    Base64(String),
+    Real(String),
 }
 
-impl Field {
-    fn read(value: &RawValue) -> anyhow::Result<Self> {
+impl<'t> Field<'t> {
+    fn read(value: &'t RawValue) -> anyhow::Result<Self> {
         let text = value.get();
+        let number = |text| {
+            Number::parse(text)
+                .map(Self::Number)
+                .context("this is no number")
+        };
         Ok(match text.as_bytes()[0] {
             b'n' => Self::Null,
-            b't' => Self::Integer(1),
-            b'f' => Self::Integer(0),
+            b't' => number("1")?,
+            b'f' => number("0")?,
             b'"' => Self::Text(serde_json::from_str(text)?),
-            b'[' => Self::Text(text.to_owned()),
-            b'{' => match serde_json::from_str(text) {
-                Ok(Tagged {
-                    base64: Some(base64),
-                    real: None,
-                }) => Self::Bytes(STANDARD.decode(base64)?),
-                Ok(Tagged {
-                    base64: None,
-                    real: Some(real),
-                }) if real == "Infinity" => Self::Real(f64::INFINITY),
-                Ok(Tagged {
-                    base64: None,
-                    real: Some(real),
-                }) if real == "-Infinity" => Self::Real(f64::NEG_INFINITY),
-                _ => Self::Text(text.to_owned()),
+            b'[' | b'{' => match serde_json::from_str(text) {
+                Ok(Tagged::Base64(base64)) => Self::Bytes(STANDARD.decode(base64)?),
+                Ok(Tagged::Real(real)) if matches!(&*real, "Infinity" | "-Infinity") => {
+                    Self::Infinite(real.parse()?)
+                }
+                _ => Self::Nested(text),
             },
-            _ if text.contains(['.', 'e', 'E']) => Self::Real(text.parse()?),
-            _ => match text.parse() {
-                Ok(integer) => Self::Integer(integer),
-                Err(_) => bail!(
-                    "{} does not fit into 64 bits: write it as text",
-                    shown(text)
-                ),
-            },
+            // SQLite writes infinity like this.
+            _ if matches!(text.trim_start_matches('-'), "1e999" | "9e999" | "9.0e+999") => {
+                Self::Infinite(text.parse()?)
+            }
+            _ => number(text)?,
         })
     }
 
-    fn write(&self, out: &mut Vec<u8>) {
+    fn write(&self, affinity: Affinity, may_round: bool, out: &mut Vec<u8>) -> anyhow::Result<()> {
         match self {
             Self::Null => out.extend_from_slice(b"NULL"),
-            Self::Integer(integer) => dump::write_value(out, ValueRef::Integer(*integer)),
-            Self::Real(real) => dump::write_value(out, ValueRef::Real(*real)),
-            Self::Text(text) => quote(out, text),
+            // SQLite would keep only 15 digits in the text.
+            Self::Number(number) if affinity == Affinity::Text => quote(out, number.text),
+            Self::Number(number) if affinity.is_numeric() || number.is_whole() => {
+                number.write(affinity, may_round, out)?
+            }
+            Self::Number(number) => number.write(Affinity::Real, may_round, out)?,
+            Self::Infinite(real) => dump::write_value(out, ValueRef::Real(*real)),
+            Self::Text(text) => {
+                match affinity.is_numeric().then(|| Number::parse(text)).flatten() {
+                    Some(number) => number.write(affinity, may_round, out)?,
+                    None => quote(out, text),
+                }
+            }
+            Self::Nested(text) => quote(out, text),
             Self::Bytes(bytes) => dump::write_value(out, ValueRef::Blob(bytes)),
         }
+        Ok(())
     }
-}
-
-fn shown(text: &str) -> String {
-    text.chars().take(40).collect()
 }

@@ -6,6 +6,9 @@ use tidemark_client::{ExactJson, Value};
 use tidemark_protocol::ValueRef;
 use tidemark_protocol::render::{AnswerLimit, ResultSink, StatementStatistics};
 
+use super::number::Number;
+use crate::output::counted;
+
 /// The form of a table.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) enum RowFormat {
@@ -35,6 +38,10 @@ pub(crate) struct RowWriter<W> {
     names: Vec<String>,
     line: Vec<u8>,
     count: u64,
+    escapes_formulas: bool,
+    /// The number of cells that a spreadsheet would run.
+    formulas: u64,
+    has_bytes: bool,
     /// The row that a read is about to give.
     values: Vec<Value>,
     failed: Option<io::Error>,
@@ -48,9 +55,39 @@ impl<W: Write> RowWriter<W> {
             names: Vec::new(),
             line: Vec::new(),
             count: 0,
+            escapes_formulas: false,
+            formulas: 0,
+            has_bytes: false,
             values: Vec::new(),
             failed: None,
         }
+    }
+
+    /// Sets whether texts of CSV that a spreadsheet would run get an apostrophe in front.
+    pub(crate) fn escape_formulas(self, escapes_formulas: bool) -> Self {
+        Self {
+            escapes_formulas,
+            ..self
+        }
+    }
+
+    /// Returns a note for the user if a spreadsheet would run any of the cells so far.
+    pub(crate) fn formula_note(&self) -> Option<String> {
+        let cells = counted(self.formulas, "cell");
+        (self.formulas > 0).then(|| match self.escapes_formulas {
+            true => {
+                format!("{cells} got an apostrophe in front, so that a spreadsheet runs no formula")
+            }
+            false => format!(
+                "a spreadsheet would run a formula in {cells}: --escape-formulas prevents that"
+            ),
+        })
+    }
+
+    /// Returns a note for the user if bytes were written as text.
+    pub(super) fn bytes_note(&self) -> Option<String> {
+        let note = "bytes are written as hexadecimal digits, which an import reads back only into a BLOB column";
+        self.has_bytes.then(|| note.to_owned())
     }
 
     /// Names the columns, before the first row.
@@ -59,11 +96,11 @@ impl<W: Write> RowWriter<W> {
         if self.form.is_json() {
             return Ok(());
         }
-        for (index, name) in self.names.iter().enumerate() {
+        for index in 0..self.names.len() {
             if index > 0 {
                 self.line.push(self.form.separator());
             }
-            cell(&mut self.line, &Value::from(name.as_str()));
+            self.write_cell(&Value::from(self.names[index].as_str()));
         }
         self.line.push(b'\n');
         self.flush()
@@ -90,7 +127,7 @@ impl<W: Write> RowWriter<W> {
             }
             is_first = false;
             if !self.form.is_json() {
-                cell(&mut self.line, value);
+                self.write_cell(value);
             } else {
                 json(&mut self.line, name);
                 self.line.push(b':');
@@ -119,6 +156,19 @@ impl<W: Write> RowWriter<W> {
         Ok(self.count)
     }
 
+    fn write_cell(&mut self, value: &Value) {
+        self.has_bytes |= matches!(value, Value::Blob(_));
+        if let Value::Text(text) = value
+            && is_formula(text)
+        {
+            self.formulas += 1;
+            if self.escapes_formulas {
+                return cell(&mut self.line, &Value::Text(format!("'{text}")));
+            }
+        }
+        cell(&mut self.line, value);
+    }
+
     fn flush(&mut self) -> io::Result<()> {
         let written = self.out.write_all(&self.line);
         self.line.clear();
@@ -134,23 +184,34 @@ impl<W: Write> RowWriter<W> {
     }
 }
 
-/// NULL is an empty cell, an empty text is `""`; bytes are hexadecimal digits.
+/// Whether a spreadsheet may take a text for a formula.
+fn is_formula(text: &str) -> bool {
+    let rest = text.trim_start().strip_prefix(['=', '+', '-', '@']);
+    text.starts_with(['\t', '\r'])
+        || rest.is_some_and(|rest| !rest.is_empty() && Number::parse(text).is_none())
+}
+
+pub(super) fn needs_quotes(text: &str) -> bool {
+    text.is_empty()
+        || text.contains([',', ';', '\t', '"', '\n', '\r'])
+        || text.starts_with(' ')
+        || text.ends_with(' ')
+}
+
+/// NULL is an empty cell, and an empty text or blob is `""`. Bytes are hexadecimal digits.
 fn cell(out: &mut Vec<u8>, value: &Value) {
     match value {
         Value::Null => {}
         Value::Integer(integer) => out.extend_from_slice(integer.to_string().as_bytes()),
         Value::Real(real) => out.extend_from_slice(format!("{real:?}").as_bytes()),
+        Value::Blob(bytes) if bytes.is_empty() => out.extend_from_slice(b"\"\""),
         Value::Blob(bytes) => {
             for byte in bytes {
                 out.extend_from_slice(format!("{byte:02x}").as_bytes());
             }
         }
         Value::Text(text) => {
-            let is_plain = !text.is_empty()
-                && !text.contains([',', ';', '\t', '"', '\n', '\r'])
-                && !text.starts_with(' ')
-                && !text.ends_with(' ');
-            if is_plain {
+            if !needs_quotes(text) {
                 out.extend_from_slice(text.as_bytes());
             } else {
                 out.push(b'"');

@@ -25,6 +25,14 @@ pub(crate) struct ScriptFile {
     pub(crate) converted: Converted,
 }
 
+impl ScriptFile {
+    pub(crate) fn of_sql(sql: &str) -> anyhow::Result<Self> {
+        let mut script = Script::new()?;
+        script.write(sql.as_bytes())?;
+        script.finish()
+    }
+}
+
 impl Script {
     pub(super) fn new() -> anyhow::Result<Self> {
         let file = NamedTempFile::new().context("make a temporary file")?;
@@ -44,8 +52,11 @@ impl Script {
         Ok(script)
     }
 
+    /// Adds a note for the user, unless it is there already.
     pub(super) fn note(&mut self, text: String) {
-        self.converted.notes.push(text);
+        if !self.converted.notes.contains(&text) {
+            self.converted.notes.push(text);
+        }
     }
 
     /// Writes text of no special origin.

@@ -1,30 +1,27 @@
 //! A file to import: what the user says of it, and the SQL that it becomes.
 
-use std::io::Read as _;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-use anyhow::bail;
+use anyhow::{anyhow, bail};
 use clap::Parser;
-use clap::builder::{PossibleValuesParser, TypedValueParser as _};
 use parking_lot::Mutex;
-use tidemark_engine::SqliteFile;
-use tidemark_protocol::convert::{SQLITE_MAGIC, SourceFile, table_for};
-use tidemark_protocol::dump::DumpOptions;
+use tidemark_engine::{FileError, SqliteFile};
+use tidemark_protocol::convert::{Allowed, INPUT, SourceFile, table_for, unpacked_name};
+use tidemark_protocol::dump::{DumpOptions, FIRST_LINE};
 
-use super::csv::CsvOptions;
+use super::input::{self, Input, STDIN};
+use super::options::{RowOptions, delimiter};
 use super::script::{Script, ScriptFile};
 use super::table::Table;
-use super::{Format, csv, encoding, json};
-use crate::output::{counted, spinner};
-
-/// The name that stands for standard input.
-const STDIN: &str = "-";
+use super::{Format, csv, encoding, json, sql};
+use crate::output::counted;
+use crate::progress::Progress;
 
 /// A file, and what is to be known about it.
 #[derive(clap::Args, Clone, Debug)]
 pub(crate) struct Source {
-    /// File to import; `-` for standard input
+    /// File to import, perhaps compressed with gzip or zstd; `-` for standard input
     #[arg(value_name = "FILE")]
     pub(crate) file: PathBuf,
 
@@ -40,35 +37,33 @@ pub(crate) struct Source {
     #[arg(long, value_name = "NAME")]
     encoding: Option<String>,
 
-    /// What stands between cells of CSV [default: what fits the header]
-    #[arg(long, value_parser = PossibleValuesParser::new(["comma", "semicolon", "tab"]).map(|word| delimiter(&word)))]
-    delimiter: Option<u8>,
-
-    /// Numbers of CSV are written as in 1,5
-    #[arg(long)]
-    decimal_comma: bool,
-
-    /// Line of CSV that has the names of the columns
-    #[arg(long, value_name = "NUMBER", default_value_t = 1, value_parser = clap::value_parser!(u64).range(1..))]
-    header_line: u64,
-
-    /// CSV has no such line: its cells go to the columns of the table in their order
-    #[arg(long)]
-    no_header: bool,
-}
-
-fn delimiter(word: &str) -> u8 {
-    match word {
-        "semicolon" => b';',
-        "tab" => b'\t',
-        _ => b',',
-    }
+    #[command(flatten)]
+    rows: RowOptions,
 }
 
 impl Source {
     /// Whether it comes from standard input.
     pub(crate) fn is_stdin(&self) -> bool {
-        self.file == Path::new(STDIN)
+        [STDIN, "/dev/stdin", "/dev/fd/0"]
+            .iter()
+            .any(|name| self.file == Path::new(name))
+    }
+
+    /// Whether it is a pipe without a name that a table could have.
+    fn is_unnamed(&self) -> bool {
+        self.is_stdin()
+            || self
+                .file
+                .parent()
+                .is_some_and(|folder| folder.ends_with("fd"))
+                && self.file.extension().is_none()
+    }
+
+    fn has_ending(&self, endings: &[&str]) -> bool {
+        let own = unpacked_name(&self.file).extension().unwrap_or_default();
+        endings
+            .iter()
+            .any(|ending| own.eq_ignore_ascii_case(ending))
     }
 
     /// The table for rows of CSV or JSON.
@@ -106,26 +101,35 @@ impl Source {
     }
 }
 
-impl From<SourceFile> for Source {
-    fn from(file: SourceFile) -> Self {
-        let SourceFile {
-            name,
-            table,
-            encoding,
-            decimal_comma,
-            header_line,
-            no_header,
-        } = file;
-        Self {
-            file: name.into(),
-            format: None,
-            table,
-            encoding,
-            delimiter: None,
-            decimal_comma: decimal_comma.unwrap_or_default(),
-            header_line: header_line.map_or(1, |line| line.get().into()),
-            no_header: no_header.unwrap_or_default(),
+impl TryFrom<SourceFile> for Source {
+    type Error = anyhow::Error;
+
+    fn try_from(file: SourceFile) -> anyhow::Result<Self> {
+        let delimiter = file.delimiter.as_deref().map(delimiter).transpose();
+        let rows = RowOptions {
+            delimiter: delimiter.map_err(anyhow::Error::msg)?,
+            decimal_comma: file.decimal_comma.unwrap_or_default(),
+            header_line: file.header_line.map(|line| line.get().into()),
+            no_header: file.no_header.unwrap_or_default(),
+            last_line: file.last_line.map(|line| line.get().into()),
+            quotes: file.quotes.unwrap_or_default(),
+            no_quotes: file.no_quotes.unwrap_or_default(),
+            short_rows: file.short_rows.unwrap_or_default(),
+            empty_rows: file.empty_rows,
+            null: file.null,
+            use_defaults: file.use_defaults.unwrap_or_default(),
+            round_numbers: file.round_numbers.unwrap_or_default(),
+        };
+        if rows.quotes && rows.no_quotes {
+            bail!("quotes and no_quotes contradict each other: set only one");
         }
+        Ok(Self {
+            file: file.name.into(),
+            format: None,
+            table: file.table,
+            encoding: file.encoding,
+            rows,
+        })
     }
 }
 
@@ -134,49 +138,56 @@ pub(crate) fn to_sql(
     args: &Source,
     path: &Path,
     known: Option<&Table>,
+    allowed: Allowed,
 ) -> anyhow::Result<ScriptFile> {
-    let is_stdin = path == Path::new(STDIN);
-    let head = if is_stdin {
-        Vec::new()
-    } else {
-        let file = std::fs::File::open(path)?;
-        let mut head = Vec::new();
-        file.take(SQLITE_MAGIC.len() as u64)
-            .read_to_end(&mut head)?;
-        head
-    };
-    if head == SQLITE_MAGIC {
-        if args.format.is_some_and(|format| format != Format::Sqlite) {
-            bail!("this is a SQLite database file, whatever --format says");
+    // The user may be typing the input.
+    let reading = (!args.is_stdin()).then(|| Progress::spinner("reading"));
+    let input = input::read(path, allowed)?;
+    let _reading = reading.unwrap_or_else(|| Progress::spinner("reading"));
+    let script = match input {
+        Input::Text(bytes) => return from_text(args, &bytes, known),
+        Input::Sqlite | Input::SqliteCopy(_)
+            if args.format.is_some_and(|format| format != Format::Sqlite) =>
+        {
+            bail!("this is a SQLite database file, whatever --format says")
         }
-        return from_sqlite(path);
-    }
-    let mut bytes = Vec::new();
-    if is_stdin {
-        std::io::stdin().lock().read_to_end(&mut bytes)?;
-    } else {
-        std::fs::File::open(path)?.read_to_end(&mut bytes)?;
-    }
-    if bytes.starts_with(SQLITE_MAGIC) {
-        bail!("a SQLite database file cannot come through a pipe: name the file");
-    }
-    if bytes.starts_with(&[0x1f, 0x8b]) || bytes.starts_with(b"PK\x03\x04") {
-        bail!("this is a compressed file or a spreadsheet's own: unpack it, or save it as CSV");
-    }
-    let (text, encoding) = encoding::decode(&bytes, args.encoding.as_deref())?;
-    let format = match args.format.or_else(|| Format::of_name(&args.file)) {
-        Some(Format::Sqlite) => bail!("this is no SQLite database file"),
+        Input::Sqlite => from_sqlite(path),
+        Input::SqliteCopy(folder) => from_sqlite(&folder.path().join(INPUT)),
+    };
+    // The caller names the file as the user knows it.
+    script.map_err(|error| match error.downcast_ref() {
+        Some(FileError::Sqlite { reason, .. }) => anyhow!("{reason}"),
+        _ => error,
+    })
+}
+
+fn from_text(args: &Source, bytes: &[u8], known: Option<&Table>) -> anyhow::Result<ScriptFile> {
+    let (text, encoding) = encoding::decode(bytes, args.encoding.as_deref())?;
+    let named = args
+        .format
+        .or_else(|| Format::of_name(unpacked_name(&args.file)));
+    let format = match named.or_else(|| detect(&text)) {
+        Some(Format::Sqlite) => bail!("this is no SQLite database file, or it is encrypted"),
         Some(format) => format,
-        None => match detect(&text) {
-            // Only CSV needs a table and cannot be detected from its content.
-            None if args.table.is_some() => Format::Csv,
-            None => bail!(
-                "neither the name nor the content says what it holds: --format csv, json or sql"
-            ),
-            Some(format) => format,
-        },
+        // Only CSV needs a table and cannot be detected from its content.
+        None if args.table.is_some() || args.has_ending(&["txt", "psv"]) => Format::Csv,
+        None => {
+            bail!("neither the name nor the content says what it holds: --format csv, json or sql")
+        }
     };
     let mut script = Script::new()?;
+    if let Some(at) = text.find('\0') {
+        let line = 1 + text[..at].matches('\n').count();
+        // A crash may leave zeros in place of a file's end.
+        if format != Format::Csv || line == 1 || text.ends_with('\0') {
+            bail!(
+                "line {line} has a zero byte: this is no text, or one of another encoding (--encoding)"
+            );
+        }
+        script.note(format!(
+            "line {line} has a zero byte, which is kept in its text"
+        ));
+    }
     if args.encoding.is_none() && encoding == encoding_rs::WINDOWS_1252 {
         if format == Format::Json {
             bail!("JSON is UTF-8, which this is not: say with --encoding what it is written in");
@@ -185,35 +196,39 @@ pub(crate) fn to_sql(
         script.note(note.to_owned());
     }
     if format == Format::Sql {
-        script.write(text.as_bytes())?;
+        sql::write(&mut script, &text)?;
         return script.finish();
     }
-    if is_stdin && args.table.is_none() {
+    if args.is_unnamed() && args.table.is_none() {
         bail!("rows from a pipe need --table");
     }
+    let defer_foreign_keys = |script: &mut Script| script.line(FIRST_LINE.trim_end().as_bytes(), 1);
+    if known.is_some_and(|table| table.refers_to_itself) {
+        defer_foreign_keys(&mut script)?;
+    }
     let name = args.table();
-    let bar = spinner("reading");
+    let text = text.trim_start_matches('\u{feff}');
     let rows = if format == Format::Json {
-        json::write(&mut script, &text, &name, known)?
+        json::write(&mut script, text, &name, known, args.rows.round_numbers)?
     } else {
-        let shape = CsvOptions {
-            delimiter: args.delimiter,
-            header_line: args.header_line,
-            has_header: !args.no_header,
-            has_decimal_comma: args.decimal_comma,
+        let usual = if args.has_ending(&["tsv", "tab"]) {
+            b'\t'
+        } else {
+            b','
         };
-        csv::write(&mut script, &text, &name, known, shape)?
+        csv::write(&mut script, (text, usual), &name, known, &args.rows)?
     };
-    bar.finish_and_clear();
-    let rows = counted(rows, "row");
-    script.note(format!("{rows} for the table {name}"));
+    if rows == 0 {
+        // A node refuses a script without a statement.
+        defer_foreign_keys(&mut script)?;
+    }
+    script.note(format!("{} for the table {name}", counted(rows, "row")));
     script.finish()
 }
 
 fn from_sqlite(path: &Path) -> anyhow::Result<ScriptFile> {
     let mut file = SqliteFile::open(path)?;
     file.check_modules()?;
-    let bar = spinner("reading");
     let mut script = Script::without_lines()?;
     // With this line, the import checks all foreign keys at its end, and names one that is violated.
     script.write(b"PRAGMA foreign_keys=OFF;\n")?;
@@ -229,7 +244,6 @@ fn from_sqlite(path: &Path) -> anyhow::Result<ScriptFile> {
         }
     };
     let read = file.export(&DumpOptions::default(), Box::new(output));
-    bar.finish_and_clear();
     let script = Arc::into_inner(script).expect("the export has ended");
     let (script, failed) = script.into_inner();
     if let Some(error) = failed {
@@ -243,7 +257,7 @@ fn detect(text: &str) -> Option<Format> {
     let begin = text.trim_start();
     let word: String = begin
         .chars()
-        .take_while(|c| c.is_ascii_alphabetic())
+        .take_while(|c| c.is_alphanumeric() || "_,|".contains(*c))
         .collect();
     let word = word.to_ascii_uppercase();
     let words = [

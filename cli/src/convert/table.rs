@@ -1,7 +1,5 @@
 //! The table that imported rows go to, which may have to be created.
 
-use std::collections::HashSet;
-
 use anyhow::bail;
 use tidemark_protocol::convert::ColumnRow;
 use tidemark_protocol::dump::quoted;
@@ -10,6 +8,8 @@ use super::script::Script;
 
 /// The number of a new table's columns that are shown to the user, at most.
 const COLUMNS_SHOWN: usize = 20;
+/// SQLite allows no more columns in a table.
+pub(super) const COLUMNS_MAX: usize = 2000;
 
 /// SQLite's type affinities, which decide how a column stores a text.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -21,6 +21,12 @@ pub(super) enum Affinity {
     Numeric,
     /// SQLite treats this as `Numeric`, but the import stores `true` as 1.
     Boolean,
+    /// SQLite treats this as `Numeric`, but the type's name says that it is for numbers.
+    Decimal,
+    /// SQLite treats this as `None`, but the import stores hexadecimal digits of CSV as bytes.
+    Blob,
+    /// SQLite treats this as `None`, but the import stores cells of CSV as numbers.
+    Numbers,
     /// Values are stored unchanged.
     None,
 }
@@ -30,8 +36,13 @@ pub(super) enum Affinity {
 pub(super) struct Column {
     pub(super) name: String,
     pub(super) affinity: Affinity,
-    /// Whether the column refuses NULL, rather than turning it into the next rowid.
+    /// Whether the column refuses NULL.
     pub(super) is_required: bool,
+    pub(super) has_default: bool,
+    pub(super) is_key: bool,
+    pub(super) is_generated: bool,
+    /// The name as SQL.
+    quoted: String,
 }
 
 /// A table that is there.
@@ -39,6 +50,8 @@ pub(super) struct Column {
 pub(crate) struct Table {
     pub(super) name: String,
     pub(super) columns: Vec<Column>,
+    /// Whether a row may refer to one that comes later in the file.
+    pub(super) refers_to_itself: bool,
 }
 
 impl Affinity {
@@ -52,13 +65,22 @@ impl Affinity {
             Self::Integer
         } else if has(&["CHAR", "CLOB", "TEXT"]) {
             Self::Text
-        } else if declared.is_empty() || has(&["BLOB", "ANY"]) {
+        } else if has(&["BLOB", "BINARY", "BYTEA"]) {
+            Self::Blob
+        } else if declared.is_empty() || has(&["ANY"]) {
             Self::None
         } else if has(&["REAL", "FLOA", "DOUB"]) {
             Self::Real
+        } else if has(&["NUMERIC", "NUMBER", "DEC", "MONEY"]) {
+            Self::Decimal
         } else {
             Self::Numeric
         }
+    }
+
+    /// Whether the column turns texts that are numbers into numbers.
+    pub(super) fn is_numeric(self) -> bool {
+        !matches!(self, Self::Text | Self::Blob | Self::Numbers | Self::None)
     }
 
     /// How a new column is declared.
@@ -67,62 +89,93 @@ impl Affinity {
             Self::Integer => " INTEGER",
             Self::Real => " REAL",
             Self::Text => " TEXT",
-            Self::Numeric => " NUMERIC",
+            Self::Numeric | Self::Decimal => " NUMERIC",
+            Self::Blob => " BLOB",
             Self::Boolean => " BOOLEAN",
-            Self::None => "",
+            Self::Numbers | Self::None => "",
+        }
+    }
+}
+
+impl Column {
+    /// Describes a column without constraints.
+    pub(super) fn new(name: String, affinity: Affinity) -> Self {
+        Self {
+            quoted: quoted(&name),
+            name,
+            affinity,
+            is_required: false,
+            has_default: false,
+            is_key: false,
+            is_generated: false,
         }
     }
 }
 
 impl Table {
-    /// The table that these rows describe. `None`: there is no such table.
-    pub(crate) fn of(rows: Vec<ColumnRow>) -> Option<Self> {
-        let name = rows.first()?.0.clone();
-        let columns = rows
-            .into_iter()
-            .map(|(_, name, declared, required)| Column {
-                name,
-                affinity: Affinity::of(&declared),
-                is_required: required == 1,
-            });
-        let columns = columns.collect();
-        Some(Self { name, columns })
+    pub(super) fn new(name: &str, columns: Vec<Column>) -> Self {
+        Self {
+            name: name.to_owned(),
+            columns,
+            refers_to_itself: false,
+        }
     }
 
-    /// The columns that a header names, in its order.
-    pub(super) fn named(&self, header: &[String]) -> anyhow::Result<Vec<Column>> {
-        let mut columns = Vec::new();
-        for name in header {
-            let known = self
-                .columns
+    /// The table that these rows describe. `None`: there is no such table.
+    pub(crate) fn of(rows: Vec<ColumnRow>) -> Option<Self> {
+        let first = rows.first()?;
+        let column = |row: ColumnRow| Column {
+            is_required: row.is_required == 1,
+            has_default: row.has_default == 1,
+            is_key: row.is_key == 1,
+            is_generated: row.is_generated == 1,
+            ..Column::new(row.name, Affinity::of(&row.declared))
+        };
+        Some(Self {
+            name: first.table.clone(),
+            refers_to_itself: first.refers_to_itself == 1,
+            columns: rows.into_iter().map(column).collect(),
+        })
+    }
+
+    /// Finds a column by its name, in any case, and if need be without stray spaces.
+    pub(super) fn column(&self, name: &str) -> Option<&Column> {
+        let find = |name: &str| {
+            self.columns
                 .iter()
-                .find(|column| column.name.eq_ignore_ascii_case(name));
-            let Some(column) = known else {
-                let names: Vec<_> = self.columns.iter().map(|column| &*column.name).collect();
-                bail!(
-                    "table {} has no column \"{name}\"; it has {}",
-                    self.name,
-                    names.join(", ")
-                );
-            };
-            columns.push(column.clone());
+                .find(|column| column.name.eq_ignore_ascii_case(name))
+        };
+        find(name).or_else(|| find(&tidy_name(name)))
+    }
+
+    /// Returns the column that takes the values of this name, or `None` if SQLite computes them.
+    pub(super) fn settable(
+        &self,
+        name: &str,
+        script: &mut Script,
+    ) -> anyhow::Result<Option<&Column>> {
+        let Some(column) = self.column(name) else {
+            let names: Vec<_> = self.columns.iter().map(|column| &*column.name).collect();
+            bail!(
+                "table {} has no column \"{name}\"; it has {}",
+                self.name,
+                names.join(", ")
+            );
+        };
+        if column.is_generated {
+            script.note(format!(
+                "column {} is generated, so its values in the file are left out",
+                column.name
+            ));
+            return Ok(None);
         }
-        Ok(columns)
+        Ok(Some(column))
     }
 }
 
-/// Refuses names that no table could have.
-pub(super) fn check_names(names: &[String]) -> anyhow::Result<()> {
-    let mut seen = HashSet::new();
-    for (index, name) in names.iter().enumerate() {
-        if name.is_empty() {
-            bail!("column {} of the header has no name", index + 1);
-        }
-        if !seen.insert(name.to_lowercase()) {
-            bail!("the header has two columns named \"{name}\"");
-        }
-    }
-    Ok(())
+/// Removes the spaces around a name, and the line breaks where a spreadsheet wrapped it.
+pub(super) fn tidy_name(name: &str) -> String {
+    name.split_whitespace().collect::<Vec<_>>().join(" ")
 }
 
 /// Writes the CREATE TABLE statement, with `line` as its source line.
@@ -132,6 +185,9 @@ pub(super) fn create(
     columns: &[Column],
     line: u64,
 ) -> anyhow::Result<()> {
+    if columns.is_empty() {
+        bail!("the file names no column for the new table {table}");
+    }
     let shown = columns.iter().take(COLUMNS_SHOWN).map(|column| {
         let kind = column.affinity.declaration();
         format!("{}{}", column.name, kind.to_lowercase())
@@ -152,8 +208,48 @@ pub(super) fn create(
     script.line(sql.as_bytes(), line)
 }
 
-/// Returns the start of each row's INSERT statement.
-pub(super) fn insert<'c>(table: &str, columns: impl Iterator<Item = &'c str>) -> Vec<u8> {
-    let columns = columns.map(quoted).collect::<Vec<_>>().join(",");
-    format!("INSERT INTO {} ({columns}) VALUES(", quoted(table)).into_bytes()
+/// Writes one INSERT statement for each row.
+pub(super) struct Insert {
+    start: String,
+    names: Vec<u8>,
+    values: Vec<u8>,
+    rows: u64,
+}
+
+impl Insert {
+    pub(super) fn new(table: &str) -> Self {
+        Self {
+            start: format!("INSERT INTO {} ", quoted(table)),
+            names: Vec::new(),
+            values: Vec::new(),
+            rows: 0,
+        }
+    }
+
+    /// Adds a column to the row, and returns where to write its value.
+    pub(super) fn value_for(&mut self, column: &Column) -> &mut Vec<u8> {
+        if !self.names.is_empty() {
+            self.names.push(b',');
+            self.values.push(b',');
+        }
+        self.names.extend_from_slice(column.quoted.as_bytes());
+        &mut self.values
+    }
+
+    /// Writes the row, which came from this line of the file.
+    pub(super) fn end_row(&mut self, script: &mut Script, line: u64) -> anyhow::Result<()> {
+        let start = self.start.as_bytes();
+        let statement = match self.names.is_empty() {
+            true => [start, b"DEFAULT VALUES;"].concat(),
+            false => [start, b"(", &self.names, b") VALUES(", &self.values, b");"].concat(),
+        };
+        self.names.clear();
+        self.values.clear();
+        self.rows += 1;
+        script.line(&statement, line)
+    }
+
+    pub(super) fn rows(&self) -> u64 {
+        self.rows
+    }
 }

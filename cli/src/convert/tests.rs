@@ -1,24 +1,16 @@
 //! Files as people save them, and the SQL that they become.
 #![allow(clippy::unwrap_used)]
 
+mod files;
+mod harness;
+mod round_trip;
+
 use std::fs;
 
-use tidemark_client::Value;
-use tidemark_protocol::ValueRef;
-use tidemark_protocol::render::ResultSink as _;
-
-use super::csv::CsvOptions;
-use super::row_writer::{RowFormat, RowWriter};
+use super::options::RowOptions;
 use super::script::{Script, ScriptFile};
 use super::table::{Affinity, Column, Table};
 use super::{csv, encoding, json};
-
-const PLAIN: CsvOptions = CsvOptions {
-    delimiter: None,
-    header_line: 1,
-    has_header: true,
-    has_decimal_comma: false,
-};
 
 fn written(
     write: impl FnOnce(&mut Script) -> anyhow::Result<u64>,
@@ -29,27 +21,23 @@ fn written(
     Ok((fs::read_to_string(script.file.path()).unwrap(), script))
 }
 
-fn from_csv(text: &str, known: Option<&Table>, shape: CsvOptions) -> Result<String, String> {
-    written(|script| csv::write(script, text, "t", known, shape)).map(|(sql, _)| sql)
+fn from_csv(text: &str, known: Option<&Table>, shape: &RowOptions) -> Result<String, String> {
+    written(|script| csv::write(script, (text, b','), "t", known, shape)).map(|(sql, _)| sql)
 }
 
 fn from_json(text: &str) -> Result<String, String> {
-    written(|script| json::write(script, text, "t", None)).map(|(sql, _)| sql)
+    written(|script| json::write(script, text, "t", None, false)).map(|(sql, _)| sql)
 }
 
 fn column(name: &str, affinity: Affinity) -> Column {
-    Column {
-        name: name.to_owned(),
-        affinity,
-        is_required: false,
-    }
+    Column::new(name.to_owned(), affinity)
 }
 
 #[test]
 fn one_table_is_the_same_with_each_separator_and_line_end() {
     let want = "CREATE TABLE \"t\" (\"id\" INTEGER, \"town, and \"\"land\"\"\" TEXT, \"price\" REAL);\n\
-         INSERT INTO \"t\" (\"id\",\"town, and \"\"land\"\"\",\"price\") VALUES('1','O''Hara','2.5');\n\
-         INSERT INTO \"t\" (\"id\",\"town, and \"\"land\"\"\",\"price\") VALUES('2',replace('a\\nb','\\n',char(10)),'3');\n";
+         INSERT INTO \"t\" (\"id\",\"town, and \"\"land\"\"\",\"price\") VALUES(1,'O''Hara',2.5);\n\
+         INSERT INTO \"t\" (\"id\",\"town, and \"\"land\"\"\",\"price\") VALUES(2,replace('a\\nb','\\n',char(10)),3);\n";
     for separator in [",", ";", "\t"] {
         for end in ["\n", "\r\n"] {
             let text = [
@@ -63,7 +51,7 @@ fn one_table_is_the_same_with_each_separator_and_line_end() {
                 .replace(',', separator)
                 .replace(&format!("town{separator}"), "town,");
             assert_eq!(
-                from_csv(&text, None, PLAIN).unwrap(),
+                from_csv(&text, None, &RowOptions::default()).unwrap(),
                 want,
                 "{separator:?} {end:?}"
             );
@@ -71,15 +59,15 @@ fn one_table_is_the_same_with_each_separator_and_line_end() {
     }
     let typed = "id, n\n1, 2.5e+00\n  \n2, 3\n";
     assert!(
-        from_csv(typed, None, PLAIN)
+        from_csv(typed, None, &RowOptions::default())
             .unwrap()
             .starts_with("CREATE TABLE \"t\" (\"id\" INTEGER, \"n\" REAL);\n")
     );
     let told = "sep=|\r\nid|n\r\n1|2\r\n";
     assert!(
-        from_csv(told, None, PLAIN)
+        from_csv(told, None, &RowOptions::default())
             .unwrap()
-            .ends_with("VALUES('1','2');\n")
+            .ends_with("VALUES(1,2);\n")
     );
 }
 
@@ -88,10 +76,10 @@ fn cells_keep_what_they_say() {
     // Codes with zeros in front are texts, empty cells NULL, two quotes an empty text, blank rows nothing.
     let text = "zip,n,note\n01234,,\"\"\n99999,7,x\n,,\n";
     assert_eq!(
-        from_csv(text, None, PLAIN).unwrap(),
+        from_csv(text, None, &RowOptions::default()).unwrap(),
         "CREATE TABLE \"t\" (\"zip\" TEXT, \"n\" INTEGER, \"note\" TEXT);\n\
          INSERT INTO \"t\" (\"zip\",\"n\",\"note\") VALUES('01234',NULL,'');\n\
-         INSERT INTO \"t\" (\"zip\",\"n\",\"note\") VALUES('99999','7','x');\n"
+         INSERT INTO \"t\" (\"zip\",\"n\",\"note\") VALUES('99999',7,'x');\n"
     );
 }
 
@@ -99,20 +87,20 @@ fn cells_keep_what_they_say() {
 #[test]
 fn numbers_with_a_comma_are_kept_and_reported() {
     let text = "id;price\n1;2,5\n   \n2;-0,25\n";
-    let notes = |shape| {
+    let notes = |shape: &RowOptions| {
         let mut script = Script::new().unwrap();
-        csv::write(&mut script, text, "t", None, shape).unwrap();
+        csv::write(&mut script, (text, b','), "t", None, shape).unwrap();
         script.finish().unwrap().converted.notes.join("; ")
     };
-    let told = notes(PLAIN);
+    let told = notes(&RowOptions::default());
     assert!(
         told.contains("column price has numbers with a comma"),
         "{told}"
     );
     assert!(told.contains("id integer, price text"), "{told}");
-    let comma = CsvOptions {
-        has_decimal_comma: true,
-        ..PLAIN
+    let comma = &RowOptions {
+        decimal_comma: true,
+        ..RowOptions::default()
     };
     assert_eq!(
         notes(comma),
@@ -123,24 +111,24 @@ fn numbers_with_a_comma_are_kept_and_reported() {
 /// As spreadsheets write them where the comma is the decimal sign.
 #[test]
 fn thousands_may_be_set_apart_where_commas_are_decimal() {
-    let comma = CsvOptions {
-        has_decimal_comma: true,
-        ..PLAIN
+    let comma = &RowOptions {
+        decimal_comma: true,
+        ..RowOptions::default()
     };
     for (cell, read) in [
-        ("1.234,50", "'1234.50'"),
-        ("-12.345.678,9", "'-12345678.9'"),
-        ("1\u{a0}234,5", "'1234.5'"),
-        ("1.234", "'1234'"),
-        ("1234,5", "'1234.5'"),
+        ("1.234,50", "1234.50"),
+        ("-12.345.678,9", "-12345678.9"),
+        ("1\u{a0}234,5", "1234.5"),
+        ("1.234", "1234"),
+        ("1234,5", "1234.5"),
     ] {
         let sql = from_csv(&format!("price;n\n0,5;1\n{cell};2\n"), None, comma).unwrap();
-        assert!(sql.contains(&format!("({read},'2')")), "{cell}: {sql}");
+        assert!(sql.contains(&format!("({read},2)")), "{cell}: {sql}");
         assert!(sql.contains("\"price\" REAL"), "{cell}: {sql}");
     }
     for text in ["24.12.2026", "1.2345,6", "12345.678,9", "1,2,3", ",5"] {
         let sql = from_csv(&format!("price;n\n0,5;1\n{text};2\n"), None, comma).unwrap();
-        assert!(sql.contains(&format!("('{text}','2')")), "{text}: {sql}");
+        assert!(sql.contains(&format!("('{text}',2)")), "{text}: {sql}");
     }
 }
 
@@ -148,6 +136,7 @@ fn thousands_may_be_set_apart_where_commas_are_decimal() {
 fn rows_go_to_the_columns_that_the_header_names() {
     let mut table = Table {
         name: "Shop".to_owned(),
+        refers_to_itself: false,
         columns: vec![
             column("id", Affinity::Integer),
             column("Name", Affinity::Text),
@@ -156,19 +145,19 @@ fn rows_go_to_the_columns_that_the_header_names() {
         ],
     };
     table.columns[1].is_required = true;
-    let rows = |text: &str, shape| from_csv(text, Some(&table), shape);
+    let rows = |text: &str, shape: &RowOptions| from_csv(text, Some(&table), shape);
     assert_eq!(
-        rows("price;name;OPEN\n1.5;;TRUE\n", PLAIN).unwrap(),
-        "INSERT INTO \"Shop\" (\"price\",\"Name\",\"open\") VALUES('1.5','','1');\n"
+        rows("price;name;OPEN\n1.5;;TRUE\n", &RowOptions::default()).unwrap(),
+        "INSERT INTO \"Shop\" (\"price\",\"Name\",\"open\") VALUES(1.5,'',1);\n"
     );
-    let comma = CsvOptions {
-        has_decimal_comma: true,
-        ..PLAIN
+    let comma = &RowOptions {
+        decimal_comma: true,
+        ..RowOptions::default()
     };
     assert!(
         rows("price;name\n1,5;a\n", comma)
             .unwrap()
-            .ends_with("VALUES('1.5','a');\n")
+            .ends_with("VALUES(1.5,'a');\n")
     );
     for (text, words) in [
         (
@@ -184,25 +173,29 @@ fn rows_go_to_the_columns_that_the_header_names() {
             "line 4: 1 cells, but the header on line 1 names 2 columns",
         ),
         ("id,id\n1,2\n", "the header has two columns named \"id\""),
-        ("Our prices\nid,name\n1,a\n", "has no column \"Our prices\""),
+        (
+            "Our prices\n1,a\n",
+            "line 2: 2 cells, but the header on line 1",
+        ),
+        ("Our prices\n", "has no column \"Our prices\""),
     ] {
-        let error = rows(text, PLAIN).unwrap_err();
+        let error = rows(text, &RowOptions::default()).unwrap_err();
         assert!(error.contains(words), "{error}");
     }
-    let titled = CsvOptions {
-        header_line: 2,
-        ..PLAIN
+    let titled = &RowOptions {
+        header_line: Some(2),
+        ..RowOptions::default()
     };
     assert!(rows("Our prices\nid,name\n1,a\n", titled).is_ok());
 
     // As other programs import: by the order of the columns.
-    let bare = CsvOptions {
-        has_header: false,
-        ..PLAIN
+    let bare = &RowOptions {
+        no_header: true,
+        ..RowOptions::default()
     };
     let sql = rows("1,a,2.5,true\n2,b,,\n", bare).unwrap();
     assert_eq!(sql.lines().count(), 2, "{sql}");
-    assert!(sql.ends_with("VALUES('2','b',NULL,NULL);\n"), "{sql}");
+    assert!(sql.ends_with("VALUES(2,'b',NULL,NULL);\n"), "{sql}");
     let error = rows("1,a,2.5\n", bare).unwrap_err();
     assert!(
         error.contains("line 1: 3 cells, but the table Shop has 4 columns"),
@@ -215,7 +208,9 @@ fn rows_go_to_the_columns_that_the_header_names() {
 #[test]
 fn lines_of_the_sql_lead_back_to_those_of_the_file() {
     let text = "\n\na,b\r\n1,\"x\r\ny\"\r\n\r\n2,z\r\n";
-    let (sql, script) = written(|script| csv::write(script, text, "t", None, PLAIN)).unwrap();
+    let (sql, script) =
+        written(|script| csv::write(script, (text, b','), "t", None, &RowOptions::default()))
+            .unwrap();
     assert_eq!(sql.lines().count(), 3);
     let lines = [1, 2, 3].map(|line| script.converted.source_of(line));
     assert_eq!(lines, [Some(3), Some(4), Some(7)]);
@@ -280,50 +275,4 @@ fn text_is_read_in_what_it_was_saved_in() {
         .unwrap_err()
         .to_string();
     assert!(error.starts_with("line 2 is not UTF-8"), "{error}");
-}
-
-/// What is written as a table is read back as the same rows.
-#[test]
-fn rows_come_back_from_csv_and_json() {
-    let values = [
-        Value::Null,
-        Value::Text(String::new()),
-        Value::Text("a;b, \"c\"\r\n".to_owned()),
-        Value::Integer(i64::MAX),
-        Value::Real(0.1),
-    ];
-    let out = |form| {
-        let mut out = Vec::new();
-        let mut rows = RowWriter::new(&mut out, form);
-        rows.columns(&["n", "e", "t", "i", "r"]).unwrap();
-        rows.begin_row();
-        for (index, value) in values.iter().enumerate() {
-            rows.cell(
-                index,
-                match value {
-                    Value::Null => ValueRef::Null,
-                    Value::Integer(integer) => ValueRef::Integer(*integer),
-                    Value::Real(real) => ValueRef::Real(*real),
-                    Value::Text(text) => ValueRef::Text(text.as_bytes()),
-                    Value::Blob(bytes) => ValueRef::Blob(bytes),
-                },
-            );
-        }
-        rows.end_row().unwrap();
-        rows.finish().unwrap();
-        String::from_utf8(out).unwrap()
-    };
-    let text = "replace(replace('a;b, \"c\"\\r\\n','\\n',char(10)),'\\r',char(13))";
-    let sql = from_csv(&out(RowFormat::Csv), None, PLAIN).unwrap();
-    assert!(
-        sql.ends_with(&format!("VALUES(NULL,'',{text},'{}','0.1');\n", i64::MAX)),
-        "{sql}"
-    );
-    for form in [RowFormat::Json, RowFormat::JsonLines] {
-        let sql = from_json(&out(form)).unwrap();
-        assert!(
-            sql.ends_with(&format!("VALUES(NULL,'',{text},{},0.1);\n", i64::MAX)),
-            "{sql}"
-        );
-    }
 }

@@ -4,14 +4,13 @@ use std::path::PathBuf;
 use std::str::FromStr;
 
 use clap::ValueEnum as _;
-use tidemark_protocol::Bookmark;
-use tidemark_protocol::contract::Past;
+use tidemark_protocol::{Bookmark, Moment, MomentError};
 
 use super::mode::Mode;
 
 /// What `.help` prints.
 pub(crate) const HELP: &str = "\
-.at [MOMENT]          Read the past, as of a time (2026-12-17T23:49:31Z) or a bookmark; alone: the present again
+.at [MOMENT]          Read the past, as of a moment; alone: the present again
 .branch NAME [MOMENT] Make a database out of this one, as of now or of a moment, and open it
 .bookmark             The newest state this session has seen, as text
 .create NAME          Make a database and open it
@@ -21,13 +20,15 @@ pub(crate) const HELP: &str = "\
 .explain SQL          How SQLite would run a statement
 .export FILE [TABLE]  Write a file: SQL, a SQLite file, CSV or JSON; --help tells more
 .help                 This text
+.history [schema]     The last transactions, or those that changed the schema
 .import FILE [TABLE]  Bring in a file: SQL, a SQLite file, CSV or JSON; --help tells more
 .mode [MODE]          How rows look: table, csv, json, line or markdown
 .open NAME            Go on with another database, by name or UUID; so does .use
 .pager [on|off]       Read what is longer than the screen in $PAGER, or less
-.preview MOMENT       What a restore of that time or bookmark would change, by table; changes nothing
+.preview MOMENT       What a restore of that moment would change, by table; changes nothing
 .quit                 Leave; so do .exit and Ctrl-D
 .read FILE            Run the SQL of a file as one transaction
+.restore [MOMENT]     Bring the database back to a moment; alone: to that of the last .preview or .at
 .schema [TABLE]       The statements that made the tables, or one of them
 .session HOW          Begin a new session: unconstrained (the nearest copy, then never back in time),
                       primary (everything committed so far), a bookmark (not before that state),
@@ -35,7 +36,9 @@ pub(crate) const HELP: &str = "\
 .status               What the node that answers says of itself
 .tables               Tables and views
 .timer [on|off]       Show what each request cost; so does .timing
+.undo                 Undo the last .restore
 
+A moment is 5m ago, 2026-12-26 09:46, a bookmark, or its short form such as 1.42.
 help, exit and quit need no dot. SQL ends with a semicolon and may span lines.
 Statements on one line are one transaction. BEGIN opens one that lasts until COMMIT or ROLLBACK.
 Tab completes commands, tables and columns.";
@@ -57,10 +60,10 @@ pub(crate) fn is_dot_command(text: &str) -> bool {
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub(crate) enum DotCommand {
     /// `None`: the present.
-    At(Option<Past>),
+    At(Option<Moment>),
     Bookmark,
     /// This has the branch's name and its moment. The default is the moment that the shell reads.
-    Branch(String, Option<Past>),
+    Branch(String, Option<Moment>),
     Create(String),
     Databases,
     Drop(String),
@@ -69,6 +72,9 @@ pub(crate) enum DotCommand {
     /// The words are the command's arguments.
     Export(Vec<String>),
     Help,
+    History {
+        schema_only: bool,
+    },
     /// The words are the command's arguments.
     Import(Vec<String>),
     /// `None` shows the current mode.
@@ -76,15 +82,18 @@ pub(crate) enum DotCommand {
     Open(String),
     /// `None` toggles it.
     Pager(Option<bool>),
-    Preview(Past),
+    Preview(Moment),
     Quit,
     Read(PathBuf),
+    /// The default is the moment that was last previewed or read.
+    Restore(Option<Moment>),
     Schema(Option<String>),
     Session(Scope),
     Status,
     Tables,
     /// `None` toggles it.
     Timing(Option<bool>),
+    Undo,
 }
 
 /// How fresh reads are.
@@ -105,6 +114,8 @@ pub(crate) enum Scope {
 pub(crate) enum DotCommandError {
     #[error("'{name}' is not a command of this shell: see .help")]
     Unknown { name: String },
+    #[error(transparent)]
+    Moment(#[from] MomentError),
     #[error("{name} takes {wants}, got '{got}'")]
     Argument {
         name: &'static str,
@@ -173,22 +184,12 @@ impl FromStr for DotCommand {
         };
         let perhaps = || (!argument.is_empty()).then(|| argument.to_owned());
         match name.as_str() {
-            ".at" if argument.is_empty() => Ok(Self::At(None)),
-            ".at" => argument
-                .parse()
-                .map(|past| Self::At(Some(past)))
-                .map_err(|_| wrong(".at", "a time like 2026-12-17T23:49:31Z, or a bookmark")),
+            ".at" => Ok(Self::At(moment(argument)?)),
             ".bookmark" => nothing(".bookmark", Self::Bookmark),
-            ".branch" => {
-                let wants = "a name, and perhaps a time like 2026-12-17T23:49:31Z or a bookmark";
-                let mut words = argument.split_whitespace();
-                let (name, moment, more) = (words.next(), words.next(), words.next());
-                let moment = moment.map(str::parse).transpose();
-                match (name, moment, more) {
-                    (Some(name), Ok(moment), None) => Ok(Self::Branch(name.to_owned(), moment)),
-                    _ => Err(wrong(".branch", wants)),
-                }
-            }
+            ".branch" => match argument.split_once(char::is_whitespace) {
+                Some((name, at)) => Ok(Self::Branch(name.to_owned(), moment(at)?)),
+                None => Ok(Self::Branch(word(".branch")?, None)),
+            },
             ".create" => word(".create").map(Self::Create),
             ".databases" => nothing(".databases", Self::Databases),
             ".drop" => word(".drop").map(Self::Drop),
@@ -197,6 +198,11 @@ impl FromStr for DotCommand {
                 .map(Self::Explain)
                 .ok_or_else(|| wrong(".explain", "a statement")),
             ".help" | "help" => nothing(".help", Self::Help),
+            ".history" => match argument.trim_start_matches('-') {
+                "" => Ok(Self::History { schema_only: false }),
+                "schema" => Ok(Self::History { schema_only: true }),
+                _ => Err(wrong(".history", "nothing or 'schema'")),
+            },
             ".export" => words(".export").map(Self::Export),
             ".import" => words(".import").map(Self::Import),
             ".mode" if argument.is_empty() => Ok(Self::Mode(None)),
@@ -205,15 +211,13 @@ impl FromStr for DotCommand {
                 .map_err(|_| wrong(".mode", "table, csv, json, line or markdown")),
             ".open" | ".use" => word(".open").map(Self::Open),
             ".pager" => switch(".pager").map(Self::Pager),
-            ".preview" => argument.parse().map(Self::Preview).map_err(|_| {
-                wrong(
-                    ".preview",
-                    "a time like 2026-12-17T23:49:31Z, or a bookmark",
-                )
-            }),
+            ".preview" => moment(argument)?
+                .map(Self::Preview)
+                .ok_or_else(|| wrong(".preview", "a moment such as 5m ago")),
             ".quit" | ".exit" | "quit" | "exit" => nothing(".quit", Self::Quit),
             ".read" if argument.is_empty() => Err(wrong(".read", "a file")),
             ".read" => Ok(Self::Read(PathBuf::from(argument))),
+            ".restore" => Ok(Self::Restore(moment(argument)?)),
             ".schema" => Ok(Self::Schema(perhaps())),
             ".session" => argument
                 .parse()
@@ -222,9 +226,18 @@ impl FromStr for DotCommand {
             ".status" => nothing(".status", Self::Status),
             ".tables" => nothing(".tables", Self::Tables),
             ".timer" | ".timing" => switch(".timing").map(Self::Timing),
+            ".undo" => nothing(".undo", Self::Undo),
             _ => Err(DotCommandError::Unknown { name }),
         }
     }
+}
+
+/// Reads a moment, if there is one. It may be in quotes, as on a command line.
+fn moment(text: &str) -> Result<Option<Moment>, MomentError> {
+    let bare = text.trim().trim_matches(['\'', '"']);
+    (!text.is_empty())
+        .then(|| crate::moment::parse(bare))
+        .transpose()
 }
 
 #[cfg(test)]
@@ -248,18 +261,21 @@ mod tests {
         check(".read a b.sql", DotCommand::Read(PathBuf::from("a b.sql")));
         check(".session none", DotCommand::Session(Scope::None));
         check(".at", DotCommand::At(None));
-        let past = Some(Past::Time(1000));
+        let past = Some(Moment::Time(1000));
         check(".at 1970-01-01T00:00:01Z;", DotCommand::At(past));
         let name = || "copy".to_owned();
         check(
             ".preview 1970-01-01T00:00:01Z",
-            DotCommand::Preview(Past::Time(1000)),
+            DotCommand::Preview(Moment::Time(1000)),
         );
         check(".branch copy", DotCommand::Branch(name(), None));
         check(
             ".branch copy 1970-01-01T00:00:01Z;",
             DotCommand::Branch(name(), past),
         );
+        let ago = Some(Moment::Ago(std::time::Duration::from_secs(300)));
+        check(".branch copy  '5m ago'", DotCommand::Branch(name(), ago));
+        check(".restore 5m ago;", DotCommand::Restore(ago));
         check(".timing", DotCommand::Timing(None));
         check(".timing off", DotCommand::Timing(Some(false)));
         check(".pager off", DotCommand::Pager(Some(false)));
@@ -316,9 +332,13 @@ mod tests {
         );
         assert_eq!(text(".open"), ".open takes a name, got ''");
         assert_eq!(text(".open a b"), ".open takes one name, got 'a b'");
-        for wrong in ["", "copy yesterday", "copy 1970-01-01T00:00:01Z more"] {
-            let said = text(&format!(".branch {wrong}"));
-            assert!(said.ends_with(&format!("got '{wrong}'")), "{said}");
+        assert_eq!(text(".branch"), ".branch takes a name, got ''");
+        for wrong in ["yesterday", "1970-01-01T00:00:01Z more"] {
+            let said = text(&format!(".branch copy {wrong}"));
+            assert!(
+                said.starts_with(&format!("'{wrong}' is not a moment")),
+                "{said}"
+            );
         }
         assert_eq!(
             text(".session garbage"),

@@ -6,6 +6,7 @@ mod files;
 mod inspect;
 mod loading;
 mod sql;
+mod time_travel;
 
 use std::io::Write;
 use std::time::Duration;
@@ -49,14 +50,15 @@ pub(crate) struct Console {
     client: Client,
     form: Form,
     mode: Mode,
+    pub(super) escape_formulas: bool,
     pager: Pager,
     scope: Scope,
     /// The moment that is read. `None`: the present.
     past: Option<Past>,
     timing: bool,
     open: Option<Open>,
-    /// The database that is deleted if the user types its name again.
-    dropping: Option<String>,
+    /// The question that the next line answers.
+    question: Option<Question>,
     queue: StatementQueue,
     /// The dump that is being read.
     loading: Option<Dump>,
@@ -68,6 +70,13 @@ pub(crate) struct Console {
     region: Option<String>,
     /// The names for completion, if there is a terminal.
     known: Option<SharedNames>,
+}
+
+/// What the user is asked to confirm.
+enum Question {
+    /// This database is deleted if the user types its name again.
+    Drop(String),
+    Restore(Past),
 }
 
 /// The database in use.
@@ -82,6 +91,10 @@ struct Open {
     has_settings: bool,
     /// Whether the schema has changed since the names for completion were read.
     has_new_schema: bool,
+    /// The state of the last `.preview` or `.at`, which `.restore` alone brings back.
+    previewed: Option<Past>,
+    /// The state before the last restore.
+    before_restore: Option<Past>,
 }
 
 impl Open {
@@ -103,13 +116,15 @@ impl Open {
 }
 
 /// What the shell did with an answer.
-#[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
+#[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub(crate) struct Read {
     pub(crate) rows: u64,
     /// How long the node was waited for.
     pub(crate) waited: Duration,
     /// Whether the user stopped reading before the end.
     pub(crate) is_in_part: bool,
+    /// This is shown after the rows, when the pager is closed.
+    pub(crate) note: Option<String>,
 }
 
 fn on_or_off(is_on: bool) -> &'static str {
@@ -129,12 +144,13 @@ impl Console {
             target,
             form,
             mode: Mode::default(),
+            escape_formulas: false,
             pager: Pager::default(),
             scope,
             past: None,
             timing: false,
             open: None,
-            dropping: None,
+            question: None,
             queue: StatementQueue::default(),
             loading: None,
             follows_keys_off: false,
@@ -186,8 +202,10 @@ impl Console {
     }
 
     pub(crate) fn prompt(&self) -> String {
-        if self.dropping.is_some() {
-            return "its name: ".to_owned();
+        match self.question {
+            Some(Question::Drop(_)) => return "its name: ".to_owned(),
+            Some(Question::Restore(_)) => return "restore? [y/N] ".to_owned(),
+            None => {}
         }
         let database = self
             .open
@@ -200,14 +218,17 @@ impl Console {
             TransactionState::Lost => "!> ",
         };
         let region = self.region.iter().map(|region| format!("@{region}"));
-        let past = self.past.iter().map(|past| format!(" at {past}"));
+        let past = self
+            .past
+            .iter()
+            .map(|past| format!(" at {}", time_travel::shown(*past)));
         let names: String = region.chain(past).collect();
         format!("{database}{names}{end}")
     }
 
     /// What is to be typed next.
     pub(crate) fn wanted(&self) -> Wanted {
-        match self.dropping {
+        match self.question {
             Some(_) => Wanted::Line,
             None => Wanted::Statement,
         }
@@ -215,7 +236,7 @@ impl Console {
 
     /// Forgets what was asked, as after Ctrl-C.
     pub(crate) fn forget_question(&mut self) {
-        self.dropping = None;
+        self.question = None;
     }
 
     /// Runs a dot command or SQL.
@@ -225,8 +246,14 @@ impl Console {
         out: &mut (dyn Write + Send),
     ) -> anyhow::Result<Flow> {
         let text = text.trim();
-        if let Some(name) = self.dropping.take() {
-            self.drop_if_named(&name, text, out).await?;
+        if let Some(question) = self.question.take() {
+            match question {
+                Question::Drop(name) => self.drop_if_named(&name, text, out).await?,
+                Question::Restore(to) => {
+                    crate::commands::db::require_yes(text)?;
+                    self.restore(to, out).await?;
+                }
+            }
             return Ok(Flow::Continue);
         }
         if text.is_empty() {
@@ -265,6 +292,8 @@ impl Console {
             | DotCommand::Create(_)
             | DotCommand::Drop(_)
             | DotCommand::Import(_)
+            | DotCommand::Restore(_)
+            | DotCommand::Undo
             | DotCommand::Session(_)
                 if self.in_transaction() =>
             {
@@ -275,13 +304,8 @@ impl Console {
             {
                 bail!("this works only in the present: .at alone returns to it");
             }
-            DotCommand::At(past) => {
-                self.past = past;
-                if let Some(open) = &mut self.open {
-                    open.past = past;
-                }
-                self.refresh_completion();
-            }
+            DotCommand::At(None) => self.read_at(None),
+            DotCommand::At(Some(moment)) => self.read_at(Some(self.pin(moment).await?)),
             DotCommand::Bookmark => self.bookmark(out)?,
             DotCommand::Branch(name, at) => self.branch(&name, at).await?,
             DotCommand::Create(name) => self.create(&name).await?,
@@ -291,6 +315,7 @@ impl Console {
             DotCommand::Explain(sql) => self.explain(&sql, out).await?,
             DotCommand::Export(words) => self.export(&words, out).await?,
             DotCommand::Help => writeln!(out, "{HELP}")?,
+            DotCommand::History { schema_only } => self.history(schema_only, out).await?,
             DotCommand::Import(words) => self.import(&words, out).await?,
             DotCommand::Mode(None) => writeln!(out, "rows look like {}", self.mode.name())?,
             DotCommand::Mode(Some(_)) if self.form == Form::Json => {
@@ -302,13 +327,15 @@ impl Console {
                 self.pager.is_on = on.unwrap_or(!self.pager.is_on);
                 writeln!(out, "the pager is {}", on_or_off(self.pager.is_on))?;
             }
-            DotCommand::Preview(to) => self.preview(to, out).await?,
+            DotCommand::Preview(to) => self.preview(self.pin(to).await?, out).await?,
             DotCommand::Quit => return Ok(Flow::Quit),
             DotCommand::Read(path) => {
                 let sql = files::read(&path)?;
                 self.take(&sql, out).await?;
                 self.run_queued(out).await?;
             }
+            DotCommand::Restore(to) => self.ask_to_restore(to, out).await?,
+            DotCommand::Undo => self.undo(out).await?,
             DotCommand::Schema(table) => self.schema(table, out).await?,
             DotCommand::Session(scope) => {
                 self.scope = scope;

@@ -119,6 +119,15 @@ impl Completer for TabCompleter {
         at: usize,
         _context: &Context<'_>,
     ) -> rustyline::Result<(usize, Vec<Pair>)> {
+        let (start, mut found) = self.find(line, at)?;
+        // The editor writes candidates to the terminal as they are.
+        found.retain(|pair| !pair.replacement.contains(char::is_control));
+        Ok((start, found))
+    }
+}
+
+impl TabCompleter {
+    fn find(&self, line: &str, at: usize) -> rustyline::Result<(usize, Vec<Pair>)> {
         let typed = &line[..at];
         if typed.starts_with(".import ") || typed.starts_with(".export ") {
             return self.files.complete_path(line, at);

@@ -4,11 +4,12 @@
 
 use std::io::Write;
 
-use comfy_table::{ColumnConstraint, Width};
 use tidemark_client::Value;
 
 use super::mode::RowReader;
 use super::render;
+use crate::output::fit::{Extent, column_widths, fitted, set_widths, terminal_width};
+use crate::terminal;
 
 /// Rows that are laid out at a time.
 const ROWS_AT_ONCE: usize = 1000;
@@ -21,15 +22,21 @@ pub(super) async fn write(rows: &mut RowReader<'_>, out: &mut impl Write) -> any
     let columns = rows.columns().to_vec();
     let mut part = next_part(rows).await?;
     if rows.has_ended() && part.len() < ROWS_AT_ONCE {
-        writeln!(out, "{}", render::table(Some(&columns), &part))?;
+        writeln!(out, "{}", fitted(render::table(Some(&columns), &part)))?;
         return Ok(());
     }
-    let mut widest = vec![(0, Value::Null); columns.len()];
+    let room = terminal_width();
+    let mut extents = vec![Extent::default(); columns.len()];
+    for (extent, name) in extents.iter_mut().zip(&columns) {
+        extent.include(&terminal::escape(name));
+    }
     let mut widths = Vec::new();
     let mut bottom: Option<String> = None;
     while !part.is_empty() {
-        widen(&mut widest, &part);
-        let wanted = widths_for(&columns, &widest);
+        widen(&mut extents, &part);
+        let Some(wanted) = column_widths(&extents, room) else {
+            break;
+        };
         let mut header = None;
         if wanted != widths {
             if let Some(bottom) = &bottom {
@@ -41,8 +48,7 @@ pub(super) async fn write(rows: &mut RowReader<'_>, out: &mut impl Write) -> any
         for rows in part.chunks(ROWS_AT_ONCE) {
             let is_first = header.is_some();
             let mut table = render::table(header.take(), rows);
-            let constraint = |width: &u16| ColumnConstraint::Absolute(Width::Fixed(*width));
-            table.set_constraints(widths.iter().map(constraint));
+            set_widths(&mut table, &widths);
             // Each part has an upper and a lower border; the whole has one of each.
             let mut lines: Vec<String> = table.lines().collect();
             bottom = lines.pop();
@@ -53,7 +59,17 @@ pub(super) async fn write(rows: &mut RowReader<'_>, out: &mut impl Write) -> any
         out.flush()?;
         part = next_part(rows).await?;
     }
-    writeln!(out, "{}", bottom.unwrap_or_default())?;
+    if let Some(bottom) = bottom {
+        writeln!(out, "{bottom}")?;
+    }
+    // The columns no longer fit side by side.
+    while !part.is_empty() {
+        for rows in part.chunks(ROWS_AT_ONCE) {
+            writeln!(out, "{}", fitted(render::table(Some(&columns), rows)))?;
+        }
+        out.flush()?;
+        part = next_part(rows).await?;
+    }
     Ok(())
 }
 
@@ -78,24 +94,18 @@ fn length(value: &Value) -> usize {
     }
 }
 
-/// Keeps the widest cell of each column, which speaks for all of them.
-fn widen(widest: &mut [(usize, Value)], rows: &[Vec<Value>]) {
+fn widen(extents: &mut [Extent], rows: &[Vec<Value>]) {
     for row in rows {
-        for (known, value) in widest.iter_mut().zip(row) {
-            let width = render::width(value);
-            if width > known.0 {
-                *known = (width, value.clone());
+        for (extent, value) in extents.iter_mut().zip(row) {
+            // Most texts are shown as they are, and need no copy.
+            if let Value::Text(text) = value
+                && text != "NULL"
+                && text.bytes().all(|byte| matches!(byte, b' '..=b'~'))
+            {
+                extent.include(text);
+            } else {
+                extent.include(&render::literal(value));
             }
         }
     }
-}
-
-/// What each column takes between its borders, in a table that has these cells.
-fn widths_for(columns: &[String], widest: &[(usize, Value)]) -> Vec<u16> {
-    let row = widest.iter().map(|(_, value)| value.clone()).collect();
-    let table = render::table(Some(columns), &[row]);
-    let border = table.lines().next().unwrap_or_default();
-    let columns = border.trim_matches(['┌', '┐']).split('┬');
-    let width = |column: &str| u16::try_from(column.chars().count()).unwrap_or(u16::MAX);
-    columns.map(width).collect()
 }

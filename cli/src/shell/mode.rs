@@ -12,6 +12,7 @@ use super::interrupt::Interrupt;
 use super::{layout, render};
 use crate::convert::{RowFormat, RowWriter};
 use crate::output;
+use crate::terminal;
 
 /// Bytes of rows that are written at once. Fewer are where the next row is still on its way.
 const BUFFER_BYTES: usize = 64 << 10;
@@ -125,25 +126,30 @@ impl<'r> RowReader<'r> {
     }
 }
 
-/// Writes the rows of a result, if it has columns.
+/// Writes the rows of a result, if it has columns. Returns a note if a spreadsheet would run some of them as formulas.
 pub(crate) async fn write(
     rows: &mut RowReader<'_>,
     mode: Mode,
+    escape_formulas: bool,
     out: &mut (dyn Write + Send),
-) -> anyhow::Result<()> {
+) -> anyhow::Result<Option<String>> {
     if rows.columns.is_empty() {
-        return Ok(());
+        return Ok(None);
     }
     let mut out = BufWriter::with_capacity(BUFFER_BYTES, out);
+    let mut note = None;
     match mode {
         Mode::Table => layout::write(rows, &mut out).await?,
-        Mode::Csv => plain(RowFormat::Csv, rows, &mut out).await?,
-        Mode::Json => plain(RowFormat::Json, rows, &mut out).await?,
+        Mode::Csv => {
+            let writer = RowWriter::new(&mut out, RowFormat::Csv);
+            note = plain(rows, writer.escape_formulas(escape_formulas)).await?;
+        }
+        Mode::Json => note = plain(rows, RowWriter::new(&mut out, RowFormat::Json)).await?,
         Mode::Line => lines(rows, &mut out).await?,
         Mode::Markdown => markdown(rows, &mut out).await?,
     }
     out.flush()?;
-    Ok(())
+    Ok(note)
 }
 
 /// The beginning of a JSON document: the rows. [`end_document`] writes what is known once they were read.
@@ -184,25 +190,21 @@ pub(crate) fn end_document(
 
 /// Writes the rows as an export would.
 async fn plain(
-    form: RowFormat,
     rows: &mut RowReader<'_>,
-    out: &mut impl Write,
-) -> anyhow::Result<()> {
-    let mut writer = RowWriter::new(out, form);
+    mut writer: RowWriter<impl Write>,
+) -> anyhow::Result<Option<String>> {
     writer.begin(rows.columns.clone())?;
     while let Some(values) = rows.next().await? {
         writer.row(&values)?;
         rows.flush_if_waiting(writer.out())?;
     }
+    let note = writer.formula_note();
     writer.finish()?;
-    Ok(())
+    Ok(note)
 }
 
 async fn lines(rows: &mut RowReader<'_>, out: &mut impl Write) -> anyhow::Result<()> {
-    let names = rows
-        .columns
-        .iter()
-        .map(|name| render::escape_controls(name));
+    let names = rows.columns.iter().map(|name| terminal::escape(name));
     let names: Vec<String> = names.collect();
     let widths = names.iter().map(|name| name.chars().count());
     let width = widths.max().unwrap_or_default();
@@ -225,10 +227,7 @@ async fn markdown(rows: &mut RowReader<'_>, out: &mut impl Write) -> anyhow::Res
             .map(|cell| cell.replace('|', "\\|").replace('\n', "<br>"));
         format!("| {} |", cells.collect::<Vec<_>>().join(" | "))
     };
-    let names = rows
-        .columns
-        .iter()
-        .map(|name| render::escape_controls(name));
+    let names = rows.columns.iter().map(|name| terminal::escape(name));
     writeln!(out, "{}", line(names.collect()))?;
     writeln!(out, "|{}", " --- |".repeat(rows.columns.len()))?;
     while let Some(values) = rows.next().await? {

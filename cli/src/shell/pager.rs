@@ -5,12 +5,14 @@
 
 use std::ffi::OsStr;
 use std::io::{self, Write};
-use std::process::{Child, Command, Stdio};
+use std::process::{Child, ChildStdin, Command, Stdio};
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, OnceLock};
 
 use rustix::termios::tcgetwinsize;
 use tokio::signal::unix::{SignalKind, signal};
+
+use crate::terminal::Escaping;
 
 /// Lines of the screen that belong to the shell: what is said of the rows, and the prompt.
 const LINES_KEPT: usize = 2;
@@ -54,6 +56,7 @@ impl Pager {
             }),
             held: Vec::new(),
             pager: None,
+            pager_input: None,
             was_left: false,
             keys: Arc::clone(&self.keys),
         }
@@ -94,6 +97,7 @@ pub(crate) struct Screen<'o> {
     room: Option<ScreenSpace>,
     held: Vec<u8>,
     pager: Option<Child>,
+    pager_input: Option<Escaping<ChildStdin>>,
     was_left: bool,
     keys: Arc<Keys>,
 }
@@ -106,7 +110,8 @@ impl Screen<'_> {
 
     pub(crate) fn close(&mut self) -> io::Result<()> {
         if let Some(mut pager) = self.pager.take() {
-            // Also closes its input, by which it knows the end.
+            // The pager knows the end of the text by its closed input.
+            self.pager_input = None;
             let ended = pager.wait();
             self.keys.are_lent.store(false, Ordering::Relaxed);
             ended?;
@@ -121,7 +126,8 @@ impl Screen<'_> {
         self.room = None;
         let held = std::mem::take(&mut self.held);
         self.pager = start();
-        if self.pager.is_some() {
+        if let Some(pager) = &mut self.pager {
+            self.pager_input = pager.stdin.take().map(Escaping::new);
             self.keys.lend();
         }
         self.write_all(&held)
@@ -130,7 +136,7 @@ impl Screen<'_> {
 
 impl Write for Screen<'_> {
     fn write(&mut self, text: &[u8]) -> io::Result<usize> {
-        if let Some(input) = self.pager.as_mut().and_then(|pager| pager.stdin.as_mut()) {
+        if let Some(input) = &mut self.pager_input {
             let written = input.write(text);
             let is_gone = |error: &io::Error| error.kind() == io::ErrorKind::BrokenPipe;
             self.was_left |= written.as_ref().is_err_and(is_gone);

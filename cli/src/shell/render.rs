@@ -8,10 +8,10 @@ use serde::ser::SerializeMap as _;
 use serde::{Serialize, Serializer};
 use tidemark_client::{Answers, Error, ExactJson, Meta, UnreadResult, Value};
 use tidemark_protocol::Bookmark;
-use unicode_width::UnicodeWidthStr;
 
 use super::console::Read;
 use crate::output::{blank_table, counted};
+use crate::terminal;
 
 /// Bytes of a blob that a table shows. `hex(column)` shows all.
 const BLOB_BYTES_SHOWN: usize = 32;
@@ -20,7 +20,7 @@ const BLOB_BYTES_SHOWN: usize = 32;
 pub(crate) fn table(columns: Option<&[String]>, rows: &[Vec<Value>]) -> Table {
     let mut table = blank_table();
     if let Some(columns) = columns {
-        table.set_header(columns.iter().map(|name| escape_controls(name)));
+        table.set_header(columns.iter().map(|name| terminal::escape(name)));
     }
     for row in rows {
         table.add_row(row.iter().map(cell));
@@ -49,7 +49,7 @@ pub(crate) fn literal(value: &Value) -> String {
         }
         Value::Real(value) => format!("{value:?}"),
         Value::Text(text) if text == "NULL" => "'NULL'".to_owned(),
-        Value::Text(text) => escape_controls(text),
+        Value::Text(text) => terminal::escape(text),
         Value::Blob(bytes) => {
             let mut text = String::from("x'");
             for byte in bytes.iter().take(BLOB_BYTES_SHOWN) {
@@ -63,33 +63,6 @@ pub(crate) fn literal(value: &Value) -> String {
             text
         }
     }
-}
-
-/// What a value takes on the screen: the longest of its lines.
-pub(crate) fn width(value: &Value) -> usize {
-    // Most texts are shown as they are: of a long result no copy is made.
-    if let Value::Text(text) = value
-        && text != "NULL"
-        && text.bytes().all(|byte| matches!(byte, b' '..=b'~'))
-    {
-        return text.len();
-    }
-    let text = literal(value);
-    text.lines().map(UnicodeWidthStr::width).max().unwrap_or(0)
-}
-
-/// `text` with its control characters spelt out, so that what is stored cannot steer the terminal.
-/// Line breaks stay.
-pub(crate) fn escape_controls(text: &str) -> String {
-    let mut out = String::with_capacity(text.len());
-    for character in text.chars() {
-        if character.is_control() && character != '\n' {
-            out.extend(character.escape_default());
-        } else {
-            out.push(character);
-        }
-    }
-    out
 }
 
 /// One line under an answer: how much, how long, who, and which state.
@@ -113,7 +86,7 @@ pub(crate) fn summary(answers: &Answers<UnreadResult>, read: &Read, row_id: Opti
         let _ = write!(counts, ", last row id {id}"); // A String takes everything.
     }
     let mut parts = vec![counts, milliseconds(read.waited)];
-    parts.extend(served_by.map(|(region, role)| escape_controls(&format!("{region} {role}"))));
+    parts.extend(served_by.map(|(region, role)| terminal::escape(&format!("{region} {role}"))));
     parts.extend(answers.bookmark.as_deref().map(short_bookmark));
     if answers.repeated {
         parts.push("repeated from an earlier try".to_owned());
@@ -175,11 +148,8 @@ fn milliseconds(time: Duration) -> String {
 /// Epoch and sequence number of a bookmark: enough to see whether a state is newer than another.
 pub(crate) fn short_bookmark(text: &str) -> String {
     match text.parse::<Bookmark>() {
-        Ok(bookmark) => {
-            let position = bookmark.claimed();
-            format!("at {}.{}", position.epoch, position.seq)
-        }
-        Err(_) => escape_controls(text),
+        Ok(bookmark) => format!("at {}", crate::moment::short(bookmark)),
+        Err(_) => terminal::escape(text),
     }
 }
 

@@ -3,6 +3,7 @@
 
 mod applications;
 mod commands;
+mod streams;
 
 use std::fmt::Write as _;
 use std::sync::Arc;

@@ -6,7 +6,7 @@ use tidemark_protocol::NodeId;
 use tidemark_protocol::cell::{CellMember, CellStatus};
 
 use super::{regions, short};
-use crate::output::blank_table;
+use crate::output::{blank_table, fitted};
 
 /// A member's silence is shown once it has lasted for several heartbeats.
 const SILENCE_SHOWN: Duration = Duration::from_secs(1);
@@ -30,7 +30,8 @@ pub(super) fn show(cell: &CellStatus, seen_by: NodeId, leading: bool) -> String 
     }
     let number = |index: Option<u64>| index.map_or("none".to_owned(), |index| index.to_string());
     let mut text = format!(
-        "{table}\nterm {}, committed {}, applied {}, log {} KiB",
+        "{}\nterm {}, committed {}, applied {}, log {} KiB",
+        fitted(table),
         cell.term,
         number(cell.committed),
         number(cell.applied),

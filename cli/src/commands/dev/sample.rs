@@ -4,8 +4,9 @@
 //! the view is complete and one without is what an interrupted load left.
 
 use anyhow::Context;
-use indicatif::{ProgressBar, ProgressStyle};
 use tidemark_client::{Client, Error, FailureKind, Statement, Value};
+
+use crate::progress::Progress;
 
 /// What it is called.
 pub(crate) const SAMPLE: &str = "sample";
@@ -105,10 +106,7 @@ pub(crate) async fn ensure(client: &Client) -> anyhow::Result<()> {
         Err(error) => return Err(error).context("create the sample database"),
     }
     let rows = rows();
-    let progress = ProgressBar::new(rows.len() as u64);
-    let style =
-        ProgressStyle::with_template("loading the sample database {bar:40} {pos}/{len} rows");
-    progress.set_style(style.expect("a fixed template"));
+    let progress = Progress::items("loading the sample database", rows.len() as u64);
     database
         .exec(SCHEMA)
         .await
@@ -124,7 +122,6 @@ pub(crate) async fn ensure(client: &Client) -> anyhow::Result<()> {
         .exec(VIEW)
         .await
         .context("create the sample's view")?;
-    progress.finish_and_clear();
     Ok(())
 }
 

@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, HashSet};
 use tidemark_archive::Salvage;
 use tidemark_consensus::{LoggedTransaction, Replay};
 use tidemark_engine::{Stored, genesis_position};
-use tidemark_protocol::{DatabaseId, Epoch, Position, Seq, StateChecksum};
+use tidemark_protocol::{DatabaseId, Epoch, Position, Seq, ShortBookmark, StateChecksum};
 
 use super::Source;
 
@@ -29,7 +29,8 @@ pub(crate) enum Goal {
     Newest,
     /// The newest one at this time, in milliseconds since 1970.
     Time(u64),
-    Exactly(Position),
+    /// The caller compares the checksum, if it knows one.
+    Exactly(ShortBookmark),
 }
 
 /// The merged logs of the voters of one cell.

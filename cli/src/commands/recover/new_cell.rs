@@ -20,6 +20,7 @@ use tidemark_protocol::{Catalogue, DatabaseId, Epoch, Position, Seq};
 use super::evidence::{Goal, age, begins_with};
 use super::remains::install;
 use super::{Found, Options, Remains, Source, Workspace};
+use crate::terminal::{self, note};
 
 /// Databases that a message names.
 const NAMES_MAX: usize = 10;
@@ -65,7 +66,7 @@ pub(super) fn report(recovery: Recovery<'_>) -> anyhow::Result<()> {
         find_all(remains, recovery, None)
     })?;
     let done = "nothing was written: add --data DIR to make a cell of these states";
-    Ok(writeln!(std::io::stdout(), "{done}")?)
+    Ok(writeln!(terminal::stdout(), "{done}")?)
 }
 
 /// Prints the same as [`report`], and makes the data directory of a new cell.
@@ -81,13 +82,13 @@ pub(crate) fn make_cell(recovery: Recovery<'_>, data: &Path) -> anyhow::Result<(
     tidemark_primary::begin_restore(data).with_context(in_data)?;
     if let Err(error) = recovery.open(data, |remains| fill(remains, recovery, data)) {
         if let Err(error) = empty(data) {
-            eprintln!("note: cannot empty '{}' again: {error}", data.display());
+            note!("note: cannot empty '{}' again: {error}", data.display());
         }
         return Err(error);
     }
     let data = data.display();
     writeln!(
-        std::io::stdout(),
+        terminal::stdout(),
         "'{data}' is complete: `tidemark primary --data {data}` begins the cluster again, and other nodes join it"
     )?;
     Ok(())
@@ -166,7 +167,7 @@ fn find_all(
     let listed = catalogue.finished().map(|it| (it.uuid, it.name.as_str()));
     let all = std::iter::once((DatabaseId::CATALOGUE, "the catalogue")).chain(listed);
     let (mut positions, mut lacking) = (HashMap::new(), Vec::new());
-    let mut out = std::io::stdout().lock();
+    let mut out = terminal::stdout();
     for (database, name) in all {
         let found = find(remains, database, &catalogue, goal, target);
         let found = found.with_context(|| format!("recover {name}"))?;

@@ -19,6 +19,7 @@ use tidemark_protocol::{Catalogue, CatalogueReader, DatabaseId, Epoch, Position,
 use super::evidence::{Age, Evidence, Goal, Logs, age};
 use super::rebuild::{self, Proved};
 use super::{Options, Source, Workspace, forks, uncatalogued};
+use crate::terminal::note;
 
 /// Time for reading a catalogue.
 const CATALOGUE_WAIT: Duration = Duration::from_secs(60);
@@ -84,9 +85,9 @@ impl<'s> Remains<'s> {
                 .zip(source.epoch)
             {
                 Some((id, epoch)) => {
-                    eprintln!("source {name}: {kind} of cluster {id}, epoch {epoch}")
+                    note!("source {name}: {kind} of cluster {id}, epoch {epoch}")
                 }
-                None => eprintln!("source {name}: {kind} without a sound catalogue"),
+                None => note!("source {name}: {kind} without a sound catalogue"),
             }
         }
         let last_epoch = chosen.iter().filter_map(|source| source.epoch).max();
@@ -183,7 +184,7 @@ impl<'s> Remains<'s> {
         };
         found.wanted = found.wanted.max(age(origin.first()));
         let draft = file.map(|_| self.workspace.new_path());
-        let goal = Goal::Exactly(origin.position);
+        let goal = Goal::Exactly(origin.position.into());
         let parent = self.find(origin.database, goal, draft.as_deref())?.proved;
         if parent.position == origin.position {
             if let Some((draft, file)) = draft.zip(file) {
@@ -209,7 +210,7 @@ impl<'s> Remains<'s> {
             let newest = newest.unwrap_or_else(|| age(genesis_position()));
             let (wanted, is_certain) = match goal {
                 Goal::Newest => (newest, false),
-                Goal::Exactly(position) => (age(position), true),
+                Goal::Exactly(state) => ((state.epoch, state.seq), true),
                 Goal::Time(time_ms) => {
                     let (position, is_certain) = evidence.at_time(time_ms);
                     (age(position), is_certain)

@@ -7,6 +7,8 @@ use std::path::{Path, PathBuf};
 use anyhow::Context as _;
 use tempfile::TempDir;
 
+use crate::terminal::note;
+
 /// A folder that is removed when this is dropped.
 #[derive(Debug)]
 pub(crate) struct Workspace {
@@ -40,7 +42,7 @@ impl Workspace {
     /// Prints a note for the operator, once.
     pub(super) fn note(&self, text: impl std::fmt::Display) {
         if self.noted.borrow_mut().insert(text.to_string()) {
-            eprintln!("note: {text}");
+            note!("note: {text}");
         }
     }
 }

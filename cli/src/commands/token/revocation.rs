@@ -9,7 +9,7 @@ use tidemark_gateway::Claims;
 use tidemark_protocol::node::RevokedToken;
 
 use crate::access::{TokenArgs, explain};
-use crate::output::blank_table;
+use crate::output::{blank_table, fitted};
 
 #[derive(clap::Args, Debug)]
 pub(super) struct RevokeArgs {
@@ -23,18 +23,30 @@ pub(super) struct RevokeArgs {
 
 #[derive(clap::Args, Debug)]
 pub(super) struct NodeArgs {
-    /// Base URL of any node
-    #[arg(long, env = "TIDEMARK_URL", value_name = "URL")]
-    url: String,
+    /// Base URL of any node [default: the saved connection]
+    #[arg(
+        long,
+        env = "TIDEMARK_URL",
+        value_name = "URL",
+        help_heading = "Connection"
+    )]
+    url: Option<String>,
 
     #[command(flatten)]
     access: TokenArgs,
 }
 
+impl NodeArgs {
+    fn connect(&self) -> anyhow::Result<tidemark_client::NodeClient> {
+        let nodes = self.access.nodes(self.url.as_slice())?;
+        nodes.access.node(&nodes.urls[0])
+    }
+}
+
 /// Revokes a token on all nodes. Returns the text to print.
 pub(super) async fn revoke(args: &RevokeArgs) -> anyhow::Result<String> {
     let token = identify(&args.revoked)?;
-    let node = args.node.access.access()?.node(&args.node.url)?;
+    let node = args.node.connect()?;
     let RevokedToken { id, .. } = node
         .revoke_token(&token)
         .await
@@ -44,7 +56,7 @@ pub(super) async fn revoke(args: &RevokeArgs) -> anyhow::Result<String> {
 
 /// Lists the revoked tokens that have not expired.
 pub(super) async fn list(args: &NodeArgs) -> anyhow::Result<String> {
-    let node = args.access.access()?.node(&args.url)?;
+    let node = args.connect()?;
     let tokens = node
         .revoked_tokens()
         .await
@@ -57,7 +69,7 @@ pub(super) async fn list(args: &NodeArgs) -> anyhow::Result<String> {
         let expires = expires.map(|time| humantime::format_rfc3339_seconds(time).to_string());
         table.add_row([id, expires.unwrap_or_default()]);
     }
-    Ok(format!("{table}\n"))
+    Ok(fitted(table) + "\n")
 }
 
 /// Returns the revocation of a token that is given whole or by its identifier.

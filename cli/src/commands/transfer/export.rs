@@ -7,13 +7,17 @@ use std::path::{Path, PathBuf};
 use anyhow::{Context as _, bail};
 use clap::Parser;
 use tempfile::{NamedTempFile, TempDir};
-use tidemark_protocol::convert::FileFormat;
+use tidemark_protocol::Moment;
+use tidemark_protocol::convert::{FileFormat, OutputFile};
 use tidemark_protocol::dump::DumpOptions;
 use tokio::task::spawn_blocking;
 
 use super::remote::Wanted;
 use super::{Endpoint, Target};
 use crate::convert::{Format, from_sql};
+use crate::terminal::{self, note};
+
+const STDOUT: &str = "/dev/stdout";
 
 /// What to export.
 #[derive(clap::Args, Debug)]
@@ -39,6 +43,14 @@ pub(crate) struct Destination {
     /// Only this table; may be given several times. CSV and JSON hold one
     #[arg(long = "table", short, value_name = "NAME")]
     tables: Vec<String>,
+
+    /// Put an apostrophe before texts of CSV that a spreadsheet would run as formulas
+    #[arg(long)]
+    escape_formulas: bool,
+
+    /// State to export: '5m ago', '2026-12-26 09:46', a bookmark or its short form [default: now]
+    #[arg(long, value_name = "MOMENT", value_parser = crate::moment::parse, conflicts_with = "newest")]
+    at: Option<Moment>,
 
     /// Write over a file that is there
     #[arg(long)]
@@ -110,11 +122,8 @@ pub(crate) async fn run(args: Args) -> anyhow::Result<()> {
 /// Exports a database that was found.
 pub(crate) async fn export_to(args: Destination, endpoint: &Endpoint) -> anyhow::Result<()> {
     let format = args.format();
-    if let Some(output) = args
-        .output
-        .as_deref()
-        .filter(|output| output.exists() && !args.force)
-    {
+    let file = args.output.as_deref().filter(|output| !is_stream(output));
+    if let Some(output) = file.filter(|output| output.exists() && !args.force) {
         bail!(
             "{} is there already: --force writes over it",
             output.display()
@@ -124,9 +133,9 @@ pub(crate) async fn export_to(args: Destination, endpoint: &Endpoint) -> anyhow:
         bail!("a SQLite file needs a place: --output FILE");
     }
     // Work in the output's folder, so that a rename can put the result in place.
-    let folder = args.output.as_deref().and_then(Path::parent);
+    let folder = file.and_then(Path::parent);
     let folder = folder.filter(|folder| !folder.as_os_str().is_empty());
-    let work = match (&args.output, folder) {
+    let work = match (file, folder) {
         (Some(_), Some(folder)) => TempDir::new_in(folder),
         (Some(_), None) => TempDir::new_in("."),
         (None, _) => TempDir::new(),
@@ -137,15 +146,31 @@ pub(crate) async fn export_to(args: Destination, endpoint: &Endpoint) -> anyhow:
         tables: args.tables.clone(),
         ..DumpOptions::default()
     };
-    let wanted = if args.newest {
+    let wanted = if let Some(at) = args.at {
+        Wanted::Past(
+            endpoint
+                .client
+                .find_bookmark(&endpoint.database, at)
+                .await?,
+        )
+    } else if args.newest {
         Wanted::Newest
     } else {
         Wanted::Any
     };
     fetch(endpoint, &options, wanted, &sql).await?;
     spawn_blocking(move || {
-        let made = from_sql(&sql, format, &args.tables, work.path())?;
-        deliver(&made, args.output.as_deref())
+        let output = OutputFile {
+            format,
+            tables: args.tables,
+            escape_formulas: args.escape_formulas,
+        };
+        let (made, notes) = from_sql(&sql, &output, work.path())?;
+        deliver(&made, args.output.as_deref())?;
+        for note in notes {
+            note!("{note}");
+        }
+        Ok(())
     })
     .await?
 }
@@ -177,20 +202,27 @@ async fn fetch(
         .export(options, wanted, into, request)
         .await?
     {
-        writeln!(
-            std::io::stderr(),
+        note!(
             "warning: no leader can be reached, so this export is a node's own copy and may be stale. It is the state at \
              position {}, bookmark {bookmark}",
             bookmark.claimed()
-        )?;
+        );
     }
     Ok(())
 }
 
+/// Whether the output is a pipe or a device, which must be written and not replaced.
+fn is_stream(output: &Path) -> bool {
+    output == Path::new(STDOUT)
+        || output
+            .metadata()
+            .is_ok_and(|found| !found.is_file() && !found.is_dir())
+}
+
 fn deliver(made: &Path, output: Option<&Path>) -> anyhow::Result<()> {
-    let Some(output) = output else {
+    let Some(output) = output.filter(|output| *output != Path::new(STDOUT)) else {
         let mut file = std::fs::File::open(made)?;
-        let mut out = std::io::stdout().lock();
+        let mut out = terminal::stdout();
         let written = std::io::copy(&mut file, &mut out).and_then(|_| out.flush());
         return match written {
             // The reader of the pipe has seen enough.
@@ -198,6 +230,16 @@ fn deliver(made: &Path, output: Option<&Path>) -> anyhow::Result<()> {
             written => Ok(written?),
         };
     };
+    if is_stream(output) {
+        let copy = |mut out| std::io::copy(&mut std::fs::File::open(made)?, &mut out);
+        let copied = std::fs::File::options()
+            .write(true)
+            .open(output)
+            .and_then(copy);
+        return copied
+            .map(drop)
+            .with_context(|| format!("write {}", output.display()));
+    }
     // The directory is the user's, and may be one that cannot be synced.
     std::fs::File::open(made)?.sync_all()?;
     std::fs::rename(made, output).with_context(|| format!("write {}", output.display()))

@@ -3,14 +3,14 @@
 use std::path::Path;
 
 use anyhow::Context as _;
-use tidemark_engine::FileError;
 use tidemark_protocol::FailureKind;
-use tidemark_protocol::convert::{COLUMNS, ColumnRow};
+use tidemark_protocol::convert::{Allowed, COLUMNS, ColumnRow};
 use tokio::task::spawn_blocking;
 
 use super::remote::{OutcomeUnknown, Refused};
 use super::{Endpoint, Target};
 use crate::convert::{Source, Table, to_sql};
+use crate::terminal::note;
 
 /// What to import, and where to.
 #[derive(clap::Args, Debug)]
@@ -78,18 +78,10 @@ async fn import_as(
         columns => Table::of(columns.context("read the schema")?.rows),
     };
     let file = args.clone();
-    let script = spawn_blocking(move || to_sql(&file, &file.file, known.as_ref()));
-    let script = script.await?.map_err(|error| {
-        // These errors already name the file.
-        let is_named = error.is::<FileError>();
-        if is_named {
-            error
-        } else {
-            error.context(source.to_owned())
-        }
-    })?;
+    let script = spawn_blocking(move || to_sql(&file, &file.file, known.as_ref(), Allowed::ALL));
+    let script = script.await?.with_context(|| source.to_owned())?;
     for note in &script.converted.notes {
-        eprintln!("{note}");
+        note!("{note}");
     }
     let request = endpoint.client.new_request_id();
     let done = endpoint.remote.import(&script, request).await;
@@ -97,6 +89,6 @@ async fn import_as(
         Ok(Refused(text)) => Refused(script.converted.locate(source, &text)).into(),
         Err(unsettled) => unsettled,
     })?;
-    eprintln!("imported {source} into {}", endpoint.database);
+    note!("imported {source} into {}", endpoint.database);
     Ok(bookmark)
 }

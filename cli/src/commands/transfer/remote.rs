@@ -5,6 +5,7 @@
 
 use std::path::Path;
 use std::pin::pin;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use anyhow::{Context as _, anyhow, bail};
@@ -21,7 +22,7 @@ use tokio::time::{Instant, sleep, timeout, timeout_at};
 
 use crate::access::Access;
 use crate::convert::ScriptFile;
-use crate::output::{bytes_bar, spinner};
+use crate::progress::Progress;
 
 /// How long a node may take to accept a connection.
 const CONNECT_WAIT: Duration = Duration::from_secs(5);
@@ -51,6 +52,8 @@ pub(super) enum Wanted {
     Newest,
     /// A node's own copy will do if no leader can be reached.
     Any,
+    /// Only this past state will do.
+    Past(Bookmark),
 }
 
 /// The nodes answer, but none reaches a leader.
@@ -67,6 +70,13 @@ pub(crate) struct Refused(pub(super) String);
 #[derive(Clone, Copy, Debug, thiserror::Error)]
 #[error("whether it took effect is unknown (request {0})")]
 pub(super) struct OutcomeUnknown(RequestId);
+
+/// The tries of one import.
+struct Tries {
+    request: RequestId,
+    /// Whether one of them may have started the import.
+    may_have_run: AtomicBool,
+}
 
 /// The time at which a node was asked to run a file. It has two clocks, since the monotonic one stops while the machine sleeps.
 #[derive(Clone, Copy)]
@@ -101,27 +111,31 @@ impl Remote {
         })
     }
 
-    /// Runs SQL as one transaction. Returns its bookmark. An error that is not [`Refused`] is [`OutcomeUnknown`].
+    /// Runs SQL as one transaction. Returns its bookmark. After any error but [`OutcomeUnknown`], nothing has changed.
     pub(super) async fn import(
         &self,
         script: &ScriptFile,
         request: RequestId,
     ) -> anyhow::Result<Option<String>> {
-        let done = self.retry_import(script, request).await;
-        done.map_err(|error| match error.is::<Refused>() {
-            true => error,
-            false => error.context(OutcomeUnknown(request)),
-        })
+        let tries = Tries {
+            request,
+            may_have_run: AtomicBool::new(false),
+        };
+        match self.retry_import(script, &tries).await {
+            Err(error) if error.is::<Refused>() => Err(error),
+            done if tries.may_have_run.into_inner() => done.context(OutcomeUnknown(request)),
+            done => done.context("the import failed, and changed nothing"),
+        }
     }
 
     async fn retry_import(
         &self,
         script: &ScriptFile,
-        request: RequestId,
+        tries: &Tries,
     ) -> anyhow::Result<Option<String>> {
-        let (mut begun, first) = self.begin_import(script, request, None).await?;
+        let (mut begun, first) = self.begin_import(script, tries, None).await?;
         loop {
-            let report = self.end_of_import(begun, request).await?;
+            let report = self.end_of_import(begun, tries).await?;
             match report.status {
                 Some(JobStatus::Complete) => {
                     let result = report.result.unwrap_or_default();
@@ -135,7 +149,7 @@ impl Remote {
             }
             let again = async {
                 sleep(PAUSE).await;
-                self.begin_import(script, request, Some(first)).await
+                self.begin_import(script, tries, Some(first)).await
             };
             let again = timeout_at(first.at + AGAIN_MAX, again).await;
             let again = again.unwrap_or_else(|_| Err(anyhow!(TOO_LATE)));
@@ -148,14 +162,12 @@ impl Remote {
     async fn begin_import(
         &self,
         script: &ScriptFile,
-        request: RequestId,
+        tries: &Tries,
         first: Option<AttemptTime>,
     ) -> anyhow::Result<(JobReport, AttemptTime)> {
         let etag = &script.md5;
         let asked = AttemptTime::after(first)?;
-        let (report, node) = self
-            .ask_import(ImportRequest::Init { etag }, request)
-            .await?;
+        let (report, node) = self.ask_import(ImportRequest::Init { etag }, tries).await?;
         let Some(link) = &report.upload_url else {
             return Ok((report, asked));
         };
@@ -163,7 +175,7 @@ impl Remote {
         let filename = report.filename.as_deref();
         let asked = AttemptTime::after(first)?;
         let (report, _) = self
-            .ask_import(ImportRequest::Ingest { etag, filename }, request)
+            .ask_import(ImportRequest::Ingest { etag, filename }, tries)
             .await?;
         Ok((report, asked))
     }
@@ -171,26 +183,36 @@ impl Remote {
     async fn end_of_import(
         &self,
         mut report: JobReport,
-        request: RequestId,
+        tries: &Tries,
     ) -> anyhow::Result<JobReport> {
-        let bar = spinner("running");
+        let bar = Progress::spinner("running");
         while report.status == Some(JobStatus::Active) {
             let current_bookmark = report.at_bookmark.as_deref();
             (report, _) = self
-                .ask_import(ImportRequest::Poll { current_bookmark }, request)
+                .ask_import(ImportRequest::Poll { current_bookmark }, tries)
                 .await?;
         }
-        bar.finish_and_clear();
+        drop(bar);
         Ok(report)
     }
 
     async fn ask_import(
         &self,
         request: ImportRequest<'_>,
-        id: RequestId,
+        tries: &Tries,
     ) -> anyhow::Result<(JobReport, &NodeClient)> {
-        ask(&self.nodes, None, |node| {
-            node.import(&self.database, request, id)
+        ask(&self.nodes, None, |node| async move {
+            // The doubt stays if the caller stops waiting.
+            let was_in_doubt = tries.may_have_run.swap(true, Ordering::Relaxed);
+            let answer = node.import(&self.database, request, tries.request).await;
+            let may_have_run = match &answer {
+                Ok(report) => report.upload_url.is_none(),
+                Err(error) => error.may_have_happened(),
+            };
+            tries
+                .may_have_run
+                .store(was_in_doubt || may_have_run, Ordering::Relaxed);
+            answer
         })
         .await
     }
@@ -204,7 +226,7 @@ impl Remote {
         into: &Path,
         request: RequestId,
     ) -> anyhow::Result<Option<Bookmark>> {
-        let bar = spinner("exporting");
+        let bar = Progress::spinner("exporting");
         let (database, start) = (&self.database, ExportRequest::Start(options));
         let outage_wait = (wanted == Wanted::Any).then_some(OUTAGE_WAIT);
         let begin = |from| {
@@ -212,25 +234,28 @@ impl Remote {
                 node.export(database, start, from, request)
             })
         };
-        let mut from = ExportFrom::Leader;
+        let mut from = match wanted {
+            Wanted::Past(bookmark) => ExportFrom::Past(bookmark),
+            Wanted::Newest | Wanted::Any => ExportFrom::Leader,
+        };
         let mut begun = begin(from).await;
         if begun.as_ref().is_err_and(anyhow::Error::is::<NoLeader>) {
             from = ExportFrom::OwnCopy;
             begun = begin(from).await;
         }
-        let (mut report, node) = begun?;
+        let (mut report, mut node) = begun?;
         let nodes = match from {
-            ExportFrom::Leader => self.nodes.as_slice(),
+            ExportFrom::Leader | ExportFrom::Past(_) => self.nodes.as_slice(),
             ExportFrom::OwnCopy => std::slice::from_ref(node),
         };
         while report.status == Some(JobStatus::Active) {
             let poll = ExportRequest::Poll(report.at_bookmark.as_deref());
-            (report, _) = ask(nodes, None, |node| {
+            (report, node) = ask(nodes, None, |node| {
                 node.export(database, poll, from, request)
             })
             .await?;
         }
-        bar.finish_and_clear();
+        drop(bar);
         let link = report
             .result
             .as_ref()
@@ -252,6 +277,14 @@ impl Remote {
             .as_str()
             .and_then(|name| name.split('.').nth(1));
         let bookmark = bookmark.and_then(|bookmark| bookmark.parse().ok());
+        if let Wanted::Past(past) = wanted {
+            if bookmark != Some(past) {
+                bail!(
+                    "the leader runs an earlier version, which cannot export a past state: export a branch of it"
+                );
+            }
+            return Ok(None);
+        }
         bookmark
             .map(Some)
             .context("the node does not say which state it exported")
@@ -298,7 +331,7 @@ async fn ask<'n, F: Future<Output = Result<JobReport, NodeError>>>(
 }
 
 async fn upload(node: &NodeClient, link: &str, script: &ScriptFile) -> anyhow::Result<()> {
-    let bar = bytes_bar("sending", script.bytes);
+    let bar = Progress::bytes("sending", script.bytes);
     let file = std::fs::File::open(script.file.path()).context("read a temporary file")?;
     let shown = bar.clone();
     let sending = async {
@@ -306,7 +339,16 @@ async fn upload(node: &NodeClient, link: &str, script: &ScriptFile) -> anyhow::R
             .upload(link, file, script.bytes, move |bytes| shown.inc(bytes))
             .await
         {
-            Err(NodeError::Rejected(answer)) => bail!("the node refuses it: {answer}"),
+            Err(NodeError::Rejected(answer))
+                if answer.status() == 413 && answer.messages().is_empty() =>
+            {
+                bail!(
+                    "a proxy refuses its {} bytes with {}: raise the proxy's limit (in nginx, client_max_body_size)",
+                    script.bytes,
+                    answer.status_line()
+                )
+            }
+            Err(NodeError::Rejected(answer)) => bail!("it was refused: {answer}"),
             sent => Ok(sent?),
         }
     };
@@ -314,7 +356,7 @@ async fn upload(node: &NodeClient, link: &str, script: &ScriptFile) -> anyhow::R
 }
 
 async fn download(node: &NodeClient, link: &str, into: &Path) -> anyhow::Result<()> {
-    let bar = bytes_bar("receiving", 0);
+    let bar = Progress::bytes("receiving", 0);
     let progress = |received, total: Option<u64>| {
         bar.set_length(total.unwrap_or_default());
         bar.set_position(received);

@@ -28,7 +28,8 @@ use tidemark_server::{Identity, IdleDirectory};
 use tokio::time::timeout;
 
 use crate::access::Access;
-use crate::output::blank_table;
+use crate::output::{blank_table, fitted};
+use crate::terminal;
 
 /// The file of a voter that its next start writes anew.
 const SYNCED: &str = "log.synced";
@@ -158,7 +159,7 @@ fn older(path: &Path, position: Option<Position>, durable: Option<&Position>) ->
 }
 
 fn report(seen: &Inspected) -> anyhow::Result<()> {
-    let mut out = std::io::stdout();
+    let mut out = terminal::stdout();
     let mut table = blank_table();
     table.set_header(["database", "position", "pages", "under the WAL", "sound"]);
     for (id, database) in &seen.databases {
@@ -183,7 +184,7 @@ fn report(seen: &Inspected) -> anyhow::Result<()> {
             .to_owned(),
         ]);
     }
-    writeln!(out, "{table}")?;
+    writeln!(out, "{}", fitted(table))?;
     if let Some(voter) = &seen.voter {
         writeln!(
             out,
@@ -225,7 +226,7 @@ fn report(seen: &Inspected) -> anyhow::Result<()> {
 }
 
 async fn repair(options: &Options<'_>, seen: &Inspected) -> anyhow::Result<()> {
-    let mut out = std::io::stdout();
+    let mut out = terminal::stdout();
     let of_voter = seen.voter.iter().flat_map(|voter| &voter.findings);
     let own: Vec<_> = of_voter.chain(&seen.findings).collect();
     let damage = own.iter().filter(|f| f.severity == Severity::Damage);

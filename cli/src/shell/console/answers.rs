@@ -9,6 +9,7 @@ use super::{Console, Form, Read};
 use crate::shell::interrupt::Interrupt;
 use crate::shell::mode::{self, RowReader};
 use crate::shell::{render, statement};
+use crate::terminal::{self, note};
 
 impl Console {
     /// Writes the answer to these statements, which took `waited` to begin.
@@ -24,7 +25,7 @@ impl Console {
             ..Read::default()
         };
         if let Some(served_by) = &answer.so_far().served_by {
-            self.region = Some(render::escape_controls(&served_by.region));
+            self.region = Some(terminal::escape(&served_by.region));
         }
 
         let mut screen = self.pager.screen(out);
@@ -46,6 +47,9 @@ impl Console {
                 return Err(error);
             }
             Ok(()) => {}
+        }
+        if let Some(text) = &read.note {
+            note!("{text}");
         }
         Ok(self.summarise(statements, answer.so_far(), &read, out)?)
     }
@@ -72,7 +76,10 @@ impl Console {
         while let Some(mut rows) = RowReader::begin(answer, &interrupt).await? {
             match self.form {
                 Form::Json => mode::begin_document(&mut rows, out).await?,
-                Form::Interactive | Form::Tables => mode::write(&mut rows, self.mode, out).await?,
+                Form::Interactive | Form::Tables => {
+                    let note = mode::write(&mut rows, self.mode, self.escape_formulas, out).await?;
+                    read.note = read.note.take().or(note);
+                }
             }
             read.rows += rows.count();
             read.waited += rows.waited();
@@ -103,7 +110,7 @@ impl Console {
         if self.form == Form::Interactive {
             writeln!(out, "{lines}")
         } else {
-            eprintln!("{lines}");
+            note!("{lines}");
             Ok(())
         }
     }

@@ -3,14 +3,14 @@
 use std::io::Write;
 
 use anyhow::{Context as _, bail};
-use tidemark_client::{FailureKind, Past, SchemaChange, SessionStart};
+use tidemark_client::{FailureKind, Moment, SessionStart};
 
-use super::{Console, Form, Open};
+use super::{Console, Form, Open, Question};
 use crate::output;
 use crate::output::named;
 use crate::shell::command::Scope;
 use crate::shell::completion::{Column, Names};
-use crate::shell::render;
+use crate::terminal::{self, note};
 
 /// Lists tables and their columns for completion, up to a limit. The parameter can add views.
 const COLUMNS: &str = "SELECT s.name, x.name, s.sql LIKE '%WITHOUT%ROWID%' FROM sqlite_schema s, pragma_table_xinfo(s.name) x \
@@ -33,8 +33,8 @@ impl Console {
         match databases.as_slice() {
             [only] => self.use_database(&only.name),
             _ if self.form != Form::Interactive => {}
-            [] => eprintln!("there is no database yet: .create NAME makes one"),
-            several => eprintln!(
+            [] => note!("there is no database yet: .create NAME makes one"),
+            several => note!(
                 "no database is open: .open NAME opens one of {}",
                 named(several)
             ),
@@ -76,6 +76,8 @@ impl Console {
             past: self.past,
             has_settings: false,
             has_new_schema: false,
+            previewed: self.past,
+            before_restore: None,
         });
         self.begin_session(self.session_start());
     }
@@ -105,59 +107,16 @@ impl Console {
     }
 
     /// Makes a database out of the open one, as of a moment or as it is shown, and opens it.
-    pub(super) async fn branch(&mut self, name: &str, at: Option<Past>) -> anyhow::Result<()> {
+    pub(super) async fn branch(&mut self, name: &str, at: Option<Moment>) -> anyhow::Result<()> {
         let source = self.opened()?.database.name();
-        let at = at.or(self.past);
+        let at = match at {
+            Some(moment) => Some(self.pin(moment).await?),
+            None => self.past,
+        };
         self.client.branch_database(source, name, at).await?;
         // The branch did not exist at that moment.
         self.past = None;
         self.use_database(name);
-        Ok(())
-    }
-
-    /// Shows what a restore of the open database would change.
-    pub(super) async fn preview(
-        &self,
-        to: Past,
-        out: &mut (dyn Write + Send),
-    ) -> anyhow::Result<()> {
-        let name = self.opened()?.database.name();
-        let differences = self.client.preview_restore(name, to).await?;
-        if differences.is_empty() {
-            writeln!(out, "a restore would change nothing")?;
-            return Ok(());
-        }
-        let mut table = output::blank_table();
-        table.set_header([
-            "",
-            "name",
-            "definition",
-            "deletes",
-            "brings back",
-            "changes",
-        ]);
-        for difference in differences {
-            let definition = match difference.schema {
-                SchemaChange::Same => "",
-                SchemaChange::Changed => "as it was",
-                SchemaChange::OnlyNow => "goes",
-                SchemaChange::OnlyThen => "comes back",
-            };
-            let rows = [
-                difference.rows_only_now,
-                difference.rows_only_then,
-                difference.rows_changed,
-            ];
-            let rows = rows.map(|count| match count {
-                0 => String::new(),
-                count => output::counted(count, "row"),
-            });
-            let names =
-                [&difference.kind, &difference.name].map(|text| render::escape_controls(text));
-            let cells = names.into_iter().chain([definition.to_owned()]).chain(rows);
-            table.add_row(cells);
-        }
-        writeln!(out, "{table}")?;
         Ok(())
     }
 
@@ -175,7 +134,7 @@ impl Console {
                 info.name
             )?;
         }
-        self.dropping = Some(info.name);
+        self.question = Some(Question::Drop(info.name));
         Ok(())
     }
 
@@ -205,9 +164,9 @@ impl Console {
         table.set_header(["name", "uuid", "created"]);
         for database in self.client.list_databases().await? {
             let row = [&database.name, &database.uuid, &database.created_at];
-            table.add_row(row.map(|text| render::escape_controls(text)));
+            table.add_row(row.map(|text| terminal::escape(text)));
         }
-        writeln!(out, "{table}")?;
+        writeln!(out, "{}", output::fitted(table))?;
         Ok(())
     }
 

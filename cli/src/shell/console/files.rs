@@ -1,7 +1,7 @@
 //! Files in and out of the open database.
 
 use std::fs::File;
-use std::io::{self, BufRead as _, BufReader, Write};
+use std::io::{self, BufReader, Write};
 use std::path::Path;
 
 use anyhow::{Context as _, bail};
@@ -11,7 +11,6 @@ use tidemark_client::SessionStart;
 use super::{Console, Form};
 use crate::commands::transfer::{self, Destination, Endpoint};
 use crate::convert::Source;
-use crate::shell::render;
 
 /// The longest file that `.read` takes. It is held in memory.
 const TEXT_BYTES_MAX: u64 = 32 << 20;
@@ -76,13 +75,7 @@ impl Console {
         let work = transfer::dump(&endpoint, table);
         let file = self.unless_interrupted(work, "stopped waiting").await?;
         let mut text = BufReader::new(File::open(file.path()).context("read the export")?);
-        if self.form != Form::Interactive {
-            io::copy(&mut text, out)?;
-            return Ok(());
-        }
-        for line in text.lines() {
-            writeln!(out, "{}", render::escape_controls(&line?))?;
-        }
+        io::copy(&mut text, out)?;
         Ok(())
     }
 

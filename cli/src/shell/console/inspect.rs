@@ -8,6 +8,7 @@ use tidemark_client::NodeStatus;
 use super::Console;
 use crate::output;
 use crate::shell::{plan, render};
+use crate::terminal;
 
 const TABLES: &str = "SELECT name, type FROM sqlite_schema \
     WHERE type IN ('table', 'view') AND substr(name, 1, 7) <> 'sqlite_' ORDER BY name";
@@ -31,7 +32,7 @@ impl Console {
     pub(super) async fn tables(&mut self, out: &mut (dyn Write + Send)) -> anyhow::Result<()> {
         let result = self.run_internal(self.opened()?.prepare(TABLES)).await?;
         let table = render::table(Some(&result.columns), &result.rows);
-        writeln!(out, "{table}")?;
+        writeln!(out, "{}", output::fitted(table))?;
         Ok(())
     }
 
@@ -43,7 +44,7 @@ impl Console {
         let query = self.opened()?.prepare(SCHEMA).bind(name);
         let schema = self.run_internal(query).await?.typed::<String>()?;
         for sql in schema.rows {
-            writeln!(out, "{};", render::escape_controls(&sql))?;
+            writeln!(out, "{};", terminal::escape(&sql))?;
         }
         Ok(())
     }
@@ -56,7 +57,7 @@ impl Console {
         let sql = format!("EXPLAIN QUERY PLAN {sql}");
         let query = self.opened()?.prepare(&sql);
         let steps = self.run_internal(query).await?.typed::<plan::Step>()?;
-        write!(out, "{}", render::escape_controls(&plan::tree(&steps.rows)))?;
+        write!(out, "{}", terminal::escape(&plan::tree(&steps.rows)))?;
         Ok(())
     }
 
@@ -89,7 +90,7 @@ impl Console {
             let damaged = database.damaged.unwrap_or_default();
             table.add_row([name, &database.position.to_string(), &damaged]);
         }
-        writeln!(out, "{table}")?;
+        writeln!(out, "{}", output::fitted(table))?;
         if !replicas.is_empty() {
             let mut table = output::blank_table();
             table.set_header(["replica", "region", "databases", "behind", "confirm lag"]);
@@ -102,7 +103,7 @@ impl Console {
                     format!("{} ms", replica.confirm_lag_ms),
                 ]);
             }
-            writeln!(out, "{table}")?;
+            writeln!(out, "{}", output::fitted(table))?;
         }
         Ok(())
     }

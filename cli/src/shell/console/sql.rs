@@ -16,9 +16,11 @@ use tidemark_client::{
 };
 
 use super::{Console, Form};
+use crate::progress::during;
 use crate::shell::statement_kind::{self, Kind};
 use crate::shell::statement_queue::{QueuedStatement, Request};
-use crate::shell::{dump, render, statement};
+use crate::shell::{dump, statement};
+use crate::terminal;
 
 /// Characters of a failed statement that an error shows.
 const SHOWN_MAX: usize = 60;
@@ -73,7 +75,7 @@ impl Console {
 
     /// Runs all that waits at the end of the input. Fails if a question or a transaction is still open.
     pub(crate) async fn end(&mut self, out: &mut (dyn Write + Send)) -> anyhow::Result<()> {
-        if let Some(name) = self.dropping.take() {
+        if let Some(super::Question::Drop(name)) = self.question.take() {
             bail!("{name} is still there: the input ends before its name was typed again");
         }
         if self.loading.take_if(|dump| !dump.may_end()).is_some() {
@@ -133,7 +135,7 @@ impl Console {
         let request = self.client.new_request_id();
         let open = self.opened_mut()?;
         if open.connection.state() == TransactionState::Autocommit {
-            return Ok(query.raw().await?);
+            return Ok(during("running", query.raw()).await?);
         }
         let mut progress = open.connection.run(request, [query]).await?;
         progress.error.map_or(Ok(()), Err)?;
@@ -280,6 +282,7 @@ async fn wait<T>(
     request: RequestId,
     answer: impl Future<Output = T>,
 ) -> anyhow::Result<T> {
+    let answer = during("running", answer);
     if form != Form::Interactive {
         return Ok(answer.await);
     }
@@ -298,8 +301,5 @@ fn beginning(statement: &str) -> String {
     } else {
         ""
     };
-    format!(
-        "in `{}{more}`",
-        render::escape_controls(&shown).replace('\n', " ")
-    )
+    format!("in `{}{more}`", terminal::escape(&shown).replace('\n', " "))
 }

@@ -45,6 +45,8 @@ pub(crate) struct Upload<F> {
 pub(crate) struct Download<F> {
     pub(crate) file: F,
     pub(crate) name: String,
+    /// The name under which a browser saves the file.
+    pub(crate) title: String,
     pub(crate) expires: Instant,
 }
 

@@ -6,6 +6,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU32, Ordering};
 
 use axum::extract::State;
+use axum::http::StatusCode;
 use axum::routing::{post, put};
 use axum::{Router, body};
 use futures_util::StreamExt as _;
@@ -105,6 +106,40 @@ async fn an_import_does_not_run_again_long_after_its_first_try() {
         (false, 1),
         "the second upload ends too late"
     );
+}
+
+/// Whether an import ends in doubt if a proxy lets so many of its requests pass, and then answers with `status`.
+async fn is_unknown(passed: u32, status: StatusCode) -> bool {
+    let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+    let url = format!("http://{}", listener.local_addr().unwrap());
+    let link = json!({ "upload_url": format!("{url}/file") });
+    let requests = Arc::new(AtomicU32::new(0));
+    let answer = move |_: String| async move {
+        let result = match requests.fetch_add(1, Ordering::Relaxed) {
+            number if number >= passed => return Err(status),
+            0 | 4 => link,
+            2 => json!({ "status": "active" }),
+            _ => json!({}),
+        };
+        Ok(json!({ "result": result }).to_string())
+    };
+    tokio::spawn(axum::serve(listener, Router::new().fallback(answer)).into_future());
+    let access = TokenArgs::default().access().unwrap();
+    let remote = Remote::new(&[url], &access, "shop").unwrap();
+    let script = ScriptFile::of_sql("SELECT 1;").unwrap();
+    let ended = remote.import(&script, RequestId::from_bytes([1; 16])).await;
+    ended.unwrap_err().is::<OutcomeUnknown>()
+}
+
+/// The requests are: init, upload, ingest, a poll that finds no job, init, upload.
+#[tokio::test]
+async fn an_import_is_in_doubt_only_if_one_of_its_tries_may_have_run() {
+    for passed in [0, 1, 2, 3, 5] {
+        let is_unknown = is_unknown(passed, StatusCode::PAYLOAD_TOO_LARGE).await;
+        assert_eq!(is_unknown, passed > 2, "after {passed} requests");
+    }
+    assert!(!is_unknown(1, StatusCode::BAD_GATEWAY).await);
+    assert!(is_unknown(2, StatusCode::BAD_GATEWAY).await);
 }
 
 #[test]

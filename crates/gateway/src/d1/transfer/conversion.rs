@@ -7,7 +7,7 @@ use std::time::Duration;
 use serde::Deserialize;
 use tidemark_protocol::contract::DEADLINE_DEFAULT;
 use tidemark_protocol::convert::{
-    COLUMNS, ColumnRow, Conversion, Converted, SQLITE_MAGIC, SourceFile, table_for,
+    Allowed, COLUMNS, ColumnRow, Content, Conversion, Converted, HEAD_BYTES, SourceFile, table_for,
 };
 use tidemark_protocol::render::{RowShape, ValueForm};
 use tidemark_protocol::{
@@ -33,10 +33,16 @@ pub(super) async fn to_sql(
     within: Duration,
 ) -> Result<(Arc<SpoolFile>, Converted), Failure> {
     let bytes = file.bytes();
-    if is_sqlite(&file).await.map_err(|error| unreadable(&error))? {
-        // SQLite is C, and the converter can read the node's files: a crafted database might reach all others.
-        let allowed = gateway.node.check_everywhere(Right::Administer);
-        allowed.map_err(|refusal| {
+    // SQLite is C, and the converter can read the node's files: a crafted database might reach all others.
+    let administers = gateway.node.check_everywhere(Right::Administer);
+    // Only the converter sees what is inside a compressed file.
+    let allowed = Allowed {
+        sqlite: administers.is_ok(),
+        text_bytes_max: TEXT_BYTES_MAX,
+    };
+    let head = head(&file).await.map_err(|error| unreadable(&error))?;
+    if Content::of(&head) == Content::Sqlite {
+        administers.map_err(|refusal| {
             let text = format!("a node opens SQLite files for administrators of the cluster alone; use `tidemark import`: {refusal}");
             Failure::new(refusal.kind, text)
         })?;
@@ -52,18 +58,39 @@ pub(super) async fn to_sql(
         Err(failure) if failure.kind == FailureKind::Sql => Vec::new(),
         columns => columns?,
     };
-    let conversion = Conversion::ToSql(source, columns);
+    let conversion = Conversion::ToSql(source, columns, allowed);
     let (converter, spool) = (&gateway.transfers.converter, gateway.transfers.spool()?);
     converter.convert(spool, file, conversion, within).await
 }
 
-async fn is_sqlite(file: &SpoolFile) -> std::io::Result<bool> {
+/// Describes a file of SQL that cannot run as it is: it is compressed, or its lines end in CR alone.
+pub(super) async fn implied_source(gateway: &Gateway, file: &SpoolFile) -> Option<SourceFile> {
+    gateway
+        .transfers
+        .spool()
+        .ok()?
+        .config()
+        .converter
+        .as_ref()?;
+    let head = head(file).await.ok()?;
+    let is_needed = match Content::of(&head) {
+        Content::Gzip | Content::Zstd => true,
+        Content::Text => {
+            head.trim_ascii_end().contains(&b'\r') && !head.trim_ascii_end().contains(&b'\n')
+        }
+        Content::Sqlite | Content::Other(_) => false,
+    };
+    is_needed.then(|| SourceFile {
+        name: "upload.sql".to_owned(),
+        ..SourceFile::default()
+    })
+}
+
+async fn head(file: &SpoolFile) -> std::io::Result<Vec<u8>> {
     let mut head = Vec::new();
     let file = tokio::fs::File::open(file.path()).await?;
-    file.take(SQLITE_MAGIC.len() as u64)
-        .read_to_end(&mut head)
-        .await?;
-    Ok(head == SQLITE_MAGIC)
+    file.take(HEAD_BYTES).read_to_end(&mut head).await?;
+    Ok(head)
 }
 
 /// The answer to [`COLUMNS`].

@@ -50,7 +50,9 @@ pub(crate) async fn download(gateway: Shared, secret: NamePath, request: Request
 }
 
 async fn sent(download: Download<Arc<SpoolFile>>) -> Result<Response, Failure> {
-    let Download { file, name, .. } = download;
+    let Download {
+        file, name, title, ..
+    } = download;
     let mut response = file.sent().await?;
     let headers = response.headers_mut();
     let media_type = if name.ends_with(".sql") {
@@ -59,8 +61,14 @@ async fn sent(download: Download<Arc<SpoolFile>>) -> Result<Response, Failure> {
         "application/octet-stream"
     };
     headers.insert(CONTENT_TYPE, HeaderValue::from_static(media_type));
-    let disposition = format!("attachment; filename=\"{name}\"");
-    let disposition = HeaderValue::try_from(disposition).expect("hex digits, dots and dashes");
+    let encoded = |byte: u8| match byte.is_ascii_alphanumeric() || b"-._".contains(&byte) {
+        true => char::from(byte).to_string(),
+        false => format!("%{byte:02X}"),
+    };
+    let title: String = title.bytes().map(encoded).collect();
+    // Browsers take the second name, and curl the first.
+    let disposition = format!("attachment; filename=\"{name}\"; filename*=UTF-8''{title}");
+    let disposition = HeaderValue::try_from(disposition).expect("both names are printable ASCII");
     headers.insert(CONTENT_DISPOSITION, disposition);
     Ok(response)
 }

@@ -7,7 +7,7 @@ use std::os::unix::fs::FileExt;
 use std::sync::Arc;
 
 use encoding_rs::{DecoderResult, Encoding, UTF_8, UTF_16LE};
-use tidemark_protocol::convert::SQLITE_MAGIC;
+use tidemark_protocol::convert::{Content, HEAD_BYTES};
 use tidemark_protocol::dump::{FIRST_LINE, TRANSACTION_BEGIN, TRANSACTION_END};
 use tidemark_protocol::{Failure, FailureKind};
 
@@ -18,16 +18,6 @@ const UNIT_BYTES: u64 = 2;
 /// Bytes that are read at a time.
 const BUFFER_BYTES: usize = 64 << 10;
 
-/// The magic bytes of files that users mistake for SQL, and the advice for each.
-const OTHERS: [(&[u8], &str); 3] = [
-    (
-        SQLITE_MAGIC,
-        "a SQLite database, not SQL: import it with `tidemark import FILE`, or write it as SQL with `sqlite3 FILE .dump`",
-    ),
-    (b"\x1f\x8b", "compressed with gzip: unpack it first"),
-    (b"PK\x03\x04", "a zip archive: unpack it first"),
-];
-
 /// Returns the file in UTF-8, perhaps with a byte-order mark: either the file itself, or a converted one. The node
 /// finds out whether it is text at all when it runs it.
 pub(super) fn in_utf_8(
@@ -36,10 +26,20 @@ pub(super) fn in_utf_8(
 ) -> Result<(Arc<SpoolFile>, File), Failure> {
     let mut opened = File::open(file.path()).map_err(|error| unreadable(&error))?;
     let mut begin = Vec::new();
-    let read = (&mut opened).take(16).read_to_end(&mut begin);
+    let read = (&mut opened).take(HEAD_BYTES).read_to_end(&mut begin);
     read.and_then(|_| opened.rewind())
         .map_err(|error| unreadable(&error))?;
-    if let Some((_, what)) = OTHERS.iter().find(|(mark, _)| begin.starts_with(mark)) {
+    let other = match Content::of(&begin) {
+        Content::Text => None,
+        Content::Sqlite => Some(
+            "a SQLite database, not SQL: import it with `tidemark import FILE`, or write it as SQL with `sqlite3 FILE .dump`",
+        ),
+        // A node with a converter has unpacked these by now.
+        Content::Gzip => Some("compressed with gzip: unpack it first"),
+        Content::Zstd => Some("compressed with zstd: unpack it first"),
+        Content::Other(what) => Some(what),
+    };
+    if let Some(what) = other {
         return Err(refused(format!("the file is {what}")));
     }
     if is_cut_off(&opened, file.bytes()).map_err(|error| unreadable(&error))? {

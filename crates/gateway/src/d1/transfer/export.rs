@@ -11,9 +11,9 @@ use axum::extract::Request;
 use axum::response::Response;
 use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
-use tidemark_protocol::convert::{Conversion, FileFormat};
+use tidemark_protocol::convert::{Conversion, FileFormat, OutputFile};
 use tidemark_protocol::dump::{DumpOptions, DumpOutput};
-use tidemark_protocol::{Bookmark, DatabaseId, Failure, FailureKind};
+use tidemark_protocol::{Bookmark, DatabaseId, Failure, FailureKind, Freshness, Moment};
 use tokio::sync::OwnedSemaphorePermit;
 use tokio::time::Instant;
 use tracing::{info, warn};
@@ -42,6 +42,7 @@ const TABLE_BYTES_MAX: usize = 1024;
 const BODY_BYTES_MAX: usize = 8 * TABLES_MAX * TABLE_BYTES_MAX;
 /// The job gets a message each time that the file has grown by this much.
 const PART_BYTES: u64 = 8 << 20;
+const TITLE_CHARS_MAX: usize = 100;
 
 /// D1's words for a second export.
 const BUSY: &str = "Currently processing a long-running export. Cannot start a new export until that completes or times out.";
@@ -61,6 +62,7 @@ struct Body {
     current_bookmark: Option<String>,
     dump_options: Option<Options>,
     file_format: Option<FileFormat>,
+    escape_formulas: Option<bool>,
 }
 
 /// D1's option for the kind of SQL text is ignored: both kinds of reader accept ours.
@@ -71,8 +73,15 @@ struct Options {
     tables: Option<Vec<String>>,
 }
 
+/// What an export reads.
+struct Content {
+    options: DumpOptions,
+    /// `None` means the present.
+    past: Option<Moment>,
+}
+
 pub(super) enum Action {
-    Begin(DumpOptions, FileFormat),
+    Begin(DumpOptions, OutputFile),
     Poll { at: String },
 }
 
@@ -117,7 +126,12 @@ impl Action {
             let reason = format!("only for 'sql', not for '{}'", format.ending());
             return Err(invalid_property("dump_options.no_schema", reason));
         }
-        Ok(Self::Begin(options, format))
+        let output = OutputFile {
+            format,
+            tables: tables.clone(),
+            escape_formulas: body.escape_formulas.unwrap_or_default(),
+        };
+        Ok(Self::Begin(options, output))
     }
 
     fn effect(&self) -> Effect {
@@ -131,19 +145,27 @@ impl Action {
 pub(crate) async fn export(gateway: Shared, path: DatabasePath, request: Request) -> Response {
     let (head, body) = request.into_parts();
     let work = async {
-        let call = DatabaseCall::read(&gateway, path, &head, body).await?;
+        let mut call = DatabaseCall::read(&gateway, path, &head, body).await?;
         let action = Action::parse(call.body())?;
+        let mut past = None;
+        if let Freshness::At(moment) = call.options.freshness {
+            // The job rebuilds that state. The request only has to reach the leader.
+            (past, call.options.freshness) = (Some(moment), Freshness::Linearizable);
+        }
         let (database, at) = match route_export(&call, action.effect()).await? {
             Routed::Forwarded(response) => return Ok(response),
             Routed::Here(database, at) => (database, at),
         };
         let link = LinkBase::back(&head.headers)?;
         let job = match action {
-            Action::Begin(options, format) => match begin(&gateway, database, options, format, at)?
-            {
-                Ok(job) => Some(job),
-                Err(Busy) => return Ok(report::refusal(Kind::Export, BUSY)),
-            },
+            Action::Begin(options, output) => {
+                let title = title(call.database.clone(), &output);
+                let content = Content { options, past };
+                match begin(&gateway, database, content, output, title, at)? {
+                    Ok(job) => Some(job),
+                    Err(Busy) => return Ok(report::refusal(Kind::Export, BUSY)),
+                }
+            }
             Action::Poll { at } => {
                 let state = gateway.transfers.state.lock();
                 state.exports.named(database, &at, Instant::now())
@@ -159,8 +181,9 @@ pub(crate) async fn export(gateway: Shared, path: DatabasePath, request: Request
 fn begin(
     gateway: &Arc<Gateway>,
     database: DatabaseId,
-    options: DumpOptions,
-    format: FileFormat,
+    content: Content,
+    output: OutputFile,
+    title: String,
     at: Bookmark,
 ) -> Result<Result<JobId, Busy>, Failure> {
     let transfers = &gateway.transfers;
@@ -176,7 +199,7 @@ fn begin(
     state.exports.add_message(job, "Starting export...");
     drop(state);
     let gateway = Arc::clone(gateway);
-    let work = async move { run(&gateway, database, options, format, job, permit).await };
+    let work = async move { run(&gateway, database, content, output, title, job, permit).await };
     spawn_job(transfers, EXPORTS, job, work);
     Ok(Ok(job))
 }
@@ -184,17 +207,20 @@ fn begin(
 async fn run(
     gateway: &Gateway,
     database: DatabaseId,
-    options: DumpOptions,
-    format: FileFormat,
+    content: Content,
+    output: OutputFile,
+    title: String,
     job: JobId,
     permit: Arc<OwnedSemaphorePermit>,
 ) {
+    let options = &content.options;
     let (no_schema, no_data) = (options.no_schema, options.no_data);
     let tables = options.tables.len();
     info!(%database, no_schema, no_data, tables, "export begins");
     let transfers = &gateway.transfers;
-    let conversion = Conversion::FromSql(format, options.tables.clone());
-    let written = write(gateway, database, options, job, Arc::clone(&permit));
+    let format = output.format;
+    let conversion = Conversion::FromSql(output);
+    let written = write(gateway, database, content, job, Arc::clone(&permit));
     let outcome = async {
         let (sql, bookmark) = written.await?;
         if format == FileFormat::Sql {
@@ -203,7 +229,10 @@ async fn run(
         let message = "Converting...";
         transfers.state.lock().exports.add_message(job, message);
         let (converter, spool) = (&transfers.converter, transfers.spool()?);
-        let (file, _) = converter.convert(spool, sql, conversion, RUN_MAX).await?;
+        let (file, converted) = converter.convert(spool, sql, conversion, RUN_MAX).await?;
+        for note in &converted.notes {
+            transfers.state.lock().exports.add_message(job, note);
+        }
         Ok::<_, Failure>((file, bookmark))
     };
     let outcome = outcome.await;
@@ -219,6 +248,7 @@ async fn run(
             let download = Download {
                 file,
                 name: name.clone(),
+                title,
                 expires,
             };
             transfers.state.lock().links.offer(secret, download);
@@ -232,6 +262,22 @@ async fn run(
     };
     transfers.state.lock().exports.end(job, end, now);
     transfers.notify_end();
+}
+
+/// Names a file after its database as the request calls it, and after its table if it has only one.
+fn title(mut stem: String, output: &OutputFile) -> String {
+    if let [table] = &output.tables[..] {
+        stem.extend(["-", table]);
+    }
+    let plain = |one: char| {
+        if one.is_alphanumeric() || one == '-' {
+            one
+        } else {
+            '_'
+        }
+    };
+    let stem: String = stem.chars().take(TITLE_CHARS_MAX).map(plain).collect();
+    format!("{stem}.{}", output.format.ending())
 }
 
 /// The file while a SQL thread writes it.
@@ -260,7 +306,7 @@ impl Sink {
 async fn write(
     gateway: &Gateway,
     database: DatabaseId,
-    options: DumpOptions,
+    content: Content,
     job: JobId,
     permit: Arc<OwnedSemaphorePermit>,
 ) -> Result<(Arc<SpoolFile>, Bookmark), Failure> {
@@ -293,7 +339,16 @@ async fn write(
             true
         })
     };
-    let export = gateway.node.export(database, options, RUN_MAX, output);
+    let (node, Content { options, past }) = (&gateway.node, content);
+    let export = async {
+        match past {
+            Some(at) => {
+                node.export_past(database, at, options, RUN_MAX, output)
+                    .await
+            }
+            None => node.export(database, options, RUN_MAX, output).await,
+        }
+    };
     let exported = await_outcome(RUN_MAX, export).await;
     let Sink { writer, error, .. } = std::mem::take(&mut *sink.lock());
     if let Some(error) = error {

@@ -24,7 +24,7 @@ use tokio::task::spawn_blocking;
 use tokio::time::Instant;
 use tracing::{info, warn};
 
-use super::conversion::to_sql;
+use super::conversion::{implied_source, to_sql};
 use super::link_base::{LinkBase, Purpose};
 use super::report::{self, Kind};
 use super::routing::{Routed, route_to_leader};
@@ -266,6 +266,10 @@ async fn run(
     let deadline = RUN_MAX.min(until);
     let bytes = file.bytes();
     info!(%database, bytes, %request, "import begins");
+    let source = match source {
+        None => implied_source(gateway, &file).await,
+        given => given,
+    };
     let outcome = match source {
         None => execute(gateway, database, file, request, deadline).await,
         Some(source) => {

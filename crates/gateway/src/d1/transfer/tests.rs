@@ -185,6 +185,7 @@ fn links_and_files_last_until_their_time() {
     };
     assert!(links.put(slot(1, end), upload.clone()));
     let download = Download {
+        title: "shop.sql".to_owned(),
         file: "down",
         name: "x.sql".to_owned(),
         expires: end,

@@ -44,7 +44,7 @@ async fn export_is_polled_to_its_end_and_fetched_under_a_link() {
         let got = world.get(path).await;
         assert_eq!(got.status.as_u16(), 200);
         assert_eq!(got.body, text);
-        let disposition = format!("attachment; filename=\"{name}\"");
+        let disposition = format!("attachment; filename=\"{name}\"; filename*=UTF-8''shop-t.sql");
         assert_eq!(
             got.header("content-disposition"),
             Some(disposition.as_str())

@@ -1,0 +1,333 @@
+//! `tidemark db` manages databases. Results go to standard output, and questions to standard error.
+
+mod restore;
+mod tables;
+
+use std::fmt::Display;
+use std::io::{self, IsTerminal as _, Write as _};
+use std::time::Duration;
+
+use anyhow::{Context as _, bail, ensure};
+use serde::Serialize;
+use tidemark_client::{Client, DatabaseInfo, FailureKind, HistoryQuery, Moment, NewDatabase, Past};
+
+pub(crate) use self::tables::{history_text, preview_text};
+use crate::access::NodeArgs;
+use crate::output::named;
+use crate::progress::during;
+use crate::{moment, terminal};
+
+/// How long a request may take, unless it goes through a whole database.
+const ANSWER_WAIT: Duration = Duration::from_secs(30);
+
+/// The number of transactions that a history shows by default.
+pub(crate) const HISTORY_LIMIT: u16 = 20;
+
+#[derive(clap::Args, Debug)]
+#[command(mut_args = |flag| flag.global(true))]
+pub(crate) struct Args {
+    #[command(subcommand)]
+    command: Command,
+
+    /// Print JSON
+    #[arg(long, display_order = 100)]
+    json: bool,
+
+    #[command(flatten)]
+    nodes: NodeArgs,
+}
+
+#[derive(clap::Subcommand, Debug)]
+enum Command {
+    /// Create an empty database
+    Create(CreateArgs),
+    /// List the databases
+    List {
+        /// List those that can be undeleted instead
+        #[arg(long)]
+        deleted: bool,
+    },
+    /// Show a database's size, settings and current bookmark
+    Info {
+        /// Name or UUID [default: the only one there is]
+        #[arg(env = "TIDEMARK_DATABASE")]
+        database: Option<String>,
+    },
+    /// Delete a database
+    Delete {
+        /// Name or UUID
+        database: String,
+        /// Do not ask at a terminal
+        #[arg(long, short)]
+        yes: bool,
+    },
+    /// Bring back a deleted database
+    Undelete {
+        /// Name or UUID. A name means the database that was deleted last
+        database: String,
+        /// Give it another name
+        #[arg(long = "as", value_name = "NAME")]
+        new_name: Option<String>,
+    },
+    /// Create a database from the present or a past state of another one
+    Branch {
+        /// Name or UUID of the database to copy
+        database: String,
+        /// Name of the new database
+        name: String,
+        /// State to copy: '5m ago', '2026-12-26 09:46', a bookmark or its short form [default: now]
+        #[arg(long, value_name = "MOMENT", value_parser = moment::parse)]
+        at: Option<Moment>,
+    },
+    /// List the last transactions, to find the moment before a mistake
+    History(HistoryArgs),
+    /// Bring a database back to a past state
+    Restore(restore::Args),
+}
+
+#[derive(clap::Args, Debug)]
+struct CreateArgs {
+    /// Letters, digits, '-' and '_'
+    name: String,
+    /// Keep the data in the regions of this jurisdiction, such as eu
+    #[arg(long, value_name = "NAME")]
+    jurisdiction: Option<String>,
+    /// D1's location hint, such as weur. It is only recorded
+    #[arg(long, value_name = "REGION")]
+    location: Option<String>,
+    /// Keep no copies on replicas
+    #[arg(long)]
+    no_replicas: bool,
+}
+
+#[derive(clap::Args, Debug)]
+struct HistoryArgs {
+    /// Name or UUID [default: the only one there is]
+    #[arg(env = "TIDEMARK_DATABASE")]
+    database: Option<String>,
+    /// Only transactions that created, altered or dropped something
+    #[arg(long)]
+    schema: bool,
+    /// Go back from here: '5m ago', '2026-12-26 09:46', a bookmark or its short form [default: now]
+    #[arg(long, alias = "at", value_name = "MOMENT", value_parser = moment::parse)]
+    until: Option<Moment>,
+    /// Number of transactions, at most 1000
+    #[arg(long, short = 'n', value_name = "COUNT", default_value_t = HISTORY_LIMIT)]
+    limit: u16,
+}
+
+/// What all subcommands work with.
+struct Databases {
+    client: Client,
+    nodes: NodeArgs,
+    json: bool,
+}
+
+pub(crate) async fn run(args: Args) -> anyhow::Result<()> {
+    let databases = Databases {
+        client: args.nodes.client(ANSWER_WAIT)?,
+        nodes: args.nodes,
+        json: args.json,
+    };
+    match args.command {
+        Command::Create(args) => databases.create(args).await,
+        Command::List { deleted } => databases.list(deleted).await,
+        Command::Info { database } => databases.info(database.as_deref()).await,
+        Command::Delete { database, yes } => databases.delete(&database, yes).await,
+        Command::Undelete { database, new_name } => {
+            databases.undelete(&database, new_name.as_deref()).await
+        }
+        Command::Branch { database, name, at } => databases.branch(&database, &name, at).await,
+        Command::History(args) => databases.history(args).await,
+        Command::Restore(args) => databases.restore(args).await,
+    }
+}
+
+impl Databases {
+    async fn create(&self, args: CreateArgs) -> anyhow::Result<()> {
+        let mut new = NewDatabase::named(&args.name);
+        if args.no_replicas {
+            new = new.replicated(false);
+        }
+        if let Some(jurisdiction) = args.jurisdiction {
+            new = new.jurisdiction(jurisdiction);
+        }
+        if let Some(location) = args.location {
+            new = new.location_hint(location);
+        }
+        let made = during("creating", self.client.create_database(new)).await?;
+        self.print(&made, format!("created {} ({})", made.name, made.uuid))
+    }
+
+    async fn list(&self, deleted: bool) -> anyhow::Result<()> {
+        let databases = match deleted {
+            true => during("listing", self.client.list_deleted_databases()).await?,
+            false => during("listing", self.client.list_databases()).await?,
+        };
+        self.print(&databases, tables::list_text(&databases, deleted))
+    }
+
+    async fn info(&self, database: Option<&str>) -> anyhow::Result<()> {
+        let uuid = find_database(&self.client, database).await?.uuid;
+        let both = async {
+            tokio::try_join!(
+                self.client.describe_database(&uuid),
+                self.client.current_bookmark(&uuid)
+            )
+        };
+        let (info, bookmark) = during("asking the leader", both).await?;
+        let mut document = serde_json::to_value(&info)?;
+        document["bookmark"] = bookmark.to_string().into();
+        self.print(&document, tables::info_text(&info, bookmark))
+    }
+
+    async fn delete(&self, database: &str, yes: bool) -> anyhow::Result<()> {
+        let info = find_database(&self.client, Some(database)).await?;
+        let name = &info.name;
+        if !yes {
+            self.confirm(&format!("Delete {name}")).await?;
+        }
+        during("deleting", self.client.delete_database(&info.uuid)).await?;
+        let undo = self.nodes.command_line(&["db", "undelete", &info.uuid]);
+        self.print(
+            &info,
+            format!("deleted {name}\nto undo this while its history is kept: {undo}"),
+        )
+    }
+
+    async fn undelete(&self, database: &str, new_name: Option<&str>) -> anyhow::Result<()> {
+        let made = match during(
+            "undeleting",
+            self.client.undelete_database(database, new_name),
+        )
+        .await
+        {
+            Err(error) if error.kind() == Some(FailureKind::DatabaseExists) => {
+                bail!("{error}: choose another name with --as NAME")
+            }
+            Err(error) if error.kind() == Some(FailureKind::NoDatabase) => {
+                bail!(
+                    "the leader finds no deleted database {database}: see `tidemark db list --deleted`"
+                )
+            }
+            made => made?,
+        };
+        self.print(
+            &made,
+            format!("undeleted {}; its UUID is now {}", made.name, made.uuid),
+        )
+    }
+
+    async fn branch(&self, database: &str, name: &str, at: Option<Moment>) -> anyhow::Result<()> {
+        let source = find_database(&self.client, Some(database)).await?;
+        let branch = async {
+            let at = match at {
+                Some(at) => Some(self.client.find_bookmark(&source.uuid, at).await?),
+                None => None,
+            };
+            self.client
+                .branch_database(&source.uuid, name, at.map(Past::Bookmark))
+                .await
+        };
+        let made = during("branching", branch).await?;
+        self.print(
+            &made,
+            format!("created {name} ({}) from {}", made.uuid, source.name),
+        )
+    }
+
+    async fn history(&self, args: HistoryArgs) -> anyhow::Result<()> {
+        let info = find_database(&self.client, args.database.as_deref()).await?;
+        let query = HistoryQuery {
+            until: args.until,
+            schema_only: args.schema,
+            limit: args.limit.into(),
+        };
+        let entries = self.client.database_history(&info.uuid, query);
+        let entries = during("reading the history", entries).await?;
+        self.print(&entries, history_text(&entries))?;
+        if !self.json && !entries.is_empty() {
+            let restore = self
+                .nodes
+                .command_line(&["db", "restore", &info.name, "--to", "BEFORE"]);
+            terminal::note!("to undo a transaction and all later ones: {restore}");
+            if entries.len() == query.limit {
+                terminal::note!("to look further back: --schema, --until MOMENT or --limit COUNT");
+            }
+        }
+        Ok(())
+    }
+
+    /// Asks the user at a terminal, and fails unless the answer is yes. A script is not asked.
+    async fn confirm(&self, action: &str) -> anyhow::Result<()> {
+        if !io::stdin().is_terminal() {
+            return Ok(());
+        }
+        let question = format!("{action} at {}?", self.nodes.resolve()?.urls[0]);
+        write!(io::stderr(), "{} [y/N] ", terminal::escape(&question))?;
+        let answer = tokio::task::spawn_blocking(|| io::stdin().lines().next()).await?;
+        require_yes(&answer.transpose()?.unwrap_or_default())
+    }
+
+    fn print(&self, document: &impl Serialize, text: impl Display) -> anyhow::Result<()> {
+        let mut out = terminal::stdout();
+        let written = match self.json {
+            true => writeln!(out, "{}", serde_json::to_string_pretty(document)?),
+            false => writeln!(out, "{text}"),
+        };
+        match written {
+            // The reader of the pipe has seen enough.
+            Err(error) if error.kind() == io::ErrorKind::BrokenPipe => Ok(()),
+            written => Ok(written?),
+        }
+    }
+}
+
+/// Fails unless the answer to a question is yes.
+pub(crate) fn require_yes(answer: &str) -> anyhow::Result<()> {
+    let answer = answer.trim().trim_end_matches(';').to_lowercase();
+    ensure!(
+        answer == "y" || answer == "yes",
+        "not confirmed: nothing was changed"
+    );
+    Ok(())
+}
+
+/// Finds the database with this name or UUID, or else the only one there is.
+pub(crate) async fn find_database(
+    client: &Client,
+    name: Option<&str>,
+) -> anyhow::Result<DatabaseInfo> {
+    let _progress = crate::progress::Progress::spinner("connecting");
+    let Some(name) = name else {
+        return match client
+            .list_databases()
+            .await
+            .context("list databases")?
+            .as_slice()
+        {
+            [only] => Ok(only.clone()),
+            [] => bail!(tables::NO_DATABASE),
+            several => bail!("say which database: {}", named(several)),
+        };
+    };
+    // A token that may only administer a database finds it in the list.
+    let error = match client.describe_database(name).await {
+        Err(error)
+            if matches!(
+                error.kind(),
+                Some(FailureKind::NoDatabase | FailureKind::Forbidden | FailureKind::Damaged)
+            ) =>
+        {
+            error
+        }
+        described => return Ok(described?),
+    };
+    let all = client.list_databases().await.context("list databases")?;
+    match all.iter().find(|it| it.name == name || it.uuid == name) {
+        Some(found) => Ok(found.clone()),
+        None if error.kind() != Some(FailureKind::NoDatabase) => Err(error.into()),
+        None if all.is_empty() => bail!("there is no database {name}, nor any other"),
+        None => bail!("there is no database {name}, but {}", named(&all)),
+    }
+}

@@ -1,0 +1,75 @@
+//! `tidemark db restore` shows what a restore would change, asks, restores, and says how to undo it.
+
+use anyhow::Context as _;
+use serde_json::json;
+use tidemark_client::{Moment, Past};
+
+use super::{Databases, find_database, preview_text};
+use crate::moment::{self, short};
+use crate::progress::during;
+use crate::terminal::note;
+
+#[derive(clap::Args, Debug)]
+#[group(skip)]
+pub(super) struct Args {
+    /// Name or UUID
+    database: String,
+    /// State to go back to: '5m ago', '2026-12-26 09:46', a bookmark, or its short form from `tidemark db history`
+    #[arg(long, alias = "at", value_name = "MOMENT", value_parser = moment::parse)]
+    to: Moment,
+    /// Only show what would change
+    #[arg(long)]
+    dry_run: bool,
+    /// Do not show what would change, which reads both states whole
+    #[arg(long, conflicts_with = "dry_run")]
+    no_preview: bool,
+    /// Do not ask at a terminal
+    #[arg(long, short)]
+    yes: bool,
+}
+
+impl Databases {
+    pub(super) async fn restore(&self, args: Args) -> anyhow::Result<()> {
+        let client = &self.client;
+        let info = find_database(client, Some(&args.database)).await?;
+        let (name, uuid) = (&info.name, &info.uuid);
+        // The state is fixed here, because `5m ago` moves on while the user reads the preview.
+        let bookmark = during("finding the state", client.find_bookmark(uuid, args.to)).await?;
+        let (past, state) = (Past::Bookmark(bookmark), short(bookmark));
+        let mut document = json!({ "database": name, "to": bookmark });
+        if !args.no_preview {
+            let compared = during("comparing", client.preview_restore(uuid, past)).await;
+            let differences = compared.context("preview the restore")?;
+            document["differences"] = json!(differences);
+            if args.dry_run {
+                return self.print(&document, preview_text(&differences));
+            }
+            note!("{}", preview_text(&differences));
+        }
+        if !args.yes {
+            self.confirm(&format!("Restore {name} to {state}")).await?;
+        }
+        let restored = match during("restoring", client.restore_database(uuid, past)).await {
+            Err(error) if error.may_have_happened() => {
+                anyhow::bail!("{error}: `tidemark db history {name}` shows whether it was restored")
+            }
+            restored => restored?,
+        };
+        let previous = restored.previous_bookmark.to_string();
+        document["bookmark"] = json!(restored.bookmark);
+        document["previous_bookmark"] = json!(previous);
+        if restored.bookmark == restored.previous_bookmark {
+            return self.print(
+                &document,
+                format!("{name} is as it was at {state}: nothing was changed"),
+            );
+        }
+        let undo = self
+            .nodes
+            .command_line(&["db", "restore", name, "--to", &previous]);
+        self.print(
+            &document,
+            format!("restored {name} to {state}\nto undo this: {undo}"),
+        )
+    }
+}

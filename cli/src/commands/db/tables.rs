@@ -1,0 +1,130 @@
+//! Shows databases, transactions and differences, for `tidemark db` and the shell.
+
+use indicatif::HumanBytes;
+use tidemark_client::{
+    Bookmark, DatabaseInfo, Difference, HistoryEntry, ReplicationMode, SchemaChange, SchemaEditKind,
+};
+
+use crate::moment::{local, short};
+use crate::output::{blank_table, counted, fitted};
+use crate::terminal::escape;
+
+pub(super) const NO_DATABASE: &str =
+    "there is no database yet: `tidemark db create NAME` makes one";
+
+/// A transaction shows at most this many of its changes to the schema.
+const EDITS_MAX: usize = 8;
+
+pub(super) fn list_text(databases: &[DatabaseInfo], deleted: bool) -> String {
+    let (when, none) = match deleted {
+        true => ("deleted", "no deleted database is kept"),
+        false => ("created", NO_DATABASE),
+    };
+    if databases.is_empty() {
+        return none.to_owned();
+    }
+    let mut table = blank_table();
+    table.set_header(["name", "uuid", when]);
+    for database in databases {
+        let time = database.deleted_at.as_ref().unwrap_or(&database.created_at);
+        table.add_row([escape(&database.name), escape(&database.uuid), local(time)]);
+    }
+    fitted(table).to_string()
+}
+
+pub(super) fn info_text(info: &DatabaseInfo, bookmark: Bookmark) -> String {
+    let replicated = info.read_replication.as_ref().map(|it| match it.mode {
+        ReplicationMode::Auto => "yes".to_owned(),
+        ReplicationMode::Disabled => "no".to_owned(),
+    });
+    let facts = [
+        ("name", Some(info.name.clone())),
+        ("uuid", Some(info.uuid.clone())),
+        ("created", Some(local(&info.created_at))),
+        ("size", info.file_size.map(|it| HumanBytes(it).to_string())),
+        ("tables", info.num_tables.map(|it| it.to_string())),
+        ("leader in", info.running_in_region.clone()),
+        ("on replicas", replicated),
+        ("jurisdiction", info.jurisdiction.clone()),
+        (
+            "bookmark",
+            Some(format!("{bookmark} ({})", short(bookmark))),
+        ),
+    ];
+    let lines = facts
+        .into_iter()
+        .filter_map(|(name, value)| Some(format!("{name:13}{}", value?)));
+    Vec::from_iter(lines).join("\n")
+}
+
+pub(crate) fn history_text(entries: &[HistoryEntry]) -> String {
+    if entries.is_empty() {
+        return "the history has no such transaction".to_owned();
+    }
+    let mut table = blank_table();
+    table.set_header(["time", "transaction", "before", "after"]);
+    for entry in entries {
+        let (before, after) = match entry.before_undelete {
+            true => (entry.previous_bookmark.to_string(), String::new()),
+            false => (
+                short(entry.previous_bookmark).to_string(),
+                short(entry.bookmark).to_string(),
+            ),
+        };
+        table.add_row([local(&entry.time), summary(entry), before, after]);
+    }
+    fitted(table).to_string()
+}
+
+fn summary(entry: &HistoryEntry) -> String {
+    let edits = entry.schema.iter().take(EDITS_MAX).map(|edit| {
+        let verb = match edit.change {
+            SchemaEditKind::Dropped => "dropped",
+            SchemaEditKind::Altered => "altered",
+            SchemaEditKind::Created => "created",
+        };
+        escape(&format!("{verb} {} {}", edit.kind, edit.name))
+    });
+    let edits = Vec::from_iter(edits).join("\n");
+    match entry.schema.len() {
+        0 => format!("wrote {}", counted(entry.pages.into(), "page")),
+        1..=EDITS_MAX => edits,
+        count => format!("{edits}\nand {} more", count - EDITS_MAX),
+    }
+}
+
+/// Says what a restore would change.
+pub(crate) fn preview_text(differences: &[Difference]) -> String {
+    if differences.is_empty() {
+        return "a restore would change nothing".to_owned();
+    }
+    let mut table = blank_table();
+    table.set_header([
+        "",
+        "name",
+        "definition",
+        "deletes",
+        "brings back",
+        "changes",
+    ]);
+    for difference in differences {
+        let definition = match difference.schema {
+            SchemaChange::Same => "",
+            SchemaChange::Changed => "as it was",
+            SchemaChange::OnlyNow => "goes",
+            SchemaChange::OnlyThen => "comes back",
+        };
+        let rows = [
+            difference.rows_only_now,
+            difference.rows_only_then,
+            difference.rows_changed,
+        ];
+        let rows = rows.map(|count| match count {
+            0 => String::new(),
+            count => counted(count, "row"),
+        });
+        let names = [&difference.kind, &difference.name, definition].map(escape);
+        table.add_row(names.into_iter().chain(rows));
+    }
+    fitted(table).to_string()
+}

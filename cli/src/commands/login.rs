@@ -1,0 +1,51 @@
+//! `tidemark login` saves a connection, and `tidemark logout` forgets it.
+
+use std::io::Write as _;
+use std::time::Duration;
+
+use anyhow::Context as _;
+
+use crate::access::{NodeArgs, SavedConnection};
+use crate::{progress, terminal};
+
+/// How long the node may take to accept the token.
+const CHECK_WAIT: Duration = Duration::from_secs(10);
+
+#[derive(clap::Args, Debug)]
+pub(crate) struct Args {
+    /// The same as --url
+    #[arg(value_name = "URL", value_delimiter = ',')]
+    named: Vec<String>,
+
+    #[command(flatten)]
+    nodes: NodeArgs,
+}
+
+/// Saves the connection, if a node accepts it.
+pub(crate) async fn login(Args { named, mut nodes }: Args) -> anyhow::Result<()> {
+    if !named.is_empty() {
+        nodes.urls = named;
+    }
+    let (path, saved) = (SavedConnection::path()?, nodes.to_saved()?);
+    let (urls, shown) = (saved.urls.join(", "), path.display());
+    // The token's file may be a pipe, which can be read only once.
+    let client = NodeArgs::from(saved.clone()).client(CHECK_WAIT)?;
+    let checked = progress::during(format!("asking {urls}"), client.node_status()).await;
+    checked.with_context(|| format!("nothing was saved: ask {urls}"))?;
+    saved
+        .write(&path)
+        .with_context(|| format!("write '{shown}'"))?;
+    writeln!(terminal::stdout(), "connected to {urls}; saved in {shown}")?;
+    Ok(())
+}
+
+pub(crate) fn logout() -> anyhow::Result<()> {
+    let (path, mut out) = (SavedConnection::path()?, terminal::stdout());
+    if path.is_file() {
+        std::fs::remove_file(&path).with_context(|| format!("remove '{}'", path.display()))?;
+        writeln!(out, "removed {}", path.display())?;
+    } else {
+        writeln!(out, "no connection is saved")?;
+    }
+    Ok(())
+}

@@ -1,0 +1,162 @@
+//! Prepares the SQL of a migration, so that rebuilding a table keeps the rows that refer to it.
+//!
+//! With foreign keys on, `DROP TABLE` deletes those rows through `ON DELETE CASCADE`. Many files do not prevent that:
+//! drizzle-kit turns the keys off only for the first table that it rebuilds, and `defer_foreign_keys` stops no cascade.
+//! Such a `DROP TABLE` therefore runs with the keys off. The node checks all keys before it commits.
+
+use anyhow::ensure;
+use tidemark_protocol::connection::{FOREIGN_KEYS, is_on};
+use tidemark_protocol::sql::{comment_closer, is_complete, tokens, unquoted};
+
+/// This many tokens of a statement are enough to find its table.
+const HEAD_TOKENS: usize = 10;
+
+/// What a statement does, as far as it matters here. The names of tables are in lower case.
+#[derive(PartialEq, Eq, Debug)]
+enum Step {
+    Begin,
+    Commit,
+    ForeignKeys(bool),
+    Create(String),
+    RenameTo(String),
+    Drop(String),
+    /// The statement is an `INSERT … SELECT`.
+    CopyInto(String),
+    Other,
+}
+
+/// Returns SQL that further statements can follow. Every statement stays on its line.
+pub(super) fn prepare(text: &str) -> anyhow::Result<String> {
+    let mut text = format!("{text}{}", comment_closer(text).unwrap_or_default());
+    if !is_complete(&text) {
+        text.push(';');
+    }
+    ensure!(
+        is_complete(&text),
+        "the file ends inside a quoted text or a trigger"
+    );
+    let mut start = 0;
+    let ends = tokens(&text).filter(|token| token.ends_statement);
+    let statements = ends.map(|end| &text[std::mem::replace(&mut start, end.end())..end.end()]);
+    let statements: Vec<&str> = statements.collect();
+    let steps: Vec<Step> = statements.iter().map(|sql| Step::of(sql)).collect();
+
+    let mut sql = String::with_capacity(text.len());
+    let (mut has_keys, mut has_begun) = (true, false);
+    for (index, statement) in statements.into_iter().enumerate() {
+        let step = &steps[index];
+        has_begun = *step == Step::Begin || (has_begun && *step != Step::Commit);
+        if let (Step::ForeignKeys(is_on), false) = (step, has_begun) {
+            has_keys = *is_on;
+        }
+        if has_keys && must_not_cascade(&steps, index) {
+            // The PRAGMA is ignored after the file's BEGIN. In an import, the file's COMMIT commits nothing.
+            let (before, after) = match has_begun {
+                true => ("COMMIT;", "BEGIN;"),
+                false => ("", ""),
+            };
+            let (off, on) = ("PRAGMA foreign_keys=OFF;", "PRAGMA foreign_keys=ON;");
+            sql.extend([before, off, statement, on, after]);
+        } else {
+            sql.push_str(statement);
+        }
+    }
+    ensure!(!has_begun, "the file has a BEGIN without a COMMIT");
+    Ok(sql)
+}
+
+/// Whether a step drops a table, and the rows that refer to it are meant to stay.
+fn must_not_cascade(steps: &[Step], index: usize) -> bool {
+    let Step::Drop(table) = &steps[index] else {
+        return false;
+    };
+    let later = &steps[index..];
+    let is_rebuilt = steps.contains(&Step::RenameTo(table.clone()))
+        || later.contains(&Step::Create(table.clone()));
+    // Files for D1 may expect the cascade, and copy the rows back. Without the cascade they would double them.
+    let copies_back = later.iter().any(
+        |step| matches!(step, Step::CopyInto(into) if !steps.contains(&Step::Create(into.clone()))),
+    );
+    steps.contains(&Step::ForeignKeys(false)) || (is_rebuilt && !copies_back)
+}
+
+impl Step {
+    fn of(statement: &str) -> Self {
+        let mut words: Vec<String> = Vec::new();
+        for token in tokens(statement).take(HEAD_TOKENS) {
+            if token.is(".") {
+                // The word before it names the schema.
+                words.pop();
+            } else if !token.is_any(&["if", "not", "exists"]) {
+                words.push(unquoted(token.text).to_ascii_lowercase());
+            }
+        }
+        let words: Vec<&str> = words.iter().map(String::as_str).collect();
+        match words[..] {
+            ["begin", ..] => Self::Begin,
+            ["commit" | "end", ..] => Self::Commit,
+            ["pragma", FOREIGN_KEYS, "=" | "(", value, ..] => Self::ForeignKeys(is_on(value)),
+            ["create", "table", name, ..] => Self::Create(name.to_owned()),
+            ["alter", "table", _, "rename", "to", name, ..] => Self::RenameTo(name.to_owned()),
+            ["drop", "table", name, ..] => Self::Drop(name.to_owned()),
+            ["insert" | "replace", "into", name, ..] | ["insert", "or", _, "into", name, ..]
+                if tokens(statement).any(|token| token.is("select")) =>
+            {
+                Self::CopyInto(name.to_owned())
+            }
+            _ => Self::Other,
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    #![allow(clippy::unwrap_used)]
+
+    use super::*;
+
+    #[test]
+    fn files_that_expect_the_cascade_stay_as_they_are() {
+        for text in [
+            "DELETE FROM users; DROP TABLE users;",
+            "CREATE TABLE scratch (a); DROP TABLE scratch;",
+            "CREATE TABLE kept AS SELECT * FROM posts; DROP TABLE users; ALTER TABLE new RENAME TO users;
+             INSERT INTO posts SELECT * FROM kept;",
+        ] {
+            assert_eq!(prepare(text).unwrap(), text);
+        }
+    }
+
+    #[test]
+    fn a_rebuilt_table_is_recognised_in_any_spelling() {
+        let (drop, rename) = (
+            "drop table if exists main.[Users];",
+            "ALTER TABLE main.x RENAME TO `users`;",
+        );
+        assert_eq!(
+            prepare(&format!("{drop}{rename}")).unwrap(),
+            format!("PRAGMA foreign_keys=OFF;{drop}PRAGMA foreign_keys=ON;{rename}")
+        );
+    }
+
+    /// A file that swallowed its record would be applied again and again.
+    #[test]
+    fn no_file_swallows_the_statement_that_follows_it() {
+        let pieces =
+            "DROP TABLE t|CREATE TABLE t|CREATE TRIGGER|BEGIN|END|;|;|'|\"|[|--|/*|*/|*|-|\n| |é|.";
+        let pieces: Vec<&str> = pieces.split('|').collect();
+        let mut random = fastrand::Rng::with_seed(1);
+        let mut accepted = 0;
+        for _ in 0..3000 {
+            let text: String = (0..6).map(|_| *random.choice(&pieces).unwrap()).collect();
+            let Ok(sql) = prepare(&text) else { continue };
+            let sql = format!("{sql}\nINSERT");
+            let tokens: Vec<_> = tokens(&sql).collect();
+            let is_apart =
+                matches!(tokens[..], [.., end, last] if end.ends_statement && last.is("insert"));
+            assert!(is_apart, "{text:?}");
+            accepted += 1;
+        }
+        assert!(accepted > 500, "{accepted}");
+    }
+}

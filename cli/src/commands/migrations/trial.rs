@@ -1,0 +1,151 @@
+//! `migrations apply --try`: applies the migrations to a temporary branch, and shows what they changed there.
+
+use std::io::Write as _;
+
+use anyhow::{Context as _, anyhow};
+use serde::Serialize;
+use serde_json::json;
+use tidemark_client::{FailureKind, Past};
+use tidemark_protocol::node::{Difference, SchemaChange};
+
+use super::DatabaseArgs;
+use super::apply::{Migration, pending};
+use super::ledger::Ledger;
+use crate::commands::transfer::Target;
+use crate::terminal::note;
+use crate::{output, progress, terminal};
+
+/// The branch's name begins with so many bytes of the database's, so that a token for `shop*` covers it.
+const NAME_BYTES_KEPT: usize = 100;
+
+/// What the migrations do to one table, index, view or trigger.
+#[derive(Debug, Serialize)]
+struct Change {
+    #[serde(rename = "type")]
+    kind: String,
+    name: String,
+    schema: Option<&'static str>,
+    rows_added: u64,
+    rows_deleted: u64,
+    rows_changed: u64,
+}
+
+pub(super) async fn run(args: &DatabaseArgs) -> anyhow::Result<()> {
+    let (folder, ledger) = args.open().await?;
+    let database = &ledger.database.name;
+    let migrations = pending(&folder, &ledger).await?;
+    let mut changes = Vec::new();
+    if !migrations.is_empty() {
+        let tried = on_branch(&migrations, &ledger, &args.target).await;
+        changes =
+            tried.with_context(|| format!("the trial failed, and {database} is unchanged"))?;
+    }
+    let names: Vec<&str> = migrations.iter().map(|it| it.name.as_str()).collect();
+    let mut out = terminal::stdout();
+    if args.json {
+        let report = json!({ "database": database, "tried": names, "changes": changes });
+        return Ok(writeln!(out, "{report}")?);
+    }
+    if names.is_empty() {
+        return Ok(writeln!(out, "{database} has no pending migrations")?);
+    }
+    for name in names {
+        writeln!(out, "tried {name}")?;
+    }
+    writeln!(out, "{}", show(changes))?;
+    writeln!(out, "{database} is unchanged; to apply, leave out --try")?;
+    Ok(())
+}
+
+/// Makes the branch, tries the migrations, and deletes the branch, also after an error or Ctrl-C.
+async fn on_branch(
+    migrations: &[Migration],
+    ledger: &Ledger,
+    target: &Target,
+) -> anyhow::Result<Vec<Change>> {
+    let (client, source) = (&ledger.client, &ledger.database);
+    let stem = &source.name[..source.name.floor_char_boundary(NAME_BYTES_KEPT)];
+    let name = format!("{stem}-try-{:08x}", fastrand::u32(..));
+    let stop = tidemark_server::stop_token()?;
+    // Ctrl-C does not end this wait, because the branch could then appear after its deletion.
+    let branch = client.branch_database(&source.uuid, &name, None);
+    let context = || format!("create the branch {name}");
+    let changes = match progress::during("creating a branch", branch).await {
+        Ok(database) => {
+            let branch = Ledger {
+                database,
+                ..ledger.clone()
+            };
+            let tried = stop.run_until_cancelled(compare(migrations, &branch, target));
+            tried.await.unwrap_or_else(|| Err(anyhow!("interrupted")))
+        }
+        Err(error) if error.may_have_happened() => Err(error).with_context(context),
+        Err(error) => return Err(error).with_context(context),
+    };
+    match progress::during("deleting the branch", client.delete_database(&name)).await {
+        Err(error) if error.kind() != Some(FailureKind::NoDatabase) => {
+            let delete = target.nodes().command_line(&["db", "delete", &name]);
+            note!("the branch may be left; to delete it:\n  {delete}");
+            changes.and(Err(error).context("delete the branch"))
+        }
+        Ok(()) | Err(_) => changes,
+    }
+}
+
+async fn compare(
+    migrations: &[Migration],
+    branch: &Ledger,
+    target: &Target,
+) -> anyhow::Result<Vec<Change>> {
+    let uuid = &branch.database.uuid;
+    // This request waits until the branch is copied.
+    let patient = target.client(tidemark_protocol::contract::DEADLINE_MAX)?;
+    let before = progress::during("copying the database", patient.current_bookmark(uuid)).await?;
+    for migration in migrations {
+        migration.apply(branch, target).await?;
+    }
+    let preview = patient.preview_restore(uuid, Past::Bookmark(before));
+    let differences = progress::during("comparing", preview).await;
+    let mut differences = differences.context("the migrations ran, but the comparison failed")?;
+    differences.retain(|it| {
+        !it.name.eq_ignore_ascii_case(&branch.table) && !it.name.starts_with("sqlite_")
+    });
+    Ok(differences.into_iter().map(Change::from).collect())
+}
+
+impl From<Difference> for Change {
+    fn from(difference: Difference) -> Self {
+        Self {
+            kind: difference.kind,
+            name: difference.name,
+            schema: match difference.schema {
+                SchemaChange::Same => None,
+                SchemaChange::Changed => Some("altered"),
+                SchemaChange::OnlyNow => Some("created"),
+                SchemaChange::OnlyThen => Some("dropped"),
+            },
+            rows_added: difference.rows_only_now,
+            rows_deleted: difference.rows_only_then,
+            rows_changed: difference.rows_changed,
+        }
+    }
+}
+
+fn show(changes: Vec<Change>) -> String {
+    if changes.is_empty() {
+        return "no table or row would change".to_owned();
+    }
+    let mut table = output::blank_table();
+    table.set_header(["type", "name", "schema", "adds", "deletes", "changes"]);
+    for change in changes {
+        let schema = change.schema.unwrap_or_default();
+        let names = [&*change.kind, &change.name, schema].map(terminal::escape);
+        let rows = [change.rows_added, change.rows_deleted, change.rows_changed];
+        let rows = rows.map(|count| match count {
+            0 => String::new(),
+            count => output::counted(count, "row"),
+        });
+        table.add_row(names.into_iter().chain(rows));
+    }
+    output::fitted(table)
+}

@@ -1,0 +1,209 @@
+//! Reads what wrangler's configuration says about the migrations of a database.
+
+use std::collections::BTreeMap;
+use std::path::{Component, Path, PathBuf};
+
+use anyhow::{Context as _, bail, ensure};
+use serde::Deserialize;
+
+use super::folder::Folder;
+
+/// wrangler looks for each of these files up to the root, before it looks for the next.
+const FILES: [&str; 3] = ["wrangler.json", "wrangler.jsonc", "wrangler.toml"];
+const FOLDER_DEFAULT: &str = "migrations";
+
+#[derive(Default, Debug, Deserialize)]
+#[serde(default)]
+struct Config {
+    d1_databases: Vec<Binding>,
+    env: BTreeMap<String, Config>,
+}
+
+/// An entry of `d1_databases`. The default stands for a project without one.
+#[derive(Clone, Default, Debug, Deserialize)]
+pub(super) struct Binding {
+    binding: Option<String>,
+    database_name: Option<String>,
+    database_id: Option<String>,
+    migrations_dir: Option<String>,
+    migrations_pattern: Option<String>,
+    pub(super) migrations_table: Option<String>,
+    /// Paths are relative to this folder, which holds the configuration.
+    #[serde(skip)]
+    root: PathBuf,
+    /// The configuration has several entries, and none is for the database.
+    #[serde(skip)]
+    is_ambiguous: bool,
+}
+
+/// Finds the entry that applies to a database.
+pub(super) fn binding(
+    file: Option<&Path>,
+    environment: Option<&str>,
+    database: Option<&str>,
+) -> anyhow::Result<Binding> {
+    let here = std::env::current_dir().context("find the current directory")?;
+    let above = |name| here.ancestors().map(move |folder| folder.join(name));
+    let nearest = || FILES.iter().flat_map(above).find(|path| path.is_file());
+    let environment = environment.filter(|name| !name.is_empty());
+    let Some(path) = file.map(Path::to_owned).or_else(nearest) else {
+        ensure!(
+            environment.is_none(),
+            "--env needs wrangler's configuration: name the file with --config"
+        );
+        return Ok(Binding::default());
+    };
+    let path = path.strip_prefix(&here).unwrap_or(&path);
+    let binding = Config::read(path).and_then(|config| config.choose(environment, database));
+    Ok(Binding {
+        root: path.parent().map(Path::to_owned).unwrap_or_default(),
+        ..binding.with_context(|| path.display().to_string())?
+    })
+}
+
+impl Config {
+    fn read(path: &Path) -> anyhow::Result<Self> {
+        let text = std::fs::read_to_string(path)?;
+        let text = text.trim_start_matches('\u{feff}');
+        if path.extension().is_some_and(|it| it == "toml") {
+            return Ok(toml::from_str(text)?);
+        }
+        Ok(jsonc_parser::parse_to_serde_value(
+            text,
+            &Default::default(),
+        )?)
+    }
+
+    fn choose(&self, environment: Option<&str>, database: Option<&str>) -> anyhow::Result<Binding> {
+        if let Some(name) = environment {
+            let config = self.env.get(name).filter(|it| !it.d1_databases.is_empty());
+            let config = config.with_context(|| format!("no environment {name} has a database"))?;
+            return config.choose(None, database);
+        }
+        let own = &self.d1_databases;
+        if database.is_some() {
+            let is_named = |it: &&Binding| {
+                [it.database_name.as_deref(), it.database_id.as_deref()].contains(&database)
+            };
+            // All environments use the same bindings, so only a database's own name can choose among them.
+            let mut of_environments = self.env.values().flat_map(|it| &it.d1_databases);
+            let found = (own.iter().find(is_named))
+                .or_else(|| own.iter().find(|it| it.binding.as_deref() == database))
+                .or_else(|| of_environments.find(is_named));
+            if let Some(found) = found {
+                return Ok(found.clone());
+            }
+        }
+        match (own.as_slice(), database) {
+            ([], _) => Ok(Binding::default()),
+            // Another database, such as a branch, gets the migrations of the project's only one.
+            ([only], _) => Ok(only.clone()),
+            (several, None) => {
+                let names: Vec<&str> = several.iter().filter_map(|it| it.database(None)).collect();
+                bail!("say which database with --database: {}", names.join(", "))
+            }
+            (_, Some(_)) => Ok(Binding {
+                is_ambiguous: true,
+                ..Binding::default()
+            }),
+        }
+    }
+}
+
+impl Binding {
+    /// Returns the database that the user means by `named`, which may be this binding.
+    pub(super) fn database<'a>(&'a self, named: Option<&'a str>) -> Option<&'a str> {
+        if named.is_some() && named != self.binding.as_deref() {
+            return named;
+        }
+        // The name comes first: the id may be Cloudflare's, or the one from before an undeletion.
+        let own = self.database_name.as_ref().or(self.database_id.as_ref());
+        own.map(String::as_str).or(named)
+    }
+
+    pub(super) fn folder(&self) -> anyhow::Result<Folder> {
+        ensure!(
+            !self.is_ambiguous,
+            "wrangler's configuration has several databases, but not this one: name its folder with --dir"
+        );
+        let folder = normalised(self.migrations_dir.as_deref().unwrap_or(FOLDER_DEFAULT));
+        let mut path = self.root.join(&folder);
+        if path.as_os_str().is_empty() {
+            path.push(".");
+        }
+        let Some(pattern) = &self.migrations_pattern else {
+            return Folder::new(path, None);
+        };
+        match normalised(pattern).strip_prefix(&folder) {
+            Ok(within) => Folder::new(path, within.to_str()),
+            Err(_) => bail!(
+                "migrations_pattern '{pattern}' must begin with migrations_dir '{}'",
+                folder.display()
+            ),
+        }
+    }
+}
+
+fn normalised(path: &str) -> PathBuf {
+    let path = PathBuf::from(path.replace('\\', "/"));
+    let parts = path.components();
+    parts.filter(|part| *part != Component::CurDir).collect()
+}
+
+#[cfg(test)]
+mod tests {
+    #![allow(clippy::unwrap_used)]
+
+    use super::*;
+
+    const JSONC: &str = r#"{ // A comment.
+        "main": "https://example/*", "d1_databases": [
+            { "binding": "DB", "database_name": "shop", "migrations_table": "a", },
+            { "binding": "LOG", "database_name": "log", "migrations_table": "b",
+              "migrations_dir": "./sql/", "migrations_pattern": "sql/**/up.sql" },
+        ],
+        "env": { "test": { "d1_databases": [{ "binding": "DB", "database_name": "copy", "migrations_table": "c" }] } },
+    }"#;
+    const TOML: &str = r#"
+        d1_databases = [
+            { binding = "DB", database_name = "shop", migrations_table = "a" },
+            { binding = "LOG", database_name = "log", migrations_table = "b", migrations_dir = "sql", migrations_pattern = "./sql/*/up.sql" },
+        ]
+        [[env.test.d1_databases]]
+        binding = "DB"
+        database_name = "copy"
+        migrations_table = "c"
+    "#;
+
+    #[test]
+    fn a_database_is_found_by_name_binding_and_environment() {
+        let directory = tempfile::tempdir().unwrap();
+        let root = directory.path();
+        std::fs::create_dir_all(root.join("sql/1")).unwrap();
+        for name in ["sql/1/up.sql", "sql/1/down.sql"] {
+            std::fs::write(root.join(name), "").unwrap();
+        }
+        for (name, text) in [("wrangler.jsonc", JSONC), ("wrangler.toml", TOML)] {
+            let path = root.join(name);
+            std::fs::write(&path, text).unwrap();
+            let find = |environment, named| binding(Some(&path), environment, named);
+            for (environment, named, database, table) in [
+                (None, Some("DB"), "shop", "a"),
+                (None, Some("log"), "log", "b"),
+                (None, Some("copy"), "copy", "c"),
+                (Some("test"), None, "copy", "c"),
+                (Some("test"), Some("DB"), "copy", "c"),
+                (Some("test"), Some("branch"), "branch", "c"),
+            ] {
+                let found = find(environment, named).unwrap();
+                assert_eq!(found.database(named), Some(database));
+                assert_eq!(found.migrations_table.unwrap(), table);
+            }
+            let folder = find(None, Some("LOG")).unwrap().folder().unwrap();
+            assert_eq!(folder.names().unwrap(), ["1/up.sql"]);
+            assert!(find(None, None).is_err());
+            assert!(find(Some("typo"), Some("DB")).is_err());
+            assert!(find(None, Some("branch")).unwrap().folder().is_err());
+        }
+    }
+}

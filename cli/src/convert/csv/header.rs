@@ -1,0 +1,70 @@
+//! Gives each cell of a header its column.
+
+use std::collections::HashSet;
+
+use anyhow::{Context as _, bail};
+
+use super::survey::Survey;
+use crate::convert::options::RowOptions;
+use crate::convert::script::Script;
+use crate::convert::table::{Column, Table, tidy_name};
+
+/// Returns the column for each name, or `None` where the cells are left out. Missing and repeated names are made up.
+pub(super) fn columns(
+    names: &[&str],
+    surveys: &[Survey],
+    known: Option<&Table>,
+    options: &RowOptions,
+    script: &mut Script,
+) -> anyhow::Result<Vec<Option<Column>>> {
+    let lookup = |name: &str| known.and_then(|table| table.column(name));
+    let names: Vec<_> = names
+        .iter()
+        .map(|name| lookup(name).map_or_else(|| tidy_name(name), |column| column.name.clone()))
+        .collect();
+    let mut taken: HashSet<_> = names.iter().map(|name| name.to_ascii_lowercase()).collect();
+    let mut seen = HashSet::new();
+    let mut columns = Vec::new();
+    for (place, (given, survey)) in (1_usize..).zip(names.iter().zip(surveys)) {
+        let mut unused = |stem: &str, from: usize| {
+            let mut names = (from..).map(|number| format!("{stem}_{number}"));
+            names
+                .find(|name| taken.insert(name.to_ascii_lowercase()))
+                .context("no name is left")
+        };
+        let mut name = given.clone();
+        if given.is_empty() && lookup(given).is_none() {
+            name = unused("column", place)?;
+            if survey.is_empty() {
+                columns.push(None);
+                continue;
+            }
+            if place == 1 && known.is_some() && lookup(&name).is_none() {
+                script.note(
+                    "column 1 has no name, like the row labels of pandas and R, and is left out"
+                        .to_owned(),
+                );
+                columns.push(None);
+                continue;
+            }
+            script.note(format!(
+                "column {place} has no name in the header, and is called {name}"
+            ));
+        } else if !seen.insert(given.to_ascii_lowercase()) {
+            name = unused(given, 2)?;
+            if known.is_some() && lookup(&name).is_none() {
+                bail!(
+                    "the header has two columns named \"{given}\": rename one, or add a column {name} to the table"
+                );
+            }
+            script.note(format!(
+                "column {place} repeats the name {given}, and is called {name}"
+            ));
+        }
+        columns.push(match known {
+            Some(table) => table.settable(&name, script)?.cloned(),
+            None => Some(Column::new(name, survey.affinity(options))),
+        });
+    }
+    Ok(columns)
+}

@@ -1,0 +1,91 @@
+//! Decides what quotation marks mean.
+//!
+//! Between tabs there are two customs. Spreadsheets and our export quote cells as in CSV. Databases and scripts write
+//! them as they are.
+
+use anyhow::bail;
+
+use super::rows::{Cell, Dialect, Row, Rows};
+use crate::convert::row_writer::needs_quotes;
+use crate::convert::script::Script;
+
+/// Returns whether quotation marks enclose the cells of these rows. The first row is the header.
+pub(super) fn enclose_cells(rows: &Rows<'_>, script: &mut Script) -> anyhow::Result<bool> {
+    if !rows.rest.contains('"') {
+        return Ok(true);
+    }
+    let has_tabs = rows.dialect.delimiter == b'\t';
+    if has_tabs && let Some(line) = first_typed_mark(rows) {
+        script.note(format!(
+            "quotation marks are kept as text, as on line {line} (--quotes reads them as in CSV)"
+        ));
+        return Ok(false);
+    }
+    let leaves_open = |line: &str| line.contains('\r') || line.matches('"').count() % 2 == 1;
+    if rows.rest.lines().any(leaves_open)
+        && let Some(row) = rows.filled().find(|row| swallows_rows(row, rows.dialect))
+    {
+        let doubt = format!(
+            "the quote opened on line {} encloses lines that look like rows",
+            row.line
+        );
+        if has_tabs && (row.cells.len() > 2 || row.cells.iter().any(Cell::is_figure)) {
+            bail!("{doubt}: --no-quotes reads them as rows, and --quotes as one cell");
+        }
+        script.note(format!(
+            "{doubt}: they are one cell (--no-quotes reads them as rows)"
+        ));
+    }
+    Ok(true)
+}
+
+/// If the file was written without quoting, returns the first line with a cell that begins with a quotation mark.
+fn first_typed_mark(rows: &Rows<'_>) -> Option<u64> {
+    let mut first = None;
+    let (mut has_stray, mut has_needed, mut has_bare_text) = (false, false, false);
+    let mut rest = rows.clone();
+    while let (line, Some(row)) = (rest.line, rest.next()) {
+        let Ok(row) = row else {
+            has_stray = true;
+            first.get_or_insert(line);
+            continue;
+        };
+        for cell in &row.cells {
+            if !cell.is_quoted {
+                has_stray |= cell.text.contains('"');
+                has_bare_text |= line > rows.line && !cell.is_blank() && !cell.is_figure();
+                continue;
+            }
+            let spans_cells =
+                cell.text.contains(['\t', '\n']) && !swallows_rows(&row, rows.dialect);
+            if line == rows.line || cell.text.contains('"') || spans_cells {
+                return None;
+            }
+            has_needed |= needs_quotes(&cell.text);
+            first.get_or_insert(line);
+        }
+    }
+    // A program quotes either all texts, or those that need it.
+    first.filter(|_| has_stray || has_bare_text && !has_needed)
+}
+
+/// Whether a row has several lines that would each be a row, with figures in the same columns.
+fn swallows_rows(row: &Row<'_>, dialect: Dialect) -> bool {
+    if row.cells.len() == 1 || !row.raw.contains(['\n', '\r']) || row.raw.contains("\"\"") {
+        return false;
+    }
+    let dialect = Dialect {
+        has_quotes: false,
+        ..dialect
+    };
+    let lines = Rows {
+        rest: row.raw,
+        line: row.line,
+        dialect,
+    };
+    lines.flatten().all(|line| {
+        let mut pairs = row.cells.iter().zip(&line.cells);
+        line.cells.len() == row.cells.len()
+            && pairs.all(|(cell, typed)| cell.is_quoted || cell.is_figure() == typed.is_figure())
+    })
+}

@@ -1,0 +1,272 @@
+//! Looks at all cells of a column, to choose its type and to report what may surprise the user.
+
+use std::net::Ipv4Addr;
+
+use anyhow::bail;
+
+use super::value::hex_digits;
+use crate::convert::number::{Number, infinity, is_digits, with_point};
+use crate::convert::options::RowOptions;
+use crate::convert::shown;
+use crate::convert::table::{Affinity, Column};
+
+/// What the cells of a column have in common.
+#[derive(Clone, Debug, Default)]
+pub(super) struct Survey {
+    empty: u64,
+    filled: u64,
+    integers: u64,
+    reals: u64,
+    /// Cells that would be bytes in a BLOB column.
+    hex: u64,
+    words: Cells,
+    /// Whether any of the words is more than a number with a currency or with thousands.
+    has_prose: bool,
+    /// Numbers that would not print the same again, such as `007` and `+49`.
+    codes: Cells,
+    /// Cells that are numbers only among other numbers, such as `12E3` and `inf`.
+    doubtful: Cells,
+    /// Numbers with a comma, which may be a decimal one.
+    commas: Cells,
+    /// Numbers that a double does not hold.
+    long: Cells,
+    /// Numbers such as `1.234`, whose point may set thousands apart.
+    thousands: Cells,
+    /// Numbers such as `1.5`, whose point cannot.
+    points: Cells,
+    /// Numbers such as `1.10`, which may be versions if others have one decimal.
+    padded: Cells,
+    has_one_decimal: bool,
+    /// Words that other programs write for NULL.
+    nulls: Cells,
+}
+
+/// The cells of one kind.
+#[derive(Clone, Debug, Default)]
+struct Cells {
+    count: u64,
+    /// The first of them with its line, for a message.
+    first: Option<String>,
+}
+
+impl Cells {
+    fn add(&mut self, text: &str, line: u64) {
+        self.count += 1;
+        self.first
+            .get_or_insert_with(|| format!("\"{}\" on line {line}", shown(text)));
+    }
+}
+
+impl Survey {
+    pub(super) fn observe(&mut self, text: &str, line: u64, options: &RowOptions) {
+        if text.is_empty() {
+            self.empty += 1;
+            return;
+        }
+        self.filled += 1;
+        self.hex += u64::from(hex_digits(text).is_some());
+        let pointed = (!is_digits(text)).then(|| with_point(text)).flatten();
+        let read = pointed.as_deref().filter(|_| options.decimal_comma);
+        let Some(number) = Number::parse(read.unwrap_or(text)) else {
+            if matches!(text, "\\N" | "NULL" | "NA") {
+                self.nulls.add(text, line);
+            }
+            return match pointed {
+                Some(_) if text.contains(',') => self.commas.add(text, line),
+                _ if infinity(text).is_some() => self.doubtful.add(text, line),
+                _ => {
+                    self.has_prose = self.has_prose || pointed.is_none() && !is_amount(text);
+                    self.words.add(text, line);
+                }
+            };
+        };
+        if text.contains('.') && !text.contains(',') {
+            match pointed {
+                Some(_) => self.thousands.add(text, line),
+                None => self.points.add(text, line),
+            }
+            match number
+                .fraction
+                .filter(|_| number.exponent.is_none())
+                .map(str::as_bytes)
+            {
+                Some([_]) => self.has_one_decimal = true,
+                Some([.., b'0']) => self.padded.add(text, line),
+                _ => {}
+            }
+        }
+        let is_too_large = number.is_whole() && number.integer().is_none();
+        if !options.round_numbers && (is_too_large || !number.fits_real()) {
+            self.long.add(text, line);
+        }
+        let is_signed_amount = number.fraction.is_some() && read.is_some();
+        if number.has_leading_zero() || text.starts_with('+') && !is_signed_amount || text == "-0" {
+            self.codes.add(text, line);
+        } else if is_doubtful(number, text) {
+            self.doubtful.add(text, line);
+        } else if number.is_whole() && !is_too_large {
+            self.integers += 1;
+        } else {
+            self.reals += 1;
+        }
+    }
+
+    pub(super) fn is_empty(&self) -> bool {
+        self.filled == 0
+    }
+
+    /// Chooses the type of a new column. It is numeric only if every cell keeps its digits there.
+    pub(super) fn affinity(&self, options: &RowOptions) -> Affinity {
+        let is_grouped = options.decimal_comma
+            && self.integers > 0
+            && self.doubtful.count < self.thousands.count;
+        if self.is_empty()
+            || self.words.count + self.codes.count + self.commas.count > 0
+            || self.mixed_points(options).is_some()
+        {
+            Affinity::Text
+        } else if self.reals == 0 && (self.doubtful.count == 0 || is_grouped) {
+            Affinity::Integer
+        } else if self.reals > 0 && self.long.count == 0 {
+            Affinity::Real
+        } else {
+            Affinity::Text
+        }
+    }
+
+    /// Explains why a new column is text, if it looks like one of numbers.
+    pub(super) fn why_text(&self, options: &RowOptions) -> Option<String> {
+        if let Some(word) = &self.words.first {
+            if !self.has_prose {
+                return Some(format!(
+                    "is text, because {word} is not written as in -1234.5"
+                ));
+            }
+            let is_exception = 2 * self.words.count <= self.filled;
+            return is_exception.then(|| {
+                format!("is text, because {word} is no number (--null reads a word as empty)")
+            });
+        }
+        if self.commas.count > 0 {
+            return Some(
+                "has numbers with a comma, kept as text: --decimal-comma reads 1,5 as 1.5, and 1,000 as 1"
+                    .to_owned(),
+            );
+        }
+        if let Some(long) = &self.long.first {
+            return Some(format!(
+                "is text, because {long} has more digits than SQLite's numbers (--round-numbers)"
+            ));
+        }
+        if let Some(mixed) = self.mixed_points(options) {
+            return Some(format!("is text, because it {mixed}"));
+        }
+        let code = self.codes.first.as_ref().or(self.doubtful.first.as_ref())?;
+        Some(format!("is text, to keep {code} as it is written"))
+    }
+
+    /// Fails if the points of a numeric column cannot all mean the same.
+    pub(super) fn check(&self, column: &Column, options: &RowOptions) -> anyhow::Result<()> {
+        if column.affinity.is_numeric()
+            && let Some(mixed) = self.mixed_points(options)
+        {
+            bail!(
+                "column {} {mixed}: write them alike, or leave out --decimal-comma",
+                column.name
+            );
+        }
+        Ok(())
+    }
+
+    /// Lists what the column makes of the cells that the user may not expect. Each text follows the column's name.
+    pub(super) fn remarks(
+        &self,
+        column: &Column,
+        delimiter: u8,
+        options: &RowOptions,
+    ) -> Vec<String> {
+        let mut remarks = Vec::new();
+        let mut remark = |applies: bool, cells: &Cells, what: &str| {
+            if applies && let Some(first) = &cells.first {
+                remarks.push(format!("has {first}, {what}"));
+            }
+        };
+        if column.affinity.is_numeric() {
+            remark(
+                true,
+                &self.codes,
+                "which a number stores without its leading zeros or sign",
+            );
+            remark(
+                self.has_one_decimal,
+                &self.padded,
+                "which loses its last zero: for versions, make the table with a TEXT column first",
+            );
+            let may_be_thousands =
+                delimiter != b',' && !options.decimal_comma && self.points.count == 0;
+            remark(
+                may_be_thousands,
+                &self.thousands,
+                "read with a decimal point: --decimal-comma reads 1.234 as 1234",
+            );
+        }
+        remark(
+            column.affinity == Affinity::Decimal,
+            &self.words,
+            "which is no number and stays text",
+        );
+        remark(
+            options.null.is_none(),
+            &self.nulls,
+            "which stays text (--null reads a word as empty)",
+        );
+        if column.affinity == Affinity::Blob && self.hex < self.filled {
+            remarks.push(
+                "is a BLOB: cells of hexadecimal digits become bytes, and the others stay text"
+                    .to_owned(),
+            );
+        }
+        if self.integers + self.reals > 0 {
+            if column.affinity == Affinity::Numbers {
+                remarks.push(
+                    "has no type and gets numbers; cells in quotes would be texts".to_owned(),
+                );
+            } else if column.affinity == Affinity::None {
+                remarks.push("has no type, so its numbers are stored as texts".to_owned());
+            }
+        }
+        if self.empty > 0 && column.has_default && !column.is_required && !options.use_defaults {
+            remarks.push(
+                "gets NULL for empty cells (--use-defaults gives them its default)".to_owned(),
+            );
+        }
+        remarks
+    }
+
+    fn mixed_points(&self, options: &RowOptions) -> Option<String> {
+        let (point, thousands) = (self.points.first.as_ref()?, self.thousands.first.as_ref()?);
+        options.decimal_comma.then(|| {
+            format!("has a decimal point in {point}, and perhaps thousands in {thousands}")
+        })
+    }
+}
+
+/// Whether a cell may as well be an article number, a rank or an address.
+fn is_doubtful(number: Number<'_>, text: &str) -> bool {
+    let is_scientific = |exponent: &str| {
+        number.fraction.is_some()
+            || exponent.starts_with(['-', '+'])
+            || matches!(number.whole.as_bytes(), [b'1'..=b'9']) && text.contains('e')
+    };
+    number.whole.is_empty()
+        || number.fraction == Some("")
+        || !number.exponent.is_none_or(is_scientific)
+        || text.trim_ascii() != text
+        || text.parse::<Ipv4Addr>().is_ok()
+}
+
+fn is_amount(text: &str) -> bool {
+    let digits = text.trim_matches([' ', '\u{a0}', '$', '€', '£', '¥', '%', '(', ')', '-', '−']);
+    digits.starts_with(|first: char| first.is_ascii_digit())
+        && Number::parse(&digits.replace(',', "")).is_some()
+}

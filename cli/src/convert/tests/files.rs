@@ -1,0 +1,463 @@
+//! Each file gives the rows that its author meant, or a refusal that names the cause.
+
+use std::io::Write as _;
+
+use tidemark_protocol::convert::{Allowed, SQLITE_MAGIC};
+
+use super::harness::{reads, refuses};
+use crate::convert::input;
+
+const PEOPLE: &str = "id:1,name:'Ann' id:2,name:'Bob'";
+
+#[test]
+fn a_quote_swallows_no_rows() {
+    refuses(
+        "t.csv",
+        "",
+        "id,v\n1,\"six\n2,b\n",
+        "opened on line 2 has no end",
+    );
+    refuses(
+        "t.csv",
+        "",
+        "id,v\n1,\"six\n2,\"b\"\n",
+        "middle of a cell on line 3",
+    );
+    refuses("t.csv", "", "id,v\n1,\"a \\\"b\\\"\"\n", "opened on line 2");
+    refuses("t.csv", "", "id;\"v\n1;a\n2;b\n", "opened on line 1");
+    reads(
+        "t.csv --no-quotes",
+        "",
+        "v\n\"six\nb\n",
+        "v:'\"six' v:'b'",
+        "",
+    );
+    let doubtful = "id\tv\n1\t\"a\n2\tb\"\n";
+    refuses(
+        "t.tsv",
+        "",
+        doubtful,
+        "line 2 encloses lines that look like rows",
+    );
+    reads("t.tsv --quotes", "", doubtful, r"id:1,v:'a\n2\tb'", "");
+    reads(
+        "t.csv",
+        "",
+        doubtful.replace('\t', ","),
+        r"id:1,v:'a\n2,b'",
+        "look like rows",
+    );
+}
+
+#[test]
+fn quotation_marks_of_a_text_stay() {
+    let songs = "n\tv\n1\t\"A\" live\n2\t\"B\n3\tC\"\n";
+    reads(
+        "t.tsv",
+        "",
+        songs,
+        r#"n:1,v:'"A" live' n:2,v:'"B' n:3,v:'C"'"#,
+        "kept as text",
+    );
+    reads(
+        "t.tsv",
+        "",
+        "n\tv\n1\t\"A\"\n2\tB\n",
+        r#"n:1,v:'"A"' n:2,v:'B'"#,
+        "--quotes",
+    );
+    reads(
+        "t.tsv",
+        "",
+        "n\tv\n1\t\"A, a\"\n2\tB\n",
+        "n:1,v:'A, a' n:2,v:'B'",
+        "",
+    );
+    reads(
+        "t.csv",
+        "",
+        "a,b\n5\" nail,\"A\" live\n",
+        r#"a:'5" nail',b:'"A" live'"#,
+        "",
+    );
+    reads(
+        "t.csv",
+        "",
+        "a, b\n1, \"Berg, Anna\"\n",
+        "a:1,b:'Berg, Anna'",
+        "",
+    );
+}
+
+#[test]
+fn the_table_is_found_between_titles_and_footers() {
+    for (text, note) in [
+        ("id|name\n1|Ann\n2|Bob\n", ""),
+        ("\"sep=:\"\r\nid:name\r\n1:Ann\r\n2:Bob\r\n\x1a", ""),
+        ("\"id\" \"name\"\n1 \"Ann\"\n2 \"Bob\"\n", ""),
+        (
+            "Sales 2024\rid\tname\r1\tAnn\r2\tBob\r",
+            "header is on line 2",
+        ),
+        (
+            "Sales, 2024\nid;name\n1;Ann\n2;Bob\n",
+            "header is on line 2",
+        ),
+        (
+            "Sales,,\n,,\nid,name,\n1,Ann,\n2,Bob,\n,,\n",
+            "header is on line 3",
+        ),
+        ("id;name\n1;Ann\n2;Bob\n\nEnd of report\n", "on line 5"),
+        (
+            " id | name \n----+------\n  1 | Ann\n  2 | Bob\n(2 rows)\n\n",
+            "footer",
+        ),
+        (
+            "+----+------+\n| id | name |\n+----+------+\n|  1 | Ann  |\n|  2 | Bob  |\n+----+------+\n",
+            "",
+        ),
+        ("| id | name |\n|---|---|\n| 1 | Ann |\n| 2 | Bob |\n", ""),
+    ] {
+        reads("t.csv", "", text, PEOPLE, note);
+        reads("t.csv", "id INTEGER, name TEXT", text, PEOPLE, note);
+    }
+    let bank = "Konto;DE12\nVon;1.3.2024\nBis;2.3.2024\n\nTag;Text;Betrag\n1.3.2024;Miete;-1.200,50\n\nSaldo;7,00\n";
+    reads(
+        "t.csv --decimal-comma",
+        "",
+        bank,
+        "Tag:'1.3.2024',Text:'Miete',Betrag:-1200.5",
+        "line 5",
+    );
+    let summed = "a,n\nx,1\nTotal,1\n";
+    reads(
+        "t.csv",
+        "",
+        summed,
+        "a:'x',n:1 a:'Total',n:1",
+        "--last-line 2",
+    );
+    reads("t.csv --last-line 2", "", summed, "a:'x',n:1", "");
+}
+
+#[test]
+fn rows_are_not_taken_for_titles_or_footers() {
+    reads(
+        "t.csv",
+        "",
+        "tags\na|b\nc|d\n",
+        "tags:'a|b' tags:'c|d'",
+        "one column",
+    );
+    reads("t.tsv", "", "name\nBerg, Anna\n", "name:'Berg, Anna'", "");
+    reads(
+        "t.csv --decimal-comma",
+        "",
+        "v\n1,5\n2,5\n",
+        "v:1.5 v:2.5",
+        "",
+    );
+    refuses(
+        "t.csv",
+        "",
+        "Our staff\nname;town\nAnn;York\n",
+        "--header-line",
+    );
+    refuses("t.csv", "", "id,price\n1,2,5\n2,3,5\n", "line 2: 3 cells");
+    refuses("t.csv", "", "a,b\nx,y\nz\n", "line 3: 1 cells");
+    reads(
+        "t.csv --short-rows",
+        "",
+        "a,b\nx,y\nz\n",
+        "a:'x',b:'y' a:'z',b:null",
+        "",
+    );
+}
+
+#[test]
+fn missing_and_repeated_names_are_made_up() {
+    reads("t.csv", "", ",v\n0,a\n", "column_1:0,v:'a'", "has no name");
+    reads("t.csv", "v TEXT", ",v\n0,a\n", "v:'a'", "left out");
+    reads(
+        "t.csv",
+        "",
+        "\"v\",\"w\"\n\"x\",1,2\n",
+        "column_1:'x',v:1,w:2",
+        "has no name",
+    );
+    reads(
+        "t.csv",
+        "",
+        "v,V,v_2\n1,2,3\n",
+        "v:1,V_3:2,v_2:3",
+        "repeats",
+    );
+}
+
+#[test]
+fn empty_cells_rows_and_files_are_taken() {
+    let table = "a TEXT NOT NULL DEFAULT 'new', b INTEGER DEFAULT 7, c INTEGER";
+    reads(
+        "t.csv",
+        table,
+        "a,b,c\n,,1\n\"\",2,\n",
+        "a:'new',b:null,c:1 a:'',b:2,c:null",
+        "--use-defaults",
+    );
+    reads(
+        "t.csv --use-defaults --null NA",
+        table,
+        "a,b,c\n,NA,NA\n",
+        "a:'new',b:7,c:null",
+        "",
+    );
+    reads(
+        "t.csv",
+        "",
+        "a,b\n,\n1,2\n",
+        "a:1,b:2",
+        "1 empty row left out",
+    );
+    reads("t.csv --empty-rows keep", "", "a\n\n1\n", "a:null a:1", "");
+    reads("t.csv", "a, b", "a,b\r\n,\r\n", "", "left out");
+    reads("t.jsonl", "", "{\"a\":1}\n{}\n", "a:1 a:null", "");
+    for (name, text) in [("t.csv", "a,b\n"), ("t.json", "[]"), ("t.jsonl", "")] {
+        reads(name, table, text, "", "0 rows");
+    }
+}
+
+#[test]
+fn a_new_column_keeps_every_digit() {
+    for (cells, rows, note) in [
+        ("4e-7\n1E+03", "v:4e-7 v:1000.0", ""),
+        ("12E3\n5", "v:'12E3' v:'5'", "as it is written"),
+        ("0.10000000000000001", "v:0.1", ""),
+        (
+            "0.12345678901234567890",
+            "v:'0.12345678901234567890'",
+            "more digits",
+        ),
+        (
+            "9007199254740993\n0.5",
+            "v:'9007199254740993' v:'0.5'",
+            "more digits",
+        ),
+        ("1.0e-999", "v:'1.0e-999'", "more digits"),
+        ("1.1\n1.10", "v:1.1 v:1.1", "\"1.10\" on line 3"),
+        ("$5", "v:'$5'", "not written as"),
+        ("1\nn/a", "v:'1' v:'n/a'", "\"n/a\" on line 3"),
+    ] {
+        reads("t.csv", "", format!("v\n{cells}\n"), rows, note);
+    }
+    let long = "0.12345678901234567890123";
+    reads(
+        "t.json",
+        "",
+        format!("{{\"v\":{long}}}"),
+        &format!("v:'{long}'"),
+        "more digits",
+    );
+    reads(
+        "t.json",
+        "",
+        "{\"v\":9.9900000000000002131}",
+        "v:9.99",
+        "rounded",
+    );
+}
+
+#[test]
+fn a_column_that_would_change_a_digit_refuses_the_number() {
+    for (column, number) in [
+        ("v INTEGER", "11040320260000000001"),
+        ("v REAL", "9007199254740993"),
+        ("v DECIMAL(30,2)", "123456789012345678901.23"),
+        ("v REAL", "1e400"),
+    ] {
+        refuses(
+            "t.csv",
+            column,
+            format!("v\n{number}\n"),
+            "does not fit into 64 bits",
+        );
+        refuses(
+            "t.json",
+            column,
+            format!("{{\"v\":{number}}}"),
+            "does not fit",
+        );
+        refuses(
+            "t.json",
+            column,
+            format!("{{\"v\":\"{number}\"}}"),
+            "does not fit",
+        );
+    }
+    reads(
+        "t.csv --round-numbers",
+        "v REAL",
+        "v\n0.50000000000000000001\n",
+        "v:0.5",
+        "",
+    );
+    reads(
+        "t.csv",
+        "v INTEGER",
+        "v\n9007199254740993.0\n",
+        "v:9007199254740993",
+        "",
+    );
+    reads(
+        "t.json",
+        "v TEXT",
+        "{\"v\":0.30000000000000004}",
+        "v:'0.30000000000000004'",
+        "",
+    );
+}
+
+#[test]
+fn a_column_without_a_type_gets_numbers_only_from_an_export() {
+    reads(
+        "t.csv",
+        "a, b",
+        "a,b\n1,007\n2.0,8\n",
+        "a:1,b:'007' a:2.0,b:'8'",
+        "gets numbers",
+    );
+    reads(
+        "t.csv",
+        "a, b",
+        "b;a\n1;2\n",
+        "a:'2',b:'1'",
+        "stored as texts",
+    );
+}
+
+#[test]
+fn a_decimal_comma_counts_for_numbers_alone() {
+    let comma = "t.csv --decimal-comma";
+    reads(
+        comma,
+        "",
+        "a;b, kg\nx;1,5\n",
+        "a:'x',b, kg:1.5",
+        "would fit too",
+    );
+    reads(
+        comma,
+        "a DECIMAL, b REAL, c TEXT",
+        "a;b;c\n1.000,5;1,5E+01;1,5\n",
+        "a:1000.5,b:15.0,c:'1,5'",
+        "",
+    );
+    refuses("t.csv", "a NUMERIC, b", "a;b\n1,5;x\n", "--decimal-comma");
+    reads(
+        comma,
+        "",
+        "a;b\n192.168.100.200;0.125\n",
+        "a:'192.168.100.200',b:0.125",
+        "",
+    );
+    refuses(comma, "a REAL", "a\n1.5\n1.234\n", "\"1.234\" on line 3");
+    reads(
+        "t.csv",
+        "",
+        "a;b\n1.234;x\n",
+        "a:1.234,b:'x'",
+        "--decimal-comma",
+    );
+}
+
+#[test]
+fn answers_in_json_stand_for_their_rows() {
+    let answer =
+        r#"[{"results":[{"id":1,"name":"Ann"},{"ID":2,"name":"Bob"}],"success":true,"meta":{}}]"#;
+    reads("t.json", "", answer, PEOPLE, "answer to a query");
+    reads(
+        "t.json",
+        "",
+        format!(r#"{{"result":{answer},"success":true,"errors":[]}}"#),
+        PEOPLE,
+        "",
+    );
+    reads(
+        "t.json",
+        "",
+        r#"{"data":[{}]}"#,
+        "data:'[{}]'",
+        "the file is one row",
+    );
+    refuses(
+        "t.json",
+        "",
+        r#"[{"v":NaN}]"#,
+        "line 1, column 7: NaN is no JSON",
+    );
+}
+
+#[test]
+fn a_comment_of_sql_ends_at_any_line_end() {
+    reads(
+        "t.sql",
+        "",
+        "CREATE TABLE t(a);\r-- it's\rINSERT INTO t VALUES('--\r');\r",
+        r"a:'--\r'",
+        "",
+    );
+}
+
+fn gzip(bytes: &[u8]) -> Vec<u8> {
+    let mut encoder = flate2::write::GzEncoder::new(Vec::new(), flate2::Compression::fast());
+    encoder.write_all(bytes).unwrap();
+    encoder.finish().unwrap()
+}
+
+#[test]
+fn compressed_files_are_read_whole_or_not_at_all() {
+    let parts = ["id,name\n1,Ann\n", "2,Bob\n"].map(str::as_bytes);
+    for (name, parts) in [
+        ("t.csv.gz", parts.map(gzip)),
+        (
+            "t.csv.zst",
+            parts.map(|part| zstd::encode_all(part, 1).unwrap()),
+        ),
+    ] {
+        let file = parts.concat();
+        reads(name, "", &file, PEOPLE, "");
+        for end in (4..file.len()).filter(|end| *end != parts[0].len()) {
+            refuses(name, "", &file[..end], "cut off");
+        }
+    }
+}
+
+#[test]
+fn compression_hides_nothing_from_a_nodes_limits() {
+    let allowed = Allowed {
+        sqlite: false,
+        text_bytes_max: 100,
+    };
+    for (content, cause) in [
+        (&SQLITE_MAGIC[..], "administrators"),
+        (&[b'a'; 101], "100 bytes"),
+    ] {
+        let mut file = tempfile::NamedTempFile::new().unwrap();
+        file.write_all(&gzip(content)).unwrap();
+        let error = input::read(file.path(), allowed).map(drop).unwrap_err();
+        assert!(error.to_string().contains(cause), "{error}");
+    }
+}
+
+#[test]
+fn other_files_are_named() {
+    refuses("t.sql.xz", "", b"\xfd7zXZ\0\0", "compressed with xz");
+    refuses("t.csv", "", b"BZh91AY&SY", "compressed with bzip2");
+    refuses("t.xls", "", b"\xd0\xcf\x11\xe0\xa1", "spreadsheet");
+    refuses("t.csv", "", "<!DOCTYPE html>\n<p>Sign in", "HTML");
+    refuses(
+        "t.tgz",
+        "",
+        gzip(&[&[0; 257][..], b"ustar\0"].concat()),
+        "tar archive",
+    );
+}

@@ -1,0 +1,199 @@
+//! What we export, we import, in every format.
+
+use std::fs;
+
+use fastrand::Rng;
+use tidemark_protocol::convert::{FileFormat, OutputFile};
+use tidemark_protocol::{ValueRef, dump};
+
+use super::harness::{Database, import};
+use crate::convert::options::RowOptions;
+use crate::convert::script::Script;
+use crate::convert::{csv, from_sql, json, sql};
+
+const ALL: &str = "SELECT * FROM t";
+const PIECES: [&str; 26] = [
+    "a", "Zü", "🌊", " ", "\"", "'", ",", ";", "\t", "|", "\n", "\r", "\r\n", "\0", "\\n", "007",
+    "1.10", "1e5", "NULL", "=", "---", "#", "\x1a", "\x0c", "{", "]",
+];
+const NAMES: [&str; 8] = [
+    "id",
+    "two  words",
+    " pad",
+    "a,b",
+    "a|b",
+    "say \"x\"",
+    "2024",
+    "größe\n",
+];
+
+fn text(random: &mut Rng, pieces_max: usize) -> String {
+    (0..random.usize(..=pieces_max))
+        .map(|_| random.choice(PIECES).unwrap())
+        .collect()
+}
+
+fn real(random: &mut Rng) -> f64 {
+    let real = match random.u8(..8) {
+        0 => random
+            .choice([
+                f64::INFINITY,
+                f64::NEG_INFINITY,
+                f64::MAX,
+                5e-324,
+                4e-7,
+                1e16,
+                3.0,
+            ])
+            .unwrap(),
+        1 | 2 => f64::from_bits(random.u64(..)),
+        _ => format!(
+            "{}e-{}",
+            random.i64(..) >> random.u8(10..60),
+            random.u8(..15)
+        )
+        .parse()
+        .unwrap(),
+    };
+    if real.is_nan() { 0.0 } else { real }
+}
+
+/// Returns a value of a type as SQL.
+fn value(random: &mut Rng, kind: &str) -> String {
+    let text = text(random, 4);
+    let value = match kind {
+        _ if random.u8(..4) == 0 => ValueRef::Null,
+        "INTEGER" => ValueRef::Integer(random.i64(..) >> random.u8(..64)),
+        "REAL" | "NUMERIC" => ValueRef::Real(real(random)),
+        "BLOB" => ValueRef::Blob(text.as_bytes()),
+        _ => ValueRef::Text(text.as_bytes()),
+    };
+    let mut sql = Vec::new();
+    dump::write_value_for(&mut sql, value, |_| None);
+    String::from_utf8(sql).unwrap()
+}
+
+/// Returns the file and the notes.
+fn export(database: &mut Database, format: FileFormat, escape_formulas: bool) -> (Vec<u8>, String) {
+    let folder = tempfile::tempdir().unwrap();
+    let sql = folder.path().join("sql");
+    fs::write(&sql, database.dump()).unwrap();
+    let output = OutputFile {
+        format,
+        tables: Vec::new(),
+        escape_formulas,
+    };
+    let (file, notes) = from_sql(&sql, &output, folder.path()).unwrap();
+    (fs::read(file).unwrap(), notes.concat())
+}
+
+#[test]
+fn random_tables_come_back_from_every_format() {
+    use FileFormat::{Csv, Json, Jsonl, Sql, Sqlite, Tsv};
+
+    // The last seed has a row whose only value is a form feed.
+    for seed in (0..30).chain([676]) {
+        let random = &mut Rng::with_seed(seed);
+        let kinds = [
+            "INTEGER",
+            "REAL",
+            "NUMERIC",
+            "BLOB",
+            "TEXT",
+            "TEXT DEFAULT 'x'",
+        ];
+        let kinds: Vec<_> = (0..random.usize(1..5))
+            .map(|_| random.choice(kinds).unwrap())
+            .collect();
+        let mut names = NAMES.map(dump::quoted);
+        random.shuffle(&mut names);
+        let mut columns: Vec<_> = names
+            .iter()
+            .zip(&kinds)
+            .map(|(name, kind)| format!("{name} {kind}"))
+            .collect();
+        if random.u8(..3) == 0 {
+            columns.insert(1, format!("size AS (length({}))", names[0]));
+        }
+        let columns = columns.join(",");
+        let mut sql = format!("CREATE TABLE t({columns});");
+        let count = random.usize(..12);
+        for _ in 0..count {
+            let values: Vec<_> = kinds.iter().map(|kind| value(random, kind)).collect();
+            sql += &format!("INSERT INTO t VALUES({});", values.join(","));
+        }
+        let mut original = Database::new(&sql).unwrap();
+        for format in [Sql, Sqlite, Csv, Tsv, Json, Jsonl] {
+            let (file, _) = export(&mut original, format, false);
+            // JSON says the type of each value, so it needs no table.
+            let table = match format {
+                Sql | Sqlite => "",
+                Json if count > 0 => "",
+                Csv | Tsv | Json | Jsonl => &columns,
+            };
+            let copy = import(&format!("t.{}", format.ending()), table, &file);
+            let (mut copy, notes) =
+                copy.unwrap_or_else(|error| panic!("seed {seed}, {format:?}: {error:#}"));
+            assert_eq!(
+                copy.query(ALL),
+                original.query(ALL),
+                "seed {seed}, {format:?}: {notes}"
+            );
+        }
+    }
+}
+
+/// SQLite reads about one decimal number in thousands as a neighbour of the nearest double.
+#[test]
+fn every_double_comes_back_in_a_new_table() {
+    let random = &mut Rng::with_seed(1);
+    let values: Vec<_> = (0..10_000).map(|_| value(random, "REAL")).collect();
+    let sql = format!(
+        "CREATE TABLE t(v REAL); INSERT INTO t VALUES({});",
+        values.join("),(")
+    );
+    let mut original = Database::new(&sql).unwrap();
+    let (file, _) = export(&mut original, FileFormat::Csv, false);
+    let (mut copy, _) = import("t.csv --empty-rows keep", "", &file).unwrap();
+    let (copy, original) = (copy.query(ALL), original.query(ALL));
+    assert_eq!(
+        copy.lines()
+            .zip(original.lines())
+            .find(|(one, other)| one != other),
+        None
+    );
+    assert_eq!(copy.len(), original.len());
+}
+
+#[test]
+fn any_text_gives_rows_or_an_error_with_its_place() {
+    for seed in 0..2000 {
+        let text = text(&mut Rng::with_seed(seed), 30);
+        let script = &mut Script::new().unwrap();
+        sql::write(script, &text).unwrap();
+        let outcomes = [
+            csv::write(script, (&text, b','), "t", None, &RowOptions::default()),
+            json::write(script, &text, "t", None, false),
+        ];
+        for error in outcomes.into_iter().filter_map(Result::err) {
+            let error = format!("{error:#}");
+            assert!(
+                error.contains("line ") || error.contains("the file"),
+                "seed {seed}: {error}"
+            );
+        }
+    }
+}
+
+#[test]
+fn formulas_are_reported_and_escaped_on_request() {
+    let sql =
+        "CREATE TABLE t(\"@v\"); INSERT INTO t VALUES('=1+1'),(' -A1'),('-5'),(-5),('-'),('a=b');";
+    let mut database = Database::new(sql).unwrap();
+    let (plain, note) = export(&mut database, FileFormat::Csv, false);
+    assert_eq!(plain, b"@v\n=1+1\n\" -A1\"\n-5\n-5\n-\na=b\n");
+    assert!(note.contains("3 cells: --escape-formulas"), "{note}");
+    let (safe, _) = export(&mut database, FileFormat::Csv, true);
+    assert_eq!(safe, b"'@v\n'=1+1\n' -A1\n-5\n-5\n-\na=b\n");
+    assert_eq!(export(&mut database, FileFormat::Json, true).1, "");
+}

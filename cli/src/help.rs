@@ -1,0 +1,186 @@
+//! Arranges the help: commands and flags in groups, and the most needed first.
+
+use std::fmt::Write as _;
+
+use clap::{Arg, ArgAction, Command, CommandFactory as _};
+
+use crate::CommandLine;
+
+/// A group has a heading, and the names of its commands or flags with spaces between them.
+type Group = (&'static str, &'static str);
+
+const COMMANDS: [Group; 4] = [
+    ("Setup commands", "dev login logout completions"),
+    ("Database commands", "db shell migrations import export"),
+    ("Cluster commands", "primary replica cluster cell token wan"),
+    (
+        "Checking and recovery commands",
+        "health audit verify restore recover",
+    ),
+];
+
+const CONNECTION: Group = ("Connection", "url token token-file tls-ca");
+
+const PRIMARY_FIRST: Group = ("Most used", "data listen region token-file config");
+const REPLICA_FIRST: Group = ("Most used", "upstream data listen region config");
+const VOTERS: Group = (
+    "Voters",
+    "voter node-id join replace lead-in checkpoint-every",
+);
+const HISTORY: Group = (
+    "History and backup",
+    "history archive archive-key archive-jurisdiction archive-test-size",
+);
+const REPLICATION: Group = (
+    "Replicas",
+    "upstream stream-compression audit-every audit-rate",
+);
+const NODE: [Group; 7] = [
+    (
+        "Cluster",
+        "advertise credentials cluster cluster-secret-file cluster-secret via",
+    ),
+    (
+        "Access",
+        "token-file token token-key-file token-audience allow-origin",
+    ),
+    (
+        "TLS",
+        "tls-cert tls-key tls-ca plain-http node-certificates",
+    ),
+    (
+        "Limits",
+        "requests token-requests token-rows database-rows statements-deadline sql-time sql-limits \
+         body-size answer-rows answer-size import-size spool-size spool-age",
+    ),
+    (
+        "Tuning",
+        "page-cache readers idle-wait open-databases stop-delay stop-deadline",
+    ),
+    ("Logging", "log log-format otlp-endpoint otlp-ratio"),
+    ("Help", "help help-all"),
+];
+const NODE_FOOTER: &str = "\
+Each setting is also an environment variable and a key of the configuration file:
+--token-file is TIDEMARK_TOKEN_FILE and token-file.";
+
+/// Returns the program's command line, with its help arranged.
+pub(crate) fn command() -> Command {
+    let program = CommandLine::command().mut_subcommands(|command| match command.get_name() {
+        "primary" => node(command, &[PRIMARY_FIRST, VOTERS, HISTORY], &[REPLICATION]),
+        "replica" => node(command, &[REPLICA_FIRST, REPLICATION], &[VOTERS, HISTORY]),
+        _ => client(command),
+    });
+    let template = overview(&program);
+    program.help_template(template)
+}
+
+/// Returns the template of the program's own help. clap cannot put commands into groups.
+fn overview(program: &Command) -> String {
+    let styles = program.get_styles();
+    let (header, literal) = (styles.get_header(), styles.get_literal());
+    let mut text = "{about}\n\n{usage-heading} {usage}\n\n".to_owned();
+    for (heading, names) in COMMANDS {
+        let _ = writeln!(text, "{header}{heading}:{header:#}"); // A String takes everything.
+        for name in names.split(' ') {
+            let about = program.find_subcommand(name).and_then(Command::get_about);
+            let about = about.cloned().unwrap_or_default();
+            let _ = writeln!(text, "  {literal}{name:12}{literal:#} {about}");
+        }
+        text.push('\n');
+    }
+    format!(
+        "{text}{header}Options:{header:#}\n{{options}}\n\n`tidemark COMMAND --help` explains a command."
+    )
+}
+
+/// Moves the flags for the connection behind a command's own.
+fn client(command: Command) -> Command {
+    let command = command.mut_subcommands(client);
+    match flag_id(&command, "url") {
+        Some(_) => grouped(command, [&CONNECTION]),
+        None => command,
+    }
+}
+
+/// Gives each flag of a node one line. Details, and the flags of the other role, appear only in `--help-all`.
+fn node(command: Command, own: &[Group], of_other_role: &[Group]) -> Command {
+    let help = Arg::new("help").short('h').long("help");
+    let help_all = Arg::new("help-all").long("help-all");
+    let command = command
+        .disable_help_flag(true)
+        .arg(help.action(ArgAction::HelpShort).help("Print a summary"))
+        .arg(
+            help_all
+                .action(ArgAction::HelpLong)
+                .help("Print all flags with their details"),
+        )
+        .after_help(NODE_FOOTER);
+    grouped(command, own.iter().chain(&NODE).chain(of_other_role)).mut_args(|flag| {
+        let heading = flag.get_help_heading();
+        let is_hidden = of_other_role.iter().any(|group| Some(group.0) == heading);
+        let details = flag.get_long_help().or(flag.get_help());
+        let mut details = details.map(ToString::to_string).unwrap_or_default();
+        if let Some(variable) = flag.get_env() {
+            let _ = write!(details, "\n\n[env: {}]", variable.display());
+        }
+        flag.long_help(details.replace("\n\n", "\n"))
+            .hide_env(true)
+            .hide_short_help(is_hidden)
+    })
+}
+
+/// Puts flags under headings, in the given order. A flag belongs to the first group that names it.
+fn grouped<'g>(mut command: Command, groups: impl IntoIterator<Item = &'g Group>) -> Command {
+    let mut placed = Vec::new();
+    for (heading, names) in groups {
+        for name in names.split(' ') {
+            if let Some(id) = flag_id(&command, name).filter(|id| !placed.contains(id)) {
+                // This also moves the flag to the end, and headings appear in the order of their flags.
+                let place = |flag: Arg| flag.help_heading(*heading).display_order(placed.len());
+                command = command.mut_arg(&id, place);
+                placed.push(id);
+            }
+        }
+    }
+    command
+}
+
+fn flag_id(command: &Command, name: &str) -> Option<clap::Id> {
+    let mut flags = command.get_arguments();
+    let flag = flags.find(|flag| flag.get_long() == Some(name))?;
+    Some(flag.get_id().clone())
+}
+
+#[cfg(test)]
+mod tests {
+    #![allow(clippy::unwrap_used)]
+
+    use std::collections::BTreeSet;
+
+    use super::*;
+
+    #[test]
+    fn every_command_is_in_a_group() {
+        let program = command();
+        let shown = program.get_subcommands().filter(|it| !it.is_hide_set());
+        let shown: BTreeSet<&str> = shown.map(Command::get_name).collect();
+        let listed = COMMANDS.iter().flat_map(|(_, names)| names.split(' '));
+        assert_eq!(shown, listed.collect());
+        program.debug_assert();
+    }
+
+    #[test]
+    fn help_of_a_node_is_short_and_begins_with_five_flags() {
+        for role in ["primary", "replica"] {
+            let program = command().term_width(100);
+            let help = program.try_get_matches_from(["tidemark", role, "--help"]);
+            let help = help.unwrap_err().to_string();
+            assert!(help.lines().count() <= 90, "{help}");
+            // A flag without a group would come before them.
+            let first = help.split("\n\n").nth(2).unwrap();
+            assert!(first.starts_with("Most used:"), "{help}");
+            assert_eq!(first.lines().skip(1).count(), 5, "{help}");
+        }
+    }
+}

@@ -1,0 +1,104 @@
+//! Shows that slow work goes on. The indicator appears on standard error, and only at a terminal.
+
+use std::io::IsTerminal as _;
+use std::sync::LazyLock;
+use std::sync::mpsc::{RecvTimeoutError, Sender, channel};
+use std::thread::JoinHandle;
+use std::time::Duration;
+
+use indicatif::{MultiProgress, ProgressBar, ProgressDrawTarget, ProgressStyle};
+
+use crate::terminal;
+
+/// Work that ends within this time shows no indicator.
+const DELAY: Duration = Duration::from_secs(1);
+const REDRAW_INTERVAL: Duration = Duration::from_millis(150);
+
+/// The indicators that are on the screen.
+static SHOWN: LazyLock<MultiProgress> = LazyLock::new(MultiProgress::new);
+
+/// A progress indicator. Dropping it removes it from the screen.
+#[derive(Debug)]
+pub(crate) struct Progress {
+    bar: ProgressBar,
+    /// A thread draws, because the work may block. It ends when the sender is dropped.
+    drawing: Option<(Sender<()>, JoinHandle<()>)>,
+}
+
+impl Progress {
+    /// Starts an indicator for work of unknown size.
+    pub(crate) fn spinner(doing: impl AsRef<str>) -> Self {
+        Self::start("{spinner} {msg} {elapsed}", doing.as_ref(), None)
+    }
+
+    /// Starts an indicator that counts bytes.
+    pub(crate) fn bytes(doing: impl AsRef<str>, total: u64) -> Self {
+        let template = "{msg} {bar:30} {bytes}/{total_bytes}, {bytes_per_sec}";
+        Self::start(template, doing.as_ref(), Some(total))
+    }
+
+    /// Starts an indicator that counts rows, databases or other items.
+    pub(crate) fn items(doing: impl AsRef<str>, total: u64) -> Self {
+        let template = "{msg} {bar:30} {pos}/{len}, {elapsed}";
+        Self::start(template, doing.as_ref(), Some(total))
+    }
+
+    fn start(template: &str, doing: &str, total: Option<u64>) -> Self {
+        let style = ProgressStyle::with_template(template).expect("the templates are fixed");
+        let bar = ProgressBar::with_draw_target(total, ProgressDrawTarget::hidden())
+            .with_style(style)
+            .with_message(terminal::escape_line(doing));
+        let drawing = std::io::stderr().is_terminal().then(|| draw(bar.clone()));
+        Self {
+            bar,
+            drawing: drawing.flatten(),
+        }
+    }
+}
+
+/// The bar has the counters: `inc`, `set_position`, `set_length`, `wrap_read` and others.
+impl std::ops::Deref for Progress {
+    type Target = ProgressBar;
+
+    fn deref(&self) -> &ProgressBar {
+        &self.bar
+    }
+}
+
+impl Drop for Progress {
+    fn drop(&mut self) {
+        if let Some((stop, thread)) = self.drawing.take() {
+            drop(stop);
+            // A failed indicator does not fail the work.
+            let _ = thread.join();
+        }
+    }
+}
+
+fn draw(bar: ProgressBar) -> Option<(Sender<()>, JoinHandle<()>)> {
+    let (stop, stopped) = channel();
+    let thread = std::thread::Builder::new().spawn(move || {
+        let runs_after = |time| stopped.recv_timeout(time) == Err(RecvTimeoutError::Timeout);
+        if !runs_after(DELAY) {
+            return;
+        }
+        let bar = SHOWN.add(bar);
+        while runs_after(REDRAW_INTERVAL) {
+            bar.tick();
+        }
+        bar.finish_and_clear();
+        SHOWN.remove(&bar);
+    });
+    Some((stop, thread.ok()?))
+}
+
+/// Shows a spinner while `work` runs.
+pub(crate) async fn during<T>(doing: impl AsRef<str>, work: impl Future<Output = T>) -> T {
+    let _progress = Progress::spinner(doing);
+    work.await
+}
+
+/// Takes the indicators off the screen while `print` runs.
+pub(crate) fn suspend<T>(print: impl FnOnce() -> T) -> T {
+    SHOWN.suspend(print)
+}

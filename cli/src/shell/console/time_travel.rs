@@ -1,0 +1,139 @@
+//! The commands that find, read, preview and restore past states.
+
+use std::io::Write;
+
+use anyhow::Context as _;
+use tidemark_client::{HistoryQuery, Moment, Past};
+
+use super::{Console, Form, Question};
+use crate::commands::db::{HISTORY_LIMIT, history_text, preview_text};
+use crate::moment::short;
+use crate::progress::during;
+use crate::terminal::note;
+
+impl Console {
+    /// Fixes the state of a moment, so that `5m ago` does not move on between two commands.
+    pub(super) async fn pin(&self, moment: Moment) -> anyhow::Result<Past> {
+        if let Some(past) = moment.as_past() {
+            return Ok(past);
+        }
+        let found = self
+            .client
+            .find_bookmark(self.opened()?.database.name(), moment);
+        Ok(Past::Bookmark(during("finding the state", found).await?))
+    }
+
+    /// Makes queries read a past state, or the present.
+    pub(super) fn read_at(&mut self, past: Option<Past>) {
+        self.past = past;
+        if let Some(open) = &mut self.open {
+            (open.past, open.previewed) = (past, past);
+        }
+        self.refresh_completion();
+    }
+
+    /// Lists the transactions up to the state that the shell reads.
+    pub(super) async fn history(
+        &self,
+        schema_only: bool,
+        out: &mut (dyn Write + Send),
+    ) -> anyhow::Result<()> {
+        let query = HistoryQuery {
+            until: self.past.map(Moment::from),
+            schema_only,
+            limit: HISTORY_LIMIT.into(),
+        };
+        let entries = self
+            .client
+            .database_history(self.opened()?.database.name(), query);
+        let work = async { Ok(during("reading the history", entries).await?) };
+        let entries = self.unless_interrupted(work, "stopped waiting").await?;
+        Ok(writeln!(out, "{}", history_text(&entries))?)
+    }
+
+    /// Shows what a restore of the open database would change.
+    pub(super) async fn preview(
+        &mut self,
+        to: Past,
+        out: &mut (dyn Write + Send),
+    ) -> anyhow::Result<()> {
+        let compared = self
+            .client
+            .preview_restore(self.opened()?.database.name(), to);
+        let work = async { Ok(during("comparing", compared).await?) };
+        let differences = self.unless_interrupted(work, "stopped waiting").await?;
+        self.opened_mut()?.previewed = Some(to);
+        Ok(writeln!(out, "{}", preview_text(&differences))?)
+    }
+
+    /// Previews a restore and asks the user. A script is not asked.
+    pub(super) async fn ask_to_restore(
+        &mut self,
+        to: Option<Moment>,
+        out: &mut (dyn Write + Send),
+    ) -> anyhow::Result<()> {
+        let to = to.or(self.opened()?.previewed.map(Moment::from));
+        let to =
+            to.context(".restore takes a moment such as 5m ago, unless it follows a .preview")?;
+        let to = self.pin(to).await?;
+        if self.form != Form::Interactive {
+            return self.restore(to, out).await;
+        }
+        self.question = Some(Question::Restore(to));
+        let previewed = self.preview(to, out).await;
+        // The user may have left the pager before the end of the preview.
+        if previewed
+            .as_ref()
+            .is_err_and(|error| !error.is::<std::io::Error>())
+        {
+            self.forget_question();
+        }
+        previewed
+    }
+
+    pub(super) async fn undo(&mut self, out: &mut (dyn Write + Send)) -> anyhow::Result<()> {
+        let before = self.opened()?.before_restore;
+        let before = before.context(
+            "there is no .restore to undo: to undo a statement, see .history, then .restore",
+        )?;
+        self.ask_to_restore(Some(before.into()), out).await
+    }
+
+    pub(super) async fn restore(
+        &mut self,
+        to: Past,
+        out: &mut (dyn Write + Send),
+    ) -> anyhow::Result<()> {
+        let name = self.opened()?.database.name().to_owned();
+        let work =
+            async { Ok(during("restoring", self.client.restore_database(&name, to)).await?) };
+        let restored = self
+            .unless_interrupted(work, "stopped waiting; the restore may still take effect")
+            .await?;
+        self.read_at(None);
+        self.read_from(Some(restored.bookmark.to_string()));
+        let (to, before) = (shown(to), restored.previous_bookmark);
+        let text = if restored.bookmark == before {
+            format!("{name} is as it was at {to}: nothing was changed")
+        } else {
+            self.opened_mut()?.before_restore = Some(Past::Bookmark(before));
+            format!(
+                "restored {name} to {to}; to undo this: .undo, or .restore {}",
+                short(before)
+            )
+        };
+        match self.form {
+            Form::Interactive => writeln!(out, "{text}")?,
+            Form::Tables | Form::Json => note!("{text}"),
+        }
+        Ok(())
+    }
+}
+
+/// Writes a past state briefly.
+pub(super) fn shown(past: Past) -> String {
+    match past {
+        Past::Time(_) => past.to_string(),
+        Past::Bookmark(bookmark) => short(bookmark).to_string(),
+    }
+}

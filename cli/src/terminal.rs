@@ -1,0 +1,180 @@
+//! Prints text so that it cannot steer a terminal.
+//!
+//! Cells, names and error messages may hold control characters. All commands therefore print through [`stdout`] and
+//! [`note!`], which spell them out. Data that goes to a pipe or a file stays as it is.
+
+use std::fmt::{self, Write as _};
+use std::io::{self, IsTerminal as _, Write};
+
+use crate::progress;
+
+/// Prints a line on standard error, like `eprintln!`.
+macro_rules! note {
+    ($($argument:tt)*) => {
+        $crate::terminal::print_note(format_args!($($argument)*))
+    };
+}
+pub(crate) use note;
+
+pub(crate) fn print_note(text: fmt::Arguments<'_>) {
+    // Messages are escaped in a pipe too: they are for people, and often reach a terminal through a log.
+    let mut line = String::new();
+    push_escaped(&mut line, &format!("{text}\n"));
+    // There is no place left to report that standard error is closed.
+    let _ = progress::suspend(|| io::stderr().write_all(line.as_bytes()));
+}
+
+/// Returns standard output. It escapes control characters if it is a terminal.
+pub(crate) fn stdout() -> Stdout {
+    if io::stdout().is_terminal() {
+        Stdout::Terminal(Escaping::new(io::stdout()))
+    } else {
+        Stdout::Data(io::stdout())
+    }
+}
+
+#[derive(Debug)]
+pub(crate) enum Stdout {
+    Terminal(Escaping<io::Stdout>),
+    Data(io::Stdout),
+}
+
+impl Write for Stdout {
+    fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
+        match self {
+            Self::Terminal(out) => progress::suspend(|| out.write(bytes)),
+            Self::Data(out) => out.write(bytes),
+        }
+    }
+
+    fn write_fmt(&mut self, text: fmt::Arguments<'_>) -> io::Result<()> {
+        // One write keeps a progress indicator out of the middle of a line.
+        self.write_all(text.to_string().as_bytes())
+    }
+
+    fn flush(&mut self) -> io::Result<()> {
+        io::stdout().flush()
+    }
+}
+
+/// A writer that spells out control characters and invalid UTF-8. Tabs and line ends stay.
+#[derive(Debug)]
+pub(crate) struct Escaping<W> {
+    out: W,
+    /// The last write ended with these bytes, within a character or between CR and LF.
+    unfinished: Vec<u8>,
+}
+
+impl<W> Escaping<W> {
+    pub(crate) fn new(out: W) -> Self {
+        Self {
+            out,
+            unfinished: Vec::new(),
+        }
+    }
+}
+
+impl<W: Write> Write for Escaping<W> {
+    fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
+        let mut input = std::mem::take(&mut self.unfinished);
+        input.extend_from_slice(bytes);
+        let held = match input.utf8_chunks().last() {
+            Some(_) if input.ends_with(b"\r") => 1,
+            Some(last) => last.invalid().len(),
+            None => 0,
+        };
+        self.unfinished = input.split_off(input.len() - held);
+        let mut text = String::with_capacity(input.len());
+        for chunk in input.utf8_chunks() {
+            push_escaped(&mut text, chunk.valid());
+            let _ = write!(text, "{}", chunk.invalid().escape_ascii()); // A String takes everything.
+        }
+        self.out.write_all(text.as_bytes())?;
+        Ok(bytes.len())
+    }
+
+    fn flush(&mut self) -> io::Result<()> {
+        self.out.flush()
+    }
+}
+
+fn push_escaped(out: &mut String, mut text: &str) {
+    let is_unsafe = |it: char| it.is_control() && !matches!(it, '\n' | '\t');
+    while let Some((at, control)) = text.match_indices(is_unsafe).next() {
+        if let Some(rest) = skip_harmless(&text[at..]) {
+            out.push_str(&text[..text.len() - rest.len()]);
+            text = rest;
+        } else {
+            out.push_str(&text[..at]);
+            out.extend(control.escape_default());
+            text = &text[at + control.len()..];
+        }
+    }
+    out.push_str(text);
+}
+
+/// Skips a line end of CSV, or a dimmed NULL. That is the only style that tables use.
+fn skip_harmless(text: &str) -> Option<&str> {
+    text.strip_prefix("\r\n").or_else(|| {
+        let cell = text.strip_prefix("\x1b[2m")?.trim_start_matches(' ');
+        let rest = cell.strip_prefix("NULL").unwrap_or(cell);
+        rest.trim_start_matches(' ').strip_prefix("\x1b[0m")
+    })
+}
+
+/// Spells out all control characters but line breaks. The cells of a table need this before they are measured.
+pub(crate) fn escape(text: &str) -> String {
+    let mut out = String::with_capacity(text.len());
+    for character in text.chars() {
+        if character.is_control() && character != '\n' {
+            out.extend(character.escape_default());
+        } else {
+            out.push(character);
+        }
+    }
+    out
+}
+
+/// Spells out all control characters, for a text that must stay on one line.
+pub(crate) fn escape_line(text: &str) -> String {
+    escape(text).replace('\n', "\\n")
+}
+
+#[cfg(test)]
+mod tests {
+    #![allow(clippy::unwrap_used)]
+
+    use super::*;
+
+    fn shown(bytes: &[u8], write_size: usize) -> String {
+        let mut writer = Escaping::new(Vec::new());
+        for piece in bytes.chunks(write_size) {
+            writer.write_all(piece).unwrap();
+        }
+        String::from_utf8(writer.out).unwrap()
+    }
+
+    #[test]
+    fn ordinary_text_stays_and_controls_are_spelt_out() {
+        let ordinary = "größe\t東京 🌊\r\n│\x1b[2m NULL  \x1b[0m│\n";
+        assert_eq!(shown(ordinary.as_bytes(), 100), ordinary);
+        assert_eq!(
+            shown(b"\x1b]0;x\x07 a\rb \xc2\x9b \x9b \x1b[2mdim\n", 100),
+            "\\u{1b}]0;x\\u{7} a\\rb \\u{9b} \\x9b \\u{1b}[2mdim\n"
+        );
+    }
+
+    #[test]
+    fn no_control_passes_however_the_writes_are_cut() {
+        let mut random = fastrand::Rng::with_seed(1);
+        let alphabet = b"a\r\n\x1b[\x00\x7f\xc2\x9b\xe2\x82\xac\xf0\xff";
+        for _ in 0..2000 {
+            let bytes = (0..20).map(|_| *random.choice(alphabet).unwrap());
+            let bytes: Vec<u8> = bytes.chain(*b"\n").collect();
+            let whole = shown(&bytes, bytes.len());
+            assert_eq!(shown(&bytes, random.usize(1..5)), whole);
+            let has_control = |line: &str| line.contains(char::is_control);
+            assert!(!whole.lines().any(has_control), "{whole:?}");
+        }
+    }
+}

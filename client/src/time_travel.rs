@@ -1,0 +1,118 @@
+//! Finds, compares and restores past states of a database.
+
+use reqwest::Method;
+use serde::Deserialize;
+use tidemark_protocol::contract::{DEADLINE_MAX, Past};
+use tidemark_protocol::node::{Difference, HistoryEntry, HistoryQuery};
+use tidemark_protocol::{Bookmark, Moment};
+
+use crate::client::Client;
+use crate::error::Error;
+use crate::transport::{Call, Effect};
+
+/// The result of a restore.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Deserialize)]
+#[non_exhaustive]
+pub struct Restored {
+    /// The state after the restore.
+    pub bookmark: Bookmark,
+    /// The state just before the restore. Restoring it undoes the restore.
+    pub previous_bookmark: Bookmark,
+}
+
+#[derive(Deserialize)]
+struct Named {
+    bookmark: Bookmark,
+}
+
+impl Client {
+    /// Returns the bookmark of the newest acknowledged state of a database.
+    pub async fn current_bookmark(&self, name_or_uuid: &str) -> Result<Bookmark, Error> {
+        let call = self.time_travel(name_or_uuid, "bookmark")?;
+        let Named { bookmark } = self.call(&call).await?.result()?;
+        Ok(bookmark)
+    }
+
+    /// Returns the bookmark of the state that a database had at a moment.
+    ///
+    /// ```no_run
+    /// # async fn example(client: tidemark_client::Client) -> Result<(), Box<dyn std::error::Error>> {
+    /// use tidemark_client::Past;
+    ///
+    /// let then = client.find_bookmark("shop", "5m ago".parse()?).await?;
+    /// client.restore_database("shop", Past::Bookmark(then)).await?;
+    /// # Ok(())
+    /// # }
+    /// ```
+    pub async fn find_bookmark(
+        &self,
+        name_or_uuid: &str,
+        moment: Moment,
+    ) -> Result<Bookmark, Error> {
+        if let Moment::Bookmark(bookmark) = moment {
+            return Ok(bookmark);
+        }
+        let call = self.time_travel(name_or_uuid, &format!("bookmark?{}", parameter(moment)))?;
+        let Named { bookmark } = self.call(&call).await?.result()?;
+        Ok(bookmark)
+    }
+
+    /// Lists the transactions of a database, newest first. The deadline is two minutes instead of the client's.
+    pub async fn database_history(
+        &self,
+        name_or_uuid: &str,
+        query: HistoryQuery,
+    ) -> Result<Vec<HistoryEntry>, Error> {
+        let mut route = format!("history?limit={}&schema={}", query.limit, query.schema_only);
+        route.extend(query.until.map(|until| format!("&{}", parameter(until))));
+        let mut call = self.time_travel(name_or_uuid, &route)?;
+        call.deadline = DEADLINE_MAX;
+        self.call(&call).await?.result()
+    }
+
+    /// Says what a restore of a past state would change in a database, by table, and changes nothing. This reads
+    /// both states whole, so its deadline is two minutes instead of the client's.
+    pub async fn preview_restore(
+        &self,
+        name_or_uuid: &str,
+        to: Past,
+    ) -> Result<Vec<Difference>, Error> {
+        #[derive(Deserialize)]
+        struct Preview {
+            differences: Vec<Difference>,
+        }
+
+        let route = format!("preview?{}", parameter(to.into()));
+        let mut call = self.time_travel(name_or_uuid, &route)?;
+        call.deadline = DEADLINE_MAX;
+        let preview: Preview = self.call(&call).await?.result()?;
+        Ok(preview.differences)
+    }
+
+    /// Brings a database back to a past state, as one more write. The deadline is two minutes instead of the client's.
+    pub async fn restore_database(&self, name_or_uuid: &str, to: Past) -> Result<Restored, Error> {
+        let route = format!("restore?{}", parameter(to.into()));
+        let call = Call {
+            method: Method::POST,
+            effect: Effect::Possible,
+            deadline: DEADLINE_MAX,
+            ..self.time_travel(name_or_uuid, &route)?
+        };
+        self.call(&call).await?.result()
+    }
+
+    fn time_travel(&self, database: &str, route: &str) -> Result<Call, Error> {
+        let path = self.database_path(database, Some(&format!("time_travel/{route}")))?;
+        Ok(self.plain(Method::GET, path, Effect::None))
+    }
+}
+
+/// Writes a moment for a query string.
+fn parameter(moment: Moment) -> String {
+    match moment {
+        Moment::Bookmark(bookmark) => format!("bookmark={bookmark}"),
+        Moment::Time(_) | Moment::Ago(_) | Moment::Short(_) => {
+            format!("timestamp={moment}").replace(' ', "%20")
+        }
+    }
+}

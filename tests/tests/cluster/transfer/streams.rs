@@ -1,0 +1,53 @@
+//! Files that come through pipes or compressed, by the program and over HTTP.
+
+use serde_json::{Value, json};
+use tidemark_tests::{Cluster, TransferTool};
+use tokio::process::Command;
+
+use crate::PROGRAM;
+
+#[tokio::test(flavor = "multi_thread")]
+async fn pipes_and_compressed_files_lose_nothing() {
+    let cluster = Cluster::start(PROGRAM, &[]).await;
+    let tool = TransferTool::at(&cluster.primary);
+    let bash = async |script: &str| {
+        let mut command = Command::new("bash");
+        command.args(["-euo", "pipefail", "-c", script, PROGRAM]);
+        command.env("TIDEMARK_URL", cluster.primary.url());
+        let output = command.output().await.expect("run bash");
+        assert!(output.status.success(), "{script}: {output:?}");
+        output.stdout
+    };
+    tool.api.create("staff").await;
+    let schema = bash(
+        "echo 'CREATE TABLE t(id INTEGER PRIMARY KEY, boss INTEGER REFERENCES t, note)' | gzip",
+    )
+    .await;
+    let rows = bash(r"printf 'id:boss:note\n1:2:=A1\n2:NA:b\n' | gzip").await;
+    for (file, source) in [
+        (&schema[..], Value::Null),
+        (
+            &rows,
+            json!({ "name": "t.csv.gz", "delimiter": ":", "null": "NA" }),
+        ),
+        (
+            b"SELECT 1;\r-- more\rINSERT INTO t VALUES(3,1,'c');\r",
+            Value::Null,
+        ),
+        (b"id,boss\n", json!({ "name": "t.csv" })),
+    ] {
+        let report = tool.try_import_file("staff", file, source).await;
+        assert_eq!(report["status"], "complete", "{report}");
+    }
+    let printed = bash(
+        r#"printf 'id,note\n4,d\n' | "$0" import /dev/stdin -t t
+        "$0" import <(printf 'id,note\n5,e\n' | gzip) -t t
+        "$0" export -d staff --format sqlite -o /dev/stdout | gzip | "$0" import - -d copy --create
+        "$0" export -d copy --format csv --escape-formulas"#,
+    )
+    .await;
+    let expected = "id,boss,note\n1,2,'=A1\n2,,b\n3,1,c\n4,,d\n5,,e\n";
+    assert_eq!(String::from_utf8_lossy(&printed), expected);
+    let safe = json!({ "output_format": "polling", "file_format": "csv", "escape_formulas": true });
+    assert_eq!(tool.export_with("staff", safe).await, expected);
+}
