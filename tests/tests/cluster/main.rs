@@ -29,6 +29,7 @@ mod suites;
 mod tls;
 mod tracing;
 mod transfer;
+mod working_day;
 
 /// The `tidemark` program as cargo built it for these tests.
 const PROGRAM: &str = env!("CARGO_BIN_EXE_tidemark-node");

@@ -28,6 +28,11 @@ async fn history_becomes_sqlite_files() {
     assert_eq!(value(&folder.join("shop.db")), "two");
     run(node, &folder, &["--database", &uuid, "--at", &good]);
     assert_eq!(value(&folder.join(format!("{uuid}.db"))), "one");
+    for (moment, expected) in [("1.1", "one"), ("0s ago", "two")] {
+        let folder = folder.join(expected);
+        run(node, &folder, &["--database", "shop", "--at", moment]);
+        assert_eq!(value(&folder.join("shop.db")), expected);
+    }
 
     cell.voters[0].start();
     cell.voters[0].ready().await;
