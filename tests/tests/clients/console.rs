@@ -196,6 +196,24 @@ async fn tables_are_browsed_explained_saved_and_dropped_by_name() {
     }
 }
 
+/// At stake: a day's work, with its mistakes, needs nothing but a browser.
+#[tokio::test(flavor = "multi_thread")]
+async fn user_works_for_a_day_at_a_desk_and_on_a_phone() {
+    let cluster = Cluster::start(PROGRAM, &[]).await;
+    if let Some(script) = Script::start("day", &cluster.primary.url()).await {
+        script.ends().await;
+    }
+}
+
+/// At stake: the grid reaches every row, and an edit changes exactly what the user saw and meant.
+#[tokio::test(flavor = "multi_thread")]
+async fn grid_scrolls_through_a_million_rows_and_edits_awkward_tables() {
+    let cluster = Cluster::start(PROGRAM, &[]).await;
+    if let Some(script) = Script::start("grid", &cluster.primary.url()).await {
+        script.ends().await;
+    }
+}
+
 #[tokio::test(flavor = "multi_thread")]
 async fn console_shows_who_leads_after_the_leader_died() {
     let mut cell = Cell::of(PROGRAM, Layout::default()).await;

@@ -8,6 +8,11 @@ const ACCOUNT = "console";
 
 export const databasesPath = (rest = ""): string => `/client/v4/accounts/${ACCOUNT}/d1/database${rest}`;
 
+export const databasePath = (name: string, rest = ""): string => databasesPath(`/${encodeURIComponent(name)}${rest}`);
+
+/** A restore or a copy of a large database takes a while. The node's deadline ends a little before the wait. */
+export const PATIENT = { wait: 120_000, headers: { "tidemark-deadline": "115s" } };
+
 /** What went wrong with a request, in the node's words if it had any. */
 export class ApiError extends Error {
   readonly status: number;
@@ -18,6 +23,11 @@ export class ApiError extends Error {
     this.name = "ApiError";
     this.status = status;
     this.kind = kind;
+  }
+
+  /** Whether a write may have taken effect all the same. */
+  get mayHaveRun(): boolean {
+    return this.status < 400 || this.status === 424 || this.status >= 500;
   }
 }
 
@@ -48,6 +58,22 @@ export type Value = null | number | string | bigint | Uint8Array;
 export interface StatementResult {
   results?: { columns: string[]; rows: Value[][] };
   meta?: { changed_db?: boolean; changes?: number; duration?: number; timings?: { sql_duration_ms: number } };
+}
+
+/** In a statement of a batch, a bigint is an INTEGER and every number is a REAL. */
+export interface Statement {
+  sql: string;
+  params: Value[];
+}
+
+export interface RunOptions {
+  params?: Value[];
+  bookmark?: string | null;
+  /** The statements read this past state. */
+  at?: string;
+  /** A write that is repeated under the same id takes effect once. */
+  request?: string;
+  stop?: AbortSignal;
 }
 
 export interface Ran {
@@ -88,7 +114,14 @@ export async function send(
     let response: Response;
     let text: string;
     try {
-      response = await fetch(path, { method, headers: all, body: body ?? null, cache: "no-store", signal: end.signal });
+      // The path is relative, because a proxy may serve the node under a prefix.
+      response = await fetch(`.${path}`, {
+        method,
+        headers: all,
+        body: body ?? null,
+        cache: "no-store",
+        signal: end.signal,
+      });
       text = await response.text();
     } catch {
       if (stop?.aborted) throw new ApiError("Stopped waiting. What writes may have taken effect", 0, "unknown");
@@ -110,6 +143,12 @@ export async function ask(path: string, options?: Sent): Promise<Reply & { resul
   return { ...reply, result: opened(reply, options?.exact) };
 }
 
+/** Posts JSON, and returns the result of the answer. */
+export async function post<Result>(path: string, body: object = {}): Promise<Result> {
+  const headers = { ...PATIENT.headers, "content-type": "application/json" };
+  return (await ask(path, { ...PATIENT, method: "POST", headers, body: JSON.stringify(body) })).result;
+}
+
 function opened({ status, headers, text }: Reply, exact = false): unknown {
   let envelope: { success?: boolean; result: unknown; errors?: { message: string }[] };
   try {
@@ -127,14 +166,21 @@ function opened({ status, headers, text }: Reply, exact = false): unknown {
 /** Runs SQL; returns D1's results with columns apart from rows, who answered, and the new bookmark. */
 export async function run(
   database: string,
-  sql: string,
-  { params = [], bookmark, stop }: { params?: Value[]; bookmark?: string | null; stop?: AbortSignal } = {},
+  sql: string | Statement[],
+  { params = [], bookmark, at, request, stop }: RunOptions = {},
 ): Promise<Ran> {
   const sent: Record<string, string> = { "content-type": "application/json", "tidemark-values": "exact" };
   if (bookmark) sent["x-d1-bookmark"] = bookmark;
-  const values = params.map((value) => encode(value, "exact"));
-  const body = `{"sql":${JSON.stringify(sql)},"params":[${values.join()}]}`;
-  const path = databasesPath(`/${encodeURIComponent(database)}/raw`);
+  if (at) sent["tidemark-read"] = `at=${at}`;
+  if (request) sent["tidemark-request-id"] = request;
+  const exact = (value: Value) => encode(value, "exact");
+  const typed = (value: Value) => (Number.isFinite(value) ? (value as number).toExponential() : exact(value));
+  const json = (text: string, values: string[]) => `{"sql":${JSON.stringify(text)},"params":[${values.join()}]}`;
+  const body =
+    typeof sql === "string"
+      ? json(sql, params.map(exact))
+      : `{"batch":[${sql.map((one) => json(one.sql, one.params.map(typed))).join()}]}`;
+  const path = databasePath(database, "/raw");
   const options = { method: "POST", headers: sent, body, exact: true, wait: 40_000, ...(stop && { stop }) };
   const { result, headers, took } = await ask(path, options);
   return {
@@ -143,6 +189,12 @@ export async function run(
     bookmark: headers.get("x-d1-bookmark"),
     servedBy: served(headers.get("tidemark-served-by")),
   };
+}
+
+/** Returns a random UUID. `crypto.randomUUID` is missing on pages without TLS. */
+export function randomId(): string {
+  const digits = Array.from(crypto.getRandomValues(new Uint8Array(30)), (byte) => (byte % 16).toString(16));
+  return digits.join("").replace(/(.{8})(.{4})(.{3})(.{3})/, "$1-$2-4$3-8$4-");
 }
 
 /** `WEUR/replica/dfd2…` taken apart. */

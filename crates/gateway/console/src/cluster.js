@@ -12,13 +12,13 @@ const FORGOTTEN_MS = 300_000;
 
 /** State that the views draw. */
 export const cluster = {
-  /** This node: region, role, node. */
+  /** This node: region, role, node. @type {import("./api.js").Ran["servedBy"]} */
   here: null,
   /** The newest map that was complete, or the only one there is. */
   map: null,
   /** When each known node was last on a complete map, and what it was like: by node. */
   known: new Map(),
-  /** This node's databases, the catalogue left out. @type {{ name: string, uuid: string }[]} */
+  /** This node's databases, the catalogue left out. @type {{ name: string, uuid: string, position: { seq: number } }[]} */
   databases: [],
   /** Seconds since the epoch, oldest first. */
   times: [],
@@ -51,7 +51,7 @@ export const isSilent = (node) =>
 /** Address of the console of a node, if it says where it is reached. Nothing that could be a script is. */
 export function consoleOf(node, section = "") {
   try {
-    const address = new URL(`/${section}`, node.url);
+    const address = new URL(`${node.url.replace(/\/$/, "")}/${section}`);
     return /^https?:$/.test(address.protocol) ? address.href : null;
   } catch {
     return null;

@@ -1,5 +1,6 @@
 // The list of databases: size, tables, and what is committed to each.
 
+import { address, go } from "./address.js";
 import { ask, databasesPath } from "./api.js";
 import { cluster, onDatabases, onLook } from "./cluster.js";
 import { $, el, say, svg } from "./dom.js";
@@ -12,7 +13,7 @@ const SIZES_EVERY_MS = 10_000;
 const CURVE_POINTS = 60;
 const CURVE = { width: 60, height: 18 };
 
-const list = $("databases");
+const list = $("database-list");
 const sizes = new Map();
 const listeners = [];
 let chosen = sessionStorage.getItem("tidemark-database");
@@ -26,6 +27,9 @@ let sizedAt = 0;
 
 /** The database that queries go to, by name. */
 export const database = () => chosen;
+
+/** Returns the UUID of that database, once this node knows it. */
+export const databaseId = () => cluster.databases.find(({ name }) => name === chosen)?.uuid;
 
 export function onChoice(listener) {
   listeners.push(listener);
@@ -61,12 +65,13 @@ function show() {
   const databases = [...cluster.databases].sort((a, b) => (a.name < b.name ? -1 : 1));
   const isKnown = databases.some(({ name }) => name === chosen);
   if (isKnown) expected = undefined;
-  if (!isKnown && chosen !== expected && databases.length > 0) return choose(databases[0].name);
+  // An address that names a missing database must not lead to another one.
+  if (!isKnown && chosen !== expected && !address().database && databases.length > 0) return choose(databases[0].name);
   if (!told && chosen) {
     told = true;
     for (const listener of listeners) listener(chosen);
   }
-  const names = databases.map(({ name }) => name).join("\n");
+  const names = databases.map(({ name, uuid }) => `${name} ${uuid}`).join("\n");
   if (list.dataset.names !== names) {
     list.dataset.names = names;
     rows = new Map(databases.map(({ name, uuid }) => [uuid, row(name)]));
@@ -92,8 +97,9 @@ function row(name) {
   const now = el("span.now");
   const curve = svg("path");
   const picture = svg("svg.curve", { viewBox: `0 0 ${CURVE.width} ${CURVE.height}`, "aria-hidden": "true", preserveAspectRatio: "none" }, curve);
-  const button = el("button", { type: "button", onclick: () => choose(name) }, el("b", {}, name), now, detail, picture);
-  return { item: el("li", {}, button), button, detail, curve, now };
+  const button = el("button.database", { type: "button", onclick: () => go({ page: "tables", database: name }) }, el("b", {}, name), now, detail, picture);
+  const remove = el("button.danger", { type: "button", "data-delete": name, "aria-label": `Delete ${name}` }, "Delete");
+  return { item: el("li", {}, button, remove), button, detail, curve, now };
 }
 
 function path(rates) {

@@ -31,6 +31,10 @@ export function svg(name: string, attributes: Attributes = {}, ...children: Chil
   return made as SVGElement;
 }
 
+/** Draws one of the symbols in `index.html`. */
+export const icon = (name: string): SVGElement =>
+  svg("svg.icon", { "aria-hidden": "true" }, svg("use", { href: `#i-${name}` }));
+
 function fill(made: Element, classes: string[], attributes: Attributes, children: Child[]): void {
   for (const name of classes) made.classList.add(name);
   for (const [name, value] of Object.entries(attributes)) {
@@ -46,10 +50,28 @@ export function say(element: Element, text: string): void {
   if (element.textContent !== text) element.textContent = text;
 }
 
-/** Replaces what is in an element. If its n-th button had the focus, the new n-th button gets it. */
+/** Replaces what is in an element. If its n-th button or link had the focus, the new n-th one gets it. */
 export function refill(element: Element, ...children: Node[]): void {
-  const buttons = () => Array.from(element.querySelectorAll("button"));
+  const buttons = () => Array.from(element.querySelectorAll<HTMLElement>("button, a"));
   const focused = buttons().findIndex((button) => button.matches(":focus"));
   element.replaceChildren(...children);
   buttons()[focused]?.focus({ preventScroll: true });
+}
+
+export const messageOf = (error: unknown): string => (error instanceof Error ? error.message : String(error));
+
+/** Does the work of a button. The button is disabled meanwhile, and `notice` shows a failure. */
+export async function attempt(button: HTMLButtonElement, notice: Element, work: () => Promise<void>): Promise<void> {
+  if (button.disabled) return;
+  say(notice, "");
+  button.disabled = true;
+  button.setAttribute("aria-busy", "true");
+  try {
+    await work();
+  } catch (error) {
+    say(notice, messageOf(error));
+  } finally {
+    button.disabled = false;
+    button.removeAttribute("aria-busy");
+  }
 }

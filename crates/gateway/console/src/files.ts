@@ -1,9 +1,11 @@
 // Files into the chosen database and out of it. The node converts them as `tidemark import` and `export` do.
 
-import { ApiError, ask, databasesPath } from "./api.js";
+import { address, go } from "./address.js";
+import { ApiError, ask, databasePath } from "./api.js";
 import { database, touch } from "./databases.js";
-import { $, el, say } from "./dom.js";
+import { $, attempt, el, say } from "./dom.js";
 import { onSchema, refresh, saw } from "./query.js";
+import type { Table } from "./schema.js";
 
 /** What a node reports of an import or an export. */
 interface Report {
@@ -26,16 +28,31 @@ const field = (id: string) => $<HTMLInputElement>(id);
 const tell = ({ kind }: Job, text: string) => $(`${kind}-log`).append(el("li", {}, text));
 
 onSchema((tables) => {
-  const options = tables.filter(({ isView }) => !isView).map(({ name }) => el("option", { value: name }, name));
+  const chosen = field("export-table").value;
+  const option = ({ name }: Table) => el("option", { value: name, selected: name === chosen }, name);
+  const options = tables.filter(({ kind }) => kind !== "view").map(option);
   $("export-table").replaceChildren(el("option", { value: "" }, "all tables"), ...options);
 });
-$("export-format").addEventListener("change", () => {
-  field("export-table").required = !field("export-format").value.startsWith("sql");
-});
-offer("import", importFile);
-offer("export", exportFile);
+$("export-format").addEventListener("change", showFormat);
+$("export-open").addEventListener("click", () => proposeExport("sqlite", ""));
+$("table-export").addEventListener("click", () => proposeExport("csv", address().table ?? ""));
+$("import-file").addEventListener("change", () => say($("import-notice"), ""));
+offer("import", ["import-open", "no-table-import"], importFile);
+offer("export", ["export-open", "table-export"], exportFile);
 
-function offer(kind: Job["kind"], work: (job: Job) => Promise<void>): void {
+function proposeExport(format: string, table: string): void {
+  field("export-format").value = format;
+  field("export-table").value = table;
+  showFormat();
+}
+
+function showFormat(): void {
+  const format = field("export-format").value;
+  field("export-table").required = !format.startsWith("sql");
+  $("export-formulas").hidden = format !== "csv";
+}
+
+function offer(kind: Job["kind"], openers: string[], work: (job: Job) => Promise<void>): void {
   const dialog = $<HTMLDialogElement>(`${kind}-dialog`);
   const button = $<HTMLButtonElement>(`${kind}-do`);
   const notice = $(`${kind}-notice`);
@@ -44,29 +61,24 @@ function offer(kind: Job["kind"], work: (job: Job) => Promise<void>): void {
     $(`${kind}-log`).replaceChildren();
     say(notice, "");
   };
-  $(`${kind}-open`).addEventListener("click", () => {
+  const open = () => {
     // A job continues while its dialog is closed.
     if (!button.disabled) {
       name = database();
       say($(`${kind}-name`), name ?? "");
       clear();
     }
-    if (name === null) field("new-name").reportValidity();
+    if (name === null) go({ page: "databases" });
     else dialog.showModal();
-  });
+  };
+  for (const id of openers) $(id).addEventListener("click", open);
   $(`${kind}-close`).addEventListener("click", () => dialog.close());
-  dialog.addEventListener("submit", async (event) => {
+  dialog.addEventListener("submit", (event) => {
     event.preventDefault();
     if (name === null) return;
     clear();
-    button.disabled = true;
-    try {
-      await work({ kind, name });
-    } catch (error) {
-      say(notice, error instanceof Error ? error.message : String(error));
-    } finally {
-      button.disabled = false;
-    }
+    const job = { kind, name };
+    void attempt(button, notice, () => work(job)).then(() => button.scrollIntoView({ block: "nearest" }));
   });
 }
 
@@ -90,6 +102,9 @@ async function importFile(job: Job): Promise<void> {
   touch();
   refresh();
   tell(job, `Imported ${file.name}.`);
+  // The next file must not inherit this one's table or last line.
+  field("import-file").form?.reset();
+  $("import-options").removeAttribute("open");
 }
 
 /** What the node needs to convert a file. SQL needs no conversion, and may then be much larger. */
@@ -100,7 +115,16 @@ function described({ name }: File): object | undefined {
     name,
     encoding,
     table: field("import-table").value.trim() || null,
-    header_line: field("import-header-line").valueAsNumber,
+    header_line: field("import-header-line").valueAsNumber || undefined,
+    last_line: field("import-last-line").valueAsNumber || undefined,
+    delimiter: field("import-delimiter").value || undefined,
+    quotes: field("import-quotes").value === "yes" || undefined,
+    no_quotes: field("import-quotes").value === "no" || undefined,
+    null: field("import-null").value || undefined,
+    empty_rows: field("import-empty-rows").value || undefined,
+    use_defaults: field("import-use-defaults").checked || undefined,
+    round_numbers: field("import-round-numbers").checked || undefined,
+    short_rows: field("import-short-rows").checked || undefined,
     no_header: field("import-no-header").checked,
     decimal_comma: field("import-decimal-comma").checked,
   };
@@ -109,7 +133,12 @@ function described({ name }: File): object | undefined {
 async function exportFile(job: Job): Promise<void> {
   const format = field("export-format").value;
   const table = field("export-table").value;
-  const body = { output_format: "polling", file_format: format, dump_options: { tables: table ? [table] : [] } };
+  const body = {
+    output_format: "polling",
+    file_format: format,
+    escape_formulas: format === "csv" && field("export-escape").checked,
+    dump_options: { tables: table ? [table] : [] },
+  };
   const { result } = await followed(job, await post(job, body), body);
   const link = el("a", { href: here(result?.signed_url ?? ""), download: true }, "Save the file again");
   $("export-log").append(el("li", {}, link));
@@ -126,7 +155,7 @@ async function followed(job: Job, first: Report, poll: object): Promise<Report> 
 }
 
 async function post(job: Job, body: object): Promise<Report> {
-  const path = databasesPath(`/${encodeURIComponent(job.name)}/${job.kind}`);
+  const path = databasePath(job.name, `/${job.kind}`);
   const headers = { "content-type": "application/json" };
   const { result, status } = await ask(path, { method: "POST", headers, body: JSON.stringify(body), wait: 40_000 });
   const report: Report = result;
@@ -138,4 +167,4 @@ async function post(job: Job, body: object): Promise<Report> {
 }
 
 /** A link at the node that serves the page, whatever a proxy between them has called that node. */
-const here = (link: string): string => new URL(link).pathname;
+const here = (link: string): string => link.slice(link.lastIndexOf("tidemark/v1/"));

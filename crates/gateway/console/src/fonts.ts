@@ -5,6 +5,6 @@ for (const [family, weight, file] of [
   ["Plex Sans", "600", "sans-600"],
   ["Plex Mono", "400", "mono-400"],
 ] as const) {
-  const face = new FontFace(family, `url("/console/${file}.woff2") format("woff2")`, { weight, display: "swap" });
+  const face = new FontFace(family, `url("console/${file}.woff2") format("woff2")`, { weight, display: "swap" });
   document.fonts.add(face);
 }

@@ -148,7 +148,7 @@ function arc([x1, y1], [x2, y2]) {
 function animate() {
   const before = commits;
   commits = cluster.map?.complete ? cluster.map.commits : commits;
-  if (still.matches || before == null || commits <= before || document.hidden) return;
+  if (still.matches || before == null || commits <= before || document.hidden || picture.clientWidth === 0) return;
   const dots = Math.min(commits - before, PULSES_MAX);
   const radius = (3.2 * land.width) / picture.clientWidth;
   for (const [region, { route, lag }] of lines) {

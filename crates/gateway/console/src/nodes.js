@@ -32,7 +32,6 @@ onLook(() => {
   const { here, map, trouble } = cluster;
   if (here) {
     $("here").replaceChildren("at ", el("b", {}, here.region), ` ${part(here.node, here.role)} `, el("code", {}, short(here.node)));
-    document.title = `${here.region} · Tidemark`;
   }
   const state = $("state");
   state.classList.toggle("bad", trouble != null);

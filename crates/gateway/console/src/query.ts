@@ -1,9 +1,10 @@
 // The desk: SQL in, rows out, and the session between.
 
-import { ApiError, type Ran, run } from "./api.js";
-import { onDatabases, onLook } from "./cluster.js";
-import { database, onChoice, touch } from "./databases.js";
-import { $, el } from "./dom.js";
+import { go } from "./address.js";
+import { type Ran, run } from "./api.js";
+import { cluster, onDatabases, onLook } from "./cluster.js";
+import { database, databaseId, onChoice, touch } from "./databases.js";
+import { $, el, messageOf } from "./dom.js";
 import { Editor } from "./editor.js";
 import { count, counted, seqOf, short, time } from "./format.js";
 import { draft, forgetPast, keepDraft, past, remember } from "./memory.js";
@@ -14,6 +15,7 @@ import { explained, quoted } from "./sql.js";
 const HINT = "SELECT name FROM sqlite_schema";
 const TABLES =
   "SELECT name, type FROM sqlite_schema WHERE type IN ('table', 'view') AND name NOT LIKE 'sqlite_%' ORDER BY name";
+const SCHEMA_EVERY_MS = 5000;
 
 const isMac = /Mac|iPhone|iPad/.test(navigator.platform);
 /** Newest bookmark of the session, by database: they mean nothing to another. */
@@ -24,7 +26,15 @@ let running: AbortController | undefined;
 let proposed = "";
 /** Whether that is still there. */
 let untouched = draft() === null;
-const listeners: ((tables: Table[]) => void)[] = [];
+const listeners: ((tables: Table[], failure?: string) => void)[] = [];
+/** This counts the reads of the schema. Only the answer to the newest one is used. */
+let schemaReads = 0;
+let hasFailed = false;
+/** The listeners have this schema, as JSON. It is empty while a read is under way. */
+let announced = "";
+let watched = { seq: -1, at: 0 };
+/** Each name's UUID tells when another database has taken the name. */
+const ids = new Map<string, string>();
 /** Until it is known what databases there are, or that this cannot be known now. */
 const looked = new Promise<void>((done) => {
   onDatabases(done);
@@ -48,10 +58,7 @@ $("run-key").textContent = isMac ? "⌘↩" : "Ctrl ↩";
 $("run").addEventListener("click", () => void execute());
 $("explain").addEventListener("click", () => void execute(explained));
 $("stop").addEventListener("click", () => running?.abort());
-$("new-session").addEventListener("click", () => {
-  bookmarks.delete(database() ?? "");
-  showBookmark();
-});
+$("new-session").addEventListener("click", () => forgetSession(database() ?? ""));
 $("copy-bookmark").addEventListener("click", async () => {
   const button = $("copy-bookmark");
   try {
@@ -64,12 +71,22 @@ $("copy-bookmark").addEventListener("click", async () => {
   setTimeout(() => (button.textContent = "Copy"), 1500);
 });
 onChoice((name: string) => {
+  for (const id of ["answer", "results"]) $(id).replaceChildren();
   showBookmark();
   void describe(name);
 });
+onLook(() => {
+  const name = database() ?? "";
+  const [id, known] = [databaseId(), ids.get(name)];
+  if (id === known) return void watchSchema(name);
+  // The open database has appeared, or was deleted or replaced.
+  if (known) forgetSession(name);
+  if (id) ids.set(name, id);
+  if (known || hasFailed) refresh();
+});
 
 /** Has `listener` know the tables of the database, whenever they may have changed. */
-export function onSchema(listener: (tables: Table[]) => void): void {
+export function onSchema(listener: (typeof listeners)[number]): void {
   listeners.push(listener);
 }
 
@@ -85,11 +102,17 @@ export function saw(name: string, bookmark: string | null): void {
   showBookmark();
 }
 
+export function forgetSession(name: string): void {
+  bookmarks.delete(name);
+  ids.delete(name);
+  showBookmark();
+}
+
 /** Puts `sql` into the editor. */
 export function edit(sql: string): void {
   untouched = false;
   editor.text = sql;
-  $("query").scrollIntoView();
+  go({ page: "query", database: database() });
   editor.focus();
 }
 
@@ -121,7 +144,9 @@ async function execute(changed = (sql: string) => sql): Promise<void> {
     saw(name, done.bookmark);
     answer.replaceChildren(...told(done));
     const several = done.results.length > 1;
-    $("results").replaceChildren(...done.results.map((result, at) => resultTable(result, several ? at + 1 : null)));
+    $("results").replaceChildren(
+      ...done.results.map((result, at) => resultTable(name, result, several ? at + 1 : null)),
+    );
     if (done.results.some(({ meta }) => meta?.changed_db)) {
       touch();
       void describe(name);
@@ -129,7 +154,7 @@ async function execute(changed = (sql: string) => sql): Promise<void> {
   } catch (error) {
     clearTimeout(waiting);
     answer.classList.add("bad");
-    answer.replaceChildren(error instanceof ApiError ? error.message : String(error));
+    answer.replaceChildren(messageOf(error));
     $("results").replaceChildren();
   } finally {
     running = undefined;
@@ -173,11 +198,30 @@ export function refresh(): void {
   if (name) void describe(name);
 }
 
+/** Notices when another client changes the schema. A database without new commits gets no query. */
+async function watchSchema(name: string): Promise<void> {
+  const seq = cluster.databases.find((known) => known.name === name)?.position.seq ?? watched.seq;
+  if (!announced || seq === watched.seq || Date.now() - watched.at < SCHEMA_EVERY_MS) return;
+  watched = { seq, at: Date.now() };
+  const read = schemaReads;
+  const tables = await schema(name, { bookmark: inSession(name) }).catch(() => null);
+  if (tables && read === schemaReads && JSON.stringify(tables) !== announced) refresh();
+}
+
 /** Reads what tables there are, to complete their names and to have something to run. */
 async function describe(name: string): Promise<void> {
+  if (name !== database()) return;
+  hasFailed = false;
+  announced = "";
+  schemaReads += 1;
+  const read = schemaReads;
+  // Opening a page may ask several times at once.
+  await Promise.resolve();
+  if (read !== schemaReads) return;
   try {
-    const tables = await schema(name, inSession(name));
-    if (name !== database()) return;
+    const tables = await schema(name, { bookmark: inSession(name) });
+    if (read !== schemaReads) return;
+    announced = JSON.stringify(tables);
     editor.schema = Object.fromEntries(tables.map((table) => [table.name, table.columns.map((column) => column.name)]));
     const [first] = tables;
     if (untouched) {
@@ -185,8 +229,10 @@ async function describe(name: string): Promise<void> {
       editor.text = proposed;
     }
     for (const listener of listeners) listener(tables);
-  } catch {
-    // Completion is a convenience; what is wrong shows when something is run.
+  } catch (error) {
+    if (read !== schemaReads) return;
+    hasFailed = true;
+    for (const listener of listeners) listener([], messageOf(error));
   }
 }
 
@@ -196,8 +242,8 @@ function plain(name: string): string {
 
 // What was run before.
 
-const dialog = $<HTMLDialogElement>("history-dialog");
-const wanted = $<HTMLInputElement>("history-search");
+const dialog = $<HTMLDialogElement>("recent-dialog");
+const wanted = $<HTMLInputElement>("recent-search");
 
 function showPast(): void {
   const words = wanted.value.toLowerCase();
@@ -211,17 +257,17 @@ function showPast(): void {
     return el("li", {}, el("button.past", { type: "button", onclick }, el("code", {}, sql), `${database}, ${when}`));
   };
   const none = el("li.hint", {}, words ? "Nothing that was run has this in it." : "Nothing was run yet.");
-  $("history").replaceChildren(...(found.length > 0 ? found.map(entry) : [none]));
+  $("recent").replaceChildren(...(found.length > 0 ? found.map(entry) : [none]));
 }
 
-$("history-button").addEventListener("click", () => {
+$("recent-button").addEventListener("click", () => {
   wanted.value = "";
   showPast();
   dialog.showModal();
 });
 wanted.addEventListener("input", showPast);
-$("history-close").addEventListener("click", () => dialog.close());
-$("history-forget").addEventListener("click", () => {
+$("recent-close").addEventListener("click", () => dialog.close());
+$("recent-forget").addEventListener("click", () => {
   forgetPast();
   showPast();
 });

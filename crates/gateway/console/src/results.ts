@@ -3,7 +3,7 @@
 import type { StatementResult, Value } from "./api.js";
 import { el } from "./dom.js";
 import { bytes, count, counted } from "./format.js";
-import { csv, jsonLines, save } from "./save.js";
+import { csv, isFormula, jsonLines, save } from "./save.js";
 
 /** More rows than this are not drawn until asked for. */
 const ROWS_SHOWN = 200;
@@ -11,7 +11,7 @@ const ROWS_SHOWN = 200;
 const PLAN = "id,parent,notused,detail";
 
 /** One result of a statement. `number` counts from 1 and is null when it is the only one. */
-export function resultTable({ results, meta }: StatementResult, number: number | null): HTMLElement {
+export function resultTable(database: string, { results, meta }: StatementResult, number: number | null): HTMLElement {
   const { columns, rows } = results ?? { columns: [], rows: [] };
   const said = number == null ? null : el("h3", {}, `Statement ${number}`);
   if (columns.length === 0) {
@@ -20,30 +20,19 @@ export function resultTable({ results, meta }: StatementResult, number: number |
   if (columns.join() === PLAN) return el("div.result", {}, said, planTree(rows));
   const label = number == null ? "Rows" : `Rows of statement ${number}`;
   const { scroll, more } = rowsTable(columns, rows, label);
-  const name = number == null ? "result" : `result-${number}`;
+  const name = `${database}-result${number == null ? "" : `-${number}`}`;
   const files = rows.length > 0 ? saveButtons(name, columns, rows) : null;
   return el("div.result", {}, said, scroll, el("div.controls", {}, more, files));
 }
 
-/** What a table of rows may have besides. */
-interface Extras {
-  /** In the place of the names of the columns. */
-  heads?: HTMLElement[];
-  /** What stands before a row. */
-  before?: (row: Value[]) => HTMLElement | null;
-}
-
 /** Rows below the names of their columns, and a button for those that are not drawn yet. */
-export function rowsTable(columns: string[], rows: Value[][], label: string, { heads, before }: Extras = {}) {
+function rowsTable(columns: string[], rows: Value[][], label: string) {
   const body = el("tbody");
   const add = (from: number, to?: number) =>
-    body.append(
-      ...rows.slice(from, to).map((row) => el("tr", {}, before && el("td", {}, before(row)), ...row.map(cell))),
-    );
+    body.append(...rows.slice(from, to).map((row) => el("tr", {}, ...row.map(cell))));
   add(0, ROWS_SHOWN);
-  const head = (name: string, at: number) =>
-    el(isNumbers(rows, at) ? "th.number" : "th", { scope: "col" }, heads?.[at] ?? name);
-  const table = el("table", {}, el("thead", {}, el("tr", {}, before && el("th"), ...columns.map(head))), body);
+  const head = (name: string, at: number) => el(isNumbers(rows, at) ? "th.number" : "th", { scope: "col" }, name);
+  const table = el("table", {}, el("thead", {}, el("tr", {}, ...columns.map(head))), body);
   const scroll = el("div.scroll", { tabindex: "0", role: "region", "aria-label": label }, table);
   if (rows.length <= ROWS_SHOWN) return { scroll, more: null };
   const more = el("button.quiet", { type: "button" }, `Show all ${count(rows.length)} rows`);
@@ -57,11 +46,13 @@ export function rowsTable(columns: string[], rows: Value[][], label: string, { h
 
 function saveButtons(name: string, columns: string[], rows: Value[][]): HTMLElement {
   const button = (text: string, onclick: () => void) => el("button.quiet", { type: "button", onclick }, text);
+  const safe = el("input", { type: "checkbox", checked: true });
   return el(
     "span.save",
     {},
-    button("Save as CSV", () => save(`${name}.csv`, "text/csv", csv({ columns, rows }))),
+    button("Save as CSV", () => save(`${name}.csv`, "text/csv", csv({ columns, rows }, safe.checked))),
     button("Save as JSON lines", () => save(`${name}.jsonl`, "application/jsonl", jsonLines({ columns, rows }))),
+    [columns, ...rows].some((row) => row.some(isFormula)) ? el("label", {}, safe, " Escape formulas in CSV") : null,
   );
 }
 
@@ -77,7 +68,7 @@ function planTree(rows: Value[][]): HTMLElement {
 }
 
 /** Whether a step reads all of a table. */
-function isScan(detail: string): boolean {
+export function isScan(detail: string): boolean {
   return /^SCAN (?!CONSTANT ROW|\()/.test(detail) && !/ USING (COVERING )?INDEX | VIRTUAL TABLE /.test(detail);
 }
 

@@ -1,6 +1,6 @@
 // What a database has: tables and views with their columns, keys and indexes.
 
-import { run, type Value } from "./api.js";
+import { type RunOptions, run, type Value } from "./api.js";
 
 export interface Column {
   name: string;
@@ -22,6 +22,7 @@ export interface Index {
   partial: boolean;
   /** Made by a UNIQUE or a PRIMARY KEY of the table. */
   implied: boolean;
+  primary: boolean;
 }
 
 export interface Reference {
@@ -34,7 +35,10 @@ export interface Reference {
 
 export interface Table {
   name: string;
-  isView: boolean;
+  /** A shadow table holds the data of a virtual one. */
+  kind: "table" | "view" | "virtual" | "shadow";
+  /** These statements create it, its indexes and its triggers. */
+  definitions: string[];
   columns: Column[];
   indexes: Index[];
   references: Reference[];
@@ -46,29 +50,58 @@ const VIEWS_ALONE_MAX = 50;
 const columnsOf = (type: string, only = "") => `SELECT s.name, c.name, c.type, c."notnull", c.dflt_value, c.pk, c.hidden
 FROM sqlite_schema AS s JOIN pragma_table_xinfo(s.name) AS c
 WHERE s.type = '${type}' AND s.name ${OWN} ${only} AND c.hidden <> 1 ORDER BY s.name, c.cid`;
-const TABLES = `SELECT name, type FROM sqlite_schema WHERE type IN ('table', 'view') AND name ${OWN} ORDER BY name;
+const TABLES = `SELECT name, type FROM pragma_table_list WHERE schema = 'main' AND name ${OWN}
+ORDER BY type = 'shadow', name COLLATE NOCASE;
 ${columnsOf("table")};
 SELECT s.name, i.name, i."unique", i.partial, i.origin, x.name
 FROM sqlite_schema AS s JOIN pragma_index_list(s.name) AS i JOIN pragma_index_info(i.name) AS x
 WHERE s.type = 'table' AND s.name ${OWN} ORDER BY s.name, i.seq, x.seqno;
 SELECT s.name, f.id, f."from", f."table", f."to", f.on_delete
 FROM sqlite_schema AS s JOIN pragma_foreign_key_list(s.name) AS f
-WHERE s.type = 'table' AND s.name ${OWN} ORDER BY s.name, f.id, f.seq`;
+WHERE s.type = 'table' AND s.name ${OWN} ORDER BY s.name, f.id, f.seq;
+SELECT tbl_name, sql FROM sqlite_schema WHERE sql IS NOT NULL ORDER BY name <> tbl_name, type, name`;
 
-/** Reads it at this node, no older than `bookmark`. */
-export async function schema(database: string, bookmark: string): Promise<Table[]> {
-  const { results } = await run(database, TABLES, { bookmark });
-  const [names = [], columns = [], indexes = [], references = []] = results.map((result) => result.results?.rows ?? []);
+/** Finds a table or a column as SQLite does, which ignores the case of ASCII letters. */
+export function named<Item extends { name: string }>(items: Item[], name: string): Item | undefined {
+  const folded = (text: string) => text.replace(/[A-Z]/g, (letter) => letter.toLowerCase());
+  return items.find((item) => item.name === name) ?? items.find((item) => folded(item.name) === folded(name));
+}
+
+export function primaryKey({ columns }: Table): string[] {
+  const parts = columns.filter(({ key }) => key > 0).sort((a, b) => a.key - b.key);
+  return parts.map(({ name }) => name);
+}
+
+/** Reads the schema of the state that `state` asks for. */
+export async function schema(database: string, state: RunOptions): Promise<Table[]> {
+  const { results } = await run(database, TABLES, state);
+  const [names = [], columns = [], indexes = [], references = [], definitions = []] = results.map(
+    (result) => result.results?.rows ?? [],
+  );
   const tables = new Map<Value, Table>();
   for (const [name = null, type] of names) {
-    tables.set(name, { name: String(name), isView: type === "view", columns: [], indexes: [], references: [] });
+    tables.set(name, {
+      name: String(name),
+      kind: type as Table["kind"],
+      definitions: [],
+      columns: [],
+      indexes: [],
+      references: [],
+    });
   }
   addColumns(tables, columns);
   for (const [table = null, name, unique, partial, origin, column] of indexes) {
     const found = tables.get(table)?.indexes;
     let index = found?.find((index) => index.name === name);
     if (index === undefined) {
-      index = { name: String(name), columns: [], unique: !!unique, partial: !!partial, implied: origin !== "c" };
+      index = {
+        name: String(name),
+        columns: [],
+        unique: !!unique,
+        partial: !!partial,
+        implied: origin !== "c",
+        primary: origin === "pk",
+      };
       found?.push(index);
     }
     index.columns.push(column == null ? null : String(column));
@@ -83,9 +116,11 @@ export async function schema(database: string, bookmark: string): Promise<Table[
     reference?.columns.push(String(column));
     if (otherColumn != null) reference?.others.push(String(otherColumn));
   }
-  const views = [...tables.values()].filter(({ isView }) => isView);
+  const all = [...tables.values()];
+  for (const [table, sql] of definitions) named(all, String(table))?.definitions.push(String(sql));
+  const views = all.filter(({ kind }) => kind === "view");
   const addViews = async (only = "") => {
-    const { results } = await run(database, columnsOf("view", only), { bookmark });
+    const { results } = await run(database, columnsOf("view", only), state);
     addColumns(tables, results[0]?.results?.rows ?? []);
   };
   try {
@@ -95,7 +130,7 @@ export async function schema(database: string, bookmark: string): Promise<Table[
     const alone = ({ name }: Table) => addViews(`AND s.name = '${name.replaceAll("'", "''")}'`);
     await Promise.allSettled(views.slice(0, VIEWS_ALONE_MAX).map(alone));
   }
-  return [...tables.values()];
+  return all;
 }
 
 function addColumns(tables: Map<Value, Table>, rows: Value[][]): void {

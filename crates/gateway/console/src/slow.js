@@ -1,18 +1,22 @@
 // Queries by what they cost, from the figures that D1's tools ask for.
 
+import { address } from "./address.js";
+import { adviceRow, forgetAdvice } from "./advice.js";
 import { send } from "./api.js";
 import { cluster, onLook } from "./cluster.js";
-import { database, onChoice } from "./databases.js";
-import { $, el, say } from "./dom.js";
+import { database } from "./databases.js";
+import { $, el, refill, say } from "./dom.js";
 import { count, time } from "./format.js";
+import { onPage } from "./navigation.js";
 import { edit } from "./query.js";
+import { ALIAS } from "./table/selection.js";
 
 const EVERY_MS = 15_000;
 const SHOWN_MAX = 12;
 /** As `wrangler d1 insights` asks. */
 const QUESTION = `query getD1QueriesOverviewQuery($accountTag: string, $filter: ZoneWorkersRequestsFilter_InputObject) {
   viewer { accounts(filter: {accountTag: $accountTag}) {
-    d1QueriesAdaptiveGroups(limit: 100, filter: $filter) {
+    d1QueriesAdaptiveGroups(limit: 200, filter: $filter, orderBy: [sum_queryDurationMs_DESC]) {
       sum { queryDurationMs rowsRead rowsWritten rowsReturned }
       avg { queryDurationMs rowsRead rowsWritten rowsReturned }
       count
@@ -21,8 +25,8 @@ const QUESTION = `query getD1QueriesOverviewQuery($accountTag: string, $filter: 
   } }
 }`;
 
-/** In the console's own look at the schema, and hardly anywhere else. */
-const OWN = "pragma_table_info(tables.name)";
+/** In the console's own reads of schema and rows, and hardly anywhere else. */
+const OWN = ["pragma_table_xinfo(s.name)", ALIAS];
 
 const ORDERS = {
   total: (query) => query.total,
@@ -34,11 +38,20 @@ const ORDERS = {
 let queries = [];
 let asked = 0;
 
-onChoice(() => void refresh());
-onLook(() => {
-  if (Date.now() - asked > EVERY_MS) void refresh();
+onPage("slow", () => {
+  queries = [];
+  asked = 0;
+  forgetAdvice();
+  $("slow-queries").replaceChildren();
+  void refresh();
 });
-$("slow-refresh").addEventListener("click", () => void refresh());
+onLook(() => {
+  if (address().page === "slow" && Date.now() - asked > EVERY_MS) void refresh();
+});
+$("slow-refresh").addEventListener("click", () => {
+  forgetAdvice();
+  void refresh();
+});
 $("slow-order").addEventListener("change", show);
 
 async function refresh() {
@@ -59,10 +72,11 @@ async function refresh() {
       headers: { "content-type": "application/json" },
       body: JSON.stringify({ query: QUESTION, variables: { accountTag: "console", filter, databaseId: uuid } }),
     });
+    if (name !== database()) return;
     if (status !== 200) throw new Error(`The node answered ${status}`);
     const groups = JSON.parse(text).data?.viewer?.accounts?.[0]?.d1QueriesAdaptiveGroups ?? [];
     // What the console asks for to complete names is nobody's slow query.
-    queries = groups.map(understood).filter((query) => query != null && !query.sql.includes(OWN));
+    queries = groups.map(understood).filter((query) => query != null && !OWN.some((own) => query.sql.includes(own)));
     show();
   } catch (error) {
     say($("slow-summary"), error.message);
@@ -98,9 +112,9 @@ function show() {
     {},
     el("caption.unseen", {}, "Slow queries"),
     el("thead", {}, el("tr", {}, el("th", { scope: "col" }, "Query"), ...headings)),
-    el("tbody", {}, ...sorted.map((query) => row(query, by(query) / highest))),
+    el("tbody", {}, ...sorted.flatMap((query) => [row(query, by(query) / highest), adviceRow(name, query.sql)])),
   );
-  $("slow-queries").replaceChildren(el("div.scroll", { tabindex: "0", role: "region", "aria-label": "Slow queries" }, table));
+  refill($("slow-queries"), el("div.scroll.card", { tabindex: "0", role: "region", "aria-label": "Slow queries" }, table));
 }
 
 function row(query, share) {

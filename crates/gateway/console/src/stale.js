@@ -1,10 +1,12 @@
 // What a stale read is, shown: a write at the primary, then two reads here, without and with its bookmark.
 
+import { href } from "./address.js";
 import { ApiError, run } from "./api.js";
 import { cluster, consoleOf, onLook } from "./cluster.js";
 import { database, touch } from "./databases.js";
 import { $, el, say } from "./dom.js";
 import { time } from "./format.js";
+import { onPage } from "./navigation.js";
 import { saw } from "./query.js";
 
 const TABLE = "tidemark_console";
@@ -21,17 +23,18 @@ const tries = { all: 0, stale: 0 };
 const made = new Set();
 const button = $("stale-run");
 
+onPage("stale", () => $("stale-outcome").replaceChildren());
 onLook(() => {
   const { here } = cluster;
   const leads = here && cluster.known.get(here.node)?.node.leading;
   const replica = [...cluster.known.values()].map(({ node }) => node).find((node) => node.role === "replica" && consoleOf(node));
   const hint = $("stale-hint");
-  const wanted = leads ? `leads ${replica?.url ?? ""}` : `copy ${database()}`;
+  const wanted = leads ? `leads ${replica?.url ?? ""} ${database()}` : `copy ${database()}`;
   if (hint.dataset.said === wanted) return;
   hint.dataset.said = wanted;
   if (leads) {
     const elsewhere = replica
-      ? [" Try it at ", el("a", { href: consoleOf(replica, "#stale"), target: "_blank", rel: "noreferrer" }, `a replica in ${replica.region}`), "."]
+      ? [" Try it at ", el("a", { href: consoleOf(replica, href({ page: "stale", database: database() })), target: "_blank", rel: "noreferrer" }, `a replica in ${replica.region}`), "."]
       : [];
     hint.replaceChildren("This node leads, so it has always seen everything.", ...elsewhere);
   } else {

@@ -24,7 +24,7 @@ export function check(holds, text) {
 }
 
 /** Opens the console at `url` and has `work` use it, once the page is loaded or as far as `until` says. */
-export async function visit(url, { program, width = 1280, scheme = "light", prepare, until = "load" }, work) {
+export async function visit(url, { program, width = 1280, height = 860, scheme = "light", prepare, until = "load", hash = "", ...device }, work) {
   const browser = await chromium.launch({
     executablePath: program,
     args: [
@@ -39,7 +39,7 @@ export async function visit(url, { program, width = 1280, scheme = "light", prep
     ],
   });
   try {
-    const page = await browser.newPage({ viewport: { width, height: 860 }, colorScheme: scheme });
+    const page = await browser.newPage({ viewport: { width, height }, colorScheme: scheme, ...device });
     page.setDefaultTimeout(WAIT_MS);
     const faults = [];
     page.on("console", (message) => {
@@ -51,7 +51,7 @@ export async function visit(url, { program, width = 1280, scheme = "light", prep
       if (!request.url().startsWith(`${url}/`)) faults.push(`a request left the node: ${request.url()}`);
     });
     await prepare?.(page);
-    await page.goto(`${url}/`, { waitUntil: until });
+    await page.goto(`${url}/${hash}`, { waitUntil: until });
     await work(page);
     check(faults.length === 0, faults.join("\n"));
     await page.close();
@@ -67,7 +67,7 @@ export async function text(page, selector, fits) {
   while (Date.now() < until) {
     last = await page.locator(selector).allTextContents();
     if (last.length > 0 && fits(last.join("\n"))) return last.join("\n");
-    await page.waitForTimeout(100);
+    await page.waitForTimeout(25);
   }
   throw new Error(`${selector} is ${JSON.stringify(last)} after ${WAIT_MS} ms`);
 }
@@ -88,10 +88,10 @@ export async function runSql(page, sql) {
   await page.keyboard.press("ControlOrMeta+Enter");
 }
 
-/** Presses a button by the keyboard. It must be one that Tab stops at. */
+/** Presses a button or a link by the keyboard. It must be one that Tab stops at. */
 export async function press(button) {
   const page = button.page();
-  const usable = button.and(page.locator(':enabled:visible:not([tabindex="-1"])'));
+  const usable = button.and(page.locator(':visible:not(:disabled, [tabindex="-1"])'));
   const until = Date.now() + WAIT_MS;
   // Behind a dialog that is still open nothing takes the focus.
   while ((await usable.and(page.locator(":focus")).count()) === 0) {

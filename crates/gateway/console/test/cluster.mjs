@@ -1,17 +1,13 @@
 // node test/cluster.mjs URL PROGRAM [PICTURES]: the console of the replica in WEUR of a cluster with one more in APAC.
 
 import { check, have, ms, runSql, text, visit } from "./browser.mjs";
+import { createDatabase, openPage } from "./steps.mjs";
 
 const [url, program, pictures] = process.argv.slice(2);
 
 const lagOf = (region) => `#nodes tr[data-region="${region}"] .lag`;
 
-/** Takes the whole page, from its top: the bar at the window's upper edge goes with what was scrolled to. */
-const picture = async (page, name) => {
-  if (!pictures) return;
-  await page.evaluate(() => scrollTo(0, 0));
-  await page.screenshot({ path: `${pictures}/${name}.png`, fullPage: true });
-};
+const picture = (page, name) => pictures && page.screenshot({ path: `${pictures}/${name}.png` });
 
 await visit(url, { program }, async (page) => {
   await text(page, "#here", (here) => here.includes("at WEUR replica"));
@@ -19,9 +15,8 @@ await visit(url, { program }, async (page) => {
   await text(page, "#nodes", (nodes) => nodes.includes("ENAM") && nodes.includes("APAC") && nodes.includes("leads"));
 
   // A database is made, filled and read, all at a replica.
-  await page.fill("#new-name", "harbour");
-  await page.keyboard.press("Enter");
-  await text(page, "#databases button[aria-current]", (name) => name.includes("harbour"));
+  await createDatabase(page, "harbour");
+  await openPage(page, "query");
   await runSql(page, "CREATE TABLE boats (name TEXT, metres REAL); INSERT INTO boats VALUES ('Wren', 7.5), ('Petrel', 11)");
   await text(page, "#answer", (answer) => answer.includes("answered by ENAM primary"));
   await runSql(page, "SELECT name, metres FROM boats ORDER BY metres");
@@ -33,6 +28,7 @@ await visit(url, { program }, async (page) => {
   await text(page, "#answer", (answer) => answer.includes("no such column: nonsense"));
 
   // The change of the way shows in figures, without any load.
+  await openPage(page, "cluster");
   const near = ms(await text(page, lagOf("APAC"), (lag) => ms(lag) > 0));
   await have("delay");
   const far = ms(await text(page, lagOf("APAC"), (lag) => ms(lag) > 700));
@@ -41,6 +37,7 @@ await visit(url, { program }, async (page) => {
   await text(page, "#lag-readout", (readout) => ms(readout.split("APAC")[1]) > 700);
 
   // A read with the bookmark sees the write, whatever the other read sees.
+  await openPage(page, "stale");
   await page.click("#stale-run");
   await text(page, "#stale-outcome .side:nth-child(2)", (side) => side.includes("sees the write, as promised"));
   await text(page, "#stale-tally", (tally) => /Stale in [01] of 1 try/.test(tally));
@@ -50,10 +47,16 @@ await visit(url, { program }, async (page) => {
 // A small screen in the dark: nothing sticks out.
 await visit(url, { program, width: 400, scheme: "dark" }, async (page) => {
   await text(page, "#nodes", (nodes) => nodes.includes("APAC"));
+  const fits = async () => {
+    const width = await page.$eval("main > .open", (open) => Math.max(open.scrollWidth, document.documentElement.scrollWidth));
+    check(width <= 400, `the page is ${width} pixels wide on a screen of 400`);
+  };
+  await page.waitForSelector(".station", { state: "attached" });
+  await fits();
+  await openPage(page, "query");
   await page.click("#run");
   await text(page, "#answer", (answer) => answer.includes("answered by"));
-  const width = await page.evaluate(() => document.documentElement.scrollWidth);
-  check(width <= 400, `the page is ${width} pixels wide on a screen of 400`);
+  await fits();
   await picture(page, "narrow");
 });
 

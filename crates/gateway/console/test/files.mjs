@@ -3,20 +3,16 @@
 import { readdir, readFile } from "node:fs/promises";
 import { join, parse } from "node:path";
 import { check, text, visit } from "./browser.mjs";
+import { createDatabase, menu } from "./steps.mjs";
 
 const [url, program, folder, pictures] = process.argv.slice(2);
 
 // On a phone, in the dark, and without a mouse.
 await visit(url, { program, width: 390, scheme: "dark" }, async (page) => {
   const press = (id) => page.press(id, "Enter");
-  const create = async (name) => {
-    await page.fill("#new-name", name);
-    await press("#new-name");
-    await text(page, "#databases button[aria-current] b", (chosen) => chosen === name);
-  };
   /** Returns the refusal, if there is one. */
   const bring = async (file) => {
-    await press("#import-open");
+    await menu(page, "#import-open");
     await page.setInputFiles("#import-file", file);
     await press("#import-do");
     await page.waitForSelector("#import-do:enabled");
@@ -28,7 +24,7 @@ await visit(url, { program, width: 390, scheme: "dark" }, async (page) => {
     return refusal;
   };
   const save = async (format, table) => {
-    await press("#export-open");
+    await menu(page, "#export-open");
     await page.selectOption("#export-format", format);
     await page.selectOption("#export-table", table);
     const [download] = await Promise.all([page.waitForEvent("download"), press("#export-do")]);
@@ -42,7 +38,7 @@ await visit(url, { program, width: 390, scheme: "dark" }, async (page) => {
     // Whoever reads a database in WAL mode leaves these beside it.
     if (/-(wal|shm)$/.test(file)) continue;
     const { name } = parse(file);
-    await create(`console-${name}`);
+    await createDatabase(page, `console-${name}`);
     const refusal = await bring(join(folder, "in", file));
     check(refusal === "", refusal);
     await (await save("sqlite", "")).saveAs(join(folder, "console", `${name}.sqlite`));
@@ -50,7 +46,7 @@ await visit(url, { program, width: 390, scheme: "dark" }, async (page) => {
 
   // A failure names the line of the user's file, and leaves nothing.
   const file = (name, content) => ({ name, mimeType: "text/plain", buffer: Buffer.from(content) });
-  await create("failures");
+  await createDatabase(page, "failures");
   await bring(file("make.sql", "CREATE TABLE items (id INTEGER PRIMARY KEY, price REAL);"));
   await text(page, "#table-names", (names) => names === "items");
   for (const [content, words] of [

@@ -3,11 +3,10 @@
 // It writes and reads for a minute first, so that there is something to be seen.
 
 import { runSql, text, visit } from "./browser.mjs";
+import { cells, elsewhere, numbers, openPage, openTable, shows } from "./steps.mjs";
 
 const [url, program, folder] = process.argv.slice(2);
 const SECONDS = 75;
-/** Pixels of the bar that stays at the window's upper edge. */
-const BAR = 57;
 const QUERY = `SELECT city, count(DISTINCT orders.id) AS orders, round(sum(quantity * cents) / 100.0, 2) AS revenue
 FROM customers
 JOIN orders ON orders.customer = customers.id
@@ -15,14 +14,15 @@ JOIN order_lines ON order_id = orders.id
 JOIN products ON products.id = product
 GROUP BY city ORDER BY revenue DESC LIMIT 6`;
 
+const ask = (sql) =>
+  fetch(`${url}/client/v4/accounts/any/d1/database/sample/query`, {
+    method: "POST",
+    headers: { "content-type": "application/json", "x-d1-bookmark": "first-unconstrained" },
+    body: JSON.stringify({ sql }),
+  });
+
 /** Some life: a write or two a second, and reads. */
 async function live(until) {
-  const ask = (sql) =>
-    fetch(`${url}/client/v4/accounts/any/d1/database/sample/query`, {
-      method: "POST",
-      headers: { "content-type": "application/json", "x-d1-bookmark": "first-unconstrained" },
-      body: JSON.stringify({ sql }),
-    });
   for (let turn = 0; Date.now() < until; turn += 1) {
     const wave = 1 + Math.sin(turn / 40);
     if (turn % 3 === 0) await ask(`UPDATE customers SET joined = date('now', '-${turn} days') WHERE id = ${1 + (turn % 90)}`);
@@ -32,23 +32,55 @@ async function live(until) {
 }
 
 await visit(url, { program }, async (page) => {
-  await page.setViewportSize({ width: 1280, height: 800 });
+  await page.setViewportSize({ width: 1440, height: 860 });
   await live(Date.now() + SECONDS * 1000);
   await page.screenshot({ path: `${folder}/console-cluster.png` });
 });
 
-await visit(url, { program, scheme: "dark" }, async (page) => {
-  await page.locator("#table-names button", { hasText: "customers" }).click();
+await elsewhere(
+  url,
+  "sample",
+  `CREATE TABLE shipments (id INTEGER PRIMARY KEY, order_id INTEGER REFERENCES orders, recipient TEXT, city TEXT,
+     status TEXT, kilos REAL, arrived TEXT);
+   ${numbers(1e6)} INSERT INTO shipments
+   SELECT i, 1 + i * 37 % 500, name, city, iif(i % 5, 'delivered', 'in transit'), i * 2731 % 4000 / 100.0,
+     iif(i % 5, datetime(1700000000 + i * 97, 'unixepoch'), NULL)
+   FROM n CROSS JOIN customers ON customers.id = 1 + i * 7 % 90`,
+);
+
+async function take(page, name) {
+  await page.focus("main");
+  await page.screenshot({ path: `${folder}/console-${name}.png` });
+}
+
+await visit(url, { program, width: 1440, height: 900 }, async (page) => {
+  await openTable(page, "shipments");
+  await shows(page, "#page", "of 1,000,000");
+  await page.click(cells(4, 5));
+  await page.keyboard.type("returned\n");
+  await page.getByLabel("Select row 9", { exact: true }).click();
+  await page.click("#rows-delete");
+  await take(page, "table");
+  await page.click("#unsaved-discard");
+});
+
+await visit(url, { program, height: 660, scheme: "dark", hash: "#query" }, async (page) => {
   await runSql(page, QUERY);
   await text(page, "#results tbody", (rows) => rows.length > 0);
-  await text(page, "#rows tbody", (rows) => rows.length > 0);
-  await live(Date.now() + 20_000);
-  // The bar at the window's upper edge, the query, and the beginning of what is below it.
-  const { height } = await page.locator("#query").boundingBox();
-  await page.setViewportSize({ width: 1280, height: Math.round(BAR + height + 480) });
-  await page.evaluate((bar) => {
-    document.activeElement.blur();
-    scrollTo({ top: document.getElementById("query").offsetTop - bar, behavior: "instant" });
-  }, BAR);
-  await page.screenshot({ path: `${folder}/console-query.png` });
+  await take(page, "query");
+});
+
+await visit(url, { program, height: 660 }, async (page) => {
+  for (let order = 1; order < 9; order += 1) {
+    await ask(`SELECT status, arrived FROM shipments WHERE order_id = ${order} ORDER BY arrived DESC LIMIT 5`);
+  }
+  await openPage(page, "slow");
+  await shows(page, ".suggestion", "CREATE INDEX");
+  await take(page, "slow");
+  await elsewhere(url, "sample", "DROP TABLE order_lines");
+  await elsewhere(url, "sample", "UPDATE products SET cents = cents + 10 WHERE id < 13");
+  await openPage(page, "history");
+  await page.click('#timeline a:has-text("dropped table")');
+  await shows(page, "#differences", "dropped");
+  await take(page, "history");
 });

@@ -54,7 +54,7 @@ for (let round = 0; round < ROUNDS; round += 1) {
     });
     begun = performance.now();
   };
-  await visit(`http://127.0.0.1:${line.address().port}`, { program, prepare, until: "commit" }, async (page) => {
+  await visit(`http://127.0.0.1:${line.address().port}`, { program, prepare, until: "commit", hash: "#query" }, async (page) => {
     await page.locator("#sql").fill("SELECT 4242");
     const typed = since();
     while (!sent) {

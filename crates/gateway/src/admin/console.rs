@@ -18,6 +18,7 @@ use axum::http::{HeaderMap, HeaderName, HeaderValue, StatusCode};
 use axum::response::{IntoResponse, Response};
 use bytes::Bytes;
 
+use crate::http::coding::Coding;
 use crate::http::header;
 use crate::http::paths::NamePath;
 
@@ -58,6 +59,7 @@ const ASSETS: &[Asset] = &[
     asset!("index.html", "text/html; charset=utf-8", packed),
     asset!("console.js", "text/javascript; charset=utf-8", packed),
     asset!("chunk.js", "text/javascript; charset=utf-8", packed),
+    asset!("pages.js", "text/javascript; charset=utf-8", packed),
     asset!("charts.js", "text/javascript; charset=utf-8", packed),
     asset!("codemirror.js", "text/javascript; charset=utf-8", packed),
     asset!("upload.js", "text/javascript; charset=utf-8", packed),
@@ -116,14 +118,8 @@ fn answer(name: &str, headers: &HeaderMap) -> Response {
 
 /// Whether the client accepts gzip.
 fn unpacks(headers: &HeaderMap) -> bool {
-    header::list(headers, ACCEPT_ENCODING).any(|coding| {
-        let mut parts = coding.split(';').map(str::trim);
-        let is_gzip = parts
-            .next()
-            .is_some_and(|name| name.eq_ignore_ascii_case("gzip"));
-        // `q=0` is how a client refuses one.
-        is_gzip && !parts.any(|weight| weight.trim_end_matches(['0', '.']) == "q=")
-    })
+    header::text(headers, ACCEPT_ENCODING)
+        .is_some_and(|accepted| Coding::Gzip.weight(accepted) > 0.0)
 }
 
 /// Computes an ETag with 64-bit FNV-1a. Only this build chooses what is hashed, so a weak hash is enough.

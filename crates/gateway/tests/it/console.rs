@@ -16,8 +16,8 @@ async fn page_and_all_that_it_names_need_no_token() {
     let named = page
         .text()
         .split('"')
-        .filter(|part| part.starts_with("/console/"));
-    let mut named: Vec<_> = named.map(str::to_owned).collect();
+        .filter(|part| part.starts_with("console/"));
+    let mut named: Vec<_> = named.map(|path| format!("/{path}")).collect();
     assert!(named.len() > 3, "{named:?}");
     // What scripts load is in no tag, but built beside them.
     for built in std::fs::read_dir("console/dist").unwrap() {
@@ -42,9 +42,10 @@ async fn page_waits_for_little() {
     let page = server.get("/").header("accept-encoding", "gzip");
     let mut bytes = page.await.body.len();
     let text = server.get("/").await.text().to_owned();
-    let named = text.split('"').filter(|part| part.starts_with("/console/"));
+    let named = text.split('"').filter(|part| part.starts_with("console/"));
     for path in named.filter(|path| !path.ends_with(".txt")) {
-        let got = server.get(path).header("accept-encoding", "gzip");
+        let path = format!("/{path}");
+        let got = server.get(&path).header("accept-encoding", "gzip");
         bytes += got.await.body.len();
     }
     assert!(bytes < 35_000, "{bytes}");
@@ -94,7 +95,7 @@ async fn file_that_the_browser_has_is_not_sent_again() {
 #[tokio::test]
 async fn texts_are_sent_packed_to_those_who_unpack() {
     let server = Server::leading().await;
-    let script = || server.get("/console/console.js");
+    let script = || server.get("/console/chunk.js");
     let plain = script().await;
     assert_eq!(plain.header("content-encoding"), None);
     let packed = script().header("accept-encoding", "br, GZIP;q=0.8").await;

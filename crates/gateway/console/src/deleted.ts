@@ -1,0 +1,62 @@
+// Deletes databases, lists the deleted ones, and undeletes them.
+
+import { ask, databasePath, databasesPath, post } from "./api.js";
+import { cluster } from "./cluster.js";
+import { confirmAction } from "./confirm.js";
+import { openCreated } from "./create.js";
+import { $, attempt, el, messageOf, say } from "./dom.js";
+import { localTime } from "./moment.js";
+import { onPage } from "./navigation.js";
+import { forgetSession } from "./query.js";
+
+interface Deleted {
+  uuid: string;
+  name: string;
+  deleted_at?: string;
+}
+
+const notice = $("deleted-notice");
+
+onPage("databases", list);
+$("database-list").addEventListener("click", ({ target }) => {
+  const name = (target as Element).closest<HTMLElement>("[data-delete]")?.dataset.delete;
+  const found = cluster.databases.find((known) => known.name === name);
+  if (!found) return;
+  confirmAction({
+    verb: "Delete",
+    object: `the database ${found.name}`,
+    name: found.name,
+    text: `It disappears at every node. You can undelete it while its history is kept. Its id: ${found.uuid}`,
+    act: async () => {
+      await ask(databasePath(found.uuid), { method: "DELETE" });
+      forgetSession(found.name);
+      await list();
+    },
+  });
+});
+
+async function list(): Promise<void> {
+  try {
+    const listed: Deleted[] = (await ask(databasesPath("?deleted=true&per_page=1000"))).result;
+    // A node of an earlier release ignores the parameter, and lists the databases that exist.
+    const items = listed.filter(({ deleted_at }) => deleted_at).map(item);
+    say(notice, "");
+    $("deleted").replaceChildren(...(items.length > 0 ? items : [el("li.hint", {}, "There are none.")]));
+  } catch (error) {
+    say(notice, messageOf(error));
+  }
+}
+
+function item({ uuid, name, deleted_at = "" }: Deleted): HTMLElement {
+  const field = el("input", { "aria-label": `New name for ${name}`, placeholder: "New name (optional)" });
+  const button = el("button", { type: "submit", "aria-label": `Undelete ${name}` }, "Undelete");
+  const onsubmit = (event: Event) => {
+    event.preventDefault();
+    void attempt(button, notice, async () => {
+      const body = { new_name: field.value.trim() || undefined };
+      openCreated((await post<Deleted>(databasePath(uuid, "/undelete"), body)).name);
+    });
+  };
+  const when = el("span.detail", { title: uuid }, `deleted ${localTime(new Date(deleted_at))}`);
+  return el("li", {}, el("div", {}, el("b", {}, name), when), el("form.joined", { onsubmit }, field, button));
+}

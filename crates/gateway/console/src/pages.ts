@@ -1,0 +1,7 @@
+// The pages that a first query does not need.
+
+import "./core.js";
+import "./table/page.js";
+import "./history.js";
+import "./slow.js";
+import "./stale.js";
