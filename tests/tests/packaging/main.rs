@@ -1,8 +1,9 @@
-//! Tests of what `deploy/` has for operators: packages, containers, Kubernetes objects, systemd units and alerts.
+//! Tests of what `deploy/` has for operators: packages, containers, proxies, Kubernetes objects, systemd units and alerts.
 
 mod containers;
 mod operator;
 mod packages;
+mod proxies;
 
 /// The `tidemark` program as cargo built it for these tests.
 const PROGRAM: &str = env!("CARGO_BIN_EXE_tidemark-node");

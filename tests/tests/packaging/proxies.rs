@@ -1,0 +1,198 @@
+//! Runs nginx and Caddy with the samples of `deploy/proxy`, under the prefix and at the root.
+//!
+//! They stand in front of a replica, so the leader must learn the client's URL across two hops.
+
+use std::path::Path;
+use std::process::{Command, Stdio};
+
+use futures_util::{SinkExt, StreamExt};
+use reqwest::{Method, Version};
+use serde_json::{Value, json};
+use tidemark_host::{Address, Connector};
+use tidemark_net::{TlsConnector, Trust};
+use tidemark_skip::skipped;
+use tidemark_tests::program::{self, Group};
+use tidemark_tests::{Api, Authority, Cluster, Place, TransferTool, free_ports, wait};
+use tokio::time::timeout;
+use tokio_tungstenite::client_async;
+
+use crate::PROGRAM;
+
+const NGINX: &str = include_str!("../../../deploy/proxy/nginx.conf");
+const CADDY: &str = include_str!("../../../deploy/proxy/Caddyfile");
+
+#[tokio::test(flavor = "multi_thread")]
+async fn node_works_behind_nginx() {
+    check(NGINX, |sample, home, port| {
+        let site = sample
+            .replace("listen 443", &format!("listen 127.0.0.1:{port}"))
+            .replace("/etc/ssl/tidemark/", "");
+        let folders = ["client_body", "proxy", "fastcgi", "uwsgi", "scgi"];
+        let folders = folders
+            .map(|name| format!("{name}_temp_path {name};"))
+            .concat();
+        let config = format!(
+            "daemon off; master_process off; pid pid; error_log stderr; events {{}}\n\
+             http {{ access_log off; {folders}\n{site} }}"
+        );
+        std::fs::write(home.join("nginx.conf"), config).expect("write the configuration");
+        let mut command = Command::new("nginx");
+        command.args(["-c", "nginx.conf", "-p"]).arg(home);
+        command
+    })
+    .await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn node_works_behind_caddy() {
+    check(CADDY, |sample, home, port| {
+        let site = format!("localhost:{port} {{\nbind 127.0.0.1\ntls certificate.pem key.pem");
+        let site = sample.replace("db.example {", &site);
+        let config = format!("{{\nadmin off\nauto_https off\nlog {{\nlevel error\n}}\n}}\n{site}");
+        std::fs::write(home.join("Caddyfile"), config).expect("write the configuration");
+        let mut command = Command::new("caddy");
+        command.arg("run").current_dir(home);
+        command.envs([("XDG_DATA_HOME", home), ("XDG_CONFIG_HOME", home)]);
+        command
+    })
+    .await;
+}
+
+/// `prepare` adapts the sample to a folder and a port, and returns the command that runs it.
+async fn check(sample: &str, prepare: fn(&str, &Path, u16) -> Command) {
+    let home = tempfile::tempdir().expect("make a temporary directory");
+    let roots = Authority::found(home.path()).roots();
+    let mut cluster = Cluster::start(PROGRAM, &[Place::near("APAC")]).await;
+    let sample = sample.replace("127.0.0.1:8787", &cluster.replicas[0].address().to_string());
+    let at_root = sample
+        .replace("redir /sql /sql/ 308", "")
+        .replace("/sql", "");
+    for (sample, prefix, database) in [(sample, "/sql", "below"), (at_root, "", "root")] {
+        let port = free_ports(1);
+        let mut command = prepare(&sample, home.path(), port);
+        let mut proxy = match Group::start(command.stdout(Stdio::null())) {
+            Ok(proxy) => proxy,
+            Err(error) => return skipped(&format!("{command:?}: {error}")),
+        };
+        let base = format!("https://localhost:{port}{prefix}");
+        let api = Api::believing(&base, &roots);
+        wait::soon("the proxy answers", async || {
+            assert_eq!(proxy.ended(), None, "{command:?}");
+            api.get("/health").await.ok()
+        })
+        .await;
+        api.create(database).await;
+        check_transfers(&base, &roots, database).await;
+        timeout(wait::SOON, check_hrana(&base, &roots, database))
+            .await
+            .expect("answers in time");
+        check_browser(&base, &roots, database).await;
+    }
+    cluster.stop().await;
+}
+
+async fn check_transfers(base: &str, roots: &Path, database: &str) {
+    let tool = TransferTool::through(Api::believing(base, roots), base.to_owned());
+    // The file is larger than nginx allows by default.
+    let text = "tide".repeat(100_000);
+    let rows = format!("INSERT INTO t VALUES ('{text}');\n").repeat(3);
+    tool.import(database, &format!("CREATE TABLE t (v);\n{rows}"))
+        .await;
+    assert_eq!(tool.export(database).await.matches(&text).count(), 3);
+
+    let mut shell = Command::new(PROGRAM);
+    shell
+        .args(["shell", "--url", base, "--database", database, "--tls-ca"])
+        .arg(roots);
+    shell.args(["-c", "SELECT sum(length(v)) FROM t"]);
+    let ran = program::run(&mut shell, wait::SOON)
+        .await
+        .expect("start the shell");
+    assert!(ran.success() && ran.out.contains("1200000"), "{ran:?}");
+}
+
+async fn check_hrana(base: &str, roots: &Path, database: &str) {
+    let stmt = json!({ "sql": "UPDATE t SET v = v RETURNING v" });
+    let assert_rows = |answer: &Value| {
+        let rows = answer["response"]["result"]["rows"].as_array();
+        assert_eq!(rows.map(Vec::len), Some(3), "{answer}");
+    };
+    let body = json!({ "requests": [{ "type": "execute", "stmt": stmt }] }).to_string();
+    let (api, path) = (
+        Api::believing(base, roots),
+        format!("/db/{database}/v3/pipeline"),
+    );
+    let reply = api
+        .send(Method::POST, &path, &[], body)
+        .await
+        .expect("an answer");
+    assert_rows(&reply.json["results"][0]);
+
+    let trust = Trust::file(roots.to_owned()).expect("the authorities");
+    let address = Address::of(&base.parse().expect("a URL")).expect("an address");
+    let connector = TlsConnector::new(trust, None);
+    let stream = connector.connect(&address).await.expect("a connection");
+    let url = format!("{}/db/{database}/", base.replace("https", "wss"));
+    let (mut socket, _) = client_async(url, stream).await.expect("a WebSocket");
+    let request =
+        |id: u32, request| json!({ "type": "request", "request_id": id, "request": request });
+    for message in [
+        json!({ "type": "hello" }),
+        request(1, json!({ "type": "open_stream", "stream_id": 0 })),
+        request(
+            2,
+            json!({ "type": "execute", "stream_id": 0, "stmt": stmt }),
+        ),
+    ] {
+        socket.send(message.to_string().into()).await.expect("send");
+    }
+    loop {
+        let message = socket.next().await.expect("a message").expect("a frame");
+        let answer: Value = serde_json::from_slice(&message.into_data()).unwrap_or_default();
+        if answer["request_id"] == 2 {
+            return assert_rows(&answer);
+        }
+    }
+}
+
+/// Sends requests as a browser does: over HTTP/2, and with relative URLs resolved against the page.
+async fn check_browser(base: &str, roots: &Path, database: &str) {
+    let mut tls = Trust::file(roots.to_owned())
+        .expect("the authorities")
+        .client_config();
+    tls.alpn_protocols = vec![b"h2".to_vec()];
+    let http = reqwest::Client::builder().tls_backend_preconfigured(tls);
+    let http = http.timeout(wait::SOON).build().expect("a client");
+    let page = http.get(base).send().await.expect("the console");
+    let url = page.url().clone();
+    assert_eq!(
+        (url.to_string(), page.version()),
+        (format!("{base}/"), Version::HTTP_2)
+    );
+    let page = page.text().await.expect("its text");
+    let files = page.split('"').filter(|part| part.contains("console/"));
+    let files: Vec<_> = files.map(|file| (file, 200)).collect();
+    assert!(!files.is_empty(), "{page}");
+    for (path, status) in files
+        .into_iter()
+        .chain([("metrics", 403), ("metrics/", 403)])
+    {
+        let got = http
+            .get(url.join(path).expect("a URL"))
+            .send()
+            .await
+            .expect("an answer");
+        assert_eq!(got.status(), status, "{path}");
+        assert!(got.url().as_str().starts_with(base), "{path}");
+    }
+
+    let query = http.post(format!("{base}{}/query", Api::path(database)));
+    let query = query.header("origin", url.origin().ascii_serialization());
+    let query = query
+        .header("accept-encoding", "gzip, zstd")
+        .body(r#"{"sql":"SELECT v FROM t"}"#);
+    let answer = query.send().await.expect("an answer");
+    assert_eq!(answer.headers()["content-encoding"], "zstd");
+    let body = answer.bytes().await.expect("its body");
+    assert!(zstd::decode_all(&body[..]).expect("zstd").len() > 1_200_000);
+}
