@@ -43,6 +43,11 @@ export function connect(options: Options): Database {
     ...(token !== undefined && { authorization: `Bearer ${token}` }),
     ...(form === "exact" && { "tidemark-values": form }),
   };
+  try {
+    new Headers(headers);
+  } catch {
+    throw refused("D1_ERROR", "token: it has characters that a header cannot hold");
+  }
   // Called without an object before it: browsers refuse a `fetch` that is called as somebody's method.
   const send: Fetch = options.fetch ?? ((input, init) => fetch(input, init));
   const transport = new Transport(new Nodes(typeof url === "string" ? [url] : url), send);

@@ -16,6 +16,8 @@ export interface Miss {
   text?: number;
   /** Milliseconds that the node asks us to stay away. */
   wait: number;
+  /** Whether the TLS handshake failed in a way that waiting does not mend. */
+  untrusted?: boolean;
 }
 
 export function isRetryable({ kind }: Miss): boolean {
@@ -80,6 +82,11 @@ function kindOf(status: number): string {
     case 408:
     case 424:
       return "unknown";
+    // A proxy gives these answers instead of forwarding.
+    case 501:
+    case 505:
+    case 511:
+      return "bad_request";
     default:
       return status >= 500 ? "unknown" : "bad_request";
   }
@@ -94,18 +101,56 @@ const NO_CONNECTION = new Set([
   "ENETUNREACH",
   "UND_ERR_CONNECT_TIMEOUT",
   "ConnectionRefused",
+  "FailedToOpenSocket",
 ]);
+/** These messages say the same without a code. */
+const NO_CONNECTION_TEXT = /client error \(Connect\)|before secure TLS connection was established|^bad port$/;
+/** These codes report a certificate that is not trusted, or a server that does not speak TLS. */
+const UNTRUSTED = new Set([
+  "CERT_CHAIN_TOO_LONG",
+  "CERT_HAS_EXPIRED",
+  "CERT_NOT_YET_VALID",
+  "CERT_REJECTED",
+  "CERT_REVOKED",
+  "CERT_SIGNATURE_FAILURE",
+  "CERT_UNTRUSTED",
+  "DEPTH_ZERO_SELF_SIGNED_CERT",
+  "ERR_SSL_PACKET_LENGTH_TOO_LONG",
+  "ERR_SSL_WRONG_VERSION_NUMBER",
+  "ERR_TLS_CERT_ALTNAME_INVALID",
+  "HOSTNAME_MISMATCH",
+  "INVALID_CA",
+  "INVALID_PURPOSE",
+  "PATH_LENGTH_EXCEEDED",
+  "SELF_SIGNED_CERT_IN_CHAIN",
+  "UNABLE_TO_GET_ISSUER_CERT",
+  "UNABLE_TO_GET_ISSUER_CERT_LOCALLY",
+  "UNABLE_TO_VERIFY_LEAF_SIGNATURE",
+]);
+/** A server ends a handshake with these alerts. */
+const HANDSHAKE_ALERT = /^ERR_SSL_.*(HANDSHAKE_FAILURE|PROTOCOL_VERSION|CERTIFICATE_REQUIRED|UNRECOGNIZED_NAME)$/;
+
+/** Whether a system call failed while connecting. Node.js has one error for each address of a host. */
+function failedToConnect(error: unknown): boolean {
+  if (error instanceof AggregateError) return error.errors.length > 0 && error.errors.every(failedToConnect);
+  return error instanceof Error && "syscall" in error && ["connect", "getaddrinfo"].includes(String(error.syscall));
+}
 
 /** What it means that `fetch` threw. Browsers do not say whether anything was sent. */
-export function thrown(error: unknown): Miss {
+export function thrown(error: unknown, hasRun: boolean): Miss {
   const reasons: string[] = [];
   let connected = true;
+  let untrusted = false;
   for (let cause = error; cause instanceof Error && reasons.length < 8; cause = cause.cause) {
     const { code } = cause as { code?: unknown };
     const said = cause.message || String(code ?? cause.name);
     if (!reasons.some((reason) => reason.includes(said))) reasons.push(said);
-    if (NO_CONNECTION.has(String(code)) || /client error \(Connect\)/.test(said)) connected = false;
+    if (NO_CONNECTION.has(String(code)) || NO_CONNECTION_TEXT.test(said) || failedToConnect(cause)) connected = false;
+    untrusted ||= UNTRUSTED.has(String(code)) || HANDSHAKE_ALERT.test(String(code));
+    untrusted ||= said.includes("invalid peer certificate");
   }
   const reason = reasons.join(": ") || String(error);
+  if (hasRun) return lost(reason);
+  if (untrusted) return { kind: "unavailable", reason, wait: 0, untrusted };
   return connected ? lost(reason) : unreached(reason);
 }

@@ -61,10 +61,11 @@ export class Transport {
     this.#fetch = fetch;
   }
 
-  /** Makes the call, within its deadline, and reads the answer. */
-  async call<T>(call: Call, read: (reply: Reply) => T, request = randomUuid()): Promise<T> {
+  /** Makes the call, within its deadline, and reads the answer. `earlier` is a try that may have run. */
+  async call<T>(call: Call, read: (reply: Reply) => T, request = randomUuid(), earlier?: Miss): Promise<T> {
     const until = performance.now() + call.deadline;
-    let doubt: Miss | undefined;
+    let doubt = earlier;
+    let untrusted = 0;
     let hops = 0;
     let wait = WAIT_MIN_MS;
     // The longest that a node has asked us to stay away, in this round through all of them.
@@ -75,7 +76,8 @@ export class Transport {
       if (typeof outcome === "string") return read({ text: outcome, attempts, request });
 
       if (outcome.kind === "unknown") doubt = outcome;
-      if (isRetryable(outcome)) {
+      untrusted = outcome.untrusted ? untrusted + 1 : 0;
+      if (isRetryable(outcome) && untrusted < this.#nodes.count) {
         this.#nodes.disappointed(node);
         told = Math.max(told, outcome.wait);
         let pause = 0;
@@ -101,7 +103,7 @@ export class Transport {
           outcome: doubt === undefined ? "failed" : "unknown",
           kind,
           request,
-          retry: () => this.call(call, read, request),
+          retry: () => this.call(call, read, request, doubt),
         },
       );
     }
@@ -114,6 +116,7 @@ export class Transport {
     const ended = new AbortController();
     const timeLimit = setTimeout(() => aborter.abort(new Error(`no answer within ${Math.round(left)} ms`)), left);
     this.#watch(node, ended.signal, () => aborter.abort(new Error(`${node} gives no sign of life`)));
+    let hasRun = false;
     try {
       const response = await this.#fetch(node + call.path, {
         method: "POST",
@@ -131,10 +134,13 @@ export class Transport {
       });
       const bookmark = response.headers.get("x-cf-d1-session-commit-token");
       if (response.ok && bookmark !== null) call.session?.observe(bookmark);
-      const text = await bounded(response);
-      return response.ok ? text : failure(response.status, response.headers, text);
+      // The head says what a failure means, even if its text is lost.
+      if (!response.ok) return failure(response.status, response.headers, await bounded(response).catch(() => ""));
+      hasRun = true;
+      return await bounded(response);
     } catch (error) {
-      return aborter.signal.aborted ? lost((aborter.signal.reason as Error).message) : thrown(error);
+      if (aborter.signal.aborted) return lost((aborter.signal.reason as Error).message);
+      return thrown(error, hasRun);
     } finally {
       clearTimeout(timeLimit);
       ended.abort();

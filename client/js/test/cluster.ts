@@ -4,6 +4,8 @@ import assert from "node:assert/strict";
 
 export const PRIMARY = given("TIDEMARK_PRIMARY");
 export const REPLICA = given("TIDEMARK_REPLICA");
+/** No runtime trusts the certificate of this node. */
+export const UNTRUSTED = given("TIDEMARK_UNTRUSTED");
 
 function given(name: string): string {
   const value = process.env[name];

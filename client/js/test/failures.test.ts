@@ -6,7 +6,7 @@ import { createServer, type IncomingMessage, type Server, type ServerResponse } 
 import { type AddressInfo, createConnection } from "node:net";
 import { type TestContext, test } from "node:test";
 import { connect, TidemarkError } from "tidemark-client";
-import { newDatabase, PRIMARY } from "./cluster.js";
+import { newDatabase, PRIMARY, UNTRUSTED } from "./cluster.js";
 
 type Answer = (request: IncomingMessage, response: ServerResponse, body: string) => void | Promise<void>;
 
@@ -114,6 +114,42 @@ test("doubt is not settled by a later refusal", async (context) => {
   });
   const error = await failure(connect({ url, database: "any" }).prepare("INSERT INTO t VALUES (1)").run());
   assert.deepEqual([tries, error.outcome], [2, "unknown"]);
+  assert.equal((await failure(error.retry())).outcome, "unknown");
+});
+
+test("a request that a proxy refuses has failed, even if the proxy's page breaks off", async () => {
+  const page = new ReadableStream({ pull: (stream) => stream.error(new Error("cut")) });
+  const refusing = async () => new Response(page, { status: 413 });
+  const error = await failure(connect({ url: PRIMARY, database: "any", fetch: refusing }).exec("DELETE FROM t"));
+  assert.deepEqual([error.outcome, error.kind], ["failed", "too_large"]);
+});
+
+test("a request to a node with an untrusted certificate fails at once, or goes to the next node", async () => {
+  let tries = 0;
+  const counting = (url: string, init: RequestInit) => {
+    tries += 1;
+    return fetch(url, init);
+  };
+  const database = await newDatabase("untrusted");
+  const error = await failure(connect({ url: UNTRUSTED, database, fetch: counting }).exec("CREATE TABLE t (a)"));
+  assert.deepEqual([tries, error.outcome], [1, "failed"], error.message);
+  assert.match(error.message, /certificate/);
+  await connect({ url: [UNTRUSTED, PRIMARY], database }).exec("CREATE TABLE t (a)");
+});
+
+test("a token that cannot be sent is refused before any request", () => {
+  assert.throws(() => connect({ url: PRIMARY, database: "any", token: "two\nlines" }), { outcome: "failed" });
+});
+
+test("a node may lie under a path prefix", async (context) => {
+  const database = await newDatabase("prefix");
+  const proxy = await standIn(context, async (request, response, body) => {
+    request.url = request.url?.match(/^\/a\/b(\/.*)/)?.[1] ?? "/outside";
+    response.end(await (await handedOn(request, body)).text());
+  });
+  for (const url of [`${proxy}/a/b`, `${proxy}/a/b/`]) {
+    assert.equal(await connect({ url, database }).prepare("SELECT 1 AS n").first("n"), 1);
+  }
 });
 
 test("without any connection nothing happened, in words that programs for D1 know", async (context) => {

@@ -7,6 +7,7 @@ mod answers;
 mod failures;
 mod mock_server;
 mod nearest;
+mod proxies;
 mod sessions;
 mod streams;
 mod values;

@@ -53,6 +53,18 @@ async fn certificates_and_their_authority_change_under_load_without_a_failed_req
     let table = "CREATE TABLE visit (id INTEGER PRIMARY KEY, node INTEGER)";
     api.query("visits", table).ok().await;
 
+    let stranger = tidemark_client::Client::builder(cell.voters[0].url()).build();
+    let stranger = stranger.expect("a client").database("visits");
+    let error = stranger
+        .exec("DROP TABLE visit")
+        .await
+        .expect_err("it lacks the authority");
+    assert!(!error.may_have_happened(), "{error}");
+    assert!(
+        error.to_string().contains("invalid peer certificate"),
+        "{error}"
+    );
+
     let load = load(&cell, &authority.roots());
     load.goes_on().await;
     authority.renew();

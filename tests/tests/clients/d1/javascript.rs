@@ -7,7 +7,7 @@
 use std::process::Command;
 use std::time::Duration;
 
-use tidemark_tests::{Cluster, Place, program, wait};
+use tidemark_tests::{Authority, Cluster, Node, Place, program, wait};
 
 use crate::npm_project::{NpmProject, sources};
 use crate::{PROGRAM, npm};
@@ -67,9 +67,17 @@ async fn the_javascript_package_is_a_d1_database_for_programs_and_drivers() {
     };
     let place = Place::at("APAC", Duration::from_millis(20));
     let cluster = Cluster::start(PROGRAM, &[place]).await;
+    let files = tempfile::tempdir().expect("a directory");
+    let authority = Authority::found(files.path());
+    let mut untrusted = Node::new("untrusted", PROGRAM.as_ref(), files.path(), Vec::new());
+    untrusted.secure(vec!["primary".to_owned()], authority.roots());
+    untrusted.add_arguments(authority.words());
+    untrusted.start();
+    untrusted.ready().await;
     let run = async |command: &mut Command| {
         command
             .current_dir(home.path())
+            .env("TIDEMARK_UNTRUSTED", untrusted.url())
             .env("TIDEMARK_PRIMARY", cluster.primary.url())
             .env("TIDEMARK_REPLICA", cluster.replicas[0].url());
         let ran = program::run(command, STEP_WAIT).await;
