@@ -17,18 +17,18 @@ pub enum LogFormat {
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default, clap::ValueEnum, Deserialize)]
 #[serde(rename_all = "lowercase")]
 pub enum SqlLimits {
-    /// About those of SQLite
+    /// Close to SQLite's limits
     #[default]
     Sqlite,
-    /// Those of Cloudflare's D1, for trying what is meant to run there
+    /// The limits of Cloudflare's D1, to test a program that will run there
     D1,
 }
 
-/// How what a replica is sent is compressed on its way.
+/// How the stream to a replica is compressed.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default, clap::ValueEnum, Deserialize)]
 #[serde(rename_all = "lowercase")]
 pub enum StreamCompression {
-    /// A page that was sent before costs little more than what of it has changed
+    /// Sends little more than the changed bytes of each page
     #[default]
     Zstd,
     /// For a replica next to its primary
@@ -55,7 +55,7 @@ pub enum NodeCertificates {
     /// The cluster secret is enough
     #[default]
     Optional,
-    /// Voters and replicas must show one that an authority of --tls-ca has signed
+    /// Other nodes also need a certificate from --tls-ca; clients need none
     Required,
 }
 

@@ -26,8 +26,14 @@ fn commands_flags_and_variables_of_earlier_releases_are_there() {
 
 /// A line for each command, and for each flag and variable that its help names, commands below it included.
 fn surface(command: &mut Vec<String>) -> BTreeSet<String> {
-    let help = Command::new(PROGRAM).args(&*command).arg("--help").output();
-    let help = String::from_utf8(help.expect("run the program").stdout).expect("a text");
+    let print = |flag| {
+        let help = Command::new(PROGRAM).args(&*command).arg(flag).output();
+        String::from_utf8(help.expect("run the program").stdout).expect("a text")
+    };
+    let mut help = print("--help");
+    if help.contains("--help-all") {
+        help = print("--help-all");
+    }
     let name = ["tidemark"]
         .into_iter()
         .chain(command.iter().map(String::as_str));
@@ -39,7 +45,7 @@ fn surface(command: &mut Vec<String>) -> BTreeSet<String> {
         let entry = line.trim_start();
         let indent = line.len() - entry.len();
         if indent == 0 {
-            in_commands = line == "Commands:";
+            in_commands = line.to_lowercase().ends_with("commands:");
         } else if in_commands && indent == 2 {
             commands.extend(entry.split_whitespace().next().map(str::to_owned));
         } else if entry.starts_with('-') {
@@ -52,10 +58,11 @@ fn surface(command: &mut Vec<String>) -> BTreeSet<String> {
                     .map(|flag| format!("{name} {flag}")),
             );
         }
-        if let Some((_, variable)) = line.split_once("[env: ") {
-            let variable = variable.split(['=', ']']).next().expect("a name");
-            lines.insert(format!("{name} {variable}"));
-        }
+    }
+    // A line may break before the name.
+    for rest in help.split("[env:").skip(1) {
+        let variable = rest.trim_start().split(['=', ']']).next().expect("a name");
+        lines.insert(format!("{name} {variable}"));
     }
     for below in commands.into_iter().filter(|below| below != "help") {
         command.push(below);

@@ -10,7 +10,7 @@ pub(crate) const PREFIX: &str = "TIDEMARK_";
 
 /// The variables of `tidemark COMMAND`.
 pub(crate) fn of(command: &str) -> BTreeSet<String> {
-    let help = Command::new(PROGRAM).args([command, "--help"]).output();
+    let help = Command::new(PROGRAM).args([command, "--help-all"]).output();
     let help = help.expect("the program runs").stdout;
     let known = words(&String::from_utf8_lossy(&help));
     assert!(
