@@ -4,6 +4,7 @@
 //! the threads that answer requests and voters, or the leader would lose its lease. When 16,384 lines wait, further ones are
 //! dropped and counted.
 
+mod fields;
 mod targets;
 
 use std::io::IsTerminal;
@@ -17,6 +18,7 @@ use tracing_subscriber::layer::SubscriberExt;
 use tracing_subscriber::util::SubscriberInitExt;
 use tracing_subscriber::{EnvFilter, Layer, Registry, filter};
 
+use self::fields::EscapedFields;
 use crate::config::LogFormat;
 use crate::telemetry::Telemetry;
 
@@ -58,7 +60,7 @@ pub fn start(
         .with_ansi(std::io::stderr().is_terminal())
         .with_writer(writer);
     let lines: Box<dyn Layer<Registry> + Send + Sync> = match format {
-        LogFormat::Human => lines.boxed(),
+        LogFormat::Human => lines.fmt_fields(EscapedFields).boxed(),
         LogFormat::Json => lines.json().boxed(),
     };
     let started = match telemetry {
@@ -129,6 +131,7 @@ mod tests {
         let written = Written::default();
         let writer = written.clone();
         let layer = tracing_subscriber::fmt::layer()
+            .fmt_fields(EscapedFields)
             .without_time()
             .with_ansi(false)
             .with_level(false)
@@ -139,6 +142,12 @@ mod tests {
         let written = written.0.lock().clone();
         let written = String::from_utf8(written).unwrap();
         written.lines().map(|line| line.trim().to_owned()).collect()
+    }
+
+    #[test]
+    fn a_name_in_a_field_cannot_steer_the_terminal() {
+        let lines = logged("info", || tracing::warn!(table = %"a\x1b[2J\r", "failed"));
+        assert_eq!(lines, [r"failed table=a\u{1b}[2J\r"]);
     }
 
     #[test]

@@ -1,6 +1,7 @@
 //! `tidemark shell` as a program: at a terminal with somebody who types, and in scripts.
 
 mod connection;
+mod screen;
 mod terminal;
 
 use std::path::Path;
@@ -163,4 +164,54 @@ async fn node_that_wants_a_token_is_told_how() {
     );
     let shown = prints(&cluster.primary, folder.path(), &token, &orders).await;
     assert!(shown.contains("shop"), "{shown}");
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn restore_at_a_terminal_is_previewed_confirmed_and_undone() {
+    let cluster = Cluster::start(PROGRAM, &[]).await;
+    let home = tempfile::tempdir().expect("make a directory");
+    let (home, url) = (home.path(), cluster.primary.url());
+    let mistake = [
+        ".create shop",
+        "CREATE TABLE t AS SELECT 'kept' AS a",
+        "DROP TABLE t",
+    ];
+    prints(&cluster.primary, home, &[], &mistake).await;
+
+    let restore = ["db", "restore", "shop", "--to", "1.1", "--url", &url];
+    for words in [&restore[..], &["db", "delete", "shop", "--url", &url]] {
+        let mut terminal = Terminal::start(words, home);
+        terminal.shows("[y/N] ").await;
+        terminal.types("\r");
+        terminal.shows("nothing was changed").await;
+        assert!(!terminal.ends().await.success());
+    }
+
+    let mut terminal = Terminal::start(&["shell", "shop", "--url", &url], home);
+    let (prompt, question) = ("shop@ENAM> ", "restore? [y/N] ");
+    for (asked, typed, shown) in [
+        (prompt, ".history schema", "dropped table t"),
+        (prompt, ".restore 1.1", "comes back"),
+        (question, "n", "nothing was changed"),
+        (prompt, ".undo", "no .restore to undo"),
+        (prompt, ".restore", "comes back"),
+        (question, "y", "restored shop to 1.1"),
+        (prompt, "SELECT a FROM t;", "kept"),
+        (prompt, ".undo", "goes"),
+        (question, "yes", "restored shop to 1.2"),
+        (prompt, "SELECT a FROM t;", "no such table"),
+    ] {
+        terminal.shows(asked).await;
+        terminal.types(&format!("{typed}\r"));
+        terminal.shows(shown).await;
+    }
+
+    let mut terminal = Terminal::start(&restore, home);
+    terminal.shows("comes back").await;
+    terminal.shows("[y/N] ").await;
+    terminal.types("y\r");
+    terminal
+        .shows("to undo this: tidemark db restore shop")
+        .await;
+    assert!(terminal.ends().await.success());
 }

@@ -99,6 +99,11 @@ impl Terminal {
         self.seen = seen.await;
     }
 
+    /// Whether this was on the screen at any time.
+    pub(super) fn has_shown(&self, text: &str) -> bool {
+        String::from_utf8_lossy(&self.screen.lock()).contains(text)
+    }
+
     fn finds(&self, text: &str) -> Option<usize> {
         let screen = self.screen.lock();
         let mut places = screen[self.seen..].windows(text.len());
