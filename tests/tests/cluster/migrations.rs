@@ -1,6 +1,8 @@
 //! Migrations that make a table anew, as SQLite's manual has it: with foreign keys off, or dropping the old table
 //! deletes what refers to it.
 
+mod command;
+
 use tidemark_tests::{Cluster, Place, wait};
 
 use crate::PROGRAM;

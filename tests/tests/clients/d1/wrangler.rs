@@ -111,6 +111,20 @@ impl Wrangler {
         ran.out
     }
 
+    /// Runs `tidemark migrations` in the same project, against the same node.
+    async fn tidemark(&self, words: &[&str]) -> String {
+        let mut command = Command::new(PROGRAM);
+        command
+            .arg("migrations")
+            .args(words)
+            .current_dir(self.home());
+        command.env("TIDEMARK_URL", self.api.trim_end_matches("/client/v4"));
+        let ran = program::run(&mut command, COMMAND_WAIT).await;
+        let ran = ran.expect("run the program");
+        assert!(ran.success(), "{words:?}: {ran:?}");
+        ran.out
+    }
+
     /// What a command that knows `--json` says.
     async fn json(&self, words: &[&str]) -> Value {
         let out = self.ok(&[words, &["--json"]].concat()).await;
@@ -187,17 +201,22 @@ async fn travels(wrangler: &Wrangler, good: &str) {
 }
 
 /// Each file and the note that it was applied are one transaction, and the second time nothing is left.
+/// wrangler and `tidemark migrations` take turns.
 async fn migrates(wrangler: &Wrangler, uuid: &str) {
-    let database = json!({ "binding": "DB", "database_name": "shop", "database_id": uuid });
+    let database = json!({
+        "binding": "DB", "database_name": "shop", "database_id": uuid,
+        "migrations_dir": "steps", "migrations_table": "applied steps",
+    });
     let config = json!({ "name": "w", "d1_databases": [database] });
-    let folder = wrangler.home().join("migrations");
+    let folder = wrangler.home().join("steps");
     std::fs::create_dir(&folder).expect("make a folder");
-    let write = |name: &str, text: &str| wrangler.write(&format!("migrations/{name}"), text);
+    let write = |name: &str, text: &str| wrangler.write(&format!("steps/{name}"), text);
     wrangler.write("wrangler.json", &config.to_string());
     write(
         "0001_init.sql",
         "CREATE TABLE users (id INTEGER PRIMARY KEY, name TEXT);\r\n",
     );
+    wrangler.tidemark(&["apply", "DB"]).await;
     // What D1's own splitter cuts to pieces.
     write(
         "0002_trigger.sql",
@@ -208,29 +227,35 @@ async fn migrates(wrangler: &Wrangler, uuid: &str) {
     let listed = wrangler.ok(&["d1", "migrations", "list", "shop", "--remote"]);
     let listed = listed.await;
     assert!(listed.contains("0002_trigger.sql"), "{listed}");
+    assert!(!listed.contains("0001_init.sql"), "{listed}");
     wrangler.ok(&apply).await;
+    let made = wrangler.tidemark(&["new", "add ada"]).await;
+    assert_eq!(made, "steps/0003_add_ada.sql\n");
+    write("0003_add_ada.sql", "INSERT INTO users VALUES (1, 'Ada');");
+    let applied = wrangler.tidemark(&["apply"]).await;
+    assert!(applied.starts_with("applied 0003_add_ada.sql"), "{applied}");
     let again = wrangler.ok(&apply).await;
     assert!(again.contains("No migrations to apply"), "{again}");
     // Larger than D1 takes in one statement, and in all.
     let rows: Vec<String> = (0..40_000).map(|n| format!("({n}, 'name {n}')")).collect();
     let insert = format!("INSERT INTO large VALUES {};\n", rows.join(","));
     write(
-        "0003_large.sql",
+        "0004_large.sql",
         &format!("CREATE TABLE large (id INTEGER PRIMARY KEY, name TEXT);\n{insert}"),
     );
     wrangler.ok(&apply).await;
 
     write(
-        "0004_bad.sql",
+        "0005_bad.sql",
         "CREATE TABLE half (a); CREATE TABLE users (a);",
     );
     let failed = wrangler.run(&apply).await;
     assert!(!failed.success(), "{failed:?}");
     let sql = "SELECT (SELECT count(*) FROM sqlite_schema WHERE name = 'half') AS half, \
-               (SELECT count(*) FROM d1_migrations) AS applied, (SELECT count(*) FROM large) AS rows";
+               (SELECT count(*) FROM [applied steps]) AS applied, (SELECT count(*) FROM large) AS rows";
     let execute = ["d1", "execute", "shop", "--remote", "--command", sql];
     let left = wrangler.json(&execute).await;
-    let whole = json!([{ "half": 0, "applied": 3, "rows": 40_000 }]);
+    let whole = json!([{ "half": 0, "applied": 4, "rows": 40_000 }]);
     assert_eq!(left[0]["results"], whole);
 }
 

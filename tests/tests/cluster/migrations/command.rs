@@ -1,0 +1,144 @@
+//! `tidemark migrations` as a program.
+
+use std::path::Path;
+
+use serde_json::{Value, json};
+use tidemark_tests::{Cluster, Node};
+
+use crate::PROGRAM;
+
+const INIT: &str = "\u{feff}CREATE TABLE users (id INTEGER PRIMARY KEY);\r
+    CREATE TABLE posts (id INTEGER PRIMARY KEY);\r
+    CREATE TABLE likes (user REFERENCES users ON DELETE CASCADE, post REFERENCES posts ON DELETE CASCADE);\r
+    INSERT INTO users VALUES (1), (2); INSERT INTO posts VALUES (1);\r
+    INSERT INTO likes VALUES (1, 1), (2, 1) -- The semicolon is missing.";
+
+struct Project<'a> {
+    node: &'a Node,
+    folder: &'a Path,
+}
+
+impl Project<'_> {
+    /// Returns whether the command succeeded, and all that it printed.
+    async fn run(&self, line: &str) -> (bool, String) {
+        let mut command = tokio::process::Command::new(PROGRAM);
+        command.args(line.split(' ')).current_dir(self.folder);
+        let output = command.env("TIDEMARK_URL", self.node.url()).output().await;
+        let output = output.expect("run the program");
+        let text = String::from_utf8([output.stdout, output.stderr].concat());
+        (output.status.success(), text.expect("text"))
+    }
+
+    async fn ok(&self, line: &str) -> String {
+        let (has_succeeded, text) = self.run(line).await;
+        assert!(has_succeeded, "{line}: {text}");
+        text
+    }
+
+    async fn json(&self, line: &str) -> Value {
+        serde_json::from_str(&self.ok(&format!("{line} --json")).await).expect("JSON")
+    }
+
+    async fn add(&self, sql: &str) {
+        let path = self.ok("migrations new it's").await;
+        std::fs::write(self.folder.join(path.trim_end()), sql).expect("write");
+    }
+
+    async fn count(&self, table: &str) -> Value {
+        let sql = format!("SELECT count(*) AS n FROM {table}");
+        self.node.api().query("shop", &sql).ok().await.rows()[0]["n"].clone()
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn migrations_are_tried_applied_once_and_undone() {
+    let cluster = Cluster::start(PROGRAM, &[]).await;
+    cluster.primary.api().create("shop").await;
+    let folder = tempfile::tempdir().expect("a directory");
+    let project = Project {
+        node: &cluster.primary,
+        folder: folder.path(),
+    };
+    a_trial_changes_nothing(&project).await;
+    rebuilt_tables_keep_their_children(&project).await;
+    concurrent_clients_apply_once(&project).await;
+    a_failure_keeps_earlier_files_which_can_be_undone(&project).await;
+}
+
+async fn a_trial_changes_nothing(project: &Project<'_>) {
+    project.add(INIT).await;
+    let tried = project.json("migrations apply --try").await;
+    let likes = json!({
+        "type": "table", "name": "likes", "schema": "created",
+        "rows_added": 2, "rows_deleted": 0, "rows_changed": 0,
+    });
+    assert_eq!(tried["changes"][0], likes);
+    let pending = json!([{ "name": "0001_it's.sql", "applied_at": null, "has_file": true }]);
+    // Without a name, this works only if the branch is gone.
+    assert_eq!(project.json("migrations list").await, pending);
+    assert_eq!(project.count("sqlite_schema").await, 0);
+}
+
+async fn rebuilt_tables_keep_their_children(project: &Project<'_>) {
+    let [users, posts] = ["users", "posts"].map(|table| {
+        format!(
+            "CREATE TABLE `__new_{table}` (id INTEGER PRIMARY KEY, name TEXT);--> statement-breakpoint
+             INSERT INTO `__new_{table}` (id) SELECT id FROM `{table}`;--> statement-breakpoint
+             DROP TABLE `{table}`;--> statement-breakpoint
+             ALTER TABLE `__new_{table}` RENAME TO `{table}`;--> statement-breakpoint\n"
+        )
+    });
+    let (off, on) = ("PRAGMA foreign_keys=OFF;", "PRAGMA foreign_keys=ON;");
+    let defer = "PRAGMA defer_foreign_keys=ON;";
+    let drizzle = format!("CREATE TABLE a (a); {off} {users} {on} {posts}");
+    let prisma =
+        format!("DROP TABLE a; {defer} {off} {users} {posts} {on} PRAGMA defer_foreign_keys=OFF;");
+    let for_d1 = format!("{defer} {users}");
+    let by_hand = format!("BEGIN; {off} {users} PRAGMA foreign_key_check; COMMIT;");
+    for sql in [drizzle, prisma, for_d1, by_hand, "-- Empty.".to_owned()] {
+        project.add(&sql).await;
+        project.ok("migrations apply shop").await;
+        assert_eq!(project.count("likes").await, 2, "{sql}");
+    }
+    project
+        .add(&format!("{users} DELETE FROM users WHERE id = 2;"))
+        .await;
+    project.ok("migrations apply").await;
+    assert_eq!(project.count("likes").await, 1, "a DELETE still cascades");
+}
+
+async fn concurrent_clients_apply_once(project: &Project<'_>) {
+    let slow = "WITH RECURSIVE n (i) AS (SELECT 1 UNION ALL SELECT i + 1 FROM n WHERE i < 500000)
+        INSERT INTO posts (name) SELECT count(*) FROM n;";
+    project.add(slow).await;
+    let apply = || project.ok("migrations apply");
+    let reports: [String; 3] = tokio::join!(apply(), apply(), apply()).into();
+    let applied = reports.iter().filter(|text| text.starts_with("applied"));
+    assert_eq!(applied.count(), 1, "{reports:?}");
+    assert_eq!(project.count("posts").await, 2);
+}
+
+async fn a_failure_keeps_earlier_files_which_can_be_undone(project: &Project<'_>) {
+    project.add("DELETE FROM likes;").await;
+    project
+        .add("BEGIN; DELETE FROM posts; COMMIT;\nDELETE FROM nope;")
+        .await;
+    let fails = async |line| {
+        let (has_succeeded, text) = project.run(line).await;
+        let error = "0010_it's.sql, line 2: no such table: nope";
+        assert!(!has_succeeded && text.contains(error), "{text}");
+        text
+    };
+    fails("migrations apply --try").await;
+    let text = fails("migrations apply").await;
+    assert_eq!(project.count("likes").await, 0);
+    assert_eq!(project.count("posts").await, 2);
+    assert_eq!(project.count("d1_migrations").await, 9);
+
+    let undo = text.lines().find_map(|it| it.strip_prefix("  tidemark "));
+    project
+        .ok(&undo.expect("a command").replace('\'', ""))
+        .await;
+    assert_eq!(project.count("likes").await, 1);
+    assert_eq!(project.count("d1_migrations").await, 8);
+}
