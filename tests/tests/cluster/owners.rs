@@ -115,8 +115,9 @@ async fn deleted_database_is_found_by_name_only_by_its_administrators() {
     let secured = Secured::start().await;
     let api = secured.cluster.replicas[0].api();
     let token = |rights| secured.token(None, "1", rights);
-    let owner = token(&[(Administer, "p*"), (Schema, "preview-*")]);
-    let other = token(&[(Administer, "shop"), (Schema, "*")]);
+    let owner = token(&[(Administer, "*"), (Schema, "preview-*")]);
+    // The name's next owner must not get the rows of its last one.
+    let other = token(&[(Administer, "pay"), (Schema, "pay")]);
     let listed = async |token: &str| {
         let path = Api::path("") + "?deleted=true";
         let list = send(&api, Method::GET, token, &path, String::new()).await;
@@ -126,19 +127,15 @@ async fn deleted_database_is_found_by_name_only_by_its_administrators() {
     assert_eq!((listed(&owner).await, listed(&other).await), (1, 0));
     for name in ["pay", &secured.uuid, "never-there"] {
         let path = Api::path(&format!("{name}/undelete"));
-        for (token, body) in [
-            (&other, json!({})),
-            (&owner, json!({ "new_name": "preview-1" })),
-        ] {
-            let refused = post(&api, token, &path, &body).await;
-            assert_eq!(refused.status, 403, "{name}: {}", refused.text);
-        }
+        let refused = post(&api, &other, &path, &json!({})).await;
+        assert_eq!(refused.status, 403, "{name}: {}", refused.text);
     }
+    let (path, renamed) = (Api::path("pay/undelete"), json!({"new_name": "preview-1"}));
+    assert_eq!(post(&api, &owner, &path, &renamed).await.status, 403);
 
     // A retry gets the answer of the first try.
     let (bearer, id) = (format!("Bearer {owner}"), uuid::Uuid::new_v4().to_string());
     let headers = [("authorization", &*bearer), ("tidemark-request-id", &*id)];
-    let path = Api::path("pay/undelete");
     let undelete = async || {
         let sent = api.send(Method::POST, &path, &headers, String::new()).await;
         uuid(&sent.expect("the node answers"))

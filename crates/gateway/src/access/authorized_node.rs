@@ -528,11 +528,13 @@ impl AuthorizedNode {
         deadline: Duration,
     ) -> Result<Vec<DeletedDatabase>, Failure> {
         let mut deleted = self.leader()?.deleted(deadline).await?;
-        deleted.retain(|it| {
-            let rights = rights_by(|_, grants| grants.of(it.uuid, || Cow::Borrowed(&it.name)));
-            !it.is_undeleted && rights.has(Right::Administer)
-        });
+        deleted.retain(|it| !it.is_undeleted && self.may_undelete(it));
         Ok(deleted)
+    }
+
+    /// A right on its former name does not count. Another owner may have that name now.
+    fn may_undelete(&self, deleted: &DeletedDatabase) -> bool {
+        self.rights(deleted.uuid).has(Right::Administer)
     }
 
     /// Finds the database that an undeletion means. Of several with one name, that is the one deleted last.
@@ -545,11 +547,15 @@ impl AuthorizedNode {
             return Ok(database);
         }
         if rights_on(name_or_id).has(Right::Administer) {
-            let deleted = self.leader()?.deleted(deadline).await?;
-            let named = deleted.iter().filter(|it| it.name == name_or_id);
+            let mut deleted = self.leader()?.deleted(deadline).await?;
+            deleted.retain(|it| it.name == name_or_id && self.may_undelete(it));
             // A retry must still find the database that its first try has undeleted.
-            if let Some(found) = named.min_by_key(|it| it.is_undeleted) {
+            if let Some(found) = deleted.iter().min_by_key(|it| it.is_undeleted) {
                 return Ok(found.uuid);
+            }
+            if self.node.resolve(name_or_id).is_none() {
+                // Only a token that sees all deleted databases hears that there is none.
+                self.check_everywhere(Right::Administer)?;
             }
         }
         self.resolved(name_or_id)
@@ -586,16 +592,7 @@ impl AuthorizedNode {
 
     pub(crate) async fn undelete(&self, mut undelete: Undelete) -> Result<DatabaseInfo, Failure> {
         let (database, begun) = (undelete.database, Instant::now());
-        if !self.rights(database).has(Right::Administer) {
-            // The refusal must not reveal whether the database existed.
-            let former = self
-                .leader()?
-                .former_name(database, undelete.deadline)
-                .await;
-            if !former.is_ok_and(|name| rights_on(&name).has(Right::Administer)) {
-                return Err(self.lacks(Right::Administer, database));
-            }
-        }
+        self.check(database, Right::Administer)?;
         if let Some(new_name) = &undelete.new_name {
             self.may_rename(&undelete, new_name).await?;
         }
