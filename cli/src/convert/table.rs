@@ -83,6 +83,11 @@ impl Affinity {
         !matches!(self, Self::Text | Self::Blob | Self::Numbers | Self::None)
     }
 
+    /// Whether the import refuses words of CSV for the column.
+    pub(super) fn is_strict(self) -> bool {
+        matches!(self, Self::Integer | Self::Real)
+    }
+
     /// How a new column is declared.
     pub(super) fn declaration(self) -> &'static str {
         match self {

@@ -264,7 +264,10 @@ fn check_one_column<'t>(
         if cells == 1 || before.cells.len() != cells || alike < needed {
             continue;
         }
-        if !is_rare && (first.raw.contains(' ') || delimiter == b'\t') {
+        let may_be_title = first.raw.contains(' ')
+            || delimiter == b'\t'
+            || delimiter == b';' && alike + 1 == rows.len();
+        if !is_rare && may_be_title {
             bail!(
                 "line {0} has one cell, but lines below it have {cells} between {sign:?}: name the header with \
                  --header-line, or read one column with --header-line {0}",
@@ -421,7 +424,7 @@ fn header_below_title(rows: &[Row<'_>], delimiter: u8) -> Option<usize> {
         || heads_figures && has_gap
         || title_cells == 1
             && if is_padded {
-                width > 2
+                width > 2 || last.raw.contains(' ')
             } else {
                 delimiter == b'\t'
             };

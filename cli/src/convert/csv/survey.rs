@@ -4,7 +4,7 @@ use std::net::Ipv4Addr;
 
 use anyhow::bail;
 
-use super::value::hex_digits;
+use super::value::{hex_digits, is_null_word};
 use crate::convert::number::{Number, infinity, is_digits, with_point};
 use crate::convert::options::RowOptions;
 use crate::convert::shown;
@@ -68,7 +68,7 @@ impl Survey {
         let pointed = (!is_digits(text)).then(|| with_point(text)).flatten();
         let read = pointed.as_deref().filter(|_| options.decimal_comma);
         let Some(number) = Number::parse(read.unwrap_or(text)) else {
-            if matches!(text, "\\N" | "NULL" | "NA") {
+            if is_null_word(text) {
                 self.nulls.add(text, line);
             }
             return match pointed {
@@ -216,7 +216,12 @@ impl Survey {
             "which is no number and stays text",
         );
         remark(
-            options.null.is_none(),
+            column.affinity.is_strict(),
+            &self.nulls,
+            "which is read as empty",
+        );
+        remark(
+            !column.affinity.is_strict() && options.null.is_none(),
             &self.nulls,
             "which stays text (--null reads a word as empty)",
         );

@@ -18,9 +18,14 @@ pub(super) fn takes_default(cell: &Cell<'_>, column: &Column, options: &RowOptio
 /// Whether the cell has no value. `""` is one, except for a numeric column.
 fn is_missing(cell: &Cell<'_>, column: &Column) -> bool {
     match column.affinity.is_numeric() {
-        true => cell.is_blank(),
+        true => cell.is_blank() || column.affinity.is_strict() && is_null_word(&cell.text),
         false => cell.text.is_empty() && !cell.is_quoted,
     }
+}
+
+/// Whether this is how PostgreSQL, MySQL or R writes NULL.
+pub(super) fn is_null_word(text: &str) -> bool {
+    matches!(text, "\\N" | "NULL" | "NA")
 }
 
 pub(super) fn write(
@@ -58,7 +63,7 @@ fn write_numeric(
     if let Some(number) = Number::parse(pointed.as_deref().unwrap_or(text).trim()) {
         return number.write(affinity, options.round_numbers, out);
     }
-    let is_strict = matches!(affinity, Affinity::Integer | Affinity::Real);
+    let is_strict = affinity.is_strict();
     let is_for_numbers = is_strict || affinity == Affinity::Decimal;
     if is_for_numbers && let Some(real) = infinity(text) {
         dump::write_value(out, ValueRef::Real(real));

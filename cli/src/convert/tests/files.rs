@@ -121,6 +121,13 @@ fn the_table_is_found_between_titles_and_footers() {
         reads("t.csv", "", text, PEOPLE, note);
         reads("t.csv", "id INTEGER, name TEXT", text, PEOPLE, note);
     }
+    reads(
+        "t.csv",
+        "",
+        "Our staff,\nname,town\nAnn,York\n",
+        "name:'Ann',town:'York'",
+        "line 2",
+    );
     let bank = "Konto;DE12\nVon;1.3.2024\nBis;2.3.2024\n\nTag;Text;Betrag\n1.3.2024;Miete;-1.200,50\n\nSaldo;7,00\n";
     reads(
         "t.csv --decimal-comma",
@@ -157,12 +164,7 @@ fn rows_are_not_taken_for_titles_or_footers() {
         "v:1.5 v:2.5",
         "",
     );
-    refuses(
-        "t.csv",
-        "",
-        "Our staff\nname;town\nAnn;York\n",
-        "--header-line",
-    );
+    refuses("t.csv", "", "Staff\nname;town\nAnn;York\n", "--header-line");
     refuses("t.csv", "", "id,price\n1,2,5\n2,3,5\n", "line 2: 3 cells");
     refuses("t.csv", "", "a,b\nx,y\nz\n", "line 3: 1 cells");
     reads(
@@ -196,6 +198,13 @@ fn missing_and_repeated_names_are_made_up() {
 
 #[test]
 fn empty_cells_rows_and_files_are_taken() {
+    reads(
+        "t.csv",
+        "a REAL, b TEXT",
+        "a,b\nNA,NA\n",
+        "a:null,b:'NA'",
+        "read as empty",
+    );
     let table = "a TEXT NOT NULL DEFAULT 'new', b INTEGER DEFAULT 7, c INTEGER";
     reads(
         "t.csv",
