@@ -22,6 +22,7 @@ async fn each_package_installs_a_program_that_runs_a_cluster() {
     make.args([PROGRAM.as_ref(), place]);
     // Nobody downloads this one, and it is several times as large as a release.
     make.env("DPKG_DEB_COMPRESSOR_LEVEL", "1");
+    make.env("TIDEMARK_GLIBC", "host");
     let Some(made) = done(&mut make).await else {
         return;
     };
@@ -41,17 +42,20 @@ async fn each_package_installs_a_program_that_runs_a_cluster() {
     .await;
     serves(&home.join("tidemark"), place).await;
     assert_links_resolve(&home);
+    assert_completions(&home);
 
     let home = below("deb");
     run(Command::new("dpkg-deb").args(["-x", deb]).arg(&home)).await;
     serves(&home.join("usr/bin/tidemark"), place).await;
     assert_links_resolve(&home.join("usr/share/doc/tidemark"));
+    assert_completions(&home.join("usr"));
 
     let home = below("wheel");
     run(Command::new("python3").args(["-m", "venv"]).arg(&home)).await;
     let pip = ["-m", "pip", "install", "--no-index", "--quiet", wheel];
     run(Command::new(home.join("bin/python")).args(pip)).await;
     serves(&home.join("bin/tidemark"), place).await;
+    assert_completions(&home);
 
     let home = below("npm");
     let install = [
@@ -65,6 +69,61 @@ async fn each_package_installs_a_program_that_runs_a_cluster() {
     run(Command::new("npm").args(install).arg(&home)).await;
     serves(&home.join("node_modules/.bin/tidemark"), place).await;
     assert_links_resolve(&home.join("node_modules/tidemark"));
+    assert_completions(&home.join("node_modules/tidemark"));
+}
+
+/// A second build of Tidemark would take minutes. This program also uses threads and `hypot`, which newer versions changed.
+#[tokio::test]
+async fn program_is_packed_only_if_it_was_built_for_the_old_glibc() {
+    const MANIFEST: &str = r#"package = { name = "small", edition = "2024" }"#;
+    const SOURCE: &str = r#"fn main() {
+        let length = std::thread::spawn(|| std::hint::black_box(3_f64).hypot(4.0));
+        println!("tidemark {}.0.0", length.join().unwrap());
+    }"#;
+    let place = tempfile::tempdir().expect("make a temporary directory");
+    let place = place.path();
+    std::fs::create_dir(place.join("src")).expect("make a directory");
+    std::fs::write(place.join("Cargo.toml"), MANIFEST).expect("write the manifest");
+    std::fs::write(place.join("src/main.rs"), SOURCE).expect("write the source");
+    let script = |name: &str| {
+        let deploy = Path::new(env!("CARGO_MANIFEST_DIR")).join("../deploy");
+        let mut command = Command::new(deploy.join(name));
+        command.current_dir(place).env_remove("TIDEMARK_GLIBC");
+        command
+    };
+    if done(script("with-old-glibc").arg("true")).await.is_none() {
+        return;
+    }
+    let build = ["cargo", "build", "--offline", "--target-dir"];
+    run(script("with-old-glibc").args(build).arg("old")).await;
+    run(script("package").args(["old/debug/small", "packages"])).await;
+
+    run(script("with-old-glibc")
+        .env("TIDEMARK_GLIBC", "host")
+        .args(build)
+        .arg("new"))
+    .await;
+    let refused = program::run(
+        script("package").args(["new/debug/small", "packages"]),
+        WORK_WAIT,
+    )
+    .await;
+    let refused = refused.expect("start the script");
+    assert!(
+        !refused.success() && refused.err.contains("must run on 2.28"),
+        "{refused:?}"
+    );
+}
+
+fn assert_completions(prefix: &Path) {
+    for file in [
+        "share/bash-completion/completions/tidemark",
+        "share/zsh/vendor-completions/_tidemark",
+        "share/fish/vendor_completions.d/tidemark.fish",
+    ] {
+        let script = std::fs::read_to_string(prefix.join(file)).expect(file);
+        assert!(script.contains("replica"), "{file} lacks a command");
+    }
 }
 
 /// Panics unless every relative link of the README in `directory` leads to a file or folder.
