@@ -3,7 +3,7 @@
 //! 1. [`run`] connects and opens a database.
 //! 2. Text comes from `--command`, from a terminal ([`editor`], whole statements), or from a pipe (lines,
 //!    until [`statement::is_complete`]).
-//! 3. [`Console::submit`] does what it says. SQL runs on one connection, in the requests that [`statement_queue`] makes of it.
+//! 3. [`Interpreter::submit`] does what it says. SQL runs on one connection, in the requests that [`statement_queue`] makes of it.
 //!    A [`dump`] is loaded as a whole.
 //! 4. The answer is written: rows as [`mode`] has them, the rest by [`render`].
 //!
@@ -12,9 +12,9 @@
 
 mod command;
 mod completion;
-mod console;
 mod dump;
 mod editor;
+mod interpreter;
 mod interrupt;
 mod layout;
 mod mode;
@@ -34,8 +34,8 @@ use tokio::time::timeout;
 
 use self::command::{Scope, is_dot_command};
 use self::completion::SharedNames;
-use self::console::{Console, Flow, Form};
 use self::editor::{LineEditor, Typed, Wanted};
+use self::interpreter::{Flow, Form, Interpreter};
 use self::mode::Mode;
 use crate::access::hint;
 use crate::commands::transfer::Target;
@@ -98,21 +98,21 @@ pub(crate) async fn run(args: Args) -> anyhow::Result<()> {
         (false, false) => Form::Tables,
     };
     let (target, scope) = (args.target.clone(), args.session);
-    let mut console = Console::new(target, args.deadline, form, scope)?;
-    console.set_mode(args.mode);
-    console.escape_formulas = args.escape_formulas;
+    let mut interpreter = Interpreter::new(target, args.deadline, form, scope)?;
+    interpreter.set_mode(args.mode);
+    interpreter.escape_formulas = args.escape_formulas;
     if io::stdin().is_terminal() && io::stdout().is_terminal() {
-        console.use_pager();
+        interpreter.use_pager();
     }
     let database = args.name.as_deref().or(args.target.database());
     let outcome = if interactive {
-        run_interactive(&mut console, database).await
+        run_interactive(&mut interpreter, database).await
     } else {
-        progress::during("connecting", console.start(database)).await?;
-        run_script(&mut console, &args.commands).await
+        progress::during("connecting", interpreter.start(database)).await?;
+        run_script(&mut interpreter, &args.commands).await
     };
     let outcome = match outcome {
-        Err(error) => Err(console.give_up(error).await),
+        Err(error) => Err(interpreter.give_up(error).await),
         Ok(()) => Ok(()),
     };
     match outcome {
@@ -123,21 +123,27 @@ pub(crate) async fn run(args: Args) -> anyhow::Result<()> {
 }
 
 /// Runs the shell at a terminal.
-async fn run_interactive(console: &mut Console, database: Option<&str>) -> anyhow::Result<()> {
+async fn run_interactive(
+    interpreter: &mut Interpreter,
+    database: Option<&str>,
+) -> anyhow::Result<()> {
     let mut out = terminal::stdout();
-    match timeout(GREETING_WAIT, console.greet()).await {
+    match timeout(GREETING_WAIT, interpreter.greet()).await {
         Ok(Ok(who)) => writeln!(out, "{who}; .help tells what can be done here")?,
         Ok(Err(error)) => note!("the node does not tell its status: {error:#}"),
         Err(_) => note!("no node has answered in {GREETING_WAIT:?} yet"),
     }
-    if let Err(error) = progress::during("connecting", console.start(database)).await {
+    if let Err(error) = progress::during("connecting", interpreter.start(database)).await {
         print_error(&error);
     }
     let known = SharedNames::default();
-    console.enable_completion(known.clone());
+    interpreter.enable_completion(known.clone());
     let mut editor = LineEditor::open(known).context("open the terminal")?;
     loop {
-        let (prompt, wanted) = (terminal::escape_line(&console.prompt()), console.wanted());
+        let (prompt, wanted) = (
+            terminal::escape_line(&interpreter.prompt()),
+            interpreter.wanted(),
+        );
         // Reading the terminal blocks, so it runs on another thread.
         let typed;
         (editor, typed) = spawn_blocking(move || {
@@ -146,14 +152,14 @@ async fn run_interactive(console: &mut Console, database: Option<&str>) -> anyho
         })
         .await?;
         match typed.context("read the terminal")? {
-            Typed::Text(text) => match console.submit(&text, &mut out).await {
+            Typed::Text(text) => match interpreter.submit(&text, &mut out).await {
                 Ok(Flow::Continue) => {}
-                Ok(Flow::Quit) => return console.end(&mut out).await,
+                Ok(Flow::Quit) => return interpreter.end(&mut out).await,
                 Err(error) if is_broken_pipe(&error) => return Err(error),
                 Err(error) => print_error(&error),
             },
-            Typed::Dropped => console.forget_question(),
-            Typed::End => return console.end(&mut out).await,
+            Typed::Dropped => interpreter.forget_question(),
+            Typed::End => return interpreter.end(&mut out).await,
         }
     }
 }
@@ -166,24 +172,24 @@ fn print_error(error: &anyhow::Error) {
 }
 
 /// Runs the given commands, or else standard input, up to the first error.
-async fn run_script(console: &mut Console, commands: &[String]) -> anyhow::Result<()> {
+async fn run_script(interpreter: &mut Interpreter, commands: &[String]) -> anyhow::Result<()> {
     let mut out = terminal::stdout();
-    console.expect_script();
+    interpreter.expect_script();
     if commands.is_empty() {
         let pipe = BufReader::with_capacity(PIPE_BYTES, io::stdin());
-        return read_pipe(console, Box::new(pipe), &mut out).await;
+        return read_pipe(interpreter, Box::new(pipe), &mut out).await;
     }
     for command in commands {
-        if console.submit(command, &mut out).await? == Flow::Quit {
+        if interpreter.submit(command, &mut out).await? == Flow::Quit {
             break;
         }
     }
-    console.end(&mut out).await
+    interpreter.end(&mut out).await
 }
 
 /// Runs what comes through a pipe. Statements that have arrived together may be sent together; none waits for more input.
 async fn read_pipe(
-    console: &mut Console,
+    interpreter: &mut Interpreter,
     mut pipe: Box<dyn BufRead + Send>,
     out: &mut (dyn Write + Send),
 ) -> anyhow::Result<()> {
@@ -215,28 +221,28 @@ async fn read_pipe(
         };
         for line in arrived[..whole].split_inclusive(|byte| *byte == b'\n') {
             let Ok(line) = str::from_utf8(line) else {
-                console.run_queued(out).await?;
+                interpreter.run_queued(out).await?;
                 bail!("standard input is not UTF-8: .import reads other encodings");
             };
-            if take_line(console, &mut text, line, out).await? == Flow::Quit {
-                return console.end(out).await;
+            if take_line(interpreter, &mut text, line, out).await? == Flow::Quit {
+                return interpreter.end(out).await;
             }
         }
         arrived.drain(..whole);
         if ended {
             // The last statement needs no semicolon. Comments before the end are no statement.
             if !statement::skip_blank(&text).is_empty() {
-                console.take(&text, out).await?;
+                interpreter.take(&text, out).await?;
             }
-            return console.end(out).await;
+            return interpreter.end(out).await;
         }
-        console.run_queued(out).await?;
+        interpreter.run_queued(out).await?;
     }
 }
 
 /// Adds a line to `text`, and hands that over once it is whole statements or a dot command.
 async fn take_line(
-    console: &mut Console,
+    interpreter: &mut Interpreter,
     text: &mut String,
     line: &str,
     out: &mut (dyn Write + Send),
@@ -245,12 +251,12 @@ async fn take_line(
     // A dot command has a line of its own, which may follow comments.
     let command = statement::skip_blank(text);
     let mut flow = Flow::Continue;
-    if console.wanted() == Wanted::Line {
-        flow = console.submit(text, out).await?;
+    if interpreter.wanted() == Wanted::Line {
+        flow = interpreter.submit(text, out).await?;
     } else if is_dot_command(command) {
-        flow = console.submit(command, out).await?;
+        flow = interpreter.submit(command, out).await?;
     } else if (line.contains(';') || line.contains("*/")) && statement::is_complete(text) {
-        console.take(text, out).await?;
+        interpreter.take(text, out).await?;
     } else {
         return Ok(flow);
     }

@@ -90,7 +90,7 @@ pub fn end_restore(
     )
 }
 
-/// Gives a restored cell the histories in the folders `sources`. See [`tidemark_history::inherit_history`].
+/// Gives a recovered cell the histories in the folders `sources`. See [`tidemark_history::inherit_history`].
 ///
 /// Call it after the databases are in `data`, and before [`end_restore`]. `old_positions` is what that function takes as `old`.
 pub fn inherit_history(
@@ -123,7 +123,7 @@ fn read_catalogue(directory: &Path) -> io::Result<(Position, Catalogue)> {
     read.map_err(io::Error::other)
 }
 
-/// Where a database without content stands when a restored cell begins.
+/// Where a database without content stands when a recovered cell begins.
 fn empty_position(epoch: Epoch) -> Position {
     Position {
         epoch,

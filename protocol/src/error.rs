@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
 
-use crate::connection::ConnectionState;
+use crate::connection_state::ConnectionState;
 use crate::id::DatabaseId;
 use crate::rights::Right;
 

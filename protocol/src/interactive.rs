@@ -5,7 +5,7 @@
 
 use std::time::Duration;
 
-use crate::connection::ConnectionState;
+use crate::connection_state::ConnectionState;
 use crate::contract::{ReadContract, Why};
 use crate::error::Failure;
 use crate::id::{DatabaseId, RequestId};

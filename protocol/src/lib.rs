@@ -10,7 +10,7 @@ pub mod bookmark;
 pub mod catalogue;
 pub mod cell;
 pub mod cluster;
-pub mod connection;
+pub mod connection_state;
 pub mod contract;
 pub mod convert;
 pub mod crc;
@@ -36,7 +36,7 @@ pub mod value;
 
 pub use bookmark::{Bookmark, BookmarkError, BookmarkKey};
 pub use catalogue::{Catalogue, CatalogueEntry, CatalogueReader};
-pub use connection::ConnectionState;
+pub use connection_state::ConnectionState;
 pub use contract::{Delivered, Freshness, OnMiss, ReadContract, Why};
 pub use error::{Failure, FailureKind, with_causes};
 pub use id::{

@@ -21,7 +21,7 @@ pub use self::status::{
     Role, Verification,
 };
 use crate::bookmark::Bookmark;
-use crate::connection::ConnectionState;
+use crate::connection_state::ConnectionState;
 use crate::contract::{Delivered, Freshness, OnMiss, ReadContract, Why};
 use crate::d1::parsed;
 use crate::dump::{DumpOptions, DumpOutput};

@@ -8,13 +8,13 @@
 //! (the next statement overwrites the closing bracket), which is what makes [`ResultSink::recorded`]
 //! free.
 
+mod hrana;
 mod json;
 mod memory_limit;
 mod meta;
 mod script;
 #[cfg(test)]
 mod tests;
-mod typed;
 
 use std::ops::Range;
 use std::time::Duration;
@@ -456,16 +456,16 @@ impl ResultSink for Renderer {
 
     fn typed_columns(&mut self, names: &[&str], types: &[Option<&str>]) -> Result<(), AnswerLimit> {
         self.has_columns = true;
-        self.check_room(typed::bytes(names, types))?;
-        typed::columns(&mut self.out, names, types);
+        self.check_room(hrana::bytes(names, types))?;
+        hrana::columns(&mut self.out, names, types);
         self.out.extend_from_slice(br#","rows":["#);
         self.check_bytes()
     }
 
     fn describe(&mut self, description: &Description<'_>) -> Result<(), AnswerLimit> {
         let Description { columns, types, .. } = description;
-        self.check_room(typed::bytes(columns, types))?;
-        typed::description(&mut self.out, description);
+        self.check_room(hrana::bytes(columns, types))?;
+        hrana::description(&mut self.out, description);
         self.out.push(b']');
         self.tally.statements += 1;
         self.check_bytes()
@@ -576,7 +576,7 @@ impl ResultSink for Renderer {
         self.first_cell = false;
         self.out.extend_from_slice(&self.keys[key]);
         if self.shape == RowShape::Typed {
-            typed::value(&mut self.out, value);
+            hrana::value(&mut self.out, value);
         } else {
             self.write_value(value);
         }
@@ -609,7 +609,7 @@ impl ResultSink for Renderer {
             });
         self.tally.add(statistics);
         if self.shape == RowShape::Typed {
-            typed::statistics(&mut self.out, statistics);
+            hrana::statistics(&mut self.out, statistics);
             if self.form == ValueForm::Exact {
                 // Only our own client asks for this form, and it reports D1's account on every route.
                 self.meta.write(&mut self.out, statistics);

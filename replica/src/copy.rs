@@ -34,11 +34,11 @@ use tokio::time::{Instant, timeout_at};
 
 use self::applier::{Applier, Intake};
 use self::set_aside::SetAsideJob;
+use crate::copy_status::{Condition, Status};
 use crate::freshness::{CopyFreshness, FreshnessTracker};
 use crate::metrics::DatabaseMeter;
 use crate::outbox::Outbox;
 use crate::resources::Resources;
-use crate::status::{Condition, Status};
 
 /// Most transactions applied as one.
 const BATCH_TRANSACTIONS_MAX: usize = 1024;
@@ -107,7 +107,7 @@ pub(crate) enum Command {
     Verify,
     /// The pages of this open database are not what its position says.
     ChecksumMismatch(Weak<Database>),
-    /// Copy the files elsewhere, if a restored cell may lack something of them.
+    /// Copy the files elsewhere, if a recovered cell may lack something of them.
     SetAside(Box<SetAsideJob>),
     Delete,
     /// Close the files, and report when they are closed.

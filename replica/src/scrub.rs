@@ -25,9 +25,9 @@ use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 
 use crate::copy::{Command, DatabaseCopy, OpenCopy, old_pages};
+use crate::copy_status::Condition;
 use crate::metrics::Age;
 use crate::state::ReplicaState;
-use crate::status::Condition;
 
 /// The pages that are read in one job.
 const SLICE_PAGES: u32 = 256;

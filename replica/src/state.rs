@@ -19,11 +19,11 @@ use tokio::time::Instant;
 use crate::cluster_file::ClusterFile;
 use crate::config::ReplicaConfig;
 use crate::copy::{Command, DatabaseCopy};
+use crate::copy_status::Condition;
 use crate::metrics::{Age, Metrics};
 use crate::outbox::Outbox;
 use crate::resources::Resources;
 use crate::sources::Sources;
-use crate::status::Condition;
 use crate::term_file::TermFile;
 
 type Copies = HashMap<DatabaseId, Arc<DatabaseCopy>>;

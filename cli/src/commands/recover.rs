@@ -2,7 +2,7 @@
 //! `tidemark restore` runs on the same code.
 //!
 //! 1. [`source`] opens the directories of voters and replicas, folders of histories, and backups. It only reads them.
-//! 2. [`remains`] tells clusters apart by their catalogues, and merges the logs of the voters.
+//! 2. [`surviving_copies`] tells clusters apart by their catalogues, and merges the logs of the voters.
 //! 3. For each database, [`evidence`] lists what the sources have: whole states, the transactions between states, and positions
 //!    that are only mentioned.
 //! 4. [`rebuild`] begins at a whole state and applies transactions from any source. Each state must give the checksum of its position.
@@ -15,8 +15,8 @@ mod forks;
 mod losses;
 mod new_cell;
 mod rebuild;
-mod remains;
 mod source;
+mod surviving_copies;
 mod uncatalogued;
 mod workspace;
 
@@ -27,7 +27,7 @@ use tidemark_protocol::ClusterId;
 
 pub(crate) use self::evidence::Goal;
 pub(crate) use self::new_cell::{Abandoned, Recovery, make_cell};
-pub(crate) use self::remains::{Found, Remains};
+pub(crate) use self::surviving_copies::{Found, Remains};
 use tidemark_server::config::JurisdictionStore;
 
 use self::source::Source;

@@ -9,7 +9,7 @@ use serde::{Serialize, Serializer};
 use tidemark_client::{Answers, Error, ExactJson, Meta, UnreadResult, Value};
 use tidemark_protocol::Bookmark;
 
-use super::console::Read;
+use super::interpreter::Read;
 use crate::output::{blank_table, counted};
 use crate::terminal;
 

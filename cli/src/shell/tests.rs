@@ -46,9 +46,9 @@ impl MockServer {
         Self { url, asked }
     }
 
-    fn console(&self, form: Form) -> Console {
+    fn interpreter(&self, form: Form) -> Interpreter {
         let deadline = Duration::from_secs(10);
-        Console::new(Target::at(&self.url), deadline, form, Scope::Unconstrained).unwrap()
+        Interpreter::new(Target::at(&self.url), deadline, form, Scope::Unconstrained).unwrap()
     }
 
     fn bodies(&self) -> Vec<String> {
@@ -132,9 +132,9 @@ fn statements(body: &str) -> Vec<String> {
     steps.iter().map(sql).collect()
 }
 
-async fn said(console: &mut Console, text: &str) -> anyhow::Result<String> {
+async fn said(interpreter: &mut Interpreter, text: &str) -> anyhow::Result<String> {
     let mut out = Vec::new();
-    console.submit(text, &mut out).await?;
+    interpreter.submit(text, &mut out).await?;
     Ok(String::from_utf8(out).unwrap())
 }
 
@@ -142,10 +142,10 @@ async fn said(console: &mut Console, text: &str) -> anyhow::Result<String> {
 async fn piped_lines_become_whole_statements_and_the_last_needs_no_semicolon() {
     let shop = database("shop");
     let server = MockServer::start(&[(200, &shop), (200, ONE_ROW), (200, ONE_ROW)]).await;
-    let mut console = server.console(Form::Tables);
+    let mut interpreter = server.interpreter(Form::Tables);
     let pipe: &[u8] = b"\n.open shop\n-- a remark\nSELECT 1,\n ';';\n\n SELECT 2";
     let mut out = Vec::new();
-    read_pipe(&mut console, Box::new(pipe), &mut out)
+    read_pipe(&mut interpreter, Box::new(pipe), &mut out)
         .await
         .unwrap();
     assert_eq!(
@@ -162,11 +162,11 @@ async fn piped_lines_become_whole_statements_and_the_last_needs_no_semicolon() {
 async fn comments_in_a_pipe_may_precede_commands_and_the_end() {
     let shop = database("shop");
     let server = MockServer::start(&[(200, &shop), (200, ONE_ROW)]).await;
-    let mut console = server.console(Form::Tables);
+    let mut interpreter = server.interpreter(Form::Tables);
     let pipe: &[u8] =
         b"-- the shop\n/* of\nAda */\n.open shop\nSELECT\n.5;\n/* that\nis all */\n-- really";
     let mut out = Vec::new();
-    read_pipe(&mut console, Box::new(pipe), &mut out)
+    read_pipe(&mut interpreter, Box::new(pipe), &mut out)
         .await
         .unwrap();
     assert_eq!(server.bodies(), ["", r#"{"sql":"SELECT\n.5;"}"#]);
@@ -176,10 +176,10 @@ async fn comments_in_a_pipe_may_precede_commands_and_the_end() {
 async fn pipe_ends_at_the_first_error() {
     let shop = database("shop");
     let server = MockServer::start(&[(200, &shop), (400, REFUSED), (200, ONE_ROW)]).await;
-    let mut console = server.console(Form::Json);
+    let mut interpreter = server.interpreter(Form::Json);
     let pipe: &[u8] = b".open shop\nSELECT * FROM t;\nSELECT 1;\n";
     let mut out = Vec::new();
-    let error = read_pipe(&mut console, Box::new(pipe), &mut out)
+    let error = read_pipe(&mut interpreter, Box::new(pipe), &mut out)
         .await
         .unwrap_err();
     assert!(error.to_string().contains("no such table: t"), "{error:#}");
@@ -193,9 +193,11 @@ async fn pipe_ends_at_the_first_error() {
 async fn json_has_one_document_per_result() {
     let shop = database("shop");
     let server = MockServer::start(&[(200, &shop), (200, &two_results())]).await;
-    let mut console = server.console(Form::Json);
-    said(&mut console, ".open shop").await.unwrap();
-    let out = said(&mut console, "SELECT 1; DELETE FROM t").await.unwrap();
+    let mut interpreter = server.interpreter(Form::Json);
+    said(&mut interpreter, ".open shop").await.unwrap();
+    let out = said(&mut interpreter, "SELECT 1; DELETE FROM t")
+        .await
+        .unwrap();
     let documents: Vec<serde_json::Value> = out
         .lines()
         .map(|line| serde_json::from_str(line).unwrap())
@@ -209,11 +211,13 @@ async fn json_has_one_document_per_result() {
 async fn interactive_summary_has_rows_changes_region_role_and_state() {
     let shop = database("shop");
     let server = MockServer::start(&[(200, &shop), (200, &two_results())]).await;
-    let mut console = server.console(Form::Interactive);
-    assert_eq!(console.prompt(), "tidemark> ");
-    said(&mut console, ".open shop").await.unwrap();
-    assert_eq!(console.prompt(), "shop> ");
-    let out = said(&mut console, "SELECT 1; DELETE FROM t").await.unwrap();
+    let mut interpreter = server.interpreter(Form::Interactive);
+    assert_eq!(interpreter.prompt(), "tidemark> ");
+    said(&mut interpreter, ".open shop").await.unwrap();
+    assert_eq!(interpreter.prompt(), "shop> ");
+    let out = said(&mut interpreter, "SELECT 1; DELETE FROM t")
+        .await
+        .unwrap();
     let summary = out.lines().last().unwrap();
     assert!(
         summary.starts_with("2 statements, 1 row, 1 changed · "),
@@ -223,9 +227,9 @@ async fn interactive_summary_has_rows_changes_region_role_and_state() {
         summary.ends_with(" ms · WEUR replica · at 1.7"),
         "{summary}"
     );
-    assert_eq!(console.prompt(), "shop@WEUR> ");
+    assert_eq!(interpreter.prompt(), "shop@WEUR> ");
     assert_eq!(
-        said(&mut console, ".bookmark").await.unwrap().trim(),
+        said(&mut interpreter, ".bookmark").await.unwrap().trim(),
         BOOKMARK
     );
 }
@@ -235,15 +239,15 @@ async fn session_command_begins_a_new_session() {
     let shop = database("shop");
     let one = (200, ONE_ROW);
     let server = MockServer::start(&[(200, &shop), one, one, one, one]).await;
-    let mut console = server.console(Form::Tables);
-    said(&mut console, ".open shop").await.unwrap();
-    said(&mut console, "SELECT 1").await.unwrap();
-    said(&mut console, "SELECT 1").await.unwrap();
-    said(&mut console, ".session primary").await.unwrap();
-    said(&mut console, "SELECT 1").await.unwrap();
-    said(&mut console, ".session none").await.unwrap();
-    said(&mut console, "SELECT 1").await.unwrap();
-    assert!(said(&mut console, ".bookmark").await.is_err());
+    let mut interpreter = server.interpreter(Form::Tables);
+    said(&mut interpreter, ".open shop").await.unwrap();
+    said(&mut interpreter, "SELECT 1").await.unwrap();
+    said(&mut interpreter, "SELECT 1").await.unwrap();
+    said(&mut interpreter, ".session primary").await.unwrap();
+    said(&mut interpreter, "SELECT 1").await.unwrap();
+    said(&mut interpreter, ".session none").await.unwrap();
+    said(&mut interpreter, "SELECT 1").await.unwrap();
+    assert!(said(&mut interpreter, ".bookmark").await.is_err());
 
     let asked = server.asked.lock();
     let sent: Vec<Option<&str>> = asked[1..]
@@ -273,16 +277,16 @@ async fn preview_says_what_becomes_of_each_table() {
         "rows_only_now":0,"rows_only_then":3,"rows_changed":0}]},"success":true}"#;
     let none = r#"{"result":{"differences":[]},"success":true}"#;
     let server = MockServer::start(&[(200, &shop), (200, differences), (200, none)]).await;
-    let mut console = server.console(Form::Tables);
-    said(&mut console, ".open shop").await.unwrap();
+    let mut interpreter = server.interpreter(Form::Tables);
+    said(&mut interpreter, ".open shop").await.unwrap();
     let preview = format!(".preview {BOOKMARK}");
-    let shown = said(&mut console, &preview).await.unwrap();
+    let shown = said(&mut interpreter, &preview).await.unwrap();
     let row = shown.lines().find(|line| line.contains("orders")).unwrap();
     assert!(
         row.contains("comes back") && row.contains("3 rows"),
         "{shown}"
     );
-    let shown = said(&mut console, &preview).await.unwrap();
+    let shown = said(&mut interpreter, &preview).await.unwrap();
     assert_eq!(shown, "a restore would change nothing\n");
 }
 
@@ -291,10 +295,10 @@ async fn database_that_does_not_exist_is_not_opened() {
     let shop = database("shop");
     let missing = r#"{"result":null,"errors":[{"code":7404,"message":"not found"}]}"#;
     let server = MockServer::start(&[(200, &shop), (404, missing)]).await;
-    let mut console = server.console(Form::Tables);
-    said(&mut console, ".open shop").await.unwrap();
-    assert!(said(&mut console, ".open shed").await.is_err());
-    assert_eq!(console.prompt(), "shop> ");
+    let mut interpreter = server.interpreter(Form::Tables);
+    said(&mut interpreter, ".open shop").await.unwrap();
+    assert!(said(&mut interpreter, ".open shed").await.is_err());
+    assert_eq!(interpreter.prompt(), "shop> ");
     assert!(server.asked.lock()[1].line.starts_with("GET /client/v4/"));
 }
 
@@ -302,18 +306,21 @@ async fn database_that_does_not_exist_is_not_opened() {
 async fn file_is_one_request() {
     let shop = database("shop");
     let server = MockServer::start(&[(200, &shop), (200, &two_results())]).await;
-    let mut console = server.console(Form::Tables);
-    said(&mut console, ".open shop").await.unwrap();
+    let mut interpreter = server.interpreter(Form::Tables);
+    said(&mut interpreter, ".open shop").await.unwrap();
     let file = tempfile::NamedTempFile::new().unwrap();
     std::fs::write(file.path(), "SELECT 1;\nDELETE FROM t;\n").unwrap();
-    said(&mut console, &format!(".read {}", file.path().display()))
-        .await
-        .unwrap();
+    said(
+        &mut interpreter,
+        &format!(".read {}", file.path().display()),
+    )
+    .await
+    .unwrap();
     assert_eq!(
         statements(&server.bodies()[1]),
         ["BEGIN IMMEDIATE", "SELECT 1;", "DELETE FROM t;", "COMMIT"]
     );
-    let error = said(&mut console, ".read /nowhere/at/all.sql")
+    let error = said(&mut interpreter, ".read /nowhere/at/all.sql")
         .await
         .unwrap_err();
     assert!(
@@ -325,7 +332,7 @@ async fn file_is_one_request() {
 #[tokio::test]
 async fn without_a_database_sql_is_refused_with_the_way_out() {
     let server = MockServer::start(&[]).await;
-    let error = said(&mut server.console(Form::Tables), "SELECT 1")
+    let error = said(&mut server.interpreter(Form::Tables), "SELECT 1")
         .await
         .unwrap_err();
     assert!(error.to_string().contains(".open NAME"), "{error:#}");
@@ -338,16 +345,16 @@ async fn typed_transaction_shows_rows_at_once_and_in_the_prompt() {
     let ended = steps(&[DONE], "", true);
     let server =
         MockServer::start(&[(200, &shop), (200, &begun), (200, &row), (200, &ended)]).await;
-    let mut console = server.console(Form::Interactive);
-    console.start(Some("shop")).await.unwrap();
-    said(&mut console, "BEGIN;").await.unwrap();
-    let shown = said(&mut console, "SELECT 1;").await.unwrap();
+    let mut interpreter = server.interpreter(Form::Interactive);
+    interpreter.start(Some("shop")).await.unwrap();
+    said(&mut interpreter, "BEGIN;").await.unwrap();
+    let shown = said(&mut interpreter, "SELECT 1;").await.unwrap();
     assert!(shown.contains("1 row · "), "{shown}");
-    assert_eq!(console.prompt(), "shop@WEUR*> ");
-    let elsewhere = said(&mut console, ".open other").await.unwrap_err();
+    assert_eq!(interpreter.prompt(), "shop@WEUR*> ");
+    let elsewhere = said(&mut interpreter, ".open other").await.unwrap_err();
     assert!(elsewhere.to_string().contains("COMMIT or ROLLBACK"));
-    said(&mut console, "COMMIT;").await.unwrap();
-    assert_eq!(console.prompt(), "shop@WEUR> ");
+    said(&mut interpreter, "COMMIT;").await.unwrap();
+    assert_eq!(interpreter.prompt(), "shop@WEUR> ");
 }
 
 /// At stake: the rest of a transaction must not be committed without its beginning.
@@ -360,18 +367,18 @@ async fn statements_of_a_lost_transaction_are_not_sent() {
     for lost in [&steps(&["null"], timeout, false), "{"] {
         let answers = [(200, &*shop), (200, &begun), (200, lost), (200, &ended)];
         let server = MockServer::start(&answers).await;
-        let mut console = server.console(Form::Interactive);
-        console.start(Some("shop")).await.unwrap();
-        said(&mut console, "BEGIN;").await.unwrap();
+        let mut interpreter = server.interpreter(Form::Interactive);
+        interpreter.start(Some("shop")).await.unwrap();
+        said(&mut interpreter, "BEGIN;").await.unwrap();
         for sql in ["DELETE FROM a;", "DELETE FROM b;", "SELECT 1;"] {
-            let error = said(&mut console, sql).await.unwrap_err();
+            let error = said(&mut interpreter, sql).await.unwrap_err();
             assert!(error.to_string().ends_with("type ROLLBACK"), "{error:#}");
         }
-        assert_eq!(console.prompt(), "shop@WEUR!> ");
-        let error = said(&mut console, "COMMIT;").await.unwrap_err();
+        assert_eq!(interpreter.prompt(), "shop@WEUR!> ");
+        let error = said(&mut interpreter, "COMMIT;").await.unwrap_err();
         assert!(error.to_string().contains("nothing was committed"));
         assert_eq!(statements(&server.bodies()[3]), ["ROLLBACK"]);
-        assert_eq!(console.prompt(), "shop@WEUR> ");
+        assert_eq!(interpreter.prompt(), "shop@WEUR> ");
     }
 }
 
@@ -394,10 +401,10 @@ async fn commit_of_unknown_outcome_is_asked_for_again() {
         (200, &committed),
     ];
     let server = MockServer::start(&answers).await;
-    let mut console = server.console(Form::Interactive);
-    console.start(Some("shop")).await.unwrap();
-    said(&mut console, "BEGIN;").await.unwrap();
-    let shown = said(&mut console, "COMMIT;").await.unwrap();
+    let mut interpreter = server.interpreter(Form::Interactive);
+    interpreter.start(Some("shop")).await.unwrap();
+    said(&mut interpreter, "BEGIN;").await.unwrap();
+    let shown = said(&mut interpreter, "COMMIT;").await.unwrap();
     assert!(shown.contains("repeated from an earlier try"), "{shown}");
     assert_eq!(server.bodies()[2], server.bodies()[3]);
 }
@@ -407,11 +414,11 @@ async fn piped_text_that_ends_inside_a_transaction_fails_and_is_rolled_back() {
     let shop = database("shop");
     let (begun, ended) = (steps(&[DONE, CHANGED], "", false), steps(&[DONE], "", true));
     let server = MockServer::start(&[(200, &shop), (200, &begun), (200, &ended)]).await;
-    let mut console = server.console(Form::Tables);
-    console.expect_script();
-    console.start(Some("shop")).await.unwrap();
+    let mut interpreter = server.interpreter(Form::Tables);
+    interpreter.expect_script();
+    interpreter.start(Some("shop")).await.unwrap();
     let pipe: &[u8] = b"BEGIN;\nDELETE FROM t;\n";
-    let ended = read_pipe(&mut console, Box::new(pipe), &mut Vec::new()).await;
+    let ended = read_pipe(&mut interpreter, Box::new(pipe), &mut Vec::new()).await;
     let error = ended.unwrap_err().to_string();
     assert!(error.contains("end it with COMMIT"), "{error}");
     assert_eq!(statements(&server.bodies()[2]), ["ROLLBACK"]);
@@ -429,9 +436,9 @@ async fn long_table_is_one_table() {
     );
     let shop = database("shop");
     let server = MockServer::start(&[(200, &shop), (200, &body)]).await;
-    let mut console = server.console(Form::Tables);
-    said(&mut console, ".open shop").await.unwrap();
-    let table = said(&mut console, "SELECT * FROM t").await.unwrap();
+    let mut interpreter = server.interpreter(Form::Tables);
+    said(&mut interpreter, ".open shop").await.unwrap();
+    let table = said(&mut interpreter, "SELECT * FROM t").await.unwrap();
     let lines: Vec<&str> = table.lines().collect();
     assert_eq!(lines.len(), 2500 + 4);
     let width = lines[0].chars().count();
@@ -451,8 +458,8 @@ async fn rows_look_as_the_mode_says() {
     let shop = database("shop");
     let rows = (200, THREE_ROWS);
     let server = MockServer::start(&[(200, &shop), rows, rows, rows, rows]).await;
-    let mut console = server.console(Form::Tables);
-    said(&mut console, ".open shop").await.unwrap();
+    let mut interpreter = server.interpreter(Form::Tables);
+    said(&mut interpreter, ".open shop").await.unwrap();
     for (mode, want) in [
         ("csv", "id,t\n1,\"a,b\"\n2,\n3,\"x|y\nz\"\n"),
         (
@@ -468,8 +475,10 @@ async fn rows_look_as_the_mode_says() {
             "| id | t |\n| --- | --- |\n| 1 | a,b |\n| 2 | NULL |\n| 3 | x\\|y<br>z |\n",
         ),
     ] {
-        said(&mut console, &format!(".mode {mode}")).await.unwrap();
-        let text = said(&mut console, "SELECT * FROM t").await.unwrap();
+        said(&mut interpreter, &format!(".mode {mode}"))
+            .await
+            .unwrap();
+        let text = said(&mut interpreter, "SELECT * FROM t").await.unwrap();
         assert_eq!(text, want, "{mode}");
     }
 }
@@ -481,11 +490,11 @@ async fn drop_asks_for_the_name() {
     let known = (200, shop.as_str());
     let gone = r#"{"result":null,"success":true,"errors":[],"messages":[]}"#;
     let server = MockServer::start(&[known, known, known, (200, gone)]).await;
-    let mut console = server.console(Form::Interactive);
-    said(&mut console, ".open shop").await.unwrap();
-    said(&mut console, ".drop shop").await.unwrap();
-    assert_eq!(console.wanted(), Wanted::Line);
-    let error = said(&mut console, "").await.unwrap_err();
+    let mut interpreter = server.interpreter(Form::Interactive);
+    said(&mut interpreter, ".open shop").await.unwrap();
+    said(&mut interpreter, ".drop shop").await.unwrap();
+    assert_eq!(interpreter.wanted(), Wanted::Line);
+    let error = said(&mut interpreter, "").await.unwrap_err();
     assert!(
         error.to_string().contains("nothing was deleted"),
         "{error:#}"
@@ -493,13 +502,13 @@ async fn drop_asks_for_the_name() {
     assert_eq!(server.asked.lock().len(), 2);
 
     let pipe: &[u8] = b".drop shop\nshop\nexit\nSELECT 1;\n";
-    read_pipe(&mut console, Box::new(pipe), &mut Vec::new())
+    read_pipe(&mut interpreter, Box::new(pipe), &mut Vec::new())
         .await
         .unwrap();
     let asked = server.asked.lock();
     assert_eq!(asked.len(), 4);
     assert!(asked[3].line.starts_with("DELETE /client/v4/"));
-    assert_eq!(console.prompt(), "tidemark> ");
+    assert_eq!(interpreter.prompt(), "tidemark> ");
 }
 
 #[tokio::test]
@@ -508,12 +517,12 @@ async fn insert_shows_the_id_of_its_row() {
     let two_rows = r#"{"cols":[],"rows":[],"affected_row_count":2,"rows_written":2}"#;
     let inserted = steps(&[DONE, CHANGED, two_rows, DONE], "", true);
     let server = MockServer::start(&[(200, &shop), (200, &inserted), (200, &inserted)]).await;
-    let mut console = server.console(Form::Interactive);
-    said(&mut console, ".open shop").await.unwrap();
+    let mut interpreter = server.interpreter(Form::Interactive);
+    said(&mut interpreter, ".open shop").await.unwrap();
     let sql = "INSERT INTO t VALUES (1);; UPDATE t SET a = 2;";
-    let out = said(&mut console, sql).await.unwrap();
+    let out = said(&mut interpreter, sql).await.unwrap();
     assert!(out.contains("3 changed, last row id 7 · "), "{out}");
-    let out = said(&mut console, "DELETE FROM t; UPDATE t SET a = 2").await;
+    let out = said(&mut interpreter, "DELETE FROM t; UPDATE t SET a = 2").await;
     assert!(!out.unwrap().contains("row id"));
 }
 
@@ -521,16 +530,16 @@ async fn insert_shows_the_id_of_its_row() {
 async fn past_is_read_until_the_present_is_asked_for() {
     let shop = database("shop");
     let server = MockServer::start(&[(200, &shop), (200, ONE_ROW), (200, ONE_ROW)]).await;
-    let mut console = server.console(Form::Tables);
-    said(&mut console, ".open shop").await.unwrap();
-    said(&mut console, ".at 2026-12-17T23:49:31Z")
+    let mut interpreter = server.interpreter(Form::Tables);
+    said(&mut interpreter, ".open shop").await.unwrap();
+    said(&mut interpreter, ".at 2026-12-17T23:49:31Z")
         .await
         .unwrap();
-    assert!(console.prompt().contains(" at 2026-12-17T23:49:31"));
-    said(&mut console, "SELECT 1;").await.unwrap();
-    said(&mut console, ".dump").await.unwrap_err();
-    said(&mut console, ".at").await.unwrap();
-    said(&mut console, "SELECT 1;").await.unwrap();
+    assert!(interpreter.prompt().contains(" at 2026-12-17T23:49:31"));
+    said(&mut interpreter, "SELECT 1;").await.unwrap();
+    said(&mut interpreter, ".dump").await.unwrap_err();
+    said(&mut interpreter, ".at").await.unwrap();
+    said(&mut interpreter, "SELECT 1;").await.unwrap();
     let asked = server.asked.lock();
     let reads_past = asked
         .iter()

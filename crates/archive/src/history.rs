@@ -304,7 +304,7 @@ pub(crate) fn is_empty(position: &Position) -> bool {
     position.seq == Seq::ZERO
 }
 
-/// Whether `last` is the last known state of a lost cell: a restored cell began at `next`, with that state or an older one.
+/// Whether `last` is the last known state of a lost cell: a recovered cell began at `next`, with that state or an older one.
 fn ends_epoch(last: &Position, next: &Position) -> bool {
     // The empty database enters an epoch with the sequence number 1.
     let is_same = (last.seq.max(Seq(1)), last.checksum) == (next.seq, next.checksum);

@@ -45,7 +45,7 @@ mod budget;
 mod codec;
 mod compaction;
 mod config;
-mod confirm;
+mod confirm_leadership;
 mod consensus;
 mod disk;
 mod entry;

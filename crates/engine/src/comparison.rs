@@ -12,11 +12,11 @@ use tidemark_protocol::node::{Difference, SchemaChange};
 use tidemark_protocol::render::{AnswerLimit, ResultSink};
 use tidemark_protocol::{Position, Statement, Value, ValueRef};
 
-use crate::control::Control;
 use crate::database::{Database, read_error};
 use crate::error::ReadError;
 use crate::export::read;
 use crate::readers::Reader;
+use crate::run_control::Control;
 use crate::shared::Shared;
 
 /// Rows whose hashes are held at a time: some 50 MB.

@@ -10,7 +10,6 @@ use tidemark_protocol::render::{AnswerLimit, ResultSink};
 use tidemark_protocol::{DatabaseId, PAGE_SIZE, Position, Rules, Seq, Statement, ValueRef};
 
 use crate::branch_view::{BranchView, StatePages};
-use crate::control::Control;
 use crate::error::{EngineError, OpenError, ReadError};
 use crate::files::{self, MAIN_NEW, POSITIONS, at};
 use crate::genesis;
@@ -21,6 +20,7 @@ use crate::owner::Owner;
 use crate::read_queue::{ReadPermit, ReadQueue};
 use crate::readers::{Reader, Readers};
 use crate::rebuild::Installed;
+use crate::run_control::Control;
 use crate::shared::Shared;
 use crate::snapshot::Snapshot;
 use crate::sql::{Access, RunError, RunOptions, Sql, Texts};

@@ -8,7 +8,7 @@ mod file;
 pub(crate) mod modules;
 mod plan;
 mod schema;
-mod search;
+mod search_indexes;
 
 use std::time::Instant;
 
@@ -19,11 +19,11 @@ use tidemark_protocol::{Position, Rules, Statement, Value, ValueRef};
 use self::dump::Dump;
 pub use self::file::{FileError, SqliteFile};
 use self::schema::SchemaReader;
-use crate::control::Control;
 use crate::database::{Database, read_error};
 use crate::error::{ExportError, ReadError};
 use crate::ffi::Prepared;
 use crate::readers::Reader;
+use crate::run_control::Control;
 use crate::sql::{Access, RunError, RunOptions, Sql, Texts, engine_error};
 
 impl Database {

@@ -21,10 +21,10 @@ use tidemark_protocol::sql::tokens;
 use self::candidates::{Candidates, Index};
 use self::cost::cost;
 use self::schema_copy::SchemaCopy;
-use crate::control::Control;
 use crate::database::{Database, read_error};
 use crate::error::ReadError;
 use crate::readers::Reader;
+use crate::run_control::Control;
 use crate::sql::RunError;
 
 /// Further columns seldom narrow a search enough to pay for their space.

@@ -11,11 +11,11 @@ use std::sync::Arc;
 use tidemark_protocol::render::ResultSink;
 use tidemark_protocol::{Position, Statement};
 
-use crate::control::Control;
 use crate::database::{Database, read_error, run_on};
 use crate::error::{EngineError, ReadError};
 use crate::read_queue::ReadPermit;
 use crate::readers::Reader;
+use crate::run_control::Control;
 
 /// At most this many savepoint statements are kept for repeating. The owner runs all later statements.
 const SAVEPOINTS_MAX: usize = 1000;

@@ -7,12 +7,12 @@ use std::time::{Duration, Instant};
 use parking_lot::{Condvar, Mutex};
 use tidemark_protocol::Position;
 
-use crate::control::Control;
 use crate::error::EngineError;
 use crate::ffi::VirtualWal;
 use crate::idle::open_files;
 use crate::options::Options;
 use crate::reader_wal::ReaderWal;
+use crate::run_control::Control;
 use crate::shared::{Located, Shared};
 use crate::sql::{Sql, engine_error};
 

@@ -17,30 +17,30 @@ mod compile;
 mod errors;
 mod foreign_keys;
 mod internal;
+mod request_texts;
 mod run;
 mod statement_kind;
-mod texts;
 mod vectors;
 mod view_depth;
 
 use std::collections::BTreeMap;
 use std::ffi::CString;
 
-use tidemark_protocol::connection::DEFER_FOREIGN_KEYS;
+use tidemark_protocol::connection_state::DEFER_FOREIGN_KEYS;
 use tidemark_protocol::render::{AnswerLimit, Interest, ResultSink, StatementStatistics};
 use tidemark_protocol::{PAGE_SIZE, Right, Rights, Rules, Seq, Statement};
 
 use self::cache::StatementCache;
 use self::errors::own_error;
 pub(crate) use self::errors::{engine_error, failure, zero_byte};
+pub(crate) use self::request_texts::Texts;
 use self::run::Run;
-pub(crate) use self::texts::Texts;
 pub(crate) use self::vectors::{Touched, Vacuum, before_node_is_deleted, deletes_node};
 use crate::authorizer::Policy;
 use crate::cache_metrics::Unreported;
-use crate::control::Control;
 use crate::error::{EngineError, SqlError};
 use crate::ffi::{Connection, Prepared};
+use crate::run_control::Control;
 
 /// D1's words for a text of blank space and comments.
 const NO_STATEMENT: &str = "No SQL statements detected.";

@@ -8,8 +8,8 @@
 //! Every query passes here twice, so both paths are short. A recent text is looked up by its hash. Counting locks only
 //! one hour of one database, so databases wait for each other only at the first request of an hour.
 
-mod figures;
 mod text;
+mod totals;
 
 use std::collections::{BTreeMap, HashMap};
 use std::hash::{BuildHasher, Hash, Hasher};
@@ -23,10 +23,10 @@ use parking_lot::{Mutex, RwLock};
 use tidemark_protocol::render::Tally;
 use tidemark_protocol::{DatabaseId, Statement};
 
-pub(crate) use self::figures::{HourFigures, QueryFigures};
 pub(crate) use self::text::is_cut;
 #[cfg(feature = "fuzzing")]
 pub(crate) use self::text::without_literals;
+pub(crate) use self::totals::{HourFigures, QueryFigures};
 
 const HOURS_MAX: u64 = 31 * 24;
 /// The distribution of durations is kept for this many hours.

@@ -15,7 +15,7 @@
 //! row.
 //!
 //! A client identifies its copy only by the number of its generation. So each database name has its own range of numbers, which
-//! begins at random ([`first_generation`]), and a restored cell begins new ranges. A copy with a number outside the range is
+//! begins at random ([`first_generation`]), and a recovered cell begins new ranges. A copy with a number outside the range is
 //! refused. It cannot be redirected, because a client steps through the generations one by one.
 //!
 //! Traps:
@@ -38,7 +38,7 @@ use tokio::sync::Semaphore;
 const FRAMES_MAX: usize = 1024;
 /// The generations of a name begin in this range. It lies above the numbers of versions that counted from 1, and far below 2^32.
 const FIRST: Range<u32> = 1 << 24..1 << 30;
-/// How many numbers a restored cell leaves out. The lost cell may have used some of them after the backup was made.
+/// How many numbers a recovered cell leaves out. The lost cell may have used some of them after the backup was made.
 const LEFT_OUT: Range<u32> = 1 << 22..1 << 26;
 /// A new range has room for at least this many numbers.
 const ROOM_MIN: u32 = 1 << 28;

@@ -72,7 +72,7 @@ impl Leader<'_> {
         self.record(statements).await
     }
 
-    /// In a restored cell, records where the old epochs ended, and that the members of the old cell have left.
+    /// In a recovered cell, records where the old epochs ended, and that the members of the old cell have left.
     async fn record_restore(&self) -> Result<(), PrimaryError> {
         let mark = self.config.directory.join(RESTORED_FILE);
         if !mark.try_exists().map_err(PrimaryError::Restored)? {

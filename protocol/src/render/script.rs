@@ -4,7 +4,7 @@ use bytes::Bytes;
 
 use super::meta::Meta;
 use super::{AnswerLimit, Rendered, ResultSink, ServedBy, StatementStatistics, Tally, json};
-use crate::connection::ConnectionState;
+use crate::connection_state::ConnectionState;
 use crate::value::ValueRef;
 
 /// Writes `[{"results":[],"success":true,"meta":{…},"num_queries":…}]`, where `meta` is the sum over all

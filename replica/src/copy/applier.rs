@@ -31,9 +31,9 @@ use tokio::sync::oneshot;
 
 use crate::copy::resync::Resync;
 use crate::copy::{Command, DatabaseCopy, Released, Work};
+use crate::copy_status::Condition;
 use crate::outbox::Outbox;
 use crate::resources::Resources;
-use crate::status::Condition;
 
 /// Frames after which the WAL is copied into the file as far as readers allow.
 const CHECKPOINT_FRAMES: u32 = 2000;

@@ -1,4 +1,4 @@
-//! Saves the files of one copy, if a restored cell may lack some of its writes.
+//! Saves the files of one copy, if a recovered cell may lack some of its writes.
 //!
 //! The stream client runs this for every copy before it follows such a cell: see `stream_client::after_restore`.
 
@@ -15,7 +15,7 @@ use tokio::sync::oneshot;
 
 const SUPERSEDED: &str = "superseded";
 
-/// What a restored cell began with.
+/// What a recovered cell began with.
 #[derive(Debug)]
 pub(crate) struct Restore {
     pub(crate) catalogue: Catalogue,
@@ -51,7 +51,7 @@ impl Restore {
     }
 }
 
-/// A job that saves the files of one database, if the restored cell may lack some of its writes.
+/// A job that saves the files of one database, if the recovered cell may lack some of its writes.
 #[derive(Debug)]
 pub(crate) struct SetAsideJob {
     /// With `None`, the files are saved in any case.

@@ -17,7 +17,7 @@ use std::time::{Duration, Instant};
 use tidemark_protocol::Position;
 
 use super::Proof;
-use crate::status::{Condition, Status};
+use crate::copy_status::{Condition, Status};
 
 /// A longer pause between two transactions says nothing about their pace.
 const PACE_MAX: Duration = Duration::from_secs(1);

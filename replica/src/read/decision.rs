@@ -8,9 +8,9 @@ use std::time::Duration;
 use tidemark_protocol::{OnMiss, Position};
 use tidemark_replication::read::{Comparison, compare};
 
+use crate::copy_status::{Condition, Status};
 use crate::freshness::Forecast;
 use crate::sabotage;
-use crate::status::{Condition, Status};
 
 /// What to do with a read.
 #[derive(Clone, PartialEq, Eq, Debug)]

@@ -1,4 +1,4 @@
-//! Keeps the copies that may hold something that a restored cell lacks.
+//! Keeps the copies that may hold something that a recovered cell lacks.
 //!
 //! A copy of an earlier epoch is given up only with proof: it is empty, it has the checksum of the state that the cell began
 //! with, or the cell's [history confirms](super::ancestry) that it led to that state. A lower sequence number is no proof.
@@ -31,7 +31,7 @@ use crate::state::ReplicaState;
 const FOLDER: &str = "set-aside";
 const UNFINISHED: &str = "set-aside.new";
 
-/// Sets aside what the restored cell may lack. No connection may feed the copies meanwhile.
+/// Sets aside what the recovered cell may lack. No connection may feed the copies meanwhile.
 pub(crate) async fn set_aside(
     state: &Arc<ReplicaState>,
     restore: Restore,

@@ -1,4 +1,4 @@
-//! Asks a restored cell whether its history went through the states of copies that are older than what it began with.
+//! Asks a recovered cell whether its history went through the states of copies that are older than what it began with.
 
 use std::collections::HashSet;
 use std::time::Duration;

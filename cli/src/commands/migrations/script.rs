@@ -5,7 +5,7 @@
 //! Such a `DROP TABLE` therefore runs with the keys off. The node checks all keys before it commits.
 
 use anyhow::ensure;
-use tidemark_protocol::connection::{FOREIGN_KEYS, is_on};
+use tidemark_protocol::connection_state::{FOREIGN_KEYS, is_on};
 use tidemark_protocol::sql::{comment_closer, is_complete, tokens, unquoted};
 
 /// This many tokens of a statement are enough to find its table.

@@ -18,7 +18,7 @@ use tidemark_protocol::env::Clock;
 use tidemark_protocol::{Catalogue, DatabaseId, Epoch, Position, Seq};
 
 use super::evidence::{Goal, age, begins_with};
-use super::remains::install;
+use super::surviving_copies::install;
 use super::{Found, Options, Remains, Source, Workspace};
 use crate::terminal::{self, note};
 

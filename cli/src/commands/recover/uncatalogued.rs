@@ -89,7 +89,7 @@ impl Remains<'_> {
                 newest.name,
                 text(newest.age)
             ),
-            // A restored cell has the history of databases that it does not list.
+            // A recovered cell has the history of databases that it does not list.
             is_of_earlier_cell: holders.iter().all(|it| is_earlier(it.source))
                 || !listed.is_empty() && listed.iter().all(|(it, ..)| is_earlier(it)),
         }))

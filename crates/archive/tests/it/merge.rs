@@ -116,7 +116,7 @@ fn another_line_is_not_joined() {
 fn time_before_a_restore_is_a_gap_only_if_the_history_lacks_the_restored_state() {
     let model = model(3);
     let last = &model.past[9];
-    // The restored cell begins with the last state of the history, an older one, or a later one.
+    // The recovered cell begins with the last state of the history, an older one, or a later one.
     for restored in [9, 5, 12] {
         let home = tempfile::tempdir().unwrap();
         keep(&model, home.path(), 0..9);

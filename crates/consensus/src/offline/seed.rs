@@ -1,4 +1,4 @@
-//! Seeds the log of a restored cell, which begins with databases instead of nothing.
+//! Seeds the log of a recovered cell, which begins with databases instead of nothing.
 //!
 //! The files look like those of a voter that has installed a snapshot: the log is purged up to one entry, and `applied`
 //! describes the state after it. This node is the only voter. A node that joins later is sent a snapshot, because the

@@ -7,7 +7,9 @@
 use std::ffi::CStr;
 
 use tidemark_protocol::Rules;
-use tidemark_protocol::connection::{DEFER_FOREIGN_KEYS, FOREIGN_KEYS, QUERY_ONLY, integer, is_on};
+use tidemark_protocol::connection_state::{
+    DEFER_FOREIGN_KEYS, FOREIGN_KEYS, QUERY_ONLY, integer, is_on,
+};
 
 use super::{Policy, Refusal, Verdict, among};
 

@@ -15,7 +15,7 @@
 //! ```
 //!
 //! In D1's exports the rows follow their own table, so the text cannot be imported if they refer to a later table. Search
-//! indexes are exported with their content (`search.rs`); D1 refuses them.
+//! indexes are exported with their content (`search_indexes.rs`); D1 refuses them.
 //!
 //! Hidden rowids are kept if there are search indexes, which refer to them. Otherwise they are dropped, as in the dumps of
 //! SQLite's shell.

@@ -14,10 +14,10 @@ use tidemark_protocol::render::{AnswerLimit, ResultSink};
 use tidemark_protocol::{Rules, Statement, ValueRef};
 
 use super::{dump, modules, read};
-use crate::control::Control;
 use crate::error::{EngineError, ExportError, ReadError};
 use crate::ffi::{Code, Connection, Setup};
 use crate::options::Limits;
+use crate::run_control::Control;
 use crate::sql::{Access, RunError, RunOptions, Sql, Texts, engine_error};
 
 /// How long another program may hold its lock.
@@ -94,10 +94,11 @@ impl SqliteFile {
             limits: &limits,
             busy_timeout: LOCKED_MAX,
         };
-        let connection = Connection::open_plain(path, &setup).map_err(|code| FileError::Sqlite {
-            path: path.to_owned(),
-            reason: code.name().to_owned(),
-        })?;
+        let connection =
+            Connection::open_plain(path, &setup).map_err(|code| FileError::Sqlite {
+                path: path.to_owned(),
+                reason: code.name().to_owned(),
+            })?;
         let mut file = Self {
             sql: Sql::new(connection, 0),
             path: path.to_owned(),

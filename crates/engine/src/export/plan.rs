@@ -6,7 +6,7 @@ use std::fmt::Write as _;
 use tidemark_protocol::dump::{DumpOptions, FIRST_LINE, quote_text, quoted};
 
 use super::schema::{Object, Schema, Storage};
-use super::search::{Search, VectorIndexes};
+use super::search_indexes::{Search, VectorIndexes};
 use crate::error::PlanError;
 
 /// What D1 keeps for itself in its files, and refuses in an import.

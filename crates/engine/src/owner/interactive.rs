@@ -16,8 +16,8 @@ use tidemark_protocol::render::ResultSink;
 use tidemark_protocol::{Position, Right, Rights, Rules, Statement, Transaction};
 
 use super::{Owner, release_savepoints};
-use crate::control::{Control, Stamp};
 use crate::error::{EngineError, ExecuteError};
+use crate::run_control::{Control, Stamp};
 use crate::sql::{Access, RunError, RunOptions, Texts};
 
 #[derive(Clone, Copy, Debug)]

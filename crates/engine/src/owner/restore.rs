@@ -19,12 +19,12 @@ use std::ops::Range;
 use tidemark_protocol::{PAGE_SIZE, PageNo, Seq, Transaction, TransactionBuilder};
 
 use super::Owner;
-use crate::control::Stamp;
 use crate::error::{EngineError, ExecuteError};
 use crate::files::at;
 use crate::genesis;
 use crate::hash::page_hash;
 use crate::overlay::{IN_MEMORY_MAX, PAGES_BYTES_MAX};
+use crate::run_control::Stamp;
 use crate::spill::Spill;
 
 /// Where page 1 has the schema's version, big-endian.

@@ -30,8 +30,8 @@ use tidemark_protocol::{Right, Rights, Rules, Statement};
 
 use self::statements::{Located, Statements, place};
 use self::virtual_tables::VirtualTable;
-use crate::control::Control;
 use crate::ffi::{Connection, MappedText, blank_out};
+use crate::run_control::Control;
 use crate::sql::{RunError, Texts, engine_error};
 use crate::sql_file::SqlFile;
 

@@ -12,7 +12,7 @@ use std::collections::BTreeMap;
 use std::ffi::{CStr, CString};
 
 use tidemark_protocol::Rules;
-use tidemark_protocol::connection::{ConnectionState, Counters, FOREIGN_KEYS};
+use tidemark_protocol::connection_state::{ConnectionState, Counters, FOREIGN_KEYS};
 
 use super::run::Run;
 use super::{Access, Sql, engine_error};

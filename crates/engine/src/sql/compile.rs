@@ -8,9 +8,9 @@ use tidemark_protocol::{Rules, Value};
 
 use super::client_state::NOTHING;
 use super::errors::{coded, failure, own_error, zero_byte};
+use super::request_texts::Text;
 use super::run::{Run, WRONG_COUNT};
 use super::statement_kind::{StatementKind, Verb, is_vacuum_into};
-use super::texts::Text;
 use super::{Access, NO_STATEMENT, RunError, Sql};
 use crate::authorizer::StatementFacts;
 use crate::ffi::{Code, Prepared};

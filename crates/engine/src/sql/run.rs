@@ -2,7 +2,7 @@
 
 use std::time::Instant;
 
-use tidemark_protocol::connection::QUERY_ONLY;
+use tidemark_protocol::connection_state::QUERY_ONLY;
 use tidemark_protocol::render::{Description, Interest, ResultSink, StatementStatistics};
 use tidemark_protocol::{PAGE_SIZE, Right, Rules, Value, ValueRef};
 

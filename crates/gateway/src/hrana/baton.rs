@@ -12,7 +12,7 @@
 use std::collections::BTreeMap;
 
 use serde::{Deserialize, Serialize};
-use tidemark_protocol::connection::{
+use tidemark_protocol::connection_state::{
     ConnectionState, Counters, DEFER_FOREIGN_KEYS, FOREIGN_KEYS, QUERY_ONLY,
 };
 use tidemark_protocol::interactive::Mode;

@@ -1,7 +1,7 @@
 //! Finds out what a stream must know before SQLite sees the SQL: where statements end, which of them concern
 //! transactions or settings, and which parameters they have.
 
-use tidemark_protocol::connection::is_on;
+use tidemark_protocol::connection_state::is_on;
 use tidemark_protocol::interactive::Mode;
 use tidemark_protocol::sql::{TokenKind, tokens};
 

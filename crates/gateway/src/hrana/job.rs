@@ -10,8 +10,8 @@ use serde::Serialize;
 use tidemark_protocol::{Failure, FailureKind, Freshness, ReadContract, RequestId};
 
 use super::address::addressed;
-use super::answers::{cursor_answer, perform, pipeline_answer, write};
 use super::baton::{self, Baton};
+use super::run_requests::{cursor_answer, perform, pipeline_answer, write};
 use super::stream::{Stop, Stream};
 use super::v1::{self, V1Request};
 use super::wire::{self, Batch};

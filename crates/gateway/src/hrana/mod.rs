@@ -22,7 +22,6 @@
 //! - The changes of one statement of a transaction never exist without the rest of that transaction.
 
 mod address;
-mod answers;
 mod arguments;
 mod batch;
 mod baton;
@@ -33,6 +32,7 @@ mod interactive;
 mod job;
 mod refusal;
 mod results;
+mod run_requests;
 mod savepoints;
 mod socket;
 mod stream;

@@ -5,7 +5,7 @@ use std::io::Write as _;
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 use serde_json::value::RawValue;
-use tidemark_protocol::connection::Counters;
+use tidemark_protocol::connection_state::Counters;
 
 /// One result, with its parts unparsed.
 #[derive(Deserialize, Serialize)]

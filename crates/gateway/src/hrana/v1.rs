@@ -7,7 +7,7 @@ use axum::http::StatusCode;
 use axum::response::Response;
 use serde::Deserialize;
 
-use super::answers::batch_result;
+use super::run_requests::batch_result;
 use super::stream::{Stop, Stream};
 use super::wire::{Batch, Stmt};
 use super::{batch, refusal};

@@ -1,4 +1,4 @@
-//! A restored cell inherits the history of the cell that was lost.
+//! A recovered cell inherits the history of the cell that was lost.
 //!
 //! [`inherit_history`] fills the folder `archive` of the new data directory. Each history gets all that the sources have of
 //! earlier epochs, and then an image of the restored state. That includes states after the restored one, which a restore to
@@ -22,7 +22,7 @@ use super::files::{failed, folders};
 use super::retention::{note_deleted, noted_deleted};
 use super::{FOLDER, HistoryError, OWNER, PAGES, SCRATCH, ScratchFolder};
 
-/// The data directory of a restored cell, with its databases in place.
+/// The data directory of a recovered cell, with its databases in place.
 #[derive(Debug)]
 pub struct RestoredCell<'a> {
     /// The data directory.
@@ -37,7 +37,7 @@ pub struct RestoredCell<'a> {
     pub index: u64,
 }
 
-/// Gives a restored cell the histories in the folders `sources`, which are only read.
+/// Gives a recovered cell the histories in the folders `sources`, which are only read.
 ///
 /// Returns a sentence for each part of the past that is left out because no source has it intact. The restored states do not
 /// depend on these parts.

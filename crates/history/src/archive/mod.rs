@@ -9,7 +9,7 @@
 //! 3. The files are synced before the log is purged ([`Archive::sync`]). After a crash, the log replays the rest.
 //! 4. [`retention`] removes what is too old, and more when the disk gets full.
 //! 5. [`restore_test`] regularly rebuilds the states and compares their checksums.
-//! 6. [`backfill`] gets from other members what this voter missed. A restored cell begins with the history of the lost one
+//! 6. [`backfill`] gets from other members what this voter missed. A recovered cell begins with the history of the lost one
 //!    ([`inherit`]).
 //!
 //! Transactions wait for none of this. Only the first one of a database waits for a snapshot, and for the image if the

@@ -109,7 +109,7 @@ struct Ranges {
 /// What the listing says of one backup.
 #[derive(Debug, Default)]
 struct Listed {
-    /// This is the newest epoch of the catalogue. A restored cluster has a later one than its predecessor.
+    /// This is the newest epoch of the catalogue. A recovered cluster has a later one than its predecessor.
     epoch: u32,
     files: BTreeMap<String, Ranges>,
     batches: Vec<String>,

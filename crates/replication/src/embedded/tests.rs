@@ -202,7 +202,7 @@ fn generation_below_the_range_is_refused() {
     }
 }
 
-/// A restored cell does not know which numbers were given out after its backup was made.
+/// A recovered cell does not know which numbers were given out after its backup was made.
 #[test]
 fn new_range_lies_far_from_the_old_one_and_has_room() {
     let mut random = fastrand::Rng::with_seed(1);

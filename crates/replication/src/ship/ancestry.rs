@@ -1,4 +1,4 @@
-//! Whether a restored cell builds on a state of an earlier epoch.
+//! Whether a recovered cell builds on a state of an earlier epoch.
 //!
 //! The catalogue records where that epoch ended. A lower sequence number proves nothing: the state may be of another line, such
 //! as the one that the majority continued while the restored voter was cut off. The history has the line that led to the end.

@@ -1,4 +1,4 @@
-//! How a replica asks whether a restored cell builds on the states of its copies.
+//! How a replica asks whether a recovered cell builds on the states of its copies.
 //!
 //! The replica opens a WebSocket at the stream's URL with [`PATH_SUFFIX`]. Each binary message is a JSON array of
 //! [`AncestryQuery`], and its answer is an array with a [`Lineage`] for each.

@@ -14,7 +14,7 @@ use tokio::sync::oneshot;
 
 use super::{AfterRelease, Applier, CHECKPOINT_FRAMES, Phase, RESTART_FRAMES, WAL_BYTES_MAX};
 use crate::copy::{Command, DatabaseCopy};
-use crate::status::Condition;
+use crate::copy_status::Condition;
 
 /// The reason for not reading a copy whose files differ from what was written.
 const CHANGED: &str = "pages changed on disk";

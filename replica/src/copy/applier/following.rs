@@ -12,8 +12,8 @@ use tracing::{Span, debug, debug_span, field};
 use super::{Applier, DROPPED_PAUSE, Phase};
 use crate::copy::set_aside::is_superseded;
 use crate::copy::{Command, DatabaseCopy};
+use crate::copy_status::Condition;
 use crate::outbox::Outbox;
-use crate::status::Condition;
 
 impl Applier {
     pub(super) fn on_connected(&mut self, copy: &Arc<DatabaseCopy>, outbox: Arc<Outbox>) {

@@ -12,7 +12,7 @@ use super::files::OpenFailure;
 use super::{AfterRelease, Applier, Phase};
 use crate::copy::resync::{Resync, ResyncError};
 use crate::copy::{DatabaseCopy, old_pages, set_aside};
-use crate::status::Condition;
+use crate::copy_status::Condition;
 
 impl Applier {
     /// Makes the source start over with this database. What it has sent already is of no use.

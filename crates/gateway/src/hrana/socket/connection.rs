@@ -16,10 +16,10 @@ use futures_util::stream::FuturesUnordered;
 use serde_json::json;
 
 use super::exchange::{AROUND_BYTES, Client};
-use crate::hrana::answers::write;
 use crate::hrana::baton::{self, Baton};
 use crate::hrana::job::Work;
 use crate::hrana::refusal::{of_statement, refusal};
+use crate::hrana::run_requests::write;
 use crate::hrana::wire::{Message, Refusal, Request, SocketRequest, Text, is_too_large};
 use crate::http::admission::BodyPermit;
 

@@ -11,10 +11,10 @@ use serde::Deserialize;
 use serde_json::value::RawValue;
 
 use crate::gateway::Gateway;
-use crate::hrana::answers::write_response;
 use crate::hrana::baton::{self, Baton};
 use crate::hrana::job::{Job, Reply, Work};
 use crate::hrana::refusal::{of_request, refusal};
+use crate::hrana::run_requests::write_response;
 use crate::hrana::wire::Refusal;
 use crate::http::options::RequestOptions;
 use crate::metrics::Route;

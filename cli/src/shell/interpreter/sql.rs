@@ -1,7 +1,7 @@
 //! Runs SQL on the connection of the open database.
 //!
-//! 1. [`Console::take`] adds statements to the queue, or to a dump that is being read.
-//! 2. [`Console::run_queued`] sends the queue, in the requests that
+//! 1. [`Interpreter::take`] adds statements to the queue, or to a dump that is being read.
+//! 2. [`Interpreter::run_queued`] sends the queue, in the requests that
 //!    [`StatementQueue`](crate::shell::statement_queue::StatementQueue) makes of it.
 //!
 //! A query that needs nothing of the connection goes by D1's route instead. That answer is several times shorter, and
@@ -15,7 +15,7 @@ use tidemark_client::{
     Error, FailureKind, Progress, Query, RawResult, RequestId, Statement, TransactionState,
 };
 
-use super::{Console, Form};
+use super::{Form, Interpreter};
 use crate::progress::during;
 use crate::shell::statement_kind::{self, Kind};
 use crate::shell::statement_queue::{QueuedStatement, Request};
@@ -30,8 +30,8 @@ const UNFINISHED: &str =
 const LOST: &str = "the transaction is over, and no statement runs until you type ROLLBACK";
 const FOR_IMPORT: &str = "give the whole dump to .import FILE";
 
-impl Console {
-    /// Takes statements that were given together. [`Console::run_queued`] runs those that have not run by then.
+impl Interpreter {
+    /// Takes statements that were given together. [`Interpreter::run_queued`] runs those that have not run by then.
     pub(crate) async fn take(
         &mut self,
         text: &str,

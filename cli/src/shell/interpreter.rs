@@ -45,7 +45,7 @@ pub(crate) enum Form {
 }
 
 /// What the shell is connected to and how it shows it.
-pub(crate) struct Console {
+pub(crate) struct Interpreter {
     target: Target,
     client: Client,
     form: Form,
@@ -131,7 +131,7 @@ fn on_or_off(is_on: bool) -> &'static str {
     if is_on { "on" } else { "off" }
 }
 
-impl Console {
+impl Interpreter {
     /// A shell that speaks to these nodes, and waits so long for each answer.
     pub(crate) fn new(
         target: Target,

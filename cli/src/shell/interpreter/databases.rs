@@ -5,7 +5,7 @@ use std::io::Write;
 use anyhow::{Context as _, bail};
 use tidemark_client::{FailureKind, Moment, SessionStart};
 
-use super::{Console, Form, Open, Question};
+use super::{Form, Interpreter, Open, Question};
 use crate::output;
 use crate::output::named;
 use crate::shell::command::Scope;
@@ -19,7 +19,7 @@ const COLUMNS: &str = "SELECT s.name, x.name, s.sql LIKE '%WITHOUT%ROWID%' FROM 
 const NONE_OPEN: &str = "no database is open: see .databases, then .open NAME, or .create NAME; \
     --database NAME opens one at the start";
 
-impl Console {
+impl Interpreter {
     /// Opens `name`; without one, the only database there is.
     pub(crate) async fn start(&mut self, name: Option<&str>) -> anyhow::Result<()> {
         if let Some(name) = name {

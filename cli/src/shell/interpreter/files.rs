@@ -8,14 +8,14 @@ use anyhow::{Context as _, bail};
 use clap::error::ErrorKind;
 use tidemark_client::SessionStart;
 
-use super::{Console, Form};
+use super::{Form, Interpreter};
 use crate::commands::transfer::{self, Destination, Endpoint};
 use crate::convert::Source;
 
 /// The longest file that `.read` takes. It is held in memory.
 const TEXT_BYTES_MAX: u64 = 32 << 20;
 
-impl Console {
+impl Interpreter {
     /// Imports what these words say, as `tidemark import` does.
     pub(super) async fn import(
         &mut self,

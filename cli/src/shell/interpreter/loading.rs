@@ -5,14 +5,14 @@ use std::io::Write;
 use anyhow::Context as _;
 use tidemark_client::{Error, FailureKind, Meta};
 
-use super::{Console, Form};
+use super::{Form, Interpreter};
 use crate::commands::transfer::{self, Refused};
 use crate::shell::dump::{self, Dump, Origin};
 use crate::shell::statement_queue::{BYTES_MAX, STATEMENTS_MAX};
 
 const KEEPING: &str = "keep the dump in a temporary file";
 
-impl Console {
+impl Interpreter {
     /// Takes a statement that may begin, continue or end a dump.
     pub(super) async fn watch_for_dump(
         &mut self,

@@ -5,13 +5,13 @@ use std::io::Write;
 use anyhow::Context as _;
 use tidemark_client::{HistoryQuery, Moment, Past};
 
-use super::{Console, Form, Question};
+use super::{Form, Interpreter, Question};
 use crate::commands::db::{HISTORY_LIMIT, history_text, preview_text};
 use crate::moment::short;
 use crate::progress::during;
 use crate::terminal::note;
 
-impl Console {
+impl Interpreter {
     /// Fixes the state of a moment, so that `5m ago` does not move on between two commands.
     pub(super) async fn pin(&self, moment: Moment) -> anyhow::Result<Past> {
         if let Some(past) = moment.as_past() {

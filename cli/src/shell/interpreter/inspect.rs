@@ -5,7 +5,7 @@ use std::io::Write;
 use anyhow::bail;
 use tidemark_client::NodeStatus;
 
-use super::Console;
+use super::Interpreter;
 use crate::output;
 use crate::shell::{plan, render};
 use crate::terminal;
@@ -16,7 +16,7 @@ const SCHEMA: &str = "SELECT sql FROM sqlite_schema \
     WHERE sql IS NOT NULL AND (?1 IS NULL OR name = ?1 COLLATE NOCASE OR tbl_name = ?1 COLLATE NOCASE) \
     ORDER BY tbl_name, type DESC, name";
 
-impl Console {
+impl Interpreter {
     pub(super) fn bookmark(&self, out: &mut (dyn Write + Send)) -> anyhow::Result<()> {
         let open = self.opened()?;
         let Some(session) = &open.session else {

@@ -5,13 +5,13 @@ use std::time::Duration;
 
 use tidemark_client::{AnswerStream, Answers, Error, UnreadResult};
 
-use super::{Console, Form, Read};
+use super::{Form, Interpreter, Read};
 use crate::shell::interrupt::Interrupt;
 use crate::shell::mode::{self, RowReader};
 use crate::shell::{render, statement};
 use crate::terminal::{self, note};
 
-impl Console {
+impl Interpreter {
     /// Writes the answer to these statements, which took `waited` to begin.
     pub(super) async fn present(
         &mut self,
