@@ -1,8 +1,8 @@
 //! Measures Tidemark beside what bounds it, in one run, on one machine.
 //!
 //! ```text
-//! cargo build --profile dist -p tidemark-cli -p tidemark-bench
-//! target/dist/tidemark-bench http
+//! cargo build --release -p tidemark-cli -p tidemark-bench
+//! target/release/tidemark-bench http
 //! ```
 //!
 //! Figures are for comparing lines of one run with each other: machines are shared and noisy. Servers run

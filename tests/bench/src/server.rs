@@ -56,7 +56,7 @@ pub(crate) fn node_program() -> anyhow::Result<String> {
     let path: PathBuf = std::env::current_exe()?.with_file_name("tidemark");
     anyhow::ensure!(
         path.exists(),
-        "{} is missing: build it with `cargo build --profile dist -p tidemark-cli -p tidemark-bench`",
+        "{} is missing: build it with `cargo build --release -p tidemark-cli -p tidemark-bench`",
         path.display()
     );
     Ok(path.to_string_lossy().into_owned())

@@ -152,7 +152,7 @@ async fn restart_of_the_leader_fails_no_request_at_other_nodes() {
 /// At stake: a leader that hangs takes connections and says nothing, whichever of its addresses a replica tries, and its
 /// clients wait for longer than if it had died.
 ///
-/// `TIDEMARK_ROUNDS=51` gives figures as in `docs/benchmarks.md`.
+/// `TIDEMARK_ROUNDS=51` gives enough rounds for figures.
 #[tokio::test(flavor = "multi_thread")]
 async fn clients_of_other_nodes_write_again_soon_whatever_becomes_of_the_leader() {
     let mut cell = far_apart().await;
