@@ -245,6 +245,9 @@ async fn list(nodes: &[Node]) -> BTreeMap<DatabaseId, Database> {
                 copies: vec![Copy::Missing; nodes.len()],
                 verdict: Verdict::Open,
             });
+            if database.name.is_empty() {
+                database.name.clone_from(&status.name);
+            }
             database.copies[index] = match (&status.damaged, &node.silent) {
                 (_, Some(reason)) => Copy::Unread(reason.clone()),
                 (Some(reason), None) => Copy::Damaged(reason.clone()),
@@ -252,6 +255,8 @@ async fn list(nodes: &[Node]) -> BTreeMap<DatabaseId, Database> {
             };
         }
     }
+    let leader = nodes.iter().position(|node| node.status.leading);
+    databases.retain(|_, database| !database.is_deleted(leader));
     for (uuid, database) in &mut databases {
         if database.copies.contains(&Copy::Missing) && !replicated(nodes, *uuid).await {
             for (copy, node) in database.copies.iter_mut().zip(nodes) {
@@ -278,6 +283,12 @@ async fn replicated(nodes: &[Node], database: DatabaseId) -> bool {
 }
 
 impl Database {
+    /// Whether no node has a name for it, and the leader has no copy. A follower that replays its log after a restart makes
+    /// the files of deleted databases again.
+    fn is_deleted(&self, leader: Option<usize>) -> bool {
+        self.name.is_empty() && leader.is_some_and(|leader| self.copies[leader] == Copy::Missing)
+    }
+
     /// Makes the nodes read their pages, if that can decide the verdict or this is the last round.
     async fn inspect(&mut self, nodes: &[Node], is_last_round: bool, late: &mut [bool]) {
         self.verdict = judge(&self.copies);
@@ -371,4 +382,23 @@ fn report(nodes: &[Node], databases: &BTreeMap<DatabaseId, Database>) -> anyhow:
         urls.join(", ")
     )?;
     Ok(())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_a_nameless_database_that_the_leader_lacks_is_deleted() {
+        let named = |name: &str| Database {
+            id: DatabaseId::CATALOGUE,
+            name: name.to_owned(),
+            copies: vec![Copy::Missing, Copy::Unread("not found".to_owned())],
+            verdict: Verdict::Open,
+        };
+        assert!(named("").is_deleted(Some(0)));
+        assert!(!named("").is_deleted(Some(1)));
+        assert!(!named("").is_deleted(None));
+        assert!(!named("shop").is_deleted(Some(0)));
+    }
 }
