@@ -278,15 +278,36 @@ pub(crate) fn explain(node: &NodeClient, error: NodeError) -> anyhow::Error {
     anyhow::Error::new(error).context(context)
 }
 
-/// Returns a hint on how to present a token, if the error is that a node wanted one.
+/// Advice for errors that only their words tell apart. They come from the TLS library and from earlier versions.
+const HINTS: [(&str, &str); 3] = [
+    (
+        "invalid peer certificate: UnknownIssuer",
+        "name the cluster's authority: --tls-ca FILE or TIDEMARK_TLS_CA; `tidemark login` saves it",
+    ),
+    (
+        "No route for that URI",
+        "either the URL has a wrong path, or the node or its leader runs an earlier version that lacks this command",
+    ),
+    (
+        "is neither RFC 3339",
+        "the node or its leader runs an earlier version: give a date and a time, or a whole bookmark",
+    ),
+];
+
+/// Returns advice on an error that the connection's settings or a node's version caused.
 pub(crate) fn hint(error: &anyhow::Error) -> Option<&'static str> {
     let kinds = error.chain().filter_map(|cause| cause.downcast_ref());
     let is_refused = kinds
         .filter_map(tidemark_client::Error::kind)
         .any(|kind| kind == FailureKind::Unauthenticated);
-    is_refused.then_some(
-        "the node wants a token that it knows: --token-file FILE, --token TOKEN, or TIDEMARK_TOKEN; `tidemark login` saves it",
-    )
+    if is_refused {
+        return Some(
+            "the node wants a token that it knows: --token-file FILE, --token TOKEN, or TIDEMARK_TOKEN; `tidemark login` saves it",
+        );
+    }
+    let text = format!("{error:#}");
+    let found = HINTS.iter().find(|(words, _)| text.contains(words));
+    found.map(|&(_, hint)| hint)
 }
 
 #[cfg(test)]
@@ -340,6 +361,25 @@ mod tests {
             check(&[own, other], None, own, None);
             check(&[], None, other, None);
         }
+    }
+
+    #[test]
+    fn unknown_authority_and_earlier_version_get_advice() {
+        let advice = |cause: &'static str| hint(&anyhow!(cause).context("ask the node"));
+        for (cause, words) in [
+            (
+                "client error (Connect): invalid peer certificate: UnknownIssuer",
+                "--tls-ca",
+            ),
+            ("No route for that URI (code 7000)", "earlier version"),
+            (
+                "timestamp => '1.1' is neither RFC 3339 with its offset nor a number",
+                "whole bookmark",
+            ),
+        ] {
+            assert!(advice(cause).unwrap().contains(words), "{cause}");
+        }
+        assert_eq!(advice("invalid peer certificate: Expired"), None);
     }
 
     #[test]

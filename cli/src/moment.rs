@@ -4,9 +4,23 @@ use jiff::Timestamp;
 use jiff::tz::TimeZone;
 use tidemark_client::{Bookmark, Moment, MomentError, ShortBookmark};
 
+use crate::terminal::note;
+
+/// How far a node's clock may be ahead of this machine's.
+const CLOCK_SKEW_MS: u64 = 60_000;
+
 /// Reads a moment. A time without an offset is local.
+///
+/// A future time names the newest state. It gets a warning, because mostly its date or zone is wrong.
 pub(crate) fn parse(text: &str) -> Result<Moment, MomentError> {
-    Moment::parse_in(text, &TimeZone::system())
+    let moment = Moment::parse_in(text, &TimeZone::system())?;
+    let now = Timestamp::now();
+    let latest_ms = now.as_millisecond().unsigned_abs() + CLOCK_SKEW_MS;
+    if matches!(moment, Moment::Time(time_ms) if time_ms > latest_ms) {
+        let now = local(&now.to_string());
+        note!("warning: '{text}' is in the future: it is now {now}");
+    }
+    Ok(moment)
 }
 
 /// Writes a node's time as a local time, which [`parse`] takes.

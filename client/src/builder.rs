@@ -302,12 +302,17 @@ impl std::fmt::Debug for ClientBuilder {
 
 /// `url` without a trailing slash, if it can be asked.
 pub(crate) fn base_url(url: &str) -> Result<String, String> {
-    let parsed = Url::parse(url).map_err(|error| format!("'{url}' is not a URL: {error}"))?;
+    let parsed = Url::parse(url)
+        .map_err(|error| format!("'{url}' is not a URL such as https://host:port: {error}"))?;
     match parsed.scheme() {
         "http" => {}
         "https" if cfg!(feature = "tls") => {}
         "https" => return Err(format!("'{url}' needs this crate's feature 'tls'")),
-        scheme => return Err(format!("'{url}' has scheme '{scheme}', expected 'http'")),
+        scheme => {
+            return Err(format!(
+                "'{url}' has scheme '{scheme}', expected 'http' or 'https'"
+            ));
+        }
     }
     if !parsed.has_host() || parsed.query().is_some() || parsed.fragment().is_some() {
         return Err(format!(

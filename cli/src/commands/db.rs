@@ -48,11 +48,7 @@ enum Command {
         deleted: bool,
     },
     /// Show a database's size, settings and current bookmark
-    Info {
-        /// Name or UUID [default: the only one there is]
-        #[arg(env = "TIDEMARK_DATABASE")]
-        database: Option<String>,
-    },
+    Info(OptionalDatabase),
     /// Delete a database
     Delete {
         /// Name or UUID
@@ -101,10 +97,25 @@ struct CreateArgs {
 }
 
 #[derive(clap::Args, Debug)]
-struct HistoryArgs {
-    /// Name or UUID [default: the only one there is]
-    #[arg(env = "TIDEMARK_DATABASE")]
+struct OptionalDatabase {
+    /// Name or UUID; wins over --database
+    #[arg(value_name = "DATABASE")]
+    name: Option<String>,
+    /// Database, by name or UUID [default: the only one there is]
+    #[arg(long, short, env = "TIDEMARK_DATABASE", value_name = "NAME")]
     database: Option<String>,
+}
+
+impl OptionalDatabase {
+    fn name(&self) -> Option<&str> {
+        self.name.as_deref().or(self.database.as_deref())
+    }
+}
+
+#[derive(clap::Args, Debug)]
+struct HistoryArgs {
+    #[command(flatten)]
+    database: OptionalDatabase,
     /// Only transactions that created, altered or dropped something
     #[arg(long)]
     schema: bool,
@@ -132,7 +143,7 @@ pub(crate) async fn run(args: Args) -> anyhow::Result<()> {
     match args.command {
         Command::Create(args) => databases.create(args).await,
         Command::List { deleted } => databases.list(deleted).await,
-        Command::Info { database } => databases.info(database.as_deref()).await,
+        Command::Info(database) => databases.info(database.name()).await,
         Command::Delete { database, yes } => databases.delete(&database, yes).await,
         Command::Undelete { database, new_name } => {
             databases.undelete(&database, new_name.as_deref()).await
@@ -207,7 +218,7 @@ impl Databases {
             }
             Err(error) if error.kind() == Some(FailureKind::NoDatabase) => {
                 bail!(
-                    "the leader finds no deleted database {database}: see `tidemark db list --deleted`"
+                    "the leader finds no deleted database {database}: see `tidemark db list --deleted`. An earlier version finds it only by its UUID"
                 )
             }
             made => made?,
@@ -237,7 +248,7 @@ impl Databases {
     }
 
     async fn history(&self, args: HistoryArgs) -> anyhow::Result<()> {
-        let info = find_database(&self.client, args.database.as_deref()).await?;
+        let info = find_database(&self.client, args.database.name()).await?;
         let query = HistoryQuery {
             until: args.until,
             schema_only: args.schema,

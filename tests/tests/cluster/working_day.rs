@@ -143,6 +143,8 @@ async fn day_needs_only_the_program() {
 async fn log_in(user: &User, cluster: &Cluster) {
     let login = format!("tidemark login {}", cluster.replicas[0].url());
     user.is_refused(&login, "nothing was saved").await;
+    user.is_refused(&login.replace("http://", ""), "https://host:port")
+        .await;
     user.runs(&format!("echo {TOKEN} | {login} --token-file /dev/stdin"))
         .await;
     user.runs("tidemark health && tidemark audit").await;
@@ -165,6 +167,12 @@ async fn restore(user: &User, before: &str) {
     assert!(user.towns("shop").await.contains("no such table"));
     user.is_refused("tidemark db restore shop --to '1h ago'", "was made at")
         .await;
+    for (moment, is_future) in [("2999-01-01", true), ("now", false)] {
+        let line = format!("tidemark db restore shop --dry-run --to {moment}");
+        let ran = user.types(&line).await;
+        assert!(ran.success(), "{ran:?}");
+        assert_eq!(ran.err.contains("is in the future"), is_future, "{ran:?}");
+    }
 
     let restored = user.runs(&restore).await;
     assert_eq!(user.towns("shop").await, TOWNS);
@@ -194,6 +202,7 @@ async fn delete_and_undelete(user: &User) {
     // The one that was deleted last comes first. It was never written to.
     user.runs("tidemark db undelete shop --as empty").await;
     let empty = user.json("tidemark db info empty").await;
+    assert_eq!(user.json("tidemark db info --database empty").await, empty);
     assert_eq!(empty["num_tables"], 0);
     assert_eq!(empty["read_replication"]["mode"], "disabled");
     user.runs("tidemark db undelete shop").await;
