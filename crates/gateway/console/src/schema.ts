@@ -72,6 +72,18 @@ export function primaryKey({ columns }: Table): string[] {
   return parts.map(({ name }) => name);
 }
 
+/** Warns of the tables that lose rows when a row of `table` is deleted. The text is empty if there are none. */
+export function cascadeWarning(tables: Table[], table: Table): string {
+  const childrenOf = (parent: Table) =>
+    tables.filter(({ references }) =>
+      references.some((key) => key.onDelete === "CASCADE" && named([parent], key.table)),
+    );
+  const reached = new Set(childrenOf(table));
+  for (const parent of reached) for (const child of childrenOf(parent)) reached.add(child);
+  const names = Array.from(reached, ({ name }) => name);
+  return names.length > 0 ? `This also deletes any dependent rows in ${names.join(", ")}.` : "";
+}
+
 /** Reads the schema of the state that `state` asks for. */
 export async function schema(database: string, state: RunOptions): Promise<Table[]> {
   const { results } = await run(database, TABLES, state);

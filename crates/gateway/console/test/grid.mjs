@@ -34,6 +34,11 @@ const TABLES = `
   CREATE TABLE twins (rowid TEXT, n, k, FOREIGN KEY (N, K) REFERENCES "A/B? ""c"" <i>#%");
   INSERT INTO twins VALUES ('same', ${MAX}, x'01'), ('same', ${MAX}, x'01'), ('same', NULL, x'01');
   CREATE VIRTUAL TABLE notes USING fts5(body); INSERT INTO notes VALUES ('ebb');
+  CREATE TABLE keyless (name, state); INSERT INTO keyless VALUES ('a', 'new'), ('b', 'new'), ('c', 'new');
+  CREATE TABLE people (id INTEGER PRIMARY KEY, name TEXT, zip);
+  INSERT INTO people VALUES (1, 'Émile (x)', 1), (2, NULL, x'ff00'), (3, 'émile x', 3);
+  CREATE TABLE posts (id INTEGER PRIMARY KEY, author REFERENCES People ON DELETE CASCADE);
+  CREATE TABLE replies (post REFERENCES posts ON DELETE CASCADE);
   CREATE VIEW texts AS SELECT id, t FROM kinds`;
 
 async function keys(page, ...pressed) {
@@ -176,6 +181,36 @@ async function savesAllOrNothing(page) {
   await refused(page, "deleted the row with id = 2");
 }
 
+async function discardsOnlyEditsThatLostTheirPlace(page) {
+  await openTable(page, "keyless");
+  await edit(page, 2, 2, "paid");
+  await sql("DELETE FROM keyless WHERE name = 'a'");
+  await sql("VACUUM");
+  await refused(page, "may be another one now");
+  assert(await page.isHidden("#unsaved"));
+
+  await openTable(page, "people");
+  await edit(page, 1, 3, "9");
+  await edit(page, 3, 2, "Émile x");
+  await sql("ALTER TABLE people RENAME zip TO code");
+  await page.click("#rows-refresh");
+  await page.waitForSelector('[title="Sort by code"]');
+  await refused(page, "no longer has zip");
+  await save(page);
+  await holds("SELECT name, code FROM people WHERE id <> 2", ["Émile (x)", 1], ["Émile x", 3]);
+}
+
+async function searchesAnyCaseAndWarnsOfCascades(page) {
+  await page.fill("#row-search", "éMILE (");
+  await page.press("#row-search", "Enter");
+  await reads(page, "#page", "Rows 1 to 1 of 1");
+  await page.getByLabel("Select row 1").click();
+  await page.click("#rows-delete");
+  await shows(page, "#unsaved-count", "dependent rows in posts, replies.");
+  await save(page);
+  await holds("SELECT id FROM people", [2], [3]);
+}
+
 async function findsRowsByAnyKey(page) {
   await openTable(page, "twins");
   await edit(page, 2, 1, "007");
@@ -218,5 +253,7 @@ await visit(url + PREFIX, { program, width: 1440, height: 900, prepare }, async 
   await scrollsThroughAMillionRows(page);
   await keepsEveryValueExact(page);
   await savesAllOrNothing(page);
+  await discardsOnlyEditsThatLostTheirPlace(page);
+  await searchesAnyCaseAndWarnsOfCascades(page);
   await findsRowsByAnyKey(page);
 });

@@ -53,6 +53,15 @@ test("a value that is typed as it is shown stays the same", () => {
   assert.equal(source.typedValue("a\nc", { name: "c", type: "TEXT" }, "a\r\nb"), "a\r\nc");
 });
 
+test("a boolean is stored as a number, unless the cell held a text", () => {
+  const typed = (text, before = 0) => source.typedValue(text, { name: "c", type: "boolean" }, before);
+  assert.deepEqual(
+    [typed("true"), typed("FALSE", null), typed("1"), typed(""), typed("t", "f")],
+    [1n, 0n, 1n, null, "t"],
+  );
+  assert.throws(() => typed("yes"), /Write true, false/);
+});
+
 test("only a local time gets an offset, that of its season", () => {
   assert.equal(source.momentParam("2026-12-26 9:46").timestamp, "2026-12-26T09:46:00-03:30");
   assert.equal(source.momentParam("2026-07-01").timestamp, "2026-07-01T00:00:00-02:30");

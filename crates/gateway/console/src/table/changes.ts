@@ -3,7 +3,7 @@
 import { ApiError, randomId, run, type Statement, type Value } from "../api.js";
 import { touch } from "../databases.js";
 import { saw } from "../query.js";
-import { primaryKey } from "../schema.js";
+import { named, primaryKey } from "../schema.js";
 import { quoted } from "../sql.js";
 import { cellOf, type Reader, type Row, where } from "./reader.js";
 import { type Cell, isLarge, literal } from "./values.js";
@@ -35,6 +35,10 @@ export class Changes {
 
   get size(): number {
     return this.#rows.size + (this.added ? 1 : 0);
+  }
+
+  get deletes(): boolean {
+    return [...this.#rows.values()].some(({ deletes }) => deletes);
   }
 
   of(row: Row): Change | undefined {
@@ -87,6 +91,7 @@ export class Changes {
   /** Saves all changes or none. Returns the key of the added row, if there is one. */
   async save(): Promise<Row | undefined> {
     const { database, key, table } = this.reader;
+    if (!this.#unknown) this.#discardLostColumns();
     const changes = [...this.#rows.values()];
     const batch = [...changes.map((change, index) => this.#check(change, index)), ...this.#statements()];
     const insert = this.added && table.kind === "table" && key.length > 0 && batch.at(-1);
@@ -111,6 +116,18 @@ export class Changes {
       const conflict = changes[Number(new RegExp(`${CONFLICT} (\\d+)`).exec(reason)?.[1])];
       throw new Error(`Nothing was saved: ${conflict ? await this.#explain(conflict) : reason}.`);
     }
+  }
+
+  /** The grid cannot show an edit of a column that was dropped or renamed, and it would block all others. */
+  #discardLostColumns(): void {
+    const changes = [...this.#rows.values()];
+    const edited = new Set(changes.flatMap(({ values }) => [...values.keys()]));
+    const lost = [...edited].filter((name) => !named(this.reader.table.columns, name));
+    if (lost.length === 0) return;
+    for (const { row } of changes) for (const name of lost) this.#change(row, ({ values }) => values.delete(name));
+    throw new Error(
+      `Nothing was saved: the table no longer has ${lost.join(", ")}, so your edits there are discarded.`,
+    );
   }
 
   /** Deletions come last, so that a cascade does not take a row that an update moves elsewhere. */
@@ -155,12 +172,17 @@ export class Changes {
       this.forget(row);
       return `somebody else deleted the row with ${row.id}, so your change to it is discarded`;
     }
+    const differing = this.#watched(change).filter(
+      (name) => !isLarge(cellOf(row, name)) && shortLiteral(cellOf(now, name)) !== shortLiteral(cellOf(row, name)),
+    );
+    const key = primaryKey(this.reader.table);
+    // A VACUUM or a deletion may have given the rowid to another row.
+    if (differing.some((name) => (key.length > 0 ? key.includes(name) : !change.values.has(name)))) {
+      this.forget(row);
+      return `the row with ${row.id} may be another one now, so your change to it is discarded. Refresh the table`;
+    }
     change.row = now;
-    const news = this.#watched(change)
-      .filter(
-        (name) => !isLarge(cellOf(row, name)) && shortLiteral(cellOf(now, name)) !== shortLiteral(cellOf(row, name)),
-      )
-      .map((name) => `; ${name} is now ${shortLiteral(cellOf(now, name))}`);
+    const news = differing.map((name) => `; ${name} is now ${shortLiteral(cellOf(now, name))}`);
     return `somebody else changed the row with ${row.id}${news.join("")}. Save again to overwrite that`;
   }
 }

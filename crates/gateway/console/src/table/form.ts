@@ -26,10 +26,12 @@ interface Form {
   focus?: string;
   /** These lead to the rows that refer to this one. */
   links?: HTMLElement[];
+  /** This is shown before the row is deleted. */
+  cascade?: string;
   saved: (added: Row | undefined) => void;
 }
 
-export function openForm({ reader, row, unsaved, focus, links = [], saved }: Form): void {
+export function openForm({ reader, row, unsaved, focus, links = [], cascade = "", saved }: Form): void {
   const changes = new Changes(reader);
   const isFixed = reader.readOnly !== null || row?.id === null;
   const show = () => {
@@ -57,6 +59,7 @@ export function openForm({ reader, row, unsaved, focus, links = [], saved }: For
   $("row-delete").hidden = isFixed || !row;
   $("row-delete").onclick = () => {
     if (row) changes.setDeleted(row, true);
+    say(notice, cascade);
     show();
   };
   dialog.onsubmit = async (event) => {

@@ -9,7 +9,7 @@ import { count, counted } from "../format.js";
 import { shortBookmark } from "../moment.js";
 import { onPage, showPlace } from "../navigation.js";
 import { edit, onSchema, refresh, saw } from "../query.js";
-import { named, schema, type Table } from "../schema.js";
+import { cascadeWarning, named, schema, type Table } from "../schema.js";
 import { quoted } from "../sql.js";
 import { Changes, EDITED_BYTES_MAX } from "./changes.js";
 import { showFilters, sortBy } from "./filters.js";
@@ -33,6 +33,8 @@ let grid: Grid | undefined;
 let opening: Rows | undefined;
 /** This is the `place()` that is shown. */
 let shown = "";
+/** This notice ends when rows arrive. */
+let loadFailure = "";
 
 const isOpen = () => ["tables", "schema"].includes(address().page);
 const warn = (text: string) => say(notice, text);
@@ -147,11 +149,13 @@ async function load(first = grid?.first ?? 0): Promise<void> {
       $("rows").prepend(grid.view);
     }
     grid.show(rows, first);
+    if (notice.textContent === loadFailure) warn("");
   } catch (error) {
     if (opening !== rows) return;
     grid?.close();
     grid = undefined;
-    warn(messageOf(error));
+    loadFailure = messageOf(error);
+    warn(loadFailure);
   }
   opening = undefined;
   showStatus();
@@ -180,7 +184,8 @@ function showStatus(): void {
   $("rows-delete").hidden = !ticked?.size;
   say($("rows-delete"), `Delete ${counted(ticked?.size ?? 0, "row")}`);
   $("unsaved").hidden = !changes?.size;
-  say($("unsaved-count"), `${counted(changes?.size ?? 0, "row")} not saved`);
+  const cascade = changes?.deletes ? cascadeWarning(tables, changes.reader.table) : "";
+  say($("unsaved-count"), `${counted(changes?.size ?? 0, "row")} not saved${cascade && `. ${cascade}`}`);
   if ($<HTMLDetailsElement>("unsaved-details").open) say($("unsaved-sql"), changes?.text() ?? "");
 }
 
@@ -224,7 +229,8 @@ async function openRow(seen: Row, focus?: string): Promise<void> {
       changes?.forget(row);
       void load();
     };
-    openForm({ reader, row, focus, saved, unsaved: changes?.of(row), links: referrers(reader, row) });
+    const cascade = cascadeWarning(tables, reader.table);
+    openForm({ reader, row, focus, saved, cascade, unsaved: changes?.of(row), links: referrers(reader, row) });
   } catch (error) {
     warn(messageOf(error));
   }

@@ -61,8 +61,15 @@ export function conditionsOf(table: Table, { filters, search }: Selection): Stat
   const conditions = filters.map((filter) => conditionOf(table, filter));
   if (!search) return conditions;
   // A list has no depth, unlike a chain of OR. This condition comes first, so its parameter has the number 1.
-  const found = table.columns.map(({ name }) => `instr(lower(${qualified(name)}), lower(?1)) > 0`);
-  return [{ sql: `1 IN (${found.join(", ")})`, params: [search] }, ...conditions];
+  const found = table.columns.map(({ name }) => contains(qualified(name), search, "?1"));
+  return [{ sql: `1 IN (${found.map(({ sql }) => sql).join(", ")})`, params: found[0]?.params ?? [] }, ...conditions];
+}
+
+/** Ignores case. `lower` is faster than a regular expression, but knows only ASCII. */
+function contains(name: string, text: string, parameter: string): Statement {
+  const isPlain = !/(?!\p{ASCII})\p{Cased}/u.test(text);
+  if (isPlain) return { sql: `instr(lower(${name}), lower(${parameter})) > 0`, params: [text] };
+  return { sql: `${name} REGEXP ${parameter}`, params: [`(?i)${text.replace(/[\\^$.*+?()[\]{}|]/g, "\\$&")}`] };
 }
 
 function conditionOf(table: Table, { column, operator, text }: Filter): Statement {
@@ -80,7 +87,7 @@ function conditionOf(table: Table, { column, operator, text }: Filter): Statemen
     case "gt":
       return { sql: `${name} > ?`, params: [value] };
     case "has":
-      return { sql: `instr(lower(${name}), lower(?)) > 0`, params: [text] };
+      return contains(name, text, "?");
     default:
       return { sql: `${name} IS ${operator === "null" ? "" : "NOT "}NULL`, params: [] };
   }

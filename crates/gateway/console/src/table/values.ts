@@ -57,6 +57,14 @@ export function blobIn(text: string): Uint8Array | undefined {
   return Uint8Array.from(digits.match(/../g) ?? [], (pair) => Number.parseInt(pair, 16));
 }
 
+/** SQLite would keep `true` as a text, which a condition takes for false. */
+function booleanIn(text: string, column: string): Value {
+  const word = text.trim().toLowerCase();
+  if (word === "") return null;
+  if (word === "true" || word === "false") return BigInt(word === "true");
+  throw new Error(`${column} holds booleans, and "${text}" is not one. Write true, false, 1 or 0.`);
+}
+
 /** Reads what was typed over `before`. Throws where a slip would change the type of the value or lose digits. */
 export function typedValue(text: string, { name, type }: Pick<Column, "name" | "type">, before: Value): Value {
   if (before instanceof Uint8Array) {
@@ -74,6 +82,7 @@ export function typedValue(text: string, { name, type }: Pick<Column, "name" | "
   if (!isUntyped && /^[+-]?\d+$/.test(text.trim())) {
     throw new Error(`${name} cannot hold ${text} without losing digits: an integer has 64 bits.`);
   }
+  if (!wasText && /^BOOL/i.test(type)) return booleanIn(text, name);
   if (wasText || !NUMERIC_TYPE.test(type)) return kept;
   if (text.trim() === "") return null;
   throw new Error(`${name} holds numbers, and "${text}" is not one. Write it like 1234.5.`);
