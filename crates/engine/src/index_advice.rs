@@ -1,7 +1,7 @@
 //! Finds indexes that improve the plan of a query, by asking SQLite's planner.
 //!
-//! The schema and its statistics are copied to an empty database in memory ([`schema_copy`]). The query never runs, and no
-//! row is read or written. For each statement:
+//! The schema and its statistics are copied to an empty database in memory ([`schema_copy`]). The query never runs, and
+//! nothing is written. For each statement:
 //!
 //! 1. Create all [`candidates`] at once, and keep those that the planner uses. A join may gain only from two together.
 //! 2. Add columns to each while that lowers the [`cost`] of the plan.

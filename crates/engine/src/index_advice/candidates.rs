@@ -61,9 +61,20 @@ impl Candidates {
         let literal = quote_text(table);
         let columns = format!("SELECT name FROM pragma_table_xinfo({literal})");
         let columns = copy.rows(&columns)?.concat();
-        let keys: Vec<_> = (0..words.len())
-            .flat_map(|at| keys_at(&words[at..], &columns))
-            .collect();
+        let (mut keys, mut unselective) = (Vec::new(), Vec::new());
+        for at in 0..words.len() {
+            // The planner takes `deleted_at IS NULL` for a narrow search, and would give up better indexes for it.
+            if let [name, is, null, ..] = &words[at..]
+                && is.is("IS")
+                && null.is("NULL")
+                && let Some(key) = column(name, &columns)
+                && copy.is_mostly_null(table, &key)?
+            {
+                unselective.push(key);
+            } else {
+                keys.extend(keys_at(&words[at..], &columns));
+            }
+        }
         for key in &keys {
             self.add(table, vec![key.clone()]);
         }
@@ -76,7 +87,7 @@ impl Candidates {
         );
         for first in copy.rows(&first_columns)?.concat() {
             let first = quoted(&first);
-            if keys.contains(&first) {
+            if keys.contains(&first) || unselective.contains(&first) {
                 for key in keys.iter().filter(|key| **key != first) {
                     self.add(table, vec![first.clone(), key.clone()]);
                 }

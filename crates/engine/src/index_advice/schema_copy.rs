@@ -4,7 +4,7 @@ use std::collections::HashMap;
 use std::path::Path;
 use std::time::{Duration, Instant};
 
-use tidemark_protocol::dump::quote_text;
+use tidemark_protocol::dump::{quote_text, quoted};
 
 use crate::error::EngineError;
 use crate::ffi::{Connection, Prepared, Setup, Step};
@@ -21,15 +21,22 @@ const HAS_STATISTICS: &str = "SELECT name FROM sqlite_schema WHERE name = 'sqlit
 const STATISTICS: &str = "SELECT format('INSERT INTO sqlite_stat1 VALUES (%Q, %Q, %Q)', tbl, idx, stat) FROM sqlite_stat1";
 /// Creates the table of statistics, and makes the planner read it.
 const LOAD_STATISTICS: &str = "ANALYZE sqlite_schema";
+const SAMPLED_ROWS: usize = 1000;
 
 pub(super) struct SchemaCopy {
+    original: Reader,
     connection: Connection,
     deadline: Instant,
 }
 
 impl SchemaCopy {
-    pub(super) fn of(reader: Reader, limits: &Limits, deadline: Instant) -> Result<Self, RunError> {
-        let statements = read_schema(reader)?;
+    pub(super) fn of(
+        mut original: Reader,
+        limits: &Limits,
+        deadline: Instant,
+    ) -> Result<Self, RunError> {
+        let statements = read_schema(&mut original)?;
+        original.sql.connection().bound(deadline, None);
         let setup = Setup {
             exclusive: false,
             limits,
@@ -39,6 +46,7 @@ impl SchemaCopy {
             .map_err(|code| RunError::Storage(EngineError::of_code("copy a schema", code)))?;
         connection.bound(deadline, None);
         let copy = Self {
+            original,
             connection,
             deadline,
         };
@@ -74,6 +82,16 @@ impl SchemaCopy {
         )
     }
 
+    /// Whether a key is NULL in most of the first rows of the original table.
+    pub(super) fn is_mostly_null(&self, table: &str, key: &str) -> Result<bool, RunError> {
+        self.check_deadline()?;
+        let table = quoted(table);
+        let sql = format!(
+            "SELECT avg(missing) > 0.5 FROM (SELECT {key} IS NULL AS missing FROM {table} NOT INDEXED LIMIT {SAMPLED_ROWS})"
+        );
+        Ok(query(self.original.sql.connection(), &sql, |row| row.integer(0))? == [1])
+    }
+
     /// Returns `wanted`, with a number behind it if the schema has that name already.
     pub(super) fn unused_name(&self, wanted: &str) -> Result<String, RunError> {
         let (mut name, mut number) = (wanted.to_owned(), 1);
@@ -100,7 +118,7 @@ impl SchemaCopy {
 }
 
 /// Returns the statements that make the copy. The reader's snapshot ends here.
-fn read_schema(mut reader: Reader) -> Result<Vec<String>, RunError> {
+fn read_schema(reader: &mut Reader) -> Result<Vec<String>, RunError> {
     reader.sql.begin_read().map_err(RunError::Storage)?;
     let read = |sql| query(reader.sql.connection(), sql, texts).map(|rows| rows.concat());
     let mut statements = read(DEFINITIONS)?;
@@ -109,6 +127,7 @@ fn read_schema(mut reader: Reader) -> Result<Vec<String>, RunError> {
         statements.extend(read(STATISTICS)?);
         statements.push(LOAD_STATISTICS.to_owned());
     }
+    reader.sql.roll_back().map_err(RunError::Storage)?;
     Ok(statements)
 }
 

@@ -164,6 +164,27 @@ fn statistics_count_and_an_existing_index_is_extended() {
 }
 
 #[test]
+fn is_null_gets_an_index_only_if_few_rows_match() {
+    let schema = "CREATE TABLE jobs (created, done, deleted);
+        INSERT INTO jobs VALUES (1, 1, 1), (2, 2, NULL), (3, NULL, NULL)";
+    check_on(
+        schema,
+        "SELECT * FROM jobs WHERE done IS NULL",
+        &["jobs (done)"],
+    );
+    check_on(schema, "SELECT * FROM jobs WHERE deleted IS NULL", &[]);
+    check_on(
+        schema,
+        "SELECT * FROM jobs WHERE deleted < ?",
+        &["jobs (deleted)"],
+    );
+    let newest = "SELECT * FROM jobs j WHERE j.deleted IS NULL ORDER BY created DESC LIMIT ?";
+    check_on(schema, newest, &["jobs (created)"]);
+    let indexed = format!("{schema}; CREATE INDEX by_deleted ON jobs (deleted)");
+    check_on(&indexed, newest, &["jobs (deleted, created)"]);
+}
+
+#[test]
 fn nothing_is_suggested_where_no_index_helps() {
     for sql in [
         "SELECT * FROM customers WHERE id = ? AND city = ?",
