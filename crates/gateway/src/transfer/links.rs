@@ -18,7 +18,8 @@ const SLOTS_MAX: usize = 1024;
 pub(crate) struct Links<F> {
     slots: HashMap<Secret, UploadLink>,
     uploads: HashMap<(DatabaseId, Etag), Upload<F>>,
-    downloads: HashMap<Secret, Download<F>>,
+    /// Each download, and when it was last fetched.
+    downloads: HashMap<Secret, (Download<F>, Option<Instant>)>,
 }
 
 /// Says which file may be uploaded at a link.
@@ -129,18 +130,29 @@ impl<F: Clone> Links<F> {
     }
 
     pub(crate) fn offer(&mut self, secret: Secret, download: Download<F>) {
-        self.downloads.insert(secret, download);
+        self.downloads.insert(secret, (download, None));
     }
 
     pub(crate) fn download(&mut self, secret: Secret, now: Instant) -> Option<Download<F>> {
         self.expire(now);
-        self.downloads.get(&secret).cloned()
+        let (download, fetched) = self.downloads.get_mut(&secret)?;
+        *fetched = Some(now);
+        Some(download.clone())
+    }
+
+    /// Forgets the download that was fetched longest ago. Returns false if none was fetched.
+    pub(crate) fn forget_oldest_fetched(&mut self) -> bool {
+        let downloads = self.downloads.iter();
+        let fetched = downloads.filter_map(|(secret, (_, fetched))| Some((*secret, (*fetched)?)));
+        let oldest = fetched.min_by_key(|(_, fetched)| *fetched);
+        oldest.is_some_and(|(secret, _)| self.downloads.remove(&secret).is_some())
     }
 
     /// Forgets what is too old.
     pub(crate) fn expire(&mut self, now: Instant) {
         self.slots.retain(|_, slot| now < slot.expires);
         self.uploads.retain(|_, upload| now < upload.expires);
-        self.downloads.retain(|_, download| now < download.expires);
+        self.downloads
+            .retain(|_, (download, _)| now < download.expires);
     }
 }

@@ -200,6 +200,12 @@ impl Spool {
         Ok(Arc::new(spooled))
     }
 
+    /// Whether more than half of either limit is used.
+    pub(crate) fn is_half_full(&self) -> bool {
+        self.files.load(Ordering::Relaxed) > self.config.files_max / 2
+            || self.used.load(Ordering::Relaxed) > self.config.bytes_max / 2
+    }
+
     /// Bytes that more files may take now.
     pub(super) fn room_bytes(&self) -> Result<u64, SpoolError> {
         let used = self.used.load(Ordering::Relaxed);

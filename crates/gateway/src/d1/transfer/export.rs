@@ -187,7 +187,7 @@ fn begin(
     at: Bookmark,
 ) -> Result<Result<JobId, Busy>, Failure> {
     let transfers = &gateway.transfers;
-    transfers.spool()?;
+    let spool = transfers.spool()?;
     let mut state = transfers.state.lock();
     if state.exports.is_running(database) {
         return Ok(Err(Busy));
@@ -197,6 +197,8 @@ fn begin(
         return Ok(Err(Busy));
     };
     state.exports.add_message(job, "Starting export...");
+    // Otherwise a script that exports many databases would block all imports and exports for an hour.
+    while spool.is_half_full() && state.links.forget_oldest_fetched() {}
     drop(state);
     let gateway = Arc::clone(gateway);
     let work = async move { run(&gateway, database, content, output, title, job, permit).await };

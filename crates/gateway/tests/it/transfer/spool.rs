@@ -86,3 +86,26 @@ async fn node_without_a_spool_says_so() {
     let message = got.failure(400, 7400, "bad_request");
     assert!(message.contains("spool"), "{message}");
 }
+
+#[tokio::test]
+async fn fetched_exports_make_room_and_others_stay() {
+    let limits: [fn(&mut SpoolConfig); 2] = [
+        |config| config.files_max = 6,
+        |config| config.bytes_max = 6 * 4096,
+    ];
+    for limit in limits {
+        let world = World::with(Double::leading(), limit, |_| {}).await;
+        let export = async || {
+            world.node.script_exports([Reply::Answer(SQL.into())]);
+            let ended = world.export(json!({ "output_format": "polling" })).await;
+            assert_eq!(ended["status"], json!("complete"), "{ended}");
+            let url = ended["result"]["signed_url"].as_str().unwrap();
+            url.strip_prefix(&world.base).unwrap().to_owned()
+        };
+        let waiting = export().await;
+        for _ in 0..10 {
+            assert_eq!(world.get(&export().await).await.body, SQL.as_bytes());
+        }
+        assert_eq!(world.get(&waiting).await.body, SQL.as_bytes());
+    }
+}
