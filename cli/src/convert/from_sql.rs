@@ -33,7 +33,11 @@ pub(crate) fn from_sql(
     let mut rows =
         RowWriter::new(BufWriter::new(out), form).escape_formulas(output.escape_formulas);
     let read = file.read(&format!("SELECT * FROM {}", quoted(&table)), &mut rows);
-    let notes = rows.formula_note().into_iter().chain(rows.bytes_note());
+    let notes = rows
+        .formula_note()
+        .into_iter()
+        .chain(rows.bytes_note())
+        .chain(rows.invalid_text_note());
     // What went wrong with the output explains why the read ended.
     rows.finish().context("write the rows")?;
     read?;

@@ -35,7 +35,7 @@ pub(super) fn read(path: &Path, allowed: Allowed) -> anyhow::Result<Input> {
         let read = reader.by_ref().take(HEAD_BYTES).read_to_end(&mut head);
         read.context(failure)?;
         let content = Content::of(&head);
-        let mut whole = Cursor::new(head).chain(reader);
+        let mut whole = Cursor::new(head.clone()).chain(reader);
         match content {
             Content::Gzip => {
                 failure = "gzip cannot unpack it, so it may be cut off or damaged";
@@ -49,11 +49,15 @@ pub(super) fn read(path: &Path, allowed: Allowed) -> anyhow::Result<Input> {
             Content::Sqlite if !allowed.sqlite => bail!(
                 "a node opens SQLite files for administrators of the cluster alone; use `tidemark import`"
             ),
-            Content::Sqlite if is_file && layer == 0 => return Ok(Input::Sqlite),
+            Content::Sqlite if is_file && layer == 0 => {
+                check_last_page(&head, path.metadata()?.len())?;
+                return Ok(Input::Sqlite);
+            }
             Content::Sqlite => {
                 let folder = TempDir::new().context("make a temporary directory")?;
                 let mut copy = File::create(folder.path().join(INPUT))?;
-                io::copy(&mut whole, &mut copy).context(failure)?;
+                let bytes = io::copy(&mut whole, &mut copy).context(failure)?;
+                check_last_page(&head, bytes)?;
                 return Ok(Input::SqliteCopy(folder));
             }
             Content::Text => {
@@ -69,4 +73,21 @@ pub(super) fn read(path: &Path, allowed: Allowed) -> anyhow::Result<Input> {
         }
     }
     bail!("the file is compressed more than {LAYERS_MAX} times: unpack it first")
+}
+
+/// Fails if a SQLite file ends inside a page. SQLite notices missing pages, but fills a partial one with zeros.
+fn check_last_page(head: &[u8], bytes: u64) -> anyhow::Result<()> {
+    let Some(&[high, low, .., a, b, c, d]) = head.get(16..32) else {
+        // SQLite refuses a file without a header.
+        return Ok(());
+    };
+    let page_bytes = match u16::from_be_bytes([high, low]) {
+        1 => 65_536,
+        size => u64::from(size),
+    };
+    let expected = page_bytes * u64::from(u32::from_be_bytes([a, b, c, d]));
+    if page_bytes.is_power_of_two() && bytes < expected && !bytes.is_multiple_of(page_bytes) {
+        bail!("the SQLite file is malformed: it is cut off after {bytes} of {expected} bytes");
+    }
+    Ok(())
 }

@@ -63,7 +63,15 @@ pub(super) fn write(
         for ((name, value), column) in pairs.iter().zip(&columns) {
             let Some(column) = column else { continue };
             let place = || format!("line {line}, \"{name}\"");
-            let field = Field::read(value).with_context(place)?;
+            let mut field = Field::read(value).with_context(place)?;
+            // D1 answers with a list of numbers for bytes.
+            if objects.has_opened_answer
+                && column.affinity == Affinity::Blob
+                && let Field::Nested(list) = field
+                && let Ok(bytes) = serde_json::from_str(list)
+            {
+                field = Field::Bytes(bytes);
+            }
             let is_padded = column.affinity != Affinity::Text
                 && matches!(field, Field::Number(number) if !number.fits_real() && number.is_padded_real());
             if is_padded {

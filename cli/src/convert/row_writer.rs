@@ -42,6 +42,7 @@ pub(crate) struct RowWriter<W> {
     /// The number of cells that a spreadsheet would run.
     formulas: u64,
     has_bytes: bool,
+    has_invalid_text: bool,
     /// The row that a read is about to give.
     values: Vec<Value>,
     failed: Option<io::Error>,
@@ -58,6 +59,7 @@ impl<W: Write> RowWriter<W> {
             escapes_formulas: false,
             formulas: 0,
             has_bytes: false,
+            has_invalid_text: false,
             values: Vec::new(),
             failed: None,
         }
@@ -88,6 +90,12 @@ impl<W: Write> RowWriter<W> {
     pub(super) fn bytes_note(&self) -> Option<String> {
         let note = "bytes are written as hexadecimal digits, which an import reads back only into a BLOB column";
         self.has_bytes.then(|| note.to_owned())
+    }
+
+    /// Returns a note for the user if a text could not be written as it is.
+    pub(super) fn invalid_text_note(&self) -> Option<String> {
+        let note = "warning: bytes of texts that are not UTF-8 became U+FFFD; an export as SQL or SQLite keeps them";
+        self.has_invalid_text.then(|| note.to_owned())
     }
 
     /// Names the columns, before the first row.
@@ -239,6 +247,8 @@ impl<W: Write> ResultSink for RowWriter<W> {
     }
 
     fn cell(&mut self, _: usize, value: ValueRef<'_>) {
+        self.has_invalid_text |=
+            matches!(value, ValueRef::Text(text) if str::from_utf8(text).is_err());
         self.values.push(value.to_owned());
     }
 

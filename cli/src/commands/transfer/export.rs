@@ -6,15 +6,18 @@ use std::path::{Path, PathBuf};
 
 use anyhow::{Context as _, bail};
 use clap::Parser;
+use flate2::Compression;
+use flate2::write::GzEncoder;
 use tempfile::{NamedTempFile, TempDir};
 use tidemark_protocol::Moment;
-use tidemark_protocol::convert::{FileFormat, OutputFile};
+use tidemark_protocol::convert::{FileFormat, OutputFile, unpacked_name};
 use tidemark_protocol::dump::DumpOptions;
 use tokio::task::spawn_blocking;
 
 use super::remote::Wanted;
 use super::{Endpoint, Target};
 use crate::convert::{Format, from_sql};
+use crate::progress::Progress;
 use crate::terminal::{self, note};
 
 const STDOUT: &str = "/dev/stdout";
@@ -32,7 +35,7 @@ pub(crate) struct Args {
 /// What to write, and where.
 #[derive(clap::Args, Debug)]
 pub(crate) struct Destination {
-    /// File to write [default: standard output]
+    /// File to write, compressed if it ends in .gz or .zst [default: standard output]
     #[arg(long, short, value_name = "FILE")]
     output: Option<PathBuf>,
 
@@ -92,7 +95,7 @@ impl Destination {
     }
 
     fn format(&self) -> FileFormat {
-        let output = self.output.as_deref();
+        let output = self.output.as_deref().map(unpacked_name);
         let ending = output
             .and_then(Path::extension)
             .map(OsStr::to_ascii_lowercase);
@@ -166,6 +169,7 @@ pub(crate) async fn export_to(args: Destination, endpoint: &Endpoint) -> anyhow:
             escape_formulas: args.escape_formulas,
         };
         let (made, notes) = from_sql(&sql, &output, work.path())?;
+        let made = compress(made, args.output.as_deref()).context("compress the export")?;
         deliver(&made, args.output.as_deref())?;
         for note in notes {
             note!("{note}");
@@ -211,6 +215,33 @@ async fn fetch(
     Ok(())
 }
 
+/// Compresses a file if the output's name asks for it. Returns the file to deliver.
+fn compress(made: PathBuf, output: Option<&Path>) -> std::io::Result<PathBuf> {
+    let output = output.filter(|output| unpacked_name(output) != *output);
+    let Some(ending) = output.and_then(Path::extension) else {
+        return Ok(made);
+    };
+    let _compressing = Progress::spinner("compressing");
+    let compressed = made.with_extension(ending);
+    let mut from = std::fs::File::open(made)?;
+    let to = std::fs::File::create(&compressed)?;
+    if ending
+        .to_ascii_lowercase()
+        .as_encoded_bytes()
+        .starts_with(b"gz")
+    {
+        let mut encoder = GzEncoder::new(to, Compression::default());
+        std::io::copy(&mut from, &mut encoder)?;
+        encoder.finish()?;
+    } else {
+        let mut encoder = zstd::Encoder::new(to, zstd::DEFAULT_COMPRESSION_LEVEL)?;
+        encoder.include_checksum(true)?;
+        std::io::copy(&mut from, &mut encoder)?;
+        encoder.finish()?;
+    }
+    Ok(compressed)
+}
+
 /// Whether the output is a pipe or a device, which must be written and not replaced.
 fn is_stream(output: &Path) -> bool {
     output == Path::new(STDOUT)
@@ -243,4 +274,29 @@ fn deliver(made: &Path, output: Option<&Path>) -> anyhow::Result<()> {
     // The directory is the user's, and may be one that cannot be synced.
     std::fs::File::open(made)?.sync_all()?;
     std::fs::rename(made, output).with_context(|| format!("write {}", output.display()))
+}
+
+#[cfg(test)]
+mod tests {
+    #![allow(clippy::unwrap_used)]
+
+    use super::*;
+
+    #[test]
+    fn the_name_gives_both_format_and_compression() {
+        let folder = TempDir::new().unwrap();
+        let made = folder.path().join("rows");
+        std::fs::write(&made, "rows").unwrap();
+        let written = |name: &str, format| {
+            let args = Destination::parse_words(&[name.to_owned()]).unwrap();
+            assert_eq!(args.format(), format);
+            std::fs::File::open(compress(made.clone(), args.output.as_deref()).unwrap()).unwrap()
+        };
+        let gzip = flate2::read::GzDecoder::new(written("out/t.tsv.GZ", FileFormat::Tsv));
+        assert_eq!(std::io::read_to_string(gzip).unwrap(), "rows");
+        let zstd = written("t.json.zst", FileFormat::Json);
+        assert_eq!(zstd::decode_all(zstd).unwrap(), b"rows");
+        let plain = written("out/t.csv", FileFormat::Csv);
+        assert_eq!(std::io::read_to_string(plain).unwrap(), "rows");
+    }
 }

@@ -8,7 +8,6 @@ use anyhow::bail;
 
 use super::quotes;
 use super::rows::{Cell, Dialect, QuoteError, Row, Rows};
-use crate::convert::number::is_digits;
 use crate::convert::options::RowOptions;
 use crate::convert::script::Script;
 use crate::convert::shown;
@@ -92,6 +91,16 @@ impl<'t> Layout<'t> {
             && let Some(footer) = layout.footer()
         {
             layout.last_line = footer.line - 1;
+            let filled = layout.rows().flatten().filter(|row| !row.is_blank());
+            if row_count(&footer).is_some_and(|count| filled.count() > count) {
+                bail!(
+                    "line {} says {}, but the table has more lines, so a cell may span several: write the file with \
+                     `psql --csv`, or read each line as a row with --last-line {}",
+                    footer.line,
+                    shown(footer.raw),
+                    layout.last_line
+                );
+            }
             script.note(format!(
                 "the footer is left out, from \"{}\" on line {} on (--last-line)",
                 shown(footer.raw),
@@ -143,18 +152,18 @@ impl<'t> Layout<'t> {
         let rest = rest.filter(|row| !row.as_ref().is_some_and(Row::is_blank));
         let rest: Vec<_> = rest.take(FOOTER_ROWS_MAX + 1).collect::<Option<_>>()?;
         let is_remark = |row: &Row<'_>| {
-            let count = row
-                .raw
-                .strip_prefix('(')
-                .and_then(|rest| rest.split_once(" row"));
-            has_gap && !row.cells[0].is_figure()
-                || row.raw == "```"
-                || count.is_some_and(|(count, _)| is_digits(count))
+            has_gap && !row.cells[0].is_figure() || row.raw == "```" || row_count(row).is_some()
         };
         let is_footer =
             rest.len() <= FOOTER_ROWS_MAX && rest.iter().all(|row| is_short(row) && is_remark(row));
         rest.into_iter().next().filter(|_| is_footer)
     }
+}
+
+/// Reads a line such as `(2 rows)`.
+fn row_count(row: &Row<'_>) -> Option<usize> {
+    let (count, _) = row.raw.strip_prefix('(')?.split_once(" row")?;
+    count.parse().ok()
 }
 
 /// Returns the rows from `--header-line` on, and the delimiter that a line `sep=;` declares to spreadsheets.
@@ -267,7 +276,9 @@ fn check_one_column<'t>(
         let may_be_title = first.raw.contains(' ')
             || delimiter == b'\t'
             || delimiter == b';' && alike + 1 == rows.len();
-        if !is_rare && may_be_title {
+        let mut table = rows.iter().skip_while(|row| row.cells.len() != cells);
+        let is_list = delimiter != b'\t' && table.any(|row| row.cells.len() == 1);
+        if !is_rare && may_be_title && !is_list {
             bail!(
                 "line {0} has one cell, but lines below it have {cells} between {sign:?}: name the header with \
                  --header-line, or read one column with --header-line {0}",
@@ -287,6 +298,8 @@ struct Score {
     fitting_rows: usize,
     has_no_title: bool,
     is_common: bool,
+    /// A comma with a space behind it is more likely part of a name, as in `price, EUR`.
+    is_unspaced: bool,
     cells: usize,
 }
 
@@ -337,6 +350,10 @@ impl<'t> Sample<'t> {
             fitting_rows: fitting + self.header,
             has_no_title: self.header == 0,
             is_common,
+            is_unspaced: self.start.dialect.delimiter != b','
+                || header.cells[1..]
+                    .iter()
+                    .any(|cell| !cell.text.starts_with(' ')),
             cells,
         })
     }
@@ -414,6 +431,13 @@ fn header_below_title(rows: &[Row<'_>], delimiter: u8) -> Option<usize> {
         let figures = rows.filter(|row| row.cells[column].is_figure()).count();
         !header.cells[column].is_figure() && 2 * figures > fitting
     });
+    // Several single words are more likely the start of one column, in which later cells hold lists.
+    let is_word =
+        |row: &Row<'_>| row.cells.len() == 1 && !row.raw.contains(' ') && !row.cells[0].is_figure();
+    if b";|".contains(&delimiter) && !heads_figures && above.len() > 1 && above.iter().all(is_word)
+    {
+        return None;
+    }
     let last = above.last()?;
     let has_gap = header.line > last.line + last.raw.lines().count() as u64
         && below.first()?.line == header.line + 1;

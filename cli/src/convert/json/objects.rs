@@ -68,6 +68,11 @@ impl<'t> Objects<'t> {
                 .map(str::trim_start)
             {
                 Some("") => continue,
+                // A program that fetches pages writes a list for each.
+                Some(more) if more.starts_with('[') => {
+                    self.open.push(Part::new(more));
+                    continue;
+                }
                 Some(more) => bail!(
                     "line {line}: \"{}\" behind the end of the list",
                     shown(more.trim_end())

@@ -470,3 +470,59 @@ fn other_files_are_named() {
         "tar archive",
     );
 }
+
+#[test]
+fn a_sqlite_file_that_ends_inside_its_last_page_is_refused() {
+    let folder = tempfile::tempdir().unwrap();
+    let path = folder.path().join("t.db");
+    let sql = "CREATE TABLE t(v); INSERT INTO t VALUES(123456789);";
+    drop(tidemark_engine::SqliteFile::create(&path, sql).unwrap());
+    let file = std::fs::read(path).unwrap();
+    reads("t.db", "", [&file[..], b"\n"].concat(), "v:123456789", "");
+    let cut = &file[..file.len() - 1];
+    refuses("t.db", "", cut, "cut off");
+    refuses("t.db.gz", "", gzip(cut), "cut off");
+}
+
+#[test]
+fn one_column_may_hold_lists() {
+    reads(
+        "t.csv",
+        "",
+        "v\nx\n\na;b\nc;d\n",
+        "v:'x' v:'a;b' v:'c;d'",
+        "",
+    );
+    let rows = "my v:'a|b' my v:'x' my v:'c|d' my v:'e|f'";
+    reads("t.csv", "", "my v\na|b\nx\nc|d\ne|f\n", rows, "one column");
+}
+
+#[test]
+fn commas_before_units_are_no_delimiters() {
+    let text = "a, m;b, kg\n1,5;2,5\n";
+    reads("t.csv --decimal-comma", "", text, "a, m:1.5,b, kg:2.5", "");
+}
+
+#[test]
+fn lines_of_one_psql_cell_do_not_become_rows() {
+    let text = " a | b \n---+---\n 1 | x+\n   | y\n(1 row)\n";
+    refuses("t.csv", "", text, "line 5 says (1 row)");
+}
+
+#[test]
+fn lists_of_json_may_follow_each_other() {
+    reads("t.json", "", "[{\"v\":1}][]\n[{\"v\":2}]", "v:1 v:2", "");
+    refuses(
+        "t.json",
+        "",
+        "[]\n[{\"v\":2}",
+        "line 2: the list has no end",
+    );
+}
+
+#[test]
+fn bytes_in_an_answer_of_d1_stay_bytes() {
+    let answer = r#"{"results":[{"v":[0,255]}],"success":true}"#;
+    reads("t.json", "v BLOB", answer, "v:{'base64:'AP8='}", "");
+    reads("t.json", "v TEXT", answer, "v:'[0,255]'", "");
+}

@@ -197,3 +197,12 @@ fn formulas_are_reported_and_escaped_on_request() {
     assert_eq!(safe, b"'@v\n'=1+1\n' -A1\n-5\n-5\n-\na=b\n");
     assert_eq!(export(&mut database, FileFormat::Json, true).1, "");
 }
+
+#[test]
+fn text_that_is_not_utf8_is_reported() {
+    let sql = "CREATE TABLE t(v); INSERT INTO t VALUES(CAST(x'e9' AS TEXT));";
+    for format in [FileFormat::Csv, FileFormat::Json] {
+        let (_, note) = export(&mut Database::new(sql).unwrap(), format, false);
+        assert!(note.contains("not UTF-8"), "{note}");
+    }
+}
