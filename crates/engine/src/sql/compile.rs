@@ -65,7 +65,8 @@ impl Sql {
             let head = StatementKind::of(&text.sql[run.start..]);
             self.before_statement(run);
             let is_defining = head.verb == Verb::Define;
-            if is_defining {
+            // EXPLAIN does not run its statement, so SQLite would not notice a new schema.
+            if is_defining || head.is_explained {
                 // libSQL's own statements must not find another schema than the one that it is compiling against.
                 self.read_schema();
             }
@@ -142,6 +143,7 @@ impl Sql {
         let result = self.run_one(&mut prepared, params, is_last, run, sink);
         // The others may do their work when they are compiled, or are judged by the circumstances of that moment.
         let is_plain = head.verb == Verb::Other
+            && !head.is_explained
             && run.options.rules == Rules::Request
             && !prepared.facts().savepoint;
         let is_only = rest.is_empty() && skip_to_statement(text.sql).len() == sql.len();

@@ -219,3 +219,18 @@ fn wrong_sql_and_the_deadline_are_errors() {
     );
     assert_eq!(others.unwrap().plan, [""; 0]);
 }
+
+#[test]
+fn explain_at_a_reader_follows_new_and_dropped_indexes() {
+    let mut node = Node::new();
+    let sql = "EXPLAIN QUERY PLAN SELECT * FROM t WHERE a = 1";
+    for (change, plan) in [
+        ("CREATE TABLE t (a, b)", "SCAN t"),
+        ("CREATE INDEX i ON t (a)", "SEARCH t USING INDEX i (a=?)"),
+        ("DROP INDEX i", "SCAN t"),
+    ] {
+        node.commit(change);
+        let (_, rows) = node.read(sql);
+        assert_eq!(rows.statements[0].rows[0][3], Value::Text(plan.into()));
+    }
+}
