@@ -43,13 +43,13 @@ pub(super) fn prepare(text: &str) -> anyhow::Result<String> {
 
     let mut sql = String::with_capacity(text.len());
     let (mut has_keys, mut has_begun) = (true, false);
-    for (index, statement) in statements.into_iter().enumerate() {
+    for (index, statement) in statements.iter().copied().enumerate() {
         let step = &steps[index];
         has_begun = *step == Step::Begin || (has_begun && *step != Step::Commit);
         if let (Step::ForeignKeys(is_on), false) = (step, has_begun) {
             has_keys = *is_on;
         }
-        if has_keys && must_not_cascade(&steps, index) {
+        if has_keys && must_not_cascade(&statements, &steps, index) {
             // The PRAGMA is ignored after the file's BEGIN. In an import, the file's COMMIT commits nothing.
             let (before, after) = match has_begun {
                 true => ("COMMIT;", "BEGIN;"),
@@ -66,7 +66,7 @@ pub(super) fn prepare(text: &str) -> anyhow::Result<String> {
 }
 
 /// Whether a step drops a table, and the rows that refer to it are meant to stay.
-fn must_not_cascade(steps: &[Step], index: usize) -> bool {
+fn must_not_cascade(statements: &[&str], steps: &[Step], index: usize) -> bool {
     let Step::Drop(table) = &steps[index] else {
         return false;
     };
@@ -74,10 +74,25 @@ fn must_not_cascade(steps: &[Step], index: usize) -> bool {
     let is_rebuilt = steps.contains(&Step::RenameTo(table.clone()))
         || later.contains(&Step::Create(table.clone()));
     // Files for D1 may expect the cascade, and copy the rows back. Without the cascade they would double them.
-    let copies_back = later.iter().any(
-        |step| matches!(step, Step::CopyInto(into) if !steps.contains(&Step::Create(into.clone()))),
-    );
+    let copies_back = later.iter().zip(&statements[index..]).any(|(step, copy)| {
+        let Step::CopyInto(child) = step else {
+            return false;
+        };
+        let saves_child = |(step, save): (&Step, &&str)| {
+            matches!(step, Step::Create(saved) | Step::CopyInto(saved)
+                if saved != child && selects_from(save, child) && selects_from(copy, saved))
+        };
+        child != table
+            && !steps.contains(&Step::Create(child.clone()))
+            && steps[..index].iter().zip(statements).any(saves_child)
+    });
     steps.contains(&Step::ForeignKeys(false)) || (is_rebuilt && !copies_back)
+}
+
+/// Whether a statement names a table behind its first FROM.
+fn selects_from(statement: &str, table: &str) -> bool {
+    let mut sources = tokens(statement).skip_while(|token| !token.is("from"));
+    sources.any(|token| unquoted(token.text).eq_ignore_ascii_case(table))
 }
 
 impl Step {
@@ -124,6 +139,20 @@ mod tests {
              INSERT INTO posts SELECT * FROM kept;",
         ] {
             assert_eq!(prepare(text).unwrap(), text);
+        }
+    }
+
+    #[test]
+    fn other_inserts_after_a_rebuild_do_not_bring_the_cascade_back() {
+        let rebuild = "CREATE TABLE new (id); INSERT INTO new SELECT id FROM users;\
+                       DROP TABLE users; ALTER TABLE new RENAME TO users;";
+        for insert in [
+            "INSERT INTO users SELECT 2;",
+            "INSERT INTO log SELECT count(*) FROM users;",
+            "INSERT INTO posts SELECT id, 'welcome' FROM users;",
+        ] {
+            let sql = prepare(&format!("{rebuild}{insert}")).unwrap();
+            assert!(sql.contains("foreign_keys=OFF;DROP TABLE users;"), "{sql}");
         }
     }
 
