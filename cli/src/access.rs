@@ -150,7 +150,7 @@ impl From<SavedConnection> for NodeArgs {
 }
 
 /// Returns the given URLs, or else the saved ones, if there are any.
-pub(crate) fn given_or_saved(urls: &[String]) -> anyhow::Result<Option<Vec<String>>> {
+fn given_or_saved(urls: &[String]) -> anyhow::Result<Option<Vec<String>>> {
     match urls {
         [] => Ok(SavedConnection::get()?.map(|saved| saved.urls.clone())),
         urls => Ok(Some(urls.to_vec())),
@@ -201,6 +201,11 @@ impl TokenArgs {
 }
 
 impl TrustArgs {
+    /// Returns an access without a token, and ignores the saved connection.
+    pub(crate) fn anonymous(&self) -> anyhow::Result<Access> {
+        self.access(None, None)
+    }
+
     /// Like [`TokenArgs::nodes`], for a command that presents only this secret.
     pub(crate) fn nodes(&self, urls: &[String], secret: Option<Secret>) -> anyhow::Result<Nodes> {
         let mut nodes = self.nodes_with_saved(urls, secret, SavedConnection::get()?)?;

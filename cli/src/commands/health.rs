@@ -9,7 +9,7 @@ use anyhow::{Context as _, bail};
 use tidemark_client::NodeError;
 use tidemark_server::config::LISTEN_DEFAULT;
 
-use crate::access::{TrustArgs, given_or_saved};
+use crate::access::TrustArgs;
 
 /// Bytes of a refusal that are shown.
 const SHOWN_BYTES_MAX: usize = 300;
@@ -17,7 +17,7 @@ const SHOWN_BYTES_MAX: usize = 300;
 /// Whom to look at.
 #[derive(clap::Args, Debug)]
 pub(crate) struct Args {
-    /// Base URL of the node [default: that of --listen on this machine, or the saved connection, or port 8787 here]
+    /// Base URL of the node [default: that of --listen on this machine, or port 8787 here]
     #[arg(long, env = "TIDEMARK_URL", value_name = "URL")]
     url: Option<String>,
 
@@ -55,11 +55,9 @@ impl Args {
 }
 
 /// Runs the command. Fails if the node is not healthy.
-pub(crate) async fn run(mut args: Args) -> anyhow::Result<()> {
-    if args.listen.is_none() {
-        args.url = given_or_saved(args.url.as_slice())?.map(|mut urls| urls.remove(0));
-    }
-    let access = args.trust.nodes(&[args.base_url()], None)?.access;
+pub(crate) async fn run(args: Args) -> anyhow::Result<()> {
+    // A watchdog means the node on this machine, wherever its user has logged in.
+    let access = args.trust.anonymous()?;
     let builder = access.client(&args.base_url());
     let node = builder
         .connect_wait(args.deadline)

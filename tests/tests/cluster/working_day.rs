@@ -147,7 +147,13 @@ async fn log_in(user: &User, cluster: &Cluster) {
         .await;
     user.runs(&format!("echo {TOKEN} | {login} --token-file /dev/stdin"))
         .await;
-    user.runs("tidemark health && tidemark audit").await;
+    user.runs("tidemark audit").await;
+    // A health check must not depend on the saved connection, even a broken one.
+    user.runs(&format!(
+        "echo '[' > broken; TIDEMARK_CONNECTION_FILE=broken; tidemark health --url {}",
+        cluster.primary.url()
+    ))
+    .await;
     // The leader would accept the saved token, if it got it.
     let leader = cluster.primary.url();
     for line in [
