@@ -52,6 +52,11 @@ export interface Reply {
   request: string;
 }
 
+interface Tries {
+  /** The last try that may have run. */
+  doubt?: Miss;
+}
+
 export class Transport {
   readonly #nodes: Nodes;
   readonly #fetch: Fetch;
@@ -61,10 +66,9 @@ export class Transport {
     this.#fetch = fetch;
   }
 
-  /** Makes the call, within its deadline, and reads the answer. `earlier` is a try that may have run. */
-  async call<T>(call: Call, read: (reply: Reply) => T, request = randomUuid(), earlier?: Miss): Promise<T> {
+  /** Makes the call, within its deadline, and reads the answer. All retries of a request share `tries`. */
+  async call<T>(call: Call, read: (reply: Reply) => T, request = randomUuid(), tries: Tries = {}): Promise<T> {
     const until = performance.now() + call.deadline;
-    let doubt = earlier;
     let untrusted = 0;
     let hops = 0;
     let wait = WAIT_MIN_MS;
@@ -75,7 +79,7 @@ export class Transport {
       const outcome = await this.#attempt(call, node, request, until);
       if (typeof outcome === "string") return read({ text: outcome, attempts, request });
 
-      if (outcome.kind === "unknown") doubt = outcome;
+      if (outcome.kind === "unknown") tries.doubt = outcome;
       untrusted = outcome.untrusted ? untrusted + 1 : 0;
       if (isRetryable(outcome) && untrusted < this.#nodes.count) {
         this.#nodes.disappointed(node);
@@ -95,6 +99,7 @@ export class Transport {
           if (performance.now() + TRY_MIN_MS < until) continue;
         }
       }
+      const { doubt } = tries;
       const { kind, reason, text } = doubt ?? outcome;
       throw new TidemarkError(
         call.prefix(text),
@@ -103,7 +108,7 @@ export class Transport {
           outcome: doubt === undefined ? "failed" : "unknown",
           kind,
           request,
-          retry: () => this.call(call, read, request, doubt),
+          retry: () => this.call(call, read, request, tries),
         },
       );
     }

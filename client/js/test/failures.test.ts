@@ -117,6 +117,19 @@ test("doubt is not settled by a later refusal", async (context) => {
   assert.equal((await failure(error.retry())).outcome, "unknown");
 });
 
+test("doubt from one retry holds for every other retry of the same request", async () => {
+  let tries = 0;
+  const losingTheSecond = async () => {
+    tries += 1;
+    if (tries === 2) throw new Error("the connection broke");
+    return new Response("", { status: 413 });
+  };
+  const first = await failure(connect({ url: PRIMARY, database: "any", fetch: losingTheSecond }).exec("DELETE FROM t"));
+  const second = await failure(first.retry());
+  const third = await failure(first.retry());
+  assert.deepEqual([first.outcome, second.outcome, third.outcome], ["failed", "unknown", "unknown"]);
+});
+
 test("a request that a proxy refuses has failed, even if the proxy's page breaks off", async () => {
   const page = new ReadableStream({ pull: (stream) => stream.error(new Error("cut")) });
   const refusing = async () => new Response(page, { status: 413 });
