@@ -215,6 +215,7 @@ impl LocalCopy for ReplicaCopy<'_> {
             tracing::warn!(db = %request.database, %position, wanted = ?self.wanted, "read went back");
             return Err(self.refused(request, miss));
         }
+        // The recovery of a lost cell begins a new epoch, and may have lost the bookmark's state.
         if let Some(wanted) = self.wanted.filter(|wanted| wanted.epoch < position.epoch) {
             let Some(catalogue) = Box::pin(self.catalogue_for(request, position)).await else {
                 return Err(self.refused(request, Miss::Behind { reached: position }));

@@ -1,7 +1,7 @@
 //! `tidemark db` manages databases. Results go to standard output, and questions to standard error.
 
+mod display;
 mod restore;
-mod tables;
 
 use std::fmt::Display;
 use std::io::{self, IsTerminal as _, Write as _};
@@ -11,7 +11,7 @@ use anyhow::{Context as _, bail, ensure};
 use serde::Serialize;
 use tidemark_client::{Client, DatabaseInfo, FailureKind, HistoryQuery, Moment, NewDatabase, Past};
 
-pub(crate) use self::tables::{history_text, preview_text};
+pub(crate) use self::display::{history_text, preview_text};
 use crate::access::NodeArgs;
 use crate::output::named;
 use crate::progress::during;
@@ -175,7 +175,7 @@ impl Databases {
             true => during("listing", self.client.list_deleted_databases()).await?,
             false => during("listing", self.client.list_databases()).await?,
         };
-        self.print(&databases, tables::list_text(&databases, deleted))
+        self.print(&databases, display::list_text(&databases, deleted))
     }
 
     async fn info(&self, database: Option<&str>) -> anyhow::Result<()> {
@@ -189,7 +189,7 @@ impl Databases {
         let (info, bookmark) = during("asking the leader", both).await?;
         let mut document = serde_json::to_value(&info)?;
         document["bookmark"] = bookmark.to_string().into();
-        self.print(&document, tables::info_text(&info, bookmark))
+        self.print(&document, display::info_text(&info, bookmark))
     }
 
     async fn delete(&self, database: &str, yes: bool) -> anyhow::Result<()> {
@@ -318,7 +318,7 @@ pub(crate) async fn find_database(
             .as_slice()
         {
             [only] => Ok(only.clone()),
-            [] => bail!(tables::NO_DATABASE),
+            [] => bail!(display::NO_DATABASE),
             several => bail!("say which database: {}", named(several)),
         };
     };

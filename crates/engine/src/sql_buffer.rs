@@ -4,9 +4,9 @@
 //! only a window of the text. The window starts small, and grows for the few statements that need more. The copy is adapted to
 //! this version of SQLite: all blanks become spaces, and what nests too deeply or would be misread is replaced.
 
+mod misread_numbers;
 mod nesting;
 mod not_sql;
-mod numbers;
 mod spaces;
 
 use std::ffi::{CStr, CString, NulError};
@@ -55,7 +55,7 @@ impl<'t> SqlBuffer<'t> {
         let reach_max = statement_bytes_max.saturating_add(1);
         Self {
             text,
-            has_misread: text.contains(numbers::MARK),
+            has_misread: text.contains(misread_numbers::MARK),
             reach: reach_max.min(FIRST_BYTES),
             reach_max,
             part: CString::default(),
@@ -85,7 +85,7 @@ impl<'t> SqlBuffer<'t> {
             to_spaces(&mut part);
             nesting::refuse(&mut part);
             if self.has_misread {
-                numbers::mend(&mut part);
+                misread_numbers::mend(&mut part);
             }
             (self.part, self.end) = match CString::new(part) {
                 Ok(part) => (part, end),

@@ -18,7 +18,7 @@ use crate::http::options::RequestOptions;
 use crate::http::paths::no_database;
 use crate::route::forwarder::{Effect, Outgoing};
 use crate::route::outcome::await_outcome;
-use crate::route::read_only::only_reads;
+use crate::route::read_only_check::only_reads;
 use crate::route::{Attempt, Routable};
 use crate::trace;
 
@@ -81,6 +81,7 @@ impl Routable for SqlRequest<'_> {
         let bounds = gateway.admission.limits().query;
         let statements = parsed(self.body, self.parse, options.form, bounds).await?;
         let database = match gateway.node.resolve(self.database) {
+            // The catalogue is the internal database that lists all others.
             Some(DatabaseId::CATALOGUE) => return Err(no_database(self.database)),
             Some(database) => database,
             None => return Ok(Attempt::UnknownDatabase),

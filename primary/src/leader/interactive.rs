@@ -9,7 +9,7 @@ use crate::pipeline::{StepOutcome, StepRunner, WriteResult};
 
 impl Leader<'_> {
     pub(crate) async fn step(&self, step: Step, deadline: Deadline) -> Result<StepResult, Failure> {
-        // This waits for a pending branch. A reader may stay for minutes, and would block the checkpoints of the origin.
+        // This waits until a new branch has its pages. A reader may stay for minutes, and would block the checkpoints of the origin.
         let (catalogue, handle) = self.open(step.database, deadline).await?;
         let runner = StepRunner {
             handle: &handle,

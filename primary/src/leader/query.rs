@@ -39,6 +39,7 @@ impl Leader<'_> {
             return Err(no_database(database));
         }
         let handle = self.databases.handle(database).await?;
+        // A new branch is pending until its pages are committed.
         let pending = is_pending(&catalogue, &handle);
         if pending {
             match Box::pin(self.catalogue.wait_readable(&handle, deadline)).await {
@@ -55,7 +56,7 @@ impl Leader<'_> {
             ..written.into_answer(catalogue.bookmark_key(), database)
         };
         let mut delivered = Delivered::default();
-        // Readers do not take scripts.
+        // Only the writer runs a script: a file of SQL, which may have its own BEGIN and COMMIT.
         if request.rules != Rules::Script && !handle.known_to_write(&request.statements) {
             let Some(met) = self.confirm_read(&handle, &request, deadline).await else {
                 return Ok(None);

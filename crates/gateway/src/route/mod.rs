@@ -18,7 +18,7 @@ pub(crate) mod forwarder;
 mod leader_only;
 mod leader_search;
 pub(crate) mod outcome;
-pub(crate) mod read_only;
+pub(crate) mod read_only_check;
 
 use std::time::Duration;
 
