@@ -1,6 +1,23 @@
-//! The answer to the question which indexes would help a query.
+//! The question which indexes would help a query, and its answer.
 
-use serde::Serialize;
+use serde::{Deserialize, Serialize};
+
+use crate::d1::parsed;
+use crate::error::Failure;
+
+/// The body of a request for advice.
+#[derive(Clone, PartialEq, Eq, Debug, Deserialize)]
+pub struct IndexQuestion {
+    /// One or more statements. Their parameters need no values.
+    pub sql: String,
+}
+
+impl IndexQuestion {
+    /// Reads a body. Unknown keys are ignored.
+    pub fn parse(body: &[u8]) -> Result<Self, Failure> {
+        parsed(body)
+    }
+}
 
 /// The plan of a text's statements, and the indexes that improve it.
 #[derive(Clone, PartialEq, Eq, Debug, Default, Serialize)]

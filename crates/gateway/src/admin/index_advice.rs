@@ -2,23 +2,18 @@
 
 use axum::extract::Request;
 use axum::response::Response;
-use serde::Deserialize;
 use tidemark_protocol::Failure;
+use tidemark_protocol::index_advice::IndexQuestion;
 
 use crate::gateway::Shared;
 use crate::http::envelope;
 use crate::http::options::RequestOptions;
-use crate::http::paths::{NamePath, check_database, invalid_property, malformed, variables};
+use crate::http::paths::{NamePath, check_database, invalid_property, variables};
 use crate::metrics::Route;
 use crate::statistics::is_cut;
 
 /// The statement is planned hundreds of times, so it must be short.
 const SQL_BYTES_MAX: usize = 16 << 10;
-
-#[derive(Deserialize)]
-struct Question {
-    sql: String,
-}
 
 pub(crate) async fn suggest(gateway: Shared, path: NamePath, request: Request) -> Response {
     let (head, body) = request.into_parts();
@@ -42,7 +37,7 @@ pub(crate) async fn suggest(gateway: Shared, path: NamePath, request: Request) -
 }
 
 fn parse(body: &[u8]) -> Result<String, Failure> {
-    let Question { sql } = serde_json::from_slice(body).map_err(|error| malformed(&error))?;
+    let IndexQuestion { sql } = IndexQuestion::parse(body)?;
     if sql.len() > SQL_BYTES_MAX {
         let reason = format!("has {} bytes; send at most {SQL_BYTES_MAX}", sql.len());
         return Err(invalid_property("sql", reason));
