@@ -10,7 +10,10 @@ pub(crate) const PREFIX: &str = "TIDEMARK_";
 
 /// The variables of `tidemark COMMAND`.
 pub(crate) fn of(command: &str) -> BTreeSet<String> {
-    let help = Command::new(PROGRAM).args([command, "--help-all"]).output();
+    // The short help of a node leaves out its variables.
+    let is_node = matches!(command, "primary" | "replica");
+    let flag = if is_node { "--help-all" } else { "--help" };
+    let help = Command::new(PROGRAM).args([command, flag]).output();
     let help = help.expect("the program runs").stdout;
     let known = words(&String::from_utf8_lossy(&help));
     assert!(
