@@ -194,7 +194,7 @@ pub enum Comparison {
     /// The copy is at that position or a later one.
     Reached,
     Behind,
-    /// The copy has other content under the same epoch and sequence number.
+    /// The copy has other content under the same numbers: the two positions differ only in their checksums.
     Diverged,
 }
 
