@@ -42,6 +42,8 @@ use crate::sabotage;
 
 /// Pages that change under one hold of the lock. Readers run on threads that others need.
 const PAGES_AT_ONCE: usize = 1024;
+/// Hashes that are copied under one hold of the lock, for which the owner waits.
+const HASHES_AT_ONCE: usize = 16_384;
 /// The hash of a page that has no content: the lock page, or one beyond the end.
 const NO_PAGE: u64 = 0;
 
@@ -95,6 +97,16 @@ impl KnownHashes {
 
     pub(crate) fn version(&self) -> Version {
         self.read().version
+    }
+
+    /// Returns the hashes of a version that has `pages` pages, page 1 first. The caller holds a snapshot of it.
+    pub(crate) fn all_at(&self, version: Version, pages: u32) -> Vec<u64> {
+        let mut all = vec![NO_PAGE; pages as usize];
+        let starts = (0_u32..).step_by(HASHES_AT_ONCE);
+        for (start, part) in starts.zip(all.chunks_mut(HASHES_AT_ONCE)) {
+            self.read().copy_at(version, start, part);
+        }
+        all
     }
 
     /// Adds the version that these transactions make together. Call it before their frames are written.
@@ -210,6 +222,23 @@ impl Table {
         first.unwrap_or_else(|| self.newest.get(page))
     }
 
+    /// Fills `into` with the hashes of a version, without those of its first `skipped` pages.
+    fn copy_at(&self, version: Version, skipped: u32, into: &mut [u64]) {
+        let newest = self.newest.as_slice().get(skipped as usize..);
+        let newest = newest.unwrap_or_default();
+        let common = newest.len().min(into.len());
+        into[..common].copy_from_slice(&newest[..common]);
+        let count = u32::try_from(into.len()).expect("page numbers are 32 bits wide");
+        let first = (PageNo(skipped + 1), Version::default());
+        let last = (PageNo(skipped + count), Version::NEWEST);
+        // Backwards, so that the first version that replaced a page has the last word.
+        for ((page, by), hash) in self.replaced.range(first..=last).rev() {
+            if *by > version {
+                into[(page.0 - skipped - 1) as usize] = *hash;
+            }
+        }
+    }
+
     /// Returns the hashes of a page that versions after `version` replaced, oldest first.
     fn replaced_since(&self, version: Version, page: PageNo) -> impl Iterator<Item = u64> {
         let next = Version(version.0.saturating_add(1));
@@ -245,7 +274,9 @@ mod tests {
         let known = KnownHashes::new(DatabaseId::CATALOGUE, PathBuf::new());
         let state = |version, pages: u32| -> Vec<u64> {
             let hash = |page| known.read().hash_at(Version(version), PageNo(page));
-            (1..=pages).map(hash).collect()
+            let one_by_one: Vec<_> = (1..=pages).map(hash).collect();
+            assert_eq!(known.all_at(Version(version), pages), one_by_one);
+            one_by_one
         };
         known.begin(PageHashes::of(vec![10, 20, 30]));
         known.advance(&[change(&[(2, 21)], 3), change(&[(2, 22)], 3)]);

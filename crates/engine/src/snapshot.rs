@@ -74,6 +74,12 @@ impl Snapshot {
         }
     }
 
+    /// The hash that every page must have, page 1 first. It reads no page.
+    pub fn known_hashes(&self) -> Vec<u64> {
+        let Located { version, pages, .. } = self.located;
+        self.shared.known.all_at(version, pages)
+    }
+
     /// The hash of every page as the files have it, page 1 first.
     pub fn hashes(&mut self) -> Result<Vec<u64>, EngineError> {
         let mut image = [0; PAGE_SIZE];
