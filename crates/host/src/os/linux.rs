@@ -16,6 +16,12 @@ pub fn try_sync_file_system(path: &Path) -> io::Result<bool> {
     Ok(true)
 }
 
+/// Gives the empty file `to` the content of `from` by sharing its blocks, as XFS and btrfs can. After `false` the caller must
+/// write all of it.
+pub fn try_share_blocks(from: &fs::File, to: &fs::File) -> bool {
+    rustix::fs::ioctl_ficlone(to, from).is_ok()
+}
+
 /// Returns a path that starts this program. On Linux it stays the running version when an upgrade replaces the file.
 pub fn running_program() -> Option<PathBuf> {
     let running = Some(PathBuf::from("/proc/self/exe")).filter(|path| path.exists());

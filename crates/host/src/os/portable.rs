@@ -2,7 +2,7 @@
 
 use std::path::{Path, PathBuf};
 use std::process::Command;
-use std::{env, io};
+use std::{env, fs, io};
 
 /// A machine that does not report its memory counts as having this much.
 const ASSUMED_MEMORY_BYTES: u64 = 4 << 30;
@@ -13,6 +13,11 @@ pub const FILE_HANDLES_MAX: u64 = 10_240;
 /// Returns `false`, so the caller must sync each file. POSIX's `sync` may return before the data is on the disk.
 pub fn try_sync_file_system(_path: &Path) -> io::Result<bool> {
     Ok(false)
+}
+
+/// Returns `false`, so the caller must write the copy.
+pub fn try_share_blocks(_from: &fs::File, _to: &fs::File) -> bool {
+    false
 }
 
 /// Returns a path that starts this program.
