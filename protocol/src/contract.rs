@@ -408,6 +408,9 @@ pub const DEADLINE_DEFAULT: Duration = Duration::from_secs(10);
 pub const STATEMENTS_DEADLINE_DEFAULT: Duration = Duration::from_secs(30);
 /// Longest time a request may ask for.
 pub const DEADLINE_MAX: Duration = Duration::from_secs(120);
+/// The time for a restore, its preview, a branch or an undeletion whose request names no deadline. The leader ends such
+/// work sooner if it stands still for [`DEADLINE_MAX`].
+pub const LONG_WORK_MAX: Duration = Duration::from_secs(24 * 3600);
 
 #[cfg(test)]
 mod tests {
