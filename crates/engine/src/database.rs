@@ -108,6 +108,11 @@ impl Database {
         self.shared.position()
     }
 
+    /// Whether readers see pages that the files lack: see [`Owner::keep_dirty_pages`].
+    pub fn has_dirty_pages(&self) -> bool {
+        self.shared.has_dirty_pages()
+    }
+
     /// Describes the first page that did not have its known hash. After that, these files answer no statement.
     pub fn damage(&self) -> Option<&str> {
         self.shared.known.damage()

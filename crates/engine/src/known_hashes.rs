@@ -9,7 +9,7 @@
 //!
 //! # Why a sound page never differs
 //!
-//! Each write to the WAL makes a new *version*. The table has the hashes of the newest version. For each page that a version
+//! Each apply makes a new *version*. The table has the hashes of the newest version. For each page that a version
 //! replaced or cut off, it also has the hash from before.
 //!
 //! 1. The owner adds a version **before** it writes the frames. So no connection sees a page whose hash is not here yet. If the
@@ -19,14 +19,15 @@
 //!    the same lock that changes it.
 //! 3. SQLite gives a reader the page of its snapshot, whether from the WAL or the file. A checkpoint moves pages between the
 //!    two and changes no state. So the table does not care where a page lies.
-//! 4. The owner ends its transaction before each write to the WAL. It reads the files only for pages that its overlay lacks, so it
+//! 4. The owner ends its transaction before each apply. It reads the files only for pages that its overlay lacks, so it
 //!    always expects the newest version.
 //! 5. A checkpoint copies a page as one of the states since the WAL began has it. Readers decide which. So it accepts any hash that
 //!    the table has for the page. A damaged frame has none of them, and does not reach the file.
 //! 6. Old hashes go when the WAL starts over. SQLite does that only when the file has every frame, and it copies no frame past
-//!    an open snapshot. So a snapshot that is still open has the last state of the old WAL, and that version stays.
+//!    an open snapshot. So a snapshot that is still open has the last state of the old WAL, perhaps with dirty pages on
+//!    top. That version and all later ones stay.
 //!
-//! So the old hashes grow with the WAL, by one entry for a frame at most.
+//! So the old hashes grow by at most one entry for each page of a transaction, until a checkpoint lets the WAL start over.
 
 use std::collections::BTreeMap;
 use std::path::PathBuf;
@@ -47,7 +48,7 @@ const HASHES_AT_ONCE: usize = 16_384;
 /// The hash of a page that has no content: the lock page, or one beyond the end.
 const NO_PAGE: u64 = 0;
 
-/// Counts the writes to the WAL since the database was opened.
+/// Counts the applies since the database was opened.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Default)]
 pub(crate) struct Version(u64);
 

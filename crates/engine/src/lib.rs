@@ -20,6 +20,7 @@ mod branch_view;
 mod cache_metrics;
 mod comparison;
 mod database;
+mod dirty_pages;
 mod error;
 mod export;
 mod ffi;
@@ -58,6 +59,7 @@ pub use backfill::{Copied, Copier};
 pub use branch_view::StatePages;
 pub use cache_metrics::{CacheFigures, cache_figures};
 pub use database::{Database, Opened};
+pub use dirty_pages::DirtyBudget;
 pub use error::{
     ApplyError, EngineError, ExecuteError, ExportError, OpenError, PlanError, ReadError,
     RebuildError, SqlError,

@@ -1,17 +1,17 @@
 //! The owner's virtual WAL. It keeps what SQLite commits in memory until the cell has committed it too.
 //!
 //! ```text
-//! pages SQLite writes -> current -> sealed -> pending -> (acknowledged) -> libSQL's own WAL
-//!                        spills,    COMMIT    the owner      apply: one merged WAL transaction
+//! pages SQLite writes -> current -> sealed -> pending -> dirty -> libSQL's own WAL
+//!                        spills,    COMMIT    the owner  applied  one merged WAL transaction
 //!                        savepoints           made a record
 //! ```
 //!
-//! The owner's connection reads from all stages, newest first. Other connections see only the last stage. Nothing uncommitted
+//! The owner's connection reads from all stages, newest first. Other connections see only the last two. Nothing uncommitted
 //! reaches the file, so SQLite's bug with unchecksummed frames after a spill and `ROLLBACK TO` cannot happen here.
 //!
 //! Invariants:
 //!
-//! * `latest` maps a page to its newest image in `pending`. Any other page is newest in libSQL's WAL or in the file.
+//! * `latest` maps a page to its newest image in `pending`. Any other page is newest in `dirty`, or else in the files.
 //! * `written` maps a page to its newest image in `current`. A rollback must report these pages to SQLite.
 //! * `ROLLBACK TO` may need the images of `current` below `fixed` again, so they are never replaced.
 //!
@@ -25,6 +25,7 @@ use std::{io, mem};
 use tidemark_protocol::transaction::{ANSWER_BYTES_MAX, RECORD_BYTES_MAX};
 use tidemark_protocol::{PAGE_SIZE, PageNo, Seq, Transaction, TransactionBuilder};
 
+use crate::dirty_pages::{DirtyBudget, DirtyPages};
 use crate::ffi::{CheckpointCall, Code, InnerWal, PageList, VirtualWal, WalKey};
 use crate::known_hashes::{KnownHashes, Version};
 use crate::sabotage;
@@ -64,6 +65,7 @@ pub(crate) struct Overlay {
     inner: Option<InnerWal>,
     /// `None` until the files were hashed.
     known: Option<Arc<KnownHashes>>,
+    dirty: DirtyPages,
     /// Transactions that await acknowledgement, oldest first.
     pending: VecDeque<Transaction>,
     /// Serial number of the first of them.
@@ -93,6 +95,7 @@ impl Overlay {
             pages_bytes_max: pages_bytes_max(record_bytes_max),
             inner: None,
             known: None,
+            dirty: DirtyPages::default(),
             pending: VecDeque::new(),
             first_serial: 0,
             latest: HashMap::new(),
@@ -114,8 +117,11 @@ impl Overlay {
         self.stale = true;
     }
 
-    /// Reads a page from the files, within a read transaction.
+    /// Reads an applied page, within a read transaction.
     pub(crate) fn read_page(&mut self, page: PageNo, into: &mut [u8]) -> Result<(), Code> {
+        if self.dirty.read(page, into) {
+            return Ok(());
+        }
         let inner = self.inner.as_mut().ok_or(Code(Code::MISUSE))?;
         match &self.known {
             Some(known) => known.read_page(inner, Version::NEWEST, page, into),
@@ -211,11 +217,9 @@ impl Overlay {
         self.stale = true;
     }
 
-    /// Writes the oldest `count` pending transactions to libSQL's WAL as one and forgets them.
-    pub(crate) fn apply(&mut self, count: usize) -> Result<WalKey, Code> {
-        let applied: Vec<Transaction> = self.pending.iter().take(count).cloned().collect();
-        let key = self.write(&applied)?;
-        self.pending.drain(..count);
+    /// Takes the oldest `count` pending transactions, in order to apply them.
+    pub(crate) fn take_pending(&mut self, count: usize) -> Vec<Transaction> {
+        let applied: Vec<Transaction> = self.pending.drain(..count).collect();
         self.first_serial += count as u64;
         let first_serial = self.first_serial;
         self.latest.retain(|_, place| place.serial >= first_serial);
@@ -223,26 +227,33 @@ impl Overlay {
             .iter()
             .map(|transaction| transaction.encoded().len())
             .sum::<usize>();
-        Ok(key)
+        applied
     }
 
-    /// Writes transactions of another node to libSQL's WAL as one.
-    pub(crate) fn inject(&mut self, transactions: &[Transaction]) -> Result<WalKey, Code> {
-        let key = self.write(transactions)?;
-        self.stale = true;
-        Ok(key)
+    /// Adds the transactions' pages to the dirty ones, and returns these. Returns `None` if they have to be written.
+    pub(crate) fn keep(
+        &mut self,
+        transactions: &[Transaction],
+        budget: &Arc<DirtyBudget>,
+    ) -> Option<DirtyPages> {
+        let is_kept = self.dirty.add(transactions, budget);
+        is_kept.then(|| self.dirty.clone())
     }
 
-    /// Merges transactions into one WAL transaction, which has the last image of each page within the final size.
-    fn write(&mut self, transactions: &[Transaction]) -> Result<WalKey, Code> {
-        let Some(last) = transactions.last() else {
-            return Err(Code(Code::MISUSE));
-        };
-        let pages_after = last.header().pages_after;
-        let pages: Vec<(PageNo, &[u8; PAGE_SIZE])> = if transactions.len() == 1 {
-            last.pages().collect()
+    /// Merges the dirty pages and the transactions into one WAL transaction. It has the last image of each page within the
+    /// final size.
+    pub(crate) fn write(
+        &mut self,
+        transactions: &[Transaction],
+        pages_after: u32,
+    ) -> Result<WalKey, Code> {
+        let dirty = mem::take(&mut self.dirty);
+        let pages: Vec<(PageNo, &[u8; PAGE_SIZE])> = if let [only] = transactions
+            && dirty.is_empty()
+        {
+            only.pages().collect()
         } else {
-            let mut newest = HashMap::new();
+            let mut newest: HashMap<_, _> = dirty.iter().collect();
             for transaction in transactions {
                 newest.extend(transaction.pages());
             }

@@ -6,7 +6,7 @@
 //!    transactions. SQLite hands the changed pages to the overlay, and their hashes give the next position. The record is
 //!    encoded once. The overlay keeps these bytes, the log stores them and the replicas receive them.
 //! 2. The cell commits the record. Until then the transaction is *pending*.
-//! 3. [`Owner::apply_pending`] applies it and all earlier ones to the WAL file, where readers see them. [`Owner::discard`] drops
+//! 3. [`Owner::apply_pending`] applies it and all earlier ones, so that readers see them. [`Owner::discard`] drops
 //!    pending transactions that will never be committed.
 //!
 //! On a follower or replica, [`Owner::apply`] takes committed records. It checks that each continues the one before and gives
@@ -14,9 +14,10 @@
 //!
 //! # What is on disk when
 //!
-//! An apply writes a journal entry and WAL frames and syncs neither, because the log makes a transaction durable. A crash of
-//! the process loses nothing. A power loss may cut off the tail of both files. The content is then some state since the last
-//! checkpoint. If the journal no longer lists that state, the database is *unidentified*, and [`Owner::replay`] repairs it from
+//! An apply writes a journal entry and WAL frames and syncs neither, because the log makes a transaction durable. It may also
+//! leave both for later ([`crate::dirty_pages`]). A crash of the process loses only those pages. A power loss may cut off the
+//! tail of both files. The content is then some state since the last checkpoint.
+//! If the journal no longer lists that state, the database is *unidentified*, and [`Owner::replay`] repairs it from
 //! [`Owner::durable`] on.
 //!
 //! A checkpoint syncs the WAL before it copies the first page, so that a torn copy can be repeated from the WAL. It syncs the
@@ -61,10 +62,12 @@ pub use self::checkpoint::{CheckpointMode, CheckpointReport};
 use self::interactive::Interactive;
 use self::open::{Hashed, hash_all, identify, reuse_hashes};
 use self::script::{Input, Script};
+use crate::dirty_pages::DirtyBudget;
 use crate::error::{EngineError, ExecuteError, OpenError};
 use crate::ffi::{Code, InnerWal, VirtualWal, WalKey};
 use crate::files::{self, at};
 use crate::hash::{Change, LOCK_PAGE, PageHashes, TipHashes};
+use crate::known_hashes::Version;
 use crate::overlay::Overlay;
 use crate::positions_journal::Journal;
 use crate::run_control::{Control, Stamp};
@@ -92,6 +95,10 @@ pub struct Owner {
     acknowledged: Option<Position>,
     /// The newest snapshot of the WAL.
     wal_key: WalKey,
+    /// The version that the files hold. Later ones have dirty pages.
+    written: Version,
+    /// Without it, each apply writes its pages.
+    dirty_budget: Option<Arc<DirtyBudget>>,
     backfill: BackfillState,
     /// The files are marked as damaged, so no checksum identifies them.
     is_marked: bool,
@@ -166,6 +173,8 @@ impl Owner {
             changes: VecDeque::new(),
             acknowledged,
             wal_key: key,
+            written: Version::default(),
+            dirty_budget: None,
             backfill: BackfillState::after(key),
             is_marked,
             is_set_up: false,
@@ -530,7 +539,7 @@ impl Owner {
         self.shared.known.read().newest.as_slice().to_vec()
     }
 
-    /// Reads a page from the files, without pending transactions, even while the database is unidentified.
+    /// Reads an applied page, without pending transactions, even while the database is unidentified.
     pub fn page(&mut self, page: PageNo, into: &mut [u8; PAGE_SIZE]) -> Result<(), EngineError> {
         self.check_poison()?;
         let within = self.is_interactive();

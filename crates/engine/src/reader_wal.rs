@@ -10,11 +10,13 @@ use std::sync::Arc;
 use tidemark_protocol::{PAGE_SIZE, PageNo, Seq};
 
 use crate::branch_view::{BranchView, StatePages};
+use crate::dirty_pages::DirtyPages;
 use crate::ffi::{Code, InnerWal, VirtualWal};
+use crate::known_hashes::Version;
 use crate::shared::{Located, Shared};
 
-/// A read gives up after this many snapshots. A try fails only if the reader is suspended for dozens of applies between two
-/// lines of code.
+/// A read gives up after this many snapshots. A try fails only if the reader is suspended between two lines of code, while
+/// dirty pages are written or for dozens of applies.
 const TRIES_MAX: u32 = 1000;
 
 #[derive(Debug)]
@@ -25,6 +27,10 @@ pub(crate) struct ReaderWal {
     located: Option<Located>,
     /// The snapshot of the open read transaction.
     reading: Option<Located>,
+    /// Its pages that the files lack.
+    dirty: DirtyPages,
+    /// The version whose pages the connection has cached. Dirty pages change it without a change of the WAL.
+    cached: Version,
     takes_branch_view: bool,
     /// Where the pages of the open read transaction are, if not in the files.
     shown: Option<Arc<dyn StatePages>>,
@@ -39,6 +45,8 @@ impl ReaderWal {
             shared,
             located: None,
             reading: None,
+            dirty: DirtyPages::default(),
+            cached: Version::default(),
             takes_branch_view: true,
             shown: None,
             was_shown: false,
@@ -60,11 +68,14 @@ impl ReaderWal {
         self.located = None;
     }
 
-    /// Reads a page of the open read transaction from the files, and compares it with its known hash.
+    /// Reads a page of the open read transaction. One from the files is compared with its known hash.
     pub(crate) fn read_page(&mut self, page: PageNo, into: &mut [u8]) -> Result<(), Code> {
         let (Some(inner), Some(reading)) = (&mut self.inner, self.reading) else {
             return Err(Code(Code::MISUSE));
         };
+        if self.dirty.read(page, into) {
+            return Ok(());
+        }
         self.shared
             .known
             .read_page(inner, reading.version, page, into)
@@ -84,12 +95,15 @@ impl VirtualWal for ReaderWal {
         let mut changed = false;
         for _ in 0..TRIES_MAX {
             changed |= inner.begin_read()?;
-            if let Some(located) = shared.locate(inner.key()) {
+            if let Some((located, dirty)) = shared.locate(inner.key()) {
                 let is_empty = located.position.seq == Seq::ZERO && self.takes_branch_view;
                 match is_empty.then(|| shared.branch_view()).flatten() {
                     None => {
                         self.located = Some(located);
                         self.reading = self.located;
+                        self.dirty = dirty;
+                        changed |= self.cached != located.version;
+                        self.cached = located.version;
                         return Ok(changed | std::mem::take(&mut self.was_shown));
                     }
                     Some(BranchView {
@@ -125,6 +139,7 @@ impl VirtualWal for ReaderWal {
     fn end_read(&mut self) {
         self.shown = None;
         self.reading = None;
+        self.dirty = DirtyPages::default();
         if let Some(inner) = &mut self.inner {
             inner.end_read();
         }

@@ -6,6 +6,9 @@
 //! still missing is too old: the reader was suspended for more than [`SNAPSHOTS_KEPT`] applies, and takes a new snapshot. So
 //! the position of an answer is always exact.
 //!
+//! An apply that only adds [dirty pages](crate::dirty_pages) leaves the key as it is, and replaces its record. Once these pages
+//! are written, that key is too old as well.
+//!
 //! Readers share their threads with other work, including consensus. So they wait only for the record, not until the owner is
 //! done. The owner may continue straight into a checkpoint, which syncs the whole database.
 //!
@@ -23,6 +26,7 @@ use parking_lot::{Condvar, Mutex};
 use tidemark_protocol::{DatabaseId, Position, Seq};
 
 use crate::branch_view::BranchView;
+use crate::dirty_pages::DirtyPages;
 use crate::ffi::{Code, Connection, Setup, VirtualWal, WalKey};
 use crate::files;
 use crate::idle::Counted;
@@ -60,8 +64,10 @@ struct Visible {
     position: Option<Position>,
     /// Pages of the acknowledged state.
     pages: u32,
-    /// Newest last.
-    snapshots: VecDeque<(WalKey, Located)>,
+    /// Newest last. One whose dirty pages are gone has only its key.
+    snapshots: VecDeque<(WalKey, Option<Located>)>,
+    /// The dirty pages of the newest snapshot.
+    dirty: DirtyPages,
     /// The owner is changing the WAL, so the newest snapshot may be missing from `snapshots`.
     injecting: bool,
     /// Counts the calls of `record`.
@@ -147,16 +153,36 @@ impl Shared {
         Injecting(self)
     }
 
-    /// Records the position of the snapshot `key`. It is `None` for an unidentified state.
+    /// Whether the files lack applied pages.
+    pub(crate) fn has_dirty_pages(&self) -> bool {
+        !self.visible.lock().dirty.is_empty()
+    }
+
+    /// Records the position of the snapshot `key`, which has all applied pages. It is `None` for an unidentified state.
     pub(crate) fn record(&self, key: WalKey, position: Option<Position>, pages: u32) {
+        self.record_dirty(key, position, pages, DirtyPages::default());
+    }
+
+    /// Records the position of the snapshot `key` with `dirty` on top of it.
+    pub(crate) fn record_dirty(
+        &self,
+        key: WalKey,
+        position: Option<Position>,
+        pages: u32,
+        dirty: DirtyPages,
+    ) {
         let version = self.known.version();
         let mut visible = self.visible.lock();
         visible.record(key, position, pages, version);
+        let replaced = std::mem::replace(&mut visible.dirty, dirty);
         self.wake(&visible);
+        // Freeing may take long, so it happens without the lock.
+        drop(visible);
+        drop(replaced);
     }
 
-    /// Looks up a snapshot. Returns `None` if it is too old to be remembered.
-    pub(crate) fn locate(&self, key: WalKey) -> Option<Located> {
+    /// Looks up a snapshot and its dirty pages. Returns `None` if it is too old to be remembered.
+    pub(crate) fn locate(&self, key: WalKey) -> Option<(Located, DirtyPages)> {
         let mut visible = self.visible.lock();
         let found = visible.find(key);
         if found.is_some() || !visible.injecting || !visible.may_be_unrecorded(key) {
@@ -192,24 +218,30 @@ impl Visible {
             pages,
             version,
         };
-        if self.snapshots.back() == Some(&(key, located)) {
-            return;
+        match self.snapshots.back_mut() {
+            Some((newest, at)) if *newest == key => {
+                *at = Some(located);
+                return;
+            }
+            Some((_, at)) if !self.dirty.is_empty() => *at = None,
+            _ => {}
         }
         if self.snapshots.len() == SNAPSHOTS_KEPT {
             self.snapshots.pop_front();
         }
-        self.snapshots.push_back((key, located));
+        self.snapshots.push_back((key, Some(located)));
     }
 
-    fn find(&self, key: WalKey) -> Option<Located> {
-        // Search from the newest. A generation never repeats, but a checkpoint that leaves the key unchanged records it again.
-        let find = |is_it: &dyn Fn(WalKey) -> bool| {
-            let mut newest_first = self.snapshots.iter().rev();
-            newest_first
-                .find(|(known, _)| is_it(*known))
-                .map(|(_, at)| *at)
+    fn find(&self, key: WalKey) -> Option<(Located, DirtyPages)> {
+        let last = |is_it: &dyn Fn(WalKey) -> bool| {
+            self.snapshots.iter().rposition(|(known, _)| is_it(*known))
         };
-        find(&|known| known == key).or_else(|| find(&|known| key.begins_after(known)))
+        let index = last(&|known| known == key);
+        let index = index.or_else(|| last(&|known| key.begins_after(known)))?;
+        let located = self.snapshots[index].1?;
+        let is_newest = index + 1 == self.snapshots.len();
+        let dirty = is_newest.then(|| self.dirty.clone());
+        Some((located, dirty.unwrap_or_default()))
     }
 
     /// Whether the snapshot may be newer than all recorded ones.
@@ -247,6 +279,10 @@ mod tests {
         Shared::new(DatabaseId::CATALOGUE, path, Options::default(), claim)
     }
 
+    fn locate(shared: &Shared, key: WalKey) -> Option<Located> {
+        shared.locate(key).map(|(located, _)| located)
+    }
+
     /// At stake: readers run on the threads of consensus, and the owner may hold the files for as long as a slow disk
     /// takes to sync them.
     #[test]
@@ -256,7 +292,7 @@ mod tests {
         shared.record(WalKey::at(7, 3), Some(at(1)), 10);
         let injecting = shared.inject();
         std::thread::scope(|threads| {
-            let reader = threads.spawn(|| shared.locate(WalKey::at(7, 9)));
+            let reader = threads.spawn(|| locate(&shared, WalKey::at(7, 9)));
             while shared.visible.lock().waiting == 0 {
                 std::thread::yield_now();
             }
@@ -265,13 +301,17 @@ mod tests {
             let checkpoint = shared.inject();
             let seen = reader.join().expect("a reader").expect("recorded");
             assert_eq!((seen.position, seen.pages), (at(2), 11));
-            assert_eq!(shared.locate(WalKey::at(7, 2)), None, "too old to wait for");
+            assert_eq!(
+                locate(&shared, WalKey::at(7, 2)),
+                None,
+                "too old to wait for"
+            );
             drop(checkpoint);
         });
         // What is never recorded is waited for until the owner is done.
         let injecting = shared.inject();
         std::thread::scope(|threads| {
-            let reader = threads.spawn(|| shared.locate(WalKey::at(7, 12)));
+            let reader = threads.spawn(|| locate(&shared, WalKey::at(7, 12)));
             while shared.visible.lock().waiting == 0 {
                 std::thread::yield_now();
             }
@@ -289,25 +329,25 @@ mod tests {
         shared.record(WalKey::at(7, 8), Some(at(2)), 11);
 
         let injecting = shared.inject();
-        let seen = shared.locate(WalKey::at(8, 0)).expect("known");
+        let seen = locate(&shared, WalKey::at(8, 0)).expect("known");
         assert_eq!(
             (seen.position, seen.pages),
             (at(2), 11),
             "while one is written"
         );
         shared.record(WalKey::at(8, 5), Some(at(3)), 12);
-        let seen = shared.locate(WalKey::at(8, 0)).expect("known");
+        let seen = locate(&shared, WalKey::at(8, 0)).expect("known");
         assert_eq!((seen.position, seen.pages), (at(2), 11), "and when it is");
-        let seen = shared.locate(WalKey::at(9, 0)).expect("known");
+        let seen = locate(&shared, WalKey::at(9, 0)).expect("known");
         assert_eq!(seen.position, at(3));
         drop(injecting);
 
         // Only the empty start of the next generation is inferred.
-        assert_eq!(shared.locate(WalKey::at(9, 1)), None);
-        assert_eq!(shared.locate(WalKey::at(10, 0)), None);
+        assert_eq!(locate(&shared, WalKey::at(9, 1)), None);
+        assert_eq!(locate(&shared, WalKey::at(10, 0)), None);
         // A truncated WAL is recorded under its own key.
         shared.record(WalKey::at(9, 0), Some(at(3)), 12);
-        let seen = shared.locate(WalKey::at(9, 0)).expect("known");
+        let seen = locate(&shared, WalKey::at(9, 0)).expect("known");
         assert_eq!(seen.position, at(3));
     }
 }

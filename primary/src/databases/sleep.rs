@@ -52,6 +52,9 @@ impl Databases {
                 _ = scan.tick() => {}
                 () = stop.cancelled() => return,
             }
+            for handle in self.all() {
+                handle.write_if_quiet();
+            }
             let idle = self.idle(&rule);
             stream::iter(idle)
                 .for_each_concurrent(AT_ONCE, async |database| {

@@ -477,6 +477,13 @@ impl DatabaseHandle {
         self.post(Writer::step_down);
     }
 
+    /// Lets the writer write its dirty pages, if it has applied nothing since the last call.
+    pub(crate) fn write_if_quiet(&self) {
+        if self.database.has_dirty_pages() {
+            self.post(Writer::write_if_quiet);
+        }
+    }
+
     /// Makes all committed transactions durable in the database's own files. The work begins before the future is polled.
     pub(crate) fn persist(
         &self,

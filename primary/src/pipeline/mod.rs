@@ -7,8 +7,8 @@
 //!    writes that run back to back are proposed together ([`proposal_batch`]).
 //! 4. Consensus commits the record. The state machine checks that its base is the committed position. It then passes the
 //!    record to the archive, to [`DatabaseHandle::enqueue_committed`] within the [`memory_budget`], and to the replicas.
-//! 5. [`Writer::apply_committed`] writes all records that were committed meanwhile to the WAL at once. Readers now see
-//!    them.
+//! 5. [`Writer::apply_committed`] applies all records that were committed meanwhile at once. Readers now see them. A
+//!    busy database writes their pages to the WAL later, each page once.
 //! 6. Only then does the writer send the answers.
 //!
 //! ```text

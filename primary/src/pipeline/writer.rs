@@ -4,6 +4,7 @@
 
 mod bulk;
 mod checkpoints;
+mod dirty_pages;
 mod invariants;
 
 use std::collections::VecDeque;
@@ -22,6 +23,7 @@ use tidemark_protocol::{
 use tokio::sync::{OwnedSemaphorePermit, oneshot};
 
 use self::checkpoints::Checkpoints;
+use self::dirty_pages::Applies;
 use super::context::PipelineContext;
 use super::handle::{CommittedWrite, DatabaseHandle, WriteResult};
 use super::highest_proposed::HighestProposed;
@@ -116,6 +118,7 @@ pub(crate) struct Writer {
     /// Another copy replaces this one, whose files are no longer written.
     replaced: bool,
     checkpoints: Checkpoints,
+    applies: Applies,
     proposed: HighestProposed,
     pub(super) requests: RequestTable,
     meter: DatabaseMeter,
@@ -147,6 +150,7 @@ impl Writer {
             deleted: false,
             replaced: false,
             checkpoints: Checkpoints::default(),
+            applies: Applies::default(),
             proposed,
             requests,
             meter: context.metrics.meter(database.id()),
@@ -391,7 +395,7 @@ impl Writer {
         });
     }
 
-    /// Step 5. Writes all transactions that were committed meanwhile to the WAL at once.
+    /// Step 5. Applies all transactions that were committed meanwhile at once.
     pub(crate) fn apply_committed(&mut self) {
         let Some(handle) = self.handle.upgrade() else {
             return;
@@ -462,6 +466,7 @@ impl Writer {
             self.context.catalogue_changed.notify_one();
         }
         self.check();
+        self.count_apply();
         self.checkpoint_if_due();
     }
 
@@ -560,8 +565,10 @@ impl Writer {
     }
 
     pub(crate) fn mark_replaced(&mut self) {
-        self.replaced = true;
         self.write_lock().revoke();
+        // If the replacement fails, these files are opened again.
+        self.write_dirty_pages();
+        self.replaced = true;
         self.fail_all(|entry| {
             unknown(entry.request, "another voter's copy took the place of this")
         });

@@ -179,7 +179,7 @@ fn check(seed: u64) {
         let waiting = real.lock().pending.len();
         if waiting > 0 && random.below(3) == 0 {
             let count = 1 + usize::try_from(random.below(waiting as u64)).expect("small");
-            real.lock().apply(count).expect("applied");
+            apply(&mut real.lock(), count);
             assert_eq!(real.lock().pending.len(), waiting - count);
         }
         assert_eq!(real.content(), plain.content());
@@ -192,7 +192,7 @@ fn check(seed: u64) {
     // Everything acknowledged: another connection, without overlay, sees the same.
     let waiting = real.lock().pending.len();
     if waiting > 0 {
-        real.lock().apply(waiting).expect("applied");
+        apply(&mut real.lock(), waiting);
     }
     assert_eq!(real.lock().bytes, 0);
     assert!(real.lock().latest.is_empty());
@@ -260,4 +260,10 @@ fn a_transaction_that_outgrows_the_record_is_undone() {
 #[test]
 fn a_transaction_that_grows_too_large_while_it_runs_is_undone() {
     refuses(u32::MAX, false);
+}
+
+fn apply(overlay: &mut Overlay, count: usize) {
+    let applied = overlay.take_pending(count);
+    let pages_after = applied[count - 1].header().pages_after;
+    overlay.write(&applied, pages_after).expect("applied");
 }

@@ -1,34 +1,30 @@
-//! Applies committed transactions to the files, where readers see them.
+//! Applies committed transactions, so that readers see them. Their pages go to the WAL, at once or later.
+
+use std::sync::Arc;
 
 use fail::fail_point;
-use tidemark_protocol::transaction::TransactionHeader;
 use tidemark_protocol::{Position, Seq, Transaction};
 
 use super::{Owner, TIP_PAGES_SWEPT};
+use crate::dirty_pages::DirtyBudget;
 use crate::error::{ApplyError, EngineError};
-use crate::ffi::{Code, WalKey};
 use crate::hash::{Change, TipHashes};
-use crate::overlay::Overlay;
 use crate::sabotage;
 
 impl Owner {
-    /// Applies all pending transactions up to `up_to` as one WAL transaction. Readers see them from now on.
+    /// Applies all pending transactions up to `up_to` at once. Readers see them from now on.
     pub fn apply_pending(&mut self, up_to: Seq) -> Result<(), EngineError> {
         self.check_poison()?;
         self.roll_back_open()?;
-        let wal = self.lock()?;
+        let mut wal = self.lock()?;
         let count = wal.count_up_to(up_to);
-        let Some(last) = count
-            .checked_sub(1)
-            .and_then(|last| wal.pending().get(last))
-        else {
+        let transactions = wal.take_pending(count);
+        drop(wal);
+        let Some(last) = transactions.last() else {
             return Ok(());
         };
-        let (next, pages_after) = (last.header().next, last.header().pages_after);
-        drop(wal);
-        self.journal_before(&next)?;
         let changes: Vec<Change> = self.changes.drain(..count).collect();
-        self.inject_at(Some(next), pages_after, &changes, |wal| wal.apply(count))?;
+        self.keep_or_write(last.header().next, &transactions, &changes)?;
         self.sweep_tip();
         self.check_fully()
     }
@@ -56,7 +52,7 @@ impl Owner {
         self.check_fully()
     }
 
-    /// Applies committed transactions on a follower or replica, as one WAL transaction. It first checks every base position and
+    /// Applies committed transactions on a follower or replica, all at once. It first checks every base position and
     /// checksum. A failure applies nothing.
     pub fn apply(&mut self, transactions: &[Transaction]) -> Result<Position, ApplyError> {
         self.check_poison()?;
@@ -83,10 +79,8 @@ impl Owner {
             }
         };
         let next = last.header().next;
-        self.journal_before(&next)?;
-        self.inject_at(Some(next), last.header().pages_after, &changes, |wal| {
-            wal.inject(transactions)
-        })?;
+        self.lock()?.invalidate();
+        self.keep_or_write(next, transactions, &changes)?;
         self.tip.clear();
         self.check_fully()?;
         Ok(next)
@@ -143,21 +137,58 @@ impl Owner {
         if self.acknowledged.is_some() || transaction.header().database != self.shared.id {
             return Ok(self.acknowledged);
         }
-        let TransactionHeader {
-            next, pages_after, ..
-        } = *transaction.header();
+        let next = transaction.header().next;
         let change = Change::of(transaction);
         self.tip.advance(&self.shared.known.read().newest, &change);
         let fits = self.tip.checksum() == next.checksum && !self.is_marked;
         let position = fits.then_some(next);
         self.journal_before(&next)?;
-        let transactions = std::slice::from_ref(transaction);
-        self.inject_at(position, pages_after, &[change], |wal| {
-            wal.inject(transactions)
-        })?;
+        self.lock()?.invalidate();
+        self.write(position, std::slice::from_ref(transaction), &[change])?;
         self.tip.clear();
         self.set_up()?;
         Ok(self.acknowledged)
+    }
+
+    /// Lets applied pages stay in memory within `budget`, so that a page that changes often is written once. A crash loses
+    /// them, and so does closing without a checkpoint. So the caller needs a log of all that follows [`Owner::durable`].
+    pub fn keep_dirty_pages(&mut self, budget: Arc<DirtyBudget>) {
+        self.dirty_budget = Some(budget);
+    }
+
+    /// Writes the dirty pages to the WAL, so that the files hold the applied state. If there are any, it rolls back an
+    /// interactive transaction.
+    pub fn write_dirty_pages(&mut self) -> Result<(), EngineError> {
+        self.check_poison()?;
+        let Some(position) = self.acknowledged.filter(|_| self.shared.has_dirty_pages()) else {
+            return Ok(());
+        };
+        self.roll_back_open()?;
+        self.journal_before(&position)?;
+        self.write(Some(position), &[], &[])
+    }
+
+    /// Makes the transactions' pages dirty ones if there is room. Otherwise it writes them.
+    fn keep_or_write(
+        &mut self,
+        next: Position,
+        transactions: &[Transaction],
+        changes: &[Change],
+    ) -> Result<(), EngineError> {
+        let dirty = match &self.dirty_budget {
+            Some(budget) => self.lock()?.keep(transactions, budget),
+            None => None,
+        };
+        let Some(dirty) = dirty else {
+            self.journal_before(&next)?;
+            return self.write(Some(next), transactions, changes);
+        };
+        self.shared.known.advance(changes);
+        let pages = self.shared.known.read().newest.page_count();
+        self.acknowledged = Some(next);
+        self.shared
+            .record_dirty(self.wal_key, self.acknowledged, pages, dirty);
+        Ok(())
     }
 
     fn journal_before(&mut self, next: &Position) -> Result<(), EngineError> {
@@ -169,18 +200,18 @@ impl Owner {
         Ok(())
     }
 
-    /// Changes the WAL file with `write`, and publishes the position of the new snapshot to readers.
-    fn inject_at(
+    /// Writes the dirty pages and the transactions to the WAL, and publishes the position of the new snapshot to readers.
+    fn write(
         &mut self,
         position: Option<Position>,
-        pages_after: u32,
+        transactions: &[Transaction],
         changes: &[Change],
-        write: impl FnOnce(&mut Overlay) -> Result<WalKey, Code>,
     ) -> Result<(), EngineError> {
-        let before = self.shared.known.version();
         self.shared.known.advance(changes);
+        let before = std::mem::replace(&mut self.written, self.shared.known.version());
+        let pages_after = self.shared.known.read().newest.page_count();
         let injecting = self.shared.inject();
-        let written = write(&mut *self.lock()?);
+        let written = self.lock()?.write(transactions, pages_after);
         let key = match written {
             Ok(key) => key,
             Err(code) => {

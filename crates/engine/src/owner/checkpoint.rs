@@ -37,6 +37,7 @@ impl Owner {
     pub fn checkpoint(&mut self, mode: CheckpointMode) -> Result<CheckpointReport, EngineError> {
         self.check_poison()?;
         self.roll_back_open()?;
+        self.write_dirty_pages()?;
         if self.backfill.is_under_way() {
             return Ok(CheckpointReport {
                 wal_frames: self.wal_frames(),

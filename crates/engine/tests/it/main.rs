@@ -14,6 +14,7 @@ mod copying;
 mod crash;
 mod damage;
 mod differences;
+mod dirty_pages;
 mod dump;
 mod functions;
 mod guards;

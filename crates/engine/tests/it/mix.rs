@@ -9,7 +9,7 @@ use std::collections::HashMap;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex};
 
-use tidemark_engine::{CheckpointMode, Database, Options};
+use tidemark_engine::{CheckpointMode, Database, DirtyBudget, Options};
 use tidemark_protocol::{Seq, Statement, Transaction, Value};
 
 use crate::support::{Node, Random, Rows, soon, stamp, statement, with};
@@ -21,22 +21,22 @@ const STEPS: u64 = 500;
 type Versions = Arc<Mutex<HashMap<Seq, i64>>>;
 
 #[test]
-fn random_mix_with_seed_1() {
-    mix(1);
+fn random_mix_that_writes_each_apply() {
+    mix(1, 0);
 }
 
 #[test]
-fn random_mix_with_seed_2() {
-    mix(2);
+fn random_mix_that_keeps_dirty_pages() {
+    mix(2, 64 << 20);
 }
 
 #[test]
 fn random_mix_with_a_fresh_seed() {
     let seed = u64::from(std::process::id()) ^ u64::from(uuid::Uuid::new_v4().as_fields().0);
-    mix(seed);
+    mix(seed, 512 << 10);
 }
 
-fn mix(seed: u64) {
+fn mix(seed: u64, dirty_bytes: usize) {
     println!("seed {seed}");
     let mut random = Random(seed);
     // A cache of a few pages: larger transactions spill.
@@ -46,6 +46,9 @@ fn mix(seed: u64) {
     };
     let mut primary = Node::with(&options);
     let mut follower = Node::with(&options);
+    for node in [&mut primary, &mut follower] {
+        node.owner.keep_dirty_pages(DirtyBudget::new(dirty_bytes));
+    }
     let versions = Versions::default();
     versions.lock().unwrap().insert(Seq(1), 0);
     let mut outbox = vec![primary.commit(&format!(
@@ -119,6 +122,7 @@ fn mix(seed: u64) {
                 2 => drop(primary.owner.checkpoint(CheckpointMode::Truncate).unwrap()),
                 3 => drop(follower.owner.checkpoint(CheckpointMode::Passive).unwrap()),
                 4 => drop(follower.owner.checkpoint(CheckpointMode::Truncate).unwrap()),
+                5..10 => primary.owner.write_dirty_pages().unwrap(),
                 _ => {}
             }
         }

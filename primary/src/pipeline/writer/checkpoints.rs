@@ -126,6 +126,7 @@ impl Writer {
 
     /// Step 2, or 4 if that is not worth it.
     fn continue_copy(&mut self) {
+        self.write_dirty_pages();
         let is_worth_it = self.owner.frames_to_copy() > REST_FRAMES
             && self.frames_since_last() < FRAMES_MAX
             && !self.replaced

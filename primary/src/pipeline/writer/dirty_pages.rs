@@ -1,0 +1,47 @@
+//! Decides when a database keeps applied pages in memory, and writes them once it is quiet.
+
+use std::sync::Arc;
+
+use tidemark_protocol::DatabaseId;
+
+use super::Writer;
+
+/// A database writes the pages of its first applies at once. One that wakes for a few writes would gain nothing from the memory.
+const BUSY_APPLIES: u64 = 16;
+
+/// Counts the applies since the database was opened.
+#[derive(Debug, Default)]
+pub(super) struct Applies {
+    count: u64,
+    at_last_scan: u64,
+}
+
+impl Writer {
+    pub(super) fn count_apply(&mut self) {
+        self.applies.count += 1;
+        // A start and the offline tools read the catalogue's files before the log.
+        let is_catalogue = self.database.id() == DatabaseId::CATALOGUE;
+        if self.applies.count == BUSY_APPLIES && !is_catalogue {
+            self.owner.keep_dirty_pages(Arc::clone(&self.context.dirty));
+        }
+    }
+
+    /// Writes the dirty pages if nothing was applied since the last call. Busy databases can then use the memory.
+    pub(crate) fn write_if_quiet(&mut self) {
+        let count = self.applies.count;
+        if std::mem::replace(&mut self.applies.at_last_scan, count) == count {
+            self.write_dirty_pages();
+        }
+    }
+
+    /// Writes the dirty pages, unless an interactive transaction uses the connection.
+    pub(super) fn write_dirty_pages(&mut self) {
+        if self.replaced || self.deleted || self.owner.is_interactive() {
+            return;
+        }
+        if let Err(error) = self.owner.write_dirty_pages() {
+            let database = self.database.id();
+            self.context.fail(format!("database {database}: {error}"));
+        }
+    }
+}
