@@ -10,8 +10,9 @@ use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
 
+use crate::catalogue::Catalogue;
 use crate::cell::CellMember;
-use crate::id::{ClusterId, NodeId, Region, Term};
+use crate::id::{ClusterId, DatabaseId, NodeId, Region, Term};
 use crate::node::{NodeStatus, ReplicaStatus, Role};
 
 /// Where nodes tell the map.
@@ -30,7 +31,7 @@ pub struct ClusterMap {
     pub complete: bool,
     /// Newest term that node has seen.
     pub term: Term,
-    /// Transactions committed there since the first, over all databases.
+    /// Transactions committed there since the first, over all databases on which the request has a right.
     pub commits: u64,
     /// The nodes: voters by id, then replicas by region and id.
     pub nodes: Vec<ClusterNode>,
@@ -60,9 +61,49 @@ pub struct ClusterNode {
     pub lag_ms: Option<u64>,
 }
 
+/// The databases whose transactions count in [`ClusterMap::commits`].
+#[derive(Clone, Copy)]
+#[allow(missing_debug_implementations, reason = "it holds a closure")]
+pub enum Counted<'a> {
+    /// All of them, and the catalogue.
+    All,
+    /// These, each listed once.
+    Listed(&'a [DatabaseId]),
+    /// Those whose identifier and name pass this test. Every name is tested.
+    Matching(&'a (dyn Fn(DatabaseId, &str) -> bool + Sync)),
+}
+
+impl Counted<'_> {
+    /// Adds up their sequence numbers. `total` is the sum over all copies of a node, and `seq` looks up one copy's.
+    pub fn sum(
+        self,
+        catalogue: Option<&Catalogue>,
+        total: u64,
+        seq: impl Fn(DatabaseId) -> Option<u64>,
+    ) -> u64 {
+        match self {
+            Self::All => {
+                let hidden = catalogue.into_iter().flat_map(Catalogue::unfinished);
+                total.saturating_sub(hidden.filter_map(|entry| seq(entry.uuid)).sum())
+            }
+            Self::Listed(listed) => listed.iter().copied().filter_map(seq).sum(),
+            Self::Matching(matches) => {
+                let entries = catalogue.into_iter().flat_map(Catalogue::finished);
+                let entries = entries.filter(|entry| matches(entry.uuid, &entry.name));
+                entries.filter_map(|entry| seq(entry.uuid)).sum()
+            }
+        }
+    }
+}
+
 impl ClusterMap {
     /// The map that a node with this status draws. `url` is its own.
-    pub fn drawn(status: &NodeStatus, cluster: Option<ClusterId>, url: Option<&str>) -> Self {
+    pub fn drawn(
+        status: &NodeStatus,
+        commits: u64,
+        cluster: Option<ClusterId>,
+        url: Option<&str>,
+    ) -> Self {
         let mut nodes = voters(status);
         if !nodes.iter().any(|known| known.node == status.node) {
             nodes.push(ClusterNode {
@@ -82,13 +123,12 @@ impl ClusterMap {
         // One that has just connected anew may still be listed under its old connection.
         replicas.dedup_by_key(|known| known.node);
         nodes.extend(replicas);
-        let positions = status.databases.iter().map(|database| database.position);
         Self {
             drawn_by: status.node,
             cluster,
             complete: status.leading,
             term: status.term,
-            commits: positions.map(|position| position.seq.0).sum(),
+            commits,
             nodes,
         }
     }
@@ -227,7 +267,7 @@ mod tests {
 
     #[test]
     fn a_leader_draws_voters_then_replicas_each_once() {
-        let map = ClusterMap::drawn(&leader(), None, Some("http://unused"));
+        let map = ClusterMap::drawn(&leader(), 0, None, Some("http://unused"));
         let seen = map.nodes.iter().map(|known| {
             let url = known.url.as_deref().unwrap_or_default();
             (url, known.leading, known.behind, known.lag_ms)
@@ -262,7 +302,7 @@ mod tests {
             replicas: Vec::new(),
             ..leader()
         };
-        let map = ClusterMap::drawn(&status, None, Some("http://me"));
+        let map = ClusterMap::drawn(&status, 0, None, Some("http://me"));
         assert!(!map.complete);
         let [own] = &map.nodes[..] else {
             panic!("{map:?}")
@@ -273,7 +313,7 @@ mod tests {
 
     #[test]
     fn identifiers_keep_all_their_digits() {
-        let map = ClusterMap::drawn(&leader(), Some(ClusterId(0xfeed)), None);
+        let map = ClusterMap::drawn(&leader(), 0, Some(ClusterId(0xfeed)), None);
         let text = serde_json::to_string(&map).expect("plain data");
         assert!(text.contains("\"node\":\"ffffffffffffffff\""), "{text}");
         assert!(text.contains("\"cluster\":\"000000000000feed\""), "{text}");

@@ -21,6 +21,7 @@ pub use self::status::{
     Role, Verification,
 };
 use crate::bookmark::Bookmark;
+use crate::cluster::Counted;
 use crate::connection_state::ConnectionState;
 use crate::contract::{Delivered, Freshness, OnMiss, ReadContract, Why};
 use crate::d1::parsed;
@@ -83,8 +84,27 @@ pub trait Node: Send + Sync + 'static {
         Vec::new()
     }
 
-    /// Returns the status of this node.
+    /// Returns the status of this node. It visits every database.
     async fn status(&self) -> NodeStatus;
+
+    /// Returns the status with an empty list of databases. Voters and replicas visit none for it.
+    async fn summary(&self) -> NodeStatus {
+        NodeStatus {
+            databases: Vec::new(),
+            ..self.status().await
+        }
+    }
+
+    /// Returns the number of transactions that these databases have had. Voters and replicas keep a running total.
+    async fn commits(&self, counted: Counted<'_>) -> u64 {
+        let databases = self.status().await.databases.into_iter();
+        let databases = databases.filter(|database| match counted {
+            Counted::All => true,
+            Counted::Listed(listed) => listed.contains(&database.uuid),
+            Counted::Matching(matches) => matches(database.uuid, &database.name),
+        });
+        databases.map(|database| database.position.seq.0).sum()
+    }
 
     /// Returns the node's cluster, once it is known.
     fn cluster(&self) -> Option<ClusterId> {

@@ -13,6 +13,7 @@ use std::time::Duration;
 
 use futures_util::TryFutureExt;
 use futures_util::future::Either;
+use tidemark_protocol::cluster::{ClusterMap, Counted};
 use tidemark_protocol::dump::{DumpOptions, DumpOutput};
 use tidemark_protocol::embedded::{Pull, Pulled, Wanted};
 use tidemark_protocol::index_advice::IndexAdvice;
@@ -641,6 +642,33 @@ impl AuthorizedNode {
         let databases = &mut status.databases;
         databases.retain(|database| self.rights(database.uuid) != Rights::NONE);
         status
+    }
+
+    /// Draws the map of the cluster. `url` is this node's.
+    pub(crate) async fn map(&self, url: Option<&str>) -> ClusterMap {
+        let (summary, commits) = (self.node.summary().await, self.commits().await);
+        ClusterMap::drawn(&summary, commits, self.node.cluster(), url)
+    }
+
+    /// Counts the transactions of the databases on which the request has a right.
+    async fn commits(&self) -> u64 {
+        if rights_by(|_, grants| grants.everywhere()) != Rights::NONE {
+            return self.node.commits(Counted::All).await;
+        }
+        let permissions = CONTEXT.try_with(|context| context.permissions.clone());
+        let Ok(Permissions::Granted(grants)) = permissions else {
+            return 0;
+        };
+        let Some(names) = grants.names() else {
+            let matches = |id, name: &str| grants.of(id, || name.into()) != Rights::NONE;
+            return self.node.commits(Counted::Matching(&matches)).await;
+        };
+        let resolve = |name| self.node.resolve(name);
+        let mut listed: Vec<_> = names.into_iter().filter_map(resolve).collect();
+        listed.retain(|database| self.rights(*database) != Rights::NONE);
+        listed.sort_unstable();
+        listed.dedup();
+        self.node.commits(Counted::Listed(&listed)).await
     }
 
     pub(crate) fn cluster(&self) -> Option<ClusterId> {

@@ -193,6 +193,15 @@ impl Grants {
         meant.fold(Rights::NONE, |rights, (_, more)| rights.and(*more))
     }
 
+    /// Returns the names and UUIDs of the databases, or `None` if a grant has a pattern.
+    pub(crate) fn names(&self) -> Option<Vec<&str>> {
+        let names = self.0.iter().map(|(databases, _)| match databases {
+            Databases::Named(name) => Some(name.as_str()),
+            Databases::All | Databases::Like(_) => None,
+        });
+        names.collect()
+    }
+
     /// Returns the rights on a database, by its name and by its UUID. Every request calls this, so it looks up the name
     /// and formats the UUID only if a grant can match them.
     pub(crate) fn of<'a>(

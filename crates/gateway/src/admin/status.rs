@@ -3,11 +3,10 @@
 use axum::extract::Request;
 use axum::response::Response;
 use serde::Serialize;
-use tidemark_protocol::cluster::ClusterMap;
+use tidemark_protocol::DatabaseId;
 use tidemark_protocol::node::{NodeStatus, RefusedSource};
-use tidemark_protocol::{DatabaseId, Failure};
 
-use crate::gateway::{Gateway, Shared};
+use crate::gateway::Shared;
 use crate::http::envelope;
 use crate::http::options::RequestOptions;
 use crate::http::paths::{NamePath, check_database, variables};
@@ -28,7 +27,8 @@ pub(crate) async fn status(gateway: Shared, request: Request) -> Response {
     let (head, _) = request.into_parts();
     let work = async {
         let options = RequestOptions::read(&head.headers)?;
-        let status = own_status(&gateway, &options).await?;
+        let status = async { Ok(gateway.node.status().await) };
+        let status = options.within_deadline(status).await?;
         let refused = gateway.node.refused();
         Ok(envelope::success(&Status { status, refused }, None))
     };
@@ -47,16 +47,11 @@ pub(crate) async fn cluster(gateway: Shared, request: Request) -> Response {
         {
             return Ok(response);
         }
-        let status = own_status(&gateway, &options).await?;
-        let map = ClusterMap::drawn(&status, gateway.node.cluster(), gateway.url.as_deref());
+        let map = async { Ok(gateway.node.map(gateway.url.as_deref()).await) };
+        let map = options.within_deadline(map).await?;
         Ok(envelope::success(&map, None))
     };
     gateway.answer(Route::Status, &head, work).await
-}
-
-async fn own_status(gateway: &Gateway, options: &RequestOptions) -> Result<NodeStatus, Failure> {
-    let status = async { Ok(gateway.node.status().await) };
-    options.within_deadline(status).await
 }
 
 /// Verifies this node's copy of a database. The request is never forwarded.
