@@ -81,6 +81,9 @@ fn in_place_of(run: &[Segment], at: Position) -> Result<Option<Position>, Archiv
         }
         let mut blocks = segment.blocks.iter();
         if let Some(located) = blocks.find(|located| located.header.last.reached(&at)) {
+            if located.header.last.age(&at).is_eq() {
+                return Ok(Some(located.header.last));
+            }
             let block = segment.read(located)?;
             let mut states = block.points().iter().map(|point| point.position);
             return Ok(states.find(|state| state.age(&at).is_eq()));

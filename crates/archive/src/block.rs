@@ -4,7 +4,11 @@
 //! before. Unchanged parts are left out, so the compressor does not go through them. A block can be read without any other
 //! block. Reading and writing both stream: they hold one page, and a few bytes for each other page.
 //!
-//! The byte table is in `docs/internals/formats/history.md`.
+//! A large block is packed in several frames, which its [`BlockIndex`] lists. The byte table is in
+//! `docs/internals/formats/history.md`.
+
+mod index;
+mod lookup;
 
 use std::io::{self, BufReader, BufWriter, Read, Seek, SeekFrom, Write};
 
@@ -13,6 +17,9 @@ use tidemark_protocol::transaction::{
     POSITION_BYTES, RECORD_BYTES_MAX, TransactionHeader, get_position, put_position,
 };
 use tidemark_protocol::{PAGE_SIZE, PageNo, Position, RequestId, Transaction};
+
+pub use self::index::BlockIndex;
+pub(crate) use self::lookup::BlockLookup;
 
 const MAGIC: [u8; 4] = *b"TMHC";
 /// This magic marks a block whose differences have all their parts. Such blocks are read, but no longer written.
@@ -127,18 +134,16 @@ pub fn write(
     }
     order.sort_unstable();
     let pages = order.iter().map(|(page, index, _)| (*page, *index));
-    pack(first.header().base, &points, pages, to, |packer| {
-        let mut before: Option<(PageNo, &[u8; PAGE_SIZE])> = None;
-        let mut changed = Vec::new();
-        for &(page, index, place) in &order {
-            let (_, image) = transactions[index as usize].page(place);
-            match before.filter(|(of, _)| *of == page) {
-                Some((_, older)) => packer.write_all(difference(image, older, &mut changed))?,
-                None => packer.write_all(image)?,
-            }
-            before = Some((page, image));
+    let pages: Vec<_> = pages.collect();
+    let mut before: Option<(PageNo, &[u8; PAGE_SIZE])> = None;
+    let mut changed = Vec::new();
+    pack(first.header().base, &points, &pages, to, |next, packer| {
+        let (page, index, place) = order[next];
+        let (_, image) = transactions[index as usize].page(place);
+        match before.replace((page, image)).filter(|(of, _)| *of == page) {
+            Some((_, older)) => packer.write_all(difference(image, older, &mut changed)),
+            None => packer.write_all(image),
         }
-        Ok(())
     })
 }
 
@@ -160,9 +165,9 @@ pub(crate) fn write_part(
     let pages: Vec<_> = pages
         .map(|(page, index)| (page, renumbered(index)))
         .collect();
-    pack(base, &points, pages.into_iter(), to, |packer| {
-        let (mut before, mut older) = (None, [0; PAGE_SIZE]);
-        let mut changed = Vec::new();
+    let (mut before, mut older) = (None, [0; PAGE_SIZE]);
+    let mut changed = Vec::new();
+    pack(base, &points, &pages, to, |_, packer| {
         while let Some((page, index, image)) = block.next_page().map_err(io::Error::other)? {
             if !kept.contains(&index) {
                 continue;
@@ -173,18 +178,19 @@ pub(crate) fn write_part(
                 packer.write_all(image)?;
             }
             older = *image;
+            break;
         }
         Ok(())
     })
 }
 
-/// Writes a block. `content` writes the content of `pages`, in their order.
+/// Writes a block. `content` is called for each place in `pages`, in order, and writes that page.
 fn pack(
     base: Position,
     points: &[Point],
-    pages: impl ExactSizeIterator<Item = (PageNo, u32)>,
+    pages: &[(PageNo, u32)],
     to: &mut (impl Write + Seek),
-    content: impl FnOnce(&mut dyn Write) -> io::Result<()>,
+    mut content: impl FnMut(usize, &mut dyn Write) -> io::Result<()>,
 ) -> io::Result<u64> {
     let last = points.last().expect("a block is of something");
     let mut front = Vec::with_capacity(points.len() * POINT_BYTES);
@@ -195,22 +201,37 @@ fn pack(
         front.put_slice(&point.request.map_or([0; 16], RequestId::to_bytes));
     }
     let begin = to.stream_position()?;
-    to.write_all(&[0; HEADER_BYTES])?;
+    let mut index = BlockIndex::plan(pages);
+    let index_bytes = index.encode().len();
+    to.write_all(&vec![0; HEADER_BYTES + index_bytes])?;
     let packed = Counted::new(BufWriter::with_capacity(BUFFER_BYTES, &mut *to));
     let mut packer = zstd::stream::write::Encoder::new(packed, LEVEL)?;
     packer.write_all(&front)?;
     let count = u32::try_from(pages.len()).expect("bounded by PAGES_MAX");
     packer.write_all(&count.to_le_bytes())?;
-    for (page, index) in pages {
+    for &(page, index) in pages {
         packer.write_all([page.0, index].map(u32::to_le_bytes).as_flattened())?;
     }
-    content(&mut packer)?;
+    let with_index = |bytes| u32::try_from(index_bytes as u64 + bytes).map_err(io::Error::other);
+    let mut frames = index.frames.iter_mut().peekable();
+    for place in 0..pages.len() {
+        if let Some(frame) = frames.next_if(|frame| frame.first as usize == place) {
+            let packed = packer.finish()?;
+            frame.offset = with_index(packed.bytes)?;
+            packer = zstd::stream::write::Encoder::new(packed, LEVEL)?;
+        }
+        content(place, &mut packer)?;
+    }
     let Counted { mut of, crc, bytes } = packer.finish()?;
     of.flush()?;
     drop(of);
+    let index = index.encode();
+    let mut packed_crc = crc32fast::Hasher::new();
+    packed_crc.update(&index);
+    packed_crc.combine(&crc);
     let header = BlockHeader {
-        packed: u32::try_from(bytes).map_err(io::Error::other)?,
-        packed_crc: crc.finalize(),
+        packed: with_index(bytes)?,
+        packed_crc: packed_crc.finalize(),
         base,
         last: last.position,
         clock_ms: last.clock_ms,
@@ -218,9 +239,11 @@ fn pack(
         count: u32::try_from(points.len()).expect("bounded by TRANSACTIONS_MAX"),
         has_all_parts: false,
     };
+    to.seek(SeekFrom::Start(begin + HEADER_BYTES as u64))?;
+    to.write_all(&index)?;
     to.seek(SeekFrom::Start(begin))?;
     to.write_all(&header.encode())?;
-    Ok(HEADER_BYTES as u64 + bytes)
+    Ok(HEADER_BYTES as u64 + u64::from(header.packed))
 }
 
 const BUFFER_BYTES: usize = 64 << 10;
@@ -353,12 +376,20 @@ impl BlockHeader {
 /// A page: its number, which transaction of the block wrote it, and its content.
 pub type Written<'b> = (PageNo, usize, &'b [u8; PAGE_SIZE]);
 
+type Unpacker<R> = zstd::stream::read::Decoder<'static, BufReader<io::Take<R>>>;
+
+/// Unpacks the frames in the next `length` bytes.
+fn unpacker<R: Read>(packed: R, length: u32) -> io::Result<Unpacker<R>> {
+    let packed = BufReader::with_capacity(BUFFER_BYTES, packed.take(length.into()));
+    Unpacker::with_buffer(packed)
+}
+
 /// A block that is being read, from a file or from memory.
 pub struct Block<R> {
     points: Vec<Point>,
     /// This has the number of each page and the index of its transaction, in the order of the contents.
     pages: std::vec::IntoIter<(PageNo, u32)>,
-    from: zstd::stream::read::Decoder<'static, BufReader<io::Take<R>>>,
+    from: Unpacker<R>,
     before: PageNo,
     image: Box<[u8; PAGE_SIZE]>,
     has_all_parts: bool,
@@ -392,9 +423,7 @@ impl<R: Read + Seek> Block<R> {
 
     /// Like [`Block::open`], but skips the CRC, which reads all bytes. The caller must verify the pages in another way.
     pub(crate) fn skim(header: &BlockHeader, packed: R) -> Result<Self, BlockError> {
-        let length = u64::from(header.packed);
-        let packed = BufReader::with_capacity(BUFFER_BYTES, packed.take(length));
-        let mut from = zstd::stream::read::Decoder::with_buffer(packed)?;
+        let mut from = unpacker(packed, header.packed)?;
         let count = (header.count as usize).min(TRANSACTIONS_MAX);
         // Do not allocate in advance, because the count may be wrong.
         let mut points = Vec::new();
@@ -439,14 +468,23 @@ impl<R: Read + Seek> Block<R> {
             previous = Some(next);
             pages.push(next);
         }
-        Ok(Self {
+        Ok(Self::new(header, points, pages, from))
+    }
+
+    fn new(
+        header: &BlockHeader,
+        points: Vec<Point>,
+        pages: Vec<(PageNo, u32)>,
+        from: Unpacker<R>,
+    ) -> Self {
+        Self {
             points,
             pages: pages.into_iter(),
             from,
             before: PageNo(0),
             image: Box::new([0; PAGE_SIZE]),
             has_all_parts: header.has_all_parts,
-        })
+        }
     }
 
     /// The states that its transactions lead to, oldest first.

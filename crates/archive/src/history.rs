@@ -10,6 +10,7 @@ use crate::block::{BlockHeader, Point};
 use crate::error::ArchiveError;
 use crate::files::{self, IMAGE, SEGMENT};
 use crate::image::{Image, ImageHeader};
+use crate::link::Link;
 use crate::replay::Plan;
 use crate::segment::Segment;
 
@@ -17,6 +18,7 @@ use crate::segment::Segment;
 #[derive(Clone, Debug)]
 pub struct History {
     directory: PathBuf,
+    /// The first may be a [`Link`].
     pub(crate) images: Vec<(PathBuf, ImageHeader)>,
     pub(crate) segments: Vec<Segment>,
     /// These images have damaged headers. Only the states that need them are lost.
@@ -66,6 +68,14 @@ impl History {
                 Err(ArchiveError::Damaged { path, reason }) => damaged.push((path, reason)),
                 Err(error) => return Err(error),
             }
+        }
+        match Link::read(directory) {
+            Ok(Some(link)) if images.iter().all(|(_, image)| *image != link.header()) => {
+                images.insert(0, (directory.join(Link::FILE), link.header()));
+            }
+            Ok(_) => {}
+            Err(ArchiveError::Damaged { path, reason }) => damaged.push((path, reason)),
+            Err(error) => return Err(error),
         }
         let mut segments = Vec::new();
         for path in files::list(directory, SEGMENT)? {

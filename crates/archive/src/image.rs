@@ -3,9 +3,11 @@
 //! It is written under a temporary name, synced, and renamed, so an image that has its name is whole. Its pages give the
 //! checksum of its position, or it is damaged.
 
+mod index;
+
 use std::collections::BTreeSet;
 use std::fs::File;
-use std::io::{BufReader, BufWriter, Read, Write};
+use std::io::{BufWriter, Read, Seek, SeekFrom, Write};
 use std::path::{Path, PathBuf};
 
 use bytes::{Buf, BufMut};
@@ -102,6 +104,7 @@ fn write_beside<E: From<ArchiveError>>(
     let mut frame = Vec::with_capacity(FRAME_PAGES as usize * PAGE_SIZE);
     let mut image = [0; PAGE_SIZE];
     let mut unsynced = 0;
+    let (mut offset, mut offsets) = (HEADER_BYTES as u64, Vec::new());
     for number in 1..=header.pages {
         page(PageNo(number), &mut image)?;
         checksum ^= StateChecksum((pages.hash)(PageNo(number), &image));
@@ -114,6 +117,10 @@ fn write_beside<E: From<ArchiveError>>(
             file.write_all(&crc.to_le_bytes()).map_err(&failed)?;
             file.write_all(&packed).map_err(&failed)?;
             frame.clear();
+            offset += (2 * size_of::<u32>() + packed.len()) as u64;
+            if number % index::STEP_PAGES == 0 && number < header.pages {
+                offsets.push(offset);
+            }
             unsynced += packed.len();
             if unsynced >= SYNCED_BYTES {
                 unsynced = 0;
@@ -128,6 +135,7 @@ fn write_beside<E: From<ArchiveError>>(
             computed: checksum,
         }));
     }
+    file.write_all(&index::encode(&offsets)).map_err(&failed)?;
     file.flush().map_err(&failed)?;
     Ok(())
 }
@@ -139,14 +147,13 @@ pub struct Image {
     header: ImageHeader,
     /// The page that comes next.
     next: u32,
-    from: BufReader<File>,
+    from: File,
 }
 
 impl Image {
     /// Opens the file.
     pub fn open(path: &Path) -> Result<Self, ArchiveError> {
-        let file = File::open(path).map_err(at("open", path))?;
-        let mut from = BufReader::with_capacity(1 << 18, file);
+        let mut from = File::open(path).map_err(at("open", path))?;
         let mut header = [0; HEADER_BYTES];
         read_exact(&mut from, &mut header, path)?;
         let header = ImageHeader::decode(&header).map_err(|reason| damaged(path, reason))?;
@@ -207,18 +214,27 @@ impl Image {
     pub(crate) fn read_pages(
         mut self,
         wanted: &BTreeSet<PageNo>,
-        mut page: impl FnMut(PageNo, &[u8; PAGE_SIZE]),
+        mut page: impl FnMut(PageNo, &[u8; PAGE_SIZE]) -> Result<(), ArchiveError>,
     ) -> Result<(), ArchiveError> {
+        let offsets = index::read(&self.from, self.header.pages).map_err(at("read", &self.path))?;
         while let Some(next) = wanted.range(PageNo(self.next)..).next()
             && next.0 <= self.header.pages
         {
+            let steps = (next.0 - 1) / index::STEP_PAGES;
+            if steps * index::STEP_PAGES >= self.next
+                && let Some(offset) = offsets.get(steps as usize - 1)
+            {
+                let sought = self.from.seek(SeekFrom::Start(*offset));
+                sought.map_err(at("read", &self.path))?;
+                self.next = steps * index::STEP_PAGES + 1;
+            }
             if next.0 - self.next >= FRAME_PAGES {
                 self.skip_frame()?;
                 continue;
             }
             self.read_frame(|number, content| {
                 if wanted.contains(&number) {
-                    page(number, content);
+                    page(number, content)?;
                 }
                 Ok(())
             })?;

@@ -15,6 +15,7 @@ use tidemark_protocol::Position;
 use crate::error::{ArchiveError, at, damaged};
 use crate::files::{self, IMAGE, SEGMENT};
 use crate::history::History;
+use crate::link::Link;
 
 /// The name of the list.
 const INVENTORY: &str = "proved";
@@ -52,17 +53,18 @@ impl FileInfo {
     /// Whether a file of a history can have this name.
     pub fn is_name(name: &str) -> bool {
         let is_of = |kind| files::age(name.as_ref(), kind).is_some();
-        !name.contains('/') && (is_of(IMAGE) || is_of(SEGMENT))
+        !name.contains('/') && (is_of(IMAGE) || is_of(SEGMENT) || name == Link::FILE)
     }
 }
 
 impl History {
-    /// Lists its segments, then its images, each oldest first.
+    /// Lists its segments, then its images, each oldest first. A link is left out.
     pub fn file_infos(&self) -> Result<Vec<FileInfo>, ArchiveError> {
         let segments = self.segments.iter();
         let segments = segments.map(|segment| (segment.start.base, Some(segment.last())));
         let images = self.images.iter().map(|(_, image)| (image.position, None));
         let parts = segments.chain(images).zip(self.files()?);
+        let parts = parts.filter(|(_, (name, _))| name != Link::FILE);
         let parts = parts.map(|((first, last), (_, bytes))| FileInfo { first, last, bytes });
         Ok(parts.collect())
     }

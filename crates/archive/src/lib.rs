@@ -2,7 +2,7 @@
 //!
 //! Each database has a folder of its own ([`History`]) with
 //!
-//! * images, which hold all pages of one state ([`image`]);
+//! * images, which hold all pages of one state ([`image`]). A branch has a [`Link`] in place of its first one;
 //! * segments, which hold the following transactions in compressed blocks ([`segment`], [`block`]).
 //!
 //! Any state between an image and the end of the transactions that follow it can be rebuilt ([`State`]). Its pages must give
@@ -25,6 +25,7 @@ mod header;
 mod history;
 pub mod image;
 mod inventory;
+mod link;
 mod merge;
 mod page_lookup;
 mod rebuilt_state;
@@ -38,6 +39,7 @@ mod timeline;
 
 pub use block::Point;
 pub use error::ArchiveError;
+pub use link::{Link, read_state};
 pub use merge::Merge;
 
 pub use gaps::{MissingRange, MissingTail};

@@ -17,10 +17,11 @@ use tidemark_host::{rename_durably, sync_directory};
 use tidemark_protocol::Position;
 
 use crate::error::{ArchiveError, at, damaged};
-use crate::files::{self, IMAGE, SEGMENT};
+use crate::files::{self, IMAGE, NEW, SEGMENT};
 use crate::gaps::MissingRange;
 use crate::history::History;
-use crate::image::Image;
+use crate::image::{self, Image};
+use crate::link::{self, is_link};
 use crate::restore_test::Target;
 use crate::segment::{self, LocatedBlock, Segment, Start};
 use crate::{PageFormat, block};
@@ -158,24 +159,40 @@ impl Merge {
         })
     }
 
-    /// Copies the images of `source` that the history needs. Skips those that are damaged, or of another line.
+    /// Copies the images of `source` that the history needs. Skips those that are damaged, or of another line. A link becomes
+    /// an image.
     pub fn add_images(&mut self, source: &History) -> Result<(), ArchiveError> {
         for (from, header) in &source.images {
             let position = header.position;
             if !self.needs_image(position) {
                 continue;
             }
-            let checked = check_state(&self.history.segments, position, from)
-                .and_then(|()| Image::open(from)?.check(self.pages));
-            if let Err(error) = checked {
-                self.skipped.push((position, error));
-                continue;
-            }
             let path = files::path(&self.staging, &position, IMAGE);
-            // Not `fs::copy`: the files of a backup may be read-only.
-            let mut file = File::create(&path).map_err(at("create", &path))?;
-            let copied = File::open(from).and_then(|mut from| std::io::copy(&mut from, &mut file));
-            copied.map_err(at("copy to", &path))?;
+            let checked = check_state(&self.history.segments, position, from).and_then(|()| {
+                match is_link(from) {
+                    true => link::build(from, &path.with_extension(NEW), self.pages).map(Some),
+                    false => Image::open(from)?.check(self.pages).map(|()| None),
+                }
+            });
+            match checked {
+                Ok(Some(state)) => {
+                    image::write(&self.staging, header, self.pages, |page, into| {
+                        state.page(page, into)
+                    })?;
+                }
+                Ok(None) => {
+                    // Not `fs::copy`: the files of a backup may be read-only.
+                    let mut file = File::create(&path).map_err(at("create", &path))?;
+                    let copied =
+                        File::open(from).and_then(|mut from| std::io::copy(&mut from, &mut file));
+                    copied.map_err(at("copy to", &path))?;
+                }
+                Err(error) if error.is_full() => return Err(error),
+                Err(error) => {
+                    self.skipped.push((position, error));
+                    continue;
+                }
+            }
             let images = &mut self.history.images;
             let index = images.partition_point(|(_, image)| position.reached(&image.position));
             images.insert(index, (path, *header));

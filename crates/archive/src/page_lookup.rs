@@ -3,16 +3,24 @@
 //! Nothing here verifies these pages. The caller must compare the checksum of the state, which takes the other pages too.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::fs::File;
+use std::io::{Seek, SeekFrom};
 
 use tidemark_protocol::{PAGE_SIZE, PageNo, Position};
 
 use crate::PageFormat;
-use crate::error::{ArchiveError, damaged};
+use crate::block::{Block, BlockError, BlockIndex, BlockLookup};
+use crate::error::ArchiveError;
 use crate::history::History;
 use crate::image::Image;
+use crate::link::{self, is_link};
+use crate::segment::LocatedBlock;
 
 /// Some pages of a state, by number.
 pub type PageMap = BTreeMap<PageNo, Box<[u8; PAGE_SIZE]>>;
+
+/// Takes a page that was found.
+type PutPage<'p> = dyn FnMut(PageNo, &[u8; PAGE_SIZE]) -> Result<(), ArchiveError> + 'p;
 
 impl History {
     /// How many pages the state at this position has. Fails unless the files lead to exactly that state.
@@ -38,50 +46,106 @@ impl History {
         found.ok_or(ArchiveError::Unknown { at })
     }
 
-    /// Returns these pages as they were at a position, except those that were never written. Reads backwards from that state
-    /// until it has them all.
+    /// Returns the pages up to `last` that were written after the state `at`, or `None` if they are more than `count_max`.
+    /// It does not notice transactions that the history lacks.
+    pub fn written_after(
+        &self,
+        at: Position,
+        last: PageNo,
+        count_max: usize,
+    ) -> Result<Option<BTreeSet<PageNo>>, ArchiveError> {
+        let mut pages = BTreeSet::new();
+        for segment in self.segments.iter().filter(|it| !at.reached(&it.last())) {
+            let file = segment.file()?;
+            for located in segment
+                .blocks
+                .iter()
+                .filter(|it| !at.reached(&it.header.last))
+            {
+                let written = written_after(&file, located, at);
+                let written = written.map_err(|error| segment.error(located, error))?;
+                pages.extend(written.into_iter().take_while(|page| *page <= last));
+                if pages.len() > count_max {
+                    return Ok(None);
+                }
+            }
+        }
+        Ok(Some(pages))
+    }
+
+    /// Returns these pages as they were at a position, except those that were never written.
     pub fn read_pages(
+        &self,
+        at: Position,
+        wanted: BTreeSet<PageNo>,
+        pages: PageFormat,
+    ) -> Result<PageMap, ArchiveError> {
+        let mut found = PageMap::new();
+        self.visit_pages(at, wanted, pages, &mut |page, content| {
+            found.insert(page, Box::new(*content));
+            Ok(())
+        })?;
+        Ok(found)
+    }
+
+    /// Passes the pages of [`History::read_pages`] to `put`, each once, in any order. Goes backwards from that state until
+    /// it has them all. Of a block without any of them it reads only the index.
+    pub fn visit_pages(
         &self,
         at: Position,
         mut wanted: BTreeSet<PageNo>,
         pages: PageFormat,
-    ) -> Result<PageMap, ArchiveError> {
+        put: &mut PutPage<'_>,
+    ) -> Result<(), ArchiveError> {
         let plan = self.plan(at)?;
-        let mut found = PageMap::new();
-        for (segment, block) in plan.blocks.into_iter().rev() {
-            if wanted.is_empty() {
-                return Ok(found);
-            }
-            let segment = &self.segments[segment];
-            let mut block = segment.skim(&segment.blocks[block])?;
-            let points = block.points();
-            let count = points.partition_point(|point| at.reached(&point.position));
-            let is_wanted = |page, by| by < count && wanted.contains(&page);
-            // The pages after the last wanted one need not be decompressed.
-            let numbered = block.pages().zip(1..);
-            let last = numbered
-                .filter(|((page, by), _)| is_wanted(*page, *by))
-                .last();
-            for _ in 0..last.map_or(0_usize, |(_, read)| read) {
-                let next = block.next_page();
-                let next = next.map_err(|error| damaged(&segment.path, error))?;
-                // Versions of a page come oldest first.
-                if let Some((page, _, content)) = next.filter(|(page, by, _)| is_wanted(*page, *by))
-                {
-                    found.insert(page, Box::new(*content));
+        for blocks in plan.blocks.chunk_by(|a, b| a.0 == b.0).rev() {
+            let segment = &self.segments[blocks[0].0];
+            let file = segment.file()?;
+            for located in blocks.iter().rev().map(|(_, it)| &segment.blocks[*it]) {
+                if wanted.is_empty() {
+                    return Ok(());
+                }
+                let failed = |error| segment.error(located, error);
+                let found =
+                    BlockLookup::begin(&located.header, (&file, located.body()), at, &wanted);
+                let Some(mut found) = found.map_err(failed)? else {
+                    continue;
+                };
+                while let Some((page, content)) = found.next_page().map_err(failed)? {
+                    wanted.remove(&page);
+                    put(page, content)?;
                 }
             }
-            wanted.retain(|page| !found.contains_key(page));
         }
         match plan.image {
-            Some(image) => Image::open(&image)?.read_pages(&wanted, |page, content| {
-                found.insert(page, Box::new(*content));
-            })?,
-            None if wanted.contains(&PageNo(1)) => {
-                found.insert(PageNo(1), Box::new(*pages.empty));
+            Some(_) if wanted.is_empty() => Ok(()),
+            Some(path) if is_link(&path) => {
+                let (parent, origin) = link::follow(&path)?;
+                parent.visit_pages(origin.position, wanted, pages, put)
             }
-            None => {}
+            Some(image) => Image::open(&image)?.read_pages(&wanted, put),
+            None if wanted.contains(&PageNo(1)) => put(PageNo(1), pages.empty),
+            None => Ok(()),
         }
-        Ok(found)
     }
+}
+
+/// Returns the pages that a block's transactions after the state `at` wrote, ascending.
+fn written_after(
+    mut file: &File,
+    located: &LocatedBlock,
+    at: Position,
+) -> Result<Vec<PageNo>, BlockError> {
+    if located.header.base.reached(&at) {
+        file.seek(SeekFrom::Start(located.body()))?;
+        if let Some(index) = BlockIndex::read(file)? {
+            return Ok(index.pages().collect());
+        }
+    }
+    file.seek(SeekFrom::Start(located.body()))?;
+    let block = Block::skim(&located.header, file)?;
+    let points = block.points();
+    let first = points.partition_point(|point| at.reached(&point.position));
+    let later = block.pages().filter(|(_, by)| *by >= first);
+    Ok(later.map(|(page, _)| page).collect())
 }

@@ -30,6 +30,17 @@ impl State {
         path: &Path,
         pages: PageFormat,
     ) -> Result<Self, ArchiveError> {
+        Self::build_watched(history, position, path, pages, &|| {})
+    }
+
+    /// Like [`State::build`], and calls `progress` for each page that it writes.
+    pub fn build_watched(
+        history: &History,
+        position: Position,
+        path: &Path,
+        pages: PageFormat,
+        progress: &dyn Fn(),
+    ) -> Result<Self, ArchiveError> {
         let plan = history.plan(position)?;
         let file = OpenOptions::new()
             .read(true)
@@ -38,7 +49,7 @@ impl State {
             .truncate(true)
             .open(path)
             .map_err(at("create", path))?;
-        let hashes = fill(&file, path, history, plan, pages);
+        let hashes = fill(&file, path, history, plan, pages, progress);
         if hashes.is_err() {
             // If this fails too, the next build overwrites the file.
             let _ = std::fs::remove_file(path);
@@ -92,9 +103,11 @@ fn fill(
     history: &History,
     plan: Plan,
     pages: PageFormat,
+    progress: &dyn Fn(),
 ) -> Result<Vec<u64>, ArchiveError> {
     let mut replay = Replay::begin(plan, pages)?;
     let write = |page: PageNo, content: &[u8; PAGE_SIZE]| {
+        progress();
         let offset = (u64::from(page.0) - 1) * PAGE_SIZE as u64;
         file.write_all_at(content, offset)
             .map_err(at("write", path))

@@ -10,6 +10,7 @@ use crate::PageFormat;
 use crate::error::{ArchiveError, damaged};
 use crate::history::History;
 use crate::image::Image;
+use crate::link::{self, is_link};
 
 /// The image and the blocks that lead to a state.
 #[derive(Clone, Debug)]
@@ -40,6 +41,8 @@ pub(crate) struct Replay {
 enum Phase {
     Empty,
     Image(Image),
+    /// The replay of the origin, in the parent's history.
+    Link(Box<(History, Replay)>),
     Blocks,
 }
 
@@ -52,6 +55,7 @@ impl Replay {
             blocks,
         } = plan;
         let phase = match image {
+            Some(path) if is_link(&path) => Phase::Link(Box::new(link::replay(&path, pages)?)),
             Some(image) => Phase::Image(Image::open(&image)?),
             None => Phase::Empty,
         };
@@ -89,6 +93,14 @@ impl Replay {
                 if image.read_frame(write)? {
                     return Ok(true);
                 }
+            }
+            Phase::Link(linked) => {
+                let (parent, replay) = &mut **linked;
+                let put: &mut dyn FnMut(PageNo, &[u8; PAGE_SIZE]) -> _ = &mut put;
+                if replay.advance(parent, put)? {
+                    return Ok(true);
+                }
+                self.hashes = std::mem::take(&mut replay.hashes);
             }
             Phase::Blocks => {
                 let Some((segment, block)) = self.blocks.next() else {

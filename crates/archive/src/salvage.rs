@@ -24,7 +24,7 @@ use crate::block::{self, Block, BlockHeader};
 use crate::error::{ArchiveError, at, damaged};
 use crate::files::{self, IMAGE, SEGMENT};
 use crate::image::Image;
-use crate::{inventory, segment};
+use crate::{Link, inventory, segment};
 
 const HEADER_BYTES: u64 = block::HEADER_BYTES as u64;
 /// This many bytes are searched at a time.
@@ -37,7 +37,7 @@ const ZEROS_AT_THE_END: usize = 8;
 /// What is left of the history of one database.
 #[derive(Debug, Default)]
 pub struct Salvage {
-    /// The images whose headers are sound. Their pages have not been read.
+    /// The images and the link whose headers are sound. [`read_state`](crate::read_state) reads their pages.
     pub images: Vec<(PathBuf, Position)>,
     /// The blocks, sorted by the position at which they end. Their bodies have not been read.
     pub blocks: Vec<Salvaged>,
@@ -94,6 +94,15 @@ impl Salvage {
             salvage.newest = salvage.newest.max(files::age(&path, IMAGE));
             match Image::open(&path) {
                 Ok(image) => salvage.images.push((path, image.header().position)),
+                Err(error) => salvage.damage.push(error.to_string()),
+            }
+        }
+        if let Some(link) = Link::read(directory).transpose() {
+            salvage.newest = salvage.newest.max(Some((Epoch::FIRST, Seq(1))));
+            match link {
+                Ok(link) => salvage
+                    .images
+                    .push((directory.join(Link::FILE), link.origin.first())),
                 Err(error) => salvage.damage.push(error.to_string()),
             }
         }

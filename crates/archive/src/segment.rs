@@ -25,6 +25,8 @@ const KIND: FileKind = FileKind {
 };
 /// The bytes before the first block.
 pub const HEADER_BYTES: usize = 60;
+/// A transaction of this many pages gets a block of its own, so that reading its neighbours does not read it.
+const LARGE_PAGES: usize = 2048;
 
 /// Where a segment begins.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -69,6 +71,13 @@ pub(crate) struct LocatedBlock {
     /// This is the offset of the block's header in the file.
     offset: u64,
     pub(crate) header: BlockHeader,
+}
+
+impl LocatedBlock {
+    /// Where its packed bytes begin in the file.
+    pub(crate) fn body(&self) -> u64 {
+        self.offset + block::HEADER_BYTES as u64
+    }
 }
 
 /// A segment, as far as it is whole.
@@ -124,12 +133,14 @@ impl Segment {
 
     /// Reads one of its blocks.
     pub(crate) fn read(&self, located: &LocatedBlock) -> Result<Block<File>, ArchiveError> {
-        self.read_by(located, Block::open)
+        let mut file = self.file()?;
+        let sought = file.seek(SeekFrom::Start(located.body()));
+        sought.map_err(at("read", &self.path))?;
+        Block::open(&located.header, file).map_err(|error| self.error(located, error))
     }
 
-    /// Reads one of its blocks with [`Block::skim`].
-    pub(crate) fn skim(&self, located: &LocatedBlock) -> Result<Block<File>, ArchiveError> {
-        self.read_by(located, Block::skim)
+    pub(crate) fn file(&self) -> Result<File, ArchiveError> {
+        File::open(&self.path).map_err(at("open", &self.path))
     }
 
     /// Writes one of its blocks to another file, as it is.
@@ -140,20 +151,12 @@ impl Segment {
         std::io::copy(&mut file.take(bytes), to).map(drop)
     }
 
-    fn read_by(
-        &self,
-        located: &LocatedBlock,
-        open: fn(&BlockHeader, File) -> Result<Block<File>, block::BlockError>,
-    ) -> Result<Block<File>, ArchiveError> {
-        let path = &self.path;
-        let mut file = File::open(path).map_err(at("open", path))?;
-        let from = located.offset + block::HEADER_BYTES as u64;
-        file.seek(SeekFrom::Start(from)).map_err(at("read", path))?;
-        let opened = open(&located.header, file);
-        opened.map_err(|error| match error.into_disk_error() {
-            Ok(error) => at("read", path)(error),
-            Err(error) => damaged(path, format!("block at {}: {error}", located.offset)),
-        })
+    /// Says why one of its blocks cannot be read.
+    pub(crate) fn error(&self, located: &LocatedBlock, error: block::BlockError) -> ArchiveError {
+        match error.into_disk_error() {
+            Ok(error) => at("read", &self.path)(error),
+            Err(error) => damaged(&self.path, format!("block at {}: {error}", located.offset)),
+        }
     }
 
     /// Checks the blocks after `durable`, and forgets the first damaged one and all that follow it.
@@ -280,9 +283,13 @@ impl Appender {
 
     /// Writes transactions, the first of which was made on [`Appender::last`]. Nothing is synced.
     pub fn append(&mut self, transactions: &[Transaction]) -> Result<(), ArchiveError> {
-        let (Some(first), Some(last)) = (transactions.first(), transactions.last()) else {
-            return Ok(());
-        };
+        let mut blocks =
+            transactions.chunk_by(|a, b| a.page_count().max(b.page_count()) < LARGE_PAGES);
+        blocks.try_for_each(|block| self.append_block(block))
+    }
+
+    fn append_block(&mut self, transactions: &[Transaction]) -> Result<(), ArchiveError> {
+        let (first, last) = (&transactions[0], &transactions[transactions.len() - 1]);
         assert_eq!(first.header().base, self.last, "a gap in the history");
         let path = &self.path;
         let mut file = OpenOptions::new()

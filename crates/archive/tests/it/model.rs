@@ -107,6 +107,18 @@ impl Model {
         self.write();
     }
 
+    /// Writes the only segment again, with all transactions at once. Returns its path.
+    pub(crate) fn rewrite_as_one_block(&mut self) -> PathBuf {
+        let start = Start {
+            database: DATABASE,
+            base: self.past[0].position,
+            clock_ms: self.past[0].clock_ms,
+        };
+        self.end = Appender::begin(self.directory(), start).unwrap();
+        self.end.append(&self.log).unwrap();
+        self.end.path().to_owned()
+    }
+
     fn write(&mut self) {
         let waiting = std::mem::take(&mut self.waiting);
         self.end.append(&waiting).unwrap();

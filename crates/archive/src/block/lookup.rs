@@ -1,0 +1,107 @@
+//! Reads single pages of a block. Only the frames that have them are unpacked, so the block's CRC is not checked.
+
+use std::collections::BTreeSet;
+use std::io::{Read, Seek, SeekFrom};
+
+use tidemark_protocol::{PAGE_SIZE, PageNo, Position};
+
+use super::index::Frame;
+use super::{Block, BlockError, BlockHeader, BlockIndex, unpacker};
+
+/// A page with its number.
+type Numbered<'p> = (PageNo, &'p [u8; PAGE_SIZE]);
+
+/// The wanted pages that a block has.
+#[derive(Debug)]
+pub(crate) struct BlockLookup<R> {
+    block: Block<R>,
+    packed: R,
+    /// Where the packed bytes begin.
+    begin: u64,
+    length: u32,
+    frames: Vec<Frame>,
+    /// The places of the wanted versions in the block's list of pages.
+    places: std::vec::IntoIter<usize>,
+    /// The place of the page that `block` gives next. It is `None` until a frame is chosen.
+    next: Option<usize>,
+}
+
+impl<R: Read + Seek + Copy> BlockLookup<R> {
+    /// Looks for the newest versions up to the state `at`, in the block whose packed bytes begin at `begin`. Returns `None`
+    /// if its index has none of the pages.
+    pub(crate) fn begin(
+        header: &BlockHeader,
+        (mut packed, begin): (R, u64),
+        at: Position,
+        wanted: &BTreeSet<PageNo>,
+    ) -> Result<Option<Self>, BlockError> {
+        let among = |index: &BlockIndex| -> Vec<PageNo> {
+            let runs = index.runs.iter();
+            let found =
+                runs.flat_map(|run| wanted.range(PageNo(*run.start())..=PageNo(*run.end())));
+            found.copied().collect()
+        };
+        packed.seek(SeekFrom::Start(begin))?;
+        let index = BlockIndex::read(packed)?;
+        let found = index.as_ref().map(among);
+        if found.as_ref().is_some_and(Vec::is_empty) {
+            return Ok(None);
+        }
+        packed.seek(SeekFrom::Start(begin))?;
+        let (block, count, next) = match &index {
+            // The list of a huge transaction is long, and says no more than the index.
+            Some(index) if header.count == 1 && !index.frames.is_empty() => {
+                let pages = index.pages().map(|page| (page, 0)).collect();
+                let block = Block::new(header, Vec::new(), pages, unpacker(packed, 0)?);
+                (block, usize::from(at.reached(&header.last)), None)
+            }
+            _ => {
+                let block = Block::skim(header, packed)?;
+                let points = block.points();
+                let count = points.partition_point(|point| at.reached(&point.position));
+                (block, count, Some(0))
+            }
+        };
+        let list = block.pages.as_slice();
+        let found = found.unwrap_or_else(|| among(&BlockIndex::plan(list)));
+        let places = found.into_iter().filter_map(|page| {
+            let end = list.partition_point(|(other, by)| (*other, *by as usize) < (page, count));
+            end.checked_sub(1).filter(|place| list[*place].0 == page)
+        });
+        Ok(Some(Self {
+            places: Vec::from_iter(places).into_iter(),
+            frames: index.unwrap_or_default().frames,
+            length: header.packed,
+            block,
+            packed,
+            begin,
+            next,
+        }))
+    }
+
+    /// The next page that was found, by number.
+    pub(crate) fn next_page(&mut self) -> Result<Option<Numbered<'_>>, BlockError> {
+        let Some(place) = self.places.next() else {
+            return Ok(None);
+        };
+        let mut next = self.next.unwrap_or(0);
+        let begun = self.frames.partition_point(|it| it.first as usize <= place);
+        if let Some(&Frame { first, offset }) = self.frames[..begun].last()
+            && self.next < Some(first as usize)
+        {
+            let start = self.begin + u64::from(offset);
+            self.packed.seek(SeekFrom::Start(start))?;
+            self.block.from = unpacker(self.packed, self.length.saturating_sub(offset))?;
+            if let Some(last) = (first as usize - next).checked_sub(1) {
+                self.block.pages.nth(last);
+            }
+            next = first as usize;
+        }
+        for _ in next..place {
+            self.block.next_page()?;
+        }
+        self.next = Some(place + 1);
+        let found = self.block.next_page()?;
+        Ok(found.map(|(page, _, content)| (page, content)))
+    }
+}

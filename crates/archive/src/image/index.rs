@@ -1,0 +1,45 @@
+//! The index of an image says where some of its frames begin.
+//!
+//! It follows the last frame, where programs that do not know it never read. No state depends on it: without a valid one, a
+//! reader goes from one frame's length to the next.
+
+use std::fs::File;
+use std::io;
+use std::os::unix::fs::FileExt;
+
+use bytes::BufMut;
+
+use super::FRAME_PAGES;
+
+/// The magic and the version.
+const MAGIC: [u8; 5] = *b"TMHX\x01";
+/// The index has the offset of the frame that follows each multiple of this many pages.
+pub(super) const STEP_PAGES: u32 = 16 * FRAME_PAGES;
+
+/// Encodes an index. A small image has no offsets, and no index.
+pub(super) fn encode(offsets: &[u64]) -> Vec<u8> {
+    if offsets.is_empty() {
+        return Vec::new();
+    }
+    let mut to = MAGIC.to_vec();
+    to.extend(offsets.iter().flat_map(|offset| offset.to_le_bytes()));
+    to.put_u32_le(crc32fast::hash(&to));
+    to
+}
+
+/// Reads the offsets of an image of so many pages. Returns none if it has no valid index.
+pub(super) fn read(file: &File, pages: u32) -> io::Result<Vec<u64>> {
+    let count = (pages.saturating_sub(1) / STEP_PAGES) as usize;
+    let length = MAGIC.len() + count * size_of::<u64>() + size_of::<u32>();
+    let Some(begin) = file.metadata()?.len().checked_sub(length as u64) else {
+        return Ok(Vec::new());
+    };
+    let mut bytes = vec![0; length];
+    file.read_exact_at(&mut bytes, begin)?;
+    let (offsets, _crc) = bytes[MAGIC.len()..].as_chunks();
+    let mut offsets: Vec<_> = offsets.iter().copied().map(u64::from_le_bytes).collect();
+    if encode(&offsets) != bytes {
+        offsets.clear();
+    }
+    Ok(offsets)
+}

@@ -1,0 +1,235 @@
+//! A link stands in for the first image of a branch. It names a state in the parent's history, the *origin*.
+//!
+//! The parent's folder lies beside the branch's, and may itself begin with a link. The owner of the folders must keep the
+//! origin until [`Link::detach`] has replaced the link by an image. That image is synced and read back before the link is
+//! removed. A crash may leave both, and then the image counts.
+
+use std::io::ErrorKind;
+use std::path::{Path, PathBuf};
+
+use bytes::{Buf, BufMut};
+use tidemark_host::{replace_file, sync_directory};
+use tidemark_protocol::catalogue::Origin;
+use tidemark_protocol::transaction::{get_position, put_position};
+use tidemark_protocol::{DatabaseId, PAGE_SIZE, PageNo};
+
+use crate::error::{ArchiveError, at, damaged};
+use crate::files::{self, IMAGE};
+use crate::header::FileKind;
+use crate::image::{self, Image, ImageHeader};
+use crate::replay::Replay;
+use crate::{History, PageFormat, State, inventory};
+
+const KIND: FileKind = FileKind {
+    magic: *b"TMHO",
+    version: 1,
+};
+const BYTES: usize = 68;
+
+/// The first state of a branch, as a state of its parent.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub struct Link {
+    /// The branch.
+    pub database: DatabaseId,
+    /// The state that it begins with.
+    pub origin: Origin,
+    /// The number of pages of that state.
+    pub pages: u32,
+}
+
+impl Link {
+    /// The name of the file. Every branch begins at the position 1.1.
+    pub const FILE: &str = "00000001-0000000000000001.origin";
+    /// A history depends on at most this many others.
+    pub const ANCESTORS_MAX: usize = 8;
+
+    /// Encodes the file.
+    pub fn encode(&self) -> [u8; BYTES] {
+        KIND.header(self.database, |to| {
+            to.put_slice(&self.origin.database.to_bytes());
+            put_position(to, &self.origin.position);
+            to.put_u32_le(self.pages);
+        })
+    }
+
+    /// Reads what [`Link::encode`] made. The error says what is wrong.
+    pub fn decode(bytes: &[u8]) -> Result<Self, String> {
+        let length = |_| format!("it has {} bytes, expected {BYTES}", bytes.len());
+        let (database, mut fields) = KIND.read::<BYTES>(bytes.try_into().map_err(length)?)?;
+        let mut parent = [0; 16];
+        fields.copy_to_slice(&mut parent);
+        let origin = Origin {
+            database: DatabaseId::from_bytes(parent),
+            position: get_position(&mut fields),
+        };
+        let pages = fields.get_u32_le();
+        Ok(Self {
+            database,
+            origin,
+            pages,
+        })
+    }
+
+    /// Reads the link in the folder of a history, if it has one.
+    pub fn read(directory: &Path) -> Result<Option<Self>, ArchiveError> {
+        let path = directory.join(Self::FILE);
+        let bytes = match std::fs::read(&path) {
+            Err(error) if error.kind() == ErrorKind::NotFound => return Ok(None),
+            read => read.map_err(at("read", &path))?,
+        };
+        Self::decode(&bytes)
+            .map(Some)
+            .map_err(|reason| damaged(&path, reason))
+    }
+
+    /// Writes the link into the folder of a history, durably. Returns its path.
+    pub fn write(&self, directory: &Path) -> Result<PathBuf, ArchiveError> {
+        std::fs::create_dir_all(directory).map_err(at("create", directory))?;
+        let path = directory.join(Self::FILE);
+        replace_file(&path, &self.encode()).map_err(at("write", &path))?;
+        Ok(path)
+    }
+
+    /// Returns the origins that the history in a folder depends on, its own first.
+    pub fn origins(directory: &Path) -> Result<Vec<Origin>, ArchiveError> {
+        let (mut origins, mut next) = (Vec::new(), directory.to_owned());
+        while let Some(Self { origin, .. }) = Self::read(&next)? {
+            if origins.len() == Self::ANCESTORS_MAX {
+                let reason = format!("it leads through more than {} histories", origins.len());
+                return Err(damaged(&directory.join(Self::FILE), reason));
+            }
+            origins.push(origin);
+            next.set_file_name(origin.database.to_string());
+        }
+        Ok(origins)
+    }
+
+    /// Replaces the link in a folder by an image. Returns the image's path. `scratch` is the path for a temporary file.
+    pub fn detach(
+        &self,
+        directory: &Path,
+        scratch: &Path,
+        pages: PageFormat,
+    ) -> Result<PathBuf, ArchiveError> {
+        let (path, header) = (directory.join(Self::FILE), self.header());
+        let image = files::path(directory, &header.position, IMAGE);
+        if !image.exists() {
+            let state = build(&path, scratch, pages)?;
+            image::write(directory, &header, pages, |page, into| {
+                state.page(page, into)
+            })?;
+        }
+        Image::open(&image)?.check(pages)?;
+        inventory::unlist(directory, [path.as_path()].into_iter())?;
+        std::fs::remove_file(&path).map_err(at("remove", &path))?;
+        sync_directory(directory).map_err(at("sync", directory))?;
+        Ok(image)
+    }
+
+    /// The header of the image that the link stands in for.
+    pub(crate) fn header(&self) -> ImageHeader {
+        ImageHeader {
+            database: self.database,
+            position: self.origin.first(),
+            pages: self.pages,
+        }
+    }
+}
+
+/// Passes the pages of an image or a link to `put`, and returns how many the state has. A later version of a page replaces
+/// an earlier one, and pages beyond that number do not count.
+pub fn read_state(
+    path: &Path,
+    pages: PageFormat,
+    mut put: impl FnMut(PageNo, &[u8; PAGE_SIZE]) -> Result<(), ArchiveError>,
+) -> Result<u32, ArchiveError> {
+    if !is_link(path) {
+        let image = Image::open(path)?;
+        let count = image.header().pages;
+        return image.read(put).map(|()| count);
+    }
+    let (parent, mut replay) = replay(path, pages)?;
+    while replay.advance(&parent, &mut put)? {}
+    Ok(u32::try_from(replay.into_hashes().len()).expect("page numbers are 32 bits wide"))
+}
+
+pub(crate) fn is_link(path: &Path) -> bool {
+    path.ends_with(Link::FILE)
+}
+
+/// Opens the history that the link at `path` leads to. Fails unless it has the origin.
+pub(crate) fn follow(path: &Path) -> Result<(History, Origin), ArchiveError> {
+    let directory = path.parent().unwrap_or(path);
+    // This also refuses links that form a circle.
+    let origin = Link::origins(directory)?.first().copied();
+    let origin = origin.ok_or_else(|| at("read", path)(ErrorKind::NotFound.into()))?;
+    let parent = History::open(&directory.with_file_name(origin.database.to_string()))?;
+    if parent.plan(origin.position).is_err() {
+        let (position, folder) = (origin.position, parent.directory().display());
+        return Err(damaged(
+            path,
+            format!("it needs position {position} of {folder}, which is not there"),
+        ));
+    }
+    Ok((parent, origin))
+}
+
+/// Begins to replay the origin of the link at `path`.
+pub(crate) fn replay(path: &Path, pages: PageFormat) -> Result<(History, Replay), ArchiveError> {
+    let (parent, origin) = follow(path)?;
+    let replay = Replay::begin(parent.plan(origin.position)?, pages)?;
+    Ok((parent, replay))
+}
+
+/// Rebuilds the origin of the link at `path`, in a file that loses the name `scratch` at once.
+pub(crate) fn build(path: &Path, scratch: &Path, pages: PageFormat) -> Result<State, ArchiveError> {
+    let (parent, origin) = follow(path)?;
+    let state = State::build(&parent, origin.position, scratch, pages)?;
+    state.unlink().map(|()| state)
+}
+
+#[cfg(test)]
+mod tests {
+    #![allow(clippy::unwrap_used)]
+
+    use super::*;
+
+    const GOLDEN: &[u8] = include_bytes!("../testdata/link-1");
+
+    #[test]
+    fn stored_link_is_read_and_damage_is_refused() {
+        let link = Link {
+            database: DatabaseId::from_bytes([2; 16]),
+            origin: Origin::parse("01010101-0101-0101-0101-010101010101 7 12 00000000000000ff")
+                .unwrap(),
+            pages: 300,
+        };
+        assert_eq!(Link::decode(GOLDEN), Ok(link));
+        assert_eq!(link.encode(), GOLDEN);
+        let mut random = fastrand::Rng::with_seed(1);
+        for _ in 0..1000 {
+            let link = Link {
+                pages: random.u32(..),
+                ..link
+            };
+            let mut bytes = link.encode();
+            assert_eq!(Link::decode(&bytes), Ok(link));
+            assert!(Link::decode(&bytes[..random.usize(..BYTES)]).is_err());
+            bytes[random.usize(..BYTES)] ^= random.u8(1..);
+            assert!(Link::decode(&bytes).is_err());
+        }
+    }
+
+    #[test]
+    fn link_to_nothing_or_to_itself_is_damage() {
+        let (root, link) = (tempfile::tempdir().unwrap(), Link::decode(GOLDEN).unwrap());
+        for (folder, reason) in [
+            (link.database, "is not there"),
+            (link.origin.database, "more than 8"),
+        ] {
+            let path = link.write(&root.path().join(folder.to_string())).unwrap();
+            let error = follow(&path).unwrap_err().to_string();
+            assert!(error.contains(reason), "{error}");
+        }
+    }
+}
