@@ -62,7 +62,9 @@ struct NotOpen {
 
 /// A database could not be made durable up to its committed position.
 #[derive(Debug, thiserror::Error)]
-#[error("database {database} is durable at {durable}, expected {committed}: readers hold its WAL")]
+#[error(
+    "database {database} is durable at {durable}, expected {committed}: its copy is damaged or closing"
+)]
 struct NotDurable {
     database: DatabaseId,
     durable: Position,
@@ -84,6 +86,7 @@ impl StateMachine {
                 databases.mark_gone(*database);
             }
         }
+        databases.begin_at(&committed);
         Self {
             file: Arc::new(file),
             databases,
@@ -117,9 +120,10 @@ impl StateMachine {
             }
             Err(error) => return Err(MachineError::new("open a database", error)),
         };
-        self.committed
-            .positions
-            .insert(header.database, header.next);
+        let positions = &mut self.committed.positions;
+        if positions.insert(header.database, header.next).is_none() {
+            self.databases.note_installed([header.database]);
+        }
         if let Some(archive) = &self.archive {
             // This comes before the files change, because the history may not have their present state yet.
             archive.record(&handle, &transaction).await;

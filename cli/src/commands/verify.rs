@@ -284,7 +284,7 @@ async fn replicated(nodes: &[Node], database: DatabaseId) -> bool {
 
 impl Database {
     /// Whether no node has a name for it, and the leader has no copy. A follower that replays its log after a restart makes
-    /// the files of deleted databases again.
+    /// the files of deleted databases again, until it reaches their deletion.
     fn is_deleted(&self, leader: Option<usize>) -> bool {
         self.name.is_empty() && leader.is_some_and(|leader| self.copies[leader] == Copy::Missing)
     }

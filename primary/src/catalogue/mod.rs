@@ -147,12 +147,17 @@ impl CatalogueView {
         for database in gone {
             self.databases.remove(database);
         }
-        // A database from a peer was in no earlier catalogue here. It is in this one unless it was deleted.
-        let unlisted = |database: &DatabaseId| {
-            *database != DatabaseId::CATALOGUE && new.get(*database).is_none()
-        };
-        for database in installed.into_iter().filter(unlisted) {
-            self.databases.remove(database);
+        let mut unlisted = Vec::from_iter(installed);
+        unlisted.retain(|id| *id != DatabaseId::CATALOGUE && new.get(*id).is_none());
+        unlisted.sort_unstable();
+        // A copy that is behind the log may not list them yet. If it is ahead, the history may still lack their last
+        // transactions.
+        if handle.newest().is_none_or(|logged| logged == position) {
+            for database in unlisted {
+                self.databases.remove(database);
+            }
+        } else {
+            self.databases.put_back_installed(unlisted);
         }
         // Replicas ask for a new database before its first write.
         for database in listed {

@@ -7,13 +7,17 @@
 //! 2. It creates the empty directory `UUID.deleted`. If the process ends now, the next start finishes the removal.
 //! 3. It waits for the writer, the readers and a copy that is being fetched.
 //! 4. It renames the database's directory and removes it.
+//!
+//! The catalogue's changes name most deleted databases. But after a restart or an install, its copy is ahead of the log, and
+//! no change is read. So the catalogue also checks each database that a manifest or the log brings here.
 
 use std::collections::HashSet;
 use std::io::ErrorKind;
 use std::path::Path;
 use std::sync::Arc;
 
-use tidemark_engine::is_open;
+use tidemark_consensus::Manifest;
+use tidemark_engine::{genesis_position, is_open};
 use tidemark_protocol::DatabaseId;
 use tokio::task::JoinHandle;
 
@@ -63,6 +67,33 @@ impl Databases {
             }
             databases.removing.lock().remove(&database);
         })
+    }
+
+    /// Notes that the log continues after this manifest, and has the catalogue check its databases. Others that have files
+    /// here may be younger than the catalogue.
+    pub(crate) fn begin_at(&self, manifest: &Manifest) {
+        if let Some(catalogue) = self.peek(DatabaseId::CATALOGUE) {
+            let logged = manifest.positions.get(&DatabaseId::CATALOGUE);
+            catalogue.lacks(logged.copied().unwrap_or_else(genesis_position));
+        }
+        self.note_installed(manifest.positions.keys().copied());
+    }
+
+    /// Has the catalogue check whether these databases were deleted. Each must have been listed by a transaction that the
+    /// catalogue's copy has, or was given.
+    pub(crate) fn note_installed(&self, databases: impl IntoIterator<Item = DatabaseId>) {
+        self.put_back_installed(databases);
+        self.context.catalogue_changed.notify_one();
+    }
+
+    /// Returns databases that the catalogue cannot judge yet.
+    pub(crate) fn put_back_installed(&self, databases: impl IntoIterator<Item = DatabaseId>) {
+        self.installed.lock().extend(databases);
+    }
+
+    /// Takes the databases to check. Only a catalogue that is read afterwards may judge them.
+    pub(crate) fn take_installed(&self) -> HashSet<DatabaseId> {
+        std::mem::take(&mut *self.installed.lock())
     }
 
     async fn remove_files(&self, database: DatabaseId) -> Result<(), DatabasesError> {

@@ -1,6 +1,5 @@
 //! Puts a new copy of a database in place of its files. [`super::install`] says what a crash leaves at each point.
 
-use std::collections::HashSet;
 use std::path::Path;
 use std::slice;
 use std::sync::Arc;
@@ -141,23 +140,6 @@ impl Databases {
         self.on_thread(install).await??;
         let handle = self.open_files(database, proposed).await?;
         Ok((handle, true))
-    }
-
-    /// Records databases that were installed from a peer, and has the catalogue read again. It says whether they were
-    /// deleted since.
-    pub(crate) fn note_installed(&self, databases: HashSet<DatabaseId>) {
-        self.put_back_installed(databases);
-        self.context.catalogue_changed.notify_one();
-    }
-
-    /// Returns the records, because the catalogue could not be read.
-    pub(crate) fn put_back_installed(&self, databases: HashSet<DatabaseId>) {
-        self.installed.lock().extend(databases);
-    }
-
-    /// Takes the records. Only a catalogue that is read afterwards may judge them.
-    pub(crate) fn take_installed(&self) -> HashSet<DatabaseId> {
-        std::mem::take(&mut *self.installed.lock())
     }
 }
 

@@ -3,10 +3,12 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use tidemark_protocol::node::ListDatabases;
+use tidemark_protocol::node::{ListDatabases, Undelete};
 use tidemark_protocol::{FailureKind, Leader, Node, Value};
 
-use crate::harness::{create, request, run, start};
+use crate::harness::{create, named, request, rows, run, start};
+use crate::install::{COUNT, ROWS, filled, make_leader};
+use crate::voters::{Cell, DEADLINE, eventually};
 
 #[tokio::test(flavor = "multi_thread")]
 async fn deletion_under_load_does_not_harm_other_databases() {
@@ -67,4 +69,44 @@ async fn deletion_under_load_does_not_harm_other_databases() {
     let primary = start(directory.path()).await;
     assert!(primary.verify(other).await.unwrap().intact);
     primary.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn follower_removes_a_deleted_database_that_its_log_made_again_and_can_undelete_it() {
+    let cell = Cell::start().await;
+    let db = filled(&cell, "old", 100).await;
+    let kept = filled(&cell, "kept", 200).await;
+    cell.settled().await;
+    let (follower, _) = cell.followers().await.swap_remove(0);
+    let files = cell.home(follower).join("databases").join(db.to_string());
+    let are_gone = async || {
+        let is_there = files.exists() || files.with_extension("deleted").exists();
+        (!is_there).then_some(())
+    };
+    cell.leader().await.1.delete(db, None).await.unwrap();
+    eventually("the files are gone", &are_gone).await;
+
+    cell.kill(follower);
+    cell.start_voter(follower).await;
+    // The follower has replayed the deletion when it has this write.
+    let write = request(kept, "DELETE FROM t WHERE n = 1", &[]);
+    cell.run(named(300, write)).await;
+    assert_eq!(
+        cell.settled().await.len(),
+        2,
+        "the catalogue and the other one"
+    );
+    eventually("the files are gone again", &are_gone).await;
+
+    make_leader(&cell, follower).await;
+    let (_, leader) = cell.leader().await;
+    let undelete = Undelete {
+        database: db,
+        new_name: None,
+        request: None,
+        deadline: DEADLINE,
+    };
+    let back = leader.undelete(undelete).await.unwrap();
+    let count = cell.run(request(back.uuid, COUNT, &[])).await;
+    assert_eq!(rows(&count), serde_json::json!([[ROWS]]));
 }

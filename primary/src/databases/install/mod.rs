@@ -117,9 +117,7 @@ impl Installer {
             self.install_database(DatabaseId::CATALOGUE, *at, source)
                 .await?;
         }
-        // Other databases that have files here may be younger than this catalogue, so it cannot judge them.
-        self.databases
-            .note_installed(manifest.positions.keys().copied().collect::<HashSet<_>>());
+        self.databases.begin_at(manifest);
         Ok(())
     }
 
