@@ -337,6 +337,10 @@ impl DatabaseCopy {
             condition,
         };
         self.status.send_if_modified(|status| {
+            let counted = |status: &Status| status.position.map_or(0, |at| at.seq.0);
+            // The addition wraps too, so the sum falls if the copy's number does.
+            let more = counted(&next).wrapping_sub(counted(status));
+            self.resources.commits.fetch_add(more, Ordering::Relaxed);
             let changed = *status != next;
             *status = next;
             changed

@@ -1,9 +1,11 @@
 //! What the gateway asks of a replica.
 
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use async_trait::async_trait;
 use tidemark_protocol::catalogue::CatalogueEntry;
+use tidemark_protocol::cluster::Counted;
 use tidemark_protocol::dump::{DumpOptions, DumpOutput};
 use tidemark_protocol::node::{
     DatabaseInfo, DatabaseList, DatabaseStatus, Leader, ListDatabases, NodeStatus, RefusedSource,
@@ -159,16 +161,31 @@ impl Node for Replica {
             .collect();
         databases.sort_by_key(|status| status.uuid);
         NodeStatus {
+            databases,
+            ..self.summary().await
+        }
+    }
+
+    async fn summary(&self) -> NodeStatus {
+        let state = &*self.state;
+        NodeStatus {
             node: state.config.node,
             role: Role::Replica,
             region: state.config.region.clone(),
             leading: false,
             term: state.terms.newest(),
             primary_url: self.upstream(),
-            databases,
+            databases: Vec::new(),
             replicas: Vec::new(),
             cell: None,
         }
+    }
+
+    async fn commits(&self, counted: Counted<'_>) -> u64 {
+        let state = &*self.state;
+        let total = state.resources.commits.load(Ordering::Relaxed);
+        let seq = |id| Some(state.copy(id)?.with_status(|status| status.position)?.seq.0);
+        counted.sum(state.catalogue().as_deref(), total, seq)
     }
 
     fn cluster(&self) -> Option<ClusterId> {

@@ -115,6 +115,7 @@ impl Replica {
             metrics: Metrics::default(),
             probes: FreshnessProbes::default(),
             queue_bytes: Arc::new(Semaphore::new(config.queue_bytes_max)),
+            commits: 0.into(),
             idle_ticks: AtomicU64::new(0),
             exports: Arc::new(Semaphore::new(EXPORTS_MAX)),
             resyncs: Arc::new(Semaphore::new(RESYNCS_MAX)),

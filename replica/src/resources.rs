@@ -28,6 +28,8 @@ pub(crate) struct Resources {
     pub(crate) resyncs: Arc<Semaphore>,
     /// The number of checks for idle copies so far. Copies record their last use by this clock.
     pub(crate) idle_ticks: AtomicU64,
+    /// The sum of the published sequence numbers of all copies. A closed copy has none.
+    pub(crate) commits: AtomicU64,
     /// Each running export holds a permit.
     pub(crate) exports: Arc<Semaphore>,
     /// The background tasks, and the first failure among them.

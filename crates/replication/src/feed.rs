@@ -43,6 +43,8 @@ struct Recent {
     /// The database of each transaction held, oldest first.
     order: VecDeque<DatabaseId>,
     bytes: usize,
+    /// The sum of the newest sequence numbers of all databases.
+    commits: u64,
 }
 
 /// The last transactions of one database, which lead to its newest position.
@@ -81,6 +83,7 @@ impl Feed {
         {
             recent.forget(database);
             recent.databases.insert(database, Tail::at(newest));
+            recent.commits += newest.seq.0;
         }
     }
 
@@ -106,6 +109,9 @@ impl Feed {
             // After a restart the log is replayed from before the files' position. The tail begins there.
             recent.forget(header.database);
         }
+        let counted = recent.databases.get(&header.database);
+        recent.commits -= counted.map_or(0, |tail| tail.newest.seq.0);
+        recent.commits += header.next.seq.0;
         let tail = recent.databases.entry(header.database);
         let tail = tail.or_insert_with(|| Tail::at(header.base));
         tail.newest = header.next;
@@ -171,6 +177,11 @@ impl Feed {
             .databases
             .get(&database)
             .map(|tail| tail.newest)
+    }
+
+    /// Returns the sum of the newest sequence numbers of all databases.
+    pub fn commits(&self) -> u64 {
+        self.recent.lock().commits
     }
 
     /// Forgets a deleted database.
@@ -242,6 +253,7 @@ impl Recent {
 
     fn forget(&mut self, database: DatabaseId) {
         if let Some(tail) = self.databases.remove(&database) {
+            self.commits -= tail.newest.seq.0;
             let bytes: usize = tail.transactions.iter().map(|t| t.encoded().len()).sum();
             self.bytes -= bytes;
             self.order.retain(|id| *id != database);

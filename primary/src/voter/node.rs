@@ -11,6 +11,7 @@ use std::time::Duration;
 
 use async_trait::async_trait;
 use tidemark_host::Deadline;
+use tidemark_protocol::cluster::Counted;
 use tidemark_protocol::dump::{DumpOptions, DumpOutput};
 use tidemark_protocol::embedded::{Pull, Pulled};
 use tidemark_protocol::index_advice::IndexAdvice;
@@ -130,7 +131,6 @@ impl Node for Primary {
     }
 
     async fn status(&self) -> NodeStatus {
-        let leadership = self.consensus.leadership().borrow().clone();
         let catalogue = self.catalogue.get();
         let name = |database| {
             let entry = catalogue.as_ref()?.get(database)?;
@@ -159,16 +159,30 @@ impl Node for Primary {
         let databases = open.chain(asleep);
         let databases = databases.filter(|database| !unfinished(database.uuid));
         NodeStatus {
+            databases: databases.collect(),
+            ..self.summary().await
+        }
+    }
+
+    async fn summary(&self) -> NodeStatus {
+        let leadership = self.consensus.leadership().borrow().clone();
+        NodeStatus {
             node: self.config.node,
             role: Role::Primary,
             region: self.config.region.clone(),
             leading: self.tracker.serves_with_quorum(),
             term: leadership.term,
             primary_url: leadership.leader.map(|leader| leader.address),
-            databases: databases.collect(),
+            databases: Vec::new(),
             replicas: self.context.feed.replicas(),
             cell: Some(self.membership.cell_status()),
         }
+    }
+
+    async fn commits(&self, counted: Counted<'_>) -> u64 {
+        let feed = &self.context.feed;
+        let seq = |database| Some(feed.newest(database)?.seq.0);
+        counted.sum(self.catalogue.get().as_deref(), feed.commits(), seq)
     }
 
     fn is_revoked(&self, token: &str) -> bool {
