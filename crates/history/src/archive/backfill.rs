@@ -20,7 +20,7 @@ use std::time::Duration;
 use futures_util::future::BoxFuture;
 use prometheus_client::metrics::gauge::Gauge;
 use prometheus_client::registry::Registry;
-use tidemark_archive::{ArchiveError, FileInfo, History, Merge, MissingRange, MissingTail};
+use tidemark_archive::{ArchiveError, FileInfo, History, Link, Merge, MissingRange, MissingTail};
 use tidemark_host::Backoff;
 use tidemark_protocol::{DatabaseId, Incarnation, Position, with_causes};
 use tokio::time::{Instant, sleep, timeout};
@@ -220,10 +220,10 @@ impl Archive {
             .sort_by_key(|database| *database != DatabaseId::CATALOGUE);
         let mut outcome = Ok(!histories.fetching);
         for database in histories.databases {
-            let mut fetched = self.fetch_one(databases, peer, database).await;
+            let mut fetched = self.fetch_one(databases, peer, database, 0).await;
             if matches!(fetched, Err(FetchError::Changed)) {
                 // The first write since the gap has arrived. The missing ranges do not change after that.
-                fetched = self.fetch_one(databases, peer, database).await;
+                fetched = self.fetch_one(databases, peer, database, 0).await;
             }
             match fetched {
                 Ok(()) => {}
@@ -240,11 +240,13 @@ impl Archive {
         outcome
     }
 
+    /// `depth` counts the links that led to this database.
     async fn fetch_one(
         &self,
         databases: &dyn Databases,
         peer: &Peer,
         database: DatabaseId,
+        depth: usize,
     ) -> Result<(), FetchError> {
         let removals = self.removals();
         let horizon_ms = self.horizon_ms();
@@ -282,6 +284,14 @@ impl Archive {
         }
         let ended = end(&own);
         let scratch = ScratchFolder::new(self.scratch(database));
+        if listing.linked && depth < Link::ANCESTORS_MAX {
+            // The link will be read from the parent's history here, beside which the scratch folder lies.
+            let link =
+                Link::decode(&peer.piece(database, Link::FILE, 0).await?).map_err(PeerError)?;
+            Box::pin(self.fetch_one(databases, peer, link.origin.database, depth + 1)).await?;
+            let folder = scratch.path().to_owned();
+            self.on_thread(move || link.write(&folder)).await??;
+        }
         let wanted = (database, &listing, segments);
         let merge = self
             .stage(peer, wanted, (own, missing_ranges), scratch.path())
@@ -310,7 +320,7 @@ impl Archive {
         (own, missing_ranges): (History, Vec<MissingRange>),
         scratch: &Path,
     ) -> Result<Merge, FetchError> {
-        let (theirs, staging) = (scratch.join("theirs"), scratch.join("staging"));
+        let (theirs, staging) = (scratch.to_owned(), scratch.join("staging"));
         self.download(peer, database, segments, &theirs).await?;
         let folder = theirs.clone();
         let added = self.on_thread_reading(move || {
@@ -319,6 +329,8 @@ impl Archive {
             for missing in missing_ranges {
                 merge.add_segments(&source, missing)?;
             }
+            // So far its only image is the link, if it has one.
+            merge.add_images(&source)?;
             Ok::<_, ArchiveError>(merge)
         });
         let mut merge = added.await??;

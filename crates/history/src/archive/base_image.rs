@@ -150,7 +150,7 @@ impl Archive {
         Ok(())
     }
 
-    fn continue_at(&self, database: DatabaseId, end: Appender) {
+    pub(super) fn continue_at(&self, database: DatabaseId, end: Appender) {
         // The writer must know first, because `record` sends it transactions as soon as the database is in the set. A writer
         // that panicked has logged that.
         let _ = self

@@ -25,6 +25,7 @@ mod error;
 mod files;
 mod idle;
 mod inherit;
+mod links;
 mod lookup;
 mod past_states;
 mod peer;

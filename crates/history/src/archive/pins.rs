@@ -1,9 +1,11 @@
-//! Pins states against retention, whatever their age. A branch that still lacks its content needs its origin.
+//! Pins states against retention, whatever their age. A branch needs its origin while it lacks its content, and while its
+//! history begins with a link.
 
-use std::collections::VecDeque;
+use std::collections::{BTreeMap, VecDeque};
 use std::time::Duration;
 
 use parking_lot::{Mutex, MutexGuard};
+use tidemark_archive::Link;
 use tidemark_protocol::catalogue::Origin;
 use tidemark_protocol::{DatabaseId, Position, Seq};
 use tokio::sync::watch;
@@ -11,7 +13,7 @@ use tokio::time::{Instant, timeout};
 
 use crate::Databases;
 
-/// A state stays pinned this long for a branch that the catalogue does not list yet. No request takes longer.
+/// A state stays pinned this long for a branch that the catalogue does not list yet.
 const REQUEST_LIFETIME: Duration = Duration::from_secs(600);
 /// At most this many requests are remembered. Beyond that the oldest is forgotten.
 const REQUESTS_MAX: usize = 65_536;
@@ -25,6 +27,8 @@ pub struct RetentionPins {
     requested: Mutex<VecDeque<(Origin, Instant)>>,
     /// These are the branches that the catalogue lists. It is `None` until the catalogue was read.
     listed: watch::Sender<Option<Vec<(DatabaseId, Origin)>>>,
+    /// The links on disk, by parent and branch. Each sweep reads them first.
+    pub(super) links: Mutex<BTreeMap<(DatabaseId, DatabaseId), Link>>,
 }
 
 impl RetentionPins {
@@ -67,7 +71,21 @@ impl RetentionPins {
         let listed =
             listed.filter(|(branch, origin)| origin.database == database && is_empty(*branch));
         let all = requested.chain(listed.map(|(_, origin)| origin));
-        all.map(|origin| origin.position).min_by(Position::age)
+        let linked = self.links_to(database).into_iter().map(|link| link.origin);
+        all.copied()
+            .chain(linked)
+            .map(|origin| origin.position)
+            .min_by(Position::age)
+    }
+
+    /// Returns the links that lead to the history of `parent`.
+    pub(super) fn links_to(&self, parent: DatabaseId) -> Vec<Link> {
+        let [first, last] = [0, u8::MAX].map(|byte| (parent, DatabaseId::from_bytes([byte; 16])));
+        self.links
+            .lock()
+            .range(first..=last)
+            .map(|(_, link)| *link)
+            .collect()
     }
 
     /// Lets all requests expire at once. It is for tests.

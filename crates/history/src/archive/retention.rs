@@ -15,7 +15,7 @@ use tidemark_host::rename_durably;
 use tidemark_protocol::{DatabaseId, Position};
 use tokio::time::{MissedTickBehavior, interval};
 
-use super::files::{failed, folders, remove_if_present};
+use super::files::{failed, remove_if_present};
 use super::restore_test::has_failed_test;
 use super::{Archive, HistoryError, PAGES, ScratchFolder, disk_space};
 use crate::Databases;
@@ -67,15 +67,10 @@ impl Archive {
         if !self.pins.are_known().await {
             return;
         }
-        let root = self.root.clone();
-        let found = self.on_thread(move || folders(&root)).await;
-        let folders = match found {
-            Ok(Ok(folders)) => folders,
-            Ok(Err(error)) => {
-                tracing::warn!(%error, "cannot look through the history");
-                return;
-            }
-            Err(_) => return,
+        let folders = match self.pin_links().await {
+            Ok(folders) => folders,
+            Err(HistoryError::Stopped) => return,
+            Err(error) => return tracing::warn!(%error, "cannot look through the history"),
         };
         for database in folders {
             let is_listed = databases.has(database);
@@ -103,6 +98,15 @@ impl Archive {
         let scratch = self.scratch(database);
         let retention_ms = u64::try_from(kept_for.as_millis()).unwrap_or(u64::MAX);
         let now_ms = self.now_ms();
+        let horizon_ms = now_ms.saturating_sub(retention_ms);
+        for link in self.pins.links_to(database) {
+            let branch = link.database;
+            if databases.has(branch)
+                && let Err(error) = self.detach_if_expired(link, horizon_ms).await
+            {
+                tracing::warn!(%database, %branch, %error, "old history remains, because a branch needs it");
+            }
+        }
         // Files must stay while they are read.
         let alone = Arc::clone(&self.reading).write_owned().await;
         // Read the pins under the lock: a request for a branch pins first, and reads afterwards.
@@ -112,10 +116,7 @@ impl Archive {
             // It is declared first, so it is removed after the lock is released, or else at the next start.
             let scratch = ScratchFolder::new(scratch);
             let _alone = alone;
-            let moment = Moment {
-                now_ms,
-                horizon_ms: now_ms.saturating_sub(retention_ms),
-            };
+            let moment = Moment { now_ms, horizon_ms };
             let swept = sweep_folder(&directory, scratch.path(), is_listed, pinned, moment);
             if !matches!(swept, Ok(None)) || !directory.exists() {
                 shared.removals.fetch_add(1, Ordering::AcqRel);

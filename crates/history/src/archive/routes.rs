@@ -15,7 +15,7 @@ use axum::http::{HeaderMap, StatusCode};
 use axum::response::{IntoResponse, Response};
 use axum::routing::get;
 use serde::{Deserialize, Serialize};
-use tidemark_archive::{FileInfo, History};
+use tidemark_archive::{FileInfo, History, Link};
 use tidemark_protocol::{DatabaseId, Position, with_causes};
 
 use super::files::failed;
@@ -38,6 +38,9 @@ pub(super) struct HistoryList {
 #[derive(Debug, Serialize, Deserialize)]
 pub(super) struct Listing {
     files: Vec<Listed>,
+    /// The history also has the file [`Link::FILE`].
+    #[serde(default)]
+    pub(super) linked: bool,
     /// When the voter found the database deleted, in milliseconds since 1970.
     pub(super) deleted_ms: Option<u64>,
 }
@@ -101,6 +104,7 @@ async fn listing(
         let files = files.map(|FileInfo { first, last, bytes }| Listed { first, last, bytes });
         Ok(json(&Listing {
             files: files.collect(),
+            linked: matches!(Link::read(directory), Ok(Some(_))),
             deleted_ms: deleted?,
         }))
     };

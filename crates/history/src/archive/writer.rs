@@ -256,7 +256,7 @@ impl Writer {
             for entry in std::fs::read_dir(&directory)? {
                 let path = entry?.path();
                 let kind = path.extension().and_then(|kind| kind.to_str());
-                if !matches!(kind, Some("image" | "log")) {
+                if !matches!(kind, Some("image" | "origin" | "log")) {
                     continue;
                 }
                 let file = match std::fs::File::open(&path) {

@@ -69,12 +69,13 @@ pub(super) fn database_of(file: &str) -> Option<DatabaseId> {
     let (database, name) = file.split_once('/')?;
     let plain = |byte: u8| byte.is_ascii_alphanumeric() || byte == b'-';
     let (stem, kind) = name.split_once('.')?;
-    let known = stem.bytes().all(plain) && matches!(kind, "image" | "log");
+    let known = stem.bytes().all(plain) && matches!(kind, "image" | "origin" | "log");
     database.parse().ok().filter(|_| known)
 }
 
+/// A link counts as an image.
 pub(super) fn is_image(file: &str) -> bool {
-    file.ends_with(".image")
+    file.ends_with(".image") || file.ends_with(".origin")
 }
 
 /// Cuts ranges of a file into objects, in the order of their upload. An image is uploaded backwards, so one that has its

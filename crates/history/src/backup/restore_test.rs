@@ -19,7 +19,7 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
-use tidemark_archive::{ArchiveError, History};
+use tidemark_archive::{ArchiveError, History, Link};
 use tidemark_protocol::{DatabaseId, with_causes};
 use tokio::time::{Instant, sleep, timeout};
 use tokio_util::sync::CancellationToken;
@@ -116,6 +116,8 @@ impl From<HistoryError> for TestError {
 
 /// The local files of a history, each with the number of its bytes that are whole.
 type Files = Vec<(String, u64)>;
+/// The files of a history, after those of the histories that it depends on.
+type Needed = Vec<(DatabaseId, Files)>;
 
 /// Tests the backup until `stop`, and downloads about `daily_bytes` a day for that. With zero it tests nothing.
 pub(super) async fn run(
@@ -190,10 +192,13 @@ impl RestoreTester {
         self.archive.uploaded().await;
         // Charge first, because a round that is aborted has downloaded too.
         self.allowance.saved_bytes -= cost;
-        let files = chosen.iter().flat_map(|(database, files)| {
-            let full = move |(name, _): &(String, u64)| format!("{database}/{name}");
-            files.iter().map(full)
-        });
+        let files = chosen
+            .iter()
+            .flat_map(|(_, needed)| needed)
+            .flat_map(|(database, files)| {
+                let full = move |(name, _): &(String, u64)| format!("{database}/{name}");
+                files.iter().map(full)
+            });
         let files: HashSet<_> = files.collect();
         let mut backup = self.store.within(&self.archive.backup_name().await?);
         backup.first_batch = self.archive.upload_status().batches.borrow().first.clone();
@@ -209,7 +214,7 @@ impl RestoreTester {
         };
         for (database, files) in chosen {
             let directory = folder.path().join(database.to_string());
-            let checked = self.check(&download, database, files, directory).await;
+            let checked = self.check(&download, files, directory).await;
             // Retention may have removed the files before they were uploaded.
             if checked.is_err() && self.archive.removals() != removals {
                 continue;
@@ -221,7 +226,7 @@ impl RestoreTester {
     }
 
     /// Returns the databases of this round with their files, and the bytes that the round downloads.
-    async fn choose(&mut self) -> Result<(Vec<(DatabaseId, Files)>, u64), TaskError> {
+    async fn choose(&mut self) -> Result<(Vec<(DatabaseId, Needed)>, u64), TaskError> {
         let available = self.allowance.available();
         let batch_bytes = self.archive.upload_status().batches.borrow().bytes;
         if batch_bytes > available / 2 {
@@ -247,7 +252,7 @@ impl RestoreTester {
         let mut cost = batch_bytes;
         let mut chosen = Vec::new();
         for database in all.into_iter().take(DATABASES_MAX) {
-            let files = match self.archive.read(database, History::files).await {
+            let files = match self.needed(database).await {
                 Ok(files) => files,
                 Err(HistoryError::Stopped) => return Err(HistoryError::Stopped.into()),
                 Err(error) => {
@@ -256,7 +261,11 @@ impl RestoreTester {
                     continue;
                 }
             };
-            let bytes: u64 = files.iter().map(|(_, bytes)| bytes).sum();
+            let bytes: u64 = files
+                .iter()
+                .flat_map(|(_, files)| files)
+                .map(|(_, bytes)| bytes)
+                .sum();
             if bytes > self.allowance.bytes_max() {
                 tracing::info!(%database, bytes, "the copy of a database is too large to be proved");
                 self.tested.insert(database, self.archive.now_ms());
@@ -277,16 +286,34 @@ impl RestoreTester {
         Ok((chosen, cost))
     }
 
+    async fn needed(&self, database: DatabaseId) -> Result<Needed, HistoryError> {
+        let origins = self
+            .archive
+            .read(database, |own| Link::origins(own.directory()))
+            .await?;
+        let mut needed = Needed::new();
+        for origin in origins {
+            needed.push((
+                origin.database,
+                self.archive.read(origin.database, History::files).await?,
+            ));
+        }
+        needed.push((database, self.archive.read(database, History::files).await?));
+        Ok(needed)
+    }
+
     async fn check(
         &self,
         download: &Download,
-        database: DatabaseId,
-        files: Files,
+        mut needed: Needed,
         directory: PathBuf,
     ) -> Result<(), TestError> {
-        if let Some(lacking) = download.database(database).await?.first() {
-            return Err(TestError::Failed(format!("the copy lacks {lacking}")));
+        for (database, _) in &needed {
+            if let Some(lacking) = download.database(*database).await?.first() {
+                return Err(TestError::Failed(format!("the copy lacks {lacking}")));
+            }
         }
+        let files = needed.pop().map(|(_, own)| own).unwrap_or_default();
         let opened = self.archive.on_thread(move || {
             let history = History::open(&directory)?;
             history.check_has(&files)?;

@@ -1,5 +1,8 @@
 //! Restore tests find damage in the backup, within their allowance of downloads.
 
+use tidemark_archive::Link;
+use tidemark_protocol::catalogue::Origin;
+
 use super::*;
 
 /// Runs a round of tests while the uploader runs.
@@ -109,4 +112,59 @@ async fn tests_of_the_backup_download_what_is_allowed_and_no_old_batch() {
     test_round(&mut tester, &mut uploader).await;
     assert!(first < 100, "{first} requests");
     assert!(archive.failed_backups().await.unwrap().is_empty());
+}
+
+/// At stake: the backup has a branch's first state only among the files of its parent.
+#[tokio::test(flavor = "multi_thread")]
+async fn backup_of_a_branch_needs_its_parent_until_the_origin_expires() {
+    let home = tempfile::tempdir().unwrap();
+    let voter = Voter::start(home.path()).await;
+    let (parent, branch) = (voter.create(None).await, voter.create(None).await.id());
+    let origin = Origin {
+        database: parent.id(),
+        position: voter.write(&parent, TABLE).await,
+    };
+    let (archive, link) = (
+        &voter.archive,
+        Link {
+            database: branch,
+            origin,
+            pages: 2,
+        },
+    );
+    archive.link(link, archive.now_ms()).await.unwrap();
+    let store = sound(&Arc::new(InMemory::new()), None);
+    let mut uploader = Uploader::new(voter.clone(), Arc::clone(archive), &store)
+        .await
+        .unwrap();
+    uploader.pass().await.unwrap();
+    let backup = store.within(&archive.backup_name().await.unwrap());
+    let mut tester = RestoreTester::new(Arc::clone(archive), store, Allowance::new(0, 1 << 30));
+    let mut passes = async || {
+        test_round(&mut tester, &mut uploader).await;
+        !archive
+            .failed_backups()
+            .await
+            .unwrap()
+            .contains_key(&branch.to_string())
+    };
+    assert!(passes().await);
+
+    let listed = backup.list().await.unwrap().into_iter();
+    for (name, _) in listed.filter(|(name, _)| name.contains(&parent.id().to_string())) {
+        assert_eq!(backup.remove(&[name]).await.count, 0);
+    }
+    assert!(!passes().await);
+
+    voter.delete(parent.id()).await;
+    archive.pins.forget_requests();
+    // The first sweep notices the deletion.
+    for is_kept in [true, false] {
+        archive.sweep_older(&*voter, Duration::ZERO).await;
+        assert_eq!(
+            archive.histories().await.unwrap().contains(&parent.id()),
+            is_kept
+        );
+    }
+    assert!(passes().await);
 }

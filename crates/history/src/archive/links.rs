@@ -1,0 +1,136 @@
+//! Begins the history of a branch with a [`Link`] to its parent's, so that its content is not written twice.
+//!
+//! A link pins its origin. When the origin expires, a sweep replaces the link by an image, and only then removes the
+//! parent's files. A deleted branch gets no image: its link stays until its own history expires.
+
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+
+use tidemark_archive::{Appender, ArchiveError, History, Link, Start};
+use tidemark_protocol::{DatabaseId, PAGE_SIZE};
+
+use super::files::failed;
+use super::retention::noted_deleted;
+use super::writer::Writer;
+use super::{Archive, HistoryError, PAGES, disk_space};
+
+impl Archive {
+    /// Begins the history of a branch that was made at `clock_ms`, durably. Does nothing if it has begun already, or if the
+    /// parent's history lacks the origin or depends on too many others.
+    pub async fn link(&self, link: Link, clock_ms: u64) -> Result<(), HistoryError> {
+        let Link {
+            database,
+            origin,
+            pages,
+        } = link;
+        self.pins.request(origin);
+        let is_kept = self.read(origin.database, move |parent| {
+            Ok(parent.page_count(origin.position).ok() == Some(pages)
+                && Link::origins(parent.directory())?.len() < Link::ANCESTORS_MAX)
+        });
+        if !is_kept.await? {
+            return Ok(());
+        }
+        let alone = self.beginning.lock().await;
+        let (directory, shared) = (self.directory(database), Arc::clone(&self.shared));
+        let begun = self.on_thread(move || {
+            if directory.exists() {
+                return Ok(None);
+            }
+            shared.report_synced(&link.write(&directory)?);
+            let base = origin.first();
+            Appender::begin(
+                &directory,
+                Start {
+                    database,
+                    base,
+                    clock_ms,
+                },
+            )
+            .map(Some)
+        });
+        if let Some(end) = begun.await?? {
+            self.pins
+                .links
+                .lock()
+                .insert((origin.database, database), link);
+            self.continue_at(database, end);
+        }
+        drop(alone);
+        // This covers the parent's files too.
+        self.ask(Writer::write_and_sync)
+            .await
+            .map_err(|_| HistoryError::Stopped)
+    }
+
+    /// Notes a gap unless the history of a branch has begun. Call it when its first state is committed without pages.
+    pub async fn expect_begun(&self, branch: DatabaseId) {
+        let directory = self.directory(branch);
+        let has_begun = self.on_thread(move || {
+            History::open(&directory).is_ok_and(|own| !own.stretches().is_empty())
+        });
+        if !matches!(has_begun.await, Ok(true)) {
+            self.shared.record_gap(branch, self.now_ms());
+        }
+    }
+
+    /// Pins the origins of all links on disk, and no longer those of removed ones. Returns the databases that have a history.
+    pub(super) async fn pin_links(&self) -> Result<Vec<DatabaseId>, HistoryError> {
+        // A link that is written from now on adds itself.
+        self.pins.links.lock().clear();
+        let databases = self.histories().await?;
+        let folders = Vec::from_iter(databases.iter().map(|it| self.directory(*it)));
+        let links = self.on_thread(move || {
+            let links = folders.iter().filter_map(|it| Link::read(it).transpose());
+            // A damaged link leads nowhere. The restore test reports it.
+            let links = links.filter(|link| !matches!(link, Err(ArchiveError::Damaged { .. })));
+            links.collect::<Result<Vec<_>, _>>()
+        });
+        let links = links.await??.into_iter();
+        self.pins
+            .links
+            .lock()
+            .extend(links.map(|link| ((link.origin.database, link.database), link)));
+        Ok(databases)
+    }
+
+    /// Replaces a link by an image if only the link keeps its origin beyond `horizon_ms`.
+    pub(super) async fn detach_if_expired(
+        &self,
+        link: Link,
+        horizon_ms: u64,
+    ) -> Result<(), HistoryError> {
+        let Link {
+            database,
+            origin,
+            pages,
+        } = link;
+        let is_expired = self.read(origin.database, move |parent| {
+            let folder = parent.directory();
+            let deleted_ms =
+                noted_deleted(folder).map_err(|error| failed("read", folder, error))?;
+            Ok(deleted_ms.is_some_and(|ms| ms <= horizon_ms)
+                || parent.horizon_keeping(origin.position, horizon_ms) < horizon_ms)
+        });
+        if !is_expired.await? {
+            return Ok(());
+        }
+        let (directory, scratch) = (self.directory(database), self.scratch(database));
+        let alone = Arc::clone(&self.reading).write_owned().await;
+        let shared = Arc::clone(&self.shared);
+        let detached = self.on_thread(move || {
+            let _alone = alone;
+            // This sweep may have pruned the branch's own history.
+            if Link::read(&directory)?.is_none() {
+                return Ok(());
+            }
+            disk_space::check(&directory, 2 * u64::from(pages) * PAGE_SIZE as u64)?;
+            let image = link.detach(&directory, &scratch, PAGES);
+            shared.removals.fetch_add(1, Ordering::AcqRel);
+            image.map(|image| shared.report_synced(&image))
+        });
+        detached.await??;
+        self.pins.links.lock().remove(&(origin.database, database));
+        Ok(())
+    }
+}
