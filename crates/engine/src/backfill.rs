@@ -12,7 +12,7 @@
 //! 3. It syncs the database file.
 //!
 //! The frames stay in the WAL, which recovery uses after a crash. Only the owner's own checkpoint advances [`Owner::durable`]
-//! and lets the WAL start over. It syncs both files again, but little is left to write by then.
+//! and rewrites the journal. It syncs both files again, but little is left to write by then.
 //!
 //! # Why it may run beside commits
 //!
@@ -34,6 +34,7 @@ use fail::fail_point;
 
 use crate::error::EngineError;
 use crate::ffi::{CheckpointCall, Code, Connection, InnerWal, VirtualWal};
+use crate::hash_file::UnsyncedHeader;
 use crate::known_hashes::KnownHashes;
 use crate::shared::Shared;
 
@@ -41,6 +42,7 @@ use crate::shared::Shared;
 #[derive(Debug)]
 pub struct Copier {
     shared: Arc<Shared>,
+    hashes: UnsyncedHeader,
 }
 
 /// The result of a copier, for [`Owner::copied`](crate::Owner::copied).
@@ -56,8 +58,8 @@ pub(crate) struct Counts {
 }
 
 impl Copier {
-    pub(crate) fn new(shared: Arc<Shared>) -> Self {
-        Self { shared }
+    pub(crate) fn new(shared: Arc<Shared>, hashes: UnsyncedHeader) -> Self {
+        Self { shared, hashes }
     }
 
     /// Copies the frames, and blocks until the disk has them.
@@ -85,6 +87,7 @@ impl Copier {
                 return Ok(None);
             }
         };
+        self.hashes.sync()?;
         fail_point!("engine-before-copy");
         let (_, counts) = connection
             .checkpoint(libsql_ffi::SQLITE_CHECKPOINT_PASSIVE)

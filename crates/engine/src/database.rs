@@ -13,13 +13,11 @@ use crate::branch_view::{BranchView, StatePages};
 use crate::error::{EngineError, OpenError, ReadError};
 use crate::files::{self, MAIN_NEW, POSITIONS, at};
 use crate::genesis;
-use crate::hash::PageHashes;
 use crate::open_directory::OpenDirectory;
 use crate::options::Options;
 use crate::owner::Owner;
 use crate::read_queue::{ReadPermit, ReadQueue};
 use crate::readers::{Reader, Readers};
-use crate::rebuild::Installed;
 use crate::run_control::Control;
 use crate::shared::Shared;
 use crate::snapshot::Snapshot;
@@ -45,37 +43,26 @@ pub struct Database {
 }
 
 impl Database {
-    /// Opens or creates the database in `directory`. It hashes every page and identifies the position by the checksum. If a
-    /// byte has changed on disk, the position is `None` and no read is served.
+    /// Opens or creates the database in `directory`, and identifies its position by the checksum of its pages. If no position
+    /// fits, no read is served. A large database is not read if it has stored hashes, so its damage shows only later.
     pub fn open(directory: &Path, id: DatabaseId, options: &Options) -> Result<Opened, OpenError> {
-        Self::open_with(directory, id, options, None)
-    }
-
-    /// Like [`Database::open`], for a file that was just installed. Its pages were hashed as they were written, and are not
-    /// read again.
-    pub fn open_installed(
-        directory: &Path,
-        id: DatabaseId,
-        options: &Options,
-        installed: Installed,
-    ) -> Result<Opened, OpenError> {
-        Self::open_with(directory, id, options, installed.hashes)
-    }
-
-    fn open_with(
-        directory: &Path,
-        id: DatabaseId,
-        options: &Options,
-        known: Option<PageHashes>,
-    ) -> Result<Opened, OpenError> {
         fs::create_dir_all(directory).map_err(at("create", directory))?;
         let path = fs::canonicalize(directory).map_err(at("resolve", directory))?;
-        let claim = OpenDirectory::claim(&path).ok_or_else(|| OpenError::AlreadyOpen {
-            directory: path.clone(),
-        })?;
-        prepare(&path)?;
-        let shared = Arc::new(Shared::new(id, path, options.clone(), claim));
-        let owner = Owner::open(shared.clone(), known)?;
+        let open = || -> Result<_, OpenError> {
+            let claim = OpenDirectory::claim(&path).ok_or_else(|| OpenError::AlreadyOpen {
+                directory: path.clone(),
+            })?;
+            prepare(&path)?;
+            let shared = Arc::new(Shared::new(id, path.clone(), options.clone(), claim));
+            Ok((Owner::open(shared.clone()), shared))
+        };
+        let (mut owner, mut shared) = open()?;
+        if shared.is_damaged() {
+            // A page of the schema is damaged. That has removed the stored hashes, so this finds no position.
+            drop((owner, shared));
+            (owner, shared) = open()?;
+        }
+        let owner = owner?;
         Ok(Opened {
             database: Arc::new(Self {
                 readers: Readers::default(),

@@ -1,10 +1,10 @@
-//! Builds a new database file from pages that a peer sends and pages of the old file.
+//! Brings a copy to a peer's state, from the pages that the peer sends and the pages of the old copy.
 //!
-//! The peer receives the hash of each old page, and sends the pages that differ, in ascending order. The others are copied from
-//! the old file, which never changes. Each is hashed again as it is copied, and the whole must give the target's checksum.
-//!
-//! The old pages are copied last, when the peer has sent everything. Copying may take minutes, and a peer gives up on a
-//! receiver that stalls for so long.
+//! The peer gets the hash of each page that is here, and sends the pages that differ. [`receiver`] has the steps.
+
+mod partial_file;
+mod receiver;
+mod saved_pages;
 
 use std::error::Error;
 use std::fmt::Debug;
@@ -14,6 +14,9 @@ use std::sync::Arc;
 
 use tidemark_protocol::{DatabaseId, PAGE_SIZE, PageNo, Position};
 
+pub(crate) use self::partial_file::PartialFile;
+pub use self::receiver::{Image, ImageReceiver, Received};
+pub use self::saved_pages::SavedPages;
 use crate::error::{EngineError, RebuildError};
 use crate::hash::{LOCK_PAGE, page_hash};
 use crate::rebuild::{Prepared, Rebuild};
@@ -41,6 +44,8 @@ impl PageSource for Snapshot {
 pub struct OldPages {
     source: Option<Box<dyn PageSource>>,
     hashes: Arc<Vec<u64>>,
+    /// The position and the schema's pages of a copy that may take a delta.
+    sound: Option<(Position, Vec<PageNo>)>,
 }
 
 impl OldPages {
@@ -49,10 +54,23 @@ impl OldPages {
         Self {
             source: Some(Box::new(source)),
             hashes: Arc::new(hashes),
+            sound: None,
         }
     }
 
-    /// The pages of a committed state. Reads all of them.
+    /// The pages of a copy with no known damage. Reads only those of the schema.
+    pub fn known(snapshot: Snapshot) -> Self {
+        let sound = snapshot
+            .schema_pages()
+            .map(|pages| (snapshot.position(), pages));
+        let hashes = snapshot.known_hashes();
+        Self {
+            sound,
+            ..Self::new(snapshot, hashes)
+        }
+    }
+
+    /// The pages of a copy that may be damaged. Reads all of them.
     pub fn of(mut snapshot: Snapshot) -> Result<Self, EngineError> {
         let hashes = snapshot.hashes()?;
         Ok(Self::new(snapshot, hashes))
@@ -84,6 +102,10 @@ pub enum AssemblyError {
     Size { got: u32 },
     #[error("the image has page {page} where {next} or later is due")]
     Order { page: u32, next: u32 },
+    #[error("the image has page {page}, expected 1 to {page_count}")]
+    Beyond { page: u32, page_count: u32 },
+    #[error("unexpected {part} of an image")]
+    Unexpected { part: &'static str },
     #[error("the image leaves out page {page}, which is not here")]
     Missing { page: u32 },
     #[error("page {page} of the old copy changed while the image came in")]
@@ -92,6 +114,8 @@ pub enum AssemblyError {
     Old(#[source] PageError),
     #[error(transparent)]
     Rebuild(#[from] RebuildError),
+    #[error(transparent)]
+    Storage(#[from] EngineError),
 }
 
 impl AssemblyError {
@@ -99,7 +123,11 @@ impl AssemblyError {
     pub fn blames_the_peer(&self) -> bool {
         matches!(
             self,
-            Self::Size { .. } | Self::Order { .. } | Self::Missing { .. }
+            Self::Size { .. }
+                | Self::Order { .. }
+                | Self::Beyond { .. }
+                | Self::Unexpected { .. }
+                | Self::Missing { .. }
         )
     }
 }

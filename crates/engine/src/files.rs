@@ -16,6 +16,8 @@ pub(crate) const WAL: &str = "main.db-wal";
 pub(crate) const SHM: &str = "main.db-shm";
 /// The positions journal.
 pub(crate) const POSITIONS: &str = "positions";
+/// The stored hashes of the database file's pages.
+pub(crate) const HASHES: &str = "hashes";
 /// Says, if it is there, that the files beside it are not to be believed, and why.
 pub(crate) const DAMAGED: &str = "damaged";
 /// A database file under construction.
@@ -57,9 +59,9 @@ pub(crate) fn remove(path: &Path) -> Result<(), EngineError> {
     }
 }
 
-/// Removes SQLite's side files: they belong to the database file they lie beside, and to no other.
+/// Removes SQLite's side files and the hashes: they belong to the database file they lie beside, and to no other.
 pub(crate) fn remove_side_files(directory: &Path) -> Result<(), EngineError> {
-    for name in [WAL, SHM] {
+    for name in [HASHES, WAL, SHM] {
         let path = directory.join(name);
         let file = File::open(&path);
         remove(&path)?;

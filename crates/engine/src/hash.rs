@@ -25,47 +25,87 @@ pub fn page_hash(page: PageNo, image: &[u8; PAGE_SIZE]) -> u64 {
 
 /// The hashes of all pages of one state. Eight bytes per page of 4096.
 #[derive(Clone, Debug, Default)]
-pub(crate) struct PageHashes(Vec<u64>);
+pub(crate) struct PageHashes {
+    hashes: Vec<u64>,
+    checksum: StateChecksum,
+    /// One bit for each page that was set since [`PageHashes::take_changed`].
+    changed: Vec<u64>,
+}
 
 impl PageHashes {
     /// Those of a state, page 1 first.
     pub(crate) fn of(hashes: Vec<u64>) -> Self {
-        Self(hashes)
+        Self {
+            checksum: StateChecksum(hashes.iter().fold(0, |sum, hash| sum ^ hash)),
+            hashes,
+            changed: Vec::new(),
+        }
+    }
+
+    /// No hashes yet, and memory for those of so many pages.
+    pub(crate) fn room_for(page_count: u32) -> Self {
+        Self::of(Vec::with_capacity(with_spare(page_count as usize)))
     }
 
     /// Adds the hash of the page after the last.
     pub(crate) fn push(&mut self, hash: u64) {
-        self.0.push(hash);
+        self.hashes.push(hash);
+        self.checksum.0 ^= hash;
     }
 
     /// By page number, page 1 first.
     pub(crate) fn as_slice(&self) -> &[u64] {
-        &self.0
+        &self.hashes
     }
 
     pub(crate) fn page_count(&self) -> u32 {
-        u32::try_from(self.0.len()).expect("page numbers are 32 bits wide")
+        u32::try_from(self.hashes.len()).expect("page numbers are 32 bits wide")
     }
 
     pub(crate) fn checksum(&self) -> StateChecksum {
-        StateChecksum(self.0.iter().fold(0, |sum, hash| sum ^ hash))
+        self.checksum
     }
 
     /// Returns the hash of a page, or zero if there is none.
     pub(crate) fn get(&self, page: PageNo) -> u64 {
-        self.0.get(index(page)).copied().unwrap_or(0)
+        self.hashes.get(index(page)).copied().unwrap_or(0)
     }
 
     /// Cuts pages off, or adds pages without a hash.
     pub(crate) fn resize(&mut self, page_count: u32) {
-        self.0.resize(page_count as usize, 0);
+        let count = page_count as usize;
+        for hash in self.hashes.get(count..).unwrap_or_default() {
+            self.checksum.0 ^= hash;
+        }
+        if count > self.hashes.capacity() {
+            self.hashes
+                .reserve_exact(with_spare(count) - self.hashes.len());
+        }
+        self.hashes.resize(count, 0);
     }
 
     /// Sets the hash of a page that exists.
     pub(crate) fn set(&mut self, page: PageNo, hash: u64) {
-        if let Some(slot) = self.0.get_mut(index(page)) {
-            *slot = hash;
+        let Some(slot) = self.hashes.get_mut(index(page)) else {
+            return;
+        };
+        self.checksum.0 ^= std::mem::replace(slot, hash) ^ hash;
+        let word = (page.0 / u64::BITS) as usize;
+        if word >= self.changed.len() {
+            self.changed.resize(word + 1, 0);
         }
+        self.changed[word] |= 1 << (page.0 % u64::BITS);
+    }
+
+    /// Returns the pages that were set since the last call, in order. Some may have been cut off since.
+    pub(crate) fn take_changed(&mut self) -> impl Iterator<Item = PageNo> + use<> {
+        let words = std::mem::take(&mut self.changed).into_iter().zip(0..);
+        words
+            .filter(|(bits, _)| *bits != 0)
+            .flat_map(|(bits, word)| {
+                let set = (0..u64::BITS).filter(move |bit| (bits >> bit) & 1 == 1);
+                set.map(move |bit| PageNo(word * u64::BITS + bit))
+            })
     }
 
     /// Follows one transaction.
@@ -171,6 +211,11 @@ impl TipHashes {
     pub(crate) fn clear(&mut self) {
         self.changed.clear();
     }
+}
+
+/// The room for a table that may grow. A `Vec` by itself would double it.
+fn with_spare(count: usize) -> usize {
+    count + count / 16
 }
 
 fn index(page: PageNo) -> usize {

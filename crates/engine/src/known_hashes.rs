@@ -2,7 +2,7 @@
 //!
 //! Every page from `main.db` or its WAL is compared with its hash before it is used. That covers SQLite's reads on all
 //! connections, snapshots, and the pages that a checkpoint copies. A page in SQLite's cache is not read again, so it costs
-//! nothing. The hashes come from the transactions' pages, or from the content that was identified at open.
+//! nothing. The hashes come from the transactions' pages, or from [what opening identified](crate::hash_file).
 //!
 //! The first mismatch marks the database as damaged for as long as it is open. It then answers no statement. It still applies
 //! committed transactions, because they hold whole pages and do not depend on the files.
@@ -38,6 +38,7 @@ use tidemark_protocol::{DatabaseId, PAGE_SIZE, PageNo};
 
 use crate::error::EngineError;
 use crate::ffi::{Code, InnerWal};
+use crate::files::HASHES;
 use crate::hash::{Change, PageHashes, page_hash};
 use crate::sabotage;
 
@@ -129,6 +130,22 @@ impl KnownHashes {
         self.table.write().version = version;
     }
 
+    /// Returns the pages that changed since the last call, with their hashes in `version`, which has `pages` pages. The next
+    /// call also returns what later versions have changed.
+    pub(crate) fn take_changed(&self, version: Version, pages: u32) -> Vec<(PageNo, u64)> {
+        let changed = self.table.write().newest.take_changed();
+        let mut taken = Vec::new();
+        for page in changed {
+            let hash = (page.0 <= pages).then(|| self.read().hash_at(version, page));
+            let newest = self.read().newest.get(page);
+            if hash != Some(newest) {
+                self.table.write().newest.set(page, newest);
+            }
+            taken.extend(hash.map(|hash| (page, hash)));
+        }
+        taken
+    }
+
     /// Drops the hashes that only versions before `oldest` have. Call it when the WAL has started over.
     pub(crate) fn forget_before(&self, oldest: Version) {
         let kept = {
@@ -205,6 +222,8 @@ impl KnownHashes {
         if self.damage.set(cause.to_owned()).is_ok() {
             let (database, directory) = (self.database, self.directory.display());
             tracing::error!(%database, %directory, cause, "the files of a database are damaged");
+            // The next open then sees the damage. If the file stays, a read finds it again.
+            let _ = std::fs::remove_file(self.directory.join(HASHES));
         }
         Code(Code::DAMAGED)
     }
@@ -224,7 +243,7 @@ impl Table {
     }
 
     /// Fills `into` with the hashes of a version, without those of its first `skipped` pages.
-    fn copy_at(&self, version: Version, skipped: u32, into: &mut [u64]) {
+    pub(crate) fn copy_at(&self, version: Version, skipped: u32, into: &mut [u64]) {
         let newest = self.newest.as_slice().get(skipped as usize..);
         let newest = newest.unwrap_or_default();
         let common = newest.len().min(into.len());

@@ -1,7 +1,7 @@
 //! Runs SQL on libSQL, turns each write into a record of pages, and applies such records to a database's files.
 //!
-//! One database is a directory with three files: `main.db`, `main.db-wal` and `positions`. [`Database::open`] returns two
-//! handles:
+//! One database is a directory with the files `main.db`, `main.db-wal`, `positions` and, if it is large, `hashes`.
+//! [`Database::open`] returns two handles:
 //!
 //! * The [`Owner`] is the only writer. It keeps the transactions that it has executed in memory until the cell has committed
 //!   them and [`Owner::apply_pending`] applies them. So no reader sees a write that may still be lost.
@@ -29,6 +29,7 @@ mod files;
 mod finding;
 mod genesis;
 mod hash;
+mod hash_file;
 mod idle;
 mod index_advice;
 mod inspect;
@@ -66,11 +67,15 @@ pub use error::{
 };
 pub use export::{FileError, SqliteFile};
 pub use ffi::{bound_statement_memory, caches_share_a_lock, write_back};
-pub use file_assembly::{Assembled, Assembly, AssemblyError, OldPages, PageError, PageSource};
+pub use file_assembly::{
+    Assembled, Assembly, AssemblyError, Image, ImageReceiver, OldPages, PageError, PageSource,
+    Received, SavedPages,
+};
 pub use files::{is_marked, mark_damaged};
 pub use finding::{Finding, Severity};
 pub use genesis::position as genesis_position;
 pub use hash::{LOCK_PAGE, page_hash};
+pub use hash_file::opens_quickly;
 pub use idle::{IdleRule, open_files};
 pub use inspect::{Depth, Inspection, Stored, inspect};
 pub use open_directory::is_open;
@@ -78,7 +83,7 @@ pub use options::{Limits, Options, SMALL_BYTES_MAX};
 pub use owner::{CheckpointMode, CheckpointReport, Owner};
 pub use pinned_read::Pinned;
 pub use read_queue::ReadPermit;
-pub use rebuild::{Installed, Prepared, Rebuild};
+pub use rebuild::{Prepared, Rebuild};
 pub use run_control::{Control, Stamp};
 pub use snapshot::Snapshot;
 pub use spill::Spill;

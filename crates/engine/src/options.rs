@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use tidemark_protocol::transaction::TRANSACTION_BYTES_MAX;
 
-/// Opening reads and hashes every page. A file up to this size opens in a few milliseconds, so closing it when idle pays off.
+/// A database up to this size is read whole in a few milliseconds.
 pub const SMALL_BYTES_MAX: u64 = 4 << 20;
 
 /// How a database is opened. `Default` is meant for servers.

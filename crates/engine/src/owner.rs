@@ -41,6 +41,7 @@ mod invariants;
 mod open;
 mod restore;
 mod script;
+mod sync;
 
 use std::cell::Cell;
 use std::collections::VecDeque;
@@ -60,13 +61,14 @@ use tidemark_protocol::{
 use self::backfill::BackfillState;
 pub use self::checkpoint::{CheckpointMode, CheckpointReport};
 use self::interactive::Interactive;
-use self::open::{Hashed, hash_all, identify, reuse_hashes};
+use self::open::{Hashed, find_hashes, identify};
 use self::script::{Input, Script};
 use crate::dirty_pages::DirtyBudget;
 use crate::error::{EngineError, ExecuteError, OpenError};
 use crate::ffi::{Code, InnerWal, VirtualWal, WalKey};
 use crate::files::{self, at};
-use crate::hash::{Change, LOCK_PAGE, PageHashes, TipHashes};
+use crate::hash::{Change, LOCK_PAGE, TipHashes};
+use crate::hash_file::HashFile;
 use crate::known_hashes::Version;
 use crate::overlay::Overlay;
 use crate::positions_journal::Journal;
@@ -85,6 +87,7 @@ pub struct Owner {
     wal: Arc<Mutex<Overlay>>,
     shared: Arc<Shared>,
     journal: Journal,
+    hash_file: HashFile,
     /// The page hashes in which the tip differs from the applied state.
     tip: TipHashes,
     /// When `tip` has this many entries, the obsolete ones are swept out.
@@ -110,8 +113,8 @@ pub struct Owner {
 }
 
 impl Owner {
-    /// Opens the files, hashes every page unless the hashes are `known`, and identifies the position.
-    pub(crate) fn open(shared: Arc<Shared>, known: Option<PageHashes>) -> Result<Self, OpenError> {
+    /// Opens the files, finds the hash of every page, and identifies the position.
+    pub(crate) fn open(shared: Arc<Shared>) -> Result<Self, OpenError> {
         let options = &shared.options;
         let main = files::main_path(&shared.path);
         let wal = Overlay::new(shared.path.clone(), TRANSACTION_BYTES_MAX);
@@ -137,14 +140,11 @@ impl Owner {
             .map_err(|code| failed("read", connection.message(), code))?;
         let hashed = {
             let mut wal = wal.lock().expect("nobody else has this lock yet");
-            let hashed = match known {
-                Some(hashes) => reuse_hashes(&mut wal, hashes),
-                None => hash_all(&mut wal),
-            };
+            let hashed = find_hashes(&shared, &mut wal);
             hashed.map_err(|code| failed("hash pages", code.name().to_owned(), code))?
         };
-        let (hashes, key) = match hashed {
-            Hashed::All(hashes, key) => (hashes, key),
+        let (hashes, key, stored) = match hashed {
+            Hashed::All(hashes, key, stored) => (hashes, key, stored),
             Hashed::Absent { pages, present } => {
                 return Err(OpenError::NotADatabase {
                     path: main,
@@ -157,6 +157,16 @@ impl Owner {
         let (journal, identified) = identify(&shared, &hashes)?;
         let is_marked = files::is_marked(&shared.path);
         let acknowledged = identified.filter(|_| !is_marked);
+        let hash_file = match stored {
+            Some(file) => file,
+            None => {
+                let mut file = HashFile::remove(&shared.path)?;
+                if acknowledged.is_some() {
+                    file.create(hashes.as_slice(), Some(key).filter(|key| key.frames() > 0));
+                }
+                file
+            }
+        };
         let (tip, pages) = (TipHashes::of(&hashes), hashes.page_count());
         shared.known.begin(hashes);
         wal.lock()
@@ -168,6 +178,7 @@ impl Owner {
             sql,
             wal,
             journal,
+            hash_file,
             tip,
             tip_pages_next_sweep: TIP_PAGES_SWEPT,
             changes: VecDeque::new(),

@@ -14,8 +14,10 @@ use tidemark_protocol::{DatabaseId, PAGE_SIZE, PageNo, Position, StateChecksum};
 
 use crate::error::RebuildError;
 use crate::ffi::STEP_BYTES;
+use crate::file_assembly::PartialFile;
 use crate::files::{self, MAIN, MAIN_NEW, at};
 use crate::hash::{PageHashes, page_hash};
+use crate::hash_file;
 use crate::open_directory::OpenDirectory;
 use crate::positions_journal::Journal;
 
@@ -124,7 +126,7 @@ impl Rebuild {
     }
 
     /// Verifies the content and puts it in place of the old. The database must be closed.
-    pub fn install(self) -> Result<Installed, RebuildError> {
+    pub fn install(self) -> Result<(), RebuildError> {
         self.prepare()?.install()
     }
 }
@@ -148,12 +150,6 @@ pub struct Prepared {
     /// Of its pages, if it was written here.
     hashes: Option<PageHashes>,
     is_installed: bool,
-}
-
-/// A new file that has taken its place: see [`Database::open_installed`](crate::Database::open_installed).
-#[derive(Debug)]
-pub struct Installed {
-    pub(crate) hashes: Option<PageHashes>,
 }
 
 impl Prepared {
@@ -180,13 +176,27 @@ impl Prepared {
         })
     }
 
+    /// Like [`Prepared::verified`], for a file at `path` whose pages have these hashes.
+    pub(crate) fn received(
+        directory: &Path,
+        path: PathBuf,
+        id: DatabaseId,
+        target: Position,
+        hashes: Vec<u64>,
+    ) -> Result<Self, RebuildError> {
+        let mut prepared = Self::verified(directory, id, target)?;
+        prepared.path = path;
+        prepared.hashes = Some(PageHashes::of(hashes));
+        Ok(prepared)
+    }
+
     /// The state it holds.
     pub fn position(&self) -> Position {
         self.target
     }
 
     /// Puts it in place of the old. The database must be closed.
-    pub fn install(mut self) -> Result<Installed, RebuildError> {
+    pub fn install(mut self) -> Result<(), RebuildError> {
         let _claim = OpenDirectory::claim(&self.directory).ok_or_else(|| RebuildError::Open {
             directory: self.directory.clone(),
         })?;
@@ -199,9 +209,11 @@ impl Prepared {
         }
         Journal::create(&self.directory, self.id, self.target)?;
         files::unmark(&self.directory)?;
-        Ok(Installed {
-            hashes: self.hashes.take(),
-        })
+        PartialFile::discard(&self.directory);
+        if let Some(hashes) = &self.hashes {
+            hash_file::create(&self.directory, hashes.as_slice());
+        }
+        Ok(())
     }
 }
 

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use tidemark_protocol::{PAGE_SIZE, PageNo, Position, StateChecksum};
 
 use crate::error::EngineError;
-use crate::ffi::Code;
+use crate::ffi::{Code, Step};
 use crate::hash::page_hash;
 use crate::readers::Reader;
 use crate::shared::{Located, Shared};
@@ -78,6 +78,19 @@ impl Snapshot {
     pub fn known_hashes(&self) -> Vec<u64> {
         let Located { version, pages, .. } = self.located;
         self.shared.known.all_at(version, pages)
+    }
+
+    /// Lists the pages of `sqlite_schema`. Returns `None` if they are damaged, or if a table hides SQLite's `dbstat`.
+    pub(crate) fn schema_pages(&self) -> Option<Vec<PageNo>> {
+        let connection = self.reader.sql.connection();
+        let sql = c"SELECT pageno FROM dbstat('main') WHERE name = 'sqlite_schema'";
+        let mut rows = connection.prepare_internal(sql).ok()?;
+        let mut pages = Vec::new();
+        while let Step::Row = connection.internally(|| rows.step()).ok()? {
+            let page = u32::try_from(rows.integer(0)).ok();
+            pages.push(PageNo(page.filter(|page| *page > 0)?));
+        }
+        pages.contains(&PageNo(1)).then_some(pages)
     }
 
     /// The hash of every page as the files have it, page 1 first.

@@ -7,7 +7,7 @@ use std::path::Path;
 use tidemark_protocol::{DatabaseId, PAGE_SIZE, Position};
 
 use crate::files::{WAL, is_marked, main_path};
-use crate::options::SMALL_BYTES_MAX;
+use crate::hash_file::opens_quickly;
 use crate::{genesis, positions_journal};
 
 /// Bytes of SQLite's header up to the number of pages that it ends with.
@@ -16,7 +16,7 @@ const HEADER_BYTES: usize = 32;
 const PAGES_AT: usize = 28;
 
 /// Returns the position that a database recorded, if it was closed after a complete checkpoint or has no files yet. Only
-/// opening it verifies that. Returns `None` otherwise, and also if the database is so large or so clearly damaged that it
+/// opening it verifies that. Returns `None` otherwise, and also if the database is so slow to open or so clearly damaged that it
 /// should be opened at once.
 pub fn claimed_position(directory: &Path, id: DatabaseId) -> Option<Position> {
     if is_marked(directory) {
@@ -29,7 +29,7 @@ pub fn claimed_position(directory: &Path, id: DatabaseId) -> Option<Position> {
     };
     let wal_bytes = std::fs::metadata(directory.join(WAL)).map_or(0, |wal| wal.len());
     let bytes = main.metadata().ok()?.len();
-    if bytes > SMALL_BYTES_MAX || wal_bytes > 0 || pages(main)? * PAGE_SIZE as u64 != bytes {
+    if !opens_quickly(directory) || wal_bytes > 0 || pages(main)? * PAGE_SIZE as u64 != bytes {
         return None;
     }
     match positions_journal::read(directory, id).as_slice() {

@@ -70,6 +70,17 @@ impl Database {
         self.verify_within(VERIFY_RATE, VERIFY_WAIT)
     }
 
+    /// Compares up to `count` pages with their known hashes, after the first `skipped`. Returns how many there were. Blocks.
+    pub fn scrub(&self, skipped: u32, count: u32) -> Result<u32, EngineError> {
+        let mut snapshot = self.snapshot()?;
+        let count = count.min(snapshot.page_count().saturating_sub(skipped));
+        let mut image = [0; PAGE_SIZE];
+        for before in skipped..skipped + count {
+            snapshot.page(PageNo(before + 1), &mut image)?;
+        }
+        Ok(count)
+    }
+
     fn verify_within(&self, rate: u64, within: Duration) -> Result<Verification, VerifyError> {
         let begun = Instant::now();
         let mut snapshot = self.snapshot()?;

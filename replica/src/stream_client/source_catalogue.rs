@@ -157,9 +157,8 @@ fn read(
     for (page, image) in fetched.pages.iter().flat_map(Pages::iter) {
         file.write(page, image)?;
     }
-    let installed = file.install()?;
-    let Opened { database, owner } =
-        Database::open_installed(directory, CATALOGUE, options, installed)?;
+    file.install()?;
+    let Opened { database, owner } = Database::open(directory, CATALOGUE, options)?;
     let with = |mut reader: CatalogueReader| -> Result<_, AnyError> {
         let control = Control::until(Instant::now() + FETCH_WAIT);
         database.read(&reader.statements(), &control, &mut reader)?;

@@ -32,6 +32,17 @@ pub(crate) struct WalKey {
 }
 
 impl WalKey {
+    pub(crate) fn new([a, b, c, d, e, f, g, h]: [u8; 8], frames: u32) -> Self {
+        let salt = [[a, b, c, d], [e, f, g, h]].map(u32::from_ne_bytes);
+        Self { salt, frames }
+    }
+
+    /// The generation, as the WAL's header has it.
+    pub(crate) fn salt(self) -> [u8; 8] {
+        let [[a, b, c, d], [e, f, g, h]] = self.salt.map(u32::to_ne_bytes);
+        [a, b, c, d, e, f, g, h]
+    }
+
     /// Number of the last committed frame.
     pub(crate) fn frames(self) -> u32 {
         self.frames

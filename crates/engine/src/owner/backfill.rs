@@ -38,10 +38,13 @@ impl Owner {
     /// [`Copier::run`] to [`Owner::copied`]. Until then a checkpoint does nothing and reports `busy`.
     pub fn copier(&mut self) -> Option<Copier> {
         let is_free = self.poison.is_none() && !self.backfill.is_under_way();
-        (is_free && self.frames_to_copy() > 0).then(|| {
-            self.backfill.began = Some(self.wal_key);
-            Copier::new(self.shared.clone())
-        })
+        if !is_free || self.frames_to_copy() == 0 {
+            return None;
+        }
+        // The owner's own checkpoint tries again, and reports the failure.
+        let hashes = self.hash_file.before_copy(self.wal_key).ok()?;
+        self.backfill.began = Some(self.wal_key);
+        Some(Copier::new(self.shared.clone(), hashes))
     }
 
     /// Takes the result of a copier, and returns whether it copied every frame. It has not if readers needed the database file
@@ -62,6 +65,10 @@ impl Owner {
             return Ok(false);
         };
         self.backfill.copied = counts.copied;
+        if self.frames_to_copy() == 0 {
+            // The next write starts the WAL over, even without a checkpoint.
+            self.store_hashes();
+        }
         Ok(counts.copied == counts.frames)
     }
 }

@@ -46,6 +46,10 @@ impl Owner {
                 durable: None,
             });
         }
+        let header = self.hash_file.before_copy(self.wal_key);
+        if let Err(error) = header.and_then(|header| header.sync()) {
+            return Err(self.poison(error));
+        }
         fail_point!("engine-before-checkpoint");
         let mode = match mode {
             CheckpointMode::Passive => libsql_ffi::SQLITE_CHECKPOINT_PASSIVE,
@@ -85,6 +89,9 @@ impl Owner {
         let backfilled = u32::try_from(counts.backfilled).ok();
         self.backfill.copied = backfilled.unwrap_or(self.backfill.copied);
         let complete = frames.is_some() && frames == backfilled;
+        if complete {
+            self.store_hashes();
+        }
         let durable = self.acknowledged.filter(|_| complete);
         if let Some(durable) = durable
             && let Err(error) = self.journal.rewrite(durable)
@@ -98,5 +105,12 @@ impl Owner {
             busy,
             durable,
         })
+    }
+
+    /// Call it when the database file has all frames, and is synced.
+    pub(super) fn store_hashes(&mut self) {
+        if self.acknowledged.is_some() && !self.shared.is_damaged() {
+            self.hash_file.after_copy(&self.shared.known, self.written);
+        }
     }
 }

@@ -1,16 +1,22 @@
-//! Hashes the pages of a database when it is opened, and identifies their position.
+//! Finds the page hashes of a database when it is opened, and identifies their position.
 
+use std::collections::BTreeSet;
+use std::fs::File;
+use std::os::unix::fs::FileExt;
 use std::time::{Duration, Instant};
 
 use tidemark_protocol::{PAGE_SIZE, PageNo, Position};
 
 use crate::error::OpenError;
 use crate::ffi::{Code, InnerWal, VirtualWal, WalKey};
+use crate::files::WAL;
 use crate::genesis;
 use crate::hash::{PageHashes, page_hash};
+use crate::hash_file::HashFile;
 use crate::overlay::Overlay;
-use crate::positions_journal::{Found, Journal};
+use crate::positions_journal::{self, Found, Journal};
 use crate::shared::Shared;
+use crate::wal_format::wal_bytes;
 
 /// Hashing logs its progress this often.
 const PROGRESS_INTERVAL: Duration = Duration::from_secs(5);
@@ -18,38 +24,22 @@ const PROGRESS_INTERVAL: Duration = Duration::from_secs(5);
 const STRIDE_PAGES: u32 = 1024;
 
 pub(super) enum Hashed {
-    All(PageHashes, WalKey),
+    /// There is a file if the hashes came from it.
+    All(PageHashes, WalKey, Option<HashFile>),
     /// The last commit claims more pages than the files can hold.
-    Absent {
-        pages: u32,
-        present: u32,
-    },
+    Absent { pages: u32, present: u32 },
 }
 
-/// Hashes every page of the files' current content.
-pub(super) fn hash_all(wal: &mut Overlay) -> Result<Hashed, Code> {
+/// Finds the hash of every page of the files' current content.
+pub(super) fn find_hashes(shared: &Shared, wal: &mut Overlay) -> Result<Hashed, Code> {
     let inner = wal.inner()?;
     inner.begin_read()?;
-    let hashed = hash_snapshot(inner);
+    let hashed = hash_snapshot(shared, inner);
     inner.end_read();
     hashed
 }
 
-/// Reuses the hashes of a file that was just written, if they fit it. Otherwise it calls [`hash_all`].
-pub(super) fn reuse_hashes(wal: &mut Overlay, hashes: PageHashes) -> Result<Hashed, Code> {
-    let inner = wal.inner()?;
-    inner.begin_read()?;
-    let found = inner.snapshot_pages().map(|pages| (pages, inner.key()));
-    inner.end_read();
-    let (pages, key) = found?;
-    if pages == hashes.page_count() && key.frames() == 0 {
-        Ok(Hashed::All(hashes, key))
-    } else {
-        hash_all(wal)
-    }
-}
-
-fn hash_snapshot(inner: &mut InnerWal) -> Result<Hashed, Code> {
+fn hash_snapshot(shared: &Shared, inner: &mut InnerWal) -> Result<Hashed, Code> {
     let (pages, key) = (inner.snapshot_pages()?, inner.key());
     // Every page but the lock page is in the database file or in the WAL. A damaged commit may claim any size, and hashing four
     // billion absent pages would take hours.
@@ -58,7 +48,11 @@ fn hash_snapshot(inner: &mut InnerWal) -> Result<Hashed, Code> {
     if pages > present {
         return Ok(Hashed::Absent { pages, present });
     }
-    let mut hashes = PageHashes::default();
+    if let Some((file, hashes)) = stored_hashes(shared, inner, pages) {
+        tracing::debug!(database = %shared.id, pages, "the stored page hashes fit");
+        return Ok(Hashed::All(hashes, key, Some(file)));
+    }
+    let mut hashes = PageHashes::room_for(pages);
     let mut image = [0; PAGE_SIZE];
     let mut logged_at = Instant::now();
     for page in (1..=pages).map(PageNo) {
@@ -75,7 +69,41 @@ fn hash_snapshot(inner: &mut InnerWal) -> Result<Hashed, Code> {
             );
         }
     }
-    Ok(Hashed::All(hashes, key))
+    Ok(Hashed::All(hashes, key, None))
+}
+
+/// Returns the stored hashes with those of the WAL's pages, if together they are a known position.
+fn stored_hashes(
+    shared: &Shared,
+    inner: &mut InnerWal,
+    pages: u32,
+) -> Option<(HashFile, PageHashes)> {
+    let (file, mut hashes) = HashFile::load(&shared.path, inner.key())?;
+    // SQLite has cached page 1 already, unchecked.
+    let mut to_read = BTreeSet::from([1]);
+    let wal = File::open(shared.path.join(WAL)).ok()?;
+    for frames_before in 0..inner.key().frames() as usize {
+        let mut page = [0; 4];
+        wal.read_exact_at(&mut page, wal_bytes(frames_before) as u64)
+            .ok()?;
+        to_read.insert(u32::from_be_bytes(page));
+    }
+    // These are in the WAL too, unless the database file was cut or extended.
+    let common = hashes.page_count().min(inner.file_pages().ok()?);
+    to_read.extend((common..pages).map(|before| before + 1));
+    hashes.resize(pages);
+    let mut image = [0; PAGE_SIZE];
+    for page in to_read
+        .into_iter()
+        .filter(|page| (1..=pages).contains(page))
+        .map(PageNo)
+    {
+        inner.read_page(page, &mut image).ok()?;
+        hashes.set(page, page_hash(page, &image));
+    }
+    let positions = positions_journal::read(&shared.path, shared.id);
+    let is_known = positions.iter().any(|at| at.checksum == hashes.checksum());
+    is_known.then_some((file, hashes))
 }
 
 /// Finds the position of the content, if it is a known one.

@@ -11,7 +11,7 @@ use tidemark_protocol::{Position, Transaction};
 
 use crate::support::{Node, Random, id, statement};
 
-const FILES: [&str; 3] = ["main.db", "main.db-wal", "positions"];
+const FILES: [&str; 4] = ["main.db", "main.db-wal", "positions", "hashes"];
 pub(crate) const WAL_HEADER_BYTES: u64 = 32;
 pub(crate) const WAL_FRAME_BYTES: u64 = 24 + 4096;
 /// A journal's header and its first entry, which are never written but whole and synced.
@@ -25,6 +25,11 @@ pub(crate) fn killed(path: &Path) -> (TempDir, PathBuf) {
     for file in FILES {
         if path.join(file).exists() {
             fs::copy(path.join(file), copy.join(file)).unwrap();
+            let modified = fs::metadata(path.join(file)).unwrap().modified().unwrap();
+            fs::File::open(copy.join(file))
+                .unwrap()
+                .set_modified(modified)
+                .unwrap();
         }
     }
     (directory, copy)
@@ -41,6 +46,11 @@ fn flip(path: &Path, offset: usize) {
     let mut bytes = fs::read(path).unwrap();
     bytes[offset] ^= 0x40;
     fs::write(path, bytes).unwrap();
+    // The clock of files is coarse, and may not have moved since the last checkpoint.
+    fs::File::open(path)
+        .unwrap()
+        .set_modified(std::time::UNIX_EPOCH)
+        .unwrap();
 }
 
 /// A random write; `random` decides which.
@@ -57,8 +67,10 @@ pub(crate) fn write(node: &mut Node, random: &mut Random) -> Transaction {
 
 pub(crate) fn new_node() -> (Node, Vec<Transaction>) {
     let mut node = Node::new();
+    // The padding makes it large enough for stored hashes.
     let first = node.commit(
-        "CREATE TABLE t(a INTEGER PRIMARY KEY, b); CREATE TABLE n(n); INSERT INTO n VALUES(0)",
+        "CREATE TABLE t(a INTEGER PRIMARY KEY, b); CREATE TABLE n(n); INSERT INTO n VALUES(0);
+         CREATE TABLE padding AS SELECT zeroblob(270000)",
     );
     (node, vec![first])
 }

@@ -18,6 +18,7 @@ mod dirty_pages;
 mod dump;
 mod functions;
 mod guards;
+mod hash_file;
 mod index_advice;
 mod inspect;
 mod interactive;

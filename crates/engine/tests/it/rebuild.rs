@@ -113,10 +113,9 @@ fn a_rebuild_needs_no_old_database() {
         snapshot.page(page, &mut image).unwrap();
         rebuild.write(page, &image).unwrap();
     }
-    let installed = rebuild.install().unwrap();
+    rebuild.install().unwrap();
     let options = Options::default();
-    // With what is known of the pages, and without.
-    let opened = Database::open_installed(&path, id(), &options, installed).unwrap();
+    let opened = Database::open(&path, id(), &options).unwrap();
     assert_eq!(opened.owner.position(), Some(snapshot.position()));
     let hashes = snapshot.hashes().unwrap();
     assert_eq!(opened.owner.page_hashes(), hashes);

@@ -5,9 +5,7 @@ use std::sync::{Arc, Weak};
 use std::time::Duration;
 use std::{fs, io};
 
-use tidemark_engine::{
-    CheckpointMode, Database, EngineError, Installed, OpenError, Opened, claimed_position,
-};
+use tidemark_engine::{CheckpointMode, Database, EngineError, OpenError, Opened, claimed_position};
 use tidemark_protocol::{DatabaseId, PAGE_SIZE, Position, with_causes};
 use tidemark_replication::stream::ReplicaMessage;
 use tokio::sync::oneshot;
@@ -58,7 +56,7 @@ impl Applier {
     /// Opens the files, or records that they are damaged. Returns false if the storage failed.
     pub(super) fn reopen(&mut self, copy: &Arc<DatabaseCopy>) -> bool {
         self.phase = Phase::Idle;
-        match self.open(copy, None) {
+        match self.open(copy) {
             Ok(Some(position)) => {
                 // Perhaps an older position than before: a failed install may have taken the WAL.
                 let condition = match self.outbox {
@@ -87,15 +85,10 @@ impl Applier {
     pub(super) fn open(
         &mut self,
         copy: &Arc<DatabaseCopy>,
-        installed: Option<Installed>,
     ) -> Result<Option<Position>, OpenFailure> {
         let directory = copy.directory();
         fs::create_dir_all(&directory).map_err(|error| OpenFailure::Storage(error.to_string()))?;
-        let options = &self.resources.options;
-        let opened = match installed {
-            Some(installed) => Database::open_installed(&directory, self.id, options, installed),
-            None => Database::open(&directory, self.id, options),
-        };
+        let opened = Database::open(&directory, self.id, &self.resources.options);
         let Opened { database, owner } = opened.map_err(|error| {
             let reason = with_causes(&error);
             if matches!(error, OpenError::NotADatabase { .. }) {

@@ -174,21 +174,18 @@ impl Applier {
         } = complete;
         let position = prepared.position();
         fail::fail_point!("replica::before_install");
-        let installed = match prepared.install() {
-            Ok(installed) => installed,
-            Err(error) => {
-                // The old file is there, unless installing had begun.
-                if self.reopen(copy) {
-                    self.resync_failed(copy, &AssemblyError::from(error).into());
-                }
-                return;
+        if let Err(error) = prepared.install() {
+            // The old file is there, unless installing had begun.
+            if self.reopen(copy) {
+                self.resync_failed(copy, &AssemblyError::from(error).into());
             }
-        };
+            return;
+        }
         fail::fail_point!("replica::after_install");
         if let Err(error) = set_aside::replaced(&copy.directory()) {
             return self.storage_failed(copy, error);
         }
-        match self.open(copy, Some(installed)) {
+        match self.open(copy) {
             Ok(Some(opened)) if opened == position => {
                 tracing::info!(db = %self.id, %position, received, kept, "a database is in sync");
                 self.resources

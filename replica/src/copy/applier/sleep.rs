@@ -54,7 +54,7 @@ impl Applier {
             return true;
         };
         self.resources.metrics.wakes.inc();
-        match self.open(copy, None) {
+        match self.open(copy) {
             Ok(Some(opened)) if opened == position => {
                 self.publish_phase(copy);
                 true

@@ -1,0 +1,70 @@
+//! Pages that a sender has copied out of a snapshot, so that the snapshot need not wait for the receiver.
+
+use std::fs::File;
+use std::io;
+use std::os::unix::fs::FileExt;
+
+use tidemark_protocol::PAGE_SIZE;
+
+use crate::database::Database;
+use crate::files::close_apart;
+
+/// Free space is looked at after this many pages.
+const LOOK_EVERY_PAGES: u64 = 4096;
+/// Bytes that are left free on the disk, for the log and the databases.
+const FREE_BYTES_MIN: u64 = 256 << 20;
+
+const OPEN: &str = "open until it is dropped";
+
+/// A queue of pages in a file without a name.
+#[derive(Debug)]
+pub struct SavedPages {
+    file: Option<File>,
+    expected: u64,
+    pushed: u64,
+    popped: u64,
+}
+
+impl SavedPages {
+    /// Makes a queue for so many pages on the disk of the database.
+    pub fn new(database: &Database, expected: usize) -> io::Result<Self> {
+        Ok(Self {
+            file: Some(tempfile::tempfile_in(&database.shared().path)?),
+            expected: expected as u64,
+            pushed: 0,
+            popped: 0,
+        })
+    }
+
+    /// Adds a page. Fails early if the disk has no room to spare for all that are expected.
+    pub fn push(&mut self, image: &[u8; PAGE_SIZE]) -> io::Result<()> {
+        let file = self.file.as_ref().expect(OPEN);
+        if self.pushed.is_multiple_of(LOOK_EVERY_PAGES) {
+            let disk = rustix::fs::fstatvfs(file)?;
+            let free = disk.f_bavail.saturating_mul(disk.f_frsize);
+            let need =
+                self.expected.saturating_sub(self.pushed) * PAGE_SIZE as u64 + FREE_BYTES_MIN;
+            if free < need {
+                let text = format!("the disk has {free} bytes free, and needs {need}");
+                return Err(io::Error::new(io::ErrorKind::StorageFull, text));
+            }
+        }
+        file.write_all_at(image, self.pushed * PAGE_SIZE as u64)?;
+        self.pushed += 1;
+        Ok(())
+    }
+
+    /// Takes the oldest page. The caller compares it with its hash.
+    pub fn pop(&mut self, into: &mut [u8; PAGE_SIZE]) -> io::Result<()> {
+        let file = self.file.as_ref().expect(OPEN);
+        file.read_exact_at(into, self.popped * PAGE_SIZE as u64)?;
+        self.popped += 1;
+        Ok(())
+    }
+}
+
+impl Drop for SavedPages {
+    fn drop(&mut self) {
+        close_apart(self.file.take().expect(OPEN));
+    }
+}
