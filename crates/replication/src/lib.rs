@@ -7,6 +7,7 @@
 //! | [`Source`] | is what the shipper needs from its node |
 //! | [`stream`] | defines the messages on that WebSocket |
 //! | [`read`] | answers a read by bookmark from a copy |
+//! | [`scrub`] | rereads all copies of a node, to find damage |
 //! | [`embedded`] | knows which pages an embedded replica of libSQL's clients lacks |
 //!
 //! This crate knows neither consensus nor history. It reaches both through [`Source`].
@@ -14,10 +15,11 @@
 pub mod embedded;
 mod feed;
 pub mod read;
+pub mod scrub;
 mod ship;
 mod source;
 pub mod stream;
 
 pub use feed::{After, Feed};
-pub use ship::{Jurisdictions, Shipper, ShipperConfig, send_image};
+pub use ship::{ImageError, ImageSender, Jurisdictions, Shipper, ShipperConfig, send_image};
 pub use source::{OpenDatabase, Source};

@@ -9,6 +9,7 @@
 //!    ([`SourceMessage::Transaction`]). If the copy is too old, unknown or of another history, the source asks for its page hashes
 //!    ([`SourceMessage::NeedHashes`]).
 //! 3. After the hashes the source sends an image: a beginning, the pages that differ, and an end. Then transactions follow again.
+//!    Most pages come before the beginning if both sides allow that ([`RESUMES`]).
 //! 4. Heartbeats and their echoes show each side that the other is alive.
 //! 5. The replica sends freshness probes ([`ReplicaMessage::Ask`]). The source confirms that it leads, sends what was committed by
 //!    then, and answers last ([`SourceMessage::Current`]).
@@ -51,6 +52,9 @@ pub const ASKS: &str = "asks";
 pub const TOLD_VOTERS: &str = "voters";
 /// With this word in the header `tidemark-stream`, a replica asks for large messages as [`SourceMessage::Packed`].
 pub const PACKED: &str = "zstd";
+/// With this word in the header `tidemark-stream`, a replica says that it keeps pages that come before an image's beginning. A
+/// source says that such pages belong to that image, and not to one that was given up.
+pub const RESUMES: &str = "resumes";
 /// Most voters in one [`SourceMessage::Voters`].
 pub const VOTERS_PER_MESSAGE_MAX: usize = 64;
 /// The longest URL of a voter, in bytes.

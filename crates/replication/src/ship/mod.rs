@@ -7,6 +7,7 @@
 mod ancestry;
 mod error;
 mod image;
+mod image_sender;
 mod jurisdictions;
 mod lineage;
 mod metrics;
@@ -33,6 +34,7 @@ use tokio::time::timeout;
 use tokio_util::sync::CancellationToken;
 
 pub use self::image::send_image;
+pub use self::image_sender::{ImageError, ImageSender};
 pub use self::jurisdictions::Jurisdictions;
 use self::metrics::{Metrics, ReplicaCollector};
 use self::replica_stream::Request;

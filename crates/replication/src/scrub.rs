@@ -1,0 +1,341 @@
+//! The scrub rereads all copies of a node, to find damage in pages that nothing else reads.
+//!
+//! One task visits the copies that are due, the least recently checked first. It reads at most [`Scrub::rate`] bytes and
+//! [`COPIES_PER_SECOND_MAX`] copies a second. It needs no other node. It does not see a damaged block while the operating system
+//! caches the good one.
+//!
+//! - An open copy is read in slices, each from a snapshot of its own, so no WAL is held for long. The engine compares each page
+//!   with its known hash, and a mismatch starts the node's usual repair.
+//! - A small copy that sleeps is read from its files, and woken only if their checksum differs. A large one is woken.
+//!
+//! A start reads no pages, so every copy is due soon after it. During a long round, the file `scrub` names the copy and the page,
+//! and the next start continues there. It is not synced: without it, a round begins with the first copy.
+
+use std::borrow::Borrow;
+use std::collections::BTreeMap;
+use std::fs;
+use std::ops::Deref;
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+use std::time::Duration;
+
+use prometheus_client::metrics::counter::Counter;
+use tidemark_engine::{Database, EngineError, SMALL_BYTES_MAX, Stored, genesis_position};
+use tidemark_host::{Threads, on_thread};
+use tidemark_protocol::{DatabaseId, PAGE_SIZE, Position, with_causes};
+use tokio::time::{Instant, sleep};
+
+/// How often each copy is read, by default.
+pub const AUDIT_EVERY: Duration = Duration::from_secs(3600);
+/// The most bytes a second that are read, by default.
+pub const AUDIT_RATE: u64 = 16 << 20;
+/// The pages that are read in one job.
+const SLICE_PAGES: u32 = 256;
+/// Most copies that are read in a second, however small.
+const COPIES_PER_SECOND_MAX: u32 = 50;
+/// The longest pause before a round.
+const PAUSE_MAX: Duration = Duration::from_secs(60);
+/// How often a round saves its place.
+const SAVE_EVERY: Duration = Duration::from_secs(10);
+const PLACE_FILE: &str = "scrub";
+
+/// The copies of a node.
+pub trait Copies: Send + Sync {
+    /// Keeps a copy's files open.
+    type Open: Deref<Target: Borrow<Database>> + Send + 'static;
+
+    fn list(&self) -> Vec<DatabaseId>;
+
+    /// The directory and position of a copy that sleeps.
+    fn asleep(&self, database: DatabaseId) -> Option<(PathBuf, Position)>;
+
+    /// Returns a copy unless it cannot be read now. It wakes one that sleeps, but does not keep an open one awake.
+    fn open(&self, database: DatabaseId) -> impl Future<Output = Option<Self::Open>> + Send;
+
+    /// Reports that a copy is damaged or cannot be read, for a node that does not look for that itself.
+    fn report_failure(&self, _database: DatabaseId) {}
+
+    /// Reports when the least recently checked copy was checked, or first seen.
+    fn report_oldest(&self, _checked: Instant) {}
+}
+
+/// The settings and counters of a node's scrub.
+pub struct Scrub {
+    /// The node's data directory.
+    pub directory: PathBuf,
+    /// How often each copy is read.
+    pub every: Duration,
+    /// The most bytes a second.
+    pub rate: u64,
+    pub threads: Arc<dyn Threads>,
+    /// Counts the copies that were found intact.
+    pub intact: Counter,
+    /// Counts the copies that were found damaged.
+    pub damaged: Counter,
+    /// Counts the bytes that were read.
+    pub bytes: Counter,
+}
+
+/// A copy, and how many of its pages were read.
+type Place = (DatabaseId, u32);
+
+struct Task<C> {
+    scrub: Scrub,
+    copies: C,
+    /// When each copy was last found intact or first seen, and when it is due.
+    times: BTreeMap<DatabaseId, (Instant, Instant)>,
+    saved_at: Instant,
+}
+
+impl Scrub {
+    /// Reads the copies until the future is dropped.
+    pub async fn run(self, copies: impl Copies) {
+        let pause = PAUSE_MAX.min(self.every / 4);
+        let mut task = Task {
+            scrub: self,
+            copies,
+            times: BTreeMap::new(),
+            saved_at: Instant::now(),
+        };
+        sleep(pause).await;
+        let mut resumed = task.with_place_file(read_place).await.flatten();
+        task.list(Duration::ZERO);
+        loop {
+            task.run_round(resumed.take()).await;
+            sleep(pause).await;
+            task.list(task.scrub.every);
+        }
+    }
+}
+
+impl<C: Copies> Task<C> {
+    /// Forgets the copies that are gone, and adds new ones.
+    fn list(&mut self, due_in: Duration) {
+        let new = (Instant::now(), Instant::now() + due_in);
+        let with_times = |id| (id, self.times.get(&id).copied().unwrap_or(new));
+        self.times = self.copies.list().into_iter().map(with_times).collect();
+    }
+
+    async fn run_round(&mut self, resumed: Option<Place>) {
+        let round_began = Instant::now();
+        self.saved_at = round_began;
+        let (first, skipped) = resumed.unwrap_or((DatabaseId::CATALOGUE, 0));
+        let all = self
+            .times
+            .iter()
+            .map(|(id, (_, due))| (*due, *id < first, *id));
+        let mut due: Vec<_> = all.filter(|(due, ..)| *due <= round_began).collect();
+        due.sort_unstable();
+        for (.., database) in due {
+            let began = Instant::now();
+            if self
+                .check(database, if database == first { skipped } else { 0 })
+                .await
+            {
+                self.scrub.intact.inc();
+                self.times
+                    .insert(database, (began, began + self.scrub.every));
+            }
+            sleep(Duration::from_secs(1) / COPIES_PER_SECOND_MAX).await;
+        }
+        self.report_oldest();
+        if resumed.is_some() || self.saved_at > round_began {
+            self.with_place_file(|path| fs::remove_file(path).ok())
+                .await;
+        }
+    }
+
+    /// Returns whether the copy was read to its end, and is intact.
+    async fn check(&mut self, database: DatabaseId, mut done: u32) -> bool {
+        let asleep = self.copies.asleep(database);
+        let mut differs = false;
+        if let Some((directory, position)) = asleep.clone() {
+            let read = move || check_small(&directory, database, position);
+            if let Some(Some((pages, is_intact))) = on_thread(&*self.scrub.threads, read).await {
+                // It may have been woken, written or deleted meanwhile.
+                differs = !is_intact && self.copies.asleep(database) == asleep;
+                self.pace(pages, (database, 0)).await;
+                if is_intact {
+                    return true;
+                }
+            }
+        }
+        loop {
+            let Some(open) = self.copies.open(database).await else {
+                // If it differs, opening has found the same.
+                self.scrub.damaged.inc_by(differs.into());
+                return false;
+            };
+            let read = move || (*open).borrow().scrub(done, SLICE_PAGES);
+            match on_thread(&*self.scrub.threads, read).await {
+                Some(Ok(pages)) => {
+                    done += pages;
+                    self.pace(pages, (database, done)).await;
+                    if pages < SLICE_PAGES {
+                        return true;
+                    }
+                }
+                Some(Err(error)) => {
+                    let is_damage = matches!(error, EngineError::Damaged { .. });
+                    self.scrub.damaged.inc_by(is_damage.into());
+                    tracing::error!(%database, error = with_causes(&error), "a copy fails its audit");
+                    self.copies.report_failure(database);
+                    return false;
+                }
+                None => return false,
+            }
+        }
+    }
+
+    /// Counts pages that were read, and pauses for as long as the rate asks.
+    async fn pace(&mut self, pages: u32, (database, done): Place) {
+        let bytes = u64::from(pages) * PAGE_SIZE as u64;
+        self.scrub.bytes.inc_by(bytes);
+        if self.saved_at.elapsed() >= SAVE_EVERY {
+            self.saved_at = Instant::now();
+            self.report_oldest();
+            // A failure only makes the next start read some pages again.
+            let save = move |path: &Path| fs::write(path, format!("{database} {done}\n")).ok();
+            self.with_place_file(save).await;
+        }
+        sleep(Duration::from_micros(
+            bytes * 1_000_000 / self.scrub.rate.max(1),
+        ))
+        .await;
+    }
+
+    fn report_oldest(&self) {
+        let oldest = self.times.values().map(|(checked, _)| *checked).min();
+        self.copies
+            .report_oldest(oldest.unwrap_or_else(Instant::now));
+    }
+
+    async fn with_place_file<T: Send + 'static>(
+        &self,
+        job: impl FnOnce(&Path) -> T + Send + 'static,
+    ) -> Option<T> {
+        let path = self.scrub.directory.join(PLACE_FILE);
+        on_thread(&*self.scrub.threads, move || job(&path)).await
+    }
+}
+
+fn read_place(path: &Path) -> Option<Place> {
+    let text = fs::read_to_string(path).ok()?;
+    let (database, pages) = text.strip_suffix('\n')?.split_once(' ')?;
+    Some((database.parse().ok()?, pages.parse().ok()?))
+}
+
+/// Reads a closed copy unless it is large. Returns its number of pages, and whether they are at `position`.
+fn check_small(directory: &Path, database: DatabaseId, position: Position) -> Option<(u32, bool)> {
+    let bytes = Stored::bytes(directory);
+    if bytes > SMALL_BYTES_MAX {
+        return None;
+    }
+    let is_intact = match Stored::open(directory, database) {
+        Some(files) => files.checksum().is_ok_and(|sum| sum == position.checksum),
+        // A database gets files at its first use.
+        None => position == genesis_position(),
+    };
+    Some((u32::try_from(bytes / PAGE_SIZE as u64).ok()?, is_intact))
+}
+
+impl std::fmt::Debug for Scrub {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.debug_struct("Scrub")
+            .field("every", &self.every)
+            .field("rate", &self.rate)
+            .finish_non_exhaustive()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    #![allow(clippy::unwrap_used)]
+
+    use tidemark_engine::{Options, Rebuild, page_hash};
+    use tidemark_protocol::{PageNo, StateChecksum};
+    use tokio::time::timeout;
+
+    use super::*;
+
+    const PAGES: u32 = 3 * SLICE_PAGES + 1;
+
+    struct Inline;
+
+    impl Threads for Inline {
+        fn run(&self, job: Box<dyn FnOnce() + Send>) {
+            job();
+        }
+    }
+
+    /// One database under two names, and the name under which each slice was read.
+    struct Twins(Arc<Database>, parking_lot::Mutex<Vec<u8>>);
+
+    impl Copies for &Twins {
+        type Open = Arc<Database>;
+
+        fn list(&self) -> Vec<DatabaseId> {
+            [[2; 16], [1; 16]].map(DatabaseId::from_bytes).to_vec()
+        }
+
+        fn asleep(&self, _: DatabaseId) -> Option<(PathBuf, Position)> {
+            None
+        }
+
+        async fn open(&self, database: DatabaseId) -> Option<Self::Open> {
+            self.1.lock().push(database.to_bytes()[0]);
+            Some(Arc::clone(&self.0))
+        }
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn round_keeps_its_rate_and_continues_after_a_restart() {
+        let home = tempfile::tempdir().unwrap();
+        let (path, id) = (home.path().join("database"), DatabaseId::CATALOGUE);
+        let open = || Database::open(&path, id, &Options::default()).unwrap();
+        let mut image = [0; PAGE_SIZE];
+        open().owner.page(PageNo(1), &mut image).unwrap();
+        let pages = (1..=PAGES).map(PageNo);
+        let checksum = StateChecksum(
+            pages
+                .clone()
+                .fold(0, |sum, page| sum ^ page_hash(page, &image)),
+        );
+        let mut file = Rebuild::begin(
+            &path,
+            id,
+            Position {
+                checksum,
+                ..genesis_position()
+            },
+            PAGES,
+        )
+        .unwrap();
+        pages.for_each(|page| file.write(page, &image).unwrap());
+        file.install().unwrap();
+        assert!(path.join("hashes").exists());
+        let opened = open();
+
+        let twins = Twins(opened.database, parking_lot::Mutex::default());
+        let slices_within = async |seconds| {
+            let scrub = Scrub {
+                directory: home.path().to_owned(),
+                every: AUDIT_EVERY,
+                rate: 64 << 10, // 16 s a slice
+                threads: Arc::new(Inline),
+                intact: Counter::default(),
+                damaged: Counter::default(),
+                bytes: Counter::default(),
+            };
+            let life = PAUSE_MAX + Duration::from_secs(seconds);
+            timeout(life, scrub.run(&twins)).await.unwrap_err();
+            std::mem::take(&mut *twins.1.lock())
+        };
+        assert_eq!(slices_within(70).await, [1, 1, 1, 1, 2, 2]);
+        assert_eq!(slices_within(3000).await, [2, 2, 1, 1, 1, 1]);
+        assert_eq!(
+            slices_within(4000).await,
+            [1, 1, 1, 1, 2, 2, 2, 2].repeat(2)
+        );
+    }
+}

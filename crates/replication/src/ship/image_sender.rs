@@ -1,0 +1,230 @@
+//! Makes the messages of an image, for a replica or a voter: the pages whose hashes differ from the receiver's.
+//!
+//! It reads only those pages. It holds no snapshot while the caller waits for the receiver, because a snapshot makes the WAL grow.
+//!
+//! 1. *Early pages* come before the image's beginning, if the receiver takes them. Each step reads them from the newest state.
+//!    A pass sends all that differed when it began. Passes repeat while they get clearly shorter.
+//! 2. The rest comes from one snapshot, which gives the image its position. If that is more than one step, it is first copied to a
+//!    temporary file. So an image ends even if the database changes faster than the link carries.
+//!
+//! Without room for that file, the image fails as soon as a page changes that it has yet to send.
+
+#[cfg(test)]
+mod tests;
+
+use std::collections::VecDeque;
+use std::io;
+
+use tidemark_engine::{Database, EngineError, SavedPages, Snapshot, page_hash};
+use tidemark_protocol::{DatabaseId, PAGE_SIZE, PageNo, Term};
+
+use crate::stream::{PAGES_PER_MESSAGE_MAX, PagesBuilder, SourceMessage};
+
+/// Most pages that one step returns.
+const STEP_PAGES: usize = 256;
+/// Most pages that one step copies to the temporary file.
+const SAVE_PAGES: usize = 4096;
+/// Fewer pages are not worth a pass of early pages.
+const PASS_PAGES_MIN: usize = 8;
+
+/// Why an image cannot be made.
+#[derive(Debug, thiserror::Error)]
+pub enum ImageError {
+    #[error(transparent)]
+    Read(#[from] EngineError),
+    #[error("read the temporary file of an image")]
+    Saved(#[from] io::Error),
+    #[error(
+        "page {page} changed before it was sent: check that the disk has room for a copy of the database"
+    )]
+    Changed { page: PageNo },
+}
+
+/// Makes one image, step by step.
+#[derive(Debug)]
+pub struct ImageSender {
+    term: Term,
+    /// The hashes of the receiver's pages, with the early pages that were sent.
+    theirs: Vec<u64>,
+    /// The pages that this pass has yet to send, with the hashes that they had when it began.
+    due: VecDeque<(PageNo, u64)>,
+    /// The next pass sends early pages only if it has at most so many.
+    pass_pages_max: usize,
+    stage: Stage,
+}
+
+#[derive(Debug)]
+enum Stage {
+    Early,
+    /// So many of the due pages are in the file.
+    Saving(Box<Snapshot>, SavedPages, usize),
+    /// The image has begun. The file has the due pages, if there was room.
+    Rest(Option<SavedPages>),
+    Ended,
+}
+
+type Messages = Result<Vec<SourceMessage>, ImageError>;
+
+impl ImageSender {
+    /// `theirs` has the hashes of the receiver's pages. `resumes` says that it takes early pages.
+    pub fn new(term: Term, theirs: Vec<u64>, resumes: bool) -> Self {
+        Self {
+            term,
+            theirs,
+            due: VecDeque::new(),
+            pass_pages_max: if resumes { usize::MAX } else { 0 },
+            stage: Stage::Early,
+        }
+    }
+
+    /// Returns the next messages, or `None` after the image's end. It blocks. An empty list means that it holds a snapshot, so
+    /// call it again at once. Do not call it after an error.
+    pub fn step(&mut self, database: &Database) -> Result<Option<Vec<SourceMessage>>, ImageError> {
+        let id = database.id();
+        let messages = match std::mem::replace(&mut self.stage, Stage::Ended) {
+            Stage::Early if self.due.is_empty() => self.next_pass(database),
+            Stage::Early => self.early(id, database.snapshot()?),
+            Stage::Saving(snapshot, file, saved) => self.save(id, snapshot, file, saved),
+            Stage::Rest(Some(mut file)) => {
+                let messages = self.rest(id, |_, into| Ok(file.pop(into)?));
+                if let Stage::Rest(kept) = &mut self.stage {
+                    *kept = Some(file);
+                }
+                messages
+            }
+            Stage::Rest(None) => self.rest_of(id, database.snapshot()?),
+            Stage::Ended => return Ok(None),
+        };
+        messages.map(Some)
+    }
+
+    fn next_pass(&mut self, database: &Database) -> Messages {
+        let (id, snapshot) = (database.id(), database.snapshot()?);
+        let ours = snapshot.known_hashes();
+        // The receiver keeps pages beyond the end, and the database may grow again.
+        self.theirs.resize(self.theirs.len().max(ours.len()), 0);
+        let pages = (1..).map(PageNo).zip(ours).zip(&self.theirs);
+        let differing = pages.filter(|((_, ours), theirs)| ours != *theirs);
+        self.due = differing.map(|(page, _)| page).collect();
+        let count = self.due.len();
+        if (PASS_PAGES_MIN..=self.pass_pages_max).contains(&count) {
+            self.pass_pages_max = count - count / 4;
+            return self.early(id, snapshot);
+        }
+        if count <= STEP_PAGES {
+            let mut messages = vec![self.beginning(id, &snapshot)];
+            messages.extend(self.rest_of(id, snapshot)?);
+            return Ok(messages);
+        }
+        match SavedPages::new(database, count) {
+            Ok(file) => self.save(id, Box::new(snapshot), file, 0),
+            Err(error) => Ok(self.begin_unsaved(id, &snapshot, &error)),
+        }
+    }
+
+    fn early(&mut self, database: DatabaseId, mut snapshot: Snapshot) -> Messages {
+        self.stage = Stage::Early;
+        let within = self
+            .due
+            .partition_point(|(page, _)| page.0 <= snapshot.page_count());
+        self.due.truncate(within);
+        take_step(database, &mut self.due, |page, _, into| {
+            snapshot.page(page, into)?;
+            self.theirs[page.0 as usize - 1] = page_hash(page, into);
+            Ok(())
+        })
+    }
+
+    fn save(
+        &mut self,
+        database: DatabaseId,
+        mut snapshot: Box<Snapshot>,
+        mut file: SavedPages,
+        saved: usize,
+    ) -> Messages {
+        let mut image = [0; PAGE_SIZE];
+        for (page, _) in self.due.range(saved..).take(SAVE_PAGES) {
+            snapshot.page(*page, &mut image)?;
+            if let Err(error) = file.push(&image) {
+                return Ok(self.begin_unsaved(database, &snapshot, &error));
+            }
+        }
+        if saved + SAVE_PAGES < self.due.len() {
+            self.stage = Stage::Saving(snapshot, file, saved + SAVE_PAGES);
+            return Ok(Vec::new());
+        }
+        self.stage = Stage::Rest(Some(file));
+        Ok(vec![self.beginning(database, &snapshot)])
+    }
+
+    fn begin_unsaved(
+        &mut self,
+        database: DatabaseId,
+        snapshot: &Snapshot,
+        error: &io::Error,
+    ) -> Vec<SourceMessage> {
+        tracing::warn!(%database, %error, "an image has no temporary file, so a write may break it off");
+        self.stage = Stage::Rest(None);
+        vec![self.beginning(database, snapshot)]
+    }
+
+    fn beginning(&self, database: DatabaseId, snapshot: &Snapshot) -> SourceMessage {
+        SourceMessage::ImageBegin {
+            database,
+            term: self.term,
+            position: snapshot.position(),
+            page_count: snapshot.page_count(),
+        }
+    }
+
+    fn rest_of(&mut self, database: DatabaseId, mut snapshot: Snapshot) -> Messages {
+        self.rest(database, |page, into| {
+            if page.0 > snapshot.page_count() {
+                return Err(ImageError::Changed { page });
+            }
+            Ok(snapshot.page(page, into)?)
+        })
+    }
+
+    /// Continues an image that has begun.
+    fn rest(
+        &mut self,
+        database: DatabaseId,
+        mut read: impl FnMut(PageNo, &mut [u8; PAGE_SIZE]) -> Result<(), ImageError>,
+    ) -> Messages {
+        let mut messages = take_step(database, &mut self.due, |page, hash, into| {
+            read(page, into)?;
+            if page_hash(page, into) != hash {
+                return Err(ImageError::Changed { page });
+            }
+            Ok(())
+        })?;
+        if self.due.is_empty() {
+            messages.push(SourceMessage::ImageEnd { database });
+        } else {
+            self.stage = Stage::Rest(None);
+        }
+        Ok(messages)
+    }
+}
+
+/// Reads the next of the due pages into messages.
+fn take_step(
+    database: DatabaseId,
+    due: &mut VecDeque<(PageNo, u64)>,
+    mut read: impl FnMut(PageNo, u64, &mut [u8; PAGE_SIZE]) -> Result<(), ImageError>,
+) -> Messages {
+    let step: Vec<_> = due.drain(..due.len().min(STEP_PAGES)).collect();
+    let mut image = [0; PAGE_SIZE];
+    let mut messages = Vec::new();
+    for part in step.chunks(PAGES_PER_MESSAGE_MAX) {
+        let mut pages = PagesBuilder::default();
+        for (page, hash) in part {
+            read(*page, *hash, &mut image)?;
+            pages.push(*page, &image);
+        }
+        let pages = pages.take();
+        messages.push(SourceMessage::Pages { database, pages });
+    }
+    Ok(messages)
+}
