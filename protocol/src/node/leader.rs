@@ -74,6 +74,17 @@ pub trait Leader: Send + Sync {
     /// Lists the deleted databases whose last state is kept, the last deletion first.
     async fn deleted(&self, deadline: Duration) -> Result<Vec<DeletedDatabase>, Failure>;
 
+    /// Like [`Leader::deleted`], for one name. The list may end after the first database that is not undeleted.
+    async fn deleted_named(
+        &self,
+        name: &str,
+        deadline: Duration,
+    ) -> Result<Vec<DeletedDatabase>, Failure> {
+        let mut deleted = self.deleted(deadline).await?;
+        deleted.retain(|it| it.name == name);
+        Ok(deleted)
+    }
+
     /// Finds indexes that improve the plan of a query, and changes nothing.
     async fn suggest_indexes(
         &self,

@@ -548,8 +548,8 @@ impl AuthorizedNode {
             return Ok(database);
         }
         if rights_on(name_or_id).has(Right::Administer) {
-            let mut deleted = self.leader()?.deleted(deadline).await?;
-            deleted.retain(|it| it.name == name_or_id && self.may_undelete(it));
+            let mut deleted = self.leader()?.deleted_named(name_or_id, deadline).await?;
+            deleted.retain(|it| self.may_undelete(it));
             // A retry must still find the database that its first try has undeleted.
             if let Some(found) = deleted.iter().min_by_key(|it| it.is_undeleted) {
                 return Ok(found.uuid);
