@@ -31,10 +31,7 @@ const HISTORY: Group = (
     "History and backup",
     "history archive archive-key archive-jurisdiction archive-test-size",
 );
-const REPLICATION: Group = (
-    "Replicas",
-    "upstream stream-compression audit-every audit-rate",
-);
+const REPLICATION: Group = ("Replicas", "upstream stream-compression");
 const NODE: [Group; 7] = [
     (
         "Cluster",
@@ -55,7 +52,7 @@ const NODE: [Group; 7] = [
     ),
     (
         "Tuning",
-        "page-cache readers idle-wait open-databases stop-delay stop-deadline",
+        "page-cache readers idle-wait open-databases audit-every audit-rate stop-delay stop-deadline",
     ),
     ("Logging", "log log-format otlp-endpoint otlp-ratio"),
     ("Help", "help help-all"),

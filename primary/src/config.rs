@@ -10,6 +10,7 @@ use tidemark_history::backup::BackupStore;
 use tidemark_net::ClusterSecret;
 use tidemark_protocol::render::AnswerBounds;
 use tidemark_protocol::{Incarnation, NodeId, Region, Regions};
+use tidemark_replication::scrub::{AUDIT_EVERY, AUDIT_RATE};
 
 /// Bytes of recent transactions kept in memory for replicas that are a little behind.
 pub const RECENT_BYTES_MAX: usize = 64 << 20;
@@ -21,7 +22,7 @@ pub const HEARTBEAT: Duration = Duration::from_millis(500);
 pub const WRITES_IN_FLIGHT_MAX: usize = 1024;
 /// The most bytes, over all databases, that may be committed and not yet applied. At this bound the log waits.
 pub const COMMITTED_BYTES_MAX: u32 = 512 << 20;
-/// The time after which an unused small database closes its files.
+/// The time after which an unused database closes its files.
 pub const IDLE_WAIT: Duration = Duration::from_secs(30);
 /// Databases that stay open though they are idle; beyond that the least recently used are closed first.
 pub const OPEN_MAX: usize = 1024;
@@ -107,6 +108,10 @@ pub struct PrimaryConfig {
     pub idle_wait: Duration,
     /// See [`OPEN_MAX`].
     pub open_max: usize,
+    /// See [`AUDIT_EVERY`].
+    pub audit_every: Duration,
+    /// See [`AUDIT_RATE`].
+    pub audit_rate: u64,
     /// See [`HISTORY`]. Zero: none are kept.
     pub history: Duration,
     /// The folder of the history, for this node alone. The default is `archive` in `directory`.
@@ -153,6 +158,8 @@ impl PrimaryConfig {
             inline_steps_max: INLINE_STEPS_MAX,
             idle_wait: IDLE_WAIT,
             open_max: OPEN_MAX,
+            audit_every: AUDIT_EVERY,
+            audit_rate: AUDIT_RATE,
             history: HISTORY,
             archive: None,
             backup: None,

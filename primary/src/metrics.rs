@@ -64,6 +64,9 @@ pub(crate) struct Metrics {
     wait_seconds: Histogram,
     overlay_bytes: Gauge,
     damaged: Counter,
+    pub(crate) audits: Counter,
+    pub(crate) audit_violations: Counter,
+    pub(crate) audited_bytes: Counter,
     pub(crate) open_databases: Gauge,
     installed: Counter,
     fetched_pages: Counter,
@@ -97,6 +100,9 @@ impl Metrics {
             wait_seconds: Histogram::new(exponential_buckets(100e-6, 2.0, 20)),
             overlay_bytes: Gauge::default(),
             damaged: Counter::default(),
+            audits: Counter::default(),
+            audit_violations: Counter::default(),
+            audited_bytes: Counter::default(),
             open_databases: Gauge::default(),
             installed: Counter::default(),
             fetched_pages: Counter::default(),
@@ -138,6 +144,12 @@ impl Metrics {
         add(registry, "overlay_bytes", help, &this.overlay_bytes);
         let help = "Times that the copy of a database was found damaged, or its files failed";
         add(registry, "damaged_databases", help, &this.damaged);
+        let help = "Copies read again and found intact";
+        add(registry, "audits", help, &this.audits);
+        let help = "Copies read again and found damaged";
+        add(registry, "audit_violations", help, &this.audit_violations);
+        let help = "Bytes read again to find damage";
+        add(registry, "audited_bytes", help, &this.audited_bytes);
         let help = "Databases whose files are open, as of the last look, once a second";
         add(registry, "open_databases", help, &this.open_databases);
         let help = "Databases whose copy another voter's took the place of";

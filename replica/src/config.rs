@@ -8,6 +8,7 @@ use tidemark_engine::Options;
 use tidemark_net::ClusterSecret;
 use tidemark_protocol::render::AnswerBounds;
 use tidemark_protocol::{NodeId, Region, Regions};
+pub use tidemark_replication::scrub::{AUDIT_EVERY, AUDIT_RATE};
 
 /// When this many bytes are received and not yet applied, over all databases, the replica stops reading its socket.
 pub const QUEUE_BYTES_MAX: usize = 64 << 20;
@@ -28,14 +29,10 @@ pub(crate) const WAKE_WAIT: Duration = Duration::from_secs(10);
 /// The time in which a cell should replace a lost leader, and this replica should find the new one.
 pub(crate) const SUCCESSOR_WAIT: Duration = Duration::from_secs(3);
 
-/// Time without use after which a small database closes its files.
+/// Time without use after which a database closes its files.
 pub const IDLE_WAIT: Duration = Duration::from_secs(30);
 /// The most idle databases that stay open. Beyond that, the least recently used are closed first.
 pub const OPEN_MAX: usize = 1024;
-/// How often each copy is read again, page by page, and compared with what its position says.
-pub const AUDIT_EVERY: Duration = Duration::from_secs(3600);
-/// The most bytes a second that the audit reads. A large copy is read faster.
-pub const AUDIT_RATE: u64 = 16 << 20;
 
 /// The settings of a replica.
 #[derive(Clone)]

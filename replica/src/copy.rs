@@ -21,8 +21,8 @@ use std::borrow::Borrow;
 use std::collections::VecDeque;
 use std::convert::Infallible;
 use std::path::PathBuf;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Arc, Weak};
 
 use parking_lot::{Mutex, RwLock};
 use tidemark_engine::Database;
@@ -105,8 +105,6 @@ pub(crate) enum Command {
     Wake,
     /// Check the files, because a read found something wrong.
     Verify,
-    /// The pages of this open database are not what its position says.
-    ChecksumMismatch(Weak<Database>),
     /// Copy the files elsewhere, if a recovered cell may lack something of them.
     SetAside(Box<SetAsideJob>),
     Delete,
@@ -299,7 +297,6 @@ impl DatabaseCopy {
             | Command::Sleep
             | Command::Wake
             | Command::Verify
-            | Command::ChecksumMismatch(_)
             | Command::SetAside(_)
             | Command::Delete
             | Command::Close(_)

@@ -137,9 +137,9 @@ pub struct Config {
     pub page_cache_bytes: u64,
     /// Reader connections of each database at most. Reads beyond wait for one.
     pub readers: usize,
-    /// Time without use after which a small database closes its files.
+    /// Time without use after which a database closes its files.
     pub idle_wait: Duration,
-    /// How often a replica audits each copy.
+    /// How often a node audits each copy.
     pub audit_every: Duration,
     /// The bytes a second that an audit reads, approximately.
     pub audit_bytes_per_second: u64,

@@ -219,6 +219,8 @@ impl Setup<'_> {
             log_segment_bytes: (config.checkpoint_every_bytes / 4).clamp(1 << 20, 64 << 20),
             idle_wait: config.idle_wait,
             open_max: config.open_databases,
+            audit_every: config.audit_every,
+            audit_rate: config.audit_bytes_per_second,
             history: config.history,
             archive,
             backup,

@@ -2,13 +2,14 @@
 //!
 //! - [`sleep`] closes idle databases, and [`removal`] removes the files of deleted ones.
 //! - [`install`] fetches copies from a peer, and [`replacement`] puts them in place.
-//! - [`repair`] finds damaged copies and has them replaced.
+//! - [`repair`] finds damaged copies and has them replaced. [`scrub`] reads the pages that no request does.
 
 mod error;
 mod install;
 mod removal;
 mod repair;
 mod replacement;
+mod scrub;
 mod sleep;
 #[cfg(test)]
 mod tests;
@@ -22,7 +23,7 @@ use std::time::Duration;
 
 use parking_lot::RwLock;
 use tidemark_engine::{
-    Database, Options, SMALL_BYTES_MAX, genesis_position, is_marked, is_open, mark_damaged,
+    Database, Options, genesis_position, is_marked, is_open, mark_damaged, opens_quickly,
 };
 use tidemark_host::on_thread;
 use tidemark_protocol::{DatabaseId, Failure, Position, Seq, with_causes};
@@ -130,8 +131,8 @@ impl Databases {
         Ok(found)
     }
 
-    /// Registers the databases that have files, at their positions in the manifest. Large ones are opened now, because
-    /// that takes long.
+    /// Registers the databases that have files, at their positions in the manifest. Those that may take long to open
+    /// are opened now.
     pub(crate) async fn recover(
         self: &Arc<Self>,
         durable: &HashMap<DatabaseId, Position>,
@@ -140,14 +141,10 @@ impl Databases {
             let at = durable.get(&database).copied();
             self.register(database, at.unwrap_or_else(genesis_position));
             // The catalogue is open already.
-            if let (Some(handle), Some(at)) = (self.peek(database), at)
-                && handle.database().position().is_none()
-            {
-                handle.lacks(at);
+            if let (Some(handle), Some(at)) = (self.peek(database), at) {
+                self.check_reached(&handle, at, false);
             }
-            let main = self.directory(database).join("main.db");
-            let large = std::fs::metadata(main).is_ok_and(|file| file.len() > SMALL_BYTES_MAX);
-            if large {
+            if !opens_quickly(&self.directory(database)) {
                 self.open(database).await?;
             }
         }
@@ -335,7 +332,7 @@ impl Databases {
         let options = self.options.clone();
         let context = Arc::clone(&self.context);
 
-        // Opening reads and hashes every page, so it runs on a SQL thread.
+        // Opening may read every page, so it runs on a SQL thread.
         let opened = self.on_thread(move || {
             let open = || open(&directory, database, proposed.clone(), &options, &context);
             open().or_else(|error| {

@@ -14,7 +14,7 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use futures_util::{StreamExt, stream};
-use tidemark_engine::{IdleRule, SMALL_BYTES_MAX, open_files};
+use tidemark_engine::{IdleRule, open_files};
 use tidemark_protocol::{DatabaseId, Position};
 use tokio::time::{MissedTickBehavior, interval};
 use tokio_util::sync::CancellationToken;
@@ -72,28 +72,12 @@ impl Databases {
         let open: Vec<_> = self
             .all()
             .into_iter()
-            .map(|handle| {
-                (
-                    handle.used_at(),
-                    (handle.id(), handle.database().file_size()),
-                )
-            })
-            .filter(|(_, (id, _))| *id != DatabaseId::CATALOGUE && !self.context.open.has(*id))
+            .map(|handle| (handle.used_at(), handle.id()))
+            .filter(|(_, id)| *id != DatabaseId::CATALOGUE && !self.context.open.has(*id))
             .collect();
         let count = i64::try_from(open.len() + 1).unwrap_or(i64::MAX);
         self.context.metrics.open_databases.set(count);
-        let idle = rule.pick(now, open, open_files());
-        idle.filter_map(|(id, bytes)| {
-            if bytes <= SMALL_BYTES_MAX {
-                return Some(id);
-            }
-            // To open it again, all of it would have to be read and hashed.
-            if let Some(handle) = self.peek(id) {
-                handle.database().close_idle_readers();
-            }
-            None
-        })
-        .collect()
+        rule.pick(now, open, open_files()).collect()
     }
 
     /// Closes the files of a database unless it is in use. Returns whether they are closed.

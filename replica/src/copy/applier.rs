@@ -184,7 +184,6 @@ impl Applier {
                 self.wake(copy);
             }
             Command::Verify => self.on_verify(copy),
-            Command::ChecksumMismatch(database) => self.on_checksum_mismatch(copy, &database),
             Command::SetAside(job) => job.run(self.readable_position()),
             Command::Delete => self.on_delete(copy),
             Command::Close(done) => self.on_close(copy, done),

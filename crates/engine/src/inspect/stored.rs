@@ -45,6 +45,12 @@ impl Stored {
         })
     }
 
+    /// The size of the database file and the WAL in `directory`, without reading them.
+    pub fn bytes(directory: &Path) -> u64 {
+        let bytes = |name| directory.join(name).metadata().map_or(0, |file| file.len());
+        bytes(MAIN) + bytes(WAL)
+    }
+
     /// Whether the pages may be newer than the journal's last entry. A whole journal has an entry for the last checkpoint, and
     /// one for each commit in the WAL.
     pub fn may_be_ahead(&self) -> bool {

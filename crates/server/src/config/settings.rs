@@ -278,7 +278,7 @@ pub struct Settings {
     #[arg(long, env = "TIDEMARK_READERS", value_name = "COUNT")]
     pub(crate) readers: Option<usize>,
 
-    /// Idle time before a small database closes [default: 30s]
+    /// Idle time before a database closes [default: 30s]
     #[arg(long, env = "TIDEMARK_IDLE_WAIT", value_name = "TIME")]
     pub(crate) idle_wait: Option<Period>,
 

@@ -79,7 +79,7 @@ const MOVED: &str = "\
     primary::ship::session                      replication::ship::replica_stream
     primary::transport                          consensus::rpc::http_transport
     replica::applier                            replica::copy::applier
-    replica::audit                              replica::scrub
+    replica::audit                              replication::scrub
     replica::follow                             replica::stream_client
     replica::follow::dial                       replica::stream_client::handshake";
 

@@ -9,6 +9,9 @@
 //!
 //! If writes come faster than the disk copies them, the WAL grows by up to [`FRAMES_MAX`]. Step 4 then copies all that is
 //! left, and writes wait for it.
+//!
+//! A reader's snapshot keeps later frames out of the database file. For a purge, step 4 then syncs the WAL instead. So a
+//! slow export makes its own database's WAL grow, and not the log.
 
 use std::collections::VecDeque;
 use std::io;
@@ -216,7 +219,9 @@ impl Writer {
         if self.replaced || self.deleted {
             return Ok(self.owner.durable());
         }
-        if self.owner.position() != Some(self.owner.durable()) {
+        // The next open would read the whole WAL, even if all of it is copied.
+        let has_wal = self.owner.wal_frames() > 0 && !self.owner.is_interactive();
+        if has_wal || self.owner.position() != Some(self.owner.durable()) {
             // Freeing the WAL's file takes some milliseconds, and a busy database needs it again at once.
             let mode = if self.in_flight.is_empty() || self.checkpoints.longest > FRAMES_MAX {
                 self.checkpoints.longest = 0;
@@ -229,6 +234,6 @@ impl Writer {
             self.note_readers(&report);
             self.checkpoints.last = self.owner.wal_frames();
         }
-        Ok(self.owner.durable())
+        self.owner.sync_wal().inspect_err(|_| self.end_if_failed())
     }
 }

@@ -1,7 +1,7 @@
 //! The files of a copy: opened, closed once the reads of them have ended, checkpointed, deleted.
 
 use std::error::Error;
-use std::sync::{Arc, Weak};
+use std::sync::Arc;
 use std::time::Duration;
 use std::{fs, io};
 
@@ -215,8 +215,7 @@ impl Applier {
             return;
         };
         if database.damage().is_some() {
-            let database = Arc::downgrade(database);
-            return self.on_checksum_mismatch(copy, &database);
+            return self.on_damaged_page(copy);
         }
         if !matches!(self.phase, Phase::Idle | Phase::Following) || self.damaged.is_some() {
             return;
@@ -231,15 +230,9 @@ impl Applier {
         }
     }
 
-    /// The pages of these files are not what their position says.
-    pub(super) fn on_checksum_mismatch(
-        &mut self,
-        copy: &Arc<DatabaseCopy>,
-        database: &Weak<Database>,
-    ) {
-        let open = self.files.as_ref().map(|(_, open)| Arc::downgrade(open));
-        if open.is_none_or(|open| !open.ptr_eq(database)) || self.damaged.is_some() {
-            return; // they were exchanged meanwhile, or it is known
+    fn on_damaged_page(&mut self, copy: &Arc<DatabaseCopy>) {
+        if self.damaged.is_some() {
+            return; // it is known
         }
         match self.phase {
             Phase::Idle | Phase::Following => self.pages_changed(copy),

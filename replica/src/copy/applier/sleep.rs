@@ -4,14 +4,14 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
-use tidemark_engine::{CheckpointMode, EngineError, SMALL_BYTES_MAX};
+use tidemark_engine::{CheckpointMode, EngineError};
 
 use super::files::OpenFailure;
 use super::{AfterRelease, Applier, Phase};
 use crate::copy::DatabaseCopy;
 
 impl Applier {
-    /// Closes the files of a small database. A large one stays open, because opening hashes all pages.
+    /// Closes the files unless they are in use.
     pub(super) fn on_sleep(&mut self, copy: &Arc<DatabaseCopy>) {
         let Some((owner, database)) = &mut self.files else {
             return;
@@ -24,11 +24,6 @@ impl Applier {
             || self.damaged.is_some()
             || copy.used_at() == self.resources.idle_ticks.load(Ordering::Relaxed)
         {
-            return;
-        }
-        if database.file_size() > SMALL_BYTES_MAX {
-            database.close_idle_readers();
-            copy.touch(); // and not again until it has been idle for as long
             return;
         }
         // A WAL would have to be recovered at the next opening.

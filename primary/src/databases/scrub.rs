@@ -1,0 +1,57 @@
+//! A voter's copies, as the [scrub](tidemark_replication::scrub) reads them. [`super::repair`] sees the damage that it finds.
+
+use std::path::PathBuf;
+use std::sync::Arc;
+
+use tidemark_engine::Database;
+use tidemark_protocol::{DatabaseId, Position};
+use tidemark_replication::scrub::{Copies, Scrub};
+
+use super::Databases;
+use crate::config::PrimaryConfig;
+
+impl Databases {
+    /// Scrubs the copies until the future is dropped.
+    pub(crate) fn scrub(
+        self: &Arc<Self>,
+        config: &PrimaryConfig,
+    ) -> impl Future<Output = ()> + use<> {
+        let metrics = &self.context.metrics;
+        let scrub = Scrub {
+            directory: config.directory.clone(),
+            every: config.audit_every,
+            rate: config.audit_rate,
+            threads: Arc::clone(&self.context.environment.threads),
+            intact: metrics.audits.clone(),
+            damaged: metrics.audit_violations.clone(),
+            bytes: metrics.audited_bytes.clone(),
+        };
+        scrub.run(VoterCopies(Arc::clone(self)))
+    }
+}
+
+struct VoterCopies(Arc<Databases>);
+
+impl Copies for VoterCopies {
+    type Open = Arc<Database>;
+
+    fn list(&self) -> Vec<DatabaseId> {
+        self.0.slots.read().keys().copied().collect()
+    }
+
+    fn asleep(&self, database: DatabaseId) -> Option<(PathBuf, Position)> {
+        let asleep = self.0.asleep(database)?;
+        Some((self.0.directory(database), asleep.durable))
+    }
+
+    async fn open(&self, database: DatabaseId) -> Option<Self::Open> {
+        let handle = match self.0.peek(database) {
+            Some(handle) => handle,
+            None => self.0.wake(database).await?,
+        };
+        handle
+            .damage()
+            .is_none()
+            .then(|| Arc::clone(handle.database()))
+    }
+}
