@@ -25,6 +25,7 @@ mod error;
 mod export;
 mod ffi;
 mod file_assembly;
+mod file_copy;
 mod files;
 mod finding;
 mod genesis;

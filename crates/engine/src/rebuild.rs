@@ -177,7 +177,7 @@ impl Prepared {
     }
 
     /// Like [`Prepared::verified`], for a file at `path` whose pages have these hashes.
-    pub(crate) fn received(
+    pub fn received(
         directory: &Path,
         path: PathBuf,
         id: DatabaseId,

@@ -45,6 +45,8 @@ pub(crate) struct Shared {
     visible: Mutex<Visible>,
     /// Signalled when the owner records a snapshot or ends its change of the WAL.
     recorded: Condvar,
+    /// The database file, once it was copied.
+    pub(crate) main_file: Mutex<Option<Arc<std::fs::File>>>,
     _counted: Counted,
     /// Keeps the directory marked as open until the last user of the files is gone.
     _directory: OpenDirectory,
@@ -95,6 +97,7 @@ impl Shared {
             options,
             visible: Mutex::default(),
             recorded: Condvar::new(),
+            main_file: Mutex::default(),
             _counted: Counted::new(),
             _directory: directory,
         }

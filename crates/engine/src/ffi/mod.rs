@@ -48,8 +48,8 @@ pub(crate) use statement::{Prepared, Step};
 pub(crate) use temp_files::keep_temporary_files_in;
 pub(crate) use virtual_wal::{CheckpointCall, PageList, VirtualWal};
 pub(crate) use writable_schema::with_writable_schema;
-pub(crate) use write_back::STEP_BYTES;
 pub use write_back::write_back;
+pub(crate) use write_back::{STEP_BYTES, begin_write_back, end_write_back};
 
 #[cfg(test)]
 mod tests {

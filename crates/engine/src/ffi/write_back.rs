@@ -23,32 +23,36 @@ const BACK_BYTES: usize = 256 << 10;
 
 /// Has the disk write what is new in a file, so that a sync finds little left. Nothing is durable by this alone: the sync
 /// has to follow.
-#[cfg(target_os = "linux")]
 pub fn write_back(file: &File) -> io::Result<()> {
+    let length = usize::try_from(file.metadata()?.len()).unwrap_or(usize::MAX);
+    if length <= BACK_BYTES {
+        return Ok(());
+    }
+    (0..length)
+        .step_by(BACK_BYTES)
+        .try_for_each(|offset| end_write_back(file, offset..offset + BACK_BYTES))
+}
+
+/// Has the disk write these bytes, and waits for it.
+#[cfg(target_os = "linux")]
+pub(crate) fn end_write_back(file: &File, bytes: Range<usize>) -> io::Result<()> {
     use std::os::fd::AsRawFd;
 
     const ALL: u32 = libc::SYNC_FILE_RANGE_WAIT_BEFORE
         | libc::SYNC_FILE_RANGE_WRITE
         | libc::SYNC_FILE_RANGE_WAIT_AFTER;
 
-    let length = i64::try_from(file.metadata()?.len()).unwrap_or(i64::MAX);
-    if length <= BACK_BYTES as i64 {
-        return Ok(());
+    let (offset, length) = (bytes.start as i64, bytes.len() as i64);
+    // SAFETY: a call with numbers alone, on a file that is open.
+    match unsafe { libc::sync_file_range(file.as_raw_fd(), offset, length, ALL) } {
+        0 => Ok(()),
+        _ => Err(io::Error::last_os_error()),
     }
-    for offset in (0..length).step_by(BACK_BYTES) {
-        // SAFETY: a call with numbers alone, on a file that is open.
-        let written =
-            unsafe { libc::sync_file_range(file.as_raw_fd(), offset, BACK_BYTES as i64, ALL) };
-        if written != 0 {
-            return Err(io::Error::last_os_error());
-        }
-    }
-    Ok(())
 }
 
 /// Elsewhere there is no such call: the sync does it all.
 #[cfg(not(target_os = "linux"))]
-pub fn write_back(_file: &File) -> io::Result<()> {
+pub(crate) fn end_write_back(_file: &File, _bytes: Range<usize>) -> io::Result<()> {
     Ok(())
 }
 
@@ -61,7 +65,7 @@ pub(super) fn filled_pieces(written: Range<usize>) -> Option<Range<usize>> {
 
 /// Has the disk begin to write these bytes, and does not wait for it. A failure shows at the next sync.
 #[cfg(target_os = "linux")]
-pub(super) fn begin_write_back(file: &File, bytes: Range<usize>) {
+pub(crate) fn begin_write_back(file: &File, bytes: Range<usize>) {
     use std::os::fd::AsRawFd;
 
     let (offset, length) = (bytes.start as i64, bytes.len() as i64);
@@ -78,7 +82,7 @@ pub(super) fn begin_write_back(file: &File, bytes: Range<usize>) {
 
 /// Elsewhere there is no such call.
 #[cfg(not(target_os = "linux"))]
-pub(super) fn begin_write_back(_file: &File, _bytes: Range<usize>) {}
+pub(crate) fn begin_write_back(_file: &File, _bytes: Range<usize>) {}
 
 /// Runs `work`, during which the file is synced each time that a step was written to it. `check` sees each write first,
 /// and may refuse it.
