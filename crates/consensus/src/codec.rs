@@ -21,6 +21,8 @@ use crate::types::{CellPayload, CellVote, CommittedLeaderId, LogId, Membership};
 
 /// Version of everything in this file. Written once per log, in [`LogIdentity`].
 const VERSION: u16 = 1;
+/// The version of a log that may have deltas. Version 2, a reused segment, has the identity of version 1.
+const VERSION_DELTAS: u16 = 3;
 const IDENTITY_MAGIC: [u8; 4] = *b"TMLG";
 
 const KIND_BLANK: u8 = 0;
@@ -38,6 +40,8 @@ pub(crate) const ADDRESS_BYTES_MAX: usize = 1024;
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub(crate) struct LogIdentity {
     pub(crate) node: NodeId,
+    /// Whether deltas may follow. Older programs refuse such a log.
+    pub(crate) has_deltas: bool,
 }
 
 /// Ordered by term, then index.
@@ -89,9 +93,10 @@ impl StoredPayload {
 
 impl Encode for LogIdentity {
     fn encode<W: Write>(&self, mut w: W) -> io::Result<usize> {
-        let Self { node } = self;
+        let Self { node, has_deltas } = self;
+        let version = if *has_deltas { VERSION_DELTAS } else { VERSION };
         w.write_all(&IDENTITY_MAGIC)?;
-        w.write_all(&VERSION.to_le_bytes())?;
+        w.write_all(&version.to_le_bytes())?;
         w.write_all(&0u16.to_le_bytes())?; // flags
         w.write_all(&node.0.to_le_bytes())?;
         Ok(16)
@@ -107,14 +112,15 @@ impl Decode for LogIdentity {
             )));
         }
         let version = u16::from_le_bytes(take(&mut r)?);
-        if version != VERSION {
+        if version != VERSION && version != VERSION_DELTAS {
             return Err(damaged(format!(
-                "log has version {version}, this build reads {VERSION}"
+                "log has version {version}, this build reads {VERSION} and {VERSION_DELTAS}"
             )));
         }
         no_flags(&mut r)?;
         Ok(Self {
             node: NodeId(u64::from_le_bytes(take(&mut r)?)),
+            has_deltas: version == VERSION_DELTAS,
         })
     }
 }
@@ -181,14 +187,7 @@ impl Encode for StoredPayload {
 
 impl Decode for StoredPayload {
     fn decode<R: Read>(mut r: R) -> io::Result<Self> {
-        let [kind] = take(&mut r)?;
-        let length = u32::from_le_bytes(take(&mut r)?);
-        if length > PAYLOAD_BYTES_MAX {
-            return Err(damaged(format!(
-                "log entry of {length} bytes, at most {PAYLOAD_BYTES_MAX}"
-            )));
-        }
-        let body = take_body(&mut r, length)?;
+        let (kind, body) = get_payload(&mut r)?;
         let payload = match kind {
             KIND_BLANK => EntryPayload::Blank,
             KIND_MEMBERSHIP => {
@@ -203,7 +202,19 @@ impl Decode for StoredPayload {
     }
 }
 
-fn put_payload(w: &mut impl Write, kind: u8, body: [&[u8]; 2]) -> io::Result<usize> {
+/// Reads the kind and the body of a payload.
+pub(crate) fn get_payload(r: &mut impl Read) -> io::Result<(u8, Vec<u8>)> {
+    let [kind] = take(r)?;
+    let length = u32::from_le_bytes(take(r)?);
+    if length > PAYLOAD_BYTES_MAX {
+        return Err(damaged(format!(
+            "log entry of {length} bytes, at most {PAYLOAD_BYTES_MAX}"
+        )));
+    }
+    Ok((kind, take_body(r, length)?))
+}
+
+pub(crate) fn put_payload(w: &mut impl Write, kind: u8, body: [&[u8]; 2]) -> io::Result<usize> {
     let [head, rest] = body;
     let bytes = head.len() + rest.len();
     let length = u32::try_from(bytes)
@@ -375,7 +386,10 @@ mod tests {
 
     #[test]
     fn records_survive_a_round_trip_and_say_so_when_cut() {
-        round_trip(&LogIdentity { node: NodeId(7) });
+        round_trip(&LogIdentity {
+            node: NodeId(7),
+            has_deltas: true,
+        });
         round_trip(&StoredLogId {
             term: 3,
             index: u64::MAX - 1,
@@ -422,7 +436,10 @@ mod tests {
                 1, 0, b'a', // its address
             ][..]
         );
-        let identity = round_trip(&LogIdentity { node: NodeId(5) });
+        let identity = round_trip(&LogIdentity {
+            node: NodeId(5),
+            has_deltas: false,
+        });
         assert_eq!(identity, *b"TMLG\x01\0\0\0\x05\0\0\0\0\0\0\0");
     }
 

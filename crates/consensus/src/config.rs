@@ -48,8 +48,8 @@ pub struct ConsensusConfig {
     pub log_segment_bytes: u64,
     /// Durable entries that a cell of several voters keeps in the log for a voter that was away. Default 16,384.
     pub log_entries_kept: u64,
-    /// Bytes of log kept for a voter that is behind, plus a segment or two. A voter that lacks more is sent a snapshot.
-    /// Default 1 GiB.
+    /// Bytes of log kept for a voter that is behind, with pages counted whole. A voter that lacks more is sent a
+    /// snapshot. Default 1 GiB.
     pub log_bytes_kept: u64,
     /// Largest entry of the log, in bytes. A larger command goes in chunks. Default 1 MiB.
     pub entry_bytes_max: usize,

@@ -11,6 +11,7 @@ use openraft::errors::Fatal;
 use openraft::metrics::RaftServerMetrics;
 use openraft::type_config::alias::WatchReceiverOf;
 use openraft::{Raft, RaftMetrics, RaftState};
+use prometheus_client::metrics::counter::Counter;
 use tidemark_host::Tasks;
 use tidemark_protocol::{Incarnation, NodeId};
 use tokio::runtime::Handle;
@@ -57,8 +58,8 @@ pub(crate) struct Inner {
     /// Held while a command is interleaved: only one is at a time.
     pub(crate) interleaving: Mutex<()>,
     pub(crate) own_command: OwnCommand,
-    /// Members that are known to read interleaved chunks.
-    pub(crate) interleaving_members: parking_lot::Mutex<HashSet<Incarnation>>,
+    /// The kinds of payload that members are known to read.
+    pub(crate) kinds_read: parking_lot::Mutex<HashSet<(Incarnation, u8)>>,
     /// The number of the last chunked command. A single entry is submitted under the read lock, and contiguous chunks
     /// under the write lock.
     pub(crate) submit_lock: parking_lot::RwLock<u64>,
@@ -70,6 +71,8 @@ pub(crate) struct Inner {
     /// to a leader.
     pub(crate) promised_until: Option<Instant>,
     pub(crate) purge_mark: PurgeMark,
+    /// Bytes of the appends that were sent to other voters.
+    pub(crate) sent_bytes: Counter,
     pub(crate) hold: ProposalHold,
     /// Held during a change of the membership or of the leader.
     pub(crate) changing: Mutex<()>,
@@ -100,6 +103,12 @@ impl Consensus {
     /// Returns the size of the log on disk.
     pub fn log_bytes(&self) -> u64 {
         self.inner.log.disk_bytes()
+    }
+
+    /// Returns the bytes of the entries that the log had at the start and has got since. Pages count whole, however the
+    /// log stores them, so this measures the work of a replay.
+    pub fn log_growth(&self) -> u64 {
+        self.inner.log.growth()
     }
 }
 

@@ -18,6 +18,7 @@ use tidemark_protocol::{
 };
 
 use crate::codec::{LogIdentity, StoredLogId, StoredPayload, StoredVote};
+use crate::delta::{Decoder, Delta, Encoder};
 use crate::entry::Proposal;
 use crate::entry::chunk::{Chunk, split};
 use crate::log::{LogState, Record, Salt};
@@ -51,6 +52,29 @@ pub fn answer(bytes: &[u8]) {
 /// Decodes the payload of an entry, as files and messages hold it.
 pub fn entry(bytes: &[u8]) {
     record::<StoredPayload>(bytes);
+}
+
+/// Decodes a delta that follows that of the sample transaction.
+pub fn delta(bytes: &[u8]) {
+    let Ok(Some(delta)) = Delta::get(&mut &bytes[..]) else {
+        return;
+    };
+    let (mut encoder, mut decoder) = (Encoder::default(), Decoder::default());
+    decoder
+        .skip(&sample_delta(&mut encoder))
+        .expect("the first delta");
+    if let Ok(payload) = decoder.decode(&delta)
+        && let Some(again) = Encoder::default().encode(&payload)
+    {
+        assert_eq!(decoder.decode(&again).expect("it can be read"), payload);
+    }
+}
+
+fn sample_delta(encoder: &mut Encoder) -> Delta {
+    let payload = EntryPayload::Normal(Command::Transaction(transaction()).into());
+    encoder
+        .encode(&StoredPayload(payload))
+        .expect("it has a page")
 }
 
 /// Decodes a vote in the log.
@@ -141,7 +165,13 @@ pub fn samples() -> Vec<(&'static str, Vec<u8>)> {
         samples.push(("entry", written(&StoredPayload(payload))));
     }
     samples.push(("vote", written(&StoredVote(CellVote::new_committed(2, 3)))));
-    samples.push(("identity", written(&LogIdentity { node: NodeId(5) })));
+    samples.push((
+        "identity",
+        written(&LogIdentity {
+            node: NodeId(5),
+            has_deltas: false,
+        }),
+    ));
     let applied = Applied {
         last: Some(at(3, 99)),
         membership: membership(),
@@ -151,7 +181,10 @@ pub fn samples() -> Vec<(&'static str, Vec<u8>)> {
     let id = StoredLogId { term: 3, index: 99 };
     let state = LogState {
         last: Some(id),
-        identity: Some(LogIdentity { node: NodeId(5) }),
+        identity: Some(LogIdentity {
+            node: NodeId(5),
+            has_deltas: false,
+        }),
         ..LogState::default()
     };
     let blank = StoredPayload(EntryPayload::Blank);
@@ -159,6 +192,12 @@ pub fn samples() -> Vec<(&'static str, Vec<u8>)> {
         let mut bytes = Vec::new();
         record.encode(Salt(1), &mut bytes).expect("a record");
         samples.push(("record", bytes));
+    }
+    let mut encoder = Encoder::default();
+    for _ in 0..2 {
+        let mut bytes = Vec::new();
+        sample_delta(&mut encoder).put(&mut bytes).expect("a delta");
+        samples.push(("delta", bytes));
     }
     samples
 }

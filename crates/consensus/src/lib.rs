@@ -39,6 +39,7 @@
 //! | `proposal`, `membership`, `offline` | proposing; changing members and the leader; the files of a stopped voter |
 //! | `rpc` | the messages between voters |
 //! | `state_machine`, `log` | applying and snapshots; the log on disk |
+//! | `delta` | a transaction as its differences from earlier ones, in the log and between voters |
 //! | `entry` | what an entry holds: a command, or a chunk of one |
 
 mod budget;
@@ -47,6 +48,7 @@ mod compaction;
 mod config;
 mod confirm_leadership;
 mod consensus;
+mod delta;
 mod disk;
 mod entry;
 mod error;

@@ -6,6 +6,7 @@ use std::sync::Arc;
 use openraft::async_runtime::WatchReceiver;
 use openraft::errors::{Fatal, InitializeError, RaftError};
 use openraft::{Raft, RaftLogReader, RaftState};
+use prometheus_client::metrics::counter::Counter;
 use tidemark_host::Tasks;
 use tidemark_protocol::{NodeId, Term};
 use tokio::runtime::Handle;
@@ -21,6 +22,7 @@ use crate::leadership::publish_leadership;
 use crate::log::purge_mark::PurgeMark;
 use crate::log::store::LogStore;
 use crate::membership::change::finish_changes;
+use crate::rpc::capabilities::enable_deltas;
 use crate::rpc::network::Network;
 use crate::state_machine::adapter::{MachineAdapter, Persists, Signals};
 use crate::state_machine::applied::Applied;
@@ -75,9 +77,11 @@ impl Consensus {
             },
         );
         let purge_mark = PurgeMark::default();
+        let sent_bytes = Counter::default();
         let network = Network {
             transport: Arc::clone(&transport),
             purge_mark: purge_mark.clone(),
+            sent_bytes: sent_bytes.clone(),
         };
         let raft = Raft::build(
             config.node.0,
@@ -126,11 +130,12 @@ impl Consensus {
                 log_entries_kept: config.log_entries_kept,
                 log_bytes_kept: config.log_bytes_kept,
                 purge_mark,
+                sent_bytes,
                 entry_bytes_max: config.entry_bytes_max,
                 interleave_from: config.interleave_from,
                 interleaving: Mutex::default(),
                 own_command,
-                interleaving_members: parking_lot::Mutex::default(),
+                kinds_read: parking_lot::Mutex::default(),
                 submit_lock: parking_lot::RwLock::default(),
                 failure,
                 leadership,
@@ -165,6 +170,13 @@ impl Consensus {
             consensus.stop().await;
             return Err(error);
         }
+        let inner = &*consensus.inner;
+        let (log, transport) = (inner.log.clone(), Arc::clone(&inner.transport));
+        let enabling = enable_deltas(inner.node, log, transport, inner.server.clone());
+        let stopping = inner.stopping.clone();
+        failure.spawn(tasks, "upgrade the log", async move {
+            stopping.run_until_cancelled(enabling).await;
+        });
         Ok(consensus)
     }
 

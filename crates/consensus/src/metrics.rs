@@ -196,6 +196,12 @@ impl Collector for ConsensusCollector {
             "Entries that had to be read from disk",
             &ConstCounter::new(now.log_cache_misses),
         )?;
+        put(
+            encoder,
+            "sent_bytes",
+            "Bytes of entries and heartbeats sent to other voters",
+            &self.0.inner.sent_bytes,
+        )?;
         let seconds = |duration: Duration| ConstGauge::new(duration.as_secs_f64());
         put(
             encoder,

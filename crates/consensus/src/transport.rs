@@ -1,13 +1,16 @@
 //! The interface through which a voter reaches the others.
 
+use std::sync::Weak;
 use std::time::Duration;
 
 use bytes::Bytes;
 use futures_util::future::BoxFuture;
+use parking_lot::Mutex;
 use tidemark_protocol::NodeId;
 use tokio::sync::mpsc;
 
 use crate::Member;
+use crate::delta::Encoder;
 
 /// Most appends on one channel that have no response yet.
 pub(crate) const IN_FLIGHT_COUNT_MAX: usize = 64;
@@ -20,6 +23,8 @@ pub struct Channel {
     pub requests: mpsc::Sender<Bytes>,
     /// The responses.
     pub answers: mpsc::Receiver<Bytes>,
+    /// The pages that were sent, if the follower reads deltas. The connection owns them, so an idle one frees them.
+    pub(crate) encoder: Weak<Mutex<Encoder>>,
 }
 
 /// Carries messages to the other voters of the cell.

@@ -46,6 +46,7 @@ impl Primary {
         let databases = Arc::clone(&self.databases);
         let close_idle = databases.close_idle(config.idle_wait, config.open_max, self.stop.clone());
         tasks.spawn("close idle databases", close_idle);
+        tasks.spawn("check the copies", self.databases.scrub(config));
         spawn_history_tasks(&self.history, tasks, &self.stop);
     }
 
@@ -94,16 +95,15 @@ impl Primary {
         let mut tick = tokio::time::interval(PERSIST_CHECK);
         tick.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
         // The growth counts and not the size, because a cell keeps much of its log for voters that were away.
-        let mut found = self.consensus.log_bytes();
         let mut persisted = 0;
         loop {
             tick.tick().await;
-            let written = self.consensus.metrics().written_bytes;
-            if found + written.saturating_sub(persisted) < self.config.persist_every_bytes {
+            let written = self.consensus.log_growth();
+            if written.saturating_sub(persisted) < self.config.persist_every_bytes {
                 continue;
             }
             match self.consensus.snapshot(STOP_DEADLINE).await {
-                Ok(_) => (found, persisted) = (0, written),
+                Ok(_) => persisted = written,
                 Err(error) => tracing::warn!(%error, "the log could not be purged"),
             }
         }

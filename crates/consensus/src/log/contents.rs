@@ -1,16 +1,19 @@
 //! The log in memory: its state, the place of each entry, and the newest entries themselves.
 //!
 //! An entry stays in memory at least until it is synced. So an entry that is read from a file is always there.
+//!
+//! Offsets count the bytes in the files. *Whole* bytes count each delta as the record that it stands for. They measure
+//! memory and the work of a replay, so the bounds of the log are in whole bytes.
 
 use std::collections::VecDeque;
-use std::fs::File;
 use std::io;
-use std::os::unix::fs::FileExt;
 
+use super::cursor::{Cursor, Location};
 use super::options::LogOptions;
-use super::record::{LogState, Record};
+use super::record::{ENTRY_FRAME_BYTES, LogState, Record};
 use super::segment;
 use crate::codec::{StoredLogId, StoredPayload, damaged};
+use crate::delta::Encoder;
 
 pub(crate) struct Contents {
     options: LogOptions,
@@ -29,7 +32,22 @@ pub(crate) struct Contents {
     end: u64,
     /// Offset up to which the files are durable.
     synced: u64,
+    whole: WholeOffsets,
+    /// The pages that this process wrote to the open segment.
+    encoder: Encoder,
     changes: Changes,
+}
+
+/// Places in the log in whole bytes, from the first segment that the start found.
+#[derive(Default)]
+struct WholeOffsets {
+    /// The first entry that was not purged at the start.
+    first: u64,
+    /// The beginning of the open segment.
+    open: u64,
+    synced: u64,
+    taken: u64,
+    end: u64,
 }
 
 /// Where an entry lies.
@@ -38,6 +56,8 @@ struct Slot {
     id: StoredLogId,
     offset: u64,
     bytes: u64,
+    whole_offset: u64,
+    is_delta: bool,
 }
 
 /// A full segment.
@@ -76,6 +96,8 @@ impl Contents {
             open: begins,
             end: begins,
             synced: begins,
+            whole: WholeOffsets::default(),
+            encoder: Encoder::default(),
             changes: Changes::default(),
         }
     }
@@ -92,20 +114,61 @@ impl Contents {
             self.close_segment();
         }
         for (at, record) in segment::records(bytes) {
-            let taken = record.and_then(|record| self.index_record(&record));
+            let taken = record.and_then(|record| {
+                self.state.check(&record).map_err(damaged)?;
+                self.index_record(&record, payload_of(&record))
+            });
             taken.map_err(|error| failed(at, error.to_string()))?;
             self.note_synced(self.end);
         }
         Ok(())
     }
 
+    /// Brings the uncommitted entries into memory, as far as they fit. openraft reads them backwards when it starts.
+    pub(super) fn end_replay(&mut self) -> io::Result<()> {
+        self.whole.first = self
+            .entries
+            .front()
+            .map_or(self.whole.end, |slot| slot.whole_offset);
+        let committed = self.place_of(self.state.committed.map_or(0, |id| id.index + 1));
+        let first = committed.max(self.places_before(self.options.cache_bytes));
+        let mut cursor = Cursor::default();
+        let read = (first..self.uncached()).map(|place| self.read_file(place, &mut cursor));
+        for payload in read.collect::<io::Result<Vec<_>>>()?.into_iter().rev() {
+            self.cached_bytes += payload.cached_bytes();
+            self.cached.push_front(payload);
+        }
+        Ok(())
+    }
+
+    /// Writes transactions as deltas from now on, also after a restart.
+    pub(crate) fn enable_deltas(&mut self) -> io::Result<()> {
+        let mut state = self.state.clone();
+        state
+            .identity
+            .as_mut()
+            .expect("an open log has its identity")
+            .has_deltas = true;
+        self.write(Record::State(state))
+    }
+
     /// Adds a record. An invalid one changes nothing.
-    pub(crate) fn write(&mut self, record: Record) -> io::Result<()> {
-        self.index_record(&record)?;
+    pub(crate) fn write(&mut self, mut record: Record) -> io::Result<()> {
+        self.state.check(&record).map_err(damaged)?;
+        let payload = payload_of(&record);
+        if self.state.has_deltas()
+            && let Record::Entry(id, payload) = &record
+            && let Some(delta) = self.encoder.encode(payload)
+        {
+            record = Record::Delta(*id, delta);
+        }
+        self.index_record(&record, payload)?;
         self.changes.steps.push(Step::Write(record));
-        if self.end - self.open >= self.options.segment_bytes {
+        if self.end - self.open >= self.options.segment_bytes
+            || self.whole.end - self.whole.open >= self.options.segment_whole_bytes()
+        {
             self.close_segment();
-            self.index_record(&Record::State(self.state.clone()))?;
+            self.index_record(&Record::State(self.state.clone()), None)?;
             self.changes.steps.push(Step::Begin(self.state.clone()));
         }
         let is_purged = |segment: &Closed| segment.last <= self.state.purged;
@@ -117,6 +180,8 @@ impl Contents {
     }
 
     fn close_segment(&mut self) {
+        self.encoder = Encoder::default();
+        self.whole.open = self.whole.end;
         self.closed.push_back(Closed {
             begins: std::mem::replace(&mut self.open, self.end),
             ends: self.end,
@@ -124,16 +189,31 @@ impl Contents {
         });
     }
 
-    fn index_record(&mut self, record: &Record) -> io::Result<()> {
-        self.state.check(record).map_err(damaged)?;
-        let (offset, bytes) = (self.end, record.bytes()?);
+    /// Takes a record that was checked. A delta that is replayed comes without its payload.
+    fn index_record(&mut self, record: &Record, payload: Option<StoredPayload>) -> io::Result<()> {
+        let (offset, whole_offset, bytes) = (self.end, self.whole.end, record.bytes()?);
         self.end += bytes;
+        self.whole.end += if let Record::Delta(_, delta) = record {
+            (ENTRY_FRAME_BYTES + delta.record_bytes()) as u64
+        } else {
+            bytes
+        };
         self.state.apply(record);
-        if let Record::Entry(id, payload) = record {
-            let id = *id;
-            self.entries.push_back(Slot { id, offset, bytes });
-            self.cached_bytes += payload.cached_bytes();
-            self.cached.push_back(payload.clone());
+        if let Record::Entry(id, _) | Record::Delta(id, _) = record {
+            self.entries.push_back(Slot {
+                id: *id,
+                offset,
+                bytes,
+                whole_offset,
+                is_delta: matches!(record, Record::Delta(..)),
+            });
+            match payload {
+                Some(payload) => {
+                    self.cached_bytes += payload.cached_bytes();
+                    self.cached.push_back(payload);
+                }
+                None => (self.cached, self.cached_bytes) = Default::default(),
+            }
         }
         let index = |id: Option<StoredLogId>| id.map(|id| id.index);
         let (purged, last) = (index(self.state.purged), index(self.state.last));
@@ -141,10 +221,13 @@ impl Contents {
             self.entries.pop_back();
             self.forget(VecDeque::pop_back);
         }
-        let gone = self
+        while self
             .entries
-            .partition_point(|slot| Some(slot.id.index) <= purged);
-        self.entries.drain(..gone);
+            .front()
+            .is_some_and(|slot| Some(slot.id.index) <= purged)
+        {
+            self.entries.pop_front();
+        }
         while self.cached.len() > self.entries.len() {
             self.forget(VecDeque::pop_front);
         }
@@ -157,14 +240,16 @@ impl Contents {
 
     /// Returns what was written since the last time.
     pub(crate) fn take(&mut self) -> Changes {
+        self.whole.taken = self.whole.end;
         std::mem::take(&mut self.changes)
     }
 
-    /// The files are durable up to this offset: older entries may leave memory.
+    /// All that was taken is durable, which ends at this offset: older entries may leave memory.
     pub(crate) fn note_synced(&mut self, offset: u64) {
         debug_assert!(offset <= self.end, "synced {offset} of {}", self.end);
         self.synced = offset;
-        while let Some(oldest) = self.entries.get(self.entries.len() - self.cached.len())
+        self.whole.synced = self.whole.taken;
+        while let Some(oldest) = self.entries.get(self.uncached())
             && oldest.offset < self.synced
             && (self.cached_bytes > self.options.cache_bytes
                 || self.cached.len() as u64 > self.options.cache_entries)
@@ -173,22 +258,44 @@ impl Contents {
         }
     }
 
+    /// Moves the cursor a step towards the first delta that reading these entries would decode. Returns whether it is
+    /// there, so that [`Contents::read`] costs no more than the entries themselves.
+    pub(crate) fn seek(&self, start: u64, end: u64, cursor: &mut Cursor) -> io::Result<bool> {
+        let places = self.place_of(start)..self.place_of(end).min(self.uncached());
+        let mut slots = places.map(|place| self.entries[place]);
+        match slots.find(|slot| slot.is_delta && !cursor.holds(slot.offset)) {
+            Some(slot) => self.in_file(slot, cursor, Cursor::step_towards),
+            None => Ok(true),
+        }
+    }
+
     /// The entries from `start` and before `end`, as far as the log has them. Blocks for those that are not in memory.
     pub(crate) fn read(
         &mut self,
         start: u64,
         end: u64,
+        cursor: &mut Cursor,
     ) -> impl Iterator<Item = io::Result<(StoredLogId, StoredPayload)>> {
-        let uncached = self.entries.len() - self.cached.len();
-        let mut file = None;
+        let uncached = self.uncached();
+        if self.place_of(start) > uncached + self.cached.len() / 2 {
+            // The reader has caught up. One that has only just reached the cache may fall behind again.
+            *cursor = Cursor::default();
+        }
         (self.place_of(start)..self.place_of(end)).map(move |place| {
-            let slot = self.entries[place];
             let payload = match place.checked_sub(uncached) {
                 Some(place) => self.cached[place].clone(),
-                None => self.read_file(slot, &mut file)?,
+                None => {
+                    self.cache_misses += 1;
+                    self.read_file(place, cursor)?
+                }
             };
-            Ok((slot.id, payload))
+            Ok((self.entries[place].id, payload))
         })
+    }
+
+    /// The number of entries that are only in the files.
+    fn uncached(&self) -> usize {
+        self.entries.len() - self.cached.len()
     }
 
     /// Returns the place in `entries` of the first entry from this index on.
@@ -198,33 +305,41 @@ impl Contents {
         place.min(self.entries.len())
     }
 
-    /// Reads an entry from its segment. `open` keeps the segment that was read last, and its offset.
-    fn read_file(
-        &mut self,
+    /// The number of entries that begin at least this many whole bytes before the end.
+    fn places_before(&self, bytes: u64) -> usize {
+        self.entries
+            .partition_point(|slot| self.whole.end - slot.whole_offset >= bytes)
+    }
+
+    fn read_file(&self, place: usize, cursor: &mut Cursor) -> io::Result<StoredPayload> {
+        let slot = self.entries[place];
+        self.in_file(slot, cursor, |cursor, at| match cursor.read(at)? {
+            (id, payload) if id == slot.id => Ok(payload),
+            _ => Err(damaged("another entry")),
+        })
+    }
+
+    /// Runs `read` on the location of an entry, and names that in its error.
+    fn in_file<T>(
+        &self,
         slot: Slot,
-        open: &mut Option<(u64, File)>,
-    ) -> io::Result<StoredPayload> {
-        self.cache_misses += 1;
+        cursor: &mut Cursor,
+        read: impl FnOnce(&mut Cursor, &Location<'_>) -> io::Result<T>,
+    ) -> io::Result<T> {
         let before = self.closed.partition_point(|full| full.ends <= slot.offset);
-        let begins = self.closed.get(before).map_or(self.open, |at| at.begins);
-        let path = || segment::path(&self.options.directory, begins);
-        let (_, file) = match open {
-            Some(same) if same.0 == begins => same,
-            _ => open.insert((begins, File::open(path())?)),
+        let at = Location {
+            directory: &self.options.directory,
+            segment: self.closed.get(before).map_or(self.open, |at| at.begins),
+            offset: slot.offset,
+            bytes: slot.bytes,
         };
-        let at = slot.offset - begins;
-        let mut bytes = vec![0; usize::try_from(slot.bytes).map_err(damaged)?];
-        file.read_exact_at(&mut bytes, at)?;
-        let found = match Record::decode(&bytes, &mut None) {
-            Ok((Record::Entry(id, payload), _)) if id == slot.id => return Ok(payload),
-            Ok(_) => "another record".to_owned(),
-            Err(error) => error.to_string(),
-        };
-        let (path, index) = (path(), slot.id.index);
-        let path = path.display();
-        Err(damaged(format!(
-            "entry {index}, byte {at} of {path}: {found}"
-        )))
+        read(cursor, &at).map_err(|error| {
+            *cursor = Cursor::default();
+            let (index, byte) = (slot.id.index, at.offset - at.segment);
+            let path = segment::path(at.directory, at.segment);
+            let text = format!("entry {index}, byte {byte} of {}: {error}", path.display());
+            io::Error::new(error.kind(), text)
+        })
     }
 
     /// The id of the entry with this index, if the log has it or has purged it last.
@@ -238,11 +353,15 @@ impl Contents {
         &self.state
     }
 
-    /// Last entry of the newest segment that is followed by at least `bytes` of log.
+    /// The last entry that is followed by at least this many whole bytes.
     pub(crate) fn index_before(&self, bytes: u64) -> Option<u64> {
-        let segments = self.closed.iter().rev();
-        let mut far = segments.filter(|segment| self.end - segment.ends >= bytes);
-        far.find_map(|segment| Some(segment.last?.index))
+        let place = self.places_before(bytes).checked_sub(2)?;
+        Some(self.entries[place].id.index)
+    }
+
+    /// Whole bytes that the start found unpurged, and that were written since.
+    pub(crate) fn growth(&self) -> u64 {
+        self.whole.end - self.whole.first
     }
 
     /// Bytes of the records in all segments.
@@ -250,9 +369,9 @@ impl Contents {
         self.end - self.closed.front().map_or(self.open, |first| first.begins)
     }
 
-    /// Bytes of the records that are not durable yet.
+    /// Whole bytes of the records that are not durable yet.
     pub(crate) fn unsynced_bytes(&self) -> u64 {
-        self.end - self.synced
+        self.whole.end - self.whole.synced
     }
 
     pub(crate) fn segments(&self) -> u64 {
@@ -268,4 +387,11 @@ impl Contents {
     pub(crate) fn cache_misses(&self) -> u64 {
         self.cache_misses
     }
+}
+
+fn payload_of(record: &Record) -> Option<StoredPayload> {
+    let Record::Entry(_, payload) = record else {
+        return None;
+    };
+    Some(payload.clone())
 }

@@ -12,6 +12,8 @@
 //! - A segment is cut to its records and synced before the next one has its name. So only the last segment can be torn, or
 //!   have other bytes after its records. [`super::tail`] cuts both off at the next start.
 //! - A spare's first record is replaced and synced before it gets a segment's name. So its old records are never read.
+//! - `log.synced` is durably past a state record that allows deltas before anything after that record is acknowledged.
+//!   An older program cannot read the record, and would otherwise cut it off as a torn end, with all that follows.
 //! - A segment loses its name only after the record that purges it is durable. That is durable too before the file changes.
 //!
 //! After an error nobody knows what the files hold: the log has to be opened again.
@@ -35,7 +37,7 @@ const BUFFER_BYTES: usize = 1 << 20;
 /// Zeros ahead of the records: as many as the file has bytes, within these bounds. The flush that writes them takes longer.
 const AHEAD_BYTES: (u64, u64) = (16 << 10, 128 << 10);
 /// Zeros for one call. Linux caches a file in pieces as large as its writes, and each later write dirties a whole piece.
-static ZEROS: [u8; 16 << 10] = [0; _];
+static ZEROS: [u8; 4 << 10] = [0; _];
 /// From this size on a write gains less than its zeros would cost.
 const LARGE_BYTES: usize = 64 << 10;
 
@@ -87,6 +89,10 @@ impl Files {
     /// Makes the changes durable. Blocks.
     pub(crate) fn write(&mut self, changes: Changes) -> io::Result<()> {
         let Changes { steps, purged } = changes;
+        let allows_deltas = steps.iter().any(|step| match step {
+            Step::Begin(state) | Step::Write(Record::State(state)) => state.has_deltas(),
+            Step::Write(_) => false,
+        });
         for step in steps {
             match step {
                 Step::Write(record) => record.encode(self.open.salt, &mut self.buffer)?,
@@ -98,7 +104,11 @@ impl Files {
         }
         self.write_buffer()?;
         self.open.file.sync_data()?;
-        self.synced.note(self.end());
+        if allows_deltas {
+            self.synced.note_durably(self.end())?;
+        } else {
+            self.synced.note(self.end());
+        }
         if purged.is_empty() {
             return Ok(());
         }

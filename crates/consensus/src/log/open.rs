@@ -43,6 +43,7 @@ pub(crate) fn open_log(options: &LogOptions) -> io::Result<(Contents, Files)> {
         (open, salt) = (begins, segment::salt(&bytes));
     }
     begins_where_purged(&contents)?;
+    contents.end_replay()?;
     let mut files = Files::open(directory, open, salt.unwrap_or_default(), lock)?;
     identify(&mut contents, options.node)?;
     files.write(contents.take())?;
@@ -118,6 +119,9 @@ fn identify(log: &mut Contents, node: NodeId) -> io::Result<()> {
     if state.vote.is_some() || state.last.is_some() {
         return Err(damaged("the log does not say whose it is"));
     }
-    state.identity = Some(LogIdentity { node });
+    state.identity = Some(LogIdentity {
+        node,
+        has_deltas: false,
+    });
     log.write(Record::State(state))
 }

@@ -8,10 +8,13 @@ use std::io::{self, Write};
 use codeq::{Decode, Encode};
 
 use crate::codec::{LogIdentity, StoredLogId, StoredPayload, StoredVote, damaged, take};
+use crate::delta::Delta;
 
 const STATE_VERSION: u8 = 1;
 /// Salt and CRC.
 const TRAILER_BYTES: usize = 8;
+/// Bytes of an entry's record around the body of its payload: type, log id, kind, length, and the trailer.
+pub(crate) const ENTRY_FRAME_BYTES: usize = 4 + 16 + 5 + TRAILER_BYTES;
 
 /// A number that all records of a segment share. It distinguishes them from the records that the file held before it
 /// was reused.
@@ -24,6 +27,8 @@ pub(crate) struct Salt(pub(crate) u32);
 pub(crate) enum Record {
     Vote(StoredVote),
     Entry(StoredLogId, StoredPayload),
+    /// An entry whose payload needs the deltas before it in the segment.
+    Delta(StoredLogId, Delta),
     Committed(StoredLogId),
     /// Entries after this one are gone.
     Truncated(Option<StoredLogId>),
@@ -82,6 +87,7 @@ impl Record {
             Self::Entry(id, payload) => {
                 put_type(w, 1)? + id.encode(&mut *w)? + payload.encode(w)?
             }
+            Self::Delta(id, delta) => put_type(w, 1)? + id.encode(&mut *w)? + delta.put(w)?,
             Self::Committed(id) => put_type(w, 2)? + id.encode(w)?,
             Self::Truncated(kept) => put_type(w, 3)? + kept.encode(w)?,
             Self::Purged(id) => put_type(w, 4)? + id.encode(w)?,
@@ -123,7 +129,13 @@ impl Record {
     fn get(r: &mut &[u8]) -> io::Result<Self> {
         Ok(match u32::from_be_bytes(take(r)?) {
             0 => Self::Vote(Decode::decode(r)?),
-            1 => Self::Entry(Decode::decode(&mut *r)?, Decode::decode(r)?),
+            1 => {
+                let id = Decode::decode(&mut *r)?;
+                match Delta::get(r)? {
+                    Some(delta) => Self::Delta(id, delta),
+                    None => Self::Entry(id, Decode::decode(r)?),
+                }
+            }
             2 => Self::Committed(Decode::decode(r)?),
             3 => Self::Truncated(Decode::decode(r)?),
             4 => Self::Purged(Decode::decode(r)?),
@@ -150,6 +162,11 @@ fn put_type(w: &mut impl Write, number: u32) -> io::Result<usize> {
 }
 
 impl LogState {
+    /// Whether transactions are written as deltas.
+    pub(crate) fn has_deltas(&self) -> bool {
+        self.identity.as_ref().is_some_and(|it| it.has_deltas)
+    }
+
     /// Whether `record` may come next.
     pub(crate) fn check(&self, record: &Record) -> Result<(), InvalidRecord> {
         let Self {
@@ -166,7 +183,9 @@ impl LogState {
             Record::Vote(next) if !is_as_new(next) => {
                 (format!("{next:?}"), format!("one not before {vote:?}"))
             }
-            Record::Entry(id, _) if last.is_some_and(|last| !follows(id, last)) => {
+            Record::Entry(id, _) | Record::Delta(id, _)
+                if last.is_some_and(|last| !follows(id, last)) =>
+            {
                 (format!("entry {id:?}"), format!("the one after {last:?}"))
             }
             Record::Committed(id) if !(*committed..=*last).contains(&Some(*id)) => {
@@ -179,6 +198,7 @@ impl LogState {
             }
             Record::Vote(_)
             | Record::Entry(..)
+            | Record::Delta(..)
             | Record::Committed(_)
             | Record::Truncated(_)
             | Record::Purged(_)
@@ -191,7 +211,7 @@ impl LogState {
     pub(crate) fn apply(&mut self, record: &Record) {
         match record {
             Record::Vote(vote) => self.vote = Some(vote.clone()),
-            Record::Entry(id, _) => self.last = Some(*id),
+            Record::Entry(id, _) | Record::Delta(id, _) => self.last = Some(*id),
             Record::Committed(id) => self.committed = Some(*id),
             Record::Truncated(kept) => self.last = self.last.min(*kept),
             Record::Purged(id) => {

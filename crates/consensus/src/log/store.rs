@@ -14,7 +14,7 @@
 mod group_commit;
 
 use std::fmt::Debug;
-use std::ops::{Bound, RangeBounds};
+use std::ops::{Bound, RangeBounds, RangeInclusive};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
@@ -31,7 +31,7 @@ use tokio::sync::{Notify, oneshot};
 
 use self::group_commit::{FlushState, Waiters};
 use super::flush_stats::FlushStats;
-use super::{Contents, Files, LogOptions, Record, open_log};
+use super::{Contents, Cursor, Files, LogOptions, Record, open_log};
 use crate::codec::{StoredLogId, StoredPayload, StoredVote, damaged};
 use crate::failure::Failure;
 use crate::types::{Cell, CellEntry, CellVote, LogId};
@@ -46,11 +46,22 @@ const READ_ENTRIES_MAX: u64 = 1024;
 const UNFLUSHED_BYTES_MAX: u64 = 512 << 20;
 
 /// The log. Clones share it.
-#[derive(Clone)]
 pub(crate) struct LogStore {
     shared: Arc<Shared>,
     /// Closes the log with the last clone, on whichever thread that happens.
-    _owner: Arc<Owner>,
+    owner: Arc<Owner>,
+    /// Each clone reads the files at its own place.
+    cursor: Cursor,
+}
+
+impl Clone for LogStore {
+    fn clone(&self) -> Self {
+        Self {
+            shared: Arc::clone(&self.shared),
+            owner: Arc::clone(&self.owner),
+            cursor: Cursor::default(),
+        }
+    }
 }
 
 struct Owner(Arc<Shared>);
@@ -136,7 +147,8 @@ impl LogStore {
             failure,
         });
         let store = Self {
-            _owner: Arc::new(Owner(Arc::clone(&shared))),
+            cursor: Cursor::default(),
+            owner: Arc::new(Owner(Arc::clone(&shared))),
             shared,
         };
         store.shared.start_thread().map_err(failed)?;
@@ -187,7 +199,22 @@ impl LogStore {
         })
     }
 
-    /// Last entry of the newest segment that is followed by at least `bytes` of log.
+    /// Whether transactions are written as deltas.
+    pub(crate) fn has_deltas(&self) -> bool {
+        self.shared.state.lock().log.state().has_deltas()
+    }
+
+    /// Writes transactions as deltas from now on. Older programs then refuse the log.
+    pub(crate) fn enable_deltas(&self) -> io::Result<()> {
+        self.write("upgrade the log", |log, _| log.enable_deltas())
+    }
+
+    /// See [`Contents::growth`].
+    pub(crate) fn growth(&self) -> u64 {
+        self.shared.state.lock().log.growth()
+    }
+
+    /// The last entry that is followed by at least `bytes` of log, with pages counted whole.
     pub(crate) fn index_before(&self, bytes: u64) -> Option<u64> {
         self.shared.state.lock().log.index_before(bytes)
     }
@@ -213,10 +240,22 @@ impl LogStore {
     }
 
     /// Entries from `start`, before `end`, at most [`READ_BYTES_MAX`] or one. Stops at the end of the log.
-    fn read(&self, start: u64, end: u64, bound: ReadBound) -> io::Result<Vec<CellEntry>> {
+    async fn read(&mut self, start: u64, end: u64, bound: ReadBound) -> io::Result<Vec<CellEntry>> {
+        let near = end.min(start.saturating_add(READ_ENTRIES_MAX + 1));
+        // The lock keeps the segment from being reused. Appends and other tasks get their turn between the steps.
+        let mut state = loop {
+            {
+                let state = self.shared.lock_open()?;
+                if state.log.seek(start, near, &mut self.cursor)? {
+                    break state;
+                }
+                MutexGuard::unlock_fair(state);
+            }
+            tokio::task::yield_now().await;
+        };
         let mut entries = Vec::new();
         let mut bytes = 0;
-        for record in self.shared.lock_open()?.log.read(start, end) {
+        for record in state.log.read(start, end, &mut self.cursor) {
             let (log_id, payload) = record?;
             bytes += payload.cached_bytes();
             let full = bytes > READ_BYTES_MAX as u64 || entries.len() as u64 >= READ_ENTRIES_MAX;
@@ -314,7 +353,7 @@ impl RaftLogReader<Cell> for LogStore {
         RB: RangeBounds<u64> + Clone + Debug + OptionalSend,
     {
         let (start, end) = half_open(&range);
-        self.read(start, end, ReadBound::All)
+        self.read(start, end, ReadBound::All).await
     }
 
     async fn limited_get_log_entries(
@@ -322,7 +361,7 @@ impl RaftLogReader<Cell> for LogStore {
         start: u64,
         end: u64,
     ) -> io::Result<Vec<CellEntry>> {
-        let mut entries = self.read(start, end, ReadBound::Batch)?;
+        let mut entries = self.read(start, end, ReadBound::Batch).await?;
         // The entry was purged while a follower's stream was ending. Return no entries rather than a gap, which the
         // follower would take for the log.
         if entries.first().is_some_and(|first| first.index() != start) {
@@ -339,10 +378,9 @@ impl RaftLogReader<Cell> for LogStore {
     where
         RB: RangeBounds<u64> + Clone + Debug + OptionalSend,
     {
-        let store = self.clone();
         let (start, end) = half_open(&range);
-        let batches = stream::try_unfold((store, start), move |(store, start)| async move {
-            let batch = store.read(start, end, ReadBound::Batch)?;
+        let batches = stream::try_unfold((self, start), move |(store, start)| async move {
+            let batch = store.read(start, end, ReadBound::Batch).await?;
             match (batch.first(), batch.last()) {
                 (Some(first), _) if first.index() != start => {
                     let got = first.index();
@@ -359,6 +397,19 @@ impl RaftLogReader<Cell> for LogStore {
             Ok(entries) => stream::iter(entries.into_iter().map(Ok).collect::<Vec<_>>()),
             Err(error) => stream::iter(vec![Err(error)]),
         })
+    }
+
+    /// Returns the last id of each term from the index. openraft's own search would jump about in the files.
+    async fn get_key_log_ids(&mut self, range: RangeInclusive<LogId>) -> io::Result<Vec<LogId>> {
+        let log = &self.shared.lock_open()?.log;
+        let mut ids: Vec<StoredLogId> = Vec::new();
+        for index in range.start().index..=range.end().index {
+            let missing = || damaged(format!("entry {index} is not in the log"));
+            let id = log.id_at(index).ok_or_else(missing)?;
+            ids.pop_if(|last| last.term == id.term);
+            ids.push(id);
+        }
+        Ok(ids.into_iter().map(LogId::from).collect())
     }
 
     async fn read_vote(&mut self) -> io::Result<Option<CellVote>> {

@@ -55,6 +55,12 @@ impl Synced {
         Ok(Self(file))
     }
 
+    /// Records durably that the log is synced up to `end`.
+    pub(crate) fn note_durably(&self, end: u64) -> io::Result<()> {
+        self.0.write_all_at(&encode(end), 0)?;
+        self.0.sync_data()
+    }
+
     /// Records that the log is synced up to `end`.
     pub(crate) fn note(&self, end: u64) {
         // After an error the file stays behind, which is harmless. Other writes will notice a failing disk.

@@ -8,11 +8,12 @@ use std::path::{Path, PathBuf};
 use openraft::EntryPayload;
 use tempfile::TempDir;
 use tidemark_engine::Severity;
-use tidemark_protocol::NodeId;
+use tidemark_protocol::{DatabaseId, NodeId};
 
 use super::*;
 use crate::Command;
 use crate::codec::{StoredLogId, StoredPayload};
+use crate::delta::tests::{golden_payloads, seeded, update};
 use crate::offline::log_check::check_log;
 use crate::testing::transaction;
 
@@ -68,7 +69,12 @@ impl Log {
     fn append(&mut self, term: u64, pages: u32) {
         let index = self.contents.state().last.map_or(0, |last| last.index + 1);
         let id = StoredLogId { term, index };
-        self.write(Record::Entry(id, payload(id, pages)));
+        let payload = if self.contents.state().has_deltas() && !index.is_multiple_of(4) {
+            update(DatabaseId::CATALOGUE, term * 300 + index, pages)
+        } else {
+            payload(id, pages)
+        };
+        self.write(Record::Entry(id, payload));
     }
 
     fn write(&mut self, record: Record) {
@@ -82,7 +88,7 @@ impl Log {
 
     fn entries(&mut self) -> Vec<(StoredLogId, StoredPayload)> {
         self.contents
-            .read(0, u64::MAX)
+            .read(0, u64::MAX, &mut Cursor::default())
             .map(Result::unwrap)
             .collect()
     }
@@ -159,10 +165,19 @@ fn without_the_synced_offset_old_bytes_are_still_told_from_a_damaged_record() {
 /// Each flush is cut short by a power failure in several ways, and some lives go on from one of them.
 #[test]
 fn whatever_sectors_of_a_flush_reach_the_disk_the_log_keeps_what_was_durable() {
-    let seed = std::env::var("TIDEMARK_SEED").map_or(7, |seed| seed.parse().unwrap());
-    eprintln!("TIDEMARK_SEED={seed}");
-    let mut random = fastrand::Rng::with_seed(seed);
+    check_power_failures(Log::on(&Disk::new()));
+}
+
+#[test]
+fn deltas_survive_power_failures_truncations_and_purges() {
     let mut log = Log::on(&Disk::new());
+    log.contents.enable_deltas().unwrap();
+    log.flush();
+    check_power_failures(log);
+}
+
+fn check_power_failures(mut log: Log) {
+    let mut random = seeded();
     let (mut term, mut in_reused) = (1, 0);
     for _ in 0..300 {
         let held = log.entries();
@@ -277,4 +292,78 @@ fn the_golden_segment_of_version_2_is_read_and_written_the_same() {
     assert_eq!(log.entries(), [(id(9), blank)]);
     assert_eq!(log.contents.state().committed, Some(id(9)));
     assert_eq!(log.salt(), SALT);
+}
+
+#[test]
+fn the_golden_segment_of_version_3_is_read_and_written_the_same() {
+    let golden = Path::new(env!("CARGO_MANIFEST_DIR")).join("testdata/log-3.wal");
+    let ids = (0..).map(|index| StoredLogId { term: 3, index });
+    let entries: Vec<_> = ids.zip(golden_payloads()).collect();
+    let mut log = Log::on(&Disk::new());
+    log.contents.enable_deltas().unwrap();
+    for (id, payload) in entries.clone() {
+        log.write(Record::Entry(id, payload));
+    }
+    log.flush();
+    let name = segment::path(Path::new("log"), 0);
+    let written = &log.disk()[&name][..usize::try_from(log.files.end()).unwrap()];
+    let golden = std::fs::read(golden).unwrap();
+    assert!(written == golden);
+    assert_eq!(Log::on(&Disk::from([(name, golden)])).entries(), entries);
+}
+
+/// A follower that is behind reads in batches, and asks for each again.
+#[test]
+fn reading_deltas_in_order_passes_a_segment_once_and_bounds_count_whole_pages() {
+    const COUNT: u64 = 6000;
+    let home = tempfile::tempdir().unwrap();
+    let options = LogOptions {
+        directory: home.path().join("log"),
+        node: NodeId(1),
+        cache_bytes: 100_000,
+        cache_entries: 100,
+        segment_bytes: 4 << 20,
+        is_used: false,
+    };
+    let id = |index| StoredLogId { term: 1, index };
+    let entry = |index| match index {
+        // Longer than a step of the cursor, and too long for a delta.
+        50 => payload(id(index), 300),
+        _ => update(DatabaseId::CATALOGUE, index, 1 + u32::from(index % 3 == 0)),
+    };
+    for indexes in [0..1000, 1000..COUNT] {
+        let (mut log, mut files) = open_log(&options).unwrap();
+        if indexes.start == 0 {
+            log.enable_deltas().unwrap();
+        }
+        for index in indexes {
+            log.write(Record::Entry(id(index), entry(index))).unwrap();
+        }
+        assert!(log.unsynced_bytes() > 1000 * 4096);
+        log.write(Record::Purged(id(999))).unwrap();
+        files.write(log.take()).unwrap();
+    }
+    let (mut log, _files) = open_log(&options).unwrap();
+    assert_eq!(log.segments(), 2);
+    assert!(log.bytes() < 310 * 4096 + COUNT * 180, "{}", log.bytes());
+    let whole = Record::Entry(id(0), entry(0)).bytes().unwrap();
+    assert_eq!(log.growth() / whole, COUNT - 1000);
+    assert_eq!(log.index_before(10 * whole), Some(COUNT - 11));
+    let mut cursor = Cursor::default();
+    assert_eq!(log.read(COUNT - 20, COUNT, &mut cursor).count(), 20);
+    assert_eq!(log.cache_misses(), 0, "the uncommitted end is in memory");
+    let mut steps = |start| {
+        let seeks = std::iter::repeat_with(|| log.seek(start, start + 100, &mut cursor).unwrap());
+        let steps = seeks.take_while(|is_there| !is_there).count();
+        let read = log
+            .read(start, start + 100, &mut cursor)
+            .map(Result::unwrap);
+        assert!(read.eq((start..start + 100).map(|index| (id(index), entry(index)))));
+        steps
+    };
+    assert!(steps(2000) > 1);
+    for start in (2100..COUNT).step_by(100) {
+        assert_eq!([steps(start), steps(start - 50)], [0, 0], "at {start}");
+    }
+    assert!(steps(1000) > 0);
 }

@@ -2,7 +2,7 @@
 //!
 //! It decodes every record of every segment and checks what a start checks: CRCs, no gap between segments, consecutive
 //! entries, and terms and votes that never go back. A start stops at the first bad record, while this continues behind
-//! it.
+//! it. It also decodes every delta, and counts those that damage has made useless.
 //!
 //! Everything that was synced must be there: all bytes up to the offset in `log.synced`, a log at all if `applied`
 //! names an entry, and all entries that were not purged. A torn end behind that is no damage, because the next start
@@ -19,6 +19,7 @@ use tidemark_engine::Finding;
 use tidemark_protocol::NodeId;
 
 use crate::codec::StoredLogId;
+use crate::delta::Decoder;
 use crate::log::synced::Synced;
 use crate::log::{LogState, Record, Salt, segment, synced};
 use crate::state_machine::applied::Applied;
@@ -282,18 +283,29 @@ struct SegmentScan<'a> {
 
 impl SegmentScan<'_> {
     fn all(&mut self) {
-        let mut at = 0;
+        let (mut at, mut decoder) = (0, Decoder::default());
+        let (mut first_lost, mut lost) = (None, 0);
         while at < self.bytes.len() {
             match Record::decode(&self.bytes[at..], &mut self.salt) {
                 Ok((record, length)) => {
+                    if let Record::Delta(_, delta) = &record
+                        && decoder.decode(delta).is_err()
+                    {
+                        first_lost.get_or_insert(at);
+                        lost += 1;
+                    }
                     self.record(&record, at);
                     at += length;
                 }
                 Err(error) => match self.stopped(at, &error) {
                     Some(next) => at = next,
-                    None => return,
+                    None => break,
                 },
             }
+        }
+        if let Some(at) = first_lost {
+            let found = format!("entries that cannot be decoded, {lost} in all");
+            self.damage(at, found, "the earlier versions of their pages");
         }
     }
 

@@ -25,9 +25,10 @@ use std::sync::Arc;
 use tidemark_engine::{Spill, genesis_position};
 use tidemark_host::{Threads, wait_on};
 use tidemark_protocol::transaction::{Arriving, TransactionHeader};
-use tidemark_protocol::{DatabaseId, Position, Term, Transaction};
+use tidemark_protocol::{DatabaseId, PAGE_SIZE, Position, Term, Transaction};
 
-use super::salvage::{Entry, Kind, Place, SalvagedLog, TRANSACTION_BYTES_MIN};
+use super::place::Place;
+use super::salvage::{Entry, Kind, SalvagedLog, TRANSACTION_BYTES_MIN};
 use crate::codec::damaged;
 use crate::entry::Proposal;
 use crate::entry::interleaved_reassembly::{InterleavedReassembly, OwnCommand};
@@ -173,13 +174,25 @@ impl Replay {
         let voters = logs.iter().map(|log| log.voters).max().unwrap_or(0);
         let sound = logs.iter().filter(|log| log.lost_bytes == 0);
         self.has_majority = voters > 0 && sound.count() > voters / 2;
+        // A delta's length differs from log to log, so only the least that it can be accounts for lost bytes.
+        let has_deltas = logs.iter().any(|log| log.has_deltas);
+        let least = if has_deltas {
+            TRANSACTION_BYTES_MIN
+        } else {
+            PAGE_SIZE as u64
+        };
+        let length = |entry: &Entry| match entry.kind {
+            Kind::Transaction(_) if has_deltas => least,
+            Kind::Transaction(_) | Kind::Chunk | Kind::Other => entry.place.length(),
+        };
         for log in logs.iter().filter(|log| log.lost_bytes > 0) {
             let after = log.state.last.map_or(0, |last| last.index + 1);
             let later = entries.range(after.max(first)..);
-            let found: u64 = later.map(|(_, entry)| entry.place.length()).sum();
+            let found: u64 = later.map(|(_, entry)| length(entry)).sum();
             // A manifest stands for entries of unknown length.
-            let found = found + (first.saturating_sub(after) + 1) * TRANSACTION_BYTES_MIN;
-            let is_made_up_for = found > log.lost_bytes || self.has_majority && end > after;
+            let found = found + first.saturating_sub(after) * least;
+            let is_made_up_for =
+                found > 0 && found + least > log.lost_bytes || self.has_majority && end > after;
             if !is_made_up_for {
                 let text = log.damage().last().map_or("", String::as_str);
                 self.gaps.push(format!("the end of a log is lost ({text})"));

@@ -1,34 +1,36 @@
 //! Reads whatever is left of a voter's log. It writes nothing, and keeps only an index of the entries in memory.
 //!
 //! As at a start, a bad record behind the offset in `log.synced` is a torn end. Any other is damage: reading continues
-//! at the next sound record, and [`super::replay`] judges what the gap costs.
+//! at the next sound record, and [`super::replay`] judges what the gap costs. A delta that needs a damaged record is
+//! lost too, but still names its database and position.
 //!
 //! A crash neither removes nor damages `log.synced`. Without that file, a log that ends within a record may have been
 //! cut anywhere.
 
 use std::collections::BTreeMap;
-use std::fs::File;
 use std::io;
 use std::ops::Range;
-use std::os::unix::fs::FileExt;
 use std::path::Path;
 use std::sync::Arc;
 
 use bytes::Buf;
 use openraft::EntryPayload;
+use parking_lot::Mutex;
 use tidemark_protocol::transaction::{TransactionHeader, get_position};
-use tidemark_protocol::{DatabaseId, PAGE_SIZE, Position};
+use tidemark_protocol::{DatabaseId, Position};
 
 use super::log_check::{looks_unfinished, next_record};
-use crate::codec::{StoredLogId, damaged};
+use super::place::{Chains, Place};
+use crate::codec::StoredLogId;
+use crate::delta::{self, Decoder};
 use crate::entry::Proposal;
 use crate::log::synced::Synced;
-use crate::log::{LogState, Record, segment, synced};
+use crate::log::{ENTRY_FRAME_BYTES, LogState, Record, segment, synced};
 use crate::state_machine::applied::Applied;
 use crate::{Command, Manifest, ManifestFile};
 
-/// Fewer bytes than a page cannot hold a transaction.
-pub(crate) const TRANSACTION_BYTES_MIN: u64 = PAGE_SIZE as u64;
+/// Fewer bytes than this cannot hold a transaction.
+pub(crate) const TRANSACTION_BYTES_MIN: u64 = (ENTRY_FRAME_BYTES + delta::HEADER_BYTES) as u64;
 
 /// What is left of the log of one voter.
 #[derive(Debug, Default)]
@@ -45,6 +47,9 @@ pub struct SalvagedLog {
     pub(crate) lost_bytes: u64,
     /// Whether `log.synced` is missing or damaged.
     lacks_synced: bool,
+    /// Whether any record shows that the log uses deltas.
+    pub(crate) has_deltas: bool,
+    chains: Arc<Mutex<Chains>>,
     damage: Vec<String>,
 }
 
@@ -64,13 +69,6 @@ pub(crate) enum Kind {
     Chunk,
     /// A blank or a membership.
     Other,
-}
-
-/// Where the record of an entry lies.
-#[derive(Clone, Debug)]
-pub(crate) struct Place {
-    path: Arc<Path>,
-    bytes: Range<usize>,
 }
 
 impl SalvagedLog {
@@ -152,12 +150,29 @@ impl SalvagedLog {
     /// `synced` counts from the beginning of this segment.
     fn read_segment(&mut self, path: &Arc<Path>, bytes: &[u8], synced: Option<u64>, is_last: bool) {
         let (mut at, mut salt) = (0, None);
+        let (mut decoder, mut has_lost_delta) = (Decoder::default(), false);
         while at < bytes.len() {
             let rest = &bytes[at..];
             let error = match Record::decode(rest, &mut salt) {
-                Ok((record, length)) => {
-                    let (path, bytes) = (Arc::clone(path), at..at + length);
-                    self.add(&record, Place { path, bytes });
+                Ok((mut record, length)) => {
+                    let place = Place {
+                        path: Arc::clone(path),
+                        bytes: at..at + length,
+                        chains: Arc::clone(&self.chains),
+                    };
+                    if let Record::Delta(id, delta) = &record {
+                        self.has_deltas = true;
+                        place.add_to_chain(delta.database());
+                        if let Ok(payload) = decoder.decode(delta) {
+                            record = Record::Entry(*id, payload);
+                        } else if !std::mem::replace(&mut has_lost_delta, true) {
+                            self.damage.push(format!(
+                                "{} has entries from byte {at} on that build on a damaged one",
+                                path.display()
+                            ));
+                        }
+                    }
+                    self.add(&record, place);
                     at += length;
                     continue;
                 }
@@ -219,6 +234,13 @@ impl SalvagedLog {
                 // From here on the gap shows in the indexes.
                 self.lost_bytes = 0;
             }
+            // It could not be decoded.
+            Record::Delta(id, delta) => {
+                self.forget_from(id.index);
+                self.hints
+                    .insert(id.index, (delta.database(), delta.next()));
+                self.lost_bytes = 0;
+            }
             Record::Truncated(kept) => self.forget_from(kept.map_or(0, |kept| kept.index + 1)),
             // A voter that installs a snapshot purges entries that it never had, and keeps none that differ.
             Record::Purged(id)
@@ -234,6 +256,7 @@ impl SalvagedLog {
             Record::Vote(_) | Record::Committed(_) | Record::Purged(_) | Record::State(_) => {}
         }
         self.state.apply(record);
+        self.has_deltas |= self.state.has_deltas();
     }
 
     fn forget_from(&mut self, index: u64) {
@@ -264,25 +287,4 @@ fn hint(
     let hint = (DatabaseId::from_bytes(database), next);
     (is_transaction && follows && is_alone && is_step)
         .then_some((StoredLogId { term, index }, hint))
-}
-
-impl Place {
-    pub(crate) fn length(&self) -> u64 {
-        self.bytes.len() as u64
-    }
-
-    /// Reads the proposal of the entry again.
-    pub(crate) fn read(&self) -> io::Result<Proposal> {
-        let read = || {
-            let mut bytes = vec![0; self.bytes.len()];
-            File::open(&self.path)?.read_exact_at(&mut bytes, self.bytes.start as u64)?;
-            if let (Record::Entry(_, payload), _) = Record::decode(&bytes, &mut None)?
-                && let EntryPayload::Normal(proposal) = payload.0
-            {
-                return Ok(proposal);
-            }
-            Err(damaged("the entry has changed"))
-        };
-        read().map_err(|error| damaged(format!("cannot read {}: {error}", self.path.display())))
-    }
 }

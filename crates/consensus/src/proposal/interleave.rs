@@ -10,28 +10,25 @@
 //! One command at a time is interleaved. Later proposals may overtake it, so a caller must wait for its outcome before
 //! it proposes anything that builds on it.
 
-use std::collections::{HashSet, VecDeque};
+use std::collections::VecDeque;
 use std::time::Duration;
 
 use bytes::Bytes;
 use tidemark_protocol::{Incarnation, NodeId, Term};
 use tokio::sync::oneshot;
-use tokio::time::{sleep, timeout};
+use tokio::time::sleep;
 
 use super::OVERHEAD_BYTES;
 use super::outcome::{Promise, Proposed, Refusal};
 use crate::entry::Proposal;
 use crate::entry::chunk::{COMMAND_BYTES_MAX, Chunk};
 use crate::entry::command::KIND_INTERLEAVED;
-use crate::rpc::message::{Request, Response};
 use crate::{Command, Consensus, TransportError};
 
 /// Chunks in flight at a time.
 const AHEAD_MAX: usize = 4;
 /// Pause before a refused chunk is sent again.
 const PAUSE: Duration = Duration::from_millis(20);
-/// Time for a member to say what it can read.
-const ASK_WAIT: Duration = Duration::from_secs(2);
 
 impl Consensus {
     /// Whether the chunks of a command of this size are interleaved with other entries.
@@ -41,7 +38,10 @@ impl Consensus {
 
     /// Records that a member reads interleaved chunks. The leader then need not ask it, and it may be down.
     pub fn note_supports_interleaving(&self, member: Incarnation) {
-        self.inner.interleaving_members.lock().insert(member);
+        self.inner
+            .kinds_read
+            .lock()
+            .insert((member, KIND_INTERLEAVED));
     }
 
     /// Proposes a command in interleaved chunks, if all members can read them. `done` is called once.
@@ -82,26 +82,9 @@ impl Consensus {
         let inner = &*self.inner;
         let membership = inner.metrics().membership_config;
         for (id, member) in membership.nodes() {
-            let known = |readers: &HashSet<_>| readers.contains(&member.incarnation);
-            if *id == inner.node.0 || known(&inner.interleaving_members.lock()) {
-                continue;
-            }
-            let node = NodeId(*id);
-            let failed = |reason: String| TransportError {
-                node,
-                address: member.address.clone(),
-                reason,
-            };
-            let question = Request::Capabilities.encode();
-            let question = question.map_err(|error| failed(error.to_string()))?;
-            let asked = inner.transport.call(node, member, question, ASK_WAIT);
-            let answer = timeout(ASK_WAIT, asked).await;
-            let answer = answer.map_err(|late| failed(late.to_string()))??;
-            match Response::decode(&answer) {
-                Ok(Response::Capabilities { kind }) if kind >= KIND_INTERLEAVED => {}
-                answer => return Err(failed(format!("it answered {answer:?}"))),
-            }
-            inner.interleaving_members.lock().insert(member.incarnation);
+            inner
+                .reads_kind(NodeId(*id), member, KIND_INTERLEAVED)
+                .await?;
         }
         Ok(())
     }

@@ -38,8 +38,9 @@ use tokio::time::{Instant, timeout_at};
 
 use super::message::{Request, Response};
 use super::network::{APPEND_WAIT, Peer, send_timeout};
+use crate::codec::StoredPayload;
 use crate::transport::IN_FLIGHT_COUNT_MAX;
-use crate::types::{Cell, LogId};
+use crate::types::{Cell, CellEntry, LogId};
 use crate::{Channel, TransportError};
 
 /// Nothing more is sent while this many bytes have no response.
@@ -180,8 +181,6 @@ where
                 .unreachable(&"it is further behind than the log is kept for"));
         }
         let last = request.entries.last().map_or(before, |e| Some(e.log_id));
-        let message = Request::Append(request).encode();
-        let message = message.map_err(|error| self.peer.unreachable(&error))?;
         let connection = &mut self.peer.connection;
         let is_closed = |kept: &Channel| kept.requests.is_closed();
         if self.in_flight.is_empty() && connection.channel.as_ref().is_some_and(is_closed) {
@@ -191,13 +190,23 @@ where
             Some(open) => open,
             None => open(self.peer).await?,
         };
-        let channel = self.peer.connection.channel.insert(channel);
-        let bytes = message.len() as u64;
+        // Pages count whole, as they do in the follower's memory.
+        let whole = |entry: &CellEntry| StoredPayload(entry.payload.clone()).cached_bytes();
+        let bytes: u64 = request.entries.iter().map(whole).sum();
+        // From here on the message is sent or the channel is dropped: the follower must get every delta.
+        let request = Request::Append(request);
+        let message = match channel.encoder.upgrade() {
+            Some(encoder) => request.encode_with(Some(&mut encoder.lock())),
+            None => request.encode(),
+        };
+        let message = message.map_err(|error| self.peer.unreachable(&error))?;
+        self.peer.sent_bytes.inc_by(message.len() as u64);
         // The messages ahead of it have to arrive first.
-        let ahead = usize::try_from(self.in_flight_bytes).unwrap_or(usize::MAX);
-        let due = Instant::now() + send_timeout(ahead.saturating_add(message.len()));
+        let ahead = usize::try_from(self.in_flight_bytes + bytes).unwrap_or(usize::MAX);
+        let due = Instant::now() + send_timeout(ahead);
         let sent = channel.requests.try_send(message);
         sent.map_err(|error| self.peer.unreachable(&error))?;
+        self.peer.connection.channel = Some(channel);
         self.in_flight_bytes += bytes;
         self.in_flight.push_back(InFlight {
             before,

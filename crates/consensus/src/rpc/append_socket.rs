@@ -5,8 +5,12 @@
 //!
 //! The leader opens a connection to a follower when it has something to send, keeps it, and opens another when it ends.
 //! The follower closes it after a minute without a message, which costs the leader one handshake.
+//!
+//! If the handshake's response has [`DELTAS`], transactions go as [deltas](crate::delta) against what this connection
+//! has carried.
 
 use std::pin::pin;
+use std::sync::Arc;
 use std::time::Duration;
 
 use axum::extract::ws::{self, WebSocket};
@@ -31,6 +35,8 @@ use crate::{Channel, Consensus};
 pub(crate) const ANSWER_BYTES_MAX: usize = 64 << 10;
 /// The path of the WebSocket for appends.
 pub(crate) const APPEND_PATH: &str = "/tidemark/v1/raft/append";
+/// The header and value by which a follower says that it reads deltas.
+pub(crate) const DELTAS: (&str, &str) = ("tidemark-deltas", "1");
 /// Time without a message after which a connection is closed.
 const IDLE_MAX: Duration = Duration::from_secs(60);
 /// Time for sending a response.
@@ -59,7 +65,7 @@ pub(crate) async fn open(
         .max_message_size(Some(ANSWER_BYTES_MAX))
         .max_frame_size(Some(ANSWER_BYTES_MAX));
     let shaken = tokio_tungstenite::client_async_with_config(request, stream, Some(limits)).await;
-    let (socket, _response) = shaken.map_err(|error| {
+    let (socket, response) = shaken.map_err(|error| {
         if let tungstenite::Error::Http(refusal) = &error {
             let text = refusal.body().as_deref().unwrap_or_default();
             let text = String::from_utf8_lossy(text);
@@ -70,8 +76,21 @@ pub(crate) async fn open(
 
     let (requests, outgoing) = mpsc::channel(IN_FLIGHT_COUNT_MAX);
     let (incoming, answers) = mpsc::channel(IN_FLIGHT_COUNT_MAX);
-    tokio::spawn(eager(carry(socket, outgoing, incoming)));
-    Ok(Channel { requests, answers })
+    let reads_deltas = response
+        .headers()
+        .get(DELTAS.0)
+        .is_some_and(|it| it == DELTAS.1);
+    let owned = reads_deltas.then(Arc::default);
+    let encoder = owned.as_ref().map(Arc::downgrade).unwrap_or_default();
+    tokio::spawn(eager(async move {
+        carry(socket, outgoing, incoming).await;
+        drop(owned);
+    }));
+    Ok(Channel {
+        requests,
+        answers,
+        encoder,
+    })
 }
 
 /// Carries messages until the channel is dropped or the connection ends.

@@ -15,7 +15,7 @@ use tokio::time::Instant;
 use super::message::{Request, Response};
 use crate::Consensus;
 use crate::consensus::Inner;
-use crate::entry::command::KIND_INTERLEAVED;
+use crate::delta::{Decoder, KIND_DELTA};
 use crate::error::RpcError;
 use crate::types::Cell;
 
@@ -36,9 +36,7 @@ impl Consensus {
             }
             Request::Vote(vote) => Response::Vote(raft.vote(vote).await.map_err(stopped)?),
             Request::PreVote(vote) => Response::Vote(raft.pre_vote(vote).await.map_err(stopped)?),
-            Request::Capabilities => Response::Capabilities {
-                kind: KIND_INTERLEAVED,
-            },
+            Request::Capabilities => Response::Capabilities { kind: KIND_DELTA },
             Request::Transfer(transfer) => {
                 let told = raft.handle_transfer_leader(transfer).await;
                 let accepted = told.map_err(|_fatal| RpcError::Stopped)?.is_ok();
@@ -108,8 +106,8 @@ impl Consensus {
     ) -> impl Stream<Item = Result<Bytes, RpcError>> + Send + 'static {
         let unreadable = Arc::new(OnceLock::new());
         let found = Arc::clone(&unreadable);
-        let appends = requests.scan((), move |(), message| {
-            let append = match Request::decode(&message) {
+        let appends = requests.scan(Decoder::default(), move |decoder, message| {
+            let append = match Request::decode_with(&message, decoder) {
                 Ok(Request::Append(append)) => Some(append),
                 Ok(_) => None,
                 Err(error) => {

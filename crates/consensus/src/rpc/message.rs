@@ -16,6 +16,7 @@ use crate::codec::{
     ADDRESS_BYTES_MAX, StoredLogId, StoredPayload, StoredVote, damaged, get_flag, get_log_id,
     get_membership, put_log_id, put_membership, take,
 };
+use crate::delta::{Decoder, Delta, Encoder};
 use crate::state_machine::applied::MANIFEST_BYTES_MAX;
 use crate::state_machine::snapshot_receiver::InstallStatus;
 use crate::types::{
@@ -46,6 +47,8 @@ const NOT_INSTALLED: u8 = 2;
 
 /// Entries of one message that are accepted. More than a leader sends.
 const ENTRIES_MAX: u32 = 64 << 10;
+/// Bytes of records that the deltas of one message may stand for. More than a leader sends.
+const DECODED_BYTES_MAX: usize = 64 << 20;
 
 /// A message did not arrive as it was sent.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, thiserror::Error)]
@@ -102,6 +105,11 @@ pub(crate) enum Response {
 
 impl Request {
     pub(crate) fn encode(&self) -> io::Result<Bytes> {
+        self.encode_with(None)
+    }
+
+    /// Encodes the next request of a connection, with deltas if that has an encoder.
+    pub(crate) fn encode_with(&self, mut encoder: Option<&mut Encoder>) -> io::Result<Bytes> {
         let mut w = Vec::new();
         match self {
             Self::Append(append) => {
@@ -119,7 +127,11 @@ impl Request {
                 w.write_all(&count.to_le_bytes())?;
                 for CellEntry { log_id, payload } in entries {
                     StoredLogId::from(log_id).encode(&mut w)?;
-                    StoredPayload(payload.clone()).encode(&mut w)?;
+                    let payload = StoredPayload(payload.clone());
+                    match encoder.as_mut().and_then(|it| it.encode(&payload)) {
+                        Some(delta) => delta.put(&mut w)?,
+                        None => payload.encode(&mut w)?,
+                    };
                 }
             }
             Self::Vote(vote) => put_vote_request(&mut w, KIND_VOTE, vote)?,
@@ -150,6 +162,11 @@ impl Request {
     }
 
     pub(crate) fn decode(bytes: &[u8]) -> io::Result<Self> {
+        Self::decode_with(bytes, &mut Decoder::default())
+    }
+
+    /// Decodes the next request of a connection. After an error the connection must end.
+    pub(crate) fn decode_with(bytes: &[u8], decoder: &mut Decoder) -> io::Result<Self> {
         let (kind, mut r) = opened(bytes)?;
         let request = match kind {
             KIND_APPEND => {
@@ -160,10 +177,17 @@ impl Request {
                 if count > ENTRIES_MAX {
                     return Err(damaged(format!("{count} entries, at most {ENTRIES_MAX}")));
                 }
-                let mut entries = Vec::new();
+                let (mut entries, mut room) = (Vec::new(), DECODED_BYTES_MAX);
                 for _ in 0..count {
                     let log_id = StoredLogId::decode(&mut r)?.into();
-                    let StoredPayload(payload) = StoredPayload::decode(&mut r)?;
+                    let StoredPayload(payload) = match Delta::get(&mut r)? {
+                        Some(delta) => {
+                            let left = room.checked_sub(delta.record_bytes());
+                            room = left.ok_or_else(|| damaged("too many pages in one message"))?;
+                            decoder.decode(&delta)?
+                        }
+                        None => StoredPayload::decode(&mut r)?,
+                    };
                     entries.push(CellEntry { log_id, payload });
                 }
                 Self::Append(AppendEntriesRequest {

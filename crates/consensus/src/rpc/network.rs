@@ -20,6 +20,7 @@ use openraft::raft::{
     TransferLeaderRequest, TransferLeaderResponse, VoteRequest, VoteResponse,
 };
 use openraft::{OptionalSend, RaftNetworkFactory, RaftNetworkV2};
+use prometheus_client::metrics::counter::Counter;
 use tidemark_host::Backoff;
 use tidemark_protocol::NodeId;
 use tokio::time::{sleep, timeout};
@@ -47,6 +48,8 @@ type Appends<'a> = BoxStream<'a, Result<StreamAppendResult<Cell>, RPCError<Cell>
 pub(crate) struct Network {
     pub(crate) transport: Arc<dyn Transport>,
     pub(crate) purge_mark: PurgeMark,
+    /// Bytes of the appends to all peers.
+    pub(crate) sent_bytes: Counter,
 }
 
 /// A client of one peer.
@@ -55,6 +58,8 @@ pub(crate) struct Peer {
     pub(crate) node: NodeId,
     pub(crate) member: Member,
     pub(crate) purge_mark: PurgeMark,
+    /// Bytes of the appends to all peers.
+    pub(crate) sent_bytes: Counter,
     /// The connection for appends.
     pub(crate) connection: Connection,
 }
@@ -126,6 +131,7 @@ impl RaftNetworkFactory<Cell> for Network {
             node: NodeId(target),
             member: member.clone(),
             purge_mark: self.purge_mark.clone(),
+            sent_bytes: self.sent_bytes.clone(),
             connection: Connection::default(),
         }
     }

@@ -17,7 +17,7 @@ use tidemark_protocol::headers::{INCARNATION, VOTER};
 use tidemark_protocol::{NodeId, with_causes};
 use tokio::time::timeout;
 
-use super::append_socket::{self, APPEND_PATH};
+use super::append_socket::{self, APPEND_PATH, DELTAS};
 use super::http_transport::RAFT_PATH;
 use crate::Consensus;
 use crate::error::RpcError;
@@ -118,7 +118,7 @@ async fn appends(
     match upgrade {
         Ok(upgrade) => {
             let consensus = server.consensus.clone();
-            upgrade
+            let accepted = upgrade
                 .max_message_size(MESSAGE_BYTES_MAX)
                 .max_frame_size(MESSAGE_BYTES_MAX)
                 .on_upgrade(move |socket| {
@@ -129,7 +129,8 @@ async fn appends(
                             () = admitted.expelled() => {}
                         }
                     })
-                })
+                });
+            ([DELTAS], accepted).into_response()
         }
         Err(rejection) => rejection.into_response(),
     }

@@ -123,6 +123,7 @@ fn peer(to_open: Option<Channel>, connection: Connection) -> Peer {
         node: NodeId(2),
         member: member(NodeId(2)),
         purge_mark: PurgeMark::default(),
+        sent_bytes: Default::default(),
         connection,
     }
 }
@@ -162,7 +163,11 @@ fn follower(round_trips_ms: &'static [u64]) -> Channel {
         }
         std::future::pending::<()>().await;
     });
-    Channel { requests, answers }
+    Channel {
+        requests,
+        answers,
+        encoder: Default::default(),
+    }
 }
 
 #[tokio::test(start_paused = true)]
@@ -210,6 +215,7 @@ async fn an_answer_is_not_taken_for_one_to_a_later_message_without_entries() {
     let channel = Channel {
         requests,
         answers: received,
+        encoder: Default::default(),
     };
     let mut peer = peer(None, channel.into());
     let messages = [append(3, &[4]), append(4, &[5]), append(5, &[])];

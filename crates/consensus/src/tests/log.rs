@@ -444,3 +444,44 @@ async fn what_follows_a_purged_entry_is_not_read_in_its_place() {
     let applied: Vec<_> = log.entries_stream(1..6).await.collect().await;
     assert!(matches!(&applied[..], [Err(_)]), "{applied:?}");
 }
+
+/// A reader that leaves to openraft all that openraft can do.
+struct Plain(LogStore);
+
+impl RaftLogReader<Cell> for Plain {
+    async fn try_get_log_entries<R>(&mut self, range: R) -> std::io::Result<Vec<CellEntry>>
+    where
+        R: std::ops::RangeBounds<u64> + Clone + std::fmt::Debug + openraft::OptionalSend,
+    {
+        self.0.try_get_log_entries(range).await
+    }
+
+    async fn read_vote(&mut self) -> std::io::Result<Option<CellVote>> {
+        self.0.read_vote().await
+    }
+}
+
+/// openraft documents other ids than those that it finds and needs.
+#[tokio::test]
+async fn key_ids_are_those_of_openrafts_own_search() {
+    let home = tempfile::tempdir().unwrap();
+    let mut log = store(&home.path().join("log"));
+    let ids: Vec<_> = (0..)
+        .zip([1, 1, 1, 2, 5, 5, 6, 6, 6])
+        .map(|(index, term)| at(term, index))
+        .collect();
+    let blank = |id: &LogId| CellEntry {
+        log_id: *id,
+        payload: EntryPayload::Blank,
+    };
+    append(&mut log, ids.iter().map(blank).collect()).await;
+    for (place, first) in ids.iter().enumerate() {
+        for last in &ids[place..] {
+            let searched = Plain(log.clone())
+                .get_key_log_ids(*first..=*last)
+                .await
+                .unwrap();
+            assert_eq!(log.get_key_log_ids(*first..=*last).await.unwrap(), searched);
+        }
+    }
+}

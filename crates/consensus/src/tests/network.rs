@@ -15,7 +15,8 @@ use tidemark_protocol::{NodeId, Term};
 use tokio::sync::{mpsc, watch};
 
 use super::harness::*;
-use crate::rpc::message::Request;
+use crate::delta::Decoder;
+use crate::rpc::message::{Request, Response};
 use crate::transport::IN_FLIGHT_COUNT_MAX;
 use crate::*;
 
@@ -31,6 +32,8 @@ pub(super) struct NetworkState {
     pub(super) hold_answers: watch::Sender<bool>,
     /// Appends with entries that have arrived.
     pub(super) appends: AtomicU64,
+    /// Voters that say that they read no deltas, and how often each has.
+    pub(super) old: Mutex<BTreeMap<NodeId, u64>>,
 }
 
 /// One voter's transport on that network.
@@ -102,21 +105,29 @@ impl Transport for TestTransport {
         let (requests, incoming) = mpsc::channel(IN_FLIGHT_COUNT_MAX);
         let (outgoing, answers) = mpsc::channel(IN_FLIGHT_COUNT_MAX);
         let (from, network) = (self.node, self.network.clone());
-        let incoming = stream::unfold(incoming, move |mut incoming| {
-            let network = network.clone();
-            async move {
-                let message: Bytes = incoming.recv().await?;
-                network.reach(from, node)?;
-                if let Ok(Request::Append(append)) = Request::decode(&message) {
-                    let has_entries = !append.entries.is_empty();
-                    let more = u64::from(has_entries);
-                    network.0.appends.fetch_add(more, Ordering::Relaxed);
+        let incoming = stream::unfold(
+            (incoming, Decoder::default()),
+            move |(mut incoming, mut decoder)| {
+                let network = network.clone();
+                async move {
+                    let message: Bytes = incoming.recv().await?;
+                    network.reach(from, node)?;
+                    if let Ok(Request::Append(append)) =
+                        Request::decode_with(&message, &mut decoder)
+                    {
+                        let has_entries = !append.entries.is_empty();
+                        let more = u64::from(has_entries);
+                        network.0.appends.fetch_add(more, Ordering::Relaxed);
+                    }
+                    Some((message, (incoming, decoder)))
                 }
-                Some((message, incoming))
-            }
-        });
+            },
+        );
         let network = self.network.clone();
+        let owned = Arc::default();
+        let encoder = Arc::downgrade(&owned);
         tokio::spawn(async move {
+            let _owned = owned;
             let mut appended = pin!(voter.handle_appends(incoming));
             let mut held = network.0.hold_answers.subscribe();
             while let Some(Ok(answer)) = appended.next().await {
@@ -126,7 +137,11 @@ impl Transport for TestTransport {
                 }
             }
         });
-        Box::pin(std::future::ready(Ok(Channel { requests, answers })))
+        Box::pin(std::future::ready(Ok(Channel {
+            requests,
+            answers,
+            encoder,
+        })))
     }
 
     fn call(
@@ -146,6 +161,12 @@ impl Transport for TestTransport {
             let voter = network.reach(from, node).ok_or_else(lost)?;
             if voter.incarnation() != member.incarnation {
                 return Err(lost());
+            }
+            if let Some(asked) = network.0.old.lock().get_mut(&node)
+                && let Ok(Request::Capabilities) = Request::decode(&request)
+            {
+                *asked += 1;
+                return Ok(Response::Capabilities { kind: 18 }.encode().unwrap());
             }
             let answer = voter
                 .handle_message(&request)

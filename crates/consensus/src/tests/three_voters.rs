@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use tidemark_protocol::NodeId;
 use tokio::sync::mpsc;
 
 use super::harness::*;
@@ -110,5 +111,29 @@ async fn a_leader_keeps_in_its_log_what_a_voter_lacks() {
     network.heal();
     let expected: Vec<_> = (1..=40).collect();
     wait_until(|| (recorders[&behind].seqs() == expected).then_some(())).await;
+    stop(&network).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn deltas_are_sent_at_once_and_stored_when_all_voters_read_them() {
+    let (root, network) = (tempfile::tempdir().unwrap(), TestNetwork::default());
+    let nodes = [1, 2, 3].map(NodeId);
+    network.0.old.lock().insert(nodes[2], 0);
+    for node in nodes {
+        start_voter(&network, voter_config(root.path(), node)).await;
+    }
+    let members = nodes.map(|node| (node, member(node))).into();
+    network.voter(nodes[0]).initialize(members).await.unwrap();
+    // The pages of these commands are equal.
+    for seq in 0..50 {
+        commit(&network, seq * 251).await;
+    }
+    let sent = network.leader().await.1.inner.sent_bytes.get();
+    assert!((2 * 4096..100 * 1000).contains(&sent), "{sent} bytes");
+    wait_until(|| (network.0.old.lock()[&nodes[2]] > 3).then_some(())).await;
+    let has_deltas = |node: &NodeId| network.voter(*node).inner.log.has_deltas();
+    assert!(!nodes[..2].iter().any(has_deltas));
+    network.0.old.lock().clear();
+    wait_until(|| nodes.iter().all(has_deltas).then_some(())).await;
     stop(&network).await;
 }

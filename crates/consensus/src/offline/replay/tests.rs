@@ -4,12 +4,16 @@
 
 use openraft::EntryPayload;
 use tempfile::TempDir;
+use tidemark_protocol::NodeId;
 
 use super::*;
 use crate::codec::{StoredLogId, StoredPayload};
+use crate::delta::Encoder;
+use crate::delta::tests::update;
 use crate::entry::chunk::split;
 use crate::log::synced::Synced;
 use crate::log::{LogState, Record, Salt, segment};
+use crate::offline::log_check::check_log;
 use crate::testing::transaction;
 
 fn entry(term: u64, index: u64, proposal: Proposal) -> Record {
@@ -124,4 +128,55 @@ fn damage_is_named_unless_another_log_has_the_entry() {
     Synced::begin(&sound.path().join("log"), 0).unwrap();
     assert_eq!(replay(&[&sound]).gaps, [""; 0], "a torn end");
     assert_eq!(replayed(&[&sound]).len(), 2);
+}
+
+/// Entries from index 1 on, each of which updates one of these pages.
+fn deltas(pages: &[u32]) -> Vec<Record> {
+    let mut encoder = Encoder::default();
+    let delta = |(index, page): (u64, &u32)| {
+        let delta = encoder.encode(&update(DatabaseId::CATALOGUE, index, *page));
+        Record::Delta(StoredLogId { term: 1, index }, delta.unwrap())
+    };
+    (1..).zip(pages).map(delta).collect()
+}
+
+fn bytes_of(records: &[Record]) -> usize {
+    let bytes: u64 = records.iter().map(|record| record.bytes().unwrap()).sum();
+    bytes.try_into().unwrap()
+}
+
+#[test]
+fn deltas_that_need_a_damaged_one_are_named_and_the_others_are_read() {
+    let records = deltas(&[1, 2, 1, 1, 2, 1]);
+    let (sound, damaged) = (voter(&records), voter(&records));
+    change(&damaged, |bytes| {
+        let at = bytes.len() - bytes_of(&records[3..]) - 1;
+        bytes[at] ^= 1;
+    });
+    assert_eq!(replayed(&[&damaged]), [(1, 1), (2, 1), (5, 1)]);
+    let alone = replay(&[&damaged]);
+    let named = alone.positions[&DatabaseId::CATALOGUE].iter();
+    assert_eq!(named.map(|it| it.seq.0).collect::<Vec<_>>(), [1, 4, 5, 7]);
+    let found = format!("{:?}", check_log(damaged.path(), NodeId(1)).findings);
+    assert!(found.contains("cannot be decoded, 2 in all"), "{found}");
+    let both = replay(&[&damaged, &sound]);
+    assert_eq!(both.gaps, [""; 0]);
+    let backwards = both.transactions[&DatabaseId::CATALOGUE].iter().rev();
+    assert_eq!(backwards.flat_map(LoggedTransaction::read).count(), 6);
+}
+
+#[test]
+fn a_lost_end_of_less_than_a_page_is_a_gap_even_if_another_log_has_more_bytes() {
+    let records = deltas(&[1; 4]);
+    let behind = voter(&[write(1, 1, 1), write(1, 2, 2)]);
+    for kept in 1..4 {
+        let cut = voter(&records);
+        change(&cut, |bytes| {
+            Synced::begin(&cut.path().join("log"), bytes.len() as u64).unwrap();
+            let from = bytes.len() - bytes_of(&records[kept..]);
+            bytes[from..].fill(0);
+        });
+        assert_eq!(replay(&[&cut]).gaps.len(), 1, "{kept}");
+        assert_eq!(replay(&[&cut, &behind]).gaps.len(), 1, "{kept}");
+    }
 }

@@ -1,0 +1,233 @@
+//! Deltas: transaction records as their differences from earlier ones, in a segment of the log or on a connection.
+//!
+//! An [`Encoder`] and its [`Decoder`] keep the last version of recent pages in numbered *slots*. For each page, a delta
+//! names a slot and has the [`edits`] to it. A page that no slot holds *resets* one: its edits apply to zeros. A
+//! record's answer counts as further pages.
+//!
+//! - The decoder must see the deltas in the order in which they were made, even those of truncated entries.
+//! - Only the encoder chooses slots. So a new encoder may take over at any point, as after a restart.
+//! - A delta depends only on earlier ones of its own database.
+//! - The record's own CRC proves the result. After a lost delta, the decoder refuses those that depend on it.
+//!
+//! The bytes are in `docs/internals/formats/log.md`, and the reasons in `docs/internals/decisions/0011-log-deltas.md`.
+
+mod edits;
+#[cfg(test)]
+pub(crate) mod tests;
+
+use std::collections::HashMap;
+use std::{fmt, io};
+
+use bytes::Buf;
+use openraft::EntryPayload;
+use tidemark_protocol::transaction::get_position;
+use tidemark_protocol::{DatabaseId, PAGE_SIZE, PageNo, Position, Transaction};
+
+use self::edits::{get_u16, put_u16};
+use crate::Command;
+use crate::codec::{StoredPayload, damaged, get_payload, put_payload, take};
+use crate::entry::Proposal;
+
+/// The payload kind of a delta. No entry in memory has it.
+pub(crate) const KIND_DELTA: u8 = 20;
+/// The header of a transaction record, with which its delta begins too.
+pub(crate) const HEADER_BYTES: usize = 112;
+/// Offsets in that header.
+const DATABASE_AT: usize = 16;
+const NEXT_AT: usize = 52;
+const PAGE_COUNT_AT: usize = 100;
+const ANSWER_BYTES_AT: usize = 104;
+/// Largest record that becomes a delta.
+const RECORD_BYTES_MAX: usize = 1 << 20;
+/// Slots of an encoder or decoder, for all databases together: 32 MiB once all are used.
+const SLOTS_MAX: usize = 8192;
+/// Marks the number of a slot that is reset.
+const RESET: usize = 1 << 15;
+
+/// A transaction record as a delta. It has at least the record's header.
+#[derive(Clone, PartialEq, Debug)]
+pub(crate) struct Delta(Vec<u8>);
+
+impl Delta {
+    /// Reads the next payload if it is a delta.
+    pub(crate) fn get(r: &mut &[u8]) -> io::Result<Option<Self>> {
+        if r.first() != Some(&KIND_DELTA) {
+            return Ok(None);
+        }
+        let delta = Self(get_payload(r)?.1);
+        if delta.0.len() < HEADER_BYTES || delta.record_bytes() > RECORD_BYTES_MAX {
+            return Err(damaged("a delta has no valid header"));
+        }
+        Ok(Some(delta))
+    }
+
+    /// Writes it as a payload.
+    pub(crate) fn put(&self, w: &mut impl io::Write) -> io::Result<usize> {
+        put_payload(w, KIND_DELTA, [&self.0, &[]])
+    }
+
+    pub(crate) fn database(&self) -> DatabaseId {
+        DatabaseId::from_bytes(*self.0[DATABASE_AT..].first_chunk().expect("a header"))
+    }
+
+    /// The position to which the transaction leads.
+    pub(crate) fn next(&self) -> Position {
+        get_position(&mut &self.0[NEXT_AT..])
+    }
+
+    /// The size of the whole record.
+    pub(crate) fn record_bytes(&self) -> usize {
+        HEADER_BYTES + self.field(PAGE_COUNT_AT) * (4 + PAGE_SIZE) + self.field(ANSWER_BYTES_AT)
+    }
+
+    fn field(&self, at: usize) -> usize {
+        (&self.0[at..]).get_u32_le() as usize
+    }
+}
+
+/// Turns records into deltas. It copies pages, so it keeps no record alive.
+#[derive(Default)]
+pub(crate) struct Encoder {
+    numbers: HashMap<Key, usize>,
+    slots: Vec<(Key, Vec<u8>)>,
+    /// The slot that is reset next. They take turns.
+    next: usize,
+}
+
+/// What a slot holds.
+#[derive(Clone, Copy, PartialEq, Eq, Hash)]
+enum Key {
+    Page(DatabaseId, PageNo),
+    /// The n-th page's worth of the last answer.
+    Answer(DatabaseId, usize),
+}
+
+impl Encoder {
+    /// Returns the delta of a transaction with pages that fits one entry. The decoder must get it.
+    pub(crate) fn encode(&mut self, payload: &StoredPayload) -> Option<Delta> {
+        let EntryPayload::Normal(Proposal::Whole(Command::Transaction(record))) = &payload.0 else {
+            return None;
+        };
+        if record.page_count() == 0 || record.encoded().len() > RECORD_BYTES_MAX {
+            return None;
+        }
+        let database = record.header().database;
+        let mut out = Vec::with_capacity(4 * HEADER_BYTES);
+        out.extend_from_slice(&record.encoded()[..HEADER_BYTES]);
+        for (number, page) in record.pages() {
+            out.extend_from_slice(&number.0.to_le_bytes());
+            self.put(Key::Page(database, number), page, &mut out);
+        }
+        for (number, part) in record.answer().chunks(PAGE_SIZE).enumerate() {
+            self.put(Key::Answer(database, number), part, &mut out);
+        }
+        Some(Delta(out))
+    }
+
+    fn put(&mut self, key: Key, new: &[u8], out: &mut Vec<u8>) {
+        let (number, mark) = match self.numbers.get(&key) {
+            Some(number) => (*number, 0),
+            None => (self.reset(key), RESET),
+        };
+        put_u16(out, mark | number);
+        let (_, old) = &mut self.slots[number];
+        resize(old, new.len());
+        edits::write(old, new, out);
+        old.copy_from_slice(new);
+    }
+
+    /// Empties the next slot for `key`, and returns its number.
+    fn reset(&mut self, key: Key) -> usize {
+        let number = self.next;
+        self.next = (number + 1) % SLOTS_MAX;
+        match self.slots.get_mut(number) {
+            Some((held, bytes)) => {
+                self.numbers.remove(&std::mem::replace(held, key));
+                bytes.clear();
+            }
+            None => self.slots.push((key, Vec::new())),
+        }
+        self.numbers.insert(key, number);
+        number
+    }
+}
+
+/// Turns deltas back into records.
+#[derive(Default)]
+pub(crate) struct Decoder {
+    /// Each slot's database and bytes. It has no database while the delta that reset it is missing.
+    slots: Vec<(Option<DatabaseId>, Vec<u8>)>,
+}
+
+impl Decoder {
+    /// Takes the next delta, and returns its entry's payload.
+    pub(crate) fn decode(&mut self, delta: &Delta) -> io::Result<StoredPayload> {
+        let mut record = Vec::with_capacity(delta.record_bytes());
+        self.apply(delta, |bytes| record.extend_from_slice(bytes))?;
+        let record = Transaction::decode(record.into()).map_err(damaged)?;
+        let command = Command::Transaction(record);
+        Ok(StoredPayload(EntryPayload::Normal(command.into())))
+    }
+
+    /// Takes the next delta without building its record, which costs only the edits.
+    pub(crate) fn skip(&mut self, delta: &Delta) -> io::Result<()> {
+        self.apply(delta, |_| {})
+    }
+
+    /// Applies the edits, and passes the record to `emit` piece by piece.
+    fn apply(&mut self, delta: &Delta, mut emit: impl FnMut(&[u8])) -> io::Result<()> {
+        let (header, mut rest) = delta.0.split_at(HEADER_BYTES);
+        emit(header);
+        let database = Some(delta.database());
+        let (pages, answer) = (delta.field(PAGE_COUNT_AT), delta.field(ANSWER_BYTES_AT));
+        let mut is_complete = true;
+        for part in 0..pages + answer.div_ceil(PAGE_SIZE) {
+            let length = match part.checked_sub(pages) {
+                Some(part) => PAGE_SIZE.min(answer - part * PAGE_SIZE),
+                None => {
+                    emit(&take::<4>(&mut rest)?);
+                    PAGE_SIZE
+                }
+            };
+            let number = get_u16(&mut rest)?;
+            let (owner, bytes) = self.slot(number & !RESET)?;
+            if number & RESET != 0 {
+                *owner = database;
+                bytes.clear();
+            } else if *owner != database {
+                // The other pages are still applied: later deltas may need only them.
+                (*owner, is_complete) = (None, false);
+            }
+            resize(bytes, length);
+            edits::apply(&mut rest, bytes)?;
+            emit(bytes);
+        }
+        match (is_complete, rest.len()) {
+            (true, 0) => Ok(()),
+            (true, bytes) => Err(damaged(format!("{bytes} bytes after the end of a delta"))),
+            (false, _) => Err(damaged("the earlier version of a page is missing")),
+        }
+    }
+
+    fn slot(&mut self, number: usize) -> io::Result<&mut (Option<DatabaseId>, Vec<u8>)> {
+        if number >= SLOTS_MAX {
+            return Err(damaged(format!("slot {number} of {SLOTS_MAX}")));
+        }
+        if number >= self.slots.len() {
+            self.slots.resize(number + 1, (None, Vec::new()));
+        }
+        Ok(&mut self.slots[number])
+    }
+}
+
+impl fmt::Debug for Decoder {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "Decoder({} slots)", self.slots.len())
+    }
+}
+
+/// Cuts a slot or fills it with zeros, without room to spare.
+fn resize(slot: &mut Vec<u8>, length: usize) {
+    slot.reserve_exact(length.saturating_sub(slot.len()));
+    slot.resize(length, 0);
+}

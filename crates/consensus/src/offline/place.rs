@@ -1,0 +1,93 @@
+//! Reads an entry of a salvaged log again.
+//!
+//! A recovery reads one database after the other, each in the order of the log. A delta needs only the earlier ones of
+//! its database and segment, its *chain*. So one decoder serves a whole log, and passes each delta once.
+
+use std::collections::HashMap;
+use std::fs::File;
+use std::io;
+use std::ops::Range;
+use std::os::unix::fs::FileExt;
+use std::path::Path;
+use std::sync::Arc;
+
+use openraft::EntryPayload;
+use parking_lot::Mutex;
+use tidemark_protocol::DatabaseId;
+
+use crate::codec::{StoredPayload, damaged};
+use crate::delta::{Decoder, Delta};
+use crate::entry::Proposal;
+use crate::log::Record;
+
+/// Where the record of an entry lies.
+#[derive(Clone, Debug)]
+pub(crate) struct Place {
+    pub(super) path: Arc<Path>,
+    pub(super) bytes: Range<usize>,
+    pub(super) chains: Arc<Mutex<Chains>>,
+}
+
+/// Where the deltas of one log lie.
+#[derive(Debug, Default)]
+pub(super) struct Chains {
+    all: HashMap<Chain, Vec<Range<usize>>>,
+    decoder: Decoder,
+    /// The chain that was read last, and how many of its deltas the decoder has taken.
+    taken: Option<(Chain, usize)>,
+}
+
+/// A segment and a database.
+type Chain = (Arc<Path>, DatabaseId);
+
+impl Place {
+    pub(crate) fn length(&self) -> u64 {
+        self.bytes.len() as u64
+    }
+
+    /// Notes that the next delta of this database lies here.
+    pub(super) fn add_to_chain(&self, database: DatabaseId) {
+        let all = &mut self.chains.lock().all;
+        let chain = all.entry((Arc::clone(&self.path), database));
+        chain.or_default().push(self.bytes.clone());
+    }
+
+    /// Reads the proposal of the entry again.
+    pub(crate) fn read(&self) -> io::Result<Proposal> {
+        let read = || {
+            let file = File::open(&self.path)?;
+            let mut record = record_at(&file, &self.bytes)?;
+            if let Record::Delta(id, delta) = &record {
+                record = Record::Entry(*id, self.decode(&file, delta)?);
+            }
+            if let Record::Entry(_, StoredPayload(EntryPayload::Normal(proposal))) = record {
+                return Ok(proposal);
+            }
+            Err(damaged("the entry has changed"))
+        };
+        read().map_err(|error| damaged(format!("cannot read {}: {error}", self.path.display())))
+    }
+
+    fn decode(&self, file: &File, delta: &Delta) -> io::Result<StoredPayload> {
+        let chains = &mut *self.chains.lock();
+        let chain = (Arc::clone(&self.path), delta.database());
+        let deltas = chains.all.get(&chain).map_or(&[][..], Vec::as_slice);
+        let before = deltas.partition_point(|bytes| bytes.start < self.bytes.start);
+        let taken = chains.taken.take();
+        let taken = taken.filter(|(last, count)| *last == chain && *count <= before);
+        for bytes in &deltas[taken.map_or(0, |(_, count)| count)..before] {
+            if let Record::Delta(_, earlier) = record_at(file, bytes)? {
+                // The salvage has reported those that lack a page. The CRC shows whether this one needs it.
+                let _ = chains.decoder.skip(&earlier);
+            }
+        }
+        chains.taken = Some((chain, before + 1));
+        chains.decoder.decode(delta)
+    }
+}
+
+fn record_at(file: &File, at: &Range<usize>) -> io::Result<Record> {
+    let mut bytes = vec![0; at.len()];
+    file.read_exact_at(&mut bytes, at.start as u64)?;
+    Ok(Record::decode(&bytes, &mut None)?.0)
+}

@@ -1,0 +1,95 @@
+//! Asks the other members which kinds of payload they read, and lets the log use deltas once all do.
+//!
+//! A voter's log is its own, so no other member would mind. But an older program cannot open a log with deltas, and an
+//! upgrade must be reversible until it has reached every member.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use openraft::async_runtime::WatchReceiver;
+use openraft::metrics::RaftServerMetrics;
+use openraft::type_config::alias::WatchReceiverOf;
+use tidemark_host::Backoff;
+use tidemark_protocol::NodeId;
+use tokio::time::timeout;
+
+use super::message::{Request, Response};
+use crate::consensus::Inner;
+use crate::delta::KIND_DELTA;
+use crate::log::store::LogStore;
+use crate::types::Cell;
+use crate::{Member, Transport, TransportError};
+
+/// Time for a member to say what it can read.
+const ASK_WAIT: Duration = Duration::from_secs(2);
+/// Shortest and longest pause before the members are asked again.
+const PAUSE_MIN: Duration = Duration::from_millis(500);
+const PAUSE_MAX: Duration = Duration::from_secs(30);
+
+impl Inner {
+    /// Fails unless the member reads payloads of this kind. One that has said so is not asked again, and may be down.
+    pub(crate) async fn reads_kind(
+        &self,
+        node: NodeId,
+        member: &Member,
+        kind: u8,
+    ) -> Result<(), TransportError> {
+        let known = (member.incarnation, kind);
+        if node != self.node && !self.kinds_read.lock().contains(&known) {
+            check_reads(&*self.transport, node, member, kind).await?;
+            self.kinds_read.lock().insert(known);
+        }
+        Ok(())
+    }
+}
+
+/// Fails unless the member says now that it reads payloads of this kind.
+async fn check_reads(
+    transport: &dyn Transport,
+    node: NodeId,
+    member: &Member,
+    wanted: u8,
+) -> Result<(), TransportError> {
+    let failed = |reason: String| TransportError {
+        node,
+        address: member.address.clone(),
+        reason,
+    };
+    let question = Request::Capabilities.encode();
+    let question = question.map_err(|error| failed(error.to_string()))?;
+    let answer = timeout(ASK_WAIT, transport.call(node, member, question, ASK_WAIT)).await;
+    let answer = answer.map_err(|late| failed(late.to_string()))??;
+    match Response::decode(&answer) {
+        Ok(Response::Capabilities { kind }) if kind >= wanted => Ok(()),
+        answer => Err(failed(format!("it answered {answer:?}"))),
+    }
+}
+
+/// Ends when the log uses deltas. All members must agree in one round, since one may have been downgraded meanwhile.
+pub(crate) async fn enable_deltas(
+    node: NodeId,
+    log: LogStore,
+    transport: Arc<dyn Transport>,
+    mut server: WatchReceiverOf<Cell, RaftServerMetrics<Cell>>,
+) {
+    let mut backoff = Backoff::new(PAUSE_MIN, PAUSE_MAX);
+    while !log.has_deltas() {
+        let members = server.borrow_watched().membership_config.clone();
+        // A node that joins first sees memberships from before its time.
+        let mut all_read = members.nodes().any(|(id, _)| *id == node.0);
+        for (id, member) in members.nodes().filter(|(id, _)| **id != node.0) {
+            let asked = check_reads(&*transport, NodeId(*id), member, KIND_DELTA);
+            all_read = all_read && asked.await.is_ok();
+        }
+        if all_read {
+            // The log reports its own failure.
+            if log.enable_deltas().is_ok() {
+                tracing::info!("the log now stores deltas, which version 0.1.0 cannot read");
+            }
+            return;
+        }
+        if let Ok(Err(_stopped)) = timeout(backoff.pause(), server.changed()).await {
+            return;
+        }
+    }
+}
