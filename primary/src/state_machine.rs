@@ -223,11 +223,8 @@ impl Machine for StateMachine {
         Ok(())
     }
 
-    async fn repair(&mut self, database: DatabaseId, source: &str) -> Result<(), MachineError> {
-        let known = self.committed.positions.get(&database);
-        let at = known.copied().unwrap_or_else(genesis_position);
-        let repaired = self.installer.repair(database, at, source).await;
-        repaired.map_err(|error| MachineError::new("fetch a database", error))
+    fn position(&self, database: DatabaseId) -> Option<Position> {
+        self.committed.positions.get(&database).copied()
     }
 
     fn persist(&mut self) -> Persisting {

@@ -1,41 +1,61 @@
-//! Fetches a damaged database from a peer, in step with the log.
+//! Pauses the state machine between two batches of entries, for the last step of a repair.
 //!
-//! The repair runs on the state machine's task, between two batches of entries. So nothing is added to the old copy
-//! meanwhile, and the new copy misses no committed entry: those are applied afterwards. Appends, heartbeats and votes
-//! continue.
+//! Nothing is added to the damaged copy meanwhile, so the new one misses no committed entry: those are applied afterwards.
+//! Appends, heartbeats and votes continue.
 //!
-//! The repair is abandoned in two cases. This node is elected, and has to apply the log before it can serve. Or so many
-//! entries wait that openraft would soon block on its state machine and answer no message.
+//! A pause ends early in two cases. This node is elected, and has to apply the log before it can serve. Or so many entries
+//! wait that openraft would soon block on its state machine and answer no message.
 
 use openraft::async_runtime::WatchReceiver;
-use openraft::errors::Fatal;
 use openraft::{RaftMetrics, ServerState, alias};
-use tidemark_protocol::DatabaseId;
+use tidemark_protocol::{DatabaseId, Position};
+use tokio::sync::oneshot;
 
+use crate::Consensus;
 use crate::types::Cell;
-use crate::{Consensus, MachineError};
 
-/// Entries that may wait for the end of a repair: about half of openraft's queue, if each comes alone.
+/// Entries that may wait for the end of a pause: about half of openraft's queue, if each comes alone.
 const WAITING_MAX: u64 = 30_000;
 
+/// Keeps the state machine from applying entries, until it is dropped.
+#[derive(Debug)]
+pub struct Pause {
+    /// The position of the database after the last applied entry, unless it never had a transaction.
+    pub position: Option<Position>,
+    resume: oneshot::Sender<()>,
+}
+
+impl Pause {
+    /// Whether it has not ended early.
+    pub fn lasts(&self) -> bool {
+        !self.resume.is_closed()
+    }
+}
+
 impl Consensus {
-    /// Lets the machine fetch a damaged database from the node at the base URL `source`. An error changes
-    /// nothing; another try may succeed.
-    pub async fn repair(&self, database: DatabaseId, source: String) -> Result<(), MachineError> {
-        let metrics = self.inner.raft.metrics();
-        let repaired = self.inner.raft.with_state_machine(move |machine| {
-            Box::pin(async move {
-                tokio::select! {
-                    repaired = machine.repair(database, &source) => repaired,
-                    () = needed(metrics) => {
-                        Err(MachineError::new("repair a database", "the log has to be applied first"))
+    /// Pauses the state machine for the repair of a database. Returns `None` if consensus has stopped.
+    pub async fn pause(&self, database: DatabaseId) -> Option<Pause> {
+        let (raft, stopping) = (self.inner.raft.clone(), self.inner.stopping.clone());
+        let metrics = raft.metrics();
+        let (begun, pause) = oneshot::channel();
+        tokio::spawn(async move {
+            let paused = raft.with_state_machine(move |adapter| {
+                let position = adapter.machine().position(database);
+                let (resume, resumed) = oneshot::channel();
+                // If the caller is gone, this ends the pause.
+                drop(begun.send(Pause { position, resume }));
+                Box::pin(async move {
+                    tokio::select! {
+                        _ = resumed => {}
+                        () = needed(metrics) => {}
+                        () = stopping.cancelled() => {}
                     }
-                }
-            })
+                })
+            });
+            // The caller learns of a stop by the closed channel.
+            drop(paused.await);
         });
-        repaired.await.unwrap_or_else(|stopped: Fatal<Cell>| {
-            Err(MachineError::new("repair a database", stopped))
-        })
+        pause.await.ok()
     }
 }
 
@@ -51,7 +71,7 @@ async fn needed(mut metrics: alias::WatchReceiverOf<Cell, RaftMetrics<Cell>>) {
             }
         }
         if metrics.changed().await.is_err() {
-            // Consensus has ended, which also ends the repair.
+            // Consensus has ended, which also ends the pause.
             return std::future::pending().await;
         }
     }

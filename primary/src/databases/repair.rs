@@ -4,14 +4,14 @@
 //! if its position is still unknown after the log was replayed. The voter still votes and keeps the log. It only refuses
 //! requests for that database.
 //!
-//! - A follower fetches the pages that differ from the leader, or else from another voter. Consensus runs that between
-//!   two entries of the log, so the new copy has every transaction that the old one was given.
+//! - A follower fetches the pages that differ from the leader, or else from another voter. It applies the log
+//!   meanwhile: see [`Installer::repair`].
 //! - A leader hands over, and then repairs as a follower.
 //! - A lone voter rebuilds the database [`from_history`]. So does a leader that could not hand over, or that leads again
 //!   before the repair, because every voter may be damaged.
 //!
 //! The damaged files stay until a verified copy of the same or a later position replaces them. A failed repair is tried
-//! again, with backoff.
+//! again, with backoff. Unfinished images are removed once the voter follows the log and has nothing to repair.
 
 mod from_history;
 
@@ -25,7 +25,7 @@ use tidemark_host::Backoff;
 use tidemark_protocol::{DatabaseId, NodeId, with_causes};
 use tokio::time::{Instant, MissedTickBehavior, interval};
 
-use super::Databases;
+use super::{Databases, Installer};
 use crate::leader_tracker::LeaderTracker;
 
 /// The time between two scans for damage.
@@ -65,9 +65,16 @@ impl Repairer {
         let mut scan = interval(SCAN_EVERY);
         scan.set_missed_tick_behavior(MissedTickBehavior::Delay);
         let mut repairs: Vec<(DatabaseId, Repair)> = Vec::new();
+        let mut was_current = false;
         loop {
+            let committed = self.consensus.metrics().cell_committed;
             scan.tick().await;
             repairs = self.list_repairs(repairs.into_iter().collect());
+            let has_log = committed.is_some() && self.consensus.metrics().applied >= committed;
+            let is_current = has_log && repairs.is_empty();
+            if !std::mem::replace(&mut was_current, is_current) && is_current {
+                self.databases.discard_images().await;
+            }
             let mut repaired = Vec::new();
             for (database, repair) in &mut repairs {
                 if Instant::now() >= repair.next_try && self.try_repair(*database, repair).await {
@@ -155,9 +162,17 @@ impl Repairer {
         let members = self.consensus.members().members.into_iter();
         let others = members.filter(|peer| peer.node != self.node && peer.address != leader);
         let others: Vec<String> = others.map(|peer| peer.address).collect();
+        let installer = Installer::new(Arc::clone(&self.databases), &self.tracker.config);
         for source in std::iter::once(leader).chain(others) {
             tracing::warn!(%database, source, "a damaged copy is fetched anew");
-            match self.consensus.repair(database, source).await {
+            let mut leadership = self.consensus.leadership();
+            let repaired = tokio::select! {
+                biased;
+                // A leader hands over first. What was fetched is kept.
+                _ = leadership.wait_for(|now| now.leading) => return false,
+                repaired = installer.repair(database, &source, &self.consensus) => repaired,
+            };
+            match repaired {
                 Ok(()) => {
                     tracing::info!(%database, "a damaged copy is repaired");
                     return true;

@@ -6,7 +6,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use tidemark_consensus::adopt_fetched;
-use tidemark_engine::Prepared;
+use tidemark_engine::{ImageReceiver, Prepared};
 use tidemark_protocol::DatabaseId;
 
 use super::error::{DatabasesError, io_error};
@@ -65,6 +65,24 @@ impl Databases {
             return Err(DatabasesError::Gone { database });
         }
         Ok(reservation)
+    }
+
+    /// Removes the unfinished images of open databases, unless they are being fetched.
+    pub(super) async fn discard_images(self: &Arc<Self>) {
+        let open: Vec<_> = self.all().iter().map(|handle| handle.id()).collect();
+        let databases = Arc::clone(self);
+        let discarded = self.on_thread(move || {
+            for database in open {
+                let directory = databases.directory(database);
+                if ImageReceiver::path_in(&directory).exists()
+                    && let Ok(_reservation) = databases.reserve(database)
+                {
+                    ImageReceiver::discard(&directory);
+                }
+            }
+        });
+        // The node may be stopping.
+        drop(discarded.await);
     }
 
     /// Puts a new copy in place of the files of a database, if it has any, and opens it. Running reads end on the old

@@ -20,7 +20,7 @@ pub(crate) const OUTAGE_WAIT: Duration = Duration::from_secs(1);
 
 #[derive(Debug)]
 pub(crate) struct LeaderTracker {
-    config: Arc<PrimaryConfig>,
+    pub(crate) config: Arc<PrimaryConfig>,
     pub(crate) consensus: Consensus,
     /// The term in which this node serves: it leads, and has applied all that earlier leaders committed.
     pub(crate) serving: watch::Sender<Option<Term>>,

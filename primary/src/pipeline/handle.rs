@@ -14,7 +14,7 @@ use parking_lot::Mutex;
 use tidemark_archive::State;
 use tidemark_consensus::RequestTable;
 use tidemark_engine::{Database, EngineError, Opened, SqlFile, StatePages};
-use tidemark_host::{Deadline, PostError, Strand, eager, wait_on};
+use tidemark_host::{Deadline, PostError, Strand, eager};
 use tidemark_protocol::dump::DumpOutput;
 use tidemark_protocol::node::Answer;
 use tidemark_protocol::render::Rendered;
@@ -395,7 +395,7 @@ impl DatabaseHandle {
         self.newest.clone()
     }
 
-    /// Records, before the handle is used, a committed position that the files lack. No older copy may replace them.
+    /// Records the committed position, which the files may lack. No older copy may replace them.
     pub(crate) fn lacks(&self, committed: Position) {
         *self.newest.lock() = Some(committed);
     }
@@ -445,23 +445,28 @@ impl DatabaseHandle {
     /// The encoded request table. It has at least the requests of every state that readers have seen. Returns `None` if
     /// the writer has stopped.
     pub(crate) async fn requests(&self) -> Option<Bytes> {
-        self.ask(|writer| writer.requests.encode().into())
-            .await
-            .ok()
+        self.with_requests(|table| table.encode().into()).await
     }
 
-    /// The hash of each page in the files, even at an unknown position. Blocks. Returns `None` if the writer has stopped.
-    pub(crate) fn page_hashes(&self) -> Option<Vec<u64>> {
-        let hashes = self.ask(|writer| writer.owner.page_hashes());
-        wait_on(&*self.context.environment.threads, hashes).ok()
+    /// Runs `job` on the request table. Returns `None` if the writer has stopped.
+    pub(crate) async fn with_requests<T: Send + 'static>(
+        &self,
+        job: impl FnOnce(&mut RequestTable) -> T + Send + 'static,
+    ) -> Option<T> {
+        self.ask(|writer| job(&mut writer.requests)).await.ok()
     }
 
-    /// Reads a page from the files, even at an unknown position. Blocks.
-    pub(crate) fn page(&self, page: PageNo) -> Result<Box<[u8; PAGE_SIZE]>, EngineError> {
-        let mut image = Box::new([0; PAGE_SIZE]);
-        let read = self.ask(move |writer| writer.owner.page(page, &mut image).map(|_| image));
-        let read = wait_on(&*self.context.environment.threads, read);
-        read.unwrap_or_else(|_| Err(self.stopped()))
+    /// Reads those of these pages that can be read, even of a copy that is damaged or at an unknown position.
+    pub(crate) async fn readable(&self, pages: Vec<PageNo>) -> Vec<(PageNo, [u8; PAGE_SIZE])> {
+        let read = self.ask(|writer| {
+            let read = |page| {
+                let mut image = [0; PAGE_SIZE];
+                writer.owner.page(page, &mut image).ok()?;
+                Some((page, image))
+            };
+            pages.into_iter().filter_map(read).collect()
+        });
+        read.await.unwrap_or_default()
     }
 
     fn stopped(&self) -> EngineError {

@@ -471,3 +471,26 @@ async fn purge_of_the_log_waits_for_the_write_lock() {
     drop(handle);
     primary.stop().await;
 }
+
+/// Otherwise one slow export would let the log of all databases fill the disk.
+#[tokio::test(flavor = "multi_thread")]
+async fn log_is_purged_while_a_snapshot_is_held_and_the_wal_keeps_the_writes() {
+    let (home, primary, handle, term) = start_with_database().await;
+    write(&handle, TABLE, term).await.unwrap();
+    let snapshot = handle.database().snapshot().unwrap();
+    let last = write(&handle, INSERT, term).await.unwrap();
+    let durable = primary.consensus.snapshot(DEADLINE).await.unwrap();
+    assert_eq!(primary.consensus.metrics().purged, durable);
+    let in_file = handle.ask(|writer| writer.owner.durable()).await.unwrap();
+    assert!(!in_file.reached(&last), "only the WAL has it");
+
+    // The log has nothing new, so the stop makes no checkpoint.
+    let id = handle.id();
+    drop((snapshot, handle));
+    primary.stop().await;
+    drop(primary);
+    let primary = start(home.path()).await;
+    let verified = primary.verify(id).await.unwrap();
+    assert_eq!((verified.position, verified.intact), (last, true));
+    primary.stop().await;
+}

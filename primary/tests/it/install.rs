@@ -21,7 +21,7 @@ const FILL: &str = "WITH RECURSIVE n(n) AS (SELECT 1 UNION ALL SELECT n + 1 FROM
 const CHANGE: &str = "UPDATE t SET content = randomblob(16000) WHERE n = ?";
 pub(crate) const COUNT: &str = "SELECT count(*) FROM t";
 
-const TAKEN_OVER: &str = "tidemark_primary_taken_over_databases_total";
+pub(crate) const TAKEN_OVER: &str = "tidemark_primary_taken_over_databases_total";
 pub(crate) const FETCHED: &str = "tidemark_primary_fetched_pages_total";
 pub(crate) const KEPT: &str = "tidemark_primary_kept_pages_total";
 

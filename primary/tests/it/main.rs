@@ -3,12 +3,14 @@
 
 mod availability;
 mod catalogue;
+mod catching_up;
 mod cell;
 mod deletion;
 mod fetched_history;
 mod harness;
 mod history;
 mod idle;
+mod image_link;
 mod install;
 mod interactive;
 mod large;

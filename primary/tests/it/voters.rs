@@ -19,6 +19,7 @@ use tidemark_protocol::{
 use tokio::runtime::Runtime;
 
 use crate::harness::start_registered;
+use crate::image_link::ImageLink;
 
 /// Longest that anything here may take.
 pub(crate) const DEADLINE: Duration = Duration::from_secs(30);
@@ -27,6 +28,7 @@ pub(crate) const SECRET: &str = "secret of the cell";
 
 /// The voters, running or not.
 pub(crate) struct Cell {
+    pub(crate) images: ImageLink,
     voters: Vec<Voter>,
     tune: fn(PrimaryConfig) -> PrimaryConfig,
     running: Mutex<BTreeMap<NodeId, Running>>,
@@ -54,6 +56,7 @@ impl Cell {
         });
         let cell = Self {
             voters: voters.to_vec(),
+            images: ImageLink::default(),
             tune,
             running: Mutex::default(),
             starts: AtomicU16::new(0),
@@ -86,6 +89,7 @@ impl Cell {
             .enable_all()
             .build()
             .unwrap();
+        let images = self.images.clone();
         let started = runtime.spawn(async move {
             // Of a voter that was killed a moment ago, the runtime may still be at it.
             let mut patience = Patience::new("the address is free");
@@ -103,7 +107,7 @@ impl Cell {
                     Err(_held) => patience.pause().await,
                 }
             };
-            tokio::spawn(axum::serve(listener, primary.routes()).into_future());
+            tokio::spawn(axum::serve(listener, images.around(primary.routes())).into_future());
             (primary, registry)
         });
         let (primary, registry) = started.await.unwrap();

@@ -82,6 +82,10 @@ pub struct CommittedRequest {
 }
 
 impl CommittedRequest {
+    fn is_after(&self, position: Option<Position>) -> bool {
+        position.is_none_or(|position| !position.reached(&self.position))
+    }
+
     fn of(transaction: &Transaction) -> Self {
         let (header, answer) = (transaction.header(), transaction.answer());
         Self {
@@ -120,8 +124,15 @@ pub struct Saved(usize);
 impl TableSnapshot {
     /// Makes it durable. Blocks.
     pub fn save(self, directory: &Path) -> io::Result<Saved> {
-        tidemark_host::replace_file(&directory.join(FILE), &encode(&self.0))?;
+        tidemark_host::replace_file(&directory.join(FILE), &self.encode_after(None))?;
         Ok(Saved(self.0.numbers().end))
+    }
+
+    /// Encodes the requests that a table lacks whose [newest](RequestTable::newest) one led to `known`. If none of these
+    /// led there, it encodes all.
+    pub fn encode_after(&self, known: Option<Position>) -> Vec<u8> {
+        let known = known.filter(|at| self.0.iter().rev().any(|(_, it)| it.position == *at));
+        encode(|| self.0.iter().filter(|(_, it)| it.is_after(known)))
     }
 }
 
@@ -165,7 +176,24 @@ impl RequestTable {
 
     /// Returns a snapshot if the file lacks a part of the table.
     pub fn unsaved(&self) -> Option<TableSnapshot> {
-        (self.saved < self.order.numbers().end).then(|| TableSnapshot(self.order.clone()))
+        (self.saved < self.order.numbers().end).then(|| self.snapshot())
+    }
+
+    pub fn snapshot(&self) -> TableSnapshot {
+        TableSnapshot(self.order.clone())
+    }
+
+    /// The position of the request that was added last. The table has seen every request up to there.
+    pub fn newest(&self) -> Option<Position> {
+        self.order.iter().next_back().map(|(_, it)| it.position)
+    }
+
+    /// Adds the later requests of a peer's table.
+    pub fn extend(&mut self, peers: &Self) {
+        let newest = self.newest();
+        for (request, outcome) in peers.order.iter().filter(|(_, it)| it.is_after(newest)) {
+            self.add(*request, outcome.clone());
+        }
     }
 
     pub fn note_saved(&mut self, Saved(end): Saved) {
@@ -227,15 +255,19 @@ impl RequestTable {
 
     /// The bytes of the file.
     pub fn encode(&self) -> Vec<u8> {
-        encode(&self.order)
+        encode(|| self.order.iter())
     }
 }
 
-fn encode(order: &SharedQueue<(RequestId, CommittedRequest)>) -> Vec<u8> {
-    let mut to = Vec::with_capacity(64 + order.len() * 256);
+fn encode<'a, I>(requests: impl Fn() -> I) -> Vec<u8>
+where
+    I: Iterator<Item = &'a (RequestId, CommittedRequest)>,
+{
+    let count = requests().count();
+    let mut to = Vec::with_capacity(64 + count * 256);
     to.put_slice(MAGIC);
-    to.put_u32_le(u32::try_from(order.len()).expect("bounded by COUNT_MAX"));
-    for (request, outcome) in order.iter() {
+    to.put_u32_le(u32::try_from(count).expect("bounded by COUNT_MAX"));
+    for (request, outcome) in requests() {
         let CommittedRequest {
             position,
             answer,
@@ -353,6 +385,23 @@ mod tests {
             requests.note(&transaction(number, number, answer.as_bytes()));
         }
         requests
+    }
+
+    #[test]
+    fn table_is_completed_by_the_later_requests_of_a_peer_or_by_all_of_them() {
+        let peers = table(100);
+        let unknown = Position {
+            seq: Seq(99),
+            ..at(90)
+        };
+        for (known, count) in [(table(90).newest(), 10), (Some(unknown), 100), (None, 100)] {
+            let sent = RequestTable::decode(&peers.snapshot().encode_after(known)).unwrap();
+            assert_eq!(sent.order.len(), count);
+            let mut own = RequestTable::decode(&table(90).encode()).unwrap();
+            own.extend(&sent);
+            assert_eq!(own.encode(), peers.encode());
+            assert!(own.unsaved().is_some());
+        }
     }
 
     #[test]

@@ -19,7 +19,7 @@ use futures_util::{Stream, StreamExt};
 use openraft::storage::{ApplyResponder, EntryResponder, RaftStateMachine, Snapshot};
 use openraft::{EntryPayload, OptionalSend, RaftSnapshotBuilder};
 use parking_lot::Mutex;
-use tidemark_protocol::{DatabaseId, NodeId, Term};
+use tidemark_protocol::{NodeId, Term};
 use tokio::sync::{oneshot, watch};
 use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
@@ -66,7 +66,7 @@ pub(crate) struct Signals {
     pub(crate) persists: watch::Sender<Persists>,
     /// The command that this node, as leader, need not reassemble.
     pub(crate) own_command: OwnCommand,
-    /// Cancelled when consensus stops, which ends installs and repairs early.
+    /// Cancelled when consensus stops, which ends installs early.
     pub(crate) stopping: CancellationToken,
     pub(crate) failure: Failure,
 }
@@ -151,7 +151,7 @@ impl MachineAdapter {
         }
     }
 
-    fn machine(&mut self) -> &mut dyn Machine {
+    pub(crate) fn machine(&mut self) -> &mut dyn Machine {
         self.machine.get_mut().as_mut()
     }
 
@@ -186,21 +186,6 @@ impl MachineAdapter {
             self.signals.failure.set("write what is durable", &error);
             MachineError::new("write what is durable", error)
         })
-    }
-
-    /// Has the machine fetch a damaged database. It ends early when consensus stops.
-    pub(crate) async fn repair(
-        &mut self,
-        database: DatabaseId,
-        source: &str,
-    ) -> Result<(), MachineError> {
-        let stopping = self.signals.stopping.clone();
-        tokio::select! {
-            repaired = self.machine().repair(database, source) => repaired,
-            () = stopping.cancelled() => {
-                Err(MachineError::new("repair a database", "consensus stops"))
-            }
-        }
     }
 
     fn is_installed(&self, log_id: &LogId) -> bool {

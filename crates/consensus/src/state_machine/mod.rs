@@ -8,7 +8,7 @@ pub(crate) mod snapshot_receiver;
 use async_trait::async_trait;
 use bytes::Bytes;
 use futures_util::future::BoxFuture;
-use tidemark_protocol::{DatabaseId, Term};
+use tidemark_protocol::{DatabaseId, Position, Term};
 
 use crate::{Command, LogIndex};
 
@@ -78,9 +78,8 @@ pub trait Machine: Send + 'static {
     /// that point would leave, because entries or another manifest may follow.
     async fn install(&mut self, manifest: Bytes, source: &str) -> Result<(), MachineError>;
 
-    /// Fetches a database from the base URL `source` if the copy here is damaged. The fetched copy has everything that
-    /// was applied here. The rules of `install` hold here too.
-    async fn repair(&mut self, _database: DatabaseId, _source: &str) -> Result<(), MachineError> {
-        Ok(())
+    /// The position of a database after the last applied entry, unless it never had a transaction.
+    fn position(&self, _database: DatabaseId) -> Option<Position> {
+        None
     }
 }

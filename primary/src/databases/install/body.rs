@@ -3,9 +3,9 @@
 //!
 //! | bytes | field |
 //! |---|---|
-//! | messages | `ImageBegin`, `Pages` and `Heartbeat` in any number, `ImageEnd` |
+//! | messages | one `ImageBegin` among any number of `Pages` and `Heartbeat`, then `ImageEnd` |
 //! | 8 | length of the table |
-//! | length | the table, as its file has it, with its own CRC |
+//! | length | the table or its later part, in the format of its file, with its own CRC |
 //!
 //! A body that ends anywhere else was broken off.
 

@@ -9,7 +9,7 @@ use tidemark_replication::stream::StreamError;
 
 use crate::databases::error::DatabasesError;
 
-/// The old files are still there after each of these, and another try continues from them.
+/// After each of these, another try continues from the old files and the pages that have arrived.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum InstallError {
     #[error("fetch database {database}: the peer does not say where it is reached")]
@@ -76,4 +76,14 @@ pub(crate) enum InstallError {
     Databases(#[from] DatabasesError),
     #[error("the node is shutting down")]
     Stopped,
+}
+
+impl InstallError {
+    /// Whether the link failed, and not one of the two nodes.
+    pub(super) fn is_of_link(&self) -> bool {
+        matches!(
+            self,
+            Self::Connection { .. } | Self::Silent { .. } | Self::Message { .. } | Self::Cut { .. }
+        )
+    }
 }

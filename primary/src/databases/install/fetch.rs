@@ -1,246 +1,284 @@
-//! The receiving side. It fetches one database from a peer into a new file beside the old one.
+//! The receiving side. It fetches one database from a peer, in one round or several, and puts the result in place.
+//!
+//! A sound copy offers the hashes that it has in memory, so none of its pages is read. If few differ, its writer applies
+//! them as one transaction. Otherwise a new file replaces the copy.
+//!
+//! Any other copy always gets a new file. Its readable pages are copied there first, because the log may change them
+//! later. They need not be of one state: the peer sends each page whose hash differs, and the checksum proves the result.
 
-use std::path::Path;
 use std::sync::Arc;
-use std::time::Duration;
 
-use axum::http::{HeaderValue, Method, StatusCode};
-use bytes::{Bytes, BytesMut};
-use http_body_util::BodyExt as _;
-use tidemark_consensus::keep_fetched;
-use tidemark_engine::{Assembled, Assembly, EngineError, OldPages, PageError, PageSource};
-use tidemark_host::wait_on;
-use tidemark_net::Answer;
-use tidemark_protocol::{DatabaseId, PAGE_SIZE, PageNo, with_causes};
+use bytes::Bytes;
+use tidemark_consensus::{RequestTable, keep_fetched};
+use tidemark_engine::{AssemblyError, Image, ImageReceiver, OldPages, Prepared};
+use tidemark_protocol::{DatabaseId, PAGE_SIZE, PageNo, Position, Transaction, with_causes};
 use tidemark_replication::stream::SourceMessage;
-use tokio::sync::mpsc;
-use tokio::time::timeout;
 
-use super::Installer;
-use super::body::{Piece, Pieces};
+use super::body::Piece;
+use super::download::Download;
 use super::error::InstallError;
-use super::serve::{DELETED, HASHES_MAX, image_url};
+use super::{Installer, has_reached, persist};
+use crate::databases::error::DatabasesError;
 use crate::databases::replacement::CopyReservation;
 use crate::pipeline::DatabaseHandle;
 
-/// Databases that are fetched at once.
-pub(super) const FETCHES_MAX: usize = 2;
-/// The longest silence of the peer. It sends a heartbeat every few megabytes.
-const SILENCE_MAX: Duration = Duration::from_secs(15);
-/// How long the disk may take for one piece.
-const DISK_WAIT: Duration = Duration::from_secs(60);
-/// Pieces in memory on their way to the disk.
-const PIECES_AHEAD: usize = 4;
-/// Bytes of a refusal's text that are kept.
-const REASON_BYTES_MAX: usize = 1024;
+/// Pages of a damaged copy that its writer reads in one job.
+const PAGES_AT_ONCE: usize = 256;
 
-impl Installer {
-    /// Fetches the pages that differ from the copy here. Returns `None` if the peer knows that the database was deleted.
-    pub(super) async fn fetch(
-        &self,
-        database: DatabaseId,
-        source_url: &str,
-        reservation: CopyReservation,
-    ) -> Result<Option<(Assembled, CopyReservation)>, InstallError> {
-        let databases = &self.databases;
-        let old = match databases.wake(database).await {
-            Some(handle) => databases.on_thread(move || old_pages(handle)).await?,
-            None => OldPages::default(),
-        };
-        let Some(response) = self.ask(database, old.hashes(), source_url).await? else {
-            return Ok(None);
-        };
-        let (to, pieces) = mpsc::channel(PIECES_AHEAD);
-        let waiting = Arc::clone(&databases.context.environment.threads);
-        let directory = databases.directory(database);
-        let building = databases.on_thread(move || {
-            let mut pieces = pieces;
-            let next = || wait_on(&*waiting, pieces.recv());
-            // On a failure, the image is dropped before the reservation.
-            let image = build(database, &directory, old, next)?;
-            Ok::<_, InstallError>(image.map(|image| (image, reservation)))
-        });
-        let (received, built) = tokio::join!(receive(database, response, to), building);
-        // An error of the disk comes first, because it also makes the receiver fail.
-        let image = built??;
-        received?;
-        image.map(Some).ok_or(InstallError::Cut {
-            database,
-            part: "pages",
-        })
-    }
+/// The fetch of one database. After an error it must be dropped. The pages that have arrived stay on disk.
+pub(super) struct Fetch<'a> {
+    installer: &'a Installer,
+    database: DatabaseId,
+    source_url: &'a str,
+    /// The copy here, if it is sound. Its table takes the peer's requests.
+    sound: Option<Arc<DatabaseHandle>>,
+    /// Takes the peer's requests if the copy is not sound.
+    requests: RequestTable,
+    /// This is `None` while a job has them. That job may outlive the fetch.
+    files: Option<(ImageReceiver, CopyReservation)>,
+    /// Pages that the peer has sent.
+    fetched: u64,
+    /// Pages of the peer's copy.
+    page_count: u32,
+}
 
-    async fn ask(
-        &self,
+impl<'a> Fetch<'a> {
+    /// Continues from what earlier tries have left. Nothing else may write to a `sound` copy meanwhile.
+    pub(super) async fn begin(
+        installer: &'a Installer,
         database: DatabaseId,
-        hashes: &[u64],
-        source_url: &str,
-    ) -> Result<Option<Answer>, InstallError> {
-        if source_url.is_empty() {
-            return Err(InstallError::Source { database });
-        }
-        let mut body = BytesMut::with_capacity(hashes.len().min(HASHES_MAX) * 8);
-        for hash in hashes.iter().take(HASHES_MAX) {
-            body.extend_from_slice(&hash.to_le_bytes());
-        }
-        let url = image_url(source_url, database);
-        let request = self.client.request(Method::POST, &url);
-        let failed = |reason| InstallError::Connection { database, reason };
-        let silent = |_elapsed| InstallError::Silent {
+        source_url: &'a str,
+        sound: Option<Arc<DatabaseHandle>>,
+    ) -> Result<Self, InstallError> {
+        let databases = &installer.databases;
+        let (reservation, directory) =
+            (databases.reserve(database)?, databases.directory(database));
+        let open = move || ImageReceiver::open(&directory, database).map(|it| (it, reservation));
+        let files = databases.on_thread(open).await?;
+        let mut fetch = Self {
+            installer,
             database,
-            silence: SILENCE_MAX,
+            source_url,
+            sound,
+            requests: RequestTable::default(),
+            files: Some(files.map_err(|source| InstallError::Rebuild { database, source })?),
+            fetched: 0,
+            page_count: 0,
         };
-        let mut response = timeout(SILENCE_MAX, self.client.send(request, body.freeze()))
-            .await
-            .map_err(silent)?
-            .map_err(|error| failed(error.to_string()))?;
-        let status = response.status();
-        if status.is_success() {
-            return Ok(Some(response));
-        }
-        // Any server could answer 410 at this address. Only a peer that knows of the deletion names the database.
-        let deleted = response.headers().get(DELETED);
-        let names = |deleted: &HeaderValue| *deleted == database.to_string();
-        if status == StatusCode::GONE
-            && database != DatabaseId::CATALOGUE
-            && deleted.is_some_and(names)
+        if fetch.sound.is_none()
+            && let Some(damaged) = databases.wake(database).await
         {
-            return Ok(None);
+            fetch.salvage(&damaged).await?;
         }
-        let text = timeout(SILENCE_MAX, next_chunk(&mut response))
-            .await
-            .map_err(silent)?;
-        let text = text.map_err(failed)?.unwrap_or_default();
-        let text = &text[..text.len().min(REASON_BYTES_MAX)];
-        Err(InstallError::Refused {
-            database,
-            status: status.as_u16(),
-            reason: String::from_utf8_lossy(text).into_owned(),
-        })
+        Ok(fetch)
     }
-}
 
-/// Passes the body on, piece by piece.
-async fn receive(
-    database: DatabaseId,
-    mut response: Answer,
-    to: mpsc::Sender<Piece>,
-) -> Result<(), InstallError> {
-    let mut pieces = Pieces::of(database);
-    loop {
-        let chunk = timeout(SILENCE_MAX, next_chunk(&mut response)).await;
-        let chunk = chunk.map_err(|_elapsed| InstallError::Silent {
-            database,
-            silence: SILENCE_MAX,
-        })?;
-        let chunk = chunk.map_err(|reason| InstallError::Connection { database, reason })?;
-        let Some(chunk) = chunk else {
-            return pieces.end();
-        };
-        pieces.extend(&chunk);
-        while let Some(piece) = pieces.next()? {
-            let taken = timeout(DISK_WAIT, to.send(piece)).await;
-            let taken = taken.map_err(|_elapsed| InstallError::Silent {
-                database,
-                silence: DISK_WAIT,
-            })?;
-            // The builder reports its own error.
-            taken.map_err(|_closed| InstallError::Stopped)?;
+    /// Fills the holes of the new file with the readable pages of a damaged copy.
+    async fn salvage(&mut self, damaged: &DatabaseHandle) -> Result<(), InstallError> {
+        let present = self.offer().await?;
+        let count = damaged.database().file_size() / PAGE_SIZE as u64;
+        let pages = (1..=u32::try_from(count).unwrap_or(u32::MAX)).map(PageNo);
+        let is_hole = |page: &PageNo| present.get(page.0 as usize - 1).is_none_or(|it| *it == 0);
+        let holes: Vec<_> = pages.filter(is_hole).collect();
+        for holes in holes.chunks(PAGES_AT_ONCE) {
+            let pages = damaged.readable(holes.to_vec()).await;
+            self.with_receiver(move |receiver| {
+                let mut pages = pages.iter();
+                pages.try_for_each(|(page, image)| receiver.receive(*page, image))
+            })
+            .await?;
         }
-    }
-}
-
-/// The next bytes of the body. `None` at its end.
-async fn next_chunk(response: &mut Answer) -> Result<Option<Bytes>, String> {
-    while let Some(frame) = response.body_mut().frame().await {
-        let frame = frame.map_err(|error| with_causes(&error))?;
-        // Trailers are ignored.
-        if let Ok(data) = frame.into_data() {
-            return Ok(Some(data));
-        }
-    }
-    Ok(None)
-}
-
-/// Writes the pieces. `None` if they ended too early.
-fn build(
-    database: DatabaseId,
-    directory: &Path,
-    old: OldPages,
-    mut next: impl FnMut() -> Option<Piece>,
-) -> Result<Option<Assembled>, InstallError> {
-    let unexpected = |part: &dyn std::fmt::Debug| InstallError::Unexpected {
-        database,
-        part: format!("{part:?}"),
-    };
-    let failed = |source| InstallError::Rebuild { database, source };
-    let mut old = Some(old);
-    let mut assembly: Option<Assembly> = None;
-    let mut image = None;
-    while let Some(piece) = next() {
-        match piece {
-            Piece::Message(SourceMessage::Heartbeat { .. }) => {}
-            Piece::Message(SourceMessage::ImageBegin {
-                database: of,
-                term: _,
-                position,
-                page_count,
-            }) if of == database => {
-                let old = old.take().ok_or_else(|| unexpected(&"second beginning"))?;
-                let begun = Assembly::begin(database, directory, old, position, page_count);
-                assembly = Some(begun.map_err(failed)?);
-            }
-            Piece::Message(SourceMessage::Pages {
-                database: of,
-                pages,
-            }) if of == database => {
-                let assembly = assembly.as_mut().ok_or_else(|| unexpected(&"pages"))?;
-                for (page, image) in pages.iter() {
-                    assembly.receive(page, image).map_err(failed)?;
-                    fail::fail_point!("primary::image_page");
-                }
-            }
-            Piece::Message(SourceMessage::ImageEnd { database: of }) if of == database => {
-                let assembly = assembly.take().ok_or_else(|| unexpected(&"end"))?;
-                image = Some(assembly.finish().map_err(failed)?);
-            }
-            Piece::Message(message) => return Err(unexpected(&message)),
-            Piece::Requests(table) => {
-                let kept = keep_fetched(directory, &table)
-                    .map_err(|source| InstallError::Files { database, source })?;
-                if !kept {
-                    let bytes = table.len() as u64;
-                    return Err(InstallError::Requests { database, bytes });
-                }
-                return Ok(image);
-            }
-        }
-    }
-    Ok(None)
-}
-
-/// The pages of an open database. Blocks: reads every page.
-fn old_pages(handle: Arc<DatabaseHandle>) -> OldPages {
-    match handle.database().snapshot().and_then(OldPages::of) {
-        Ok(old) => old,
-        Err(EngineError::Unidentified { .. }) => {
-            let hashes = handle.page_hashes().unwrap_or_default();
-            OldPages::new(Unidentified(handle), hashes)
-        }
-        Err(error) => {
-            tracing::warn!(database = %handle.id(), %error, "an old copy is of no use");
-            OldPages::default()
-        }
-    }
-}
-
-/// Files at no known position, which only their owner reads.
-#[derive(Debug)]
-struct Unidentified(Arc<DatabaseHandle>);
-
-impl PageSource for Unidentified {
-    fn read(&mut self, page: PageNo, into: &mut [u8; PAGE_SIZE]) -> Result<(), PageError> {
-        *into = *self.0.page(page)?;
         Ok(())
+    }
+
+    /// Fetches what differs from the peer's newest state, and returns its position. It connects again as long as each
+    /// connection brings pages.
+    pub(super) async fn round(&mut self) -> Result<Position, InstallError> {
+        loop {
+            let before = self.fetched;
+            match self.download().await {
+                Err(error) if error.is_of_link() && self.fetched > before => {
+                    let (database, error) = (self.database, with_causes(&error));
+                    tracing::warn!(%database, error, "an image broke off, and is resumed");
+                }
+                ended => return ended,
+            }
+        }
+    }
+
+    async fn download(&mut self) -> Result<Position, InstallError> {
+        let (database, client) = (self.database, &self.installer.client);
+        let hashes = self.offer().await?;
+        let known = match &self.sound {
+            Some(copy) => copy.with_requests(|table| table.newest()).await.flatten(),
+            None => self.requests.newest(),
+        };
+        let download = Download::begin(client, self.source_url, database, &hashes, known);
+        let Some(mut download) = download.await? else {
+            self.installer.databases.remove(database);
+            return Err(DatabasesError::Gone { database }.into());
+        };
+        let unexpected = |part| InstallError::Unexpected { database, part };
+        let mut target = None;
+        while let Some(piece) = download.next().await? {
+            match piece {
+                Piece::Message(SourceMessage::Heartbeat { .. }) => {}
+                Piece::Message(SourceMessage::Pages {
+                    database: of,
+                    pages,
+                }) if of == database => {
+                    self.fetched += pages.iter().count() as u64;
+                    self.with_receiver(move |receiver| {
+                        for (page, image) in pages.iter() {
+                            receiver.receive(page, image)?;
+                            fail::fail_point!("primary::image_page");
+                        }
+                        Ok(())
+                    })
+                    .await?;
+                }
+                Piece::Message(SourceMessage::ImageBegin {
+                    database: of,
+                    term: _,
+                    position,
+                    page_count,
+                }) if of == database && target.is_none() => {
+                    (target, self.page_count) = (Some(position), page_count);
+                    self.with_receiver(move |receiver| receiver.begin(position, page_count))
+                        .await?;
+                }
+                Piece::Message(SourceMessage::ImageEnd { database: of }) if of == database => {}
+                Piece::Message(message) => return Err(unexpected(format!("{message:?}"))),
+                Piece::Requests(table) => self.add_requests(table).await?,
+            }
+        }
+        target.ok_or_else(|| unexpected("end".to_owned()))
+    }
+
+    /// Returns the hashes of the pages that need not be sent.
+    async fn offer(&mut self) -> Result<Arc<Vec<u64>>, InstallError> {
+        let sound = self.sound.as_ref().map(|copy| Arc::clone(copy.database()));
+        self.with_receiver(move |receiver| {
+            let snapshot = sound.map(|copy| copy.snapshot()).transpose();
+            let snapshot = snapshot.map_err(|error| AssemblyError::Old(error.into()))?;
+            Ok(receiver.offer(snapshot.map(OldPages::known).unwrap_or_default()))
+        })
+        .await
+    }
+
+    async fn add_requests(&mut self, table: Bytes) -> Result<(), InstallError> {
+        let (database, bytes) = (self.database, table.len() as u64);
+        let databases = &self.installer.databases;
+        let peers = databases
+            .on_thread(move || RequestTable::decode(&table))
+            .await?;
+        let peers = peers.ok_or(InstallError::Requests { database, bytes })?;
+        if let Some(copy) = &self.sound {
+            let added = copy.with_requests(move |table| table.extend(&peers));
+            return added.await.ok_or(InstallError::Stopped);
+        }
+        let mut table = std::mem::take(&mut self.requests);
+        let added = databases.on_thread(move || {
+            table.extend(&peers);
+            table
+        });
+        self.requests = added.await?;
+        Ok(())
+    }
+
+    /// Durably brings the copy here to the `position` of the last round, unless it is further.
+    pub(super) async fn finish(mut self, position: Position) -> Result<(), InstallError> {
+        let (database, databases) = (self.database, &self.installer.databases);
+        if let Some(copy) = self.sound.take_if(|copy| has_reached(copy, position)) {
+            // Only requests were missing.
+            self.discard().await?;
+            return persist(&copy, position).await;
+        }
+        let fetched = self.fetched;
+        let kept = u64::from(self.page_count).saturating_sub(fetched);
+        let (receiver, reservation) = self.files.take().ok_or(InstallError::Stopped)?;
+        let in_place = self.sound.is_some();
+        let finish = move || receiver.finish(in_place).map(|it| (it.result, reservation));
+        let finished = databases.on_thread(finish).await?;
+        let (image, reservation) =
+            finished.map_err(|source| InstallError::Rebuild { database, source })?;
+        match image {
+            Image::File(file) => self.replace(file, reservation).await?,
+            Image::Delta(delta) => self.apply(delta).await?,
+            Image::Same => unreachable!("the copy has not reached the position"),
+        }
+        databases.context.metrics.installed_copy(fetched, kept);
+        tracing::info!(%database, %position, fetched, kept, "took over a peer's copy; page counts");
+        Ok(())
+    }
+
+    async fn apply(self, delta: Transaction) -> Result<(), InstallError> {
+        let copy = self.sound.expect("only a sound copy gets a delta");
+        let header = *delta.header();
+        // The requests must be durable before the content that they belong to.
+        fail::fail_point!("primary::before_adopt");
+        persist(&copy, header.base).await?;
+        fail::fail_point!("primary::before_install");
+        copy.enqueue_committed(delta).await;
+        self.installer
+            .databases
+            .context
+            .feed
+            .begin(self.database, header.next);
+        persist(&copy, header.next).await
+    }
+
+    async fn replace(
+        self,
+        file: Prepared,
+        reservation: CopyReservation,
+    ) -> Result<(), InstallError> {
+        let (database, databases) = (self.database, &self.installer.databases);
+        // This drops the handle, for which the replacement would wait.
+        let table = match self.sound {
+            Some(copy) => copy.with_requests(|table| table.snapshot()).await,
+            None => Some(self.requests.snapshot()),
+        };
+        let (table, directory) = (
+            table.ok_or(InstallError::Stopped)?,
+            databases.directory(database),
+        );
+        let kept = databases.on_thread(move || {
+            let kept = keep_fetched(&directory, &table.encode_after(None).into());
+            (kept, (file, reservation))
+        });
+        let (kept, new) = kept.await?;
+        let is_table = kept.map_err(|source| InstallError::Files { database, source })?;
+        assert!(is_table, "it was encoded here");
+        let (file, reservation) = new;
+        Ok(databases.replace(reservation, file).await?)
+    }
+
+    /// Removes the pages that have arrived, because the copy does not need them.
+    pub(super) async fn discard(self) -> Result<(), InstallError> {
+        let (databases, files) = (&self.installer.databases, self.files);
+        let directory = databases.directory(self.database);
+        let discarded = databases.on_thread(move || {
+            ImageReceiver::discard(&directory);
+            drop(files);
+        });
+        Ok(discarded.await?)
+    }
+
+    /// Runs a job on a SQL thread. No thread waits for the peer.
+    async fn with_receiver<T: Send + 'static>(
+        &mut self,
+        job: impl FnOnce(&mut ImageReceiver) -> Result<T, AssemblyError> + Send + 'static,
+    ) -> Result<T, InstallError> {
+        let (database, databases) = (self.database, &self.installer.databases);
+        if databases.is_gone(database) {
+            return Err(DatabasesError::Gone { database }.into());
+        }
+        let mut files = self.files.take().ok_or(InstallError::Stopped)?;
+        let (done, files) = databases
+            .on_thread(move || (job(&mut files.0), files))
+            .await?;
+        self.files = Some(files);
+        done.map_err(|source| InstallError::Rebuild { database, source })
     }
 }

@@ -5,15 +5,17 @@
 //!
 //! 1. It removes the databases that the old manifest has and the new one lacks. It also removes those that the peer
 //!    reports as deleted. That the peer lacks a database is no proof of a deletion.
-//! 2. It makes a database durable that has already reached its position.
+//! 2. It makes a database durable that has already reached its position, and has the requests up to there.
 //! 3. It fetches every other one ([`fetch`], and [`serve`] on the peer). It sends the hash of each page, and the peer
-//!    sends the pages that differ and its request table. A new file is built from both, verified against its position,
-//!    and synced.
-//! 4. [`Databases::replace`] closes the old files and puts the new ones in their place.
+//!    sends the pages that differ and the requests that are missing.
+//! 4. A few pages are applied in place. Many make a new file, which [`Databases::replace`] puts in place of the old ones.
 //! 5. The catalogue comes last, so that no request is sent to a database that is not there yet.
 //!
 //! The peer sends its applied state, which may be later than the manifest. The state machine still starts from the
 //! manifest, and each writer skips what its files have, as after a restart.
+//!
+//! The leader purges its log meanwhile, so another manifest may follow. That round costs what changed since this one, and
+//! the rounds shrink until the log reaches.
 //!
 //! # Interruptions
 //!
@@ -23,10 +25,11 @@
 //!
 //! | interrupted | what is on disk | at the next start or try |
 //! |---|---|---|
-//! | while fetching | the old files, and `main.db.new` | the old files count, and the new one is removed |
+//! | while fetching | the old files, and `main.db.part` | the old files count, and the pages that arrived are not fetched again |
 //! | after the request table was replaced | the old content, a newer table | the table names only committed requests, and the replay adds none twice |
-//! | after the old WAL was removed | the old content as of its last checkpoint | the log replays what follows, or the position is unknown and the database is fetched again |
-//! | after the new file was renamed | the new content, the old journal of positions | the position is unknown, and all pages are fetched again |
+//! | while pages are applied in place | the old state or the new one | it counts; if a power loss took its journal entry, the position is unknown and the copy is fetched as a damaged one |
+//! | after the old WAL was removed | the old content as of its last checkpoint | the log replays what follows, or the copy is fetched as a damaged one |
+//! | after the new file was renamed | the new content, the old journal of positions | the position is unknown, and the copy is fetched as a damaged one |
 //! | after the journal was replaced | the new state | the new state counts |
 //! | before the manifest was saved | all databases, the old manifest | the log replays from the old manifest, and the writers skip that |
 //! | before consensus recorded the snapshot | all databases, the new manifest | the state machine skips what the manifest covers |
@@ -35,10 +38,11 @@
 //!
 //! # Bounds
 //!
-//! A receiver fetches [`fetch::FETCHES_MAX`] databases at once, and a sender sends four. Each has a few messages in
+//! A receiver fetches [`FETCHES_MAX`] databases at once, and a sender sends four. Each has a few messages in
 //! memory. A side that hears nothing for a while gives up, and the leader tries again.
 
 mod body;
+mod download;
 mod error;
 mod fetch;
 
@@ -49,21 +53,32 @@ mod serve;
 #[cfg(test)]
 mod tests;
 
-use std::collections::{HashMap, HashSet};
+use std::collections::HashMap;
+use std::pin::pin;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::Duration;
 
 use futures_util::{StreamExt, stream};
 use tidemark_consensus::{Consensus, Manifest};
+use tidemark_engine::genesis_position;
 use tidemark_net::PeerClient;
 use tidemark_protocol::{DatabaseId, NodeId, Position};
+use tokio::time::{Instant, timeout};
 
 use self::error::InstallError;
+use self::fetch::Fetch;
 use super::Databases;
 use super::error::DatabasesError;
 use crate::config::PrimaryConfig;
+use crate::pipeline::DatabaseHandle;
 
 pub(crate) use self::serve::ImageServer;
+
+/// Databases that are fetched at once.
+const FETCHES_MAX: usize = 2;
+/// After a round of a repair that was this short, the log can wait for the next one.
+const ROUND_SHORT: Duration = Duration::from_millis(500);
 
 #[derive(Debug)]
 pub(crate) struct Installer {
@@ -77,7 +92,7 @@ impl Installer {
     pub(crate) fn new(databases: Arc<Databases>, config: &PrimaryConfig) -> Self {
         let connector = &databases.context.environment.connector;
         Self {
-            client: PeerClient::new(&config.cluster_secret, connector, fetch::FETCHES_MAX),
+            client: PeerClient::new(&config.cluster_secret, connector, FETCHES_MAX),
             via: config.via.clone(),
             databases,
         }
@@ -99,6 +114,10 @@ impl Installer {
             .map(|(id, at)| (*id, *at))
             .collect();
         ordinary.retain(|(database, _)| *database != DatabaseId::CATALOGUE);
+        let install = |database: DatabaseId, at: Position| async move {
+            let is_logged = before.positions.get(&database) == Some(&at);
+            unless_deleted(self.install_database(database, at, is_logged, source).await)
+        };
         let has_failed = AtomicBool::new(false);
         // Fetches that have begun run to their end, because none may still run when the log continues.
         stream::iter(ordinary)
@@ -106,34 +125,76 @@ impl Installer {
                 if has_failed.load(Ordering::Relaxed) {
                     return Ok(());
                 }
-                let installed = self.install_database(database, at, source).await;
+                let installed = install(database, at).await;
                 has_failed.fetch_or(installed.is_err(), Ordering::Relaxed);
                 installed
             })
-            .buffer_unordered(fetch::FETCHES_MAX)
+            .buffer_unordered(FETCHES_MAX)
             .fold(Ok(()), async |first, next| first.and(next))
             .await?;
         if let Some(at) = manifest.positions.get(&DatabaseId::CATALOGUE) {
-            self.install_database(DatabaseId::CATALOGUE, *at, source)
-                .await?;
+            install(DatabaseId::CATALOGUE, *at).await?;
         }
         self.databases.begin_at(manifest);
         Ok(())
     }
 
-    /// Fetches a damaged database again, at the position `at` or later.
+    /// Replaces a damaged copy by a peer's, while the log is applied.
+    ///
+    /// The new copy must have every transaction that the old one was given. Each round fetches what changed during the one
+    /// before. Once they are short, or shrink no more, the log pauses for the last one. If that takes much longer than
+    /// expected, the log continues, and so do the rounds.
     pub(crate) async fn repair(
         &self,
         database: DatabaseId,
-        at: Position,
         source: &str,
+        consensus: &Consensus,
     ) -> Result<(), InstallError> {
-        self.install_database(database, at, &self.route(source))
-            .await?;
+        let source = self.route(source);
+        unless_deleted(self.repair_in_rounds(database, &source, consensus).await)?;
         if database == DatabaseId::CATALOGUE {
-            self.databases.note_installed(HashSet::new());
+            self.databases.context.catalogue_changed.notify_one();
         }
         Ok(())
+    }
+
+    async fn repair_in_rounds(
+        &self,
+        database: DatabaseId,
+        source: &str,
+        consensus: &Consensus,
+    ) -> Result<(), InstallError> {
+        let mut fetch = Fetch::begin(self, database, source, None).await?;
+        let mut took_before = Duration::MAX;
+        // The log may yet bring the copy to a known position.
+        while self.sound_copy(database).await.is_none() {
+            let begun = Instant::now();
+            let mut position = fetch.round().await?;
+            let took = begun.elapsed();
+            let shrinks = took < std::mem::replace(&mut took_before, took) / 4 * 3;
+            let pause = consensus
+                .pause(database)
+                .await
+                .ok_or(InstallError::Stopped)?;
+            let at = pause.position.unwrap_or_else(genesis_position);
+            if !covers(position, at) {
+                if shrinks && took > ROUND_SHORT {
+                    continue;
+                }
+                let mut round = pin!(fetch.round());
+                let Ok(last) = timeout(2 * took.max(ROUND_SHORT), &mut round).await else {
+                    drop(pause);
+                    round.await?;
+                    continue;
+                };
+                position = last?;
+                check_covers(database, position, at)?;
+            }
+            if pause.lasts() {
+                return fetch.finish(position).await;
+            }
+        }
+        fetch.discard().await
     }
 
     /// Where the peer at this address is reached from here.
@@ -160,70 +221,77 @@ impl Installer {
         }
     }
 
-    /// Brings one database to `at`, or further.
+    /// Brings one database to `at`, or further. `is_logged` says that the log or an earlier manifest led there.
     async fn install_database(
         &self,
         database: DatabaseId,
         at: Position,
+        is_logged: bool,
         source: &str,
     ) -> Result<(), InstallError> {
-        if self.databases.is_gone(database) || self.has(database, at).await? {
+        let asleep = self.databases.asleep(database);
+        if is_logged && asleep.is_some_and(|asleep| covers(asleep.durable, at)) {
             return Ok(());
         }
-        let reservation = match self.databases.reserve(database) {
-            Err(DatabasesError::Gone { .. }) => return Ok(()),
-            expected => expected?,
-        };
-
-        let begun = tokio::time::Instant::now();
-        let Some((image, reservation)) = self.fetch(database, source, reservation).await? else {
-            // The peer deleted it after it made the manifest.
-            self.databases.remove(database);
-            return Ok(());
-        };
-        let (position, fetched, kept) = (image.prepared.position(), image.received, image.kept);
-        if !covers(position, at) {
-            return Err(InstallError::Behind {
-                database,
-                position,
-                at,
-            });
+        let sound = self.sound_copy(database).await;
+        if let Some(copy) = sound.as_ref().filter(|copy| has_reached(copy, at)) {
+            // After a crash, the files may have transactions whose requests only the log had.
+            let newest = copy.with_requests(|table| table.newest()).await.flatten();
+            if is_logged || newest.is_some_and(|newest| newest.reached(&at)) {
+                return persist(copy, at).await;
+            }
         }
-        match self.databases.replace(reservation, image.prepared).await {
-            Err(DatabasesError::Gone { .. }) => return Ok(()),
-            replaced => replaced?,
-        }
-        self.databases.context.metrics.installed_copy(fetched, kept);
-        tracing::info!(
-            %database, %position, fetched, kept, took = ?begun.elapsed(),
-            "took over a peer's copy; page counts"
-        );
-        Ok(())
+        let mut fetch = Fetch::begin(self, database, source, sound).await?;
+        let position = fetch.round().await?;
+        check_covers(database, position, at)?;
+        fetch.finish(position).await
     }
 
-    /// Whether the copy here has reached `at`. If so, it is made durable.
-    async fn has(&self, database: DatabaseId, at: Position) -> Result<bool, InstallError> {
-        let Some(handle) = self.databases.wake(database).await else {
-            return Ok(false);
-        };
-        if !handle.drained().await || handle.is_damaged() {
-            return Ok(false);
-        }
-        let position = handle.database().position();
-        if !position.is_some_and(|position| covers(position, at)) {
-            return Ok(false);
-        }
-        let durable = handle.persist().await.map_err(DatabasesError::from)?;
-        if durable.reached(&at) {
-            Ok(true)
-        } else {
-            Err(InstallError::NotDurable {
-                database,
-                durable,
-                at,
-            })
-        }
+    /// Returns the copy here once it has applied what it was given, unless it is damaged or at no known position.
+    async fn sound_copy(&self, database: DatabaseId) -> Option<Arc<DatabaseHandle>> {
+        let copy = self.databases.wake(database).await?;
+        (copy.drained().await && copy.damage().is_none()).then_some(copy)
     }
+}
+
+/// A database that was deleted meanwhile needs no copy.
+fn unless_deleted(fetched: Result<(), InstallError>) -> Result<(), InstallError> {
+    match fetched {
+        Err(InstallError::Databases(DatabasesError::Gone { .. })) => Ok(()),
+        fetched => fetched,
+    }
+}
+
+/// Makes a copy and its requests durable, at least up to `at`.
+async fn persist(copy: &DatabaseHandle, at: Position) -> Result<(), InstallError> {
+    let (database, durable) = (
+        copy.id(),
+        copy.persist().await.map_err(DatabasesError::from)?,
+    );
+    let behind = InstallError::NotDurable {
+        database,
+        durable,
+        at,
+    };
+    durable.reached(&at).then_some(()).ok_or(behind)
+}
+
+fn has_reached(copy: &DatabaseHandle, at: Position) -> bool {
+    let position = copy.database().position();
+    position.is_some_and(|position| covers(position, at))
+}
+
+fn check_covers(
+    database: DatabaseId,
+    position: Position,
+    at: Position,
+) -> Result<(), InstallError> {
+    let behind = InstallError::Behind {
+        database,
+        position,
+        at,
+    };
+    covers(position, at).then_some(()).ok_or(behind)
 }
 
 /// Whether a copy at `position` includes `at`. The same age with other content is damage.

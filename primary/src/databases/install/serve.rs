@@ -4,53 +4,49 @@
 //! answers from its applied state, which is committed regardless of who leads. So the request does not name the voter
 //! that it is meant for. The receiver's membership may be outdated anyway.
 //!
-//! An image holds a snapshot, which keeps the WAL from starting over. So the sender gives up if the receiver takes
-//! nothing for [`STALL_MAX`], or if the WAL grows by more than both the database's size and [`WAL_BYTES_MAX`]. It also
-//! gives up if the database is deleted or replaced here.
+//! The sender holds no snapshot and no thread while it waits. It gives up if the receiver stands still for [`STALL_MAX`], or
+//! if the database is deleted or replaced here.
 
 use std::sync::Arc;
 use std::time::Duration;
 
 use axum::Router;
-use axum::body::{Body, to_bytes};
+use axum::body::Body;
 use axum::extract::{Path as UrlPath, Request, State};
-use axum::http::StatusCode;
 use axum::http::header::RETRY_AFTER;
+use axum::http::{HeaderMap, StatusCode};
 use axum::response::{IntoResponse, Response};
 use axum::routing::post;
-use bytes::{Buf, Bytes};
-use futures_util::stream;
+use bytes::Bytes;
+use futures_util::{StreamExt, stream};
 use tidemark_consensus::Consensus;
-use tidemark_host::wait_on;
 use tidemark_net::{ClusterSecret, unauthorized};
 use tidemark_protocol::{DatabaseId, Term};
 use tidemark_replication::stream::SourceMessage;
-use tidemark_replication::{Shipper, send_image};
-use tokio::sync::{Semaphore, mpsc, oneshot};
+use tidemark_replication::{ImageError, ImageSender, Shipper};
+use tokio::sync::{Semaphore, mpsc};
 use tokio::time::timeout;
 
 use super::body::table_length;
-use crate::databases::Databases;
+use crate::databases::{Databases, DatabasesError};
 use crate::pipeline::DatabaseHandle;
 
 /// Where a voter fetches the image of a database.
 const IMAGE_PATH: &str = "/tidemark/v1/cell/databases/{uuid}/image";
 /// Header of a 410 that names the deleted database. Without it no answer says that one was deleted.
 pub(super) const DELETED: &str = "tidemark-deleted";
+/// Header of a receiver that takes pages before the image's beginning.
+pub(super) const RESUMES: &str = "tidemark-resumes";
+/// Header with the position of the receiver's newest request, as JSON.
+pub(super) const REQUESTS_AFTER: &str = "tidemark-requests-after";
 /// Page hashes of one request. Pages beyond them are sent as if they differed.
 pub(super) const HASHES_MAX: usize = 8 << 20;
 /// Images on their way at once.
 const IMAGES_MAX: usize = 4;
 /// How long a receiver waits for other images to end.
 const PERMIT_WAIT: Duration = Duration::from_secs(10);
-/// Time for the hashes to come in.
-const HASHES_WAIT: Duration = Duration::from_secs(60);
-/// How long a receiver may take no data.
+/// How long a receiver may send or take no data.
 const STALL_MAX: Duration = Duration::from_secs(30);
-/// Growth of the WAL that an image may cost in any case.
-const WAL_BYTES_MAX: u64 = 1 << 30;
-/// Messages in memory on their way out.
-const MESSAGES_AHEAD: usize = 4;
 /// Pieces in which a table of requests leaves.
 const TABLE_PIECE_BYTES: usize = 256 << 10;
 
@@ -102,15 +98,9 @@ async fn image(
     let Ok(database) = uuid.parse::<DatabaseId>() else {
         return (StatusCode::BAD_REQUEST, "the path names no database").into_response();
     };
-    let hashes = match timeout(HASHES_WAIT, to_bytes(body, HASHES_MAX * 8)).await {
-        Ok(Ok(hashes)) if hashes.len().is_multiple_of(8) => hashes,
-        Ok(Ok(_)) => {
-            return (StatusCode::BAD_REQUEST, "page hashes have eight bytes each").into_response();
-        }
-        Ok(Err(error)) => {
-            return (StatusCode::PAYLOAD_TOO_LARGE, error.to_string()).into_response();
-        }
-        Err(_elapsed) => return StatusCode::REQUEST_TIMEOUT.into_response(),
+    let hashes = match read_hashes(body).await {
+        Ok(hashes) => hashes,
+        Err(refusal) => return refusal.into_response(),
     };
     if server.databases.is_gone(database) {
         return deleted(database);
@@ -134,7 +124,8 @@ async fn image(
     let (to, body) = mpsc::channel(1);
     server.shipper.count_image();
     tokio::spawn(async move {
-        if let Err(error) = send(&server.databases, handle, term, hashes, &to).await {
+        let sent = send(&server.databases, handle, term, &head.headers, hashes, &to);
+        if let Err(error) = sent.await {
             tracing::warn!(%database, %error, "an image for a voter is broken off");
             drop(timeout(STALL_MAX, to.send(Err(error))).await);
         }
@@ -142,6 +133,27 @@ async fn image(
     });
     let body = stream::unfold(body, async |mut body| Some((body.recv().await?, body)));
     Body::from_stream(body).into_response()
+}
+
+async fn read_hashes(body: Body) -> Result<Vec<u64>, (StatusCode, &'static str)> {
+    let (mut chunks, mut bytes) = (body.into_data_stream(), Vec::new());
+    let stalled = |_elapsed| {
+        (
+            StatusCode::REQUEST_TIMEOUT,
+            "the page hashes stopped coming",
+        )
+    };
+    while let Some(chunk) = timeout(STALL_MAX, chunks.next()).await.map_err(stalled)? {
+        let chunk = chunk.map_err(|_| (StatusCode::BAD_REQUEST, "the page hashes broke off"))?;
+        if bytes.len() + chunk.len() > HASHES_MAX * 8 {
+            return Err((StatusCode::PAYLOAD_TOO_LARGE, "too many page hashes"));
+        }
+        bytes.extend_from_slice(&chunk);
+    }
+    match bytes.as_chunks() {
+        (hashes, []) => Ok(hashes.iter().copied().map(u64::from_le_bytes).collect()),
+        _ => Err((StatusCode::BAD_REQUEST, "page hashes have eight bytes each")),
+    }
 }
 
 /// The receiver removes its copy too. The header tells this from the 410 of an unrelated server.
@@ -159,10 +171,12 @@ fn busy(why: &'static str) -> Response {
 enum SendError {
     #[error("the receiver took nothing for {STALL_MAX:?}, or is gone")]
     Receiver,
-    #[error("it could not be read to its end")]
-    Read,
-    #[error("the writer stopped")]
-    Writer,
+    #[error(transparent)]
+    Read(#[from] ImageError),
+    #[error("the copy here is damaged, deleted or replaced")]
+    Closed,
+    #[error(transparent)]
+    Stopped(#[from] DatabasesError),
 }
 
 type Chunk = Result<Bytes, SendError>;
@@ -171,33 +185,41 @@ async fn send(
     databases: &Databases,
     handle: Arc<DatabaseHandle>,
     term: Term,
-    hashes: Bytes,
+    headers: &HeaderMap,
+    hashes: Vec<u64>,
     to: &mpsc::Sender<Chunk>,
 ) -> Result<(), SendError> {
-    let (messages, mut pieces) = mpsc::channel(MESSAGES_AHEAD);
-    let (done, outcome) = oneshot::channel();
-    // The snapshot keeps the WAL from starting over.
-    let wal = databases.directory(handle.id()).join("main.db-wal");
-    let wal_bytes = move || std::fs::metadata(&wal).map_or(0, |file| file.len());
-    let wal_bytes_max = wal_bytes() + handle.database().file_size().max(WAL_BYTES_MAX);
-    let source = Arc::clone(&handle);
-    let threads = Arc::clone(&databases.context.environment.threads);
-    databases.context.environment.threads.run(Box::new(move || {
-        let deliver = |message| {
-            wal_bytes() <= wal_bytes_max && wait_on(&*threads, messages.send(message)).is_ok()
-        };
-        // The caller may be gone.
-        let _ = done.send(read(&source, term, hashes, deliver));
-    }));
-    while let Some(piece) = pieces.recv().await {
-        pass_on(to, piece).await?;
-    }
-    if !outcome.await.unwrap_or(false) {
-        return Err(SendError::Read);
+    // The receiver may have applied more than the writer here.
+    handle.caught_up().await.map_err(|_| SendError::Closed)?;
+    let mut sender = ImageSender::new(term, hashes, headers.contains_key(RESUMES));
+    loop {
+        if handle.is_closing() {
+            return Err(SendError::Closed);
+        }
+        let copy = Arc::clone(handle.database());
+        let stepped;
+        (stepped, sender) = databases
+            .on_thread(move || (sender.step(&copy), sender))
+            .await?;
+        let Some(mut messages) = stepped? else { break };
+        if messages.is_empty() {
+            messages.push(SourceMessage::Heartbeat { stamp: 0, term });
+        }
+        for message in messages {
+            pass_on(to, message.encode()).await?;
+        }
     }
     // The table is read after the image, so it has every request of the image.
-    let table = handle.requests().await.ok_or(SendError::Writer)?;
+    let table = handle.with_requests(|table| table.snapshot()).await;
+    let table = table.ok_or(SendError::Closed)?;
     drop(handle);
+    let known = headers.get(REQUESTS_AFTER);
+    let known = known.and_then(|known| serde_json::from_slice(known.as_bytes()).ok());
+    let table = Bytes::from(
+        databases
+            .on_thread(move || table.encode_after(known))
+            .await?,
+    );
     pass_on(to, table_length(&table)).await?;
     let mut rest = table;
     while !rest.is_empty() {
@@ -211,33 +233,4 @@ async fn pass_on(to: &mpsc::Sender<Chunk>, piece: Bytes) -> Result<(), SendError
     let sent = timeout(STALL_MAX, to.send(Ok(piece))).await;
     sent.map_err(|_elapsed| SendError::Receiver)?
         .map_err(|_closed| SendError::Receiver)
-}
-
-/// Reads the image. Blocks. Returns false if it did not reach the end.
-fn read(
-    handle: &DatabaseHandle,
-    term: Term,
-    mut hashes: Bytes,
-
-    mut deliver: impl FnMut(Bytes) -> bool,
-) -> bool {
-    let mut theirs = Vec::with_capacity(hashes.len() / 8);
-    while hashes.has_remaining() {
-        theirs.push(hashes.get_u64_le());
-    }
-    let deliver_piece = |piece: Option<SourceMessage>| {
-        if handle.is_closing() {
-            return false;
-        }
-        let heartbeat = SourceMessage::Heartbeat { stamp: 0, term };
-        let message = piece.unwrap_or(heartbeat);
-        deliver(message.encode())
-    };
-    match send_image(handle.database(), term, &theirs, deliver_piece) {
-        Ok(position) => position.is_some(),
-        Err(error) => {
-            tracing::error!(database = %handle.id(), %error, "cannot read a state to send");
-            false
-        }
-    }
 }

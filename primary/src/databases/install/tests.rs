@@ -15,8 +15,8 @@ use tidemark_consensus::{LogIndex, Manifest, keep_fetched};
 use tidemark_engine::{Options, Prepared, Rebuild};
 use tidemark_protocol::{DatabaseId, PAGE_SIZE, PageNo, Position, Seq};
 
-use super::Installer;
 use super::serve::DELETED;
+use super::{InstallError, Installer};
 use crate::databases::Databases;
 use crate::databases::error::DatabasesError;
 use crate::metrics::Metrics;
@@ -254,4 +254,23 @@ async fn notes_of_two_states_are_both_kept_for_the_catalogue() {
     databases.note_installed(HashSet::from([DATABASE]));
     databases.note_installed(HashSet::from([OTHER]));
     assert_eq!(databases.take_installed(), HashSet::from([DATABASE, OTHER]));
+}
+
+/// After a kill, only the log may have the last requests, and an install drops that log.
+#[tokio::test(flavor = "multi_thread")]
+async fn copy_that_is_ahead_of_the_log_still_needs_the_peers_requests() {
+    let directory = tempfile::tempdir().unwrap();
+    let receiver = Receiver::new(directory.path());
+    let held = receiver.hold(DATABASE, 3).await;
+    let url = peer(StatusCode::SERVICE_UNAVAILABLE, None).await;
+    let install = async |logged| {
+        let (newer, before) = (
+            manifest(800, &[(DATABASE, held)]),
+            manifest(500, &[(DATABASE, logged)]),
+        );
+        receiver.installer.install(&newer, &before, &url).await
+    };
+    let asked = install(at(2, held)).await;
+    assert!(matches!(asked, Err(InstallError::Refused { .. })));
+    install(held).await.unwrap();
 }

@@ -1,0 +1,121 @@
+//! One request for an image, and the pieces of its answer.
+
+use std::time::Duration;
+
+use axum::http::{HeaderValue, Method, StatusCode};
+use bytes::{Bytes, BytesMut};
+use http_body_util::BodyExt as _;
+use tidemark_net::{Answer, PeerClient};
+use tidemark_protocol::{DatabaseId, Position, with_causes};
+use tokio::time::timeout;
+
+use super::body::{Piece, Pieces};
+use super::error::InstallError;
+use super::serve::{DELETED, HASHES_MAX, REQUESTS_AFTER, RESUMES, image_url};
+
+/// The longest silence of the peer. It sends heartbeats while it has no pages to send.
+const SILENCE_MAX: Duration = Duration::from_secs(15);
+/// The client does not show how much of a request has left. So the hashes get the time that they take at 1 Mbit/s.
+const BYTES_PER_MS_MIN: u64 = 125;
+/// Bytes of a refusal's text that are kept.
+const REASON_BYTES_MAX: usize = 1024;
+
+/// An image on its way here.
+pub(super) struct Download {
+    database: DatabaseId,
+    response: Answer,
+    pieces: Pieces,
+}
+
+impl Download {
+    /// Asks for the pages that differ from `hashes`, and for the requests after a position. Returns `None` if the peer
+    /// knows that the database was deleted.
+    pub(super) async fn begin(
+        client: &PeerClient,
+        source_url: &str,
+        database: DatabaseId,
+        hashes: &[u64],
+        requests_after: Option<Position>,
+    ) -> Result<Option<Self>, InstallError> {
+        if source_url.is_empty() {
+            return Err(InstallError::Source { database });
+        }
+        let mut body = BytesMut::with_capacity(hashes.len().min(HASHES_MAX) * 8);
+        for hash in hashes.iter().take(HASHES_MAX) {
+            body.extend_from_slice(&hash.to_le_bytes());
+        }
+        let url = image_url(source_url, database);
+        let mut request = client.request(Method::POST, &url).header(RESUMES, "1");
+        if let Some(position) = requests_after {
+            request = request.header(REQUESTS_AFTER, serde_json::json!(position).to_string());
+        }
+        let sending = Duration::from_millis(body.len() as u64 / BYTES_PER_MS_MIN);
+        let failed = |reason| InstallError::Connection { database, reason };
+        let silent = |_elapsed| InstallError::Silent {
+            database,
+            silence: SILENCE_MAX,
+        };
+        let mut response = timeout(sending + SILENCE_MAX, client.send(request, body.freeze()))
+            .await
+            .map_err(silent)?
+            .map_err(|error| failed(error.to_string()))?;
+        let status = response.status();
+        if status.is_success() {
+            return Ok(Some(Self {
+                database,
+                response,
+                pieces: Pieces::of(database),
+            }));
+        }
+        // Any server could answer 410 at this address. Only a peer that knows of the deletion names the database.
+        let deleted = response.headers().get(DELETED);
+        let names = |deleted: &HeaderValue| *deleted == database.to_string();
+        if status == StatusCode::GONE
+            && database != DatabaseId::CATALOGUE
+            && deleted.is_some_and(names)
+        {
+            return Ok(None);
+        }
+        let text = timeout(SILENCE_MAX, next_chunk(&mut response))
+            .await
+            .map_err(silent)?;
+        let text = text.map_err(failed)?.unwrap_or_default();
+        let text = &text[..text.len().min(REASON_BYTES_MAX)];
+        Err(InstallError::Refused {
+            database,
+            status: status.as_u16(),
+            reason: String::from_utf8_lossy(text).into_owned(),
+        })
+    }
+
+    /// Returns the next piece, or `None` after the last one of a whole image.
+    pub(super) async fn next(&mut self) -> Result<Option<Piece>, InstallError> {
+        let database = self.database;
+        loop {
+            if let Some(piece) = self.pieces.next()? {
+                return Ok(Some(piece));
+            }
+            let chunk = timeout(SILENCE_MAX, next_chunk(&mut self.response)).await;
+            let chunk = chunk.map_err(|_elapsed| InstallError::Silent {
+                database,
+                silence: SILENCE_MAX,
+            })?;
+            match chunk.map_err(|reason| InstallError::Connection { database, reason })? {
+                Some(chunk) => self.pieces.extend(&chunk),
+                None => return self.pieces.end().map(|()| None),
+            }
+        }
+    }
+}
+
+/// The next bytes of the body. `None` at its end.
+async fn next_chunk(response: &mut Answer) -> Result<Option<Bytes>, String> {
+    while let Some(frame) = response.body_mut().frame().await {
+        let frame = frame.map_err(|error| with_causes(&error))?;
+        // Trailers are ignored.
+        if let Ok(data) = frame.into_data() {
+            return Ok(Some(data));
+        }
+    }
+    Ok(None)
+}
