@@ -213,11 +213,6 @@ impl Database {
         )?;
         Ok(u64::try_from(count.0).unwrap_or(0))
     }
-
-    /// Closes unused reader connections. An idle database then costs only its owner's connection and the page hashes.
-    pub fn close_idle_readers(&self) {
-        self.readers.close_idle();
-    }
 }
 
 /// Puts the directory into a state in which SQLite may open the file.

@@ -194,14 +194,4 @@ impl Readers {
         drop(state);
         self.freed.notify_one();
     }
-
-    pub(crate) fn close_idle(&self) {
-        let idle = {
-            let mut state = self.state.lock();
-            let idle = std::mem::take(&mut state.idle);
-            state.open -= idle.len();
-            idle
-        };
-        drop(idle);
-    }
 }

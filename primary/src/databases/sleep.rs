@@ -77,7 +77,10 @@ impl Databases {
             .collect();
         let count = i64::try_from(open.len() + 1).unwrap_or(i64::MAX);
         self.context.metrics.open_databases.set(count);
-        rule.pick(now, open, open_files()).collect()
+        // An export or an import may outlast `idle_wait`. Each scan would then wait for a checkpoint in vain.
+        let idle = rule.pick(now, open, open_files());
+        idle.filter(|id| self.peek(*id).is_some_and(|handle| is_unused(&handle)))
+            .collect()
     }
 
     /// Closes the files of a database unless it is in use. Returns whether they are closed.
@@ -119,11 +122,10 @@ impl Databases {
         let mut slots = self.slots.write();
         let here = slots.get_mut(&handle.id())?;
         let same = matches!(here, Slot::Open(open) if Arc::ptr_eq(open, &handle));
-        // The two references are the map's and this one.
-        let unused = Arc::strong_count(&handle) == 2 && handle.has_no_readers();
         // A request can outlive its client. The files would stay open until it ends, and the log would wait to reopen
         // them.
-        let unused = unused && handle.is_at_rest() && !self.context.open.has(handle.id());
+        let unused =
+            is_unused(&handle) && handle.is_at_rest() && !self.context.open.has(handle.id());
         let settled = handle.database().position() == Some(durable)
             && handle
                 .newest()
@@ -137,4 +139,9 @@ impl Databases {
             handle
         })
     }
+}
+
+/// Whether only the map and the caller hold the database.
+fn is_unused(handle: &Arc<DatabaseHandle>) -> bool {
+    Arc::strong_count(handle) == 2 && handle.has_no_readers()
 }

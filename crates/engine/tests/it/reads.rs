@@ -153,8 +153,8 @@ fn positions_stay_exact_through_every_generation_of_the_wal() {
         .next;
     let check = |node: &Node, last| {
         assert_eq!(node.read("SELECT a FROM t").0, last);
-        node.database.close_idle_readers();
-        assert_eq!(node.read("SELECT a FROM t").0, last);
+        // A snapshot opens a new connection.
+        assert_eq!(node.database.snapshot().unwrap().position(), last);
     };
     for round in 0..30 {
         check(&node, last);

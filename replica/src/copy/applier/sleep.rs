@@ -20,7 +20,10 @@ impl Applier {
             return self.on_verify(copy);
         }
         let quiet = matches!(self.phase, Phase::Idle | Phase::Following);
+        // Closing would hold up all reads and transactions until a long read ends. The slot has the second reference.
+        let is_read = copy.peek().is_some_and(|open| Arc::strong_count(&open) > 2);
         if !quiet
+            || is_read
             || self.damaged.is_some()
             || copy.used_at() == self.resources.idle_ticks.load(Ordering::Relaxed)
         {
