@@ -28,6 +28,7 @@ mod pipeline;
 mod recovered_cell;
 mod replication_source;
 mod sabotage;
+mod standstill;
 mod state_machine;
 #[cfg(test)]
 mod testing;

@@ -12,7 +12,7 @@ mod databases;
 mod test_voter;
 
 pub use archive::{
-    Archive, ArchiveConfig, FOLDER, Gap, HistoryError, PAGES, PastState, Peer, RestoredCell,
-    RetentionPins, history_is_of_deleted, history_is_whole, inherit_history, routes,
+    Archive, ArchiveConfig, FOLDER, Gap, HistoryError, PAGES, PastPages, PastState, Peer,
+    RestoredCell, RetentionPins, history_is_of_deleted, history_is_whole, inherit_history, routes,
 };
 pub use databases::{Databases, OpenDatabase};

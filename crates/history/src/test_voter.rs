@@ -11,13 +11,16 @@ use std::time::{Duration, Instant};
 use async_trait::async_trait;
 use parking_lot::Mutex;
 use prometheus_client::registry::Registry;
+use tidemark_archive::Appender;
 use tidemark_engine::{Control, Database, Opened, Options, Owner, Stamp};
 use tidemark_host::{Environment, Pool, TcpConnector};
 use tidemark_protocol::env::{Clock, Random};
 use tidemark_protocol::render::{AnswerLimit, ResultSink, StatementStatistics};
-use tidemark_protocol::{DatabaseId, Failure, Incarnation, Position, Seq, Statement, ValueRef};
+use tidemark_protocol::{
+    DatabaseId, Failure, Incarnation, Position, Seq, Statement, Transaction, ValueRef,
+};
 
-use crate::{Archive, ArchiveConfig, Databases, OpenDatabase};
+use crate::{Archive, ArchiveConfig, Databases, OpenDatabase, PastPages};
 
 pub(crate) const TABLE: &str = "CREATE TABLE t(n)";
 pub(crate) const INSERT: &str = "INSERT INTO t VALUES (1)";
@@ -107,21 +110,55 @@ impl Voter {
 
     /// Executes a statement, records its transaction, and then applies it. Returns the new position.
     pub(crate) async fn write(&self, to: &Arc<TestDatabase>, sql: &str) -> Position {
+        self.try_write(to, sql).await.unwrap()
+    }
+
+    /// Like [`Voter::write`]. Returns `None` if the statement changed nothing.
+    pub(crate) async fn try_write(&self, to: &Arc<TestDatabase>, sql: &str) -> Option<Position> {
         let statements = [Statement {
             sql: sql.to_owned(),
             params: Vec::new(),
         }];
-        let stamp = Stamp {
-            request: None,
-            proposed_at_ms: self.archive.now_ms(),
-            after: Seq::ZERO,
-        };
+        let stamp = self.stamp();
         let control = Control::until(Instant::now() + Duration::from_secs(60));
         let executed = to
             .owner
             .lock()
             .execute(&statements, &stamp, &control, &mut NoAnswer);
-        let transaction = executed.unwrap().unwrap();
+        Some(self.commit(to, executed.unwrap()?).await)
+    }
+
+    /// Restores a past state. Returns `None` if the database has it already.
+    pub(crate) async fn restore(
+        &self,
+        to: &Arc<TestDatabase>,
+        past: &PastPages,
+    ) -> Option<Position> {
+        let read = |page, into: &mut _| past.page(page, into);
+        let restored = to
+            .owner
+            .lock()
+            .restore(past.hashes(), read, &self.stamp(), &[]);
+        Some(self.commit(to, restored.unwrap()?).await)
+    }
+
+    /// Begins a new segment in the history of a database.
+    pub(crate) async fn rotate(&self, of: &TestDatabase) {
+        self.archive.skip_to(None).await;
+        let folder = self.archive.folder().join(of.id().to_string());
+        let end = Appender::open(&folder, &of.database.position().unwrap());
+        end.unwrap().unwrap().rotate().unwrap();
+    }
+
+    fn stamp(&self) -> Stamp {
+        Stamp {
+            request: None,
+            proposed_at_ms: self.archive.now_ms(),
+            after: Seq::ZERO,
+        }
+    }
+
+    async fn commit(&self, to: &Arc<TestDatabase>, transaction: Transaction) -> Position {
         // A real commit lets other tasks run.
         tokio::task::yield_now().await;
         self.archive.record(to, &transaction).await;

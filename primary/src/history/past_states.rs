@@ -9,9 +9,10 @@ use std::time::Duration;
 
 use tidemark_archive::{ArchiveError, History, State};
 use tidemark_consensus::{Consensus, RpcServer};
-use tidemark_history::{Archive, Gap, HistoryError, PastState};
-use tidemark_host::timestamp;
+use tidemark_history::{Archive, Gap, HistoryError, PastPages, PastState};
+use tidemark_host::{Deadline, timestamp};
 use tidemark_protocol::catalogue::Deletion;
+use tidemark_protocol::contract::LONG_WORK_MAX;
 use tidemark_protocol::node::{HistoryEntry, HistoryQuery, Moment};
 use tidemark_protocol::{
     Bookmark, BookmarkKey, Catalogue, DatabaseId, Failure, FailureKind, Position, Seq,
@@ -23,11 +24,14 @@ use crate::config::PrimaryConfig;
 use crate::databases::Databases;
 use crate::failures::shut_down;
 use crate::pipeline::DatabaseHandle;
+use crate::standstill::while_moving;
 
 pub(crate) use self::origins::origin_routes;
 
 /// The pause that a client should make while the history is busy.
 const BUSY_WAIT: Duration = Duration::from_secs(1);
+/// The time between two checks whether a database is deleted or replaced, while a past state of it is made.
+const CLOSING_CHECK: Duration = Duration::from_secs(1);
 
 /// Words the failures of a database's history. It names states by their bookmarks.
 struct FailureContext<'c> {
@@ -275,25 +279,60 @@ impl PastStates {
         database: DatabaseId,
         position: Position,
     ) -> Result<State, Failure> {
-        let failures = self.failures(catalogue, database);
-        let built = self.archive()?.build_state(database, position).await;
-        built.map_err(|error| failures.of_position(position, error))
+        let built = self.archive()?.build_state(database, position);
+        self.watch(catalogue, None, (database, position), built)
+            .await
     }
 
-    /// Opens a past state for reading.
+    /// Returns the pages of a past state that [`Self::find`] has found.
+    pub(crate) async fn pages(
+        &self,
+        catalogue: &Catalogue,
+        handle: &DatabaseHandle,
+        found @ (kept_as, position): (DatabaseId, Position),
+    ) -> Result<PastPages, Failure> {
+        let present = Some(Arc::clone(handle.database()));
+        let pages = self.archive()?.past_pages(kept_as, position, present);
+        self.watch(catalogue, Some(handle), found, pages).await
+    }
+
+    /// Opens a past state that [`Self::find`] has found, for reading.
     pub(crate) async fn open(
         &self,
         catalogue: &Catalogue,
-        database: DatabaseId,
-        position: Position,
-    ) -> Result<Arc<PastState>, Failure> {
-        let options = self.config.engine.clone();
-        let failures = self.failures(catalogue, database);
-        let copy = self
+        handle: &DatabaseHandle,
+        found @ (kept_as, position): (DatabaseId, Position),
+    ) -> Result<PastState, Failure> {
+        let (present, options) = (Arc::clone(handle.database()), self.config.engine.clone());
+        let state = self
             .archive()?
-            .past_state(database, position, options)
-            .await;
-        copy.map_err(|error| failures.of_position(position, error))
+            .past_state(kept_as, position, Some(present), options);
+        self.watch(catalogue, Some(handle), found, state).await
+    }
+
+    /// Waits for a past state while the archive makes progress, and the voter does not wait for `handle` to be dropped.
+    async fn watch<T>(
+        &self,
+        catalogue: &Catalogue,
+        handle: Option<&DatabaseHandle>,
+        (database, position): (DatabaseId, Position),
+        work: impl Future<Output = Result<T, HistoryError>>,
+    ) -> Result<T, Failure> {
+        let (archive, failures) = (self.archive()?, self.failures(catalogue, database));
+        let deadline = Deadline::after(LONG_WORK_MAX);
+        let mut work = Box::pin(while_moving(
+            deadline,
+            || archive.progress(),
+            Box::pin(work),
+        ));
+        loop {
+            if let Ok(made) = tokio::time::timeout(CLOSING_CHECK, &mut work).await {
+                return made?.map_err(|error| failures.of_position(position, error));
+            }
+            if let Some(handle) = handle.filter(|handle| handle.is_closing()) {
+                return Err(handle.closing_failure());
+            }
+        }
     }
 
     /// The newest state at this time.

@@ -138,3 +138,28 @@ async fn backup_learns_the_jurisdiction_of_listed_and_deleted_databases() {
     }
     primary.stop().await;
 }
+
+/// At stake: a list that lacks a database tells its owner that it is gone for good.
+#[tokio::test(flavor = "multi_thread")]
+async fn unreadable_history_fails_the_list_of_deletions_but_not_the_search_for_another_name() {
+    let home = tempfile::tempdir().unwrap();
+    let primary = start_in_time(home.path()).await;
+    serving_after(&primary, Default::default()).await;
+    let id = database_in(&primary, "gone", None).await.id();
+    primary.delete(id, None).await.unwrap();
+    let (other, limit) = (
+        "07070707-0707-0707-0707-070707070707",
+        Duration::from_secs(20),
+    );
+    let folder = home.path().join(FOLDER).join(other);
+    std::fs::create_dir(&folder).unwrap();
+    assert_eq!(primary.deleted(limit).await.unwrap().len(), 1);
+    std::fs::create_dir(folder.join("00000001-0000000000000000.log")).unwrap();
+    let failure = primary.deleted(limit).await.unwrap_err();
+    assert!(failure.message.contains(other), "{failure}");
+    assert_eq!(
+        primary.deleted_named("gone", limit).await.unwrap()[0].uuid,
+        id
+    );
+    primary.stop().await;
+}

@@ -1,20 +1,29 @@
 //! Time travel: finding a past state of a database, reading it, and restoring it.
 
 use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::time::Duration;
 
 use tidemark_engine::{Control, ReadError, genesis_position};
 use tidemark_host::Deadline;
+use tidemark_protocol::contract::DEADLINE_MAX;
 use tidemark_protocol::dump::{DumpOptions, DumpOutput};
 use tidemark_protocol::node::{
     Answer, HistoryEntry, HistoryQuery, Moment, Preview, Restore, Restored,
 };
-use tidemark_protocol::{Bookmark, DatabaseId, Execute, Exported, Failure, FailureKind};
+use tidemark_protocol::{
+    Bookmark, Catalogue, DatabaseId, Execute, Exported, Failure, FailureKind, Position,
+};
 use tidemark_replication::read::export_failure;
 
 use super::Leader;
 use crate::failures::{read_failure, within};
 use crate::history::present_position;
-use crate::pipeline::WriteResult;
+use crate::pipeline::{DatabaseHandle, WriteResult};
+use crate::standstill::{at_most, one_step, while_moving};
+
+/// A commit shows no progress. So that of a restore gets a second more for this many pages: 1 MiB.
+const PAGES_PER_SECOND_MIN: u64 = 256;
 
 impl Leader<'_> {
     /// The bookmark of the state at a moment.
@@ -46,25 +55,24 @@ impl Leader<'_> {
         at: Moment,
         options: DumpOptions,
         deadline: Deadline,
-        output: DumpOutput,
+        mut output: DumpOutput,
     ) -> Result<Exported, Failure> {
-        let (catalogue, handle) = self.open(database, deadline).await?;
-        let (kept_as, position) = self.history.find(&catalogue, &handle, at).await?;
+        let (catalogue, handle, found) = self.find_past(database, at, deadline).await?;
+        let (kept_as, position) = found;
         let permit = self.databases.begin_export()?;
-        if (kept_as, position) == (database, present_position(&handle)?) {
-            // An idle database may have no history yet.
-            self.history
-                .keep_present(&catalogue, database, position)
-                .await?;
-        }
-        let state = self.history.open(&catalogue, kept_as, position).await?;
+        let state = self.history.open(&catalogue, &handle, found).await?;
+        // The thread stops when this future is dropped.
+        let progress = Arc::new(AtomicU64::new(0));
+        let advance = counter(&progress);
+        let output = Box::new(move |piece| advance() && output(piece));
         let exported = self.context.on_sql_thread(move || {
             let _permit = permit;
             let (expires, output) = (deadline.expires.into_std(), handle.while_open(output));
             state.database().export(&options, expires, output)
         });
         let failure = |error| export_failure(error, |error| read_failure(error, deadline.limit));
-        exported.await?.map_err(failure)?;
+        let exported = while_moving(deadline, || progress.load(Ordering::Relaxed), exported);
+        exported.await??.map_err(failure)?;
         let bookmark = Bookmark::issue(catalogue.bookmark_key(), kept_as, position);
         Ok(Exported { bookmark })
     }
@@ -77,9 +85,9 @@ impl Leader<'_> {
         deadline: Deadline,
     ) -> Result<Answer, Failure> {
         let (database, limit) = (request.database, request.time_max());
-        let (catalogue, handle) = self.open(database, deadline).await?;
-        let (kept_as, position) = self.history.find(&catalogue, &handle, past).await?;
-        let state = self.history.open(&catalogue, kept_as, position).await?;
+        let (catalogue, handle, found) = self.find_past(database, past, deadline).await?;
+        let (kept_as, _) = found;
+        let state = self.history.open(&catalogue, &handle, found).await?;
         let (answer, served_by) = (self.context.answer, self.context.served_by.clone());
         let read = self.context.on_sql_thread(move || {
             let mut sink = request.renderer(answer, &served_by);
@@ -91,6 +99,10 @@ impl Leader<'_> {
         let (rendered, mut position) = read.await?.map_err(|error| {
             if let ReadError::NotReadOnly { .. } = error {
                 return Failure::new(FailureKind::BadRequest, "a past state is read-only");
+            }
+            if matches!(error, ReadError::Storage(_)) && handle.database().damage().is_some() {
+                // A near state shares the damaged page. The next try rebuilds it from the history.
+                return read_failure(ReadError::Damaged { database }, limit);
             }
             read_failure(error, limit)
         })?;
@@ -111,26 +123,26 @@ impl Leader<'_> {
         to: Moment,
         deadline: Deadline,
     ) -> Result<Preview, Failure> {
-        let (catalogue, handle) = self.open(database, deadline).await?;
-        let (kept_as, position) = self.history.find(&catalogue, &handle, to).await?;
+        let (catalogue, handle, found) = self.find_past(database, to, deadline).await?;
+        let (kept_as, position) = found;
         let key = catalogue.bookmark_key();
         let preview = |(present, differences)| Preview {
             past: Bookmark::issue(key, kept_as, position),
             present: Bookmark::issue(key, database, present),
             differences,
         };
-        handle.caught_up().await?;
+        within(one_step(deadline), handle.caught_up()).await??;
         if present_position(&handle)? == position {
             return Ok(preview((position, Vec::new())));
         }
         let permit = self.databases.begin_export()?;
-        let state = self.history.open(&catalogue, kept_as, position).await?;
+        let state = self.history.open(&catalogue, &handle, found).await?;
         // The thread stops when this future is dropped.
-        let caller = Arc::new(());
-        let waits = Arc::downgrade(&caller);
+        let progress = Arc::new(AtomicU64::new(0));
+        let advance = counter(&progress);
         let compared = self.context.on_sql_thread(move || {
             let _permit = permit;
-            let is_wanted = || waits.strong_count() > 0 && !handle.is_closing();
+            let is_wanted = || advance() && !handle.is_closing();
             let (present, expires) = (handle.database(), deadline.expires.into_std());
             let compared = present.differences(state.database(), expires, &is_wanted);
             compared.map_err(|error| match handle.is_closing() {
@@ -138,9 +150,8 @@ impl Leader<'_> {
                 false => read_failure(error, deadline.limit),
             })
         });
-        let compared = compared.await??;
-        drop(caller);
-        Ok(preview(compared))
+        let compared = while_moving(deadline, || progress.load(Ordering::Relaxed), compared);
+        compared.await??.map(preview)
     }
 
     /// Brings a database back to a past state, by a new transaction.
@@ -150,26 +161,22 @@ impl Leader<'_> {
         deadline: Deadline,
     ) -> Result<Restored, Failure> {
         let database = restore.database;
-        let prepared = async {
-            let (catalogue, handle) = self.open(database, deadline).await?;
-            let (kept_as, position) = self.history.find(&catalogue, &handle, restore.to).await?;
-            handle.caught_up().await?;
-            let mut state = None;
-            if handle.database().position() != Some(position) {
-                state = Some(self.history.build(&catalogue, kept_as, position).await?);
-            }
-            Ok::<_, Failure>((*catalogue.bookmark_key(), handle, kept_as, position, state))
-        };
-        let (key, handle, kept_as, position, state) = within(deadline, prepared).await??;
+        let (catalogue, handle, found) = self.find_past(database, restore.to, deadline).await?;
+        let (key, (kept_as, position)) = (*catalogue.bookmark_key(), found);
         let name = move |position| Bookmark::issue(&key, database, position);
         let restored = |now, previous| Restored {
             past: Bookmark::issue(&key, kept_as, position),
             bookmark: name(now),
             previous,
         };
-        let Some(state) = state else {
+        within(one_step(deadline), handle.caught_up()).await??;
+        if handle.database().position() == Some(position) {
             return Ok(restored(position, name(position)));
-        };
+        }
+        // The writer compares the hashes with its tip, so writes that arrive meanwhile are undone too.
+        let state = within(deadline, self.history.pages(&catalogue, &handle, found)).await??;
+        let sending = Duration::from_secs(state.fetched_count() as u64 / PAGES_PER_SECOND_MIN);
+        let deadline = at_most(deadline, DEADLINE_MAX + sending);
         let previous = move |position| name(position).text().to_vec();
         let written = handle.restore(state, previous, restore.request, self.term, deadline);
         let written = written.await?;
@@ -181,5 +188,30 @@ impl Leader<'_> {
         })?;
         tracing::info!(%database, to = %position, now = %written.position, "database restored");
         Ok(restored(written.position, previous))
+    }
+
+    /// Opens a database and finds a past state of it: the UUID under which that is kept, and its position.
+    async fn find_past(
+        &self,
+        database: DatabaseId,
+        moment: Moment,
+        deadline: Deadline,
+    ) -> Result<(Arc<Catalogue>, Arc<DatabaseHandle>, (DatabaseId, Position)), Failure> {
+        let deadline = one_step(deadline);
+        let found = async {
+            let (catalogue, handle) = self.open(database, deadline).await?;
+            let found = self.history.find(&catalogue, &handle, moment).await?;
+            Ok((catalogue, handle, found))
+        };
+        within(deadline, found).await?
+    }
+}
+
+/// Returns a function that counts one step of a thread's work, and says whether the caller still waits for it.
+fn counter(progress: &Arc<AtomicU64>) -> impl Fn() -> bool + use<> {
+    let progress = Arc::downgrade(progress);
+    move || {
+        let count = progress.upgrade();
+        count.map(|it| it.fetch_add(1, Ordering::Relaxed)).is_some()
     }
 }

@@ -11,9 +11,9 @@ use std::time::Duration;
 use bytes::Bytes;
 use foldhash::fast::RandomState;
 use parking_lot::Mutex;
-use tidemark_archive::State;
 use tidemark_consensus::RequestTable;
 use tidemark_engine::{Database, EngineError, Opened, SqlFile, StatePages};
+use tidemark_history::PastPages;
 use tidemark_host::{Deadline, PostError, Strand, eager};
 use tidemark_protocol::dump::DumpOutput;
 use tidemark_protocol::node::Answer;
@@ -228,12 +228,13 @@ impl DatabaseHandle {
     /// Brings the database to a past state in one transaction. `answer` makes the answer from the position before.
     pub(crate) async fn restore(
         &self,
-        past: State,
+        past: impl Into<PastPages>,
         answer: impl FnOnce(Position) -> Vec<u8> + Send + 'static,
         request: Option<RequestId>,
         term: Term,
         deadline: Deadline,
     ) -> Result<WriteResult, Failure> {
+        let past = past.into();
         let restore = move |writer: &mut Writer, write| writer.restore(&past, answer, write);
         self.submit(request, term, deadline, restore).await
     }

@@ -306,6 +306,15 @@ impl tidemark_protocol::Leader for Primary {
         within(deadline, leader.list_deleted()).await?
     }
 
+    async fn deleted_named(
+        &self,
+        name: &str,
+        limit: Duration,
+    ) -> Result<Vec<DeletedDatabase>, Failure> {
+        let (_leader, deadline) = self.leader_within(limit).await?;
+        within(deadline, self.history.list_deleted_as(Some(name))).await?
+    }
+
     async fn restore(&self, restore: Restore) -> Result<Restored, Failure> {
         let (leader, deadline) = self.leader_within(restore.deadline).await?;
         leader.restore(restore, deadline).await

@@ -48,9 +48,11 @@ impl Owner {
         self.roll_back_open()?;
         let base = self.ready_to_write()?;
         let numbered = (1..).map(PageNo).zip(hashes);
+        let known = self.shared.known.read();
         let mut differing: Vec<_> = numbered
-            .filter(|(page, hash)| self.tip.get(&self.shared.known.read().newest, *page) != **hash)
+            .filter(|(page, hash)| self.tip.get(&known.newest, *page) != **hash)
             .collect();
+        drop(known);
         let pages_after = u32::try_from(hashes.len()).expect("page numbers are 32 bits wide");
         if differing.is_empty() && pages_after == self.tip.page_count() {
             return Ok(None);

@@ -46,7 +46,6 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
 
 use futures_util::future::BoxFuture;
-use parking_lot::Mutex;
 use prometheus_client::registry::Registry;
 use tidemark_archive::{ArchiveError, History, PageFormat};
 use tidemark_engine::{Owner, page_hash};
@@ -65,8 +64,8 @@ pub use self::error::HistoryError;
 pub(crate) use self::files::{ScratchFolder, remove_if_present};
 pub use self::inherit::{RestoredCell, inherit_history};
 pub use self::lookup::Gap;
-use self::past_states::CachedState;
-pub use self::past_states::PastState;
+use self::past_states::PastStates;
+pub use self::past_states::{PastPages, PastState};
 pub use self::peer::Peer;
 pub use self::pins::RetentionPins;
 use self::restore_test::RestoreTestMetrics;
@@ -123,8 +122,7 @@ pub struct Archive {
     scratches: AtomicUsize,
     /// Readers of files share this lock. A sweep holds it exclusively.
     reading: Arc<RwLock<()>>,
-    /// These past states are open for reading.
-    past_states: Mutex<Vec<CachedState>>,
+    past_states: PastStates,
     /// This lock is held while a past state is rebuilt.
     rebuilding: Arc<tokio::sync::Mutex<()>>,
     tests: RestoreTestMetrics,
@@ -205,7 +203,7 @@ impl Archive {
             beginning: tokio::sync::Mutex::default(),
             scratches: AtomicUsize::new(0),
             reading: Arc::default(),
-            past_states: Mutex::default(),
+            past_states: PastStates::default(),
             rebuilding: Arc::default(),
             tests,
             backfill,

@@ -1,27 +1,53 @@
-//! Rebuilds past states. A state that is queried is a database of its own, which stays in a cache while it is used.
+//! Makes past states: near ones from the present and the [`pages`] that differ, others by a whole rebuild.
+//!
+//! A state that is queried is an empty database that shows these pages. It stays in a cache while it is used.
 
+mod pages;
+#[cfg(test)]
+mod tests;
+
+use std::ops::ControlFlow::{Break, Continue};
 use std::path::PathBuf;
-use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use parking_lot::Mutex;
-use tidemark_archive::State;
+use tidemark_archive::{ArchiveError, State};
 use tidemark_engine::{Database, Opened, Options, Owner, Prepared};
 use tidemark_protocol::{DatabaseId, Position};
+use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use tokio::time::Instant;
 
-use super::files::{ScratchFolder, failed};
+pub use self::pages::PastPages;
+use self::pages::{Content, Fetcher, snapshot_of};
+use super::files::ScratchFolder;
 use super::{Archive, HistoryError, PAGES, disk_space};
 
-/// The cache holds at most this many states. Evicted ones live on while they are read. Each takes the space of a whole
+/// The cache holds at most this many states. Evicted ones live on while they are read. Each may take the space of a whole
 /// database.
 const CACHED_MAX: usize = 4;
 /// A state stays in the cache this long after its last use.
 const UNUSED_MAX: Duration = Duration::from_secs(60);
+/// At most this many threads fetch the pages of near states. They do not wait for a rebuild.
+const FETCHES_MAX: usize = 2;
 
-/// A past state, open for reading.
+/// A past state, open for reading. It may hold a snapshot of the present, so drop it soon.
 #[derive(Debug)]
 pub struct PastState {
+    pages: PastPages,
+    open: Arc<OpenState>,
+}
+
+impl PastState {
+    /// Returns the database that shows this state, for as long as this value lives.
+    pub fn database(&self) -> &Arc<Database> {
+        &self.open.database
+    }
+}
+
+#[derive(Debug)]
+struct OpenState {
     database: Arc<Database>,
     /// It is never locked. It keeps the files open.
     _owner: Mutex<Owner>,
@@ -29,45 +55,110 @@ pub struct PastState {
     _folder: ScratchFolder,
 }
 
-impl PastState {
-    /// Returns the database that has this state.
-    pub fn database(&self) -> &Arc<Database> {
-        &self.database
+/// A past state that may be asked for again.
+#[derive(Clone, Debug)]
+struct CachedState {
+    key: (DatabaseId, Position),
+    used: Instant,
+    content: Arc<Content>,
+    open: Arc<OpenState>,
+}
+
+/// What the callers that ask for past states share.
+#[derive(Debug)]
+pub(super) struct PastStates {
+    cached: Mutex<Vec<CachedState>>,
+    fetches: Arc<Semaphore>,
+    progress: Arc<AtomicU64>,
+}
+
+impl Default for PastStates {
+    fn default() -> Self {
+        Self {
+            cached: Mutex::default(),
+            fetches: Arc::new(Semaphore::new(FETCHES_MAX)),
+            progress: Arc::default(),
+        }
     }
 }
 
-/// A past state that may be asked for again.
-#[derive(Debug)]
-pub(super) struct CachedState {
+/// A state that a caller asks for.
+#[derive(Clone)]
+struct Wanted {
     database: DatabaseId,
     position: Position,
-    used: Instant,
-    state: Arc<PastState>,
+    /// It is weak, so that no wait for the history keeps the voter from deleting or replacing the files.
+    present: Weak<Database>,
+}
+
+impl Wanted {
+    fn new(database: DatabaseId, position: Position, present: Option<Arc<Database>>) -> Self {
+        let present = present.filter(|present| present.id() == database);
+        Self {
+            database,
+            position,
+            present: present.as_ref().map(Arc::downgrade).unwrap_or_default(),
+        }
+    }
 }
 
 impl Archive {
-    /// Opens the state at a position for reading. A rebuild continues if the caller gives up, so a query that took too long
-    /// finds the state the next time.
+    /// Returns the pages of a past state. `present` is the database as it is now, which the caller keeps open. Without it,
+    /// the state is rebuilt whole.
+    pub async fn past_pages(
+        &self,
+        database: DatabaseId,
+        position: Position,
+        present: Option<Arc<Database>>,
+    ) -> Result<PastPages, HistoryError> {
+        let wanted = Wanted::new(database, position, present);
+        let permit = self.fetch_permit(database).await;
+        match self.near_pages(wanted, permit).await {
+            Some(pages) => Ok(pages),
+            None => Ok(self.build_state(database, position).await?.into()),
+        }
+    }
+
+    /// Opens the state of [`Archive::past_pages`] for reading. Work that has begun continues if the caller gives up, so a
+    /// query that took too long finds the state the next time.
     pub async fn past_state(
         self: &Arc<Self>,
         database: DatabaseId,
         position: Position,
+        present: Option<Arc<Database>>,
         options: Options,
-    ) -> Result<Arc<PastState>, HistoryError> {
-        if let Some(state) = self.cached_state(database, position) {
+    ) -> Result<PastState, HistoryError> {
+        let wanted = Wanted::new(database, position, present);
+        if let Some(state) = self.cached_state(&wanted).await {
             return Ok(state);
         }
-        // Wait without the permit, which other callers need.
-        self.image_written(database).await;
+        // Each task takes its permit first, which bounds those that no caller waits for.
+        let permit = self.fetch_permit(database).await;
+        if wanted.present.strong_count() == 0 || self.cached(&wanted).is_some() {
+            drop(permit);
+            if let Some(state) = self.cached_state(&wanted).await {
+                return Ok(state);
+            }
+        } else {
+            let (archive, wanted, options) = (Arc::clone(self), wanted.clone(), options.clone());
+            let near = tokio::spawn(async move {
+                let pages = archive.near_pages(wanted, permit).await?;
+                Some(archive.open_past_state(database, pages, options).await)
+            });
+            if let Some(state) = near.await.map_err(|_| HistoryError::Stopped)? {
+                return state;
+            }
+        }
         let permit = self.rebuild_permit().await;
         // The last holder of the permit may have rebuilt the same state.
-        if let Some(state) = self.cached_state(database, position) {
+        if let Some(state) = self.cached_state(&wanted).await {
             return Ok(state);
         }
         let archive = Arc::clone(self);
         let rebuilding = tokio::spawn(async move {
             let _permit = permit;
-            archive.open_past_state(database, position, options).await
+            let pages = archive.rebuild(database, position, ()).await?.into();
+            archive.open_past_state(database, pages, options).await
         });
         rebuilding.await.map_err(|_| HistoryError::Stopped)?
     }
@@ -78,16 +169,14 @@ impl Archive {
         database: DatabaseId,
         position: Position,
     ) -> Result<State, HistoryError> {
-        let (scratch, root) = (self.scratch(database), self.root.clone());
         let permit = self.rebuild_permit().await;
-        let built = self.read(database, move |history| {
-            let _permit = permit;
-            disk_space::check(&root, history.state_bytes_max())?;
-            let state = State::build(history, position, &scratch, PAGES)?;
-            state.unlink()?;
-            Ok(state)
-        });
-        built.await
+        self.rebuild(database, position, permit).await
+    }
+
+    /// Counts the pages that were read for past states, of all databases: a caller that waits for its turn does not stand
+    /// still.
+    pub fn progress(&self) -> u64 {
+        self.past_states.progress.load(Ordering::Relaxed)
     }
 
     /// Rebuilds the newest state of a database as a durable [`Prepared`] file in `folder`. Returns `None` if the history has a
@@ -115,59 +204,137 @@ impl Archive {
         built.await
     }
 
-    async fn open_past_state(
+    /// The thread holds `guard`, even if the caller gives up.
+    async fn rebuild(
         &self,
         database: DatabaseId,
         position: Position,
-        options: Options,
-    ) -> Result<Arc<PastState>, HistoryError> {
-        let folder = self.scratch(database);
-        let root = self.folder().to_owned();
-        let made = self.read(database, move |history| {
-            disk_space::check(&root, history.state_bytes_max())?;
-            let folder = ScratchFolder::new(folder);
-            let made = std::fs::create_dir_all(folder.path());
-            made.map_err(|error| failed("make", folder.path(), error))?;
-            State::build(history, position, &Prepared::path_in(folder.path()), PAGES)?;
-            Ok(folder)
+        guard: impl Send + 'static,
+    ) -> Result<State, HistoryError> {
+        let root = self.root.clone();
+        let built = self.fetch_pages(database, guard, move |from| {
+            disk_space::check(&root, from.history.state_bytes_max())?;
+            let count = || _ = from.progress.fetch_add(1, Ordering::Relaxed);
+            let state = State::build_watched(from.history, position, from.scratch, PAGES, &count)?;
+            state.unlink()?;
+            Ok(state)
         });
-        let folder = made.await?;
+        built.await
+    }
+
+    /// Returns `None` if the state is not near, or if anything fails. The rebuild that follows then reports why.
+    async fn near_pages(&self, wanted: Wanted, permit: OwnedSemaphorePermit) -> Option<PastPages> {
+        let Wanted {
+            database,
+            position,
+            present,
+        } = wanted;
+        let of = Weak::clone(&present);
+        // This comes first, so that the history reaches that state.
+        let now = self.on_thread(move || {
+            let (database, snapshot) = snapshot_of(&of)?;
+            Some(match snapshot.position() {
+                now if now == position => Break(PastPages::of_snapshot(database, snapshot)),
+                now => Continue((now, snapshot.known_hashes())),
+            })
+        });
+        let now = match now.await.ok()?? {
+            Break(same) => return Some(same),
+            Continue(now) => now,
+        };
+        let near = self.fetch_pages(database, permit, move |fetcher| {
+            let content = Content::near(fetcher, position, now)?;
+            Ok(content.and_then(|content| content.attach(&present, Some(fetcher))))
+        });
+        near.await.ok()?
+    }
+
+    async fn fetch_permit(&self, database: DatabaseId) -> OwnedSemaphorePermit {
+        // Wait without the permit, which other callers need.
+        self.image_written(database).await;
+        let permit = Arc::clone(&self.past_states.fetches).acquire_owned();
+        permit.await.expect("it is never closed")
+    }
+
+    async fn fetch_pages<T: Send + 'static>(
+        &self,
+        database: DatabaseId,
+        guard: impl Send + 'static,
+        fetch: impl FnOnce(&Fetcher<'_>) -> Result<T, ArchiveError> + Send + 'static,
+    ) -> Result<T, HistoryError> {
+        let scratch = self.scratch(database);
+        let progress = Arc::clone(&self.past_states.progress);
+        let fetched = self.read(database, move |history| {
+            let _guard = guard;
+            fetch(&Fetcher {
+                history,
+                scratch: &scratch,
+                progress: &progress,
+            })
+        });
+        fetched.await
+    }
+
+    async fn open_past_state(
+        &self,
+        database: DatabaseId,
+        pages: PastPages,
+        options: Options,
+    ) -> Result<PastState, HistoryError> {
+        let folder = ScratchFolder::new(self.scratch(database));
         let opened = self.on_thread(move || {
-            Prepared::verified(folder.path(), database, position)?.install()?;
             let Opened { database, owner } = Database::open(folder.path(), database, &options)?;
-            Ok::<_, HistoryError>(PastState {
+            database.show(pages.position(), pages.content.clone());
+            let open = Arc::new(OpenState {
                 database,
                 _owner: Mutex::new(owner),
                 _folder: folder,
-            })
+            });
+            Ok::<_, HistoryError>(PastState { pages, open })
         });
-        let state = Arc::new(opened.await??);
-        self.past_states.lock().push(CachedState {
-            database,
-            position,
+        let state = opened.await??;
+        self.past_states.cached.lock().push(CachedState {
+            key: (database, state.pages.position()),
             used: Instant::now(),
-            state: Arc::clone(&state),
+            content: Arc::clone(&state.pages.content),
+            open: Arc::clone(&state.open),
         });
         self.evict_past_states().await;
         Ok(state)
     }
 
-    fn cached_state(&self, database: DatabaseId, position: Position) -> Option<Arc<PastState>> {
-        let mut past_states = self.past_states.lock();
-        let wanted = |cached: &&mut CachedState| {
-            // A damaged one is rebuilt.
-            (cached.database, cached.position) == (database, position)
-                && cached.state.database.damage().is_none()
-        };
-        let cached = past_states.iter_mut().find(wanted)?;
-        cached.used = Instant::now();
-        Some(Arc::clone(&cached.state))
+    /// Takes a state from the cache, and brings it up to date with the present. One for which that fails is made again.
+    async fn cached_state(&self, wanted: &Wanted) -> Option<PastState> {
+        let CachedState { content, open, .. } = self.cached(wanted)?;
+        let (state, present) = (Arc::clone(&content), wanted.present.clone());
+        let attached = self.on_thread(move || state.attach(&present, None));
+        let mut pages = attached.await.ok()?;
+        if pages.is_none() {
+            let permit = self.fetch_permit(wanted.database).await;
+            let (state, present) = (Arc::clone(&content), wanted.present.clone());
+            let attached = self.fetch_pages(wanted.database, permit, move |fetcher| {
+                Ok(state.attach(&present, Some(fetcher)))
+            });
+            pages = attached.await.ok().flatten();
+        }
+        if pages.is_none() {
+            content.mark_failed();
+        }
+        pages.map(|pages| PastState { pages, open })
+    }
+
+    fn cached(&self, wanted: &Wanted) -> Option<CachedState> {
+        let mut cached = self.past_states.cached.lock();
+        let mut sound = cached.iter_mut().filter(|it| !it.content.has_failed());
+        let found = sound.find(|it| it.key == (wanted.database, wanted.position))?;
+        found.used = Instant::now();
+        Some(found.clone())
     }
 
     /// Evicts the states that were not used for a while, and the least recently used ones if there are too many.
     pub(super) async fn evict_past_states(&self) {
         let dropped: Vec<_> = {
-            let mut past_states = self.past_states.lock();
+            let mut past_states = self.past_states.cached.lock();
             past_states.sort_by_key(|cached| std::cmp::Reverse(cached.used));
             let fresh = past_states.partition_point(|cached| cached.used.elapsed() < UNUSED_MAX);
             past_states.drain(fresh.min(CACHED_MAX)..).collect()

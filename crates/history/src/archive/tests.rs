@@ -2,8 +2,6 @@
 
 #![allow(clippy::unwrap_used)]
 
-use std::sync::atomic::Ordering;
-
 use futures_util::FutureExt;
 use tidemark_engine::Options;
 use tidemark_protocol::Incarnation;
@@ -38,12 +36,12 @@ async fn past_state_is_rebuilt_once_although_its_first_reader_gave_up() {
     let orders = voter.create(None).await;
     let past = voter.write(&orders, TABLE).await;
     let archive = &voter.archive;
-    let begun = || archive.scratches.load(Ordering::Relaxed);
-    let before = begun();
-    let copy = || archive.past_state(orders.id(), past, Options::default());
+    let copy = || archive.past_state(orders.id(), past, None, Options::default());
     drop(copy().now_or_never());
-    assert_eq!(copy().await.unwrap().database().position(), Some(past));
-    assert_eq!(begun() - before, 1);
+    assert_eq!(copy().await.unwrap().database().read_position(), Some(past));
+    let read = archive.progress();
+    archive.build_state(orders.id(), past).await.unwrap();
+    assert_eq!(archive.progress(), 2 * read, "the pages of one rebuild");
 }
 
 #[test]

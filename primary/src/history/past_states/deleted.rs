@@ -2,10 +2,11 @@
 //!
 //! The catalogue records each deletion. Earlier versions did not, so their deletions are looked up in the catalogue's history.
 
-use std::collections::HashSet;
+use std::collections::{BTreeSet, HashSet};
 use std::time::Duration;
 
-use tidemark_archive::{Found, Stretch};
+use tidemark_archive::{ArchiveError, Found, Stretch};
+use tidemark_history::HistoryError;
 use tidemark_host::timestamp;
 use tidemark_protocol::catalogue::Deletion;
 use tidemark_protocol::node::DeletedDatabase;
@@ -72,6 +73,14 @@ impl PastStates {
 
     /// Lists the deleted databases whose last state is kept, the last deletion first.
     pub(crate) async fn list_deleted(&self) -> Result<Vec<DeletedDatabase>, Failure> {
+        self.list_deleted_as(None).await
+    }
+
+    /// With a name, the list has only that name, and may end after the first database that is not undeleted.
+    pub(crate) async fn list_deleted_as(
+        &self,
+        name: Option<&str>,
+    ) -> Result<Vec<DeletedDatabase>, Failure> {
         let Some(archive) = &self.archive else {
             return Ok(Vec::new());
         };
@@ -82,29 +91,22 @@ impl PastStates {
 
         let is_gone =
             |id: &DatabaseId| *id != DatabaseId::CATALOGUE && catalogue.get(*id).is_none();
-        let mut others: HashSet<_> = histories.into_iter().filter(is_gone).collect();
+        let mut others: BTreeSet<_> = histories.into_iter().filter(is_gone).collect();
         let (is_fetching, horizon_ms) = (self.is_fetching(), archive.horizon_ms());
         deletions.retain(|it| {
             others.remove(&it.entry.uuid)
                 || (it.was_empty || is_fetching) && it.deleted_ms > horizon_ms
         });
-        let mut cache = self.unrecorded.lock().await;
-        cache.retain(|database, _| others.contains(database));
-        others.retain(|database| !cache.contains_key(database));
-        for database in others {
-            match self.look_up(database).await {
-                Ok((deletion, was_named)) => {
-                    drop(cache.insert(database, was_named.then_some(deletion)))
-                }
-                Err(error) => {
-                    tracing::warn!(%database, %error, "a deleted database cannot be undeleted")
-                }
-            }
+        let undeleted: HashSet<_> = catalogue.undeleted().map(|(_, it)| it.uuid).collect();
+        let is_meant = |it: &Deletion| name.is_none_or(|name| it.entry.final_name() == name);
+        let is_enough = |it| name.is_some() && is_meant(it) && !undeleted.contains(&it.entry.uuid);
+        // The unrecorded deletions are older, and each takes a past state of the catalogue.
+        if !deletions.iter().any(is_enough) {
+            deletions.extend(self.look_up_all(others).await?);
         }
-        deletions.extend(cache.values().flatten().cloned());
+        deletions.retain(is_meant);
         deletions.sort_by_key(|it| (it.deleted_ms, it.entry.uuid.to_bytes()));
 
-        let undeleted: HashSet<_> = catalogue.undeleted().map(|(_, it)| it.uuid).collect();
         let listed = deletions.into_iter().rev().map(|it| DeletedDatabase {
             uuid: it.entry.uuid,
             name: it.entry.final_name().to_owned(),
@@ -113,6 +115,28 @@ impl PastStates {
             is_undeleted: undeleted.contains(&it.entry.uuid),
         });
         Ok(listed.collect())
+    }
+
+    /// Looks up the deletions that the catalogue has no record of. Fails if a history cannot be read.
+    async fn look_up_all(&self, mut gone: BTreeSet<DatabaseId>) -> Result<Vec<Deletion>, Failure> {
+        let mut cache = self.unrecorded.lock().await;
+        cache.retain(|database, _| gone.remove(database));
+        for database in gone {
+            match self.look_up(database).await {
+                Ok((deletion, was_named)) => {
+                    drop(cache.insert(database, was_named.then_some(deletion)))
+                }
+                // Its last state or its name is not kept, so it cannot be undeleted.
+                Err(failure) if failure.kind == FailureKind::NoDatabase => {}
+                Err(mut failure) => {
+                    failure.message += &format!(
+                        ". This concerns database {database}; others can be undeleted by their UUIDs"
+                    );
+                    return Err(failure);
+                }
+            }
+        }
+        Ok(cache.values().flatten().cloned().collect())
     }
 
     /// Looks up a database that the catalogue no longer lists.
@@ -158,8 +182,13 @@ impl PastStates {
         let (mut found, mut was_named) = (None, true);
         for state in states.await.map_err(unreadable)? {
             let options = self.config.engine.clone();
-            let copy = archive.past_state(DatabaseId::CATALOGUE, state, options);
-            let copy = copy.await.map_err(unreadable)?;
+            let copy = archive.past_state(DatabaseId::CATALOGUE, state, None, options);
+            let copy = match copy.await {
+                Err(HistoryError::Archive(
+                    ArchiveError::Gap { .. } | ArchiveError::Unknown { .. },
+                )) => return Err(no_database(database)),
+                copy => copy.map_err(unreadable)?,
+            };
             let context = &self.databases.context;
             let read = context.on_sql_thread(move || read_whole(copy.database()));
             let (_, catalogue) = read.await?.map_err(unreadable)?;

@@ -54,6 +54,16 @@ async fn history_of_two_epochs_is_proved_and_its_old_epoch_is_removed_in_time() 
         archive.sweep_older(databases, primary.config.history).await;
         assert!(has_past().await);
         assert_eq!(archive.restore_test(databases, id).await, Some(true));
+        let present = primary
+            .databases
+            .wake(id)
+            .await
+            .map(|it| it.database().clone());
+        let pages = archive.past_pages(id, past, present).await.unwrap();
+        let whole = archive.build_state(id, past).await.unwrap();
+        assert_eq!(pages.hashes(), whole.hashes());
+        assert_eq!(pages.fetched_count(), if has_content { 1 } else { 2 });
+        drop(pages);
         archive.sweep_older(databases, Duration::ZERO).await;
         assert!(!has_past().await);
         for database in [id, DatabaseId::CATALOGUE] {

@@ -1,10 +1,9 @@
 //! Step 2 for writes that have no statements in memory: an import, a restore, and the first transaction of a branch.
 
-use std::io;
 use std::time::Duration;
 
-use tidemark_archive::State;
 use tidemark_engine::{Control, ExecuteError, SqlFile, Stamp, StatePages};
+use tidemark_history::PastPages;
 use tidemark_host::Deadline;
 use tidemark_protocol::render::{Rendered, ScriptRenderer};
 use tidemark_protocol::{Position, Rights, Seq};
@@ -32,13 +31,13 @@ impl Writer {
     /// Writes the pages that differ from a past state. `answer` makes the answer from the position before.
     pub(crate) fn restore(
         &mut self,
-        past: &State,
+        past: &PastPages,
         answer: impl FnOnce(Position) -> Vec<u8>,
         write: PendingWrite,
     ) {
         self.execute_bulk(write, Duration::ZERO, |writer, stamp| {
             let answer = writer.owner.tip().map(answer).unwrap_or_default();
-            let read = |page, into: &mut _| past.page(page, into).map_err(io::Error::other);
+            let read = |page, into: &mut _| past.page(page, into);
             let transaction = writer.owner.restore(past.hashes(), read, &stamp, &answer)?;
             let rendered = Rendered {
                 results: answer.into(),

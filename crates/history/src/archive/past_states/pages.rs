@@ -1,0 +1,351 @@
+//! The pages of a past state.
+//!
+//! A *near* state is a snapshot of the present, and the old versions of the pages that differ. Any other state is rebuilt
+//! whole. Either way its hashes give the checksum of its position, and each page that is read is compared with its hash. So
+//! a gap, a wrong index or a write that comes meanwhile cannot yield a wrong page.
+//!
+//! A near state belongs to no particular snapshot: the hashes say which pages of a snapshot it can use. It holds one only
+//! while it has users, and each new user replaces it by a newer one. So the present's WAL is held no longer than by a read.
+//!
+//! The files here have no names, and nothing of them matters after a crash.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::fs::File;
+use std::io;
+use std::os::unix::fs::FileExt;
+use std::path::Path;
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::sync::{Arc, Weak};
+
+use parking_lot::Mutex;
+use tidemark_archive::{ArchiveError, History, State};
+use tidemark_engine::{Database, Snapshot, StatePages, page_hash};
+use tidemark_protocol::{PAGE_SIZE, PageNo, Position};
+
+use crate::archive::files::failed;
+use crate::archive::{PAGES, disk_space};
+
+/// A state is near if at most half of its pages were written since, or at most this many.
+const NEAR_PAGES_MIN: usize = 64;
+/// At most this many old pages are fetched while a snapshot is held.
+const LATE_PAGES_MAX: usize = 16_384;
+
+/// The verified pages of a past state. It may hold a snapshot of the present, so drop it soon.
+#[derive(Debug)]
+pub struct PastPages {
+    pub(super) content: Arc<Content>,
+    _base: Option<Arc<Mutex<Base>>>,
+}
+
+/// A past state without a snapshot. A near one can be read only while a [`PastPages`] of it exists.
+#[derive(Debug)]
+pub(super) struct Content {
+    source: Source,
+    has_failed: AtomicBool,
+}
+
+#[derive(Debug)]
+enum Source {
+    Rebuilt(State),
+    Near(Near),
+}
+
+#[derive(Debug)]
+struct Near {
+    position: Position,
+    hashes: Vec<u64>,
+    old: Mutex<OldPages>,
+    /// `old` has all pages in which this state of the present differs.
+    covered: Mutex<Position>,
+    base: Mutex<Weak<Mutex<Base>>>,
+}
+
+/// A snapshot of the present.
+#[derive(Debug)]
+struct Base {
+    snapshot: Snapshot,
+    /// This keeps the database awake.
+    _database: Arc<Database>,
+}
+
+/// Pages from the history. They are only added to.
+#[derive(Debug, Default)]
+struct OldPages {
+    file: Option<File>,
+    offsets: BTreeMap<PageNo, u64>,
+}
+
+/// Fetches old pages from a history.
+pub(super) struct Fetcher<'f> {
+    pub(super) history: &'f History,
+    /// The path for a temporary file.
+    pub(super) scratch: &'f Path,
+    /// Counts the pages.
+    pub(super) progress: &'f AtomicU64,
+}
+
+impl PastPages {
+    /// The state of a snapshot of this database.
+    pub fn of_snapshot(database: Arc<Database>, snapshot: Snapshot) -> Self {
+        let near = Near::same_as(snapshot.position(), snapshot.known_hashes());
+        Self {
+            _base: Some(near.hold(database, snapshot)),
+            content: Content::new(Source::Near(near)),
+        }
+    }
+
+    pub fn position(&self) -> Position {
+        match &self.content.source {
+            Source::Rebuilt(state) => state.position(),
+            Source::Near(near) => near.position,
+        }
+    }
+
+    /// The hash of each page, page 1 first.
+    pub fn hashes(&self) -> &[u64] {
+        self.content.hashes()
+    }
+
+    /// Reads a page, and fails unless it has its hash.
+    pub fn page(&self, page: PageNo, into: &mut [u8; PAGE_SIZE]) -> io::Result<()> {
+        self.content.page(page, into)
+    }
+
+    /// How many of its pages came from the history.
+    pub fn fetched_count(&self) -> usize {
+        match &self.content.source {
+            Source::Rebuilt(state) => state.hashes().len(),
+            Source::Near(near) => near.old.lock().offsets.len(),
+        }
+    }
+}
+
+impl From<State> for PastPages {
+    fn from(state: State) -> Self {
+        Self {
+            content: Content::new(Source::Rebuilt(state)),
+            _base: None,
+        }
+    }
+}
+
+impl Content {
+    fn new(source: Source) -> Arc<Self> {
+        let has_failed = AtomicBool::new(false);
+        Arc::new(Self { source, has_failed })
+    }
+
+    /// Goes back from the state `now`, which has these hashes. Returns `None` if `position` is not near.
+    pub(super) fn near(
+        fetcher: &Fetcher<'_>,
+        position: Position,
+        (now, hashes): (Position, Vec<u64>),
+    ) -> Result<Option<Arc<Self>>, ArchiveError> {
+        let history = fetcher.history;
+        let count = history.page_count(position)?;
+        let count_max = NEAR_PAGES_MIN.max(count as usize / 2);
+        let cut_off = (1..=count).skip(hashes.len()).map(PageNo);
+        let Some(room) = count_max.checked_sub((count as usize).saturating_sub(hashes.len()))
+        else {
+            return Ok(None);
+        };
+        let Some(mut wanted) = history.written_after(position, PageNo(count), room)? else {
+            return Ok(None);
+        };
+        wanted.extend(cut_off);
+        let mut near = Near {
+            position,
+            ..Near::same_as(now, hashes)
+        };
+        near.hashes.resize(count as usize, 0);
+        fetcher.fetch(position, wanted, &near.old, |page, hash| {
+            near.hashes[page.0 as usize - 1] = hash;
+            true
+        })?;
+        // The checksum differs if the history lacks a transaction since then.
+        let checksum = near.hashes.iter().fold(0, |sum, hash| sum ^ hash);
+        Ok((checksum == position.checksum.0).then(|| Self::new(Source::Near(near))))
+    }
+
+    /// Makes the state readable. A near one takes a snapshot, and fetches the pages that were written since the last one.
+    /// Returns `None` if there is no snapshot, or if these pages cannot be had.
+    pub(super) fn attach(
+        self: Arc<Self>,
+        present: &Weak<Database>,
+        fetcher: Option<&Fetcher<'_>>,
+    ) -> Option<PastPages> {
+        let base = match &self.source {
+            Source::Rebuilt(_) => None,
+            Source::Near(near) => {
+                let (database, snapshot) = snapshot_of(present)?;
+                near.cover(&snapshot, fetcher)?;
+                Some(near.hold(database, snapshot))
+            }
+        };
+        Some(PastPages {
+            content: self,
+            _base: base,
+        })
+    }
+
+    /// Keeps the cache from giving this state to further callers.
+    pub(super) fn mark_failed(&self) {
+        self.has_failed.store(true, Ordering::Relaxed);
+    }
+
+    pub(super) fn has_failed(&self) -> bool {
+        self.has_failed.load(Ordering::Relaxed)
+    }
+
+    fn hashes(&self) -> &[u64] {
+        match &self.source {
+            Source::Rebuilt(state) => state.hashes(),
+            Source::Near(near) => &near.hashes,
+        }
+    }
+
+    fn read(&self, page: PageNo, into: &mut [u8; PAGE_SIZE]) -> io::Result<()> {
+        let hash = self.hashes().get((page.0 as usize).wrapping_sub(1));
+        let hash =
+            *hash.ok_or_else(|| io::Error::other(format!("the past state has no page {page}")))?;
+        match &self.source {
+            // This is the page with SQLite's lock bytes, which is never written.
+            _ if hash == 0 => into.fill(0),
+            Source::Rebuilt(state) => state.page(page, into).map_err(io::Error::other)?,
+            Source::Near(near) => near.read(page, into)?,
+        }
+        if page_hash(page, into) != hash {
+            let text = format!("page {page} of the past state changed on disk");
+            return Err(io::Error::new(io::ErrorKind::InvalidData, text));
+        }
+        Ok(())
+    }
+}
+
+impl StatePages for Content {
+    fn page_count(&self) -> u32 {
+        u32::try_from(self.hashes().len()).expect("page numbers are 32 bits wide")
+    }
+
+    fn page(&self, page: PageNo, into: &mut [u8; PAGE_SIZE]) -> io::Result<()> {
+        let read = self.read(page, into);
+        read.inspect_err(|_| self.mark_failed())
+    }
+}
+
+/// Takes a snapshot, unless the database is closed or damaged.
+pub(super) fn snapshot_of(present: &Weak<Database>) -> Option<(Arc<Database>, Snapshot)> {
+    let database = present.upgrade().filter(|it| it.damage().is_none())?;
+    let snapshot = database.snapshot().ok()?;
+    Some((database, snapshot))
+}
+
+impl Near {
+    fn same_as(position: Position, hashes: Vec<u64>) -> Self {
+        Self {
+            position,
+            hashes,
+            old: Mutex::default(),
+            covered: Mutex::new(position),
+            base: Mutex::default(),
+        }
+    }
+
+    /// Makes sure that each page is in the snapshot or among the old ones.
+    fn cover(&self, snapshot: &Snapshot, fetcher: Option<&Fetcher<'_>>) -> Option<()> {
+        if *self.covered.lock() == snapshot.position() {
+            return Some(());
+        }
+        let present = snapshot
+            .known_hashes()
+            .into_iter()
+            .chain(std::iter::repeat(0));
+        let pages = (1..).map(PageNo).zip(self.hashes.iter().zip(present));
+        let differing = pages.filter_map(|(page, (then, now))| (*then != now).then_some(page));
+        let missing = differing.filter(|page| !self.old.lock().offsets.contains_key(page));
+        let missing: BTreeSet<_> = missing.take(LATE_PAGES_MAX + 1).collect();
+        let count = missing.len();
+        if count > 0 {
+            let fetcher = fetcher.filter(|_| count <= LATE_PAGES_MAX)?;
+            let fits = |page: PageNo, hash| self.hashes[page.0 as usize - 1] == hash;
+            let kept = fetcher.fetch(self.position, missing, &self.old, fits);
+            kept.ok().filter(|kept| *kept == count)?;
+        }
+        *self.covered.lock() = snapshot.position();
+        Some(())
+    }
+
+    /// Gives all users this snapshot, which must be covered.
+    fn hold(&self, database: Arc<Database>, snapshot: Snapshot) -> Arc<Mutex<Base>> {
+        let new = Base {
+            snapshot,
+            _database: database,
+        };
+        let mut base = self.base.lock();
+        if let Some(held) = base.upgrade() {
+            *held.lock() = new;
+            return held;
+        }
+        let held = Arc::new(Mutex::new(new));
+        *base = Arc::downgrade(&held);
+        held
+    }
+
+    fn read(&self, page: PageNo, into: &mut [u8; PAGE_SIZE]) -> io::Result<()> {
+        let base = self.base.lock().upgrade();
+        let base = base.ok_or_else(|| io::Error::other("the past state is not in use"))?;
+        // This lock comes first: the snapshot must not be replaced after the page was not found among the old ones.
+        let mut base = base.lock();
+        let old = self.old.lock();
+        match old.file.as_ref().zip(old.offsets.get(&page)) {
+            Some((file, offset)) => file.read_exact_at(into, *offset),
+            None => base.snapshot.page(page, into).map_err(io::Error::other),
+        }
+    }
+}
+
+impl Fetcher<'_> {
+    /// Adds the wanted pages of a state to `old`, if `accept` takes their hashes. Returns how many it took.
+    fn fetch(
+        &self,
+        at: Position,
+        wanted: BTreeSet<PageNo>,
+        old: &Mutex<OldPages>,
+        mut accept: impl FnMut(PageNo, u64) -> bool,
+    ) -> Result<usize, ArchiveError> {
+        let history = self.history;
+        disk_space::check(history.directory(), (wanted.len() * PAGE_SIZE) as u64)?;
+        let mut count = 0;
+        history.visit_pages(at, wanted, PAGES, &mut |page, content| {
+            self.progress.fetch_add(1, Ordering::Relaxed);
+            if !accept(page, page_hash(page, content)) {
+                return Ok(());
+            }
+            count += 1;
+            let added = old.lock().add(page, content, self.scratch);
+            added.map_err(|error| failed("write", self.scratch, error))
+        })?;
+        Ok(count)
+    }
+}
+
+impl OldPages {
+    fn add(&mut self, page: PageNo, content: &[u8; PAGE_SIZE], scratch: &Path) -> io::Result<()> {
+        // Two users may have fetched it at once.
+        if self.offsets.contains_key(&page) {
+            return Ok(());
+        }
+        let file = match &mut self.file {
+            Some(file) => file,
+            none @ None => {
+                let file = File::create_new(scratch)?;
+                std::fs::remove_file(scratch)?;
+                none.insert(file)
+            }
+        };
+        let offset = (self.offsets.len() * PAGE_SIZE) as u64;
+        file.write_all_at(content, offset)?;
+        self.offsets.insert(page, offset);
+        Ok(())
+    }
+}

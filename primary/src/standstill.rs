@@ -1,0 +1,70 @@
+//! Work on a whole database may take long. It fails when it stands still.
+
+use std::pin::pin;
+use std::time::Duration;
+
+use tidemark_host::Deadline;
+use tidemark_protocol::contract::DEADLINE_MAX;
+use tidemark_protocol::{Failure, FailureKind};
+use tokio::time::{Instant, timeout};
+
+use crate::failures::within;
+
+/// The time between two looks at the progress.
+const CHECK_EVERY: Duration = Duration::from_secs(1);
+
+/// The deadline for a step that shows no progress.
+pub(crate) fn one_step(deadline: Deadline) -> Deadline {
+    at_most(deadline, DEADLINE_MAX)
+}
+
+/// A deadline that is at most `limit` away.
+pub(crate) fn at_most(deadline: Deadline, limit: Duration) -> Deadline {
+    std::cmp::min_by_key(deadline, Deadline::after(limit), |it| it.expires)
+}
+
+/// Waits for `work` until the deadline, or until `progress` has given the same number for [`DEADLINE_MAX`]. The work must
+/// change nothing, because the failure says so.
+pub(crate) async fn while_moving<F: Future>(
+    deadline: Deadline,
+    progress: impl Fn() -> u64,
+    work: F,
+) -> Result<F::Output, Failure> {
+    let mut work = pin!(within(deadline, work));
+    let (mut seen, mut moved) = (progress(), Instant::now());
+    while moved.elapsed() < DEADLINE_MAX {
+        if let Ok(output) = timeout(CHECK_EVERY, &mut work).await {
+            return output;
+        }
+        let now = progress();
+        if now != seen {
+            (seen, moved) = (now, Instant::now());
+        }
+    }
+    let text = format!(
+        "the work made no progress for {DEADLINE_MAX:?}, and changed nothing: check the leader's disk and log, and try again"
+    );
+    Err(Failure::new(FailureKind::Deadline, text))
+}
+
+#[cfg(test)]
+mod tests {
+    use tokio::time::sleep;
+
+    use super::*;
+
+    #[tokio::test(start_paused = true)]
+    async fn an_hour_of_work_ends_early_only_if_it_stands_still_or_has_a_deadline() {
+        let minutes = |count: u64| Duration::from_secs(60 * count);
+        for (limit, moves, ends) in [(99, 99, 60), (99, 30, 32), (99, 0, 2), (1, 99, 1)] {
+            let begun = Instant::now();
+            let progress = || moves.min(begun.elapsed().as_secs() / 60);
+            let deadline = Deadline::after(minutes(limit));
+            let outcome = while_moving(deadline, progress, sleep(minutes(60))).await;
+            assert_eq!(
+                (outcome.is_ok(), begun.elapsed()),
+                (ends == 60, minutes(ends))
+            );
+        }
+    }
+}
