@@ -93,6 +93,13 @@ groups:
         annotations:
           summary: "{{ $labels.region }} confirms what is {{ $value }} s old"
 
+      - alert: TidemarkReplicaBehind
+        expr: tidemark_replica_behind_seconds > 30
+        for: 10m
+        labels: {severity: ticket}
+        annotations:
+          summary: "{{ $labels.instance }} in {{ $labels.region }} is {{ $value | humanizeDuration }} behind"
+
       - alert: TidemarkReplicaMissing
         expr: |
           count by (cluster) (tidemark_replica_databases)

@@ -129,6 +129,11 @@ pub trait Node: Send + Sync + 'static {
         true
     }
 
+    /// Fails if a replica is so far behind that clients should go elsewhere. It still serves.
+    fn keeps_up(&self) -> Result<(), Failure> {
+        Ok(())
+    }
+
     /// Succeeds if the node can serve: it has recovered and, if it is a replica, has a catalogue.
     fn ready(&self) -> Result<(), Failure>;
 }

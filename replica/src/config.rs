@@ -14,6 +14,10 @@ pub use tidemark_replication::scrub::{AUDIT_EVERY, AUDIT_RATE};
 pub const QUEUE_BYTES_MAX: usize = 64 << 20;
 /// Databases that resynchronise at once.
 pub(crate) const RESYNCS_MAX: usize = 4;
+/// Databases with a large image that resynchronise beside those.
+pub(crate) const LARGE_RESYNCS_MAX: usize = 28;
+/// A replica that is behind for longer than this is not ready.
+pub const BEHIND_MAX: Duration = Duration::from_secs(30);
 /// VM steps a read may take on the thread that received it, before it is moved to a SQL thread.
 pub(crate) const INLINE_STEPS_MAX: u64 = 2_000;
 /// Time for connecting, the handshake and the source's welcome, each.
@@ -61,6 +65,8 @@ pub struct ReplicaConfig {
     pub backoff_max: Duration,
     /// See [`SILENCE_SLACK`].
     pub silence_slack: Duration,
+    /// See [`BEHIND_MAX`].
+    pub behind_max: Duration,
     /// See [`IDLE_WAIT`].
     pub idle_wait: Duration,
     /// See [`OPEN_MAX`].
@@ -91,6 +97,7 @@ impl ReplicaConfig {
             queue_bytes_max: QUEUE_BYTES_MAX,
             backoff_max: BACKOFF_MAX,
             silence_slack: SILENCE_SLACK,
+            behind_max: BEHIND_MAX,
             idle_wait: IDLE_WAIT,
             open_max: OPEN_MAX,
             audit_every: AUDIT_EVERY,

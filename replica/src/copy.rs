@@ -35,7 +35,7 @@ use tokio::time::{Instant, timeout_at};
 use self::applier::{Applier, Intake};
 use self::set_aside::SetAsideJob;
 use crate::copy_status::{Condition, Status};
-use crate::freshness::{CopyFreshness, FreshnessTracker};
+use crate::freshness::{Behind, CopyFreshness, FreshnessTracker};
 use crate::metrics::DatabaseMeter;
 use crate::outbox::Outbox;
 use crate::resources::Resources;
@@ -134,12 +134,13 @@ struct Inbox {
 
 impl DatabaseCopy {
     /// Creates a copy, which opens its files and then follows the source if there is a connection. It first waits until the
-    /// `former` copies of the same database are closed.
+    /// `former` copies of the same database are closed. `is_new` says that the replica had a catalogue without it.
     pub(crate) fn new(
         id: DatabaseId,
         resources: Arc<Resources>,
         outbox: Option<&Arc<Outbox>>,
         former: Vec<watch::Receiver<Status>>,
+        is_new: bool,
     ) -> Arc<Self> {
         let applier = Applier::new(id, Arc::clone(&resources), !former.is_empty());
         let strand = Strand::new(applier, Arc::clone(&resources.threads), STRAND_JOBS_MAX);
@@ -159,7 +160,10 @@ impl DatabaseCopy {
             resources,
             slot: RwLock::new(None),
             status: watch::Sender::new(status),
-            inbox: Mutex::default(),
+            inbox: Mutex::new(Inbox {
+                tracker: FreshnessTracker::new(is_new),
+                ..Inbox::default()
+            }),
             strand,
             measured: Mutex::default(),
         });
@@ -355,7 +359,14 @@ impl DatabaseCopy {
 
     /// Records that an image is to come, even if the command for it still waits for a permit.
     pub(crate) fn interrupted(&self) {
-        self.inbox.lock().tracker.interrupted();
+        let proof = self.resources.probes.proof();
+        self.inbox.lock().tracker.fell_behind(proof);
+        self.resources.catching_up.lock().insert(self.id);
+    }
+
+    pub(crate) fn behind(&self) -> Option<Behind> {
+        let proof = self.resources.probes.proof();
+        self.inbox.lock().tracker.behind(proof)
     }
 
     /// Returns what is proved about the copy's freshness.

@@ -29,7 +29,7 @@ use parking_lot::Mutex;
 use tokio::sync::watch;
 
 pub(crate) use self::forecast::Forecast;
-pub(crate) use self::tracker::{CopyFreshness, FreshnessTracker};
+pub(crate) use self::tracker::{Behind, CopyFreshness, FreshnessTracker};
 use crate::outbox::Outbox;
 
 /// The time between two probes while no read waits for one.
@@ -150,6 +150,11 @@ impl FreshnessProbes {
 
     pub(crate) fn proof(&self) -> Option<Proof> {
         self.state.lock().proof
+    }
+
+    /// Returns how long the last answer took.
+    pub(crate) fn latest(&self) -> Duration {
+        self.state.lock().latest
     }
 
     /// Returns a receiver that changes with each answer.

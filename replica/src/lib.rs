@@ -6,6 +6,7 @@
 //! | `copy` | is one database. Its applier verifies and applies transactions, and resynchronises it if it is damaged or too old |
 //! | `catalogue_reader` | keeps the list of databases in memory |
 //! | `freshness` | proves how stale a copy can be at most |
+//! | `lag` | decides whether the replica is too far behind to be ready |
 //! | `read` | waits for bookmarks, and forwards what only the primary can answer |
 //! | `audit` | reads all copies again from time to time |
 //!
@@ -27,6 +28,7 @@ mod copy;
 mod copy_status;
 mod export;
 mod freshness;
+mod lag;
 mod metrics;
 mod node;
 mod outbox;
@@ -43,8 +45,8 @@ mod term_file;
 mod upstream;
 
 pub use config::{
-    AUDIT_EVERY, AUDIT_RATE, BACKOFF_MAX, CONNECT_WAIT, IDLE_WAIT, OPEN_MAX, QUEUE_BYTES_MAX,
-    ReplicaConfig, SILENCE_SLACK,
+    AUDIT_EVERY, AUDIT_RATE, BACKOFF_MAX, BEHIND_MAX, CONNECT_WAIT, IDLE_WAIT, OPEN_MAX,
+    QUEUE_BYTES_MAX, ReplicaConfig, SILENCE_SLACK,
 };
 pub use replica::{Replica, StartError};
 pub use term_file::inspect;

@@ -21,7 +21,7 @@ use tokio::time::Instant;
 use crate::config::{SUCCESSOR_WAIT, WAKE_WAIT};
 use crate::replica::Replica;
 use crate::state::ReplicaState;
-use crate::{export, read};
+use crate::{export, lag, read};
 
 const NO_POSITION: Position = Position {
     epoch: Epoch(0),
@@ -202,6 +202,10 @@ impl Node for Replica {
 
     fn election_wait(&self) -> Duration {
         SUCCESSOR_WAIT.saturating_sub(self.state.disconnected_for())
+    }
+
+    fn keeps_up(&self) -> Result<(), Failure> {
+        lag::keeps_up(&self.state)
     }
 
     fn ready(&self) -> Result<(), Failure> {

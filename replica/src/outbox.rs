@@ -18,6 +18,8 @@ use tokio_util::sync::CancellationToken;
 #[derive(Debug, Default)]
 pub(crate) struct Outbox {
     number: u64,
+    /// Whether the source sends pages before the beginning of their image.
+    pub(crate) resumes: bool,
     waiting: Mutex<Waiting>,
     filled: Notify,
     broken: CancellationToken,

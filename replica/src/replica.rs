@@ -7,6 +7,7 @@ use std::time::Duration;
 use std::{fs, io};
 
 use futures_util::future::BoxFuture;
+use parking_lot::Mutex;
 use prometheus_client::registry::Registry;
 use tidemark_engine::{IdleRule, open_files};
 use tidemark_host::{Environment, TaskFailure, Tasks, on_thread};
@@ -19,10 +20,11 @@ use tokio_util::sync::CancellationToken;
 
 use crate::catalogue_reader::{keep_catalogue, read_catalogue_once};
 use crate::cluster_file::ClusterFile;
-use crate::config::{RESYNCS_MAX, ReplicaConfig};
+use crate::config::{LARGE_RESYNCS_MAX, RESYNCS_MAX, ReplicaConfig};
 use crate::copy::Command;
 use crate::copy_status::{Condition, Status};
 use crate::freshness::FreshnessProbes;
+use crate::lag::LagCollector;
 use crate::metrics::{Age, Metrics, ScrapeCollector};
 use crate::recovery_metrics::RecoveryCollector;
 use crate::resources::Resources;
@@ -119,6 +121,8 @@ impl Replica {
             idle_ticks: AtomicU64::new(0),
             exports: Arc::new(Semaphore::new(EXPORTS_MAX)),
             resyncs: Arc::new(Semaphore::new(RESYNCS_MAX)),
+            large_resyncs: Arc::new(Semaphore::new(LARGE_RESYNCS_MAX)),
+            catching_up: Mutex::default(),
             tasks: Tasks::default(),
         });
         resources.metrics.register(registry);
@@ -138,6 +142,7 @@ impl Replica {
             heartbeat,
         ));
         registry.register_collector(Box::new(RecoveryCollector(Arc::downgrade(&state))));
+        registry.register_collector(Box::new(LagCollector(Arc::downgrade(&state))));
         let mut status = state.catalogue_copy.watch_status();
         let opened = status
             .wait_for(|status| status.condition != Condition::Opening)

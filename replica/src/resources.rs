@@ -1,10 +1,12 @@
 //! The directory, threads, bounds and metrics that all copies share.
 
+use std::collections::BTreeSet;
 use std::io;
 use std::path::PathBuf;
 use std::sync::Arc;
 use std::sync::atomic::AtomicU64;
 
+use parking_lot::Mutex;
 use tidemark_engine::Options;
 use tidemark_host::{Tasks, Threads};
 use tidemark_protocol::DatabaseId;
@@ -26,6 +28,10 @@ pub(crate) struct Resources {
     pub(crate) queue_bytes: Arc<Semaphore>,
     /// Each running resynchronisation holds a permit.
     pub(crate) resyncs: Arc<Semaphore>,
+    /// One with a large image holds a permit of these instead, if it gets one.
+    pub(crate) large_resyncs: Arc<Semaphore>,
+    /// The copies that needed an image, until [`crate::lag`] sees that they have caught up.
+    pub(crate) catching_up: Mutex<BTreeSet<DatabaseId>>,
     /// The number of checks for idle copies so far. Copies record their last use by this clock.
     pub(crate) idle_ticks: AtomicU64,
     /// The sum of the published sequence numbers of all copies. A closed copy has none.

@@ -68,6 +68,7 @@ impl ReplicaState {
             Arc::clone(&resources),
             None,
             Vec::new(),
+            false,
         );
         let copies = HashMap::from([(DatabaseId::CATALOGUE, Arc::clone(&catalogue_copy))]);
         let served_by = ServedBy {
@@ -191,6 +192,7 @@ impl ReplicaState {
             } = &self.config;
             entry.replicated && regions.allow(entry.jurisdiction.as_deref(), region)
         };
+        let is_new = self.catalogue.read().is_some();
         let outbox = self.outbox.lock();
         let mut gone = Vec::new();
         let mut leaving = self.leaving.lock();
@@ -205,7 +207,13 @@ impl ReplicaState {
                 copies.entry(id).or_insert_with(|| {
                     let former = leaving.iter().chain(&gone).filter(|copy| copy.id() == id);
                     let former = former.map(|copy| copy.watch_status()).collect();
-                    DatabaseCopy::new(id, Arc::clone(&self.resources), outbox.as_ref(), former)
+                    DatabaseCopy::new(
+                        id,
+                        Arc::clone(&self.resources),
+                        outbox.as_ref(),
+                        former,
+                        is_new,
+                    )
                 });
             };
             work(&mut copies, &mut place);

@@ -161,6 +161,7 @@ impl StreamClient {
             mut decoder,
             heartbeat,
             asks,
+            resumes,
             read,
             written,
         } = opened;
@@ -180,7 +181,9 @@ impl StreamClient {
             max: heartbeat * HEARTBEATS_MISSED_MAX + slack,
         };
         self.connections += 1;
-        let outbox = Arc::new(Outbox::new(self.connections));
+        let mut outbox = Outbox::new(self.connections);
+        outbox.resumes = resumes;
+        let outbox = Arc::new(outbox);
         self.state.sources.follow(&source);
         self.state.heartbeat.set(Instant::now());
         self.state.connected(&outbox, region);

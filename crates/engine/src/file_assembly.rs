@@ -8,18 +8,15 @@ mod saved_pages;
 
 use std::error::Error;
 use std::fmt::Debug;
-use std::ops::Range;
-use std::path::Path;
 use std::sync::Arc;
 
-use tidemark_protocol::{DatabaseId, PAGE_SIZE, PageNo, Position};
+use tidemark_protocol::{PAGE_SIZE, PageNo, Position};
 
 pub(crate) use self::partial_file::PartialFile;
 pub use self::receiver::{Image, ImageReceiver, Received};
 pub use self::saved_pages::SavedPages;
 use crate::error::{EngineError, RebuildError};
-use crate::hash::{LOCK_PAGE, page_hash};
-use crate::rebuild::{Prepared, Rebuild};
+use crate::hash::page_hash;
 use crate::snapshot::Snapshot;
 
 /// Most pages of an image, 256 GiB. Each takes eight bytes of memory meanwhile.
@@ -76,11 +73,6 @@ impl OldPages {
         Ok(Self::new(snapshot, hashes))
     }
 
-    /// The hashes that are sent to the peer.
-    pub fn hashes(&self) -> &Arc<Vec<u64>> {
-        &self.hashes
-    }
-
     /// Reads a page, which must have the hash that the peer was sent.
     fn read(&mut self, number: PageNo, into: &mut [u8; PAGE_SIZE]) -> Result<(), AssemblyError> {
         let PageNo(page) = number;
@@ -100,8 +92,6 @@ impl OldPages {
 pub enum AssemblyError {
     #[error("the image has {got} pages, expected 1 to {PAGES_MAX}")]
     Size { got: u32 },
-    #[error("the image has page {page} where {next} or later is due")]
-    Order { page: u32, next: u32 },
     #[error("the image has page {page}, expected 1 to {page_count}")]
     Beyond { page: u32, page_count: u32 },
     #[error("unexpected {part} of an image")]
@@ -124,95 +114,9 @@ impl AssemblyError {
         matches!(
             self,
             Self::Size { .. }
-                | Self::Order { .. }
                 | Self::Beyond { .. }
                 | Self::Unexpected { .. }
                 | Self::Missing { .. }
         )
-    }
-}
-
-/// A new file in the making. Dropping it removes the file.
-#[derive(Debug)]
-pub struct Assembly {
-    old: OldPages,
-    rebuild: Rebuild,
-    page_count: u32,
-    /// The peer has sent what it has to send before this page.
-    next: u32,
-    /// What it has left out of those.
-    left_out: Vec<Range<u32>>,
-    received: u64,
-}
-
-/// The peer's state in a file of its own, verified and durable.
-#[derive(Debug)]
-pub struct Assembled {
-    pub prepared: Prepared,
-    /// Pages that came from the peer.
-    pub received: u64,
-    /// Pages that were here.
-    pub kept: u64,
-}
-
-impl Assembly {
-    /// Begins the file in the database's directory.
-    pub fn begin(
-        database: DatabaseId,
-        directory: &Path,
-        old: OldPages,
-        target: Position,
-        page_count: u32,
-    ) -> Result<Self, AssemblyError> {
-        if !(1..=PAGES_MAX).contains(&page_count) {
-            return Err(AssemblyError::Size { got: page_count });
-        }
-        Ok(Self {
-            old,
-            rebuild: Rebuild::begin(directory, database, target, page_count)?,
-            page_count,
-            next: 1,
-            left_out: Vec::new(),
-            received: 0,
-        })
-    }
-
-    /// Takes the next page that differs.
-    pub fn receive(
-        &mut self,
-        PageNo(page): PageNo,
-        image: &[u8; PAGE_SIZE],
-    ) -> Result<(), AssemblyError> {
-        let next = self.next;
-        if !(next..=self.page_count).contains(&page) {
-            return Err(AssemblyError::Order { page, next });
-        }
-        if page > next {
-            self.left_out.push(next..page);
-        }
-        self.rebuild.write(PageNo(page), image)?;
-        self.next = page + 1;
-        self.received += 1;
-        Ok(())
-    }
-
-    /// Completes the file once all pages that differ have come, and releases the old one.
-    pub fn finish(self) -> Result<Assembled, AssemblyError> {
-        let (mut old, mut rebuild) = (self.old, self.rebuild);
-        let left_out = self.left_out.into_iter().flatten();
-        let left_out = left_out.chain(self.next..=self.page_count).map(PageNo);
-        let mut image = [0; PAGE_SIZE];
-        let mut kept = 0;
-        for page in left_out.filter(|page| *page != LOCK_PAGE) {
-            old.read(page, &mut image)?;
-            rebuild.write(page, &image)?;
-            kept += 1;
-        }
-        drop(old);
-        Ok(Assembled {
-            prepared: rebuild.prepare()?,
-            received: self.received,
-            kept,
-        })
     }
 }

@@ -69,8 +69,7 @@ pub use error::{
 pub use export::{FileError, SqliteFile};
 pub use ffi::{bound_statement_memory, caches_share_a_lock, write_back};
 pub use file_assembly::{
-    Assembled, Assembly, AssemblyError, Image, ImageReceiver, OldPages, PageError, PageSource,
-    Received, SavedPages,
+    AssemblyError, Image, ImageReceiver, OldPages, PageError, PageSource, Received, SavedPages,
 };
 pub use files::{is_marked, mark_damaged};
 pub use finding::{Finding, Severity};

@@ -3,10 +3,13 @@
 //! One bound in bytes covers all databases. The oldest transactions go first, whatever their database. If a subscriber's position
 //! is no longer here, it needs an image instead, which is also the shorter way for a copy that is far behind. A transaction above
 //! [`TRANSACTION_SENT_BYTES_MAX`] is never kept, so every subscriber passes it by an image.
+//!
+//! While an image is sent, a [`Hold`] spares that database's transactions, so that other databases cannot push out what follows the
+//! image. Spared transactions have a second bound of the same size. Beyond it, the database that has most loses its oldest.
 
 mod subscriber;
 
-use std::collections::{HashMap, VecDeque};
+use std::collections::{BTreeMap, HashMap, VecDeque};
 use std::sync::{Arc, Weak};
 
 use parking_lot::Mutex;
@@ -40,11 +43,37 @@ pub struct Feed {
 #[derive(Debug, Default)]
 struct Recent {
     databases: HashMap<DatabaseId, Tail>,
-    /// The database of each transaction held, oldest first.
+    /// The database of each transaction that is not spared, oldest first.
     order: VecDeque<DatabaseId>,
     bytes: usize,
+    held: BTreeMap<DatabaseId, Held>,
     /// The sum of the newest sequence numbers of all databases.
     commits: u64,
+}
+
+/// The holds of one database, and the spared transactions, which are the first of its tail.
+#[derive(Debug, Default)]
+struct Held {
+    holds: usize,
+    spared: usize,
+    bytes: usize,
+}
+
+/// Spares the transactions of a database until it is dropped.
+#[derive(Debug)]
+pub(crate) struct Hold(Arc<Feed>, DatabaseId);
+
+impl Drop for Hold {
+    fn drop(&mut self) {
+        let Self(feed, database) = self;
+        let mut recent = feed.recent.lock();
+        let held = recent.held.get_mut(database).expect("it is held");
+        held.holds -= 1;
+        if held.holds == 0 {
+            while recent.drop_spared(*database) {}
+            recent.held.remove(database);
+        }
+    }
 }
 
 /// The last transactions of one database, which lead to its newest position.
@@ -87,6 +116,14 @@ impl Feed {
         }
     }
 
+    /// Records a state that no transaction leads to, and wakes the subscribers. They need an image.
+    pub fn skip_to(&self, database: DatabaseId, newest: Position) {
+        self.begin(database, newest);
+        for subscriber in self.subscribers() {
+            subscriber.mark(database);
+        }
+    }
+
     /// Adds the next committed transaction of a database, and wakes its subscribers.
     pub fn push(&self, transaction: Transaction) {
         let database = transaction.header().database;
@@ -119,8 +156,13 @@ impl Feed {
         recent.order.push_back(header.database);
         recent.bytes += bytes;
         while recent.bytes > self.bytes_max {
-            recent.drop_oldest();
+            recent.drop_oldest(self.bytes_max);
         }
+    }
+
+    pub(crate) fn hold(self: &Arc<Self>, database: DatabaseId) -> Hold {
+        self.recent.lock().held.entry(database).or_default().holds += 1;
+        Hold(Arc::clone(self), database)
     }
 
     /// Returns what follows `position`: at least one transaction, and otherwise at most `bytes_max`.
@@ -241,17 +283,41 @@ impl Feed {
 }
 
 impl Recent {
-    fn drop_oldest(&mut self) {
+    fn drop_oldest(&mut self, spared_bytes_max: usize) {
         let Some(database) = self.order.pop_front() else {
             return;
         };
         let tail = self.databases.get_mut(&database);
-        if let Some(transaction) = tail.and_then(|tail| tail.transactions.pop_front()) {
-            self.bytes -= transaction.encoded().len();
+        let transactions = &mut tail.expect("`order` lists only tails").transactions;
+        let Some(held) = self.held.get_mut(&database) else {
+            self.bytes -= transactions.pop_front().map_or(0, |it| it.encoded().len());
+            return;
+        };
+        let bytes = transactions[held.spared].encoded().len();
+        self.bytes -= bytes;
+        held.spared += 1;
+        held.bytes += bytes;
+        while self.held.values().map(|held| held.bytes).sum::<usize>() > spared_bytes_max
+            && let Some((largest, _)) = self.held.iter().max_by_key(|(_, held)| held.bytes)
+        {
+            self.drop_spared(*largest);
         }
     }
 
+    /// Drops the oldest spared transaction of a database. Returns false if it has none.
+    fn drop_spared(&mut self, database: DatabaseId) -> bool {
+        let Some(held) = self.held.get_mut(&database).filter(|held| held.spared > 0) else {
+            return false;
+        };
+        let tail = self.databases.get_mut(&database);
+        let oldest = tail.and_then(|tail| tail.transactions.pop_front());
+        held.spared -= 1;
+        held.bytes -= oldest.expect("it is in its tail").encoded().len();
+        true
+    }
+
     fn forget(&mut self, database: DatabaseId) {
+        while self.drop_spared(database) {}
         if let Some(tail) = self.databases.remove(&database) {
             self.commits -= tail.newest.seq.0;
             let bytes: usize = tail.transactions.iter().map(|t| t.encoded().len()).sum();
@@ -336,6 +402,26 @@ pub(crate) mod tests {
         feed.forget(a);
         assert_eq!(feed.after(a, at(3), 1 << 20), After::Gap);
         assert_eq!(feed.bytes(), one * 2);
+    }
+
+    #[test]
+    fn no_other_database_pushes_out_what_is_held_and_holds_have_a_bound() {
+        let [quiet, busy] = [1, 2].map(|byte| DatabaseId::from_bytes([byte; 16]));
+        let one = transaction(quiet, 0, 1).encoded().len();
+        let feed = Arc::new(Feed::new(one * 4));
+        let has = |database, seq| feed.after(database, at(seq), one) != After::Gap;
+        let [first, second, _busy] = [quiet, quiet, busy].map(|id| feed.hold(id));
+        feed.push(transaction(quiet, 0, 1));
+        for base in 0..100 {
+            feed.push(transaction(busy, base, 1));
+        }
+        assert!(has(busy, 93) && !has(busy, 92));
+        drop(first);
+        assert!(has(quiet, 0));
+        drop(second);
+        assert!(!has(quiet, 0));
+        feed.forget(busy);
+        assert_eq!(feed.bytes(), 0);
     }
 
     #[test]

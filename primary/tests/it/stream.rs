@@ -11,7 +11,9 @@ use tidemark_net::Unpacker;
 use tidemark_primary::Primary;
 use tidemark_protocol::headers::STREAM;
 use tidemark_protocol::{DatabaseId, NodeId, PageNo, Term, Value};
-use tidemark_replication::stream::{PACKED, ReplicaMessage, STREAM_PATH, SourceMessage, says};
+use tidemark_replication::stream::{
+    PACKED, RESUMES, ReplicaMessage, STREAM_PATH, SourceMessage, says,
+};
 use tokio::net::{TcpListener, TcpStream};
 use tokio::task::JoinHandle;
 use tokio_tungstenite::WebSocketStream;
@@ -186,6 +188,48 @@ async fn answer_to_a_question_comes_behind_what_was_committed_but_not_behind_ima
     write("INSERT INTO t VALUES (2)", &[]).await;
     let news = follower.ask(4).await;
     assert_eq!(transactions(&news, db), 1);
+
+    drop(follower);
+    server.abort();
+    primary.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn small_image_and_transactions_pass_a_large_image() {
+    let directory = tempfile::tempdir().unwrap();
+    let primary = start(directory.path()).await;
+    let (large, small) = (
+        create(&primary, "large").await,
+        create(&primary, "small").await,
+    );
+    let write = async |db, sql: &str| {
+        run(&primary, request(db, sql, &[])).await.unwrap();
+    };
+    write(large, "CREATE TABLE t(v)").await;
+    for _ in 0..2 * ROWS {
+        write(
+            large,
+            &format!("INSERT INTO t VALUES (zeroblob({ROW_BYTES}))"),
+        )
+        .await;
+    }
+    let (address, server) = serve(&primary).await;
+    let mut follower = Follower::connect(address, 9, RESUMES).await;
+    for database in [large, small] {
+        follower.follow_from_nothing(database).await;
+        follower.say_no_hashes(database).await;
+    }
+    let end = |database| SourceMessage::ImageEnd { database };
+    let mut seen = follower.until(|message| *message == end(small)).await;
+    write(small, "CREATE TABLE t(v)").await;
+    write(large, "INSERT INTO t VALUES (1)").await;
+    seen.extend(follower.ask(1).await);
+    assert_eq!(transactions(&seen, small), 1);
+    assert!(!seen.contains(&end(large)));
+
+    follower.until(|message| *message == end(large)).await;
+    let after = follower.ask(2).await;
+    assert_eq!(after, [], "the image has what was written meanwhile");
 
     drop(follower);
     server.abort();

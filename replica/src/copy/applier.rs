@@ -4,15 +4,15 @@
 //!
 //! - When a connection comes up, it sends the copy's position to the source.
 //! - It verifies and applies transactions in batches, publishes and confirms the position, and checkpoints when that is due.
-//! - When the source asks for hashes and sends an image, [`Resync`] builds a new file. That file replaces the old one after the last
-//!   read of the old one has ended.
+//! - When the source asks for hashes and sends an image, [`Resync`] collects its pages, over as many connections as it takes. Few
+//!   pages are applied as one transaction. Otherwise a new file replaces the old one after the last read of that has ended.
 //! - If a transaction does not fit, or gives another checksum than it says, the applier asks for an image. Diverged content is never
 //!   read again. Content that is only old may still be read.
 //! - It closes the files of an idle copy ([`Condition::Asleep`]), and opens them for the next read or transaction.
 //! - If the files fail, it closes them and opens them again after a pause.
 //!
 //! ```text
-//! Idle -> Following <-> Asked -> Resync -> Releasing -> Following
+//! Idle -> Following <-> Asked -> Resync -> (Releasing) -> Following
 //! ```
 
 mod files;
@@ -24,12 +24,12 @@ mod sleep;
 use std::sync::Arc;
 use std::time::Duration;
 
-use tidemark_engine::{Assembled, Database, Owner};
+use tidemark_engine::{Database, Owner, Prepared};
 use tidemark_host::Backoff;
 use tidemark_protocol::{DatabaseId, Position};
 use tokio::sync::oneshot;
 
-use crate::copy::resync::Resync;
+use crate::copy::resync::{Paused, Resync};
 use crate::copy::{Command, DatabaseCopy, Released, Work};
 use crate::copy_status::Condition;
 use crate::outbox::Outbox;
@@ -57,6 +57,8 @@ pub(crate) struct Applier {
     released: Option<Released>,
     outbox: Option<Arc<Outbox>>,
     phase: Phase,
+    /// The image that was broken off, until the files are closed.
+    paused: Option<Box<Paused>>,
     /// Frames of the WAL when it was last checkpointed.
     frames_checkpointed: u32,
     /// The resynchronisations that failed in a row. After the first failure, no hashes are sent.
@@ -93,14 +95,14 @@ enum Phase {
     Following,
     /// It expects the source to ask for hashes. Anything before that was sent before the source got the request for an image.
     Asked,
-    Resync(Resync),
+    Resync(Box<Resync>),
     /// It waits until the reads of the closed files have ended.
     Releasing(AfterRelease),
 }
 
 #[derive(Debug)]
 enum AfterRelease {
-    Install(Assembled),
+    Install(Prepared),
     Open,
     /// `following` says whether the source sends transactions.
     Sleep {
@@ -125,6 +127,7 @@ impl Applier {
             } else {
                 Phase::Idle
             },
+            paused: None,
             frames_checkpointed: 0,
             resyncs_failed: 0,
             backoff: Backoff::new(PAUSE_MIN, PAUSE_MAX),
@@ -173,7 +176,8 @@ impl Applier {
                 self.on_image_begin(copy, position, page_count);
             }
             Command::Pages(pages, permit) => {
-                self.on_resync(copy, "pages", |resync| resync.pages(&pages));
+                let large = &copy.resources.large_resyncs;
+                self.on_resync(copy, "pages", |resync| resync.pages(&pages, large));
                 drop(permit);
             }
             Command::ImageEnd => self.on_image_end(copy),

@@ -1,88 +1,61 @@
-//! One resynchronisation of one database: hashes out, the pages that differ in, a fresh file.
-//!
-//! The engine builds the file ([`Assembly`]). This checks that the parts of the image come in their order.
+//! One try to resynchronise a database: hashes out, the pages that differ in. The engine's [`ImageReceiver`] keeps them.
 
-use std::path::Path;
+use std::sync::Arc;
 
-use tidemark_engine::{Assembled, Assembly, AssemblyError, OldPages};
-use tidemark_protocol::{DatabaseId, Position};
+use tidemark_engine::{AssemblyError, ImageReceiver, OldPages};
 use tidemark_replication::stream::Pages;
-use tokio::sync::OwnedSemaphorePermit;
+use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 
-#[derive(Debug, thiserror::Error)]
-pub(crate) enum ResyncError {
-    /// The source sent a part of an image out of order.
-    #[error("unexpected {0} of an image")]
-    Unexpected(&'static str),
-    #[error(transparent)]
-    Assembly(#[from] AssemblyError),
-}
+/// An image counts as large after this many bytes.
+const LARGE_BYTES: usize = 1 << 20;
 
-impl ResyncError {
-    /// Whether the source broke the protocol. Otherwise the files here are to blame.
-    pub(crate) fn is_of_source(&self) -> bool {
-        match self {
-            Self::Unexpected(_) => true,
-            Self::Assembly(error) => error.blames_the_peer(),
-        }
-    }
-}
-
-/// One resynchronisation, from the hashes to the complete file.
 #[derive(Debug)]
 pub(crate) struct Resync {
-    database: DatabaseId,
-    /// The assembly takes these when the image begins.
-    old: OldPages,
-    assembly: Option<Assembly>,
+    pub(crate) receiver: ImageReceiver,
+    /// Whether the copy was damaged when its hashes were taken.
+    pub(crate) was_damaged: bool,
+    /// Whether pages before the image's beginning belong to it. Otherwise they are of an image that was given up.
+    pub(crate) takes_early_pages: bool,
+    pub(crate) received_bytes: usize,
     /// This bounds how many databases resynchronise at once.
-    _permit: OwnedSemaphorePermit,
+    pub(crate) permit: OwnedSemaphorePermit,
+}
+
+/// What a broken try leaves, so that the next one need not read any file again.
+#[derive(Debug)]
+pub(crate) struct Paused {
+    pub(crate) receiver: ImageReceiver,
+    /// The pages of a damaged copy, which does not change.
+    pub(crate) old: Option<OldPages>,
 }
 
 impl Resync {
-    pub(crate) fn new(database: DatabaseId, old: OldPages, permit: OwnedSemaphorePermit) -> Self {
-        Self {
-            database,
-            old,
-            assembly: None,
-            _permit: permit,
-        }
-    }
-
-    pub(crate) fn image(
+    /// Takes pages. A large image trades its permit for one of `large`, so that small images need not wait for it.
+    pub(crate) fn pages(
         &mut self,
-        directory: &Path,
-        position: Position,
-        page_count: u32,
-    ) -> Result<(), ResyncError> {
-        if self.has_begun() {
-            return Err(ResyncError::Unexpected("begin"));
+        pages: &Pages,
+        large: &Arc<Semaphore>,
+    ) -> Result<(), AssemblyError> {
+        if !self.takes_early_pages && !self.receiver.has_begun() {
+            return Ok(());
         }
-        let old = std::mem::take(&mut self.old);
-        let assembly = Assembly::begin(self.database, directory, old, position, page_count)?;
-        self.assembly = Some(assembly);
-        Ok(())
-    }
-
-    /// Whether the image has begun. Parts that come before that are of an earlier one that was given up.
-    pub(crate) fn has_begun(&self) -> bool {
-        self.assembly.is_some()
-    }
-
-    /// Takes pages of the image, if it has begun.
-    pub(crate) fn pages(&mut self, pages: &Pages) -> Result<(), ResyncError> {
-        if let Some(assembly) = &mut self.assembly {
-            for (page, image) in pages.iter() {
-                assembly.receive(page, image)?;
-                fail::fail_point!("replica::image_page");
-            }
+        for (page, image) in pages.iter() {
+            self.receiver.receive(page, image)?;
+            fail::fail_point!("replica::image_page");
+        }
+        self.received_bytes += pages.bytes();
+        if self.received_bytes > LARGE_BYTES
+            && !Arc::ptr_eq(self.permit.semaphore(), large)
+            && let Ok(permit) = Arc::clone(large).try_acquire_owned()
+        {
+            self.permit = permit;
         }
         Ok(())
     }
 
-    /// Makes the complete image durable. A slow disk takes long for that; the old file is read meanwhile.
-    pub(crate) fn finish(self) -> Result<Assembled, ResyncError> {
-        let assembly = self.assembly.ok_or(ResyncError::Unexpected("end"))?;
-        Ok(assembly.finish()?)
+    pub(crate) fn pause(self) -> Paused {
+        let mut receiver = self.receiver;
+        let old = Some(receiver.take_old()).filter(|_| self.was_damaged);
+        Paused { receiver, old }
     }
 }

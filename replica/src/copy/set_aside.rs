@@ -7,7 +7,7 @@ use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-use tidemark_engine::Prepared;
+use tidemark_engine::{ImageReceiver, Prepared};
 use tidemark_host::{replace_file, sync_directory};
 use tidemark_protocol::catalogue::{AncestryQuery, Fate};
 use tidemark_protocol::{Catalogue, DatabaseId, Epoch, Position, Seq};
@@ -77,9 +77,10 @@ impl SetAsideJob {
 
 fn copy_files(from: &Path, to: &Path) -> io::Result<()> {
     fs::create_dir_all(to)?;
+    let unfinished = [Prepared::path_in(from), ImageReceiver::path_in(from)];
     for entry in fs::read_dir(from)? {
         let entry = entry?;
-        let is_content = entry.path() != Prepared::path_in(from) && entry.file_name() != SUPERSEDED;
+        let is_content = !unfinished.contains(&entry.path()) && entry.file_name() != SUPERSEDED;
         if is_content && entry.file_type()?.is_file() {
             let copy = to.join(entry.file_name());
             fs::copy(entry.path(), &copy)?;

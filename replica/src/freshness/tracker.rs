@@ -39,6 +39,18 @@ pub(crate) struct FreshnessTracker {
     pace: Option<Duration>,
     /// See [`super::Forecast::work`].
     work: Option<Duration>,
+    behind: Option<Behind>,
+    /// Whether the database was listed while the replica ran, and was never current or behind since.
+    is_new: bool,
+}
+
+/// A copy that needed an image, and has not received all that was committed since.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Behind {
+    pub(crate) since: Instant,
+    /// Whether all replicas are likely to be behind with it: see [`crate::lag`].
+    pub(crate) is_shared: bool,
+    had_image: bool,
 }
 
 /// What must arrive before transactions continue the copy.
@@ -68,9 +80,43 @@ pub(crate) struct CopyFreshness {
 }
 
 impl FreshnessTracker {
+    pub(crate) fn new(is_new: bool) -> Self {
+        Self {
+            is_new,
+            ..Self::default()
+        }
+    }
+
+    /// Records that the source has asked for hashes.
+    pub(crate) fn fell_behind(&mut self, proof: Option<Proof>) {
+        let behind = self.behind(proof).unwrap_or_else(|| Behind {
+            since: Instant::now(),
+            is_shared: std::mem::take(&mut self.is_new) || self.has_received_all(proof),
+            had_image: false,
+        });
+        // One that needs a second image does not keep up.
+        let is_shared = behind.is_shared && !behind.had_image;
+        self.behind = Some(Behind {
+            is_shared,
+            ..behind
+        });
+        self.interrupted();
+    }
+
+    /// Returns whether the copy is still behind. The caller must have read `proof` first.
+    pub(crate) fn behind(&mut self, proof: Option<Proof>) -> Option<Behind> {
+        if self.has_received_all(proof) {
+            (self.behind, self.is_new) = (None, false);
+        }
+        // A source that answers no probe proves no more than the end of an image.
+        self.behind
+            .filter(|_| proof.is_some() || self.gap != Gap::None)
+    }
+
     /// Starts over, just before the source is asked for the database.
     pub(crate) fn restart(&mut self, status: &Status, proof: Option<Proof>, gap: bool) {
         self.look(status, proof); // the last proof of the previous connection
+        self.behind(proof);
         self.followed = None;
         self.gap = if gap { Gap::Start } else { Gap::None };
         self.received = None;
@@ -96,6 +142,9 @@ impl FreshnessTracker {
     pub(crate) fn image_ended(&mut self) {
         if self.gap == Gap::Rest {
             self.gap = Gap::None;
+            if let Some(behind) = &mut self.behind {
+                behind.had_image = true;
+            }
             let now = Instant::now();
             self.followed = self.followed.map(|(connection, _)| (connection, now));
         }
@@ -148,18 +197,20 @@ impl FreshnessTracker {
         }
     }
 
+    /// Whether all that was committed before the proof has arrived.
+    fn has_received_all(&self, proof: Option<Proof>) -> bool {
+        let both = self.followed.zip(proof).filter(|_| self.gap == Gap::None);
+        both.is_some_and(|((on, at), proof)| on == proof.connection && at <= proof.at)
+    }
+
     fn look(&mut self, status: &Status, proof: Option<Proof>) {
-        let vouches = |proof: &Proof| {
-            self.followed
-                .is_some_and(|(on, at)| on == proof.connection && at <= proof.at)
-        };
         let intact = matches!(
             status.condition,
             Condition::Following | Condition::Detached | Condition::Asleep { .. }
         );
-        if let Some(proof) = proof.filter(vouches)
+        if let Some(proof) = proof
             && intact
-            && self.gap == Gap::None
+            && self.has_received_all(Some(proof))
             && self.is_applied(status)
         {
             self.complete = self.complete.max(Some(proof.at));
@@ -211,6 +262,32 @@ mod tests {
 
     fn complete(tracker: &mut FreshnessTracker, status: &Status, proof: Proof) -> Option<Instant> {
         tracker.freshness(status, Some(proof)).complete
+    }
+
+    #[test]
+    fn only_the_first_image_of_a_copy_that_was_current_is_shared() {
+        let proof = |connection| {
+            Some(Proof {
+                connection,
+                at: Instant::now(),
+            })
+        };
+        let image = |tracker: &mut FreshnessTracker| {
+            tracker.image_begun(tidemark_engine::genesis_position());
+            tracker.image_ended();
+        };
+        let mut tracker = FreshnessTracker::default();
+        tracker.followed(2);
+        tracker.fell_behind(proof(2));
+        let first = tracker.behind(proof(2)).expect("an image is due");
+        assert!(first.is_shared);
+        image(&mut tracker);
+        tracker.fell_behind(proof(1));
+        let second = tracker.behind(proof(2)).expect("another is due");
+        assert_eq!((second.since, second.is_shared), (first.since, false));
+        image(&mut tracker);
+        assert!(tracker.behind(proof(1)).is_some());
+        assert!(tracker.behind(proof(2)).is_none());
     }
 
     #[test]

@@ -8,7 +8,7 @@ use tidemark_host::Connector;
 use tidemark_protocol::headers::{self, ADVERTISED};
 use tidemark_protocol::{NodeId, Region, Term};
 use tidemark_replication::stream::{
-    ASKS, ENVELOPE_BYTES, Holds, Introduction, PACKED, PAYLOAD_BYTES_MAX, ReplicaMessage,
+    ASKS, ENVELOPE_BYTES, Holds, Introduction, PACKED, PAYLOAD_BYTES_MAX, RESUMES, ReplicaMessage,
     SourceMessage, TOLD_VOTERS, says,
 };
 use tokio_tungstenite::tungstenite::client::IntoClientRequest;
@@ -43,6 +43,8 @@ pub(super) struct OpenStream {
     pub(super) heartbeat: Duration,
     /// Whether it understands freshness probes.
     pub(super) asks: bool,
+    /// Whether it sends pages before the beginning of their image.
+    pub(super) resumes: bool,
     pub(super) read: ByteCounter,
     pub(super) written: ByteCounter,
 }
@@ -66,9 +68,9 @@ pub(super) async fn open_stream(
         request.headers_mut().insert(ADVERTISED, url);
     }
     let words: &[&str] = if state.config.compress {
-        &[TOLD_VOTERS, PACKED]
+        &[TOLD_VOTERS, RESUMES, PACKED]
     } else {
-        &[TOLD_VOTERS]
+        &[TOLD_VOTERS, RESUMES]
     };
     let words = HeaderValue::try_from(words.join(", ")).expect("words are ASCII");
     request.headers_mut().insert(headers::STREAM, words);
@@ -83,9 +85,9 @@ pub(super) async fn open_stream(
     let handshake = tokio_tungstenite::client_async_with_config(request, io, Some(limits));
     let (mut socket, answer) = within(CONNECT_WAIT, "the handshake", handshake).await??;
 
-    let asks = answer.headers().get(headers::STREAM);
-    let asks = asks.and_then(|understood| understood.to_str().ok());
-    let asks = asks.is_some_and(|understood| says(understood, ASKS));
+    let features = answer.headers().get(headers::STREAM);
+    let features = features.and_then(|features| features.to_str().ok());
+    let [asks, resumes] = [ASKS, RESUMES].map(|word| says(features.unwrap_or_default(), word));
 
     let introduction = answer.headers().get(headers::SOURCE);
     let introduction = introduction.and_then(|text| Introduction::parse(text.as_bytes()));
@@ -131,6 +133,7 @@ pub(super) async fn open_stream(
         decoder,
         heartbeat,
         asks,
+        resumes,
         read,
         written,
     })

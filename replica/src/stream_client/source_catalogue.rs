@@ -154,7 +154,9 @@ fn read(
     since: Option<u64>,
 ) -> Result<SourceCatalogue, AnyError> {
     let mut file = Rebuild::begin(directory, CATALOGUE, fetched.position, fetched.page_count)?;
-    for (page, image) in fetched.pages.iter().flat_map(Pages::iter) {
+    // Early pages may be of a larger state.
+    let pages = fetched.pages.iter().flat_map(Pages::iter);
+    for (page, image) in pages.filter(|(page, _)| page.0 <= fetched.page_count) {
         file.write(page, image)?;
     }
     file.install()?;

@@ -2,6 +2,7 @@
 //! repaired. What is damaged is never read; what is repaired holds exactly the source's content.
 
 use std::io::{Read, Seek, SeekFrom, Write};
+use std::os::unix::fs::MetadataExt;
 use std::path::Path;
 use std::time::Duration;
 
@@ -9,7 +10,7 @@ use tidemark_protocol::node::Node;
 use tidemark_protocol::{Executed, FailureKind, OnMiss, Why};
 
 use crate::source::{Tamper, copy_tree};
-use crate::world::{DB, World, eventually, here_at_least, ms, unconstrained};
+use crate::world::{BEHIND_MAX, DB, World, eventually, here_at_least, ms, unconstrained};
 
 /// A database of some hundred pages at both ends.
 async fn grown_world() -> World {
@@ -20,6 +21,15 @@ async fn grown_world() -> World {
     }
     world.caught_up(DB).await;
     world
+}
+
+/// Writes so that the replica needs an image on its next connection.
+fn miss(world: &World, sql: &str) {
+    world.source.pause();
+    world.write(sql);
+    world.source.forget();
+    world.source.hang_up();
+    world.source.resume();
 }
 
 fn flip_byte(path: &Path, offset: u64) {
@@ -41,8 +51,11 @@ async fn copy_that_is_too_old_gets_only_the_pages_that_differ() {
     world.stop().await;
     world.write("UPDATE t SET v = 'changed' WHERE id = 7");
     world.source.forget();
+    let main = world.files_of(DB).join("main.db");
+    let file = main.metadata().unwrap().ino();
     world.start().await;
     world.caught_up(DB).await;
+    assert_eq!(main.metadata().unwrap().ino(), file, "applied in place");
     {
         let state = world.source.state();
         let hashes = state
@@ -197,7 +210,7 @@ async fn killed_in_the_middle_of_an_image_it_starts_with_the_old_state_and_is_re
     world.source.state().image_pages_max = Some(30);
     world.source.hang_up();
     world.source.resume();
-    let image = world.files_of(DB).join("main.db.new");
+    let image = world.files_of(DB).join("main.db.part");
     let is_begun = async || image.metadata().is_ok_and(|file| file.len() > 0);
     eventually("an image is half there", is_begun).await;
 
@@ -234,7 +247,7 @@ async fn image_that_cannot_be_written_is_tried_again_until_it_can() {
     let count = unconstrained("SELECT count(*) FROM t");
     assert_eq!(world.value(count.clone()).await, 40, "opened by that");
     // Stands where the new file is to be made.
-    let obstacle = world.files_of(DB).join("main.db.new");
+    let obstacle = world.files_of(DB).join("main.db.part");
     std::fs::create_dir(&obstacle).unwrap();
     world.source.pause();
     world.write("UPDATE t SET v = 'new' WHERE id = 1");
@@ -264,11 +277,8 @@ async fn long_read_of_the_old_copy_holds_the_exchange_back_and_ends_undisturbed(
             tokio::spawn(async move { node.execute(request).await })
         })
         .collect();
-    world.source.pause();
-    world.write("UPDATE t SET v = 'new' WHERE id = 1");
-    world.source.forget();
-    world.source.hang_up();
-    world.source.resume();
+    // So many pages make a new file.
+    miss(&world, "UPDATE t SET v = iif(id = 1, 'new', lower(v))");
     world.caught_up(DB).await;
     assert!(world.sent_hashes(), "exchanged");
     for read in reads {
@@ -276,6 +286,69 @@ async fn long_read_of_the_old_copy_holds_the_exchange_back_and_ends_undisturbed(
         assert_eq!(failure.kind, FailureKind::Deadline);
     }
     assert_eq!(world.read("SELECT v FROM t WHERE id = 1").await, "new");
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn image_continues_after_a_broken_connection_and_a_restart() {
+    let mut world = grown_world().await;
+    // No connection carries the whole image.
+    world.source.state().image_pages_max = Some(70);
+    miss(&world, "UPDATE t SET v = lower(v)");
+    let image = world.files_of(DB).join("main.db.part");
+    let has = |pages: u64| {
+        image
+            .metadata()
+            .is_ok_and(|file| file.len() >= pages * 4096)
+    };
+    eventually("the first part", async || has(64)).await;
+    world.source.hang_up();
+    eventually("the second part", async || has(128)).await;
+    world.restart().await;
+    world.caught_up(DB).await;
+    assert!(!image.exists());
+    world.assert_identical().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn replica_that_came_back_far_behind_says_so_while_it_has_a_source() {
+    let mut world = grown_world().await;
+    world.stop().await;
+    world.source.state().image_pages_max = Some(0);
+    miss(&world, "UPDATE t SET v = lower(v)");
+    world.start().await;
+    let behind = |world: &World| world.metric("tidemark_replica_behind_databases");
+    eventually("far behind", async || {
+        behind(&world) == 1 && world.node().keeps_up().is_err()
+    })
+    .await;
+    assert_eq!(world.read("SELECT count(*) FROM t").await, 40);
+
+    world.source.silence();
+    eventually("cut off", async || world.node().keeps_up().is_ok()).await;
+    assert_eq!(behind(&world), 1);
+
+    world.source.state().image_pages_max = None;
+    world.source.serve().await;
+    eventually("caught up", async || {
+        behind(&world) == 0 && world.node().keeps_up().is_ok()
+    })
+    .await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn new_database_that_takes_long_shows_in_the_metrics_only() {
+    let world = World::new().await;
+    let new = tidemark_protocol::DatabaseId::from_bytes([0xd2; 16]);
+    world.source.state().image_pages_max = Some(0);
+    world.source.open(new);
+    world.source.write(new, "CREATE TABLE t(a)");
+    world.source.forget_of(new);
+    world.source.list(new, "new");
+    let is_behind = || world.metric("tidemark_replica_behind_databases") == 1;
+    eventually("behind", async || is_behind()).await;
+    tokio::time::sleep(BEHIND_MAX).await;
+    eventually("ready", async || world.node().keeps_up().is_ok()).await;
+    assert!(is_behind());
 }
 
 /// Files as they lie there at any moment, taken one after the other while they change: worse than what

@@ -362,6 +362,11 @@ impl Source {
         }
     }
 
+    /// Forgets the transactions of one database, which no replica follows yet.
+    pub fn forget_of(&self, id: DatabaseId) {
+        self.state().databases.get_mut(&id).unwrap().history.clear();
+    }
+
     /// The database file with everything in it.
     pub fn file(&self, id: DatabaseId) -> Vec<u8> {
         let mut state = self.state();

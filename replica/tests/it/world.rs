@@ -24,6 +24,8 @@ pub const PATIENCE: Duration = Duration::from_secs(15);
 /// Silence that the replica bears besides three heartbeats.
 pub const SILENCE_SLACK: Duration = Duration::from_millis(1500);
 /// The database most tests use.
+pub const BEHIND_MAX: Duration = Duration::from_millis(500);
+
 pub const DB: DatabaseId = DatabaseId::from_bytes([0xd1; 16]);
 
 pub struct World {
@@ -96,6 +98,7 @@ impl World {
         // Smaller than some transactions: back-pressure is at work in every test.
         config.queue_bytes_max = 256 << 10;
         config.idle_wait = self.idle_wait;
+        config.behind_max = BEHIND_MAX;
         config.silence_slack = SILENCE_SLACK;
         let environment = Environment {
             threads: Arc::new(SpawnedThreads),
@@ -211,7 +214,14 @@ impl World {
         let mut text = String::new();
         prometheus_client::encoding::text::encode(&mut text, &self.registry).unwrap();
         let line = text.lines().find(|line| line.starts_with(start));
-        line.map_or(0, |line| line.rsplit(' ').next().unwrap().parse().unwrap())
+        line.map_or(0, |line| {
+            line.rsplit(' ')
+                .next()
+                .unwrap()
+                .trim_end_matches(".0")
+                .parse()
+                .unwrap()
+        })
     }
 
     pub async fn execute(&self, request: Execute) -> Result<Executed, Failure> {

@@ -139,8 +139,8 @@ impl ImageReceiver {
         Ok(())
     }
 
-    /// Copies the old pages that the image needs into its file, and releases them. Call it after the image's end.
-    pub fn keep_old(&mut self) -> Result<(), AssemblyError> {
+    /// Copies the old pages that the image needs into its file, and releases them.
+    fn keep_old(&mut self) -> Result<(), AssemblyError> {
         let (_, page_count) = self.target()?;
         let mut old = std::mem::take(&mut self.old);
         let mut image = [0; PAGE_SIZE];

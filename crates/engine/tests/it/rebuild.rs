@@ -4,7 +4,8 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
 use tidemark_engine::{
-    Assembly, Database, OldPages, Options, PageError, PageSource, Rebuild, RebuildError, Snapshot,
+    Database, Image, ImageReceiver, OldPages, Options, PageError, PageSource, Rebuild,
+    RebuildError, Snapshot,
 };
 use tidemark_protocol::{PAGE_SIZE, PageNo, StateChecksum};
 
@@ -166,16 +167,18 @@ fn old_pages_are_copied_when_the_peer_has_sent_everything() {
     let read = Arc::new(AtomicU64::new(0));
     let old = OldPages::new(Counted(old, Arc::clone(&read)), sent.hashes().unwrap());
     let directory = tempfile::tempdir().unwrap();
-    let mut assembly = Assembly::begin(id(), directory.path(), old, target, count).unwrap();
+    let mut assembly = ImageReceiver::open(directory.path(), id()).unwrap();
+    assembly.offer(old);
+    assembly.begin(target, count).unwrap();
     let mut image = [0; PAGE_SIZE];
     for page in [2, 3, count - 1].map(PageNo) {
         sent.page(page, &mut image).unwrap();
         assembly.receive(page, &image).unwrap();
     }
     assert_eq!(read.load(Ordering::Relaxed), 0);
-    let assembled = assembly.finish().unwrap();
+    let assembled = assembly.finish(true).unwrap();
     let others = u64::from(count) - 3;
     assert_eq!((assembled.received, assembled.kept), (3, others));
     assert_eq!(read.load(Ordering::Relaxed), others);
-    assert_eq!(assembled.prepared.position(), target);
+    assert!(matches!(assembled.result, Image::File(file) if file.position() == target));
 }

@@ -691,6 +691,10 @@ impl AuthorizedNode {
         self.node.has_caught_up()
     }
 
+    pub(crate) fn keeps_up(&self) -> Result<(), Failure> {
+        self.node.keeps_up()
+    }
+
     pub(crate) fn ready(&self) -> Result<(), Failure> {
         self.node.ready()
     }

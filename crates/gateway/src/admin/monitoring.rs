@@ -41,7 +41,7 @@ pub(crate) async fn ready(
             let why = "this voter has not caught up with its cell yet";
             return Err(Failure::new(FailureKind::Unavailable, why));
         }
-        Ok(())
+        gateway.node.keeps_up()
     });
     match ready {
         // The answer names the node, so that a client can check that it is the expected one before it sends a token.

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use tidemark_protocol::{DatabaseId, Position, Term};
 
-use super::image::HashesError;
+use super::images::HashesError;
 use crate::stream::StreamError;
 
 /// The time for the first message to arrive, and for a small one to be sent.

@@ -2,12 +2,12 @@
 //!
 //! Each replica has one WebSocket for all databases. Nothing is queued per replica. A commit only marks its database as changed
 //! ([`Feed::push`]). Each [`replica_stream`] then pulls what follows the position that it sent last, as fast as its connection
-//! allows. So a slow replica costs no memory. If the feed no longer has its position, it gets an [`image`]: the pages that differ.
+//! allows. So a slow replica costs no memory. If the feed no longer has its position, it gets an [image](image_sender): the pages that differ.
 
 mod ancestry;
 mod error;
-mod image;
 mod image_sender;
+mod images;
 mod jurisdictions;
 mod lineage;
 mod metrics;
@@ -33,7 +33,6 @@ use tidemark_protocol::{ClusterId, DatabaseId, NodeId, Region, Regions};
 use tokio::time::timeout;
 use tokio_util::sync::CancellationToken;
 
-pub use self::image::send_image;
 pub use self::image_sender::{ImageError, ImageSender};
 pub use self::jurisdictions::Jurisdictions;
 use self::metrics::{Metrics, ReplicaCollector};
@@ -41,8 +40,8 @@ use self::replica_stream::Request;
 use crate::feed::Feed;
 use crate::source::Source;
 use crate::stream::{
-    ASKS, ENVELOPE_BYTES, Holds, Introduction, Lineage, PACKED, PAYLOAD_BYTES_MAX, TOLD_VOTERS,
-    says,
+    ASKS, ENVELOPE_BYTES, Holds, Introduction, Lineage, PACKED, PAYLOAD_BYTES_MAX, RESUMES,
+    TOLD_VOTERS, says,
 };
 
 /// The largest message of a replica, which is one with page hashes.
@@ -120,13 +119,14 @@ impl Shipper {
             url: text(ADVERTISED).map(str::to_owned),
             wants_voters: says(features, TOLD_VOTERS),
             packed: says(features, PACKED),
+            resumes: says(features, RESUMES),
         };
         let mut response = upgrade
             .max_message_size(REPLICA_MESSAGE_BYTES_MAX)
             .max_frame_size(REPLICA_MESSAGE_BYTES_MAX)
             .on_upgrade(move |socket| replica_stream::serve(self, request, socket));
         let introduction = HeaderValue::try_from(introduction.text()).expect("plain ASCII");
-        let features = HeaderValue::from_static(ASKS);
+        let features = HeaderValue::try_from(format!("{ASKS}, {RESUMES}")).expect("plain ASCII");
         let headers = response.headers_mut();
         headers.insert(HeaderName::from_static(STREAM), features);
         headers.insert(HeaderName::from_static(SOURCE), introduction);

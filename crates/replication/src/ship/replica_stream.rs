@@ -16,7 +16,7 @@
 //! One probe is handled at a time, and the next one is the newest. Databases that await an image are left out, because the replica
 //! counts only probes that it sent after the image ended.
 
-use std::collections::{HashMap, HashSet, VecDeque};
+use std::collections::{HashMap, HashSet};
 use std::convert::Infallible;
 use std::pin::pin;
 use std::sync::Arc;
@@ -26,7 +26,6 @@ use axum::extract::ws::{CloseFrame, Message, WebSocket};
 use futures_util::StreamExt;
 use futures_util::future::BoxFuture;
 use futures_util::stream::{SplitSink, SplitStream};
-use tidemark_host::wait_on;
 use tidemark_net::Admitted;
 use tidemark_protocol::{DatabaseId, NodeId, Position, Term};
 use tokio::sync::mpsc;
@@ -34,9 +33,9 @@ use tokio::time::timeout;
 
 use super::Shipper;
 use super::error::{REPLICA_WAIT, ShipError};
-use super::image::{HashesInProgress, send_image};
+use super::images::{Images, Piece};
 use super::sender::{Heartbeats, Sender};
-use crate::feed::{After, Subscriber};
+use crate::feed::{After, Hold, Subscriber};
 use crate::stream::{
     CLOSE_LACKS, Lineage, ReplicaMessage, SourceMessage, VOTER_URL_BYTES_MAX,
     VOTERS_PER_MESSAGE_MAX, begins_message,
@@ -44,8 +43,6 @@ use crate::stream::{
 
 /// The bytes that are sent of one database before the next one is served.
 const BATCH_BYTES_MAX: usize = 1 << 20;
-/// The most messages of an image that wait for the connection.
-const IMAGE_MESSAGES_AHEAD: usize = 4;
 /// The most messages of a replica that wait to be handled.
 const MESSAGES_AHEAD: usize = 64;
 /// The time for the source to confirm that it leads.
@@ -65,6 +62,8 @@ pub(crate) struct Request {
     pub(crate) wants_voters: bool,
     /// Whether it wants large messages compressed.
     pub(crate) packed: bool,
+    /// Whether it takes pages before the beginning of their image.
+    pub(crate) resumes: bool,
 }
 
 /// Serves one replica until either side ends the stream.
@@ -137,13 +136,9 @@ struct ReplicaStream<'a> {
     subscriber: Arc<Subscriber>,
     term: Term,
     sent: HashMap<DatabaseId, Sent>,
-    hashes: HashesInProgress,
-    /// The images that wait to be made, one at a time.
-    images: VecDeque<(DatabaseId, Vec<u64>)>,
-    /// The pieces of the image that is being made.
-    image: Option<(DatabaseId, mpsc::Receiver<SourceMessage>)>,
-    /// The position of the image that is being sent.
-    image_position: Option<Position>,
+    images: Images,
+    /// The databases that got or get an image, until all that follows it is sent.
+    holds: HashMap<DatabaseId, Hold>,
     /// The stamp of the newest probe that waits to be handled.
     next_probe: Option<u64>,
     probe: Option<Probe<'a>>,
@@ -192,10 +187,8 @@ impl<'a> ReplicaStream<'a> {
             subscriber: shipper.feed.subscribe(node, region, request.url.clone()),
             term,
             sent: HashMap::new(),
-            hashes: HashesInProgress::default(),
-            images: VecDeque::new(),
-            image: None,
-            image_position: None,
+            images: Images::new(Arc::clone(shipper), term, request.resumes),
+            holds: HashMap::new(),
             next_probe: None,
             probe: None,
             voters_sent: request.wants_voters.then(Vec::new),
@@ -251,7 +244,7 @@ impl<'a> ReplicaStream<'a> {
                 message = self.inbox.recv() => {
                     self.on_message(message.ok_or(ShipError::Closed)??).await?;
                 }
-                piece = next_piece(&mut self.image) => self.on_image_piece(piece).await?,
+                piece = self.images.next() => self.on_image_piece(piece).await?,
                 () = subscriber.wait_for_changes() => {}
                 leads = confirmed(&mut self.probe) => self.on_confirmed(leads),
                 () = self.sender.heartbeats.due() => {
@@ -337,9 +330,7 @@ impl<'a> ReplicaStream<'a> {
                 self.on_follow(database, position).await?;
             }
             ReplicaMessage::Unfollow { database } => {
-                self.sent.remove(&database);
-                self.images.retain(|(waiting, _)| *waiting != database);
-                self.hashes.forget(database);
+                self.forget(database);
                 self.subscriber.unfollow(database);
             }
             ReplicaMessage::Hashes {
@@ -348,9 +339,10 @@ impl<'a> ReplicaStream<'a> {
                 last,
                 hashes,
             } => {
-                if let Some(hashes) = self.hashes.add(database, first, last, hashes)? {
-                    self.images.push_back((database, hashes));
-                    self.next_image();
+                self.images.add_hashes(database, first, last, hashes)?;
+                if last && matches!(self.sent.get(&database), Some(Sent::Image)) {
+                    self.holds
+                        .insert(database, self.shipper.feed.hold(database));
                 }
             }
             ReplicaMessage::Applied { confirmations } => {
@@ -380,6 +372,7 @@ impl<'a> ReplicaStream<'a> {
         if !shipper.source.has(database) || !may_leave {
             return self.sender.send(SourceMessage::Dropped { database }).await;
         }
+        self.forget(database);
         match position {
             Some(position) => {
                 self.check_lineage(database, position).await?;
@@ -392,8 +385,16 @@ impl<'a> ReplicaStream<'a> {
         Ok(())
     }
 
+    /// Sends no more of a database.
+    fn forget(&mut self, database: DatabaseId) {
+        self.sent.remove(&database);
+        self.images.cancel(database);
+        self.holds.remove(&database);
+    }
+
     async fn ask_for_hashes(&mut self, database: DatabaseId) -> Result<(), ShipError> {
         self.sent.insert(database, Sent::Image);
+        self.images.expect(database);
         let message = SourceMessage::NeedHashes { database };
         self.sender.send(message).await
     }
@@ -422,7 +423,7 @@ impl<'a> ReplicaStream<'a> {
     async fn send_changes(&mut self) -> Result<(), ShipError> {
         let (changed, dropped) = self.subscriber.take_changes();
         for database in dropped {
-            self.sent.remove(&database);
+            self.forget(database);
             self.sender
                 .send(SourceMessage::Dropped { database })
                 .await?;
@@ -449,7 +450,10 @@ impl<'a> ReplicaStream<'a> {
             .feed
             .after(database, *position, BATCH_BYTES_MAX)
         {
-            After::UpToDate => Ok(false),
+            After::UpToDate => {
+                self.holds.remove(&database);
+                Ok(false)
+            }
             After::Gap => {
                 self.ask_for_hashes(database).await?;
                 Ok(false)
@@ -472,69 +476,23 @@ impl<'a> ReplicaStream<'a> {
         }
     }
 
-    /// Begins the next image, if none is on the way.
-    fn next_image(&mut self) {
-        while self.image.is_none() {
-            let Some((database, hashes)) = self.images.pop_front() else {
-                return;
-            };
-            if !self.shipper.source.has(database) {
-                continue;
+    async fn on_image_piece(&mut self, piece: Piece) -> Result<(), ShipError> {
+        let message = match piece {
+            Piece::Message(message) => message,
+            Piece::End(database, position) => {
+                self.sent.insert(database, Sent::UpTo(position));
+                self.subscriber.mark(database);
+                SourceMessage::ImageEnd { database }
             }
-            let (pieces, receiver) = mpsc::channel(IMAGE_MESSAGES_AHEAD);
-            self.image = Some((database, receiver));
-            self.shipper.metrics.images.inc();
-            let (shipper, term) = (Arc::clone(self.shipper), self.term);
-            // Opening the database may take long, so it has its own task. Heartbeats go on meanwhile.
-            tokio::spawn(async move {
-                // After any failure the pieces stop without an `ImageEnd`, and the replica asks again.
-                let Some(open) = shipper.source.open(database).await else {
-                    return;
-                };
-                let threads = Arc::clone(&shipper.threads);
-                shipper.threads.run(Box::new(move || {
-                    let deliver = |piece: Option<SourceMessage>| {
-                        let sent = |piece| wait_on(&*threads, pieces.send(piece)).is_ok();
-                        !open.is_leaving() && piece.is_none_or(sent)
-                    };
-                    if let Err(error) = send_image(open.database(), term, &hashes, deliver) {
-                        tracing::error!(%database, %error, "cannot read a state to send");
-                    }
-                }));
-            });
-        }
-    }
-
-    async fn on_image_piece(&mut self, piece: Option<SourceMessage>) -> Result<(), ShipError> {
-        let Some(piece) = piece else {
-            let made = self.image.take().map(|(database, _)| database);
-            let unfinished = made.filter(|id| matches!(self.sent.get(id), Some(Sent::Image)));
-            if let Some(database) = unfinished {
+            Piece::Failed(database) => {
                 // Other databases go on. The replica asks again if its catalogue still lists this one.
                 tracing::warn!(%database, "no whole state could be read for a replica");
-                self.sent.remove(&database);
+                self.forget(database);
                 self.subscriber.unfollow(database);
-                self.sender
-                    .send(SourceMessage::Dropped { database })
-                    .await?;
+                SourceMessage::Dropped { database }
             }
-            self.next_image();
-            return Ok(());
         };
-        // Sending consumes the piece, so it is recorded first. If sending fails, the stream ends.
-        if let SourceMessage::ImageBegin { position, .. } = &piece {
-            self.image_position = Some(*position);
-        } else if let SourceMessage::ImageEnd { database } = &piece {
-            let position = self
-                .image_position
-                .take()
-                .expect("an image begins before it ends");
-            if let Some(sent) = self.sent.get_mut(database) {
-                *sent = Sent::UpTo(position);
-                self.subscriber.mark(*database);
-            }
-        }
-        self.sender.send(piece).await
+        self.sender.send(message).await
     }
 }
 
@@ -543,14 +501,5 @@ async fn confirmed(probe: &mut Option<Probe<'_>>) -> bool {
     match probe {
         Some(Probe::Confirming(_, confirm)) => confirm.await,
         Some(Probe::Sending(..)) | None => std::future::pending().await,
-    }
-}
-
-async fn next_piece(
-    image: &mut Option<(DatabaseId, mpsc::Receiver<SourceMessage>)>,
-) -> Option<SourceMessage> {
-    match image {
-        Some((_, pieces)) => pieces.recv().await,
-        None => std::future::pending().await,
     }
 }

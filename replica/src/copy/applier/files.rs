@@ -121,6 +121,7 @@ impl Applier {
     ) {
         copy.publish(self.readable_position(), Condition::Opening);
         copy.empty();
+        self.paused = None;
         if let Some((owner, database)) = self.files.take() {
             drop(database);
             owner.close();
@@ -144,7 +145,7 @@ impl Applier {
 
     pub(super) fn on_released(&mut self, copy: &Arc<DatabaseCopy>) {
         match std::mem::replace(&mut self.phase, Phase::Idle) {
-            Phase::Releasing(AfterRelease::Install(complete)) => self.install(copy, complete),
+            Phase::Releasing(AfterRelease::Install(file)) => self.install(copy, file),
             Phase::Releasing(AfterRelease::Open) => self.on_open(copy),
             Phase::Releasing(AfterRelease::Sleep { following }) => {
                 self.phase = if following {
@@ -236,13 +237,13 @@ impl Applier {
         }
         match self.phase {
             Phase::Idle | Phase::Following => self.pages_changed(copy),
-            // The coming image keeps no page without checking its hash.
+            // The coming image then makes a new file, and keeps no page without checking its hash.
             Phase::Asked | Phase::Resync(_) => self.set_damaged(copy, CHANGED),
             Phase::Releasing(_) => {}
         }
     }
 
-    fn pages_changed(&mut self, copy: &Arc<DatabaseCopy>) {
+    pub(super) fn pages_changed(&mut self, copy: &Arc<DatabaseCopy>) {
         tracing::error!(db = %self.id, "pages of a database changed on disk");
         self.resources.metrics.resync("damaged");
         self.set_damaged(copy, CHANGED);

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use tidemark_engine::ApplyError;
+use tidemark_engine::{ApplyError, ImageReceiver};
 use tidemark_protocol::trace::TARGET;
 use tidemark_protocol::{DatabaseId, Transaction};
 use tidemark_replication::stream::ReplicaMessage;
@@ -26,7 +26,7 @@ impl Applier {
         }
         self.outbox = Some(outbox);
         self.continued = false;
-        self.phase = Phase::Idle;
+        self.go_idle();
         self.follow(copy);
     }
 
@@ -35,7 +35,7 @@ impl Applier {
             return;
         }
         self.outbox = None;
-        self.phase = Phase::Idle; // an image that was under way is gone, the old file is untouched
+        self.go_idle();
         self.publish(copy, Condition::Detached);
     }
 
@@ -80,6 +80,10 @@ impl Applier {
                 drop(span);
                 fail::fail_point!("replica::after_apply");
                 self.backoff.reset();
+                if self.paused.take().is_some() || !self.continued {
+                    // This source needs no image, though an earlier one may have begun one.
+                    ImageReceiver::discard(&copy.directory());
+                }
                 self.continued = true;
                 self.publish(copy, Condition::Following);
                 if let Some(outbox) = &self.outbox {
@@ -110,7 +114,7 @@ impl Applier {
     pub(super) fn on_dropped(&mut self, copy: &Arc<DatabaseCopy>) {
         // Only the catalogue decides when the files go. The source may also get the database a little after its own catalogue
         // lists it.
-        self.phase = Phase::Idle;
+        self.go_idle();
         self.publish(copy, Condition::Detached);
         self.retry_after(copy, DROPPED_PAUSE);
     }

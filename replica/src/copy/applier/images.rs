@@ -3,14 +3,14 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use tidemark_engine::{Assembled, AssemblyError, OldPages};
-use tidemark_protocol::Position;
+use tidemark_engine::{AssemblyError, Image, ImageReceiver, OldPages, Prepared, Received};
+use tidemark_protocol::{Position, with_causes};
 use tidemark_replication::stream::ReplicaMessage;
 use tokio::sync::OwnedSemaphorePermit;
 
 use super::files::OpenFailure;
 use super::{AfterRelease, Applier, Phase};
-use crate::copy::resync::{Resync, ResyncError};
+use crate::copy::resync::Resync;
 use crate::copy::{DatabaseCopy, old_pages, set_aside};
 use crate::copy_status::Condition;
 
@@ -62,9 +62,35 @@ impl Applier {
         }
         tracing::info!(db = %self.id, position = ?self.position(), "a database resynchronises");
         self.publish(copy, Condition::Resyncing);
-        let old = self.old_pages(copy);
-        outbox.hashes(self.id, Arc::clone(old.hashes()));
-        self.phase = Phase::Resync(Resync::new(self.id, old, permit));
+        let (mut receiver, old) = match self.paused.take() {
+            Some(paused) => (paused.receiver, paused.old),
+            None => match ImageReceiver::open(&copy.directory(), self.id) {
+                Ok(receiver) => (receiver, None),
+                Err(error) => return self.resync_failed(copy, &error),
+            },
+        };
+        let old = old.unwrap_or_else(|| self.old_pages(copy));
+        outbox.hashes(self.id, receiver.offer(old));
+        self.phase = Phase::Resync(Box::new(Resync {
+            receiver,
+            was_damaged: self.damaged.is_some(),
+            takes_early_pages: outbox.resumes,
+            received_bytes: 0,
+            permit,
+        }));
+    }
+
+    /// Expects nothing more of the source, and keeps an unfinished image for the next try.
+    pub(super) fn go_idle(&mut self) {
+        if let Phase::Resync(resync) = std::mem::replace(&mut self.phase, Phase::Idle) {
+            self.paused = Some(Box::new(resync.pause()));
+        }
+    }
+
+    /// Whether the files are open, and no damage is known.
+    fn is_sound(&self) -> bool {
+        let open = self.files.as_ref().filter(|_| self.damaged.is_none());
+        open.is_some_and(|(_, database)| database.damage().is_none())
     }
 
     /// Returns the pages that the copy has, intact or not. The source need not send those that match.
@@ -73,7 +99,10 @@ impl Applier {
             return OldPages::default();
         }
         let snapshot = self.files.as_ref().map(|(_, database)| database.snapshot());
+        // A copy that has asked for the image itself has a reason to doubt its files.
+        let is_only_old = matches!(self.phase, Phase::Following) && self.is_sound();
         let old = match snapshot {
+            Some(Ok(snapshot)) if is_only_old => Ok(OldPages::known(snapshot)),
             Some(Ok(snapshot)) => OldPages::of(snapshot).map_err(Into::into),
             // The engine cannot give a snapshot, so the file is read directly.
             Some(Err(_)) | None => old_pages::of_file(&copy.directory()),
@@ -84,7 +113,7 @@ impl Applier {
         })
     }
 
-    /// Begins the new file, unless the image shows that the source lacks this copy's state. A current source reports that itself.
+    /// Notes the image's position, unless that shows that the source lacks this copy's state. A current source reports that itself.
     pub(super) fn on_image_begin(
         &mut self,
         copy: &Arc<DatabaseCopy>,
@@ -104,7 +133,7 @@ impl Applier {
             return self.publish(copy, Condition::Detached);
         }
         self.on_resync(copy, "begin", |resync| {
-            resync.image(&directory, image, page_count)
+            resync.receiver.begin(image, page_count)
         });
     }
 
@@ -112,7 +141,7 @@ impl Applier {
         &mut self,
         copy: &Arc<DatabaseCopy>,
         part: &'static str,
-        step: impl FnOnce(&mut Resync) -> Result<(), ResyncError>,
+        step: impl FnOnce(&mut Resync) -> Result<(), AssemblyError>,
     ) {
         match &mut self.phase {
             Phase::Resync(resync) => {
@@ -127,17 +156,61 @@ impl Applier {
 
     pub(super) fn on_image_end(&mut self, copy: &Arc<DatabaseCopy>) {
         match std::mem::replace(&mut self.phase, Phase::Idle) {
-            Phase::Resync(resync) if !resync.has_begun() => self.phase = Phase::Resync(resync),
-            Phase::Resync(resync) => match resync.finish() {
-                Ok(complete) => self.release(copy, AfterRelease::Install(complete), Duration::ZERO),
-                Err(error) => self.resync_failed(copy, &error),
-            },
+            Phase::Resync(resync) if !resync.receiver.has_begun() => {
+                self.phase = Phase::Resync(resync)
+            }
+            Phase::Resync(resync) => self.finish_image(copy, *resync),
             phase @ (Phase::Idle | Phase::Asked) => self.phase = phase,
             phase @ (Phase::Following | Phase::Releasing(_)) => {
                 self.phase = phase;
                 self.reject_image_part("end");
             }
         }
+    }
+
+    /// Applies a delta, or prepares a new file. A slow disk takes long for that; the old state is read meanwhile.
+    fn finish_image(&mut self, copy: &Arc<DatabaseCopy>, resync: Resync) {
+        let Received {
+            result,
+            received,
+            kept,
+        } = match resync.receiver.finish(self.is_sound()) {
+            Ok(complete) => complete,
+            // The hashes were those that the pages should have. The next try reads the pages.
+            Err(AssemblyError::Changed { .. }) if !resync.was_damaged => {
+                return self.pages_changed(copy);
+            }
+            Err(error) => return self.resync_failed(copy, &error),
+        };
+        tracing::info!(db = %self.id, received, kept, "an image is complete");
+        let metrics = &self.resources.metrics;
+        metrics.resync_pages_received.inc_by(received);
+        metrics.resync_pages_kept.inc_by(kept);
+        match result {
+            Image::File(file) => {
+                return self.release(copy, AfterRelease::Install(file), Duration::ZERO);
+            }
+            Image::Delta(delta) => {
+                self.phase = Phase::Following;
+                self.on_transactions(copy, &[delta]);
+            }
+            Image::Same => self.phase = Phase::Following,
+        }
+        if let (Phase::Following, Some(position)) = (&self.phase, self.position()) {
+            self.in_sync(copy, position);
+        }
+    }
+
+    fn in_sync(&mut self, copy: &Arc<DatabaseCopy>, position: Position) {
+        tracing::info!(db = %self.id, %position, "a database is in sync");
+        self.resyncs_failed = 0;
+        self.continued = true;
+        self.backoff.reset();
+        if let Some(outbox) = &self.outbox {
+            outbox.confirm(self.id, position);
+            self.phase = Phase::Following;
+        }
+        self.publish_phase(copy);
     }
 
     pub(super) fn reject_image_part(&self, part: &str) {
@@ -148,13 +221,13 @@ impl Applier {
 
     /// Handles a failed image. A source that broke the protocol is left. Otherwise the applier tries again without the old pages,
     /// and after a second failure with pauses, because the disk is probably full.
-    pub(super) fn resync_failed(&mut self, copy: &Arc<DatabaseCopy>, error: &ResyncError) {
-        tracing::warn!(db = %self.id, %error, "resynchronising a database failed");
+    pub(super) fn resync_failed(&mut self, copy: &Arc<DatabaseCopy>, error: &AssemblyError) {
+        tracing::warn!(db = %self.id, error = with_causes(error), "resynchronising a database failed");
         self.resyncs_failed += 1;
         self.phase = Phase::Idle;
         self.resources.metrics.resync("failed");
         let Some(outbox) = &self.outbox else { return };
-        if error.is_of_source() {
+        if error.blames_the_peer() {
             outbox.protocol_error(format!("database {}: {error}", self.id));
         } else if self.resyncs_failed == 1 {
             self.ask_for_resync(copy);
@@ -166,18 +239,13 @@ impl Applier {
         }
     }
 
-    pub(super) fn install(&mut self, copy: &Arc<DatabaseCopy>, complete: Assembled) {
-        let Assembled {
-            prepared,
-            received,
-            kept,
-        } = complete;
+    pub(super) fn install(&mut self, copy: &Arc<DatabaseCopy>, prepared: Prepared) {
         let position = prepared.position();
         fail::fail_point!("replica::before_install");
         if let Err(error) = prepared.install() {
             // The old file is there, unless installing had begun.
             if self.reopen(copy) {
-                self.resync_failed(copy, &AssemblyError::from(error).into());
+                self.resync_failed(copy, &error.into());
             }
             return;
         }
@@ -186,24 +254,7 @@ impl Applier {
             return self.storage_failed(copy, error);
         }
         match self.open(copy) {
-            Ok(Some(opened)) if opened == position => {
-                tracing::info!(db = %self.id, %position, received, kept, "a database is in sync");
-                self.resources
-                    .metrics
-                    .resync_pages_received
-                    .inc_by(received);
-                self.resources.metrics.resync_pages_kept.inc_by(kept);
-                self.resyncs_failed = 0;
-                self.continued = true;
-                self.backoff.reset();
-                if let Some(outbox) = &self.outbox {
-                    outbox.confirm(self.id, position);
-                    self.phase = Phase::Following;
-                    self.publish(copy, Condition::Following);
-                } else {
-                    self.publish(copy, Condition::Detached);
-                }
-            }
+            Ok(Some(opened)) if opened == position => self.in_sync(copy, position),
             Ok(opened) => {
                 let reason = format!("installed {position}, found {opened:?}");
                 self.storage_failed(copy, reason);

@@ -1,5 +1,7 @@
 //! The sender and the engine's receiver, between real databases.
 
+#![allow(clippy::unwrap_used)]
+
 use std::os::unix::fs::FileExt;
 use std::time::{Duration, Instant};
 

@@ -1,0 +1,195 @@
+//! The images on their way to one replica. They take turns, so a large one holds no small one back.
+
+use std::collections::{HashMap, VecDeque};
+use std::future::poll_fn;
+use std::sync::Arc;
+use std::task::Poll;
+use std::time::Duration;
+
+use tidemark_host::on_thread;
+use tidemark_protocol::{DatabaseId, PageNo, Position, Term, with_causes};
+use tokio::sync::mpsc;
+use tokio::time::{sleep, timeout};
+
+use super::{ImageSender, Shipper};
+use crate::stream::SourceMessage;
+
+/// Images that are made at once. A replica asks for no more.
+const IMAGES_MAX: usize = 32;
+/// The most messages of an image that wait for the connection.
+const MESSAGES_AHEAD: usize = 4;
+/// How long an image waits for readers to see what is committed, and how often it looks.
+const APPLY_WAIT: Duration = Duration::from_secs(30);
+const APPLY_LOOK_EVERY: Duration = Duration::from_millis(5);
+/// How often an image that waits for the connection checks whether its database is leaving.
+const LEAVING_LOOK_EVERY: Duration = Duration::from_millis(250);
+
+pub(super) struct Images {
+    shipper: Arc<Shipper>,
+    term: Term,
+    /// Whether the replica takes early pages.
+    resumes: bool,
+    /// The page hashes that the replica has sent so far.
+    hashes: HashMap<DatabaseId, Vec<u64>>,
+    waiting: VecDeque<(DatabaseId, Vec<u64>)>,
+    /// The first has the next turn.
+    running: VecDeque<Running>,
+}
+
+struct Running {
+    database: DatabaseId,
+    messages: mpsc::Receiver<SourceMessage>,
+    position: Option<Position>,
+}
+
+/// What comes next of an image.
+pub(super) enum Piece {
+    Message(SourceMessage),
+    End(DatabaseId, Position),
+    Failed(DatabaseId),
+}
+
+/// A replica sent its hashes out of order.
+#[derive(Debug, thiserror::Error)]
+#[error("page hashes of database {database} start at page {first}, expected {expected}")]
+pub(crate) struct HashesError {
+    database: DatabaseId,
+    first: PageNo,
+    expected: u64,
+}
+
+impl Images {
+    pub(super) fn new(shipper: Arc<Shipper>, term: Term, resumes: bool) -> Self {
+        Self {
+            shipper,
+            term,
+            resumes,
+            hashes: HashMap::new(),
+            waiting: VecDeque::new(),
+            running: VecDeque::new(),
+        }
+    }
+
+    /// Prepares for the hashes of a database, in place of any earlier image of it.
+    pub(super) fn expect(&mut self, database: DatabaseId) {
+        self.cancel(database);
+        self.hashes.insert(database, Vec::new());
+    }
+
+    /// Gives up the image of a database. No more of it is returned.
+    pub(super) fn cancel(&mut self, database: DatabaseId) {
+        self.hashes.remove(&database);
+        self.waiting.retain(|(waiting, _)| *waiting != database);
+        self.running.retain(|image| image.database != database);
+    }
+
+    /// Takes hashes, if they are expected. The last ones start the image.
+    pub(super) fn add_hashes(
+        &mut self,
+        database: DatabaseId,
+        first: PageNo,
+        last: bool,
+        hashes: Vec<u64>,
+    ) -> Result<(), HashesError> {
+        let Some(known) = self.hashes.get_mut(&database) else {
+            return Ok(());
+        };
+        let expected = known.len() as u64 + 1;
+        if u64::from(first.0) != expected {
+            return Err(HashesError {
+                database,
+                first,
+                expected,
+            });
+        }
+        known.extend(hashes);
+        if last {
+            self.waiting.extend(self.hashes.remove_entry(&database));
+        }
+        Ok(())
+    }
+
+    /// Waits for the next piece of any image. Dropping the future loses nothing.
+    pub(super) async fn next(&mut self) -> Piece {
+        self.start_waiting();
+        let ready = poll_fn(|context| {
+            let images = self.running.iter_mut().enumerate();
+            let mut polled =
+                images.map(|(at, image)| image.messages.poll_recv(context).map(|it| (at, it)));
+            polled.find(Poll::is_ready).unwrap_or(Poll::Pending)
+        });
+        let (at, message) = ready.await;
+        let mut image = self.running.remove(at).expect("it was just polled");
+        let Some(message) = message else {
+            return Piece::Failed(image.database);
+        };
+        if let SourceMessage::ImageBegin { position, .. } = message {
+            image.position = Some(position);
+        } else if let SourceMessage::ImageEnd { database } = message {
+            return Piece::End(database, image.position.expect("it has begun"));
+        }
+        self.running.push_back(image);
+        Piece::Message(message)
+    }
+
+    fn start_waiting(&mut self) {
+        while self.running.len() < IMAGES_MAX
+            && let Some((database, hashes)) = self.waiting.pop_front()
+        {
+            let (to, messages) = mpsc::channel(MESSAGES_AHEAD);
+            self.running.push_back(Running {
+                database,
+                messages,
+                position: None,
+            });
+            self.shipper.metrics.images.inc();
+            let sender = ImageSender::new(self.term, hashes, self.resumes);
+            tokio::spawn(make(Arc::clone(&self.shipper), database, sender, to));
+        }
+    }
+}
+
+/// Makes the messages of one image. After any failure they stop without an end.
+async fn make(
+    shipper: Arc<Shipper>,
+    database: DatabaseId,
+    sender: ImageSender,
+    to: mpsc::Sender<SourceMessage>,
+) -> Option<()> {
+    let open = shipper.source.open(database).await?;
+    // The sender may hold a snapshot, so it must be dropped before `open`.
+    let mut sender = sender;
+    let is_wanted = || !open.is_leaving() && !to.is_closed();
+    // The feed may not continue an older state, and the replica may have a newer one.
+    let committed = shipper.feed.newest(database);
+    let applied = async {
+        let positions = || open.database().position().zip(committed);
+        while is_wanted()
+            && !open.is_damaged()
+            && positions().is_some_and(|(at, committed)| !at.reached(&committed))
+        {
+            sleep(APPLY_LOOK_EVERY).await;
+        }
+    };
+    timeout(APPLY_WAIT, applied).await.ok()?;
+    while is_wanted() {
+        let files = Arc::clone(&open);
+        let step = move || (sender.step(files.database()), sender);
+        let messages;
+        (messages, sender) = on_thread(&*shipper.threads, step).await?;
+        let messages = messages.inspect_err(|error| {
+            tracing::error!(%database, error = with_causes(error), "cannot read a state to send");
+        });
+        for message in messages.ok()?? {
+            let room = loop {
+                match timeout(LEAVING_LOOK_EVERY, to.reserve()).await {
+                    Ok(room) => break room.ok()?,
+                    Err(_elapsed) if is_wanted() => {}
+                    Err(_elapsed) => return None,
+                }
+            };
+            room.send(message);
+        }
+    }
+    None
+}

@@ -1,0 +1,85 @@
+//! How far this replica is behind, for its metrics and for `/ready`.
+//!
+//! A copy is behind from when it needs an image until it has received all that was committed. The whole stream is behind by the
+//! time that its last probe took.
+//!
+//! `/ready` should fail only if another replica may do better. So two things do not count for it:
+//!
+//! - The first image of a database that is new, or that was current until then. An import or a restore causes that at all
+//!   replicas at once.
+//! - Anything while there is no source. The cell may be down, and replicas are then all that serves.
+
+use std::sync::Weak;
+use std::time::Duration;
+
+use prometheus_client::collector::Collector;
+use prometheus_client::encoding::{DescriptorEncoder, EncodeMetric};
+use prometheus_client::metrics::gauge::ConstGauge;
+use tidemark_protocol::{DatabaseId, Failure, FailureKind};
+
+use crate::config::SUCCESSOR_WAIT;
+use crate::freshness::Behind;
+use crate::state::ReplicaState;
+
+/// Fails if clients should go to another node.
+pub(crate) fn keeps_up(state: &ReplicaState) -> Result<(), Failure> {
+    // A link that breaks for a moment changes nothing.
+    if state.disconnected_for() > SUCCESSOR_WAIT {
+        return Ok(());
+    }
+    let copies = copies_behind(state);
+    let lag = lag(state, copies.iter().filter(|copy| !copy.is_shared));
+    let max = state.config.behind_max;
+    if lag <= max {
+        return Ok(());
+    }
+    // The route needs no token, so the text names no database.
+    let message = format!(
+        "this replica is {lag:.0?} behind, more than {max:?}: use another node until it has caught up"
+    );
+    Err(Failure::new(FailureKind::Unavailable, message))
+}
+
+fn copies_behind(state: &ReplicaState) -> Vec<Behind> {
+    let mut all = Vec::new();
+    let is_behind = |database: &DatabaseId| {
+        let behind = state.copy(*database).and_then(|copy| copy.behind());
+        all.extend(behind);
+        behind.is_some()
+    };
+    state.resources.catching_up.lock().retain(is_behind);
+    all
+}
+
+fn lag<'a>(state: &ReplicaState, copies: impl Iterator<Item = &'a Behind>) -> Duration {
+    let times = copies.map(|copy| copy.since.elapsed());
+    times.fold(state.resources.probes.latest(), Duration::max)
+}
+
+#[derive(Debug)]
+pub(crate) struct LagCollector(pub(crate) Weak<ReplicaState>);
+
+impl Collector for LagCollector {
+    fn encode(&self, mut encoder: DescriptorEncoder) -> std::fmt::Result {
+        let Some(state) = self.0.upgrade() else {
+            return Ok(());
+        };
+        let copies = copies_behind(&state);
+        for (name, help, value) in [
+            (
+                "tidemark_replica_behind_databases",
+                "Databases that needed an image and have not caught up yet",
+                copies.len() as f64,
+            ),
+            (
+                "tidemark_replica_behind_seconds",
+                "Longest time that a database has been catching up, or the delay of the stream",
+                lag(&state, copies.iter()).as_secs_f64(),
+            ),
+        ] {
+            let gauge = ConstGauge::new(value);
+            gauge.encode(encoder.encode_descriptor(name, help, None, gauge.metric_type())?)?;
+        }
+        Ok(())
+    }
+}
