@@ -22,7 +22,7 @@ pub(crate) fn ignores_lease() -> bool {
     false
 }
 
-/// The content of a branch does not come.
+/// A branch gets its name first, as in the second 0.1.0, and its content does not come.
 pub(crate) fn holds_back_content() -> bool {
     fail_point!("primary::before_fill", |_| true);
     false

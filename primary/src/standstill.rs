@@ -12,6 +12,16 @@ use crate::failures::within;
 
 /// The time between two looks at the progress.
 const CHECK_EVERY: Duration = Duration::from_secs(1);
+/// A commit shows no progress. So that of a restore gets a second more for this many pages: 1 MiB.
+const PAGES_PER_SECOND_MIN: u64 = 256;
+
+/// The deadline for a transaction of this many pages, which shows no progress either.
+pub(crate) fn for_commit(deadline: Deadline, pages: usize) -> Deadline {
+    at_most(
+        deadline,
+        DEADLINE_MAX + Duration::from_secs(pages as u64 / PAGES_PER_SECOND_MIN),
+    )
+}
 
 /// The deadline for a step that shows no progress.
 pub(crate) fn one_step(deadline: Deadline) -> Deadline {

@@ -19,6 +19,7 @@ use futures_util::StreamExt;
 use futures_util::stream::FuturesUnordered;
 use tidemark_consensus::{
     Command, Committed, LogIndex, Machine, MachineError, Manifest, ManifestFile, Persisting,
+    is_copy,
 };
 use tidemark_engine::genesis_position;
 use tidemark_history::Archive;
@@ -124,6 +125,10 @@ impl StateMachine {
         if positions.insert(header.database, header.next).is_none() {
             self.databases.note_installed([header.database]);
         }
+        if is_copy(&transaction) {
+            Box::pin(self.apply_copy(&handle, header.next)).await;
+            return Ok(());
+        }
         if let Some(archive) = &self.archive {
             // This comes before the files change, because the history may not have their present state yet.
             archive.record(&handle, &transaction).await;
@@ -132,6 +137,20 @@ impl StateMachine {
         handle.enqueue_committed(transaction.clone()).await;
         self.databases.context.feed.push(transaction);
         Ok(())
+    }
+
+    /// Commits the first state of a database, which each voter was to copy by itself. One that has not must fetch it.
+    async fn apply_copy(&self, handle: &DatabaseHandle, first: Position) {
+        let database = handle.id();
+        if !handle.durable().reached(&first) {
+            tracing::warn!(%database, "this voter has not made its copy of a new database");
+            handle.lacks(first);
+            handle.mark_damaged();
+        }
+        if let Some(archive) = &self.archive {
+            archive.expect_begun(database).await;
+        }
+        self.databases.context.feed.skip_to(database, first);
     }
 }
 

@@ -81,7 +81,7 @@ mod types;
 pub use config::{ConsensusConfig, LOG_BYTES_KEPT, LOG_ENTRIES_KEPT, LOG_SEGMENT_BYTES};
 pub use consensus::Consensus;
 pub use disk::Disk;
-pub use entry::command::Command;
+pub use entry::command::{Command, is_copy};
 pub use error::{ConfirmError, ConsensusError, WaitError};
 pub use fence::Fence;
 pub use leadership::{LeaderInfo, Leadership};

@@ -41,16 +41,11 @@ impl CatalogueView {
         mut info: DatabaseInfo,
     ) -> Result<DatabaseInfo, Failure> {
         let handle = self.databases.handle(info.uuid).await?;
-        let mut shown = None;
         if is_pending(catalogue, &handle) {
-            let deadline = Deadline::after(SIZE_WAIT);
-            self.wait_readable(&handle, deadline).await?;
-            shown = handle.database().shown();
+            self.wait_filled(&handle, Deadline::after(SIZE_WAIT))
+                .await?;
         }
-        info.file_size = match shown {
-            Some(shown) => u64::from(shown.page_count()) * PAGE_SIZE as u64,
-            None => handle.database().file_size(),
-        };
+        info.file_size = handle.database().file_size();
         let tables = handle.database().table_count();
         info.num_tables = tables.map_err(|error| read_failure(error, Duration::ZERO))?;
         Ok(info)

@@ -37,38 +37,18 @@ impl CatalogueView {
         Ok(handle)
     }
 
-    /// Waits until readers see the content of a branch, in its files or in its origin.
-    pub(crate) async fn wait_readable(
-        &self,
-        handle: &DatabaseHandle,
-        deadline: Deadline,
-    ) -> Result<(), Failure> {
-        let is_met = || handle.database().shown().is_some() || !handle.is_empty();
-        self.wait_for_branch(handle, deadline, is_met).await
-    }
-
-    /// Waits until the files of a branch have its content.
+    /// Waits until the files of a branch have its content. Only the leader waits. After any failure, the request has had no
+    /// effect.
     pub(crate) async fn wait_filled(
         &self,
         handle: &DatabaseHandle,
         deadline: Deadline,
     ) -> Result<(), Failure> {
-        self.wait_for_branch(handle, deadline, || !handle.is_empty())
-            .await
-    }
-
-    /// Only the leader waits. After any failure, the request has had no effect.
-    async fn wait_for_branch(
-        &self,
-        handle: &DatabaseHandle,
-        deadline: Deadline,
-        is_met: impl Fn() -> bool,
-    ) -> Result<(), Failure> {
         loop {
             let mut advanced = pin!(handle.advanced());
             // Enable it before the check, so that every later change wakes this task.
             advanced.as_mut().enable();
-            if is_met() {
+            if !handle.is_empty() {
                 return Ok(());
             }
             if handle.is_closing() {

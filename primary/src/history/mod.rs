@@ -18,7 +18,7 @@ use tidemark_net::PeerClient;
 use tidemark_protocol::{DatabaseId, Failure, Position};
 use tokio_util::sync::CancellationToken;
 
-use self::past_states::origin_routes;
+use self::past_states::{copy_routes, origin_routes};
 use crate::config::PrimaryConfig;
 use crate::error::PrimaryError;
 use crate::pipeline::DatabaseHandle;
@@ -93,7 +93,9 @@ pub(crate) fn history_routes(history: &Arc<PastStates>) -> Router {
     let voter = Arc::clone(history);
     let refuse = move |headers: &HeaderMap| voter.rpc.refuse(headers);
     let routes = tidemark_history::routes(history.archive.clone(), Box::new(refuse));
-    routes.merge(origin_routes(Arc::clone(history)))
+    routes
+        .merge(copy_routes(Arc::clone(history)))
+        .merge(origin_routes(Arc::clone(history)))
 }
 
 #[async_trait]

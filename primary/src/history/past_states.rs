@@ -1,5 +1,6 @@
 //! Finds and builds past states of databases, and explains to clients why one is missing.
 
+mod copies;
 mod deleted;
 mod origins;
 
@@ -26,6 +27,7 @@ use crate::failures::shut_down;
 use crate::pipeline::DatabaseHandle;
 use crate::standstill::while_moving;
 
+pub(crate) use self::copies::copy_routes;
 pub(crate) use self::origins::origin_routes;
 
 /// The pause that a client should make while the history is busy.

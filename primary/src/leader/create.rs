@@ -6,39 +6,43 @@
 //!
 //! 1. The catalogue lists it under a name that no request finds ([`CatalogueEntry::unfinished_name`]). Voters and
 //!    replicas hold it from now on.
-//! 2. Its first transaction brings the content, whose checksum must be that of the requested state.
+//! 2. Its first transaction brings the content, whose checksum must be that of the requested state. Large content
+//!    stays out of the log if it can: the members make their own [`copies`].
 //! 3. The catalogue gives it its name, under the client's request id. All clients see it from now on.
 //!
-//! This leader or the next one removes a database that does not reach step 3. A large [`super::branch`] gets its name
-//! before its content, if that is safe.
+//! This leader or the next one removes a database that does not reach step 3.
 
-use tidemark_archive::State;
+mod copies;
+
+use tidemark_archive::Link;
 use tidemark_host::{Deadline, timestamp};
-use tidemark_protocol::catalogue::{ORIGIN, Origin};
+use tidemark_protocol::catalogue::{FORMER, Former, ORIGIN, Origin};
 use tidemark_protocol::node::{CreateDatabase, DatabaseInfo};
 use tidemark_protocol::transaction::RECORD_BYTES_MAX;
 use tidemark_protocol::{
     CatalogueEntry, DatabaseId, Failure, FailureKind, PAGE_SIZE, RequestId, Statement, Value,
 };
 
-use super::branch::PendingBranch;
 use super::{Leader, LeaderResources};
 use crate::catalogue::{describe, set_setting, statement, text};
+use crate::failures::within;
+use crate::standstill::{for_commit, while_moving};
+
+pub(super) use self::copies::COPIES_MAX;
 
 /// How a request for a database with content is carried out.
 pub(crate) enum Plan {
     /// An earlier try of the request created this database.
     Done(DatabaseInfo),
     Create(NewDatabase),
-    /// The branch is listed at once, and filled later.
-    Pending(PendingBranch),
 }
 
 pub(crate) struct NewDatabase {
-    pub(super) database: DatabaseId,
     pub(super) create: CreateDatabase,
     /// This is `None` for an empty database.
-    pub(super) content: Option<State>,
+    pub(super) origin: Option<Origin>,
+    /// What an undeleted database was before.
+    pub(super) former: Option<Former>,
     /// Further statements that are committed when the database gets its name.
     pub(super) settings: Vec<Statement>,
 }
@@ -62,12 +66,12 @@ impl<'a> Creation<'a> {
 impl Drop for Creation<'_> {
     fn drop(&mut self) {
         self.resources.creating.lock().remove(&self.database);
-        // The catalogue's task now removes the database if it has no name, or fills it if it is a pending branch.
+        // The catalogue's task now removes the database if it has no name.
         self.resources.context.catalogue_changed.notify_one();
     }
 }
 
-impl Leader<'_> {
+impl<'a> Leader<'a> {
     /// Creates an empty database.
     pub(crate) async fn create(&self, create: CreateDatabase) -> Result<DatabaseInfo, Failure> {
         let name = create.name.clone();
@@ -137,11 +141,6 @@ impl Leader<'_> {
         match plan {
             Plan::Done(created) => Ok(created),
             Plan::Create(new) => self.create_with_content(new, deadline).await,
-            Plan::Pending(branch) => {
-                let name = branch.create.name.clone();
-                drop(self.list_pending(branch).await?);
-                self.measured(&name).await
-            }
         }
     }
 
@@ -151,12 +150,17 @@ impl Leader<'_> {
         deadline: Deadline,
     ) -> Result<DatabaseInfo, Failure> {
         let (name, request) = (new.create.name.clone(), new.create.request);
-        let creation = Creation::begin(self, new.database);
-        let filled = self.fill(new.database, new.create, new.content, deadline);
-        filled.await.map_err(not_created)?;
+        let filled = self.fill(&new, deadline).await;
+        let (creation, origin) = filled.map_err(not_created)?;
+        let database = creation.database;
         let sql = "UPDATE databases SET name = ?, created_at = ? WHERE uuid = ?";
         let now = text(timestamp(self.now_ms()));
-        let mut statements = vec![statement(sql, [text(&name), now, text(new.database)])];
+        let mut statements = vec![statement(sql, [text(&name), now, text(database)])];
+        statements.extend(origin.map(|origin| set_setting(ORIGIN, database, origin)));
+        statements.extend(
+            new.former
+                .map(|former| set_setting(FORMER, database, former)),
+        );
         statements.extend(new.settings);
         let named = self.write_catalogue(statements, request).await;
         named.map_err(|failure| name_taken(failure, &name))?;
@@ -165,33 +169,63 @@ impl Leader<'_> {
         self.measured(&name).await
     }
 
-    /// Steps 1 and 2.
+    /// Steps 1 and 2. Also returns the origin of large content, which tells a replica that its empty copy is no state of the
+    /// database.
     async fn fill(
         &self,
-        database: DatabaseId,
-        mut create: CreateDatabase,
-        content: Option<State>,
+        new: &NewDatabase,
         deadline: Deadline,
-    ) -> Result<(), Failure> {
-        create.name = CatalogueEntry::unfinished_name(database, &create.name);
-        create.request = None;
-        self.list(database, create, None).await?;
-        let Some(content) = content else {
-            return Ok(());
+    ) -> Result<(Creation<'a>, Option<Origin>), Failure> {
+        let Some(origin) = new.origin else {
+            return Ok((self.list_unfinished(&new.create).await?, None));
         };
-        let wanted = content.position().checksum;
-        let handle = self.databases.handle(database).await?;
+        let (catalogue, archive) = (self.catalogue.require()?, self.history.archive()?);
+        let kept = self.history.keep_origin(&catalogue, origin);
+        let pages = while_moving(deadline, || archive.progress(), kept).await??;
+        let bytes = pages as usize * (PAGE_SIZE + 4);
+        let is_large = self.consensus.is_interleaved(bytes);
+        if is_large && self.consensus.all_read_copies().await {
+            let creation = self.list_unfinished(&new.create).await?;
+            let link = Link {
+                database: creation.database,
+                origin,
+                pages,
+            };
+            if within(deadline, self.copy_everywhere(link)).await?? {
+                return Ok((creation, Some(origin)));
+            }
+        }
+        check_size(origin.database, bytes)?;
+        let content = self
+            .history
+            .build(&catalogue, origin.database, origin.position);
+        let content = within(deadline, content).await??;
+        let creation = self.list_unfinished(&new.create).await?;
+        let handle = self.databases.handle(creation.database).await?;
+        let deadline = for_commit(deadline, pages as usize);
         let written = handle.restore(content, |_| Vec::new(), None, self.term, deadline);
-        let got = written.await?.position.checksum;
+        let (got, wanted) = (written.await?.position.checksum, origin.position.checksum);
         if got != wanted {
             let text = format!("the new database has the checksum {got}, expected {wanted}");
             return Err(Failure::new(FailureKind::Internal, text));
         }
-        Ok(())
+        Ok((creation, is_large.then_some(origin)))
+    }
+
+    async fn list_unfinished(&self, create: &CreateDatabase) -> Result<Creation<'a>, Failure> {
+        let database = self.new_database_id();
+        let creation = Creation::begin(self.resources, database);
+        let unfinished = CreateDatabase {
+            name: CatalogueEntry::unfinished_name(database, &create.name),
+            request: None,
+            ..create.clone()
+        };
+        self.list(database, unfinished, None).await?;
+        Ok(creation)
     }
 
     /// Describes a database that was just created, from the catalogue alone.
-    fn created(&self, name: &str) -> Result<DatabaseInfo, Failure> {
+    pub(super) fn created(&self, name: &str) -> Result<DatabaseInfo, Failure> {
         let region = self.membership.region_of_leader();
         let created = self.catalogue.get().and_then(|catalogue| {
             let entry = catalogue.get(catalogue.resolve(name)?)?;
@@ -250,20 +284,14 @@ pub(crate) fn with_settings_of(
     }
 }
 
-/// The size of a transaction with this many pages, without its header.
-pub(super) fn transaction_bytes(pages: usize) -> usize {
-    pages * (PAGE_SIZE + 4)
-}
-
 /// Refuses a state that is too large for one transaction.
-pub(super) fn check_size(database: DatabaseId, pages: usize) -> Result<(), Failure> {
-    let bytes = transaction_bytes(pages);
+fn check_size(database: DatabaseId, bytes: usize) -> Result<(), Failure> {
     if bytes <= RECORD_BYTES_MAX {
         return Ok(());
     }
     let text = format!(
-        "database {database} has {bytes} bytes, a new one can be given at most {RECORD_BYTES_MAX} at once: \
-         `tidemark restore --database` writes it as a file"
+        "database {database} has {bytes} bytes, and the log takes at most {RECORD_BYTES_MAX} at once. The voters could not \
+         copy it themselves: upgrade and start all of them, and see the leader's log for other reasons"
     );
     Err(Failure::new(FailureKind::TooLarge, text))
 }

@@ -30,8 +30,9 @@ use tidemark_host::Deadline;
 use tidemark_protocol::{Catalogue, DatabaseId, Failure, RequestId, Statement, Term};
 use tidemark_replication::Shipper;
 use tidemark_replication::embedded::EmbeddedReplicas;
+use tokio::sync::{Notify, Semaphore};
 
-use self::branch::Branches;
+use self::create::COPIES_MAX;
 use crate::catalogue::CatalogueView;
 use crate::config::PrimaryConfig;
 use crate::databases::Databases;
@@ -57,7 +58,9 @@ pub(crate) struct LeaderResources {
     shipper: Arc<Shipper>,
     /// The databases that requests are creating now.
     creating: Mutex<HashSet<DatabaseId>>,
-    branches: Branches,
+    copying: Semaphore,
+    /// Notified when the catalogue was read again, or this node has begun to serve.
+    refreshed: Notify,
     embedded: EmbeddedReplicas,
 }
 
@@ -78,7 +81,8 @@ impl LeaderResources {
             history,
             shipper,
             creating: Mutex::default(),
-            branches: Branches::default(),
+            copying: Semaphore::new(COPIES_MAX),
+            refreshed: Notify::new(),
             embedded: EmbeddedReplicas::default(),
         }
     }
@@ -95,7 +99,7 @@ impl LeaderResources {
             if let Err(error) = self.catalogue.refresh().await {
                 tracing::error!(%error, "cannot read the catalogue");
             }
-            self.branches.changed.notify_one();
+            self.refreshed.notify_one();
             if let Some(leader) = self.leader() {
                 leader.remove_unfinished().await;
             }

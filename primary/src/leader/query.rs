@@ -39,12 +39,10 @@ impl Leader<'_> {
             return Err(no_database(database));
         }
         let handle = self.databases.handle(database).await?;
-        // A new branch is pending until its pages are committed.
-        let pending = is_pending(&catalogue, &handle);
-        if pending {
-            match Box::pin(self.catalogue.wait_readable(&handle, deadline)).await {
+        if is_pending(&catalogue, &handle) {
+            match Box::pin(self.catalogue.wait_filled(&handle, deadline)).await {
                 Err(_) if !self.tracker.serves() => return Ok(None),
-                readable => readable?,
+                filled => filled?,
             }
         }
         let after = self.check_bookmark(&catalogue, &handle, request.read, deadline);
@@ -62,14 +60,8 @@ impl Leader<'_> {
                 return Ok(None);
             };
             delivered = met;
-            if let Some(read) = self.read(&handle, &mut request, pending, deadline).await? {
+            if let Some(read) = self.read(&handle, &mut request, deadline).await? {
                 return Ok(Some(answer(read, delivered)));
-            }
-        }
-        if pending {
-            match Box::pin(self.catalogue.wait_filled(&handle, deadline)).await {
-                Err(_) if !self.tracker.serves() => return Ok(None),
-                filled => filled?,
             }
         }
         let written = Box::pin(handle.write(request, after, self.term, deadline)).await?;
@@ -126,7 +118,7 @@ impl Leader<'_> {
                 return Err(lost_bookmark(wanted, query.end));
             }
         }
-        let position = || handle.database().read_position();
+        let position = || handle.database().position();
         if position().is_some_and(|at| !at.reached(&wanted)) {
             // A replica may have shown a transaction that the writer here has received but not applied.
             within(deadline, handle.drained()).await?;
@@ -186,7 +178,6 @@ impl Leader<'_> {
         &self,
         handle: &DatabaseHandle,
         request: &mut Execute,
-        pending: bool,
         deadline: Deadline,
     ) -> Result<Option<WriteResult>, Failure> {
         let readers = self.context.readers(&self.context.served_by);
@@ -199,13 +190,6 @@ impl Leader<'_> {
             }
             Err(error) => read_failure(error, request.time_max()),
         };
-        // A pending branch has no commit, so this is no retry. Its pages may have been withdrawn during the read.
-        if pending && handle.is_empty() {
-            return Err(match handle.database().shown() {
-                Some(_) => failure,
-                None => Failure::unfilled(handle.id()),
-            });
-        }
         // This may be the retry of a committed write, such as `CREATE TABLE`. The writer knows.
         let may_be_a_retry = request.request.is_some() && request.rights.has(Right::Write);
         match failure.kind == FailureKind::Sql && may_be_a_retry {

@@ -2,11 +2,9 @@
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::time::Duration;
 
 use tidemark_engine::{Control, ReadError, genesis_position};
 use tidemark_host::Deadline;
-use tidemark_protocol::contract::DEADLINE_MAX;
 use tidemark_protocol::dump::{DumpOptions, DumpOutput};
 use tidemark_protocol::node::{
     Answer, HistoryEntry, HistoryQuery, Moment, Preview, Restore, Restored,
@@ -20,10 +18,7 @@ use super::Leader;
 use crate::failures::{read_failure, within};
 use crate::history::present_position;
 use crate::pipeline::{DatabaseHandle, WriteResult};
-use crate::standstill::{at_most, one_step, while_moving};
-
-/// A commit shows no progress. So that of a restore gets a second more for this many pages: 1 MiB.
-const PAGES_PER_SECOND_MIN: u64 = 256;
+use crate::standstill::{for_commit, one_step, while_moving};
 
 impl Leader<'_> {
     /// The bookmark of the state at a moment.
@@ -175,8 +170,7 @@ impl Leader<'_> {
         }
         // The writer compares the hashes with its tip, so writes that arrive meanwhile are undone too.
         let state = within(deadline, self.history.pages(&catalogue, &handle, found)).await??;
-        let sending = Duration::from_secs(state.fetched_count() as u64 / PAGES_PER_SECOND_MIN);
-        let deadline = at_most(deadline, DEADLINE_MAX + sending);
+        let deadline = for_commit(deadline, state.fetched_count());
         let previous = move |position| name(position).text().to_vec();
         let written = handle.restore(state, previous, restore.request, self.term, deadline);
         let written = written.await?;

@@ -8,14 +8,15 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use tidemark_host::Deadline;
-use tidemark_protocol::catalogue::{Deletion, FORMER, Former, ORIGIN};
+use tidemark_protocol::catalogue::{Deletion, FORMER, Former, ORIGIN, Origin};
 use tidemark_protocol::node::{DatabaseInfo, DeletedDatabase, Undelete};
 use tidemark_protocol::{Catalogue, DatabaseId, Failure, FailureKind, Seq, Statement};
 
 use super::Leader;
-use super::create::{NewDatabase, Plan, check_size, with_settings_of};
+use super::create::{NewDatabase, Plan, with_settings_of};
 use crate::catalogue::{remove_setting, set_setting};
 use crate::failures::{no_database, within};
+use crate::standstill::one_step;
 
 /// How much longer than its history a former UUID stays on record. Voters remove old files in their own time.
 const FORMER_MARGIN: Duration = Duration::from_secs(24 * 3600);
@@ -28,7 +29,7 @@ impl Leader<'_> {
         undelete: Undelete,
         deadline: Deadline,
     ) -> Result<DatabaseInfo, Failure> {
-        let plan = within(deadline, self.plan_undelete(undelete)).await??;
+        let plan = within(one_step(deadline), self.plan_undelete(undelete)).await??;
         self.carry_out(plan, deadline).await
     }
 
@@ -44,11 +45,10 @@ impl Leader<'_> {
             return Ok(Plan::Done(created));
         }
         let content = match self.history.last_stretch(database).await? {
-            Some(kept) => {
-                let state = self.history.build(&catalogue, database, kept.last).await?;
-                check_size(database, state.hashes().len())?;
-                Some(state)
-            }
+            Some(kept) => Some(Origin {
+                database,
+                position: kept.last,
+            }),
             None if deleted.was_empty => None,
             None => return Err(no_database(database)),
         };
@@ -58,16 +58,14 @@ impl Leader<'_> {
             created_at: entry.created_at,
             undeleted_ms: self.now_ms(),
         };
-        let new = self.new_database_id();
         let mut settings = self.forget_former(&catalogue);
-        settings.push(set_setting(FORMER, new, former));
         // Without its origin, a branch would look empty for the time before its first transaction.
         let origin = deleted.origin;
         settings.extend(origin.map(|origin| set_setting(ORIGIN, database, origin)));
         Ok(Plan::Create(NewDatabase {
-            database: new,
             create,
-            content,
+            origin: content,
+            former: Some(former),
             settings,
         }))
     }

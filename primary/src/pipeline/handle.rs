@@ -12,7 +12,7 @@ use bytes::Bytes;
 use foldhash::fast::RandomState;
 use parking_lot::Mutex;
 use tidemark_consensus::RequestTable;
-use tidemark_engine::{Database, EngineError, Opened, SqlFile, StatePages};
+use tidemark_engine::{Database, EngineError, Opened, SqlFile};
 use tidemark_history::PastPages;
 use tidemark_host::{Deadline, PostError, Strand, eager};
 use tidemark_protocol::dump::DumpOutput;
@@ -239,15 +239,14 @@ impl DatabaseHandle {
         self.submit(request, term, deadline, restore).await
     }
 
-    /// Writes the first transaction of a branch, unless it has one. `hashes` are those of the pages of `content`.
+    /// Writes the first transaction of a branch, unless it has one.
     pub(crate) async fn fill(
         &self,
-        content: Arc<dyn StatePages>,
-        hashes: Vec<u64>,
+        content: PastPages,
         term: Term,
         deadline: Deadline,
     ) -> Result<WriteResult, Failure> {
-        let fill = move |writer: &mut Writer, write| writer.fill(&*content, &hashes, write);
+        let fill = move |writer: &mut Writer, write| writer.fill(&content, write);
         self.submit(None, term, deadline, fill).await
     }
 

@@ -57,7 +57,10 @@ impl Primary {
             let committed = self.consensus.metrics().cell_committed;
             sleep(LAG_MAX).await;
             if committed.is_some() && self.consensus.metrics().applied >= committed {
-                return self.caught_up.store(true, Ordering::Relaxed);
+                self.caught_up.store(true, Ordering::Relaxed);
+                // The answers are remembered, so a branch stays out of the log even if a member is down by then.
+                self.consensus.all_read_copies().await;
+                return;
             }
         }
     }

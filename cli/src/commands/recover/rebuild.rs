@@ -1,8 +1,8 @@
 //! Rebuilds the newest state of a database that the evidence proves.
 //!
-//! A rebuild begins at a whole state: the files of a node, an image, or the empty database. It applies the next transactions from
-//! any history or log that has them, and compares the checksum after each step. If a block or an entry fails, another takes its
-//! place.
+//! A rebuild begins at a whole state: the files of a node, an image, a branch's origin, or the empty database. It applies the
+//! next transactions from any history or log that has them, and compares the checksum after each step. If a block or an entry
+//! fails, another takes its place.
 //!
 //! Files whose checksum fits no position are replayed from the first entry of their journal, as a voter does after a loss of
 //! power. They count only once a later state has its checksum.
@@ -10,15 +10,15 @@
 use std::cmp::Reverse;
 use std::collections::{HashMap, HashSet};
 use std::fs::File;
-use std::io;
+use std::io::{self, Read as _};
 use std::os::unix::fs::FileExt;
 use std::path::Path;
 
 use anyhow::Context as _;
-use tidemark_archive::image::Image;
-use tidemark_archive::{ArchiveError, Salvaged};
-use tidemark_consensus::LoggedTransaction;
+use tidemark_archive::{ArchiveError, Salvaged, read_state};
+use tidemark_consensus::{LoggedTransaction, is_copy};
 use tidemark_engine::{Owner, Stored, genesis_position, page_hash};
+use tidemark_history::PAGES;
 use tidemark_protocol::{PAGE_SIZE, PageNo, Position, StateChecksum, with_causes};
 
 use super::evidence::{Age, Evidence, age, begins_with};
@@ -47,12 +47,15 @@ impl std::fmt::Display for Proved {
 enum Start<'p> {
     Files(&'p Source, &'p Stored),
     Image(&'p Source, &'p Path, Position),
+    Origin(&'p Path, &'p Proved),
     Empty,
 }
 
-/// Proves the newest state up to `limit`, and writes it to `file` if one is given. The file is not synced.
+/// Proves the newest state up to `limit`, and writes it to `file` if one is given. The file is not synced. `origin` is the
+/// first state of a branch, in a database file.
 pub(super) fn prove(
     evidence: &Evidence<'_>,
+    origin: Option<(&Path, &Proved)>,
     limit: Age,
     file: Option<&Path>,
     workspace: &Workspace,
@@ -71,6 +74,9 @@ pub(super) fn prove(
             starts.push((Some(age(*position)), Start::Image(source, path, *position)));
         }
     }
+    starts.extend(
+        origin.map(|(path, first)| (Some(age(first.position)), Start::Origin(path, first))),
+    );
     starts.push((Some(age(genesis_position())), Start::Empty));
     starts.sort_by_key(|(newest, _)| Reverse(*newest));
     let mut rebuild = Rebuild::new(evidence, limit, workspace);
@@ -151,10 +157,9 @@ impl<'p> Rebuild<'p> {
         // A step that spoils the pages is excluded, and the rebuild begins again.
         'again: loop {
             let mut draft = Draft::new(file)?;
-            let Some((mut at, name)) = self.begin(start, &mut draft) else {
+            let Some((mut at, mut from)) = self.begin(start, &mut draft) else {
                 return draft.finish().map(|_| None);
             };
-            let mut from = Vec::from_iter(name);
             loop {
                 let was_proved = draft.checksum == at.checksum;
                 if let Some(first) = self.next_epoch(at) {
@@ -190,8 +195,8 @@ impl<'p> Rebuild<'p> {
         }
     }
 
-    /// Reads the pages of a start. Returns the position that they are taken for, and the name of their source.
-    fn begin(&self, start: Start<'p>, draft: &mut Draft) -> Option<(Position, Option<&'p str>)> {
+    /// Reads the pages of a start. Returns the position that they are taken for, and the names of their sources.
+    fn begin(&self, start: Start<'p>, draft: &mut Draft) -> Option<(Position, Vec<&'p str>)> {
         let database = self.evidence.database;
         let note = |source: &Source, text: &str| {
             let text = format!("{}: database {database}: {text}", source.name);
@@ -200,17 +205,32 @@ impl<'p> Rebuild<'p> {
         let (source, position) = match start {
             Start::Empty => {
                 draft.put(PageNo(1), Owner::EMPTY_PAGE);
-                return Some((genesis_position(), None));
+                return Some((genesis_position(), Vec::new()));
+            }
+            Start::Origin(path, first) => {
+                // Pages that cannot be read fail the checksum.
+                let (mut file, mut content) = (File::open(path).ok()?, [0; PAGE_SIZE]);
+                for page in 1.. {
+                    if file.read_exact(&mut content).is_err() {
+                        break;
+                    }
+                    draft.put(PageNo(page), &content);
+                }
+                return Some((
+                    first.position,
+                    first.from.iter().map(String::as_str).collect(),
+                ));
             }
             Start::Image(source, path, position) => {
                 let put = |page, content: &[u8; PAGE_SIZE]| {
                     draft.put(page, content);
                     Ok(())
                 };
-                if let Err(error) = Image::open(path).and_then(|image| image.read(put)) {
-                    note(source, &with_causes(&error));
-                    return None;
-                }
+                let read = read_state(path, PAGES, put);
+                draft.resize(
+                    read.inspect_err(|error| note(source, &with_causes(error)))
+                        .ok()?,
+                );
                 (source, position)
             }
             Start::Files(source, files) => {
@@ -228,7 +248,7 @@ impl<'p> Rebuild<'p> {
                 (source, position.or(files.positions.first().copied())?)
             }
         };
-        (age(position) <= self.limit).then_some((position, Some(source.name.as_str())))
+        (age(position) <= self.limit).then_some((position, vec![source.name.as_str()]))
     }
 
     /// The position at which a later epoch begins with this state.
@@ -267,7 +287,11 @@ impl<'p> Rebuild<'p> {
             }
         }
         let (name, logged) = *self.logged.get(&at)?;
-        let applied = logged.read().map(|transaction| {
+        let read = logged.read();
+        if read.as_ref().is_ok_and(is_copy) {
+            return None;
+        }
+        let applied = read.map(|transaction| {
             draft.resize(logged.header.pages_after);
             for (page, content) in transaction.pages() {
                 draft.put(page, content);

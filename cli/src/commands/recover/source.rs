@@ -330,6 +330,13 @@ impl Source {
             let all = Handle::current().block_on(fetch.database(database));
             all.with_context(|| self.fetching(database))?;
             fetched.borrow_mut().insert(database, Fetched::All);
+            // The history of a branch may begin in its parent's. A link that cannot be read shows as damage too.
+            if let Ok(Some(tidemark_archive::Link { origin, .. })) =
+                tidemark_archive::Link::read(&fetch.folder().join(database.to_string()))
+                && !matches!(fetched.borrow().get(&origin.database), Some(Fetched::All))
+            {
+                self.fetch_all_of(origin.database)?;
+            }
         }
         Ok(())
     }

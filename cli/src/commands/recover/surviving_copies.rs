@@ -161,7 +161,7 @@ impl<'s> Remains<'s> {
         Ok((found, Some(catalogue)))
     }
 
-    /// Finds the state of a database. A branch that has no content of its own yet gets that of its origin.
+    /// Finds the state of a database. A branch of which no source has a whole state begins at its origin.
     pub(crate) fn state(
         &self,
         database: DatabaseId,
@@ -183,17 +183,18 @@ impl<'s> Remains<'s> {
             return Ok(found);
         };
         found.wanted = found.wanted.max(age(origin.first()));
-        let draft = file.map(|_| self.workspace.new_path());
+        let draft = self.workspace.new_path();
         let goal = Goal::Exactly(origin.position.into());
-        let parent = self.find(origin.database, goal, draft.as_deref())?.proved;
+        let parent = self.find(origin.database, goal, Some(&draft))?.proved;
         if parent.position == origin.position {
-            if let Some((draft, file)) = draft.zip(file) {
-                std::fs::rename(draft, file)
-                    .with_context(|| format!("write '{}'", file.display()))?;
-            }
             let position = origin.first();
-            found.proved = Proved { position, ..parent };
+            let first = Proved { position, ..parent };
+            let first = Some((draft.as_path(), &first));
+            found.proved =
+                rebuild::prove(&found.evidence, first, found.wanted, file, self.workspace)?;
         }
+        // It goes with the workspace at the latest.
+        let _ = std::fs::remove_file(draft);
         Ok(found)
     }
 
@@ -216,7 +217,7 @@ impl<'s> Remains<'s> {
                     (age(position), is_certain)
                 }
             };
-            let proved = rebuild::prove(&evidence, wanted, file, self.workspace)?;
+            let proved = rebuild::prove(&evidence, None, wanted, file, self.workspace)?;
             let is_done = age(proved.position) == wanted && (is_certain || wanted >= newest);
             let more = evidence.histories.iter();
             let more = more.filter(|(source, _)| !is_done && source.has_more_of(database));

@@ -3,8 +3,10 @@
 use std::fmt;
 
 use bytes::Bytes;
-use tidemark_protocol::Transaction;
+use tidemark_engine::genesis_position;
+use tidemark_protocol::catalogue::Origin;
 use tidemark_protocol::transaction::TransactionError;
+use tidemark_protocol::{DatabaseId, Transaction, TransactionBuilder, TransactionHeader};
 
 use super::chunk::ChunkError;
 
@@ -21,11 +23,14 @@ pub enum Command {
 #[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
 pub(crate) enum CommandError {
     /// Written by a newer build, or damaged.
-    #[error("log entry of kind {got}, this build knows {known:?}", known = [KIND_TRANSACTION, KIND_CHUNK, KIND_INTERLEAVED])]
+    #[error("log entry of kind {got}, this build knows {known:?}", known = [KIND_TRANSACTION, KIND_CHUNK, KIND_INTERLEAVED, KIND_COPY])]
     Kind { got: u8 },
     /// Not a transaction record.
     #[error("log entry is not a transaction")]
     Transaction(#[from] TransactionError),
+    /// A record of the wrong form for its kind.
+    #[error("log entry does not name the origin of a copy")]
+    Copy,
     /// Not a valid chunk.
     #[error("log entry is not a part")]
     Chunk(#[from] ChunkError),
@@ -35,13 +40,41 @@ pub(crate) enum CommandError {
 pub(crate) const KIND_FIRST: u8 = 16;
 const KIND_TRANSACTION: u8 = KIND_FIRST;
 pub(crate) const KIND_CHUNK: u8 = 17;
-/// The newest kind. Members report by it what they can read.
 pub(crate) const KIND_INTERLEAVED: u8 = 18;
+/// A record for which [`is_copy`] holds. It has its own kind so that older programs refuse it.
+pub(crate) const KIND_COPY: u8 = 19;
+
+/// Whether this is the record of [`Command::of_copy`]. It cannot be applied, because it lacks its pages.
+pub fn is_copy(transaction: &Transaction) -> bool {
+    transaction.page_count() == 0
+        && str::from_utf8(&transaction.answer()).is_ok_and(|text| Origin::parse(text).is_some())
+}
 
 impl Command {
+    /// The first transaction of a database whose pages the voters have copied from `origin`. It names the origin in place
+    /// of an answer.
+    pub fn of_copy(
+        database: DatabaseId,
+        origin: Origin,
+        pages_after: u32,
+        proposed_at_ms: u64,
+    ) -> Self {
+        let header = TransactionHeader {
+            database,
+            base: genesis_position(),
+            next: origin.first(),
+            request: None,
+            proposed_at_ms,
+            pages_after,
+        };
+        let record = TransactionBuilder::new().finish(header, origin.to_string().as_bytes());
+        Self::Transaction(record.expect("it is short, and leads to a later position"))
+    }
+
     /// Returns the byte that precedes the body and names its kind.
     pub(crate) fn kind(&self) -> u8 {
         match self {
+            Self::Transaction(transaction) if is_copy(transaction) => KIND_COPY,
             Self::Transaction(_) => KIND_TRANSACTION,
         }
     }
@@ -56,6 +89,10 @@ impl Command {
     pub(crate) fn decode(kind: u8, body: Bytes) -> Result<Self, CommandError> {
         match kind {
             KIND_TRANSACTION => Ok(Self::Transaction(Transaction::decode(body)?)),
+            KIND_COPY => match Transaction::decode(body)? {
+                record if is_copy(&record) => Ok(Self::Transaction(record)),
+                _ => Err(CommandError::Copy),
+            },
             got => Err(CommandError::Kind { got }),
         }
     }
@@ -69,5 +106,26 @@ impl fmt::Display for Command {
                 write!(f, "{} to {}", header.database, header.next)
             }
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn stored_record_of_a_copy_is_read_and_no_other_passes_for_one() {
+        let origin = Origin::parse("01010101-0101-0101-0101-010101010101 7 12 00000000000000ff");
+        let copy = Command::of_copy(
+            DatabaseId::from_bytes([2; 16]),
+            origin.expect("an origin"),
+            300,
+            5,
+        );
+        let stored = Bytes::from_static(include_bytes!("../../testdata/entry-19"));
+        assert_eq!((copy.kind(), copy.body()), (19, &stored));
+        assert_eq!(Command::decode(19, stored), Ok(copy));
+        let other = crate::testing::transaction(1, 1).encoded().clone();
+        assert_eq!(Command::decode(19, other), Err(CommandError::Copy));
     }
 }

@@ -16,15 +16,34 @@ use tokio::time::timeout;
 use super::message::{Request, Response};
 use crate::consensus::Inner;
 use crate::delta::KIND_DELTA;
+use crate::entry::command::KIND_COPY;
 use crate::log::store::LogStore;
 use crate::types::Cell;
-use crate::{Member, Transport, TransportError};
+use crate::{Consensus, Member, Transport, TransportError};
 
 /// Time for a member to say what it can read.
 const ASK_WAIT: Duration = Duration::from_secs(2);
 /// Shortest and longest pause before the members are asked again.
 const PAUSE_MIN: Duration = Duration::from_millis(500);
 const PAUSE_MAX: Duration = Duration::from_secs(30);
+
+impl Consensus {
+    /// Whether every member has said that it reads [`Command::of_copy`](crate::Command::of_copy).
+    pub async fn all_read_copies(&self) -> bool {
+        let membership = self.inner.metrics().membership_config;
+        for (id, member) in membership.nodes() {
+            if self
+                .inner
+                .reads_kind(NodeId(*id), member, KIND_COPY)
+                .await
+                .is_err()
+            {
+                return false;
+            }
+        }
+        true
+    }
+}
 
 impl Inner {
     /// Fails unless the member reads payloads of this kind. One that has said so is not asked again, and may be down.

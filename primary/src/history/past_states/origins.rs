@@ -1,7 +1,8 @@
-//! Asks whether the members of the cell could complete a branch: `POST /tidemark/v1/cell/origins`.
+//! Asks whether the members of the cell could complete a pending branch: `POST /tidemark/v1/cell/origins`.
 //!
 //! The request's body is the [`Origin`] as text. A member answers 204 if its history has that state. It then keeps the
-//! state until the catalogue has had time to list the branch. The first release has no such route.
+//! state until the catalogue has had time to list the branch. Only leaders of the second 0.1.0 rely on that. The first
+//! has no such route.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -9,7 +10,7 @@ use std::time::Duration;
 use axum::Router;
 use axum::body::to_bytes;
 use axum::extract::{Request, State};
-use axum::http::{Method, StatusCode};
+use axum::http::{Method, StatusCode, request};
 use axum::response::{IntoResponse, Response};
 use axum::routing::post;
 use futures_util::future::join_all;
@@ -26,9 +27,9 @@ const ORIGINS_PATH: &str = "/tidemark/v1/cell/origins";
 /// Time for a member to answer.
 const ANSWER_WAIT: Duration = Duration::from_secs(5);
 /// How often a member checks whether its copy has reached the origin.
-const CHECK_EVERY: Duration = Duration::from_millis(2);
+pub(super) const CHECK_EVERY: Duration = Duration::from_millis(2);
 /// Largest body, of the request and of the answer.
-const BODY_BYTES_MAX: usize = 4096;
+pub(super) const BODY_BYTES_MAX: usize = 4096;
 
 impl PastStates {
     /// Makes sure that this node's history has an origin and keeps it. Returns the number of its pages.
@@ -46,12 +47,6 @@ impl PastStates {
         self.page_count(catalogue, database, position).await
     }
 
-    /// Whether all other members confirm that they keep an origin.
-    pub(crate) async fn all_keep(&self, origin: Origin) -> bool {
-        let answers = self.ask_members(origin).await;
-        answers.iter().all(|(_, keeps)| *keeps)
-    }
-
     /// Another voter that confirms that it keeps an origin.
     pub(crate) async fn voter_that_keeps(&self, origin: Origin) -> Option<NodeId> {
         let mut answers = self.ask_members(origin).await.into_iter();
@@ -60,12 +55,10 @@ impl PastStates {
 
     /// The other members, and whether each confirms.
     async fn ask_members(&self, origin: Origin) -> Vec<(MemberStatus, bool)> {
-        let connector = &self.databases.context.environment.connector;
-        let client = PeerClient::new(&self.config.cluster_secret, connector, 0);
         let members = self.consensus.members().members.into_iter();
         let others = members.filter(|member| member.node != self.config.node);
         let answers = others.map(async |member| {
-            let kept = self.ask_to_keep(&client, &member, origin).await;
+            let kept = self.ask_to_keep(&member, origin).await;
             if let Err(reason) = &kept {
                 let node = member.node;
                 tracing::info!(%node, %origin, reason, "a member does not confirm the origin of a branch");
@@ -75,18 +68,25 @@ impl PastStates {
         join_all(answers).await
     }
 
-    async fn ask_to_keep(
+    /// Begins a request to another member.
+    pub(super) fn request_to(
         &self,
-        client: &PeerClient,
         member: &MemberStatus,
-        origin: Origin,
-    ) -> Result<(), String> {
+        path: &str,
+    ) -> (PeerClient, request::Builder) {
+        let connector = &self.databases.context.environment.connector;
+        let client = PeerClient::new(&self.config.cluster_secret, connector, 0);
         let way = self.config.via.get(&member.node).unwrap_or(&member.address);
-        let url = format!("{}{ORIGINS_PATH}", way.trim_end_matches('/'));
+        let url = format!("{}{path}", way.trim_end_matches('/'));
         let request = client
             .request(Method::POST, &url)
             .header(VOTER, member.node.to_string())
             .header(INCARNATION, member.incarnation.to_string());
+        (client, request)
+    }
+
+    async fn ask_to_keep(&self, member: &MemberStatus, origin: Origin) -> Result<(), String> {
+        let (client, request) = self.request_to(member, ORIGINS_PATH);
         let body = origin.to_string().into();
         let answer = client.exchange(request, body, ANSWER_WAIT, BODY_BYTES_MAX);
         let answer = answer.await.map_err(|error| error.to_string())?;
@@ -99,12 +99,16 @@ impl PastStates {
         }
     }
 
-    /// As [`PastStates::keep_origin`], once this node has applied as much as the leader. The caller bounds the time.
-    async fn keep_for_leader(&self, origin: Origin) -> Result<(), Failure> {
+    /// Waits until this node's copy of the parent, if it has one, has reached the origin. The caller bounds the time.
+    pub(super) async fn wait_applied(&self, origin: Origin) {
         let position = || self.databases.position(origin.database);
         while position().is_some_and(|at| !at.reached(&origin.position)) {
             sleep(CHECK_EVERY).await;
         }
+    }
+
+    async fn keep_for_leader(&self, origin: Origin) -> Result<(), Failure> {
+        self.wait_applied(origin).await;
         let catalogue = self.catalogue.require()?;
         self.keep_origin(&catalogue, origin).await.map(drop)
     }

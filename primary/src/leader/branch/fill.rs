@@ -5,26 +5,21 @@
 //! committed.
 
 use std::collections::HashSet;
-use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::StreamExt;
 use futures_util::stream::FuturesUnordered;
-use tidemark_engine::{LOCK_PAGE, StatePages, page_hash};
 use tidemark_host::{Backoff, Deadline};
 use tidemark_protocol::catalogue::Origin;
-use tidemark_protocol::{
-    Catalogue, DatabaseId, Failure, FailureKind, PAGE_SIZE, PageNo, StateChecksum,
-};
+use tidemark_protocol::contract::LONG_WORK_MAX;
+use tidemark_protocol::{Catalogue, DatabaseId, Failure};
 use tokio::time::sleep;
 
-use crate::failures::{no_database, not_leading, shut_down};
+use crate::failures::{no_database, not_leading};
 use crate::leader::{Leader, LeaderResources};
-use crate::pipeline::DatabaseHandle;
 use crate::sabotage;
+use crate::standstill::for_commit;
 
-/// The longest that one try may take.
-const TRY_MAX: Duration = Duration::from_secs(600);
 /// The pause after the first failed try. It doubles up to [`PAUSE_MAX`].
 const PAUSE_MIN: Duration = Duration::from_millis(50);
 const PAUSE_MAX: Duration = Duration::from_secs(30);
@@ -38,8 +33,6 @@ struct Fill<'p> {
     leader: Leader<'p>,
     branch: DatabaseId,
     origin: Origin,
-    /// Whether its readers see a copy, which does not need the parent.
-    has_copy: bool,
     /// Whether this node has yet to hand over for this branch. It does so once: the origin may be damaged everywhere.
     may_hand_over: bool,
 }
@@ -71,7 +64,6 @@ impl LeaderResources {
                     continue;
                 }
                 let Some(leader) = leader else {
-                    self.withdraw_origin(branch);
                     continue;
                 };
                 begun.insert(branch);
@@ -79,13 +71,12 @@ impl LeaderResources {
                     leader,
                     branch,
                     origin,
-                    has_copy: false,
                     may_hand_over: !handed_over.contains(&branch),
                 };
                 fills.push(fill.run());
             }
             tokio::select! {
-                () = self.branches.changed.notified() => {}
+                () = self.refreshed.notified() => {}
                 Some(ended) = fills.next() => {
                     begun.remove(&ended.branch);
                     if !ended.may_hand_over {
@@ -110,27 +101,15 @@ impl LeaderResources {
     fn lacks_content(&self, branch: DatabaseId) -> bool {
         !self.databases.is_gone(branch) && self.databases.is_empty(branch)
     }
-
-    /// Releases the pages of the origin that the branch's readers see.
-    fn withdraw_origin(&self, branch: DatabaseId) {
-        let handle = self.databases.get(branch);
-        if let Some(shown) = handle.and_then(|handle| handle.database().withdraw()) {
-            self.databases.release(shown);
-        }
-    }
 }
 
 impl Fill<'_> {
     /// Tries until the branch has its content or is deleted, or the term ends.
     async fn run(mut self) -> Self {
-        let (leader, branch, origin) = (self.leader, self.branch, self.origin);
+        let (branch, origin) = (self.branch, self.origin);
         let mut backoff = Backoff::new(PAUSE_MIN, PAUSE_MAX);
-        let mut needs_copy = false;
         while self.is_wanted() {
-            let deadline = Deadline::after(TRY_MAX);
-            let tried = deadline.timeout(self.try_once(needs_copy, deadline)).await;
-            let late = || Failure::new(FailureKind::Deadline, format!("it took over {TRY_MAX:?}"));
-            match tried.unwrap_or_else(|_| Err(late().into())) {
+            match self.try_once().await {
                 Ok(()) => tracing::info!(%branch, %origin, "a branch has its content"),
                 Err(_) if !self.is_wanted() => {}
                 Err(FillError::NoOrigin(error)) => {
@@ -141,16 +120,9 @@ impl Fill<'_> {
                     tracing::warn!(%branch, %origin, %error, "a branch does not have its content yet");
                 }
             }
-            if !self.has_copy {
-                // The parent's WAL may not be held up for longer than one try.
-                leader.withdraw_origin(branch);
-            }
             let pause = Deadline::after(backoff.pause());
             self.wait_while(|| !pause.has_passed()).await;
-            // A copy can be read between tries, and the parent's snapshot needs no disk space. One of them may work.
-            needs_copy = !needs_copy;
         }
-        leader.withdraw_origin(branch);
         self
     }
 
@@ -165,49 +137,21 @@ impl Fill<'_> {
         }
     }
 
-    async fn try_once(&mut self, needs_copy: bool, deadline: Deadline) -> Result<(), FillError> {
-        let leader = self.leader;
-        let handle = leader.databases.handle(self.branch).await?;
-        let content = match handle.database().shown() {
-            Some(content) => content,
-            None => self.show(&handle, needs_copy).await?,
-        };
+    async fn try_once(&self) -> Result<(), FillError> {
+        let (leader, Origin { database, position }) = (self.leader, self.origin);
         self.wait_while(sabotage::holds_back_content).await;
         if !self.is_wanted() {
             return Err(not_leading().into());
         }
-        let (pages, wanted) = (Arc::clone(&content), self.origin.position.checksum);
-        let hashes = leader
-            .context
-            .on_sql_thread(move || hashes(&*pages, wanted));
-        let hashes = hashes.await??;
+        let handle = leader.databases.handle(self.branch).await?;
         let catalogue = leader.catalogue.require()?;
+        let content = leader.history.build(&catalogue, database, position).await;
+        let content = content.map_err(FillError::NoOrigin)?;
         self.note_members(&catalogue)?;
         drop(catalogue);
-        handle.fill(content, hashes, leader.term, deadline).await?;
+        let deadline = for_commit(Deadline::after(LONG_WORK_MAX), content.hashes().len());
+        handle.fill(content.into(), leader.term, deadline).await?;
         Ok(())
-    }
-
-    /// Finds the pages of the origin, and has the readers of the branch see them.
-    async fn show(
-        &mut self,
-        handle: &DatabaseHandle,
-        needs_copy: bool,
-    ) -> Result<Arc<dyn StatePages>, FillError> {
-        let (leader, origin) = (self.leader, self.origin);
-        let permit = Arc::clone(&leader.branches.permits).acquire_owned().await;
-        let permit = permit.map_err(|_| shut_down())?;
-        let catalogue = leader.catalogue.require()?;
-        let content = if needs_copy {
-            leader.origin_copy(&catalogue, origin, permit).await
-        } else {
-            leader.origin_pages(&catalogue, origin, None, permit).await
-        };
-        let content = content.map_err(FillError::NoOrigin)?;
-        self.has_copy = needs_copy;
-        handle.database().show(origin.first(), Arc::clone(&content));
-        handle.notify_readers();
-        Ok(content)
     }
 
     /// Members that confirmed the origin can read a transaction of any size. Consensus must know that, because one of them
@@ -238,26 +182,4 @@ impl Fill<'_> {
             }
         }
     }
-}
-
-/// The hash of every page, page 1 first. Fails unless they give this checksum.
-fn hashes(content: &dyn StatePages, wanted: StateChecksum) -> Result<Vec<u64>, Failure> {
-    let internal = |text| Failure::new(FailureKind::Internal, text);
-    let mut image = [0; PAGE_SIZE];
-    let hash = |page| {
-        // It has no content, and its hash does not depend on any.
-        if page != LOCK_PAGE {
-            let read = content.page(page, &mut image);
-            read.map_err(|error| internal(format!("page {page} cannot be read: {error}")))?;
-        }
-        Ok(page_hash(page, &image))
-    };
-    let hashes = (1..=content.page_count()).map(PageNo).map(hash);
-    let hashes = hashes.collect::<Result<Vec<_>, Failure>>()?;
-    let got = StateChecksum(hashes.iter().fold(0, |sum, hash| sum ^ hash));
-    if got != wanted {
-        let text = format!("the pages have the checksum {got}, expected {wanted}");
-        return Err(internal(text));
-    }
-    Ok(hashes)
 }

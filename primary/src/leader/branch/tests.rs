@@ -1,19 +1,22 @@
-//! A large branch while it is pending. The tests hold its content back by keeping what `list_pending` returns.
+//! Large branches: those that the voter copies, and pending ones that an earlier version left.
 
 #![allow(clippy::unwrap_used)]
 
 use std::path::Path;
+use std::sync::Arc;
 use std::time::Duration;
 
 use serde_json::{Value as Json, json};
+use tidemark_archive::Link;
 use tidemark_history::FOLDER;
-use tidemark_protocol::node::{Moment, Undelete};
+use tidemark_protocol::node::{HistoryQuery, Moment, Undelete};
 use tidemark_protocol::{
     Bookmark, DatabaseId, Execute, Executed, FailureKind, Freshness, Leader as _, Node, Position,
     ReadContract, RequestId, Term,
 };
 
 use super::*;
+use crate::leader::create::Creation;
 use crate::testing::{Ticking, database, request, serving_after, start_by, write};
 use crate::voter::Primary;
 
@@ -42,15 +45,17 @@ fn branch(source: DatabaseId, name: &str, at: Option<Moment>) -> Branch {
     }
 }
 
-/// Makes a branch whose content does not come before the second part of the result is dropped.
+/// Makes a pending branch whose content does not come before the second part of the result is dropped.
 async fn held_back(primary: &Primary, branch: Branch) -> (DatabaseId, Creation<'_>) {
     let name = branch.name.clone();
     let leader = primary.resources.leader().unwrap();
     let plan = leader.plan_branch(branch, Deadline::after(LIMIT)).await;
-    let Plan::Pending(pending) = plan.unwrap() else {
-        panic!("branch {name} would get its content first");
+    let Plan::Create(new) = plan.unwrap() else {
+        panic!("branch {name} exists");
     };
-    let creation = leader.list_pending(pending).await.unwrap();
+    let database = leader.new_database_id();
+    let creation = Creation::begin(&primary.resources, database);
+    leader.list(database, new.create, new.origin).await.unwrap();
     (primary.resolve(&name).unwrap(), creation)
 }
 
@@ -76,7 +81,7 @@ async fn check(primary: &Primary, database: DatabaseId, values: &str) {
 
 /// A branch must not show later writes to its parent, and its first bookmarks must stay valid.
 #[tokio::test(flavor = "multi_thread")]
-async fn branch_is_read_before_its_content_comes_and_its_bookmarks_stay_valid() {
+async fn pending_branch_is_never_read_empty_and_its_bookmarks_stay_valid() {
     let home = tempfile::tempdir().unwrap();
     let (primary, parent, stood) = large(home.path(), Arc::default()).await;
     let asked = Branch {
@@ -89,53 +94,31 @@ async fn branch_is_read_before_its_content_comes_and_its_bookmarks_stay_valid() 
     sql(&primary, parent, change).await;
     let at = Some(Moment::Bookmark(before));
     let (past, creation_past) = held_back(&primary, branch(parent, "past", at)).await;
-    let shown = primary
-        .databases
-        .handle(past)
-        .await
-        .unwrap()
-        .database()
-        .shown();
-    let shown = format!("{:?}", shown.unwrap());
-    assert!(shown.starts_with("BranchView"), "no copy is made");
     sql(&primary, parent, "DROP TABLE t").await;
     let meanwhile = primary.context.environment.clock.unix_ms();
 
     let mut marks = Vec::new();
     for branch in [present, past] {
-        check(&primary, branch, "first").await;
-        let (checked, _) = sql(&primary, branch, "PRAGMA quick_check").await;
-        assert_eq!(checked, json!(["ok"]));
-        // It touches no page.
-        let (_, mark) = sql(&primary, branch, "SELECT 1").await;
-        assert_eq!(mark.claimed().checksum, stood.checksum);
-        let in_session = |sql| Execute {
-            read: ReadContract::Bookmark(mark),
-            deadline: Duration::from_millis(50),
-            ..request(branch, sql)
-        };
-        let read = Execute {
-            deadline: LIMIT,
-            ..in_session(ALL)
-        };
-        assert_eq!(run(&primary, read).await.unwrap().1, mark);
-        let refused = run(&primary, in_session("INSERT INTO t VALUES ('early')")).await;
-        assert!(refused.unwrap_err().kind.retryable());
-        let info = primary
-            .database(&branch.to_string())
-            .await
-            .unwrap()
-            .unwrap();
-        assert!(
-            info.num_tables == 2 && info.file_size > 17_000_000,
-            "{info:?}"
-        );
+        let catalogue = primary.catalogue.get().unwrap();
+        let first = catalogue.origin(branch).unwrap().first();
+        assert_eq!(first.checksum, stood.checksum);
+        let mark = Bookmark::issue(catalogue.bookmark_key(), branch, first);
+        for sql in [
+            "SELECT count(*) FROM sqlite_schema",
+            "CREATE TABLE early(v)",
+        ] {
+            let early = Execute {
+                deadline: Duration::from_millis(50),
+                ..request(branch, sql)
+            };
+            assert!(run(&primary, early).await.unwrap_err().kind.retryable());
+        }
         assert_eq!(primary.databases.position(branch).unwrap().seq, Seq::ZERO);
         marks.push((branch, mark));
     }
-    assert_eq!(primary.branch(asked).await.unwrap().uuid, present);
 
     drop((creation, creation_past));
+    assert_eq!(primary.branch(asked).await.unwrap().uuid, present);
     for (branch, mark) in marks {
         let insert = Execute {
             read: ReadContract::Bookmark(mark),
@@ -185,7 +168,6 @@ async fn origin_outlives_its_parent_and_its_age_until_the_branch_has_it() {
     let (kept, creation) = held_back(&primary, branch(parent, "kept", None)).await;
     let (unwanted, creation_unwanted) = held_back(&primary, branch(parent, "unwanted", None)).await;
     primary.delete(parent, None).await.unwrap();
-    check(&primary, kept, "first").await;
     assert!(sweep(&primary).await);
 
     let insert = request(unwanted, "INSERT INTO t VALUES ('own')");
@@ -202,5 +184,100 @@ async fn origin_outlives_its_parent_and_its_age_until_the_branch_has_it() {
     assert!(!sweep(&primary).await, "nothing needs it any more");
     check(&primary, kept, "first,own").await;
     assert_eq!(primary.resolve("unwanted"), None);
+    primary.stop().await;
+}
+
+/// At stake: the content is written more than once, or the past of a branch goes with its parent's.
+#[tokio::test(flavor = "multi_thread")]
+async fn copies_stay_out_of_log_and_history_and_their_past_outlives_the_parent() {
+    let home = tempfile::tempdir().unwrap();
+    let clock = Arc::new(Ticking::default());
+    let (primary, parent, _) = large(home.path(), Arc::clone(&clock)).await;
+    let folder = |database: DatabaseId| home.path().join(FOLDER).join(database.to_string());
+    let is_linked = |database| folder(database).join(Link::FILE).exists();
+    let has_image = |database| {
+        folder(database)
+            .join(Link::FILE)
+            .with_extension("image")
+            .exists()
+    };
+    let (_, before) = sql(&primary, parent, "SELECT 1").await;
+    sql(
+        &primary,
+        parent,
+        "UPDATE t SET v = 'later'; CREATE TABLE more AS SELECT randomblob(20000)",
+    )
+    .await;
+    // The parent's file now has pages that are too new, and too many.
+    primary.consensus.snapshot(LIMIT).await.unwrap();
+    let logged = primary.consensus.metrics().written_bytes;
+
+    let past = branch(parent, "past", Some(Moment::Bookmark(before)));
+    let past = primary.branch(past).await.unwrap().uuid;
+    // This one's file lacks pages.
+    sql(
+        &primary,
+        past,
+        "INSERT INTO t VALUES ('own'); CREATE TABLE own(v)",
+    )
+    .await;
+    let twig = primary
+        .branch(branch(past, "twig", None))
+        .await
+        .unwrap()
+        .uuid;
+    primary.delete(twig, None).await.unwrap();
+    let undelete = Undelete {
+        database: twig,
+        new_name: None,
+        request: None,
+        deadline: LIMIT,
+    };
+    let back = primary.undelete(undelete).await.unwrap().uuid;
+    check(&primary, back, "first,own").await;
+    let (_, first) = sql(&primary, back, "SELECT 1").await;
+    sql(&primary, back, "DROP TABLE t").await;
+    assert!(primary.consensus.metrics().written_bytes - logged < 1 << 20);
+    assert!(
+        [past, twig, back]
+            .iter()
+            .all(|it| is_linked(*it) && !has_image(*it))
+    );
+    // The schema before this transaction is three links away.
+    let query = HistoryQuery {
+        until: None,
+        limit: 9,
+        schema_only: true,
+    };
+    let archive = primary.history.archive().unwrap();
+    assert_eq!(
+        archive.commits(back, None, query).await.unwrap()[0]
+            .schema
+            .len(),
+        1
+    );
+    for database in [parent, past] {
+        primary.delete(database, None).await.unwrap();
+    }
+    primary.stop().await;
+    drop(primary);
+
+    let primary = start_by(home.path(), clock).await;
+    let archive = primary.history.archive().unwrap();
+    // One sweep notices the deletions, and each further one removes at least one generation.
+    for sweep in 0..4 {
+        assert!(sweep > 1 || folder(parent).exists());
+        archive.sweep_older(&*primary.history, Duration::ZERO).await;
+    }
+    assert!(!folder(parent).exists() && !is_linked(back) && has_image(back));
+    let then = Execute {
+        freshness: Freshness::At(Moment::Bookmark(first)),
+        ..request(back, ALL)
+    };
+    assert_eq!(
+        run(&primary, then).await.unwrap().0,
+        json!(["first,own", 17_000_000])
+    );
+    assert!(primary.verify(back).await.unwrap().intact);
     primary.stop().await;
 }

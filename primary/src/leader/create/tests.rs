@@ -101,11 +101,8 @@ async fn next_leader_removes_what_the_last_one_left_unfinished() {
         let Plan::Create(new) = plan else {
             panic!("nobody has made it");
         };
-        let database = new.database;
-        let _creation = Creation::begin(&primary.resources, database);
-
-        let filled = leader.fill(database, new.create, new.content, deadline);
-        filled.await.unwrap();
+        let (creation, _) = leader.fill(&new, deadline).await.unwrap();
+        let database = creation.database;
         let source = handle.id();
         drop(handle);
         primary.stop().await;

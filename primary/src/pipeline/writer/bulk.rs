@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use tidemark_engine::{Control, ExecuteError, SqlFile, Stamp, StatePages};
+use tidemark_engine::{Control, ExecuteError, SqlFile, Stamp};
 use tidemark_history::PastPages;
 use tidemark_host::Deadline;
 use tidemark_protocol::render::{Rendered, ScriptRenderer};
@@ -48,7 +48,7 @@ impl Writer {
     }
 
     /// Writes the first transaction of a branch, unless it has one.
-    pub(crate) fn fill(&mut self, content: &dyn StatePages, hashes: &[u64], write: PendingWrite) {
+    pub(crate) fn fill(&mut self, content: &PastPages, write: PendingWrite) {
         self.execute_bulk(write, Duration::ZERO, |writer, mut stamp| {
             if writer.owner.tip().is_some_and(|tip| tip.seq != Seq::ZERO) {
                 return Ok((Rendered::default(), None));
@@ -56,7 +56,7 @@ impl Writer {
             // Bookmarks already name this position, so every try has the sequence number 1. All have the same content.
             stamp.after = Seq::ZERO;
             let read = |page, into: &mut _| content.page(page, into);
-            let transaction = writer.owner.restore(hashes, read, &stamp, &[])?;
+            let transaction = writer.owner.restore(content.hashes(), read, &stamp, &[])?;
             Ok((Rendered::default(), transaction))
         });
     }

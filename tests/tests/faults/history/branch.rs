@@ -1,4 +1,4 @@
-//! A large branch is usable before its content is there, and no node ever shows it empty.
+//! A large branch is never lost, and no node ever shows it empty: one that the voters copy, and a pending one.
 
 use reqwest::Method;
 use serde_json::{Value, json};
@@ -8,7 +8,7 @@ use super::{alone, restore_out_of};
 use crate::PROGRAM;
 use crate::scenarios::PATIENCE;
 
-/// Where the leader is about to write the content of a branch.
+/// Where the leader is about to write the content of a pending branch. While it holds that back, new branches are pending.
 pub(crate) const BEFORE_FILL: &str = "primary::before_fill";
 const HOLD_BACK: Point = Point::Set {
     name: BEFORE_FILL,
@@ -18,7 +18,7 @@ const LET_COME: Point = Point::Set {
     name: BEFORE_FILL,
     actions: "off",
 };
-/// More than a branch has that gets its content before its name.
+/// More than a branch has that goes through the log.
 const LARGE: &str = "CREATE TABLE t(v); INSERT INTO t VALUES ('first'); \
                      CREATE TABLE large AS SELECT zeroblob(17000000) AS content";
 /// An empty database answers it as well.
@@ -57,7 +57,6 @@ async fn branch(node: &Node) -> Value {
     let body = json!({ "name": "copy" });
     let made = send(node, Method::POST, "shop/branch", &body).await;
     assert_eq!(made.status, 200, "{}", made.text);
-    assert_eq!(made.json["result"]["num_tables"], 2, "{}", made.text);
     made.json["result"].clone()
 }
 
@@ -70,7 +69,7 @@ async fn has_content(node: &Node) -> Option<bool> {
 
 /// What is at stake: a branch that was acknowledged is seen empty at some node, or is lost with its leader.
 #[tokio::test(flavor = "multi_thread")]
-async fn branch_is_read_at_every_node_and_completed_by_the_next_leader() {
+async fn pending_branch_is_empty_at_no_node_and_completed_by_the_next_leader() {
     let mut cell = Cell::start(PROGRAM).await;
     let leader = cell.leader().await;
     let api = cell.voters[leader].api();
@@ -85,7 +84,6 @@ async fn branch_is_read_at_every_node_and_completed_by_the_next_leader() {
     }
     branch(&cell.replicas[0]).await;
     api.query("shop", "UPDATE t SET v = 'later'").ok().await;
-    let mark = api.query("copy", TABLES).ok().await.bookmark();
 
     for node in cell.nodes() {
         let (api, name) = (node.api(), node.name());
@@ -93,11 +91,6 @@ async fn branch_is_read_at_every_node_and_completed_by_the_next_leader() {
             has_content(node).await
         });
         assert!(!has.await, "{name}");
-        for session in ["first-unconstrained", "first-primary", &mark] {
-            let read = api.query("copy", VALUES).bookmark(session).ok().await;
-            assert_eq!(read.rows()[0]["v"], "first", "{name}, {session}");
-            assert_eq!(read.bookmark(), mark, "{name}, {session}");
-        }
         if name != cell.voters[leader].name() {
             for on_miss in ["stale", "error"] {
                 let read = api.query("copy", TABLES).bookmark("first-unconstrained");
@@ -107,20 +100,14 @@ async fn branch_is_read_at_every_node_and_completed_by_the_next_leader() {
                 assert!(matches!(read.status, 408 | 412), "{name}: {}", read.text);
             }
         }
-        let info = send(node, Method::GET, "copy", &Value::Null).await;
-        assert_eq!(
-            info.json["result"]["num_tables"], 2,
-            "{name}: {}",
-            info.text
-        );
     }
-    let write = api
-        .query("copy", INSERT)
-        .header("tidemark-deadline", "300ms");
-    let refused = write.send().await.expect("the node answers");
-    assert_eq!(refused.status, 503, "{}", refused.text);
-    assert!(refused.error().1.contains("still being copied"));
-    assert!(refused.header("retry-after").is_some());
+    for sql in [TABLES, INSERT] {
+        let early = api.query("copy", sql).header("tidemark-deadline", "300ms");
+        let refused = early.send().await.expect("the node answers");
+        assert_eq!(refused.status, 503, "{}", refused.text);
+        assert!(refused.error().1.contains("still being copied"));
+        assert!(refused.header("retry-after").is_some());
+    }
 
     let crash = Point::Crash {
         name: BEFORE_FILL,
@@ -129,9 +116,6 @@ async fn branch_is_read_at_every_node_and_completed_by_the_next_leader() {
     cell.voters[leader].set_point(&crash).await;
     cell.voters[leader].dies_at(BEFORE_FILL, wait::SOON).await;
     let successor = cell.successor(leader).await;
-    let api = cell.voters[successor].api();
-    let read = api.query("copy", VALUES).bookmark(&mark).ok().await;
-    assert_eq!(read.rows()[0]["v"], "first");
     assert_eq!(has_content(&cell.voters[successor]).await, Some(false));
     // Either of the two may lead from here on: a voter that is late with a large write leaves no majority.
     let alive: Vec<_> = cell.members().filter(|at| *at != leader).collect();
@@ -139,15 +123,11 @@ async fn branch_is_read_at_every_node_and_completed_by_the_next_leader() {
         cell.voters[*at].set_point(&LET_COME).await;
     }
     let insert = json!({ "sql": INSERT });
-    let headers = [("x-d1-bookmark", &*mark), ("tidemark-deadline", "30s")];
+    let headers = [("tidemark-deadline", "30s")];
     let written = decided(&cell.voters[successor], "copy/query", &headers, &insert).await;
     assert_eq!(written.status, 200, "{}", written.text);
 
-    // With a voter that cannot confirm the origin, the content comes before the name.
-    for at in &alive {
-        cell.voters[*at].set_point(&HOLD_BACK).await;
-    }
-    let body = json!({ "name": "twig", "bookmark": mark });
+    let body = json!({ "name": "twig", "bookmark": "1.1" });
     let twig = decided(&cell.voters[successor], "copy/branch", &[], &body).await;
     assert_eq!(twig.status, 200, "{}", twig.text);
     let own = decided(&cell.voters[successor], "twig/query", &[], &insert).await;
@@ -216,7 +196,6 @@ async fn branch_without_its_content_is_restored_from_its_origin() {
     node.set_point(&HOLD_BACK).await;
     let uuid = branch(node).await["uuid"].clone();
     api.query("shop", "UPDATE t SET v = 'later'").ok().await;
-    let mark = api.query("copy", TABLES).ok().await.bookmark();
     assert_eq!(has_content(node).await, Some(false));
     node.stop().await;
 
@@ -227,7 +206,7 @@ async fn branch_without_its_content_is_restored_from_its_origin() {
     let files = lost.path().join("files");
     for wanted in [
         &["--database", "copy"][..],
-        &["--database", super::text(&uuid), "--at", &mark],
+        &["--database", super::text(&uuid), "--at", "1.1"],
     ] {
         restore_out_of(&archive, &files, wanted).expect("a file");
         let file = std::fs::metadata(files.join(format!("{}.db", wanted[1])));
@@ -237,7 +216,151 @@ async fn branch_without_its_content_is_restored_from_its_origin() {
     node.start();
     node.ready().await;
     assert_eq!(has_content(node).await, Some(true));
-    api.query("copy", INSERT).bookmark(&mark).ok().await;
+    api.query("copy", INSERT).ok().await;
+    let read = api.query("copy", VALUES).ok().await;
+    assert_eq!(read.rows()[0]["v"], "first,own");
+}
+
+/// The number of files of this kind in a voter's history of a database.
+fn kept(voter: &Node, uuid: &str, kind: &str) -> usize {
+    let files = std::fs::read_dir(voter.data().join("archive").join(uuid));
+    let files = files.into_iter().flatten().flatten();
+    files
+        .filter(|file| file.path().extension().is_some_and(|it| it == kind))
+        .count()
+}
+
+/// What is at stake: the log lacks the content, so a voter that was away has an empty branch, or one without a past.
+#[tokio::test(flavor = "multi_thread")]
+async fn voters_copy_a_branch_and_one_that_was_away_fetches_it() {
+    let mut cell = Cell::start(PROGRAM).await;
+    let api = cell.voters[cell.leader().await].api();
+    api.create("shop").await;
+    api.query("shop", LARGE).ok().await;
+    cell.verified(wait::SOON).await;
+    let (gateway, name) = (&cell.replicas[0], |name| json!({ "name": name }));
+    let copy = decided(gateway, "shop/branch", &[], &name("copy")).await;
+    assert_eq!(copy.json["result"]["num_tables"], 2, "{}", copy.text);
+    let copy = super::text(&copy.json["result"]["uuid"]);
+    for voter in &cell.voters {
+        assert_eq!(
+            [kept(voter, copy, "origin"), kept(voter, copy, "image")],
+            [1, 0]
+        );
+    }
+    // No write follows that would wake the replicas' stream.
+    for node in cell.nodes() {
+        wait::soon("the content comes", async || {
+            has_content(node).await.filter(|has| *has)
+        })
+        .await;
+    }
+
+    let leader = cell.leader().await;
+    let away = cell.members().find(|at| *at != leader).expect("a follower");
+    cell.voters[away].kill();
+    let twig = decided(&cell.voters[leader], "copy/branch", &[], &name("twig")).await;
+    assert_eq!(twig.status, 200, "{}", twig.text);
+    let twig = super::text(&twig.json["result"]["uuid"]);
+    assert_eq!(kept(&cell.voters[leader], twig, "origin"), 1);
+    let written = decided(
+        &cell.voters[leader],
+        "twig/query",
+        &[],
+        &json!({ "sql": INSERT }),
+    )
+    .await;
+    cell.voters[away].start();
+    cell.voters[away].ready().await;
+    wait::until("the voter fetches the past", PATIENCE, async || {
+        (kept(&cell.voters[away], twig, "image") > 0).then_some(())
+    })
+    .await;
+    for node in cell.nodes() {
+        let read = wait::until("the node has the branch", PATIENCE, async || {
+            let read = node
+                .api()
+                .query("twig", VALUES)
+                .bookmark(&written.bookmark());
+            let read = read
+                .header("tidemark-on-miss", "error")
+                .send()
+                .await
+                .expect("the node answers");
+            assert_ne!(read.status, 400, "{}", read.text);
+            (read.status == 200).then_some(read)
+        });
+        assert_eq!(read.await.rows()[0]["v"], "first,own", "{}", node.name());
+    }
+    cell.verified(wait::SOON).await;
+}
+
+/// What is at stake: a crash leaves files of a branch that never got its name, or all nodes are lost after it got it.
+#[tokio::test(flavor = "multi_thread")]
+async fn copy_that_a_crash_cut_short_is_removed_and_a_whole_one_is_recovered() {
+    const BEFORE_INSTALL: &str = "primary::before_install";
+    let mut cell = alone().await;
+    let node = &mut cell.voters[0];
+    let (api, data) = (node.api(), node.data());
+    api.create("shop").await;
+    api.query("shop", LARGE).ok().await;
+    let folders = || {
+        std::fs::read_dir(data.join("databases"))
+            .expect("a folder")
+            .count()
+    };
+    let before = folders();
+    node.set_point(&Point::Crash {
+        name: BEFORE_INSTALL,
+        nth: 1,
+    })
+    .await;
+    let (path, headers) = (
+        Api::path("shop/branch"),
+        [("content-type", "application/json")],
+    );
+    let cut = api.send(
+        Method::POST,
+        &path,
+        &headers,
+        json!({ "name": "copy" }).to_string(),
+    );
+    assert!(cut.await.is_err());
+    node.dies_at(BEFORE_INSTALL, wait::SOON).await;
+    assert_eq!(folders(), before + 1);
+    node.start();
+    node.ready().await;
+    wait::soon("the remains go", async || {
+        (folders() == before).then_some(())
+    })
+    .await;
+
+    let uuid = branch(node).await["uuid"].clone();
+    api.query("shop", "UPDATE t SET v = 'later'").ok().await;
+    api.query("copy", INSERT).ok().await;
+    node.kill();
+    let home = tempfile::tempdir_in(data.parent().expect("a home")).expect("a directory");
+    let (lost, files) = (home.path().join("data"), home.path().join("files"));
+    std::fs::rename(&data, &lost).expect("keep the disk");
+    restore_out_of(
+        &lost.join("archive"),
+        &files,
+        &["--database", "copy", "--at", "1.1"],
+    )
+    .expect("a file");
+    assert!(
+        std::fs::metadata(files.join("copy.db"))
+            .expect("the file")
+            .len()
+            > 17_000_000
+    );
+    // A voter that was away has only the parent and the log.
+    for folder in ["databases", "archive"] {
+        std::fs::remove_dir_all(lost.join(folder).join(super::text(&uuid))).expect("the branch");
+    }
+    restore_out_of(&lost, &data, &[]).expect("a cluster");
+    node.start();
+    node.ready().await;
     let read = api.query("copy", VALUES).ok().await;
     assert_eq!(read.rows()[0]["v"], "first,own");
 }

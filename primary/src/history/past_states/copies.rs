@@ -1,0 +1,171 @@
+//! Makes this member's copy of a new branch, from its own files and history: `POST /tidemark/v1/cell/copies`.
+//!
+//! The request's body is a [`Link`] and the leader's time. The answer has a dot for each second of work, and then `done` or
+//! the reason of a failure. The work ends when the leader stops listening.
+
+use std::convert::Infallible;
+use std::io;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::time::Duration;
+
+use axum::Router;
+use axum::body::{Body, to_bytes};
+use axum::extract::{Request, State};
+use axum::http::StatusCode;
+use axum::response::{IntoResponse, Response};
+use axum::routing::post;
+use futures_util::stream;
+use http_body_util::BodyExt as _;
+use tidemark_archive::Link;
+use tidemark_consensus::{MemberStatus, RequestTable, keep_fetched};
+use tidemark_host::Deadline;
+use tidemark_protocol::contract::LONG_WORK_MAX;
+use tidemark_protocol::{Failure, FailureKind, with_causes};
+use tokio::time::{sleep, timeout};
+
+use super::PastStates;
+use super::origins::{BODY_BYTES_MAX, CHECK_EVERY};
+use crate::standstill::while_moving;
+
+const COPIES_PATH: &str = "/tidemark/v1/cell/copies";
+const DONE: &str = "done";
+const HEARTBEAT_EVERY: Duration = Duration::from_secs(1);
+/// The longest silence of a member, and the time that it has to apply what the leader had applied.
+const MEMBER_WAIT: Duration = Duration::from_secs(30);
+
+impl PastStates {
+    /// Gives an unfinished database its first state and begins its history, durably.
+    pub(crate) async fn make_copy(&self, link: Link, clock_ms: u64) -> Result<(), Failure> {
+        // The thread that copies stops when this is dropped.
+        let steps = Arc::new(AtomicU64::new(0));
+        let archive = self.archive()?;
+        let progress = || steps.load(Ordering::Relaxed) + archive.progress();
+        let copied = self.copy(link, clock_ms, &steps);
+        while_moving(Deadline::after(LONG_WORK_MAX), progress, copied).await?
+    }
+
+    async fn copy(&self, link: Link, clock_ms: u64, steps: &Arc<AtomicU64>) -> Result<(), Failure> {
+        let (branch, origin, archive) = (link.database, link.origin, self.archive()?);
+        let failed = |reason: String| {
+            let text = format!(
+                "database {} cannot be copied on this node: {reason}",
+                origin.database
+            );
+            Failure::new(FailureKind::Unavailable, text)
+        };
+        let applied = timeout(MEMBER_WAIT, async {
+            while !self.databases.has(branch) {
+                sleep(CHECK_EVERY).await;
+            }
+            self.wait_applied(origin).await;
+        });
+        applied
+            .await
+            .map_err(|_| failed("it is behind the leader".to_owned()))?;
+        // It must stay open, because opening removes a new file.
+        let empty = self.databases.handle(branch).await?;
+        let catalogue = self.catalogue.require()?;
+        if !empty.is_empty() || catalogue.unfinished().all(|entry| entry.uuid != branch) {
+            return Err(failed(format!("database {branch} is in use already")));
+        }
+        let reservation = self.databases.reserve(branch)?;
+        let parent = self
+            .databases
+            .wake(origin.database)
+            .await
+            .filter(|it| !it.is_damaged());
+        let parent = parent.map(|parent| Arc::clone(parent.database()));
+        let (directory, steps) = (self.databases.directory(branch), Arc::downgrade(steps));
+        let databases = Arc::clone(&self.databases);
+        let step = move || {
+            // A removal or a repair waits for these files.
+            if databases.is_gone(branch) || databases.is_replacing(origin.database) {
+                return Err(io::ErrorKind::Interrupted.into());
+            }
+            let steps = steps.upgrade().ok_or(io::ErrorKind::Interrupted)?;
+            steps.fetch_add(1, Ordering::Relaxed);
+            Ok(())
+        };
+        let prepared = archive.prepare_branch(link, parent, directory.clone(), reservation, step);
+        let (copy, reservation) = prepared
+            .await
+            .map_err(|error| failed(with_causes(&error)))?;
+        let requests = move || keep_fetched(&directory, &RequestTable::default().encode().into());
+        let requests = self.databases.context.on_sql_thread(requests).await?;
+        requests.map_err(|error| failed(error.to_string()))?;
+        drop(empty);
+        self.databases.replace(reservation, copy).await?;
+
+        if let Err(error) = archive.link(link, clock_ms).await {
+            tracing::warn!(%branch, %error, "the history of a branch cannot refer to its parent's");
+        }
+        // Without a link the history needs an image. If that fails too, the state machine notes a gap.
+        let _ = self.keep_present(&catalogue, branch, origin.first()).await;
+        Ok(())
+    }
+
+    /// Has another member do [`PastStates::make_copy`]. Returns false if its program is too old for that.
+    pub(crate) async fn ask_to_copy(
+        &self,
+        member: &MemberStatus,
+        link: Link,
+        clock_ms: u64,
+    ) -> Result<bool, String> {
+        let (client, request) = self.request_to(member, COPIES_PATH);
+        let body = [&link.encode()[..], &clock_ms.to_le_bytes()].concat();
+        let silent = |_| format!("it was silent for {MEMBER_WAIT:?}");
+        let answer = timeout(MEMBER_WAIT, client.send(request, body.into())).await;
+        let mut answer = answer.map_err(silent)?.map_err(|error| error.to_string())?;
+        let mut text = String::new();
+        while text.len() < BODY_BYTES_MAX
+            && let Some(frame) = timeout(MEMBER_WAIT, answer.body_mut().frame())
+                .await
+                .map_err(silent)?
+        {
+            let data = frame
+                .map_err(|error| with_causes(&error))?
+                .into_data()
+                .unwrap_or_default();
+            text += String::from_utf8_lossy(&data).trim_start_matches('.');
+        }
+        match answer.status() {
+            StatusCode::OK if text == DONE => Ok(true),
+            StatusCode::NOT_FOUND => Ok(false),
+            StatusCode::OK => Err(text),
+            status => Err(format!("{status}: {text}")),
+        }
+    }
+}
+
+pub(crate) fn copy_routes(history: Arc<PastStates>) -> Router {
+    Router::new()
+        .route(COPIES_PATH, post(copy))
+        .with_state(history)
+}
+
+async fn copy(State(history): State<Arc<PastStates>>, request: Request) -> Response {
+    let (head, body) = request.into_parts();
+    if let Some(refusal) = history.rpc.refuse(&head.headers) {
+        return refusal;
+    }
+    let body = timeout(MEMBER_WAIT, to_bytes(body, BODY_BYTES_MAX)).await;
+    let asked = body.ok().and_then(Result::ok).and_then(|body| {
+        let (link, clock_ms) = body.split_last_chunk()?;
+        Some((Link::decode(link).ok()?, u64::from_le_bytes(*clock_ms)))
+    });
+    let Some((link, clock_ms)) = asked else {
+        return (StatusCode::BAD_REQUEST, "the body names no branch").into_response();
+    };
+    let work = Box::pin(async move { history.make_copy(link, clock_ms).await });
+    let answer = stream::unfold(Some(work), |work| async move {
+        let mut work = work?;
+        let (text, rest) = match timeout(HEARTBEAT_EVERY, &mut work).await {
+            Ok(Ok(())) => (DONE.to_owned(), None),
+            Ok(Err(failure)) => (failure.message, None),
+            Err(_elapsed) => (".".to_owned(), Some(work)),
+        };
+        Some((Ok::<_, Infallible>(text), rest))
+    });
+    Body::from_stream(answer).into_response()
+}
