@@ -13,3 +13,10 @@ pub fn requests(bytes: &[u8]) {
         assert_eq!(again(&written).as_ref(), Some(&written));
     }
 }
+
+/// Reads the link of a branch's history, which voters also send each other.
+pub fn link(bytes: &[u8]) {
+    if let Ok(link) = tidemark_archive::Link::decode(bytes) {
+        assert_eq!(link.encode(), bytes);
+    }
+}

@@ -24,6 +24,8 @@ pub fn check(bytes: &[u8]) {
         CHAIN => {
             consensus::manifest(bytes);
             consensus::manifest(&sealed::at_the_end(bytes));
+            // A link ends with its CRC too.
+            fuzzing::link(&sealed::at_the_end(bytes));
         }
         REQUESTS => {
             fuzzing::requests(bytes);

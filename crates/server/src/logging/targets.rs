@@ -63,7 +63,7 @@ const MOVED: &str = "\
     primary::members::bootstrap                 primary::membership::bootstrap
     primary::members::join                      primary::membership::join
     primary::members::retire                    primary::membership::shutdown
-    primary::node::branch::content              primary::leader::branch::content
+    primary::node::branch::content              primary::history::past_states::copies
     primary::node::branch::filling              primary::leader::branch::fill
     primary::node::branch::members              primary::history::past_states::origins
     primary::node::embedded                     primary::leader::embedded
