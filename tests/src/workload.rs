@@ -110,7 +110,10 @@ impl Workload {
         let leader = cell.leader().await;
         let api = cell.voters[leader].api();
         api.create(DATABASE).await;
-        api.query(DATABASE, &Table::of(0).create).ok().await;
+        // The padding makes the database large enough for stored hashes.
+        let padding = "CREATE TABLE IF NOT EXISTS padding AS SELECT zeroblob(270000) AS bytes";
+        let create = format!("{}; {padding}", Table::of(0).create);
+        api.query(DATABASE, &create).ok().await;
         Self::of_epoch(cell, seed, load, &Epoch::default())
     }
 

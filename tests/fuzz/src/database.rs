@@ -70,6 +70,8 @@ fn commit(owner: &mut Owner, sql: &str) {
 const MAIN: u8 = 0;
 const WAL: u8 = 1;
 const POSITIONS: u8 = 2;
+/// This bit of the first byte adds stored hashes, with the same changes.
+const WITH_HASHES: u8 = 8;
 
 /// The first byte says which file is changed and whether its checksums are made right, the others how.
 pub fn check(bytes: &[u8]) {
@@ -107,6 +109,9 @@ pub fn check(bytes: &[u8]) {
     write("main.db", &main);
     write("main.db-wal", &wal);
     write("positions", &positions);
+    if which & WITH_HASHES != 0 {
+        write("hashes", &hashes(&wal, patches));
+    }
     used(place.path());
 }
 
@@ -180,4 +185,18 @@ fn journal(pages: &BTreeMap<u32, [u8; PAGE_SIZE]>) -> Vec<u8> {
     let crc = crc32fast::hash(&entry);
     let header = [&b"TMPO\x01\0\0\0"[..], &ID.to_bytes()].concat();
     [&header[..], &entry, &crc.to_le_bytes()].concat()
+}
+
+/// Stored hashes for this WAL, with a sound header whatever the changes. They claim one page, so the others are read.
+fn hashes(wal: &[u8], patches: &[u8]) -> Vec<u8> {
+    let body = [0; 8 + 12];
+    let salt = wal.get(16..24).unwrap_or(&[0; 8]);
+    let words = [0, 1, 1, 1, crc32fast::hash(&body), 0].map(u32::to_le_bytes);
+    let mut file = [b"TMHA\x01\0\x01\0", salt, words.as_flattened(), &body].concat();
+    patch(&mut file, patches);
+    if let Some(header) = file.get_mut(..40) {
+        let crc = crc32fast::hash(&header[..36]);
+        header[36..].copy_from_slice(&crc.to_le_bytes());
+    }
+    file
 }

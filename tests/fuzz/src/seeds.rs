@@ -221,12 +221,13 @@ const REQUESTS: [(&str, &str); 9] = [
 ];
 
 /// Changes to files of a database, see [`crate::database::check`].
-const CHANGES: [(&str, &[u8]); 7] = [
+const CHANGES: [(&str, &[u8]); 8] = [
     ("main-sealed", &[0, 0, 100, 0, 2, 5, 0]),
     ("main", &[4, 1, 0, 0, 1, 10]),
     ("wal-sealed", &[1, 0, 40, 0, 1, 3]),
     ("wal", &[5, 0, 0, 0, 4, 0x37, 0x7f, 6, 0x83]),
     ("positions", &[2, 0, 30, 0, 1, 9]),
+    ("hashes", &[10]),
     ("cut", &[0, 3, 0, 0, 0x80]),
     ("none", &[0]),
 ];

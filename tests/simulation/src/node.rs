@@ -97,6 +97,7 @@ impl Site {
             cluster_secret: Some(SECRET.parse()?),
             checkpoint_every_bytes: self.tuning.persist_every_bytes,
             idle_wait: self.tuning.idle_wait,
+            audit_every: 10 * self.tuning.idle_wait,
             log_bounds: Some(LogBounds {
                 segment_bytes: 1 << 20,
                 entries_kept: self.tuning.log_entries_kept,

@@ -1,4 +1,4 @@
-//! The auditor of a replica: bytes that change under a running node, while nobody writes.
+//! The scrub: bytes that change under a running node, while nobody writes.
 
 use std::path::Path;
 use std::time::Duration;
@@ -8,7 +8,7 @@ use tidemark_tests::{Cluster, Node, Place, Seed, flip_bit, wait};
 
 use crate::PROGRAM;
 
-/// A large one stays open, of more than 4 MiB; a small one sleeps.
+/// The scrub wakes a large database, of more than 4 MiB, and reads the files of a small one.
 const LARGE_ROWS: u32 = 6000;
 const SMALL_ROWS: u32 = 20;
 /// Bytes before the first frame of a WAL, and before the page of each.
@@ -47,6 +47,14 @@ fn a_place(random: &mut fastrand::Rng, main: &Path) -> (std::path::PathBuf, u64)
     }
 }
 
+fn fill(rows: u32) -> String {
+    format!(
+        "CREATE TABLE t (a INTEGER PRIMARY KEY, b BLOB NOT NULL);
+         WITH RECURSIVE n(i) AS (SELECT 1 UNION ALL SELECT i + 1 FROM n WHERE i < {rows})
+         INSERT INTO t SELECT i, randomblob(1000) FROM n"
+    )
+}
+
 async fn check(test: &str, rows: u32, idle: &str, sleeps: bool) {
     let mut random = Seed::of(test).stream(0);
     let words = ["--audit-every", "1s", "--idle-wait", idle];
@@ -64,12 +72,7 @@ async fn check(test: &str, rows: u32, idle: &str, sleeps: bool) {
         )
         .await;
     }
-    let fill = format!(
-        "CREATE TABLE t (a INTEGER PRIMARY KEY, b BLOB NOT NULL);
-         WITH RECURSIVE n(i) AS (SELECT 1 UNION ALL SELECT i + 1 FROM n WHERE i < {rows})
-         INSERT INTO t SELECT i, randomblob(1000) FROM n"
-    );
-    api.query("shop", &fill).ok().await;
+    api.query("shop", &fill(rows)).ok().await;
     let positions = cluster.settled(wait::SOON).await;
     let replica = &cluster.replicas[0];
     if sleeps {
@@ -123,4 +126,51 @@ async fn byte_that_changes_in_an_open_copy_is_found_without_a_write_and_repaired
 async fn byte_that_changes_in_a_copy_that_sleeps_is_found_without_a_read_and_repaired() {
     let test = "byte_that_changes_in_a_copy_that_sleeps_is_found_without_a_read_and_repaired";
     check(test, SMALL_ROWS, "1s", true).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn byte_that_rots_in_large_copies_of_stopped_nodes_is_found_without_a_read_and_repaired() {
+    let words = ["--audit-every", "1s", "--idle-wait", "1s"];
+    let mut cluster = Cluster::with_flags(PROGRAM, &[Place::near("WEUR")], &words).await;
+    let api = cluster.primary.api();
+    let uuid = api.create("shop").await;
+    api.query("shop", &fill(LARGE_ROWS)).ok().await;
+    let positions = cluster.settled(wait::SOON).await;
+    reaches(&cluster.replicas[0], "tidemark_replica_sleeps_total", 1.0).await;
+    for (node, role) in [
+        (&mut cluster.replicas[0], "replica"),
+        (&mut cluster.primary, "primary"),
+    ] {
+        node.stop().await;
+        let main = node.database_file(&uuid);
+        let file = std::fs::File::open(&main).expect("the database file");
+        let modified = file.metadata().and_then(|file| file.modified());
+        flip_bit(&main, 300 * PAGE_SIZE as u64 + 3000);
+        modified
+            .and_then(|time| file.set_modified(time))
+            .expect("it keeps its time");
+        node.start();
+        node.ready().await;
+        // The scrub would count nothing if the start or the waking had read the page.
+        reaches(
+            node,
+            &format!("tidemark_{role}_audit_violations_total"),
+            1.0,
+        )
+        .await;
+        wait::soon("the copy is repaired", async || {
+            let status = node.api().status().await.ok()?;
+            let mut own = status
+                .databases
+                .iter()
+                .filter(|own| own.uuid.to_string() == uuid);
+            own.any(|own| {
+                own.damaged.is_none() && positions.contains(&(uuid.clone(), own.position))
+            })
+            .then_some(())
+        })
+        .await;
+    }
+    assert_eq!(cluster.settled(wait::SOON).await, positions, "nobody wrote");
+    cluster.verified(wait::SOON).await;
 }

@@ -24,6 +24,8 @@ use crate::monitor::{Monitor, agree};
 /// The database of a history.
 const DATABASE: &str = "history";
 const TABLE: &str = "CREATE TABLE entries (place INTEGER PRIMARY KEY, value INTEGER NOT NULL)";
+/// Makes the database large enough for stored hashes.
+const PADDING: &str = "; CREATE TABLE padding AS SELECT zeroblob(270000) AS bytes";
 const ALL: &str = "SELECT place, value FROM entries ORDER BY place";
 /// Writers, sessions and readers.
 const WRITERS: u32 = 4;
@@ -142,12 +144,13 @@ impl Table {
         let until = Instant::now() + BEGINNING_MAX;
         let create = RequestId::new(uuid::Builder::from_u128(random.u128(..)).into_uuid());
         let table = RequestId::new(uuid::Builder::from_u128(random.u128(..)).into_uuid());
+        let sql = [TABLE, if random.bool() { PADDING } else { "" }].concat();
         let mut created = false;
         loop {
             let hosts = self.layout.hosts();
             let host = &hosts[random.usize(..hosts.len())];
             let answer = if created {
-                let ask = ApiRequest::query(DATABASE, TABLE).named(table);
+                let ask = ApiRequest::query(DATABASE, &sql).named(table);
                 api.ask(host, ask).await
             } else {
                 api.ask(host, ApiRequest::create(DATABASE).named(create))

@@ -103,7 +103,9 @@ fn copy(from: &Path, to: &Path) -> io::Result<()> {
         if entry.file_type()?.is_dir() {
             copy(&entry.path(), &target)?;
         } else {
-            std::fs::copy(entry.path(), target)?;
+            std::fs::copy(entry.path(), &target)?;
+            // Stored hashes count only for a file that has kept its time.
+            std::fs::File::open(target)?.set_modified(entry.metadata()?.modified()?)?;
         }
     }
     Ok(())

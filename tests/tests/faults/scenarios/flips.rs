@@ -126,7 +126,9 @@ impl Trial {
             let uuid = api.create(name).await;
             let rows: Vec<_> = (0..ROWS).map(|id| text(id, 0)).collect();
             let sql = "CREATE TABLE IF NOT EXISTS t(id INTEGER PRIMARY KEY, v); REPLACE INTO t SELECT key, value FROM json_each";
-            let sql = format!("{sql}('{}')", json!(rows));
+            // The padding makes it large enough for stored hashes.
+            let padding = "CREATE TABLE IF NOT EXISTS padding AS SELECT zeroblob(270000)";
+            let sql = format!("{padding}; {sql}('{}')", json!(rows));
             let written = wait::until("a database is filled", PATIENCE, async || {
                 accepted(api.query(name, &sql).send().await).ok()
             });
@@ -428,7 +430,10 @@ impl Flip {
         let read = file.read_at(&mut around, offset as u64).ok()?;
         around.truncate(read);
         *around.first_mut()? ^= 1 << bit;
+        let modified = file.metadata().ok()?.modified().ok()?;
         file.write_all_at(&around[..1], offset as u64).ok()?;
+        // A failing disk does not change the file's time.
+        file.set_modified(modified).expect("the file is ours");
         Some(Self {
             path: path.to_owned(),
             offset,
