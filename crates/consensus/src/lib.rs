@@ -93,6 +93,7 @@ pub use offline::salvage::SalvagedLog;
 pub use offline::seed::{SEED_INDEX, seed_log};
 pub use offline::voter_files::{VoterFiles, inspect};
 pub use proposal::outcome::{Proposed, Refusal};
+pub use repair::Pause;
 pub use request_table::{
     CommittedRequest, RequestTable, RestoredRequests, Saved, TABLE_BYTES_MAX, TableSnapshot,
     adopt_fetched, inspect_requests, keep_fetched,
