@@ -133,6 +133,12 @@ impl Links {
         all.map(both).sum()
     }
 
+    /// The bytes that the voter at this place has sent to all other voters so far, without its answers.
+    pub fn sent_by(&self, place: usize) -> u64 {
+        let relays = self.others(place).map(|to| &self.relays[&(place, to)]);
+        relays.map(|relay| relay.traffic().bytes_to_target).sum()
+    }
+
     fn others(&self, place: usize) -> impl Iterator<Item = usize> {
         let own = self.relays.keys().filter(move |(from, _)| *from == place);
         own.map(|(_, to)| *to)

@@ -11,7 +11,7 @@ use serde_json::{Map, Value, json};
 use crate::plot::{self, Series};
 
 /// What is run, as words of this program's command line.
-const RUNS: [&[&str]; 16] = [
+const RUNS: [&[&str]; 20] = [
     &["http"],
     &["steady"],
     &["secured"],
@@ -28,6 +28,10 @@ const RUNS: [&[&str]; 16] = [
     &["interference"],
     &["density", "--replica"],
     &["footprint"],
+    &["updates"],
+    &["sizes"],
+    &["branch"],
+    &["new-replica"],
 ];
 
 /// Connections of the rows that are drawn.

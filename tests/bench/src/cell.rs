@@ -28,7 +28,7 @@ pub(crate) async fn run(
             relays: false,
         };
         let cell = Cell::of(&node_program()?, layout).await;
-        fill(&cell.voters[cell.leader().await]).await?;
+        fill(&cell.voters[cell.leader().await], ROWS).await?;
         cells.push(cell);
     }
 
@@ -69,8 +69,8 @@ pub(crate) async fn run(
     Ok(())
 }
 
-/// Makes the table that is read and updated, here and in [`crate::http`].
-pub(crate) async fn fill(leader: &Node) -> anyhow::Result<()> {
+/// Makes the table that is read and updated.
+pub(crate) async fn fill(leader: &Node, rows: u64) -> anyhow::Result<()> {
     let client = Client::builder(leader.url()).build()?;
     client.create_database("bench").await?;
     let database = client.database("bench");
@@ -79,7 +79,7 @@ pub(crate) async fn fill(leader: &Node) -> anyhow::Result<()> {
         .await?;
     database
         .exec(format!(
-            "WITH RECURSIVE n(i) AS (SELECT 1 UNION ALL SELECT i + 1 FROM n WHERE i < {ROWS}) \
+            "WITH RECURSIVE n(i) AS (SELECT 1 UNION ALL SELECT i + 1 FROM n WHERE i < {rows}) \
              INSERT INTO item SELECT i, i * 7, 'a note of some length on item ' || i FROM n"
         ))
         .await?;

@@ -6,7 +6,8 @@ use std::time::{Duration, Instant};
 use futures_util::{StreamExt, stream};
 use hdrhistogram::Histogram;
 use tidemark_client::Client;
-use tidemark_tests::{Api, Cluster, Node, Place};
+use tidemark_protocol::cluster::CLUSTER_PATH;
+use tidemark_tests::{Cluster, Node, Place};
 
 use crate::agreed::agreed;
 use crate::server::{cpu_seconds, node_program, resident_mib};
@@ -72,15 +73,9 @@ pub(crate) async fn run(
         timed(&mut lists, client.list_databases()).await?;
     }
     println!("| all databases listed, page by page | {} |", shown(&lists));
-    let mut scrapes = Histogram::<u64>::new(3)?;
-    let api = Api::new(&cluster.primary.url());
-    let mut bytes = 0;
-    for _ in 0..20 {
-        let start = Instant::now();
-        bytes = api.get("/metrics").await?.text.len();
-        scrapes.record(u64::try_from(start.elapsed().as_micros())?.max(1))?;
+    for path in ["/metrics", "/ready", CLUSTER_PATH, "/tidemark/v1/status"] {
+        get(&cluster.primary, path).await?;
     }
-    println!("| metrics, {} KiB | {} |", bytes >> 10, shown(&scrapes));
 
     let about = format!("at the primary, {active} others active");
     ask(&cluster.primary, databases, active, cold, &about).await?;
@@ -107,7 +102,33 @@ pub(crate) async fn run(
         Footprint::of(replica, "the replica then", databases)?.beyond(&empty);
         let about = format!("at the replica, {active} others active");
         ask(replica, databases, active, cold, &about).await?;
+        get(replica, "/ready").await?;
+        get(replica, CLUSTER_PATH).await?;
     }
+    Ok(())
+}
+
+/// Shows how long a node takes to answer at this path.
+async fn get(node: &Node, path: &str) -> anyhow::Result<()> {
+    let (http, url) = (reqwest::Client::new(), node.url() + path);
+    let (mut micros, mut bytes) = (Histogram::<u64>::new(3)?, 0);
+    for _ in 0..20 {
+        let start = Instant::now();
+        bytes = http
+            .get(&url)
+            .send()
+            .await?
+            .error_for_status()?
+            .bytes()
+            .await?
+            .len();
+        micros.record(u64::try_from(start.elapsed().as_micros())?.max(1))?;
+    }
+    println!(
+        "| `{path}` at the {}, {bytes} bytes | {} |",
+        node.name(),
+        shown(&micros)
+    );
     Ok(())
 }
 

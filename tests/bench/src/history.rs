@@ -9,13 +9,14 @@ use std::time::{Duration, Instant};
 use anyhow::Context;
 use futures_util::{StreamExt, TryStreamExt, stream};
 use shop::Shop;
-use tidemark_client::{Client, Past};
+use tidemark_client::Client;
 use tidemark_tests::Cluster;
 use tokio::net::TcpListener;
 use tokio::process::Command;
 use uuid::Uuid;
 
 use crate::http::figures_of;
+use crate::large::{Large, NAME, quiet};
 use crate::load::{self, Request, post};
 use crate::median::median;
 use crate::server::{cpu_seconds, node_program, resident_mib};
@@ -24,10 +25,8 @@ const ROWS: u64 = 50_000;
 const CONNECTIONS: u64 = 64;
 const ORDERS: u64 = 10_000;
 /// What is committed is in the history after this time.
-const KEPT_WITHIN: Duration = Duration::from_secs(15);
-/// Rows of a large database, of a MiB each, which one request may write.
-const LARGE_ROWS: u64 = 128;
-/// Longest that a restore takes, or the content of a branch.
+pub(crate) const KEPT_WITHIN: Duration = Duration::from_secs(15);
+/// Longest that a restore takes.
 const RESTORE_WAIT: Duration = Duration::from_secs(120);
 
 pub(crate) async fn run(
@@ -115,32 +114,16 @@ pub(crate) async fn run(
     place_orders(&client).await?;
     report("orders in the sample shop", ORDERS, before).await?;
 
-    large(&client, mib).await?;
+    Large::fill(&cluster.primary, mib << 20).await?;
+    quiet(std::slice::from_ref(&cluster.primary), KEPT_WITHIN).await?;
     println!("\n| a database of {mib} MiB | seconds | MiB/s |\n| --- | --- | --- |");
-    let line = |what, seconds: f64| {
-        println!("| {what} | {seconds:.2} | {:.0} |", mib as f64 / seconds);
-    };
-    let (read, written) = branch(&client, "present", None).await?;
-    line("a branch of the present answers its first query", read);
-    line("it answers its first write", written);
-    // A branch waits for what is being written to the history, which is now all of the first one.
-    tokio::time::sleep(KEPT_WITHIN).await;
-    // Rows from the beginning, the middle and the end: their old pages lie all over the history.
-    let large = client.database("large");
-    let past = large.prepare("SELECT 1").raw().await?.bookmark;
-    let past = past.context("an answer without a bookmark")?.parse()?;
-    let (middle, last) = (mib / 2, mib);
-    let mistake = format!("UPDATE t SET content = x'' WHERE rowid IN (1, {middle}, {last})");
-    large.exec(mistake).await?;
-    let (read, written) = branch(&client, "past", Some(past)).await?;
-    line("a branch of a past state answers its first query", read);
-    line("it answers its first write", written);
     let there = tempfile::tempdir_in(cluster.primary.data())?;
     let begun = Instant::now();
     restore(&program, &folder, there.path()).await?;
-    line(
-        "`tidemark restore --database`",
-        begun.elapsed().as_secs_f64(),
+    let seconds = begun.elapsed().as_secs_f64();
+    println!(
+        "| `tidemark restore --database` | {seconds:.2} | {:.0} |",
+        mib as f64 / seconds
     );
     Ok(())
 }
@@ -182,40 +165,10 @@ async fn kept_bytes(folder: &Path) -> anyhow::Result<u64> {
     bytes_of(folder)
 }
 
-/// Makes a database that is a little larger.
-async fn large(client: &Client, mib: u64) -> anyhow::Result<()> {
-    client.create_database("large").await?;
-    let database = client.database("large");
-    database.exec("CREATE TABLE t(content BLOB)").await?;
-    for _ in 0..mib.div_ceil(LARGE_ROWS) {
-        let sql = format!(
-            "WITH RECURSIVE n(i) AS (SELECT 1 UNION ALL SELECT i + 1 FROM n WHERE i < {LARGE_ROWS})
-             INSERT INTO t SELECT randomblob(1048576) FROM n"
-        );
-        database.exec(sql).await?;
-    }
-    Ok(())
-}
-
-/// Makes a branch of the large database. Returns the seconds from that request to the answer to its first query, and to its first
-/// write.
-async fn branch(client: &Client, name: &str, at: Option<Past>) -> anyhow::Result<(f64, f64)> {
-    let begun = Instant::now();
-    client.branch_database("large", name, at).await?;
-    let branch = client.database(name);
-    branch.prepare("SELECT count(*) FROM t").raw().await?;
-    let read = begun.elapsed();
-    // Each try waits for the content as long as its deadline allows.
-    while let Err(error) = branch.exec("INSERT INTO t VALUES (x'')").await {
-        anyhow::ensure!(begun.elapsed() < RESTORE_WAIT, error);
-    }
-    Ok((read.as_secs_f64(), begun.elapsed().as_secs_f64()))
-}
-
 /// Writes the newest state that is kept.
 async fn restore(program: &str, folder: &Path, to: &Path) -> anyhow::Result<()> {
     let restore = Command::new(program)
-        .args(["restore", "--database", "large", "--from"])
+        .args(["restore", "--database", NAME, "--from"])
         .arg(folder)
         .arg("--data")
         .arg(to)

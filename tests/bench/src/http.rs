@@ -145,11 +145,7 @@ pub(crate) async fn run(
             ),
         ]);
     }
-    let tables = format!(
-        "CREATE TABLE item(id INTEGER PRIMARY KEY, value INTEGER NOT NULL, note TEXT);
-         INSERT INTO item SELECT i, i * 7, 'a note of some length on item ' || i FROM generate_series(1, {ROWS}) AS i"
-    );
-    if let Some(server) = Postgres::start(&tables)?.map(Arc::new) {
+    if let Some(server) = Postgres::start(ROWS)?.map(Arc::new) {
         let same = |name, beside, by, last, statement: &str| {
             let transaction = format!("\\set id random(1, {last})\n{statement};\n");
             let server = Arc::clone(&server);
@@ -194,10 +190,6 @@ pub(crate) async fn run(
                 update,
             ),
         ]);
-    } else {
-        println!(
-            "PostgreSQL is not installed here (`apt install postgresql`), and not compared.\n"
-        );
     }
     // What the others are measured against stays.
     let wanted = |line: &Line| line.name.contains(only);
@@ -254,7 +246,7 @@ pub(crate) async fn run(
 /// A node of this program, with the table that is read and updated.
 async fn filled(program: &str, replicas: &[Place]) -> anyhow::Result<Cluster> {
     let cluster = Cluster::start(program, replicas).await;
-    fill(&cluster.primary).await?;
+    fill(&cluster.primary, ROWS).await?;
     Ok(cluster)
 }
 

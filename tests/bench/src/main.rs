@@ -12,6 +12,7 @@
 mod agreed;
 mod all;
 mod append;
+mod branch;
 mod catch_up;
 mod cell;
 mod density;
@@ -21,8 +22,10 @@ mod history;
 mod http;
 mod interference;
 mod lag;
+mod large;
 mod load;
 mod median;
+mod new_replica;
 mod paced;
 mod page;
 mod plot;
@@ -32,7 +35,10 @@ mod rate_limiter;
 mod read_your_writes;
 mod secured;
 mod server;
+mod sizes;
 mod steady;
+mod table;
+mod updates;
 mod workloads;
 mod world;
 
@@ -164,6 +170,14 @@ enum What {
     },
     /// Durable updates for a minute, with its checkpoints and cuts of the log: the tail of their latency.
     Steady(steady::Args),
+    /// Starting, waking, restoring three rows and catching up by one, on a small and on a large database.
+    Sizes(sizes::Args),
+    /// A branch of a large database until its first write, beside `cp` and `sync`, and the bytes that it writes.
+    Branch(branch::Args),
+    /// A new replica of a large, busy database, behind a narrow link that keeps breaking.
+    NewReplica(new_replica::Args),
+    /// Random one-row updates beside PostgreSQL's: rate, and bytes in the log, to the disk and between voters.
+    Updates(updates::Args),
     /// Start time and memory.
     Footprint,
     /// Many databases on one node, few of them in use: memory, start, first queries.
@@ -342,6 +356,10 @@ async fn main() -> anyhow::Result<()> {
         }
         What::ReadYourWrites { pairs, docs } => read_your_writes::run(pairs, &docs).await,
         What::RateLimiter { takes, page } => rate_limiter::run(takes, &page).await,
+        What::Sizes(args) => sizes::run(args).await,
+        What::Branch(args) => branch::run(args).await,
+        What::NewReplica(args) => new_replica::run(args).await,
+        What::Updates(args) => updates::run(args).await,
         What::Footprint => lag::footprint().await,
         What::Density {
             databases,

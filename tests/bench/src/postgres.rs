@@ -43,13 +43,18 @@ pub(crate) struct Postgres {
 }
 
 impl Postgres {
-    /// Starts one with these tables. `None`: it is not installed.
-    pub(crate) fn start(tables: &str) -> anyhow::Result<Option<Self>> {
-        let Ok(versions) = std::fs::read_dir(VERSIONS) else {
-            return Ok(None);
-        };
+    /// Starts one with the table of [`crate::cell::fill`]. `None`: it is not installed.
+    pub(crate) fn start(rows: u64) -> anyhow::Result<Option<Self>> {
+        let tables = format!(
+            "CREATE TABLE item(id INTEGER PRIMARY KEY, value INTEGER NOT NULL, note TEXT);
+             INSERT INTO item SELECT i, i * 7, 'a note of some length on item ' || i FROM generate_series(1, {rows}) AS i"
+        );
+        let versions = std::fs::read_dir(VERSIONS).into_iter().flatten();
         let versions = versions.filter_map(|version| Some(version.ok()?.path().join("bin")));
         let Some(programs) = versions.filter(|path| path.join("pgbench").exists()).max() else {
+            println!(
+                "PostgreSQL is not installed here (`apt install postgresql`), and not compared.\n"
+            );
             return Ok(None);
         };
         let home = tempfile::tempdir()?;
@@ -93,9 +98,16 @@ impl Postgres {
         done(
             server
                 .client("psql", By::Socket)
-                .args(["-qc", tables, "-c", "VACUUM ANALYZE"]),
+                .args(["-qc", &tables, "-c", "VACUUM ANALYZE"]),
         )?;
         Ok(Some(server))
+    }
+
+    /// Runs a query that returns one number.
+    pub(crate) fn number(&self, sql: &str) -> anyhow::Result<f64> {
+        Ok(done(self.client("psql", By::Socket).args(["-Atc", sql]))?
+            .trim()
+            .parse()?)
     }
 
     fn is_ready(&self) -> anyhow::Result<bool> {
@@ -197,9 +209,10 @@ fn as_user(program: &Path) -> Command {
     }
 }
 
-fn done(command: &mut Command) -> anyhow::Result<()> {
+/// Runs a command, and returns its output.
+fn done(command: &mut Command) -> anyhow::Result<String> {
     let output = command.output()?;
     let error = String::from_utf8_lossy(&output.stderr);
     anyhow::ensure!(output.status.success(), "{command:?}: {error}");
-    Ok(())
+    Ok(String::from_utf8_lossy(&output.stdout).into_owned())
 }

@@ -93,11 +93,30 @@ fn cpu(pid: u32) -> anyhow::Result<[f64; 2]> {
 
 /// Bytes that a process has written to files so far, whether they reached a disk yet or not.
 pub(crate) fn written_bytes(pid: u32) -> anyhow::Result<f64> {
+    io_counter(pid, "write_bytes: ")
+}
+
+/// Bytes that a process has read from files so far, also from the kernel's cache.
+pub(crate) fn read_bytes(pid: u32) -> anyhow::Result<f64> {
+    io_counter(pid, "rchar: ")
+}
+
+fn io_counter(pid: u32, name: &str) -> anyhow::Result<f64> {
     let io = std::fs::read_to_string(format!("/proc/{pid}/io"))?;
-    let figure = io
-        .lines()
-        .find_map(|line| line.strip_prefix("write_bytes: "));
+    let figure = io.lines().find_map(|line| line.strip_prefix(name));
     Ok(figure.unwrap_or("0").parse()?)
+}
+
+/// Syncs all files, and returns the bytes written so far to the device of the servers' files. It is NaN without a device.
+pub(crate) fn device_bytes() -> anyhow::Result<f64> {
+    rustix::fs::sync();
+    let device = rustix::fs::stat(std::env::temp_dir())?.st_dev;
+    let (major, minor) = (rustix::fs::major(device), rustix::fs::minor(device));
+    let stat = std::fs::read_to_string(format!("/sys/dev/block/{major}:{minor}/stat"));
+    let sectors = stat
+        .ok()
+        .and_then(|stat| stat.split_whitespace().nth(6)?.parse().ok());
+    Ok(sectors.unwrap_or(f64::NAN) * 512.0)
 }
 
 /// Resident memory of a process, in MiB.
