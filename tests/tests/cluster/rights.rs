@@ -5,7 +5,9 @@ use std::process::Command;
 use md5::{Digest, Md5};
 use reqwest::Method;
 use serde_json::{Value, json};
-use tidemark_tests::{Api, Cluster, Place, Reply};
+use tidemark_client::Client;
+use tidemark_protocol::cluster::CLUSTER_PATH;
+use tidemark_tests::{Api, Cluster, Node, Place, Reply, wait};
 
 use crate::PROGRAM;
 
@@ -233,4 +235,84 @@ async fn audit_trail_says_who_did_and_was_refused_what_and_has_no_secret() {
         assert!(!log.contains(secret), "{secret} in the log");
         assert!(!table.contains(secret), "{secret} in the table");
     }
+}
+
+/// The map takes its count from running totals, and the status from each database.
+#[tokio::test(flavor = "multi_thread")]
+async fn map_counts_the_commits_of_the_databases_that_a_token_sees() {
+    let files = tempfile::tempdir().expect("a directory");
+    let path = |name: &str| files.path().join(name).display().to_string();
+    let (private, public) = (path("private.pem"), path("public.pem"));
+    std::fs::write(&public, tidemark(&["key", "--out", &private])).expect("write the key");
+    let words = ["--token-key-file", &public, "--token", ADMINISTRATOR];
+    let mut cluster = Cluster::with_flags(PROGRAM, &[Place::near("WEUR")], &words).await;
+    let client = |node: &Node| {
+        Client::builder(node.url())
+            .token(ADMINISTRATOR)
+            .build()
+            .expect("a client")
+    };
+    let (primary, replica) = (client(&cluster.primary), client(&cluster.replicas[0]));
+    let commits = async |client: &Client| -> u64 {
+        let databases = client.node_status().await.expect("a status").databases;
+        databases.iter().map(|one| one.position.seq.0).sum()
+    };
+    let settled = async || {
+        let all = commits(&primary).await;
+        (commits(&replica).await == all).then_some(all)
+    };
+    let mut uuids = Vec::new();
+    for (name, writes) in [("shop", 1), ("shelf", 2), ("other", 4), ("short-lived", 3)] {
+        let made = primary.create_database(name).await.expect("made");
+        uuids.push(made.uuid.to_string());
+        for table in 0..writes {
+            let sql = format!("CREATE TABLE t{table}(a)");
+            primary.database(name).exec(sql).await.expect("written");
+        }
+    }
+    wait::soon("the replica has all", settled).await;
+    primary
+        .delete_database("short-lived")
+        .await
+        .expect("deleted");
+
+    let token = |words: &[&str]| tidemark(&[&["create", "--key", &private], words].concat());
+    let tokens = [
+        (ADMINISTRATOR.to_owned(), None),
+        (token(&["--read", "*"]), None),
+        (token(&["--read", "sh*"]), Some(3)),
+        (
+            token(&["--read", "shop", "--write", &uuids[0], "--read", &uuids[2]]),
+            Some(5),
+        ),
+        (token(&["--read", "short-lived"]), Some(0)),
+    ];
+    let check = async |node: &Node| {
+        let (api, client) = (node.api(), client(node));
+        for (token, expected) in &tokens {
+            let bearer = format!("Bearer {}", token.trim_end());
+            let headers = [("authorization", bearer.as_str())];
+            wait::soon(
+                &format!("{} counts {expected:?}", node.name()),
+                async || {
+                    let map = api.send(Method::GET, CLUSTER_PATH, &headers, "").await;
+                    let map = map.expect("the node answers").json["result"].take();
+                    let expected = expected.unwrap_or(commits(&client).await);
+                    (map["commits"] == expected).then_some(())
+                },
+            )
+            .await;
+        }
+    };
+    check(&cluster.primary).await;
+    wait::soon("the replica knows of the deletion", async || {
+        let databases = replica.node_status().await.expect("a status").databases;
+        (databases.len() == 4).then_some(())
+    })
+    .await;
+    // Without a leader, the replica draws the map itself.
+    cluster.primary.kill();
+    check(&cluster.replicas[0]).await;
+    cluster.primary.kill_and_restart().await;
+    check(&cluster.primary).await;
 }
