@@ -62,7 +62,7 @@ pub(crate) struct Args {
     #[arg(long, value_name = "HOW", default_value = "unconstrained")]
     session: Scope,
 
-    /// How long a request may take, retries included; .branch, .history, .preview and .restore have two minutes
+    /// How long a request may take, retries included; .branch, .history, .preview and .restore may take longer
     #[arg(long, value_name = "TIME", default_value = "30s", value_parser = humantime::parse_duration)]
     deadline: Duration,
 

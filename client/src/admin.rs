@@ -6,7 +6,7 @@ use reqwest::Method;
 use reqwest::header::HeaderMap;
 use serde::{Deserialize, Serialize};
 use tidemark_protocol::FailureKind;
-use tidemark_protocol::contract::{DEADLINE_MAX, Past};
+use tidemark_protocol::contract::{DEADLINE_MAX, LONG_WORK_MAX, Past};
 use tidemark_protocol::d1::{BranchBody, CreateBody, Envelope, ReadReplication, ReplicationMode};
 use tidemark_protocol::node::{NodeStatus, Verification};
 
@@ -119,8 +119,8 @@ impl Client {
     }
 
     /// Makes a database that begins with what `source`, a name or UUID, holds, or held at a moment. From then on the two are
-    /// independent. The node may have to copy the whole database first, so the deadline is two minutes instead of the client's.
-    /// Mostly a large branch can be read at once, and its writes wait until it is copied.
+    /// independent. The client's deadline does not apply: the call waits while the leader makes progress.
+    /// It returns when the branch takes writes.
     ///
     /// ```no_run
     /// # async fn example(client: tidemark_client::Client) -> Result<(), Box<dyn std::error::Error>> {
@@ -147,7 +147,7 @@ impl Client {
             timestamp,
         };
         let path = self.database_path(source, Some("branch"))?;
-        self.make(path, &branch, DEADLINE_MAX).await
+        self.make(path, &branch, LONG_WORK_MAX).await
     }
 
     /// Brings back a deleted database under a new UUID. A name means the database of that name that was deleted last.
@@ -158,7 +158,7 @@ impl Client {
     ) -> Result<DatabaseInfo, Error> {
         let path = self.database_path(name_or_uuid, Some("undelete"))?;
         let body = serde_json::json!({ "new_name": new_name });
-        self.make(path, &body, DEADLINE_MAX).await
+        self.make(path, &body, LONG_WORK_MAX).await
     }
 
     async fn make(

@@ -8,6 +8,7 @@ use std::error::Error as _;
 use std::io;
 use std::time::Duration;
 
+use tidemark_protocol::contract::DEADLINE_MAX;
 use tokio::time::sleep;
 
 use crate::client::Client;
@@ -19,16 +20,17 @@ const SILENCE: Duration = Duration::from_millis(500);
 const HEALTH_WAIT: Duration = Duration::from_secs(1);
 
 impl Client {
-    /// Resolves when the node gives no sign of life, if there are others to turn to.
+    /// Resolves when the node gives no sign of life. With no other node to turn to, that takes minutes, so it only ends a
+    /// call that has no deadline.
     pub(crate) async fn until_dead(&self, node: &NodeUrl) {
-        if self.nodes().count() < 2 {
-            return std::future::pending().await;
-        }
-        let url = format!("{node}/health");
+        let (silence, wait) = match self.nodes().count() {
+            ..2 => (DEADLINE_MAX, DEADLINE_MAX),
+            _ => (SILENCE, HEALTH_WAIT),
+        };
         loop {
-            sleep(SILENCE).await;
+            sleep(silence).await;
             // Any answer proves that the node is alive, so no token is needed.
-            let question = self.http().get(&url).timeout(HEALTH_WAIT);
+            let question = self.http().get(format!("{node}/health")).timeout(wait);
             if question.send().await.is_err_and(|error| is_silence(&error)) {
                 return;
             }

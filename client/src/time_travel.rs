@@ -2,7 +2,7 @@
 
 use reqwest::Method;
 use serde::Deserialize;
-use tidemark_protocol::contract::{DEADLINE_MAX, Past};
+use tidemark_protocol::contract::{DEADLINE_MAX, LONG_WORK_MAX, Past};
 use tidemark_protocol::node::{Difference, HistoryEntry, HistoryQuery};
 use tidemark_protocol::{Bookmark, Moment};
 
@@ -71,7 +71,7 @@ impl Client {
     }
 
     /// Says what a restore of a past state would change in a database, by table, and changes nothing. This reads
-    /// both states whole, so its deadline is two minutes instead of the client's.
+    /// both states whole. The client's deadline does not apply: the call waits while the leader makes progress.
     pub async fn preview_restore(
         &self,
         name_or_uuid: &str,
@@ -84,18 +84,19 @@ impl Client {
 
         let route = format!("preview?{}", parameter(to.into()));
         let mut call = self.time_travel(name_or_uuid, &route)?;
-        call.deadline = DEADLINE_MAX;
+        call.deadline = LONG_WORK_MAX;
         let preview: Preview = self.call(&call).await?.result()?;
         Ok(preview.differences)
     }
 
-    /// Brings a database back to a past state, as one more write. The deadline is two minutes instead of the client's.
+    /// Brings a database back to a past state, as one more write.
+    /// The client's deadline does not apply: the call waits while the leader makes progress.
     pub async fn restore_database(&self, name_or_uuid: &str, to: Past) -> Result<Restored, Error> {
         let route = format!("restore?{}", parameter(to.into()));
         let call = Call {
             method: Method::POST,
             effect: Effect::Possible,
-            deadline: DEADLINE_MAX,
+            deadline: LONG_WORK_MAX,
             ..self.time_travel(name_or_uuid, &route)?
         };
         self.call(&call).await?.result()

@@ -76,6 +76,14 @@ pub(crate) struct Call {
     pub(crate) enough: usize,
 }
 
+impl Call {
+    /// Whether the node gets no deadline, and works for as long as it makes progress. A try may then take the call's whole
+    /// time, but none begins after [`DEADLINE_MAX`].
+    fn is_open_ended(&self) -> bool {
+        self.deadline > DEADLINE_MAX
+    }
+}
+
 /// A successful answer.
 #[derive(Debug)]
 pub(crate) struct Reply {
@@ -161,7 +169,7 @@ enum Delivery {
 impl Client {
     /// Makes the call, within its deadline.
     pub(crate) async fn call(&self, call: &Call) -> Result<Reply, Error> {
-        let until = Instant::now() + call.deadline;
+        let until = Instant::now() + call.deadline.min(DEADLINE_MAX);
         let leaves_a_try = |wait| Instant::now() + wait + TRY_MIN < until;
         let (wait_min, wait_max) = self.backoff();
         let mut waits = ExponentialBuilder::default()
@@ -236,7 +244,10 @@ impl Client {
         attempts: u32,
     ) -> Result<Reply, FailedAttempt> {
         let node = self.nodes().preferred();
-        let left = until.saturating_duration_since(Instant::now());
+        let left = match call.is_open_ended() {
+            true => call.deadline,
+            false => until.saturating_duration_since(Instant::now()),
+        };
         let failed = |delivery, error| FailedAttempt {
             error,
             node: Arc::clone(&node),
@@ -355,8 +366,10 @@ impl Client {
             .request(call.method.clone(), format!("{node}{}", call.path))
             .headers(call.headers.clone())
             .header(ACCEPT_ENCODING, HeaderValue::from_static(ENCODING))
-            .header(DEADLINE, format!("{deadline_ms}ms"))
             .header(REQUEST_ID, call.request.to_string());
+        if !call.is_open_ended() {
+            request = request.header(DEADLINE, format!("{deadline_ms}ms"));
+        }
         if let Some(token) = self.authorization() {
             request = request.header(reqwest::header::AUTHORIZATION, token);
         }

@@ -117,9 +117,7 @@ async fn branch_and_preview_have_time_for_a_large_database() {
     let then = "2026-12-17T23:49:31Z".parse().unwrap();
     client.preview_restore("shop", then).await.unwrap();
     for asked in &server.requests()[..2] {
-        let told = asked.header("tidemark-deadline").unwrap();
-        let told_ms: u64 = told.trim_end_matches("ms").parse().unwrap();
-        assert!(told_ms > 60_000, "{}: {told}", asked.uri);
+        assert_eq!(asked.header("tidemark-deadline"), None, "{}", asked.uri);
     }
 }
 

@@ -8,7 +8,7 @@ use axum::response::Response;
 use bytes::Bytes;
 use tidemark_protocol::contract::{DEADLINE_DEFAULT, DEADLINE_MAX};
 use tidemark_protocol::node::DatabaseInfo;
-use tidemark_protocol::{DatabaseId, Failure};
+use tidemark_protocol::{DatabaseId, Failure, headers};
 
 use crate::gateway::Gateway;
 use crate::http::admission::HeldBody;
@@ -45,6 +45,18 @@ impl<'r> DatabaseCall<'r> {
         body: Body,
     ) -> Result<Self, Failure> {
         Self::read_within(DEADLINE_MAX, gateway, path, head, body).await
+    }
+
+    /// Like [`Self::read_long`], for work that the leader ends if it stands still. Only the request can limit its whole time.
+    pub(crate) async fn read_open_ended(
+        gateway: &'r Gateway,
+        path: DatabasePath,
+        head: &'r Parts,
+        body: Body,
+    ) -> Result<Self, Failure> {
+        let mut call = Self::read_long(gateway, path, head, body).await?;
+        call.options.is_open_ended = !head.headers.contains_key(headers::DEADLINE);
+        Ok(call)
     }
 
     async fn read_within(

@@ -1,1 +1,1 @@
-import{F as t,V as i,u as o,w as r}from"./chunk.js";var a=()=>import("./pages.js");t().page!=="query"&&a();var e=!1;o(async()=>{if(!e){e=!0;for(let m of[a,()=>import("./charts.js"),i])await m().catch(s=>console.error(s))}});r();
+import{G as t,W as i,v as o,x as r}from"./chunk.js";var a=()=>import("./pages.js");t().page!=="query"&&a();var e=!1;o(async()=>{if(!e){e=!0;for(let m of[a,()=>import("./charts.js"),i])await m().catch(s=>console.error(s))}});r();

@@ -10,8 +10,11 @@ export const databasesPath = (rest = ""): string => `/client/v4/accounts/${ACCOU
 
 export const databasePath = (name: string, rest = ""): string => databasesPath(`/${encodeURIComponent(name)}${rest}`);
 
-/** A restore or a copy of a large database takes a while. The node's deadline ends a little before the wait. */
+/** A question about a large database takes a while. The node's deadline ends a little before the wait. */
 export const PATIENT = { wait: 120_000, headers: { "tidemark-deadline": "115s" } };
+
+/** A restore or a copy of a large database takes a while. The node ends it if it stands still. */
+export const OPEN_ENDED = { wait: 24 * 3_600_000, headers: {} };
 
 /** What went wrong with a request, in the node's words if it had any. */
 export class ApiError extends Error {
@@ -144,9 +147,9 @@ export async function ask(path: string, options?: Sent): Promise<Reply & { resul
 }
 
 /** Posts JSON, and returns the result of the answer. */
-export async function post<Result>(path: string, body: object = {}): Promise<Result> {
-  const headers = { ...PATIENT.headers, "content-type": "application/json" };
-  return (await ask(path, { ...PATIENT, method: "POST", headers, body: JSON.stringify(body) })).result;
+export async function post<Result>(path: string, body: object = {}, time: Sent = PATIENT): Promise<Result> {
+  const headers = { ...time.headers, "content-type": "application/json" };
+  return (await ask(path, { ...time, method: "POST", headers, body: JSON.stringify(body) })).result;
 }
 
 function opened({ status, headers, text }: Reply, exact = false): unknown {

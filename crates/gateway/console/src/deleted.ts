@@ -1,6 +1,6 @@
 // Deletes databases, lists the deleted ones, and undeletes them.
 
-import { ask, databasePath, databasesPath, post } from "./api.js";
+import { ask, databasePath, databasesPath, OPEN_ENDED, post } from "./api.js";
 import { cluster } from "./cluster.js";
 import { confirmAction } from "./confirm.js";
 import { openCreated } from "./create.js";
@@ -54,7 +54,7 @@ function item({ uuid, name, deleted_at = "" }: Deleted): HTMLElement {
     event.preventDefault();
     void attempt(button, notice, async () => {
       const body = { new_name: field.value.trim() || undefined };
-      openCreated((await post<Deleted>(databasePath(uuid, "/undelete"), body)).name);
+      openCreated((await post<Deleted>(databasePath(uuid, "/undelete"), body, OPEN_ENDED)).name);
     });
   };
   const when = el("span.detail", { title: uuid }, `deleted ${localTime(new Date(deleted_at))}`);

@@ -1,7 +1,7 @@
 // The history page compares a past state with the present, restores it, undoes that, or creates a branch.
 
 import { address, go, href, onAddress } from "./address.js";
-import { ApiError, ask, databasePath, PATIENT, post } from "./api.js";
+import { ApiError, ask, databasePath, OPEN_ENDED, PATIENT, post } from "./api.js";
 import { onDatabases } from "./cluster.js";
 import { confirmAction } from "./confirm.js";
 import { openCreated } from "./create.js";
@@ -66,8 +66,12 @@ async function compare(name: string, at: string): Promise<void> {
   comparing = new AbortController();
   const stop = comparing.signal;
   const get = async (route: string, params: Record<string, string>) =>
-    (await ask(databasePath(name, `/time_travel/${route}?${new URLSearchParams(params)}`), { ...PATIENT, stop }))
-      .result;
+    (
+      await ask(databasePath(name, `/time_travel/${route}?${new URLSearchParams(params)}`), {
+        ...(route === "preview" ? OPEN_ENDED : PATIENT),
+        stop,
+      })
+    ).result;
   const note = (text: string) => el("li.hint", {}, text);
   try {
     const param = momentParam(at);
@@ -118,7 +122,7 @@ function askToRestore(bookmark: string | null, text: string): void {
   const key = undoKey();
   const act = async () => {
     const path = databasePath(name, `/time_travel/restore?${new URLSearchParams({ bookmark })}`);
-    const done = await post<{ bookmark: string; previous_bookmark: string }>(path).catch((error) => {
+    const done = await post<{ bookmark: string; previous_bookmark: string }>(path, {}, OPEN_ENDED).catch((error) => {
       if (!(error instanceof ApiError && error.mayHaveRun)) throw error;
       throw new Error(`${error.message}. The restore may have taken effect: reload the page and compare again.`);
     });
@@ -159,7 +163,7 @@ $("branch").addEventListener("submit", (event) => {
   if (!source) return;
   void attempt($("branch-create"), $("branch-notice"), async () => {
     const name = branchName.value.trim();
-    await post(databasePath(source, "/branch"), { name, bookmark: chosen ?? undefined });
+    await post(databasePath(source, "/branch"), { name, bookmark: chosen ?? undefined }, OPEN_ENDED);
     branchName.value = "";
     openCreated(name);
   });

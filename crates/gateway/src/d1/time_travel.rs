@@ -125,7 +125,7 @@ pub(crate) async fn history(gateway: Shared, path: DatabasePath, request: Reques
 pub(crate) async fn restore(gateway: Shared, path: DatabasePath, request: Request) -> Response {
     let (head, body) = request.into_parts();
     let work = async {
-        let call = DatabaseCall::read_long(&gateway, path, &head, body).await?;
+        let call = DatabaseCall::read_open_ended(&gateway, path, &head, body).await?;
         let to = wanted(asked(&head.uri)?)?;
         if let Some(response) = call.forward_write().await? {
             return Ok(response);
@@ -134,10 +134,10 @@ pub(crate) async fn restore(gateway: Shared, path: DatabasePath, request: Reques
             database: call.resolved()?,
             to,
             request: call.options.request,
-            deadline: call.options.remaining()?,
+            deadline: call.options.work_time()?,
         };
         let restored =
-            await_outcome(call.options.remaining()?, gateway.node.restore(restore)).await?;
+            await_outcome(call.options.work_time()?, gateway.node.restore(restore)).await?;
         let (past, previous) = (restored.past, restored.previous);
         let message = if restored.bookmark == previous {
             format!("The database is at bookmark {past} already: nothing was changed.")
@@ -168,7 +168,7 @@ struct Previewed {
 pub(crate) async fn preview(gateway: Shared, path: DatabasePath, request: Request) -> Response {
     let (head, body) = request.into_parts();
     let work = async {
-        let call = DatabaseCall::read_long(&gateway, path, &head, body).await?;
+        let call = DatabaseCall::read_open_ended(&gateway, path, &head, body).await?;
         let to = wanted(asked(&head.uri)?)?;
         if let Some(response) = call.route().forward_read(&head, &call.options).await? {
             return Ok(response);
@@ -176,7 +176,7 @@ pub(crate) async fn preview(gateway: Shared, path: DatabasePath, request: Reques
         let id = call.resolved()?;
         let preview = gateway
             .node
-            .preview(id, to, call.options.remaining()?)
+            .preview(id, to, call.options.work_time()?)
             .await?;
         let previewed = Previewed {
             bookmark: preview.past.to_string(),
@@ -192,7 +192,7 @@ pub(crate) async fn preview(gateway: Shared, path: DatabasePath, request: Reques
 pub(crate) async fn undelete(gateway: Shared, path: DatabasePath, request: Request) -> Response {
     let (head, body) = request.into_parts();
     let work = async {
-        let call = DatabaseCall::read_long(&gateway, path, &head, body).await?;
+        let call = DatabaseCall::read_open_ended(&gateway, path, &head, body).await?;
         let UndeleteBody { new_name } = UndeleteBody::parse(call.body())?;
         if let Some(response) = call.forward_write().await? {
             return Ok(response);
@@ -205,10 +205,10 @@ pub(crate) async fn undelete(gateway: Shared, path: DatabasePath, request: Reque
             database: id,
             new_name,
             request: call.options.request,
-            deadline: call.options.remaining()?,
+            deadline: call.options.work_time()?,
         };
         let made =
-            await_outcome(call.options.remaining()?, gateway.node.undelete(undelete)).await?;
+            await_outcome(call.options.work_time()?, gateway.node.undelete(undelete)).await?;
         Ok(envelope::success(&Database::from(made), None))
     };
     gateway.answer(Route::Create, &head, work).await
@@ -218,7 +218,7 @@ pub(crate) async fn undelete(gateway: Shared, path: DatabasePath, request: Reque
 pub(crate) async fn branch(gateway: Shared, path: DatabasePath, request: Request) -> Response {
     let (head, body) = request.into_parts();
     let work = async {
-        let call = DatabaseCall::read_long(&gateway, path, &head, body).await?;
+        let call = DatabaseCall::read_open_ended(&gateway, path, &head, body).await?;
         let asked = BranchBody::parse(call.body())?;
         let name = asked.name()?.to_owned();
         let at = past_state(asked.bookmark, asked.timestamp)?;
@@ -230,9 +230,9 @@ pub(crate) async fn branch(gateway: Shared, path: DatabasePath, request: Request
             at,
             name,
             request: call.options.request,
-            deadline: call.options.remaining()?,
+            deadline: call.options.work_time()?,
         };
-        let made = await_outcome(call.options.remaining()?, gateway.node.branch(branch)).await?;
+        let made = await_outcome(call.options.work_time()?, gateway.node.branch(branch)).await?;
         Ok(envelope::success(&Database::from(made), None))
     };
     gateway.answer(Route::TimeTravel, &head, work).await

@@ -5,7 +5,9 @@ use std::time::Duration;
 
 use axum::http::{HeaderMap, HeaderValue};
 use tidemark_host::Deadline;
-use tidemark_protocol::contract::{DEADLINE_DEFAULT, DEADLINE_MAX, ReadWish, ReadWishError};
+use tidemark_protocol::contract::{
+    DEADLINE_DEFAULT, DEADLINE_MAX, LONG_WORK_MAX, ReadWish, ReadWishError,
+};
 use tidemark_protocol::render::ValueForm;
 use tidemark_protocol::{
     Failure, FailureKind, Freshness, OnMiss, ReadContract, RequestId, headers,
@@ -27,6 +29,8 @@ pub(crate) struct RequestOptions {
     pub(crate) form: ValueForm,
     /// Another node forwarded the request to this one.
     pub(crate) forwarded: bool,
+    /// The deadline only bounds the way to the leader, which then works for as long as it makes progress.
+    pub(crate) is_open_ended: bool,
 }
 
 impl RequestOptions {
@@ -60,6 +64,7 @@ impl RequestOptions {
                 request: None,
                 form: ValueForm::default(),
                 forwarded: false,
+                is_open_ended: false,
             });
         }
         let (read, freshness) = contract(session, wish(from)?)?;
@@ -88,6 +93,7 @@ impl RequestOptions {
             request,
             form,
             forwarded: from.contains_key(headers::FORWARDED_BY),
+            is_open_ended: false,
         })
     }
 
@@ -99,6 +105,15 @@ impl RequestOptions {
         } else {
             Ok(remaining)
         }
+    }
+
+    /// Returns the time that the leader gets for its work, and fails if the deadline has passed.
+    pub(crate) fn work_time(&self) -> Result<Duration, Failure> {
+        let remaining = self.remaining()?;
+        Ok(match self.is_open_ended {
+            true => LONG_WORK_MAX,
+            false => remaining,
+        })
     }
 
     /// Waits for `work` until the deadline. It must change nothing, since a timeout claims that nothing ran.

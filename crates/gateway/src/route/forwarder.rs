@@ -196,7 +196,7 @@ impl Forwarder {
         outgoing: &Outgoing<'_>,
         options: &RequestOptions,
     ) -> Result<Forwarded, ForwardError> {
-        let remaining = options.remaining()?;
+        let remaining = options.work_time()?;
         if let Err(refusal) = check_accepted(route.node, upstream) {
             return Ok(Forwarded::NotRun(Err(refusal)));
         }
@@ -209,6 +209,9 @@ impl Forwarder {
         let (effect, id) = (*effect, *id);
         let span = trace::forward(upstream, id);
         let mut headers = self.outgoing_headers(route, &span, &head.headers, id, remaining);
+        if options.is_open_ended {
+            headers.remove(DEADLINE);
+        }
         // This node has decoded the body.
         headers.remove(CONTENT_ENCODING);
         crc::add_to_request(head, &mut headers, Some(body));

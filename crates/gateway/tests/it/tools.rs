@@ -299,3 +299,18 @@ async fn graphql_that_is_none_is_refused_in_its_own_form() {
     let got = server.post("/client/v4/graphql", "{").await;
     got.failure(400, 7400, "bad_request");
 }
+
+#[tokio::test]
+async fn restore_has_a_deadline_only_if_it_names_one() {
+    let server = Server::leading().await;
+    let replica = Server::start(Double::following(&server.base)).await;
+    let path = format!("{DATABASES}/{KNOWN}/time_travel/restore?timestamp=1793491200");
+    let time = || server.node.restored().pop().expect("a restore").deadline;
+    for asked in [&server, &replica] {
+        asked.post(&path, "").await.result();
+        assert_eq!(time(), tidemark_protocol::contract::LONG_WORK_MAX);
+        let limited = asked.post(&path, "").header("tidemark-deadline", "50s");
+        limited.await.result();
+        assert!(time().as_secs() <= 50);
+    }
+}

@@ -11,6 +11,7 @@ use axum::extract::Request;
 use axum::response::Response;
 use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
+use tidemark_protocol::contract::LONG_WORK_MAX;
 use tidemark_protocol::convert::{Conversion, FileFormat, OutputFile};
 use tidemark_protocol::dump::{DumpOptions, DumpOutput};
 use tidemark_protocol::{Bookmark, DatabaseId, Failure, FailureKind, Freshness, Moment};
@@ -342,16 +343,15 @@ async fn write(
         })
     };
     let (node, Content { options, past }) = (&gateway.node, content);
+    // The leader ends the export of a past state if it stands still.
+    let limit = past.map_or(RUN_MAX, |_| LONG_WORK_MAX);
     let export = async {
         match past {
-            Some(at) => {
-                node.export_past(database, at, options, RUN_MAX, output)
-                    .await
-            }
-            None => node.export(database, options, RUN_MAX, output).await,
+            Some(at) => node.export_past(database, at, options, limit, output).await,
+            None => node.export(database, options, limit, output).await,
         }
     };
-    let exported = await_outcome(RUN_MAX, export).await;
+    let exported = await_outcome(limit, export).await;
     let Sink { writer, error, .. } = std::mem::take(&mut *sink.lock());
     if let Some(error) = error {
         return Err(error.into());
