@@ -1,5 +1,6 @@
 //! Files that a voter reads at its start, and images of databases that voters send each other.
 
+use tidemark_archive::block::BlockIndex;
 use tidemark_consensus::fuzzing as consensus;
 use tidemark_primary::fuzzing;
 
@@ -20,6 +21,7 @@ pub fn check(bytes: &[u8]) {
     let [which, bytes @ ..] = bytes else {
         return;
     };
+    bounded(bytes.len(), 64, || block_index(bytes));
     bounded(bytes.len(), 64, || match which % 5 {
         CHAIN => {
             consensus::manifest(bytes);
@@ -38,6 +40,17 @@ pub fn check(bytes: &[u8]) {
         IMAGE => image(bytes),
         _ => image(&messages(bytes)),
     });
+}
+
+/// Any input also serves as the body of the index of a block of the history.
+fn block_index(body: &[u8]) {
+    let length = u32::try_from(body.len()).expect("inputs are short");
+    let prefix = [0x184D_2A50, length].map(u32::to_le_bytes);
+    let bytes = [prefix.as_flattened(), &sealed::at_the_end(body)].concat();
+    let read = |bytes: &[u8]| BlockIndex::read(bytes).expect("it has its prefix");
+    if let Some(index) = read(&bytes) {
+        assert_eq!(read(&index.encode()), Some(index));
+    }
 }
 
 /// However it comes in, it has the same pieces.

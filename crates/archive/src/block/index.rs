@@ -151,6 +151,18 @@ mod tests {
     use super::*;
 
     #[test]
+    fn stored_index_is_read() {
+        let golden = include_bytes!("../../testdata/block-index-1");
+        let frames = [(0, 500), (256, 9000)].map(|(first, offset)| Frame { first, offset });
+        let index = BlockIndex {
+            runs: vec![1..=1, 200..=499],
+            frames: frames.into(),
+        };
+        assert_eq!(index.encode(), golden);
+        assert_eq!(BlockIndex::read(&golden[..]).unwrap(), Some(index));
+    }
+
+    #[test]
     fn any_bytes_with_the_right_crc_are_read_or_refused() {
         let mut random = fastrand::Rng::with_seed(1);
         let mut refused = 0;

@@ -43,3 +43,21 @@ pub(super) fn read(file: &File, pages: u32) -> io::Result<Vec<u64>> {
     }
     Ok(offsets)
 }
+
+#[cfg(test)]
+mod tests {
+    use std::io::Write;
+
+    use super::*;
+
+    #[test]
+    fn stored_index_is_read_only_for_an_image_of_its_size() -> io::Result<()> {
+        let mut file = tempfile::tempfile()?;
+        file.write_all(include_bytes!("../../testdata/image-index-1"))?;
+        assert_eq!(read(&file, 2049)?, [70_000, 5 << 32]);
+        for pages in [0, 1, 2048, 3073, u32::MAX] {
+            assert!(read(&file, pages)?.is_empty());
+        }
+        Ok(())
+    }
+}

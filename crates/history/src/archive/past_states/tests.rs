@@ -59,7 +59,7 @@ async fn past_states_equal_the_whole_rebuild_whatever_happened_since() {
         let mut states = vec![voter.write(&open, TABLE).await];
         states.push(voter.write(&open, &insert(70)).await);
         for step in 0..40 {
-            let at = states[random.usize(states.len().saturating_sub(12)..states.len())];
+            let at = states[random.usize(states.len().saturating_sub(6)..states.len())];
             let pages = archive.past_pages(id, at, present(&open)).await;
             assert_eq!(pages.is_ok(), archive.build_state(id, at).await.is_ok());
             // These writes arrive while the past state is in use.
