@@ -271,6 +271,11 @@ impl Appender {
         })
     }
 
+    /// Returns where the last segment begins.
+    pub fn start(&self) -> &Start {
+        &self.start
+    }
+
     /// Continues in a new segment.
     pub fn rotate(self) -> Result<Self, ArchiveError> {
         let start = Start {

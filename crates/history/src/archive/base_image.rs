@@ -37,8 +37,8 @@ const MARKER: &str = "imageless";
 pub(super) enum Continuity {
     /// The transaction follows the end of the history, or is in it already.
     Continues(Appender),
-    /// The history ends elsewhere, at this time.
-    Broken { clock_ms: u64 },
+    /// The history ends elsewhere, at this time, or lacks its image. It can begin again at `base`.
+    Broken { base: Position, clock_ms: u64 },
 }
 
 impl Archive {
@@ -73,23 +73,23 @@ impl Archive {
         }
         let directory = self.directory(database);
         let since_ms = self.shared.coverage.lock().since_ms.min(newest_ms);
-        let start = move |clock_ms: u64| Start {
+        let start = move |base, clock_ms: u64| Start {
             database,
             base,
             clock_ms: clock_ms.max(since_ms),
         };
         let found = self.on_thread(move || match continuity(&directory, base, next)? {
-            Continuity::Broken { clock_ms } if base == genesis_position() => {
-                Appender::begin(&directory, start(clock_ms)).map(Continuity::Continues)
+            Continuity::Broken { base, clock_ms } if base == genesis_position() => {
+                Appender::begin(&directory, start(base, clock_ms)).map(Continuity::Continues)
             }
             found @ (Continuity::Continues(_) | Continuity::Broken { .. }) => Ok(found),
         });
-        let clock_ms = match found.await?? {
+        let (base, clock_ms) = match found.await?? {
             Continuity::Continues(end) => {
                 self.continue_at(database, end);
                 return Ok(());
             }
-            Continuity::Broken { clock_ms } => clock_ms,
+            Continuity::Broken { base, clock_ms } => (base, clock_ms),
         };
         let is_small = open.database().file_size() <= SMALL_BYTES_MAX;
         let permit = match Arc::clone(&self.images).try_acquire_owned() {
@@ -119,7 +119,7 @@ impl Archive {
                 return Err(HistoryError::Busy);
             }
             let marker = mark(&directory, base)?;
-            let end = Appender::begin(&directory, start(clock_ms))?;
+            let end = Appender::begin(&directory, start(base, clock_ms))?;
             Ok((pinned, marker, end))
         });
         let (pinned, marker, end) = begun.await??;
@@ -214,7 +214,7 @@ pub(super) fn continuity(
     next: Position,
 ) -> Result<Continuity, ArchiveError> {
     let Some(end) = Appender::open(directory, &base)? else {
-        return Ok(Continuity::Broken { clock_ms: 0 });
+        return Ok(Continuity::Broken { base, clock_ms: 0 });
     };
     // After a restart the log replays transactions that the history may have already.
     let joins = end.last() == base || end.last().reached(&next);
@@ -222,6 +222,8 @@ pub(super) fn continuity(
         Continuity::Continues(end)
     } else {
         Continuity::Broken {
+            // A replay may begin before the last segment. A new segment there would not count as the history's end.
+            base: std::cmp::max_by(end.start().base, base, Position::age),
             clock_ms: end.clock_ms(),
         }
     })

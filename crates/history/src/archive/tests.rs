@@ -7,7 +7,7 @@ use tidemark_engine::Options;
 use tidemark_protocol::Incarnation;
 
 use super::{FOLDER, history_is_whole};
-use crate::test_voter::{TABLE, Voter, open_archive};
+use crate::test_voter::{INSERT, TABLE, Voter, open_archive};
 
 /// At stake: when all nodes are lost, an image is all that is left of an idle database.
 #[tokio::test(flavor = "multi_thread")]
@@ -26,6 +26,24 @@ async fn idle_database_is_in_the_history_as_well() {
     assert!(history_is_whole(&folder).unwrap());
     let newest = archive.read(id, |history| Ok(history.stretches().last().copied()));
     assert_eq!(newest.await.unwrap().unwrap().restorable, Some(position));
+}
+
+/// At stake: an undeletion takes the end of the history for the last state.
+#[tokio::test(flavor = "multi_thread")]
+async fn replay_after_an_unfinished_image_continues_at_the_end() {
+    let home = tempfile::tempdir().unwrap();
+    let voter = Voter::start(home.path()).await;
+    let (archive, orders) = (&voter.archive, voter.create(None).await);
+    let first = voter.write(&orders, TABLE).await;
+    let second = voter.write(&orders, INSERT).await;
+    voter.rotate(&orders).await;
+    archive.restart(orders.id(), second).await.unwrap();
+    let replayed = archive.begin(orders.clone(), first, second, 0);
+    replayed.await.unwrap();
+    let third = voter.write(&orders, INSERT).await;
+    let kept = archive.read(orders.id(), |history| Ok(history.stretches()));
+    let ends = Vec::from_iter(kept.await.unwrap().iter().map(|it| it.last));
+    assert_eq!(ends, [third]);
 }
 
 /// At stake: a state that takes longer to make than a query may wait could never be read.
