@@ -4,6 +4,7 @@
 //! databases that were deleted.
 
 mod database_info;
+pub(crate) mod last_positions;
 mod pending_branch;
 mod statements;
 

@@ -29,9 +29,7 @@ impl Leader<'_> {
             return Err(no_database(database));
         }
         let delete = statement("DELETE FROM databases WHERE uuid = ?", [text(database)]);
-        let mut statements = self
-            .record_deletion(database)
-            .map_or_else(Vec::new, Vec::from);
+        let mut statements = self.record_deletion(database).unwrap_or_default();
         statements.push(delete);
         statements.extend(listed.then(|| remove_setting(ORIGIN, database)));
         // A retry that names a newer database of the same name deletes nothing, because its first try counts.

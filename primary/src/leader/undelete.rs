@@ -14,7 +14,7 @@ use tidemark_protocol::{Catalogue, DatabaseId, Failure, FailureKind, Seq, Statem
 
 use super::Leader;
 use super::create::{NewDatabase, Plan, with_settings_of};
-use crate::catalogue::{remove_setting, set_setting};
+use crate::catalogue::{last_positions, remove_setting, set_setting};
 use crate::failures::{no_database, within};
 use crate::standstill::one_step;
 
@@ -45,10 +45,11 @@ impl Leader<'_> {
             return Ok(Plan::Done(created));
         }
         let content = match self.history.last_stretch(database).await? {
-            Some(kept) => Some(Origin {
-                database,
-                position: kept.last,
-            }),
+            Some(kept) => {
+                let position = kept.last;
+                self.history.check_is_last(database, position).await?;
+                Some(Origin { database, position })
+            }
             None if deleted.was_empty => None,
             None => return Err(no_database(database)),
         };
@@ -96,11 +97,12 @@ impl Leader<'_> {
     }
 
     /// Returns the statements that record a deletion, if the database is listed and history is kept.
-    pub(super) fn record_deletion(&self, database: DatabaseId) -> Option<[Statement; 3]> {
+    pub(super) fn record_deletion(&self, database: DatabaseId) -> Option<Vec<Statement>> {
         self.history.archive.as_ref()?;
         let catalogue = self.catalogue.get()?;
         let origin = catalogue.origin(database);
-        let is_unwritten = match self.databases.position(database) {
+        let last = self.databases.position(database);
+        let is_unwritten = match last {
             Some(position) => position.seq == Seq::ZERO,
             None => !self.databases.has(database),
         };
@@ -110,7 +112,12 @@ impl Leader<'_> {
             deleted_ms: self.now_ms(),
             was_empty: is_unwritten && origin.is_none(),
         };
-        Some(deletion.record(self.records_horizon_ms()))
+        let (now_ms, horizon_ms) = (deletion.deleted_ms, self.records_horizon_ms());
+        let mut statements = Vec::from(deletion.record(horizon_ms));
+        if let Some(last) = last.filter(|_| !is_unwritten) {
+            statements.extend(last_positions::record(database, last, now_ms, horizon_ms));
+        }
+        Some(statements)
     }
 
     /// Deletions and undeletions before this time are forgotten.
@@ -143,6 +150,34 @@ mod tests {
 
     use super::*;
     use crate::testing::{DEADLINE, TABLE, Ticking, database, serving_after, start_by, write};
+
+    #[tokio::test(flavor = "multi_thread")]
+    async fn history_that_lacks_the_last_write_is_not_undeleted() {
+        let home = tempfile::tempdir().unwrap();
+        let primary = start_by(home.path(), Arc::new(Ticking::default())).await;
+        let handle = database(&primary).await;
+        let (database, term) = (handle.id(), serving_after(&primary, Term(0)).await);
+        let archive = primary.history.archive().unwrap();
+        let segment = format!("archive/{database}/00000001-0000000000000000.log");
+        let segment = home.path().join(segment);
+        write(&handle, TABLE, term).await.unwrap();
+        archive.sync(None).await;
+        let early = std::fs::read(&segment).unwrap();
+        write(&handle, "CREATE TABLE u(n)", term).await.unwrap();
+        archive.sync(None).await;
+        drop(handle);
+        primary.delete(database, None).await.unwrap();
+        std::fs::write(&segment, early).unwrap();
+        let undelete = Undelete {
+            database,
+            new_name: None,
+            request: None,
+            deadline: DEADLINE,
+        };
+        let refused = primary.undelete(undelete).await.unwrap_err().message;
+        assert!(refused.contains("lacks the last writes"), "{refused}");
+        primary.stop().await;
+    }
 
     /// Every node reads all settings after a change of the catalogue, so they must not pile up.
     #[tokio::test(flavor = "multi_thread")]

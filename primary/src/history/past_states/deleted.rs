@@ -10,11 +10,11 @@ use tidemark_history::HistoryError;
 use tidemark_host::timestamp;
 use tidemark_protocol::catalogue::Deletion;
 use tidemark_protocol::node::DeletedDatabase;
-use tidemark_protocol::{DatabaseId, Failure, FailureKind};
+use tidemark_protocol::{DatabaseId, Failure, FailureKind, Position};
 use tokio::time::{sleep, timeout};
 
 use super::{PastStates, still_fetching};
-use crate::catalogue::{read_deletions, read_whole};
+use crate::catalogue::{last_positions, read_deletions, read_whole};
 use crate::failures::no_database;
 
 /// How long to wait until the catalogue lists a database that has files here.
@@ -40,6 +40,25 @@ impl PastStates {
                 "the last state of database {database}"
             ))),
         }
+    }
+
+    /// Fails if a deleted database had a later state than `kept`, with which its history ends here.
+    pub(crate) async fn check_is_last(
+        &self,
+        database: DatabaseId,
+        kept: Position,
+    ) -> Result<(), Failure> {
+        let handle = self.databases.handle(DatabaseId::CATALOGUE).await?;
+        let ask = move || last_positions::went_beyond(handle.database(), database, kept);
+        let went_beyond = self.databases.context.on_sql_thread(ask).await?;
+        if !went_beyond.map_err(unreadable)? {
+            return Ok(());
+        }
+        let text = format!(
+            "the leader's history lacks the last writes to database {database}: it ends at {kept}. Try again when another \
+             voter leads, or get what is kept as a file with `tidemark restore --database {database}`"
+        );
+        Err(Failure::new(FailureKind::BadRequest, text))
     }
 
     /// The jurisdiction of a database, whether or not it was deleted.
