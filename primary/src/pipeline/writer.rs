@@ -440,6 +440,7 @@ impl Writer {
         self.meter.overlay(self.owner.overlay_bytes());
         if let Err(error) = outcome {
             // The log has the transactions and the files do not, so no request may be answered from the files.
+            let was_damaged = handle.is_damaged();
             handle.mark_damaged();
             self.context.metrics.damaged();
             self.fail_all(|entry| unknown(entry.request, "the database's files failed"));
@@ -448,6 +449,8 @@ impl Writer {
                 ApplyFailure::Files(error) => {
                     self.context.fail(format!("database {database}: {error}"))
                 }
+                // Its repair is under way, and was reported.
+                ApplyFailure::Content(_) if was_damaged => {}
                 // A restart would not help.
                 ApplyFailure::Content(error) => {
                     tracing::error!(%database, %error, "committed transactions do not fit this copy");
