@@ -11,7 +11,7 @@ use std::time::Duration;
 
 use anyhow::{Context as _, bail, ensure};
 use tidemark_archive::{Appender, Start};
-use tidemark_consensus::RestoredRequests;
+use tidemark_consensus::{RestoredRequests, is_copy};
 use tidemark_engine::Prepared;
 use tidemark_host::SystemClock;
 use tidemark_protocol::env::Clock;
@@ -331,7 +331,9 @@ fn keep_replayed(found: &Found<'_>, directory: &Path) -> anyhow::Result<()> {
         .collect();
     let last = by_end.get(&found.proved.position);
     let way = std::iter::successors(last, |logged| by_end.get(&logged.header.base));
-    let way: Vec<_> = way.collect();
+    let mut way: Vec<_> = way.collect();
+    // The first record of a copied branch has no pages, so no history may begin with it.
+    way.pop_if(|first| first.read().is_ok_and(|record| is_copy(&record)));
     let Some(first) = way.last() else {
         return Ok(());
     };

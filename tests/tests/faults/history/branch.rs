@@ -342,12 +342,13 @@ async fn copy_that_a_crash_cut_short_is_removed_and_a_whole_one_is_recovered() {
     let home = tempfile::tempdir_in(data.parent().expect("a home")).expect("a directory");
     let (lost, files) = (home.path().join("data"), home.path().join("files"));
     std::fs::rename(&data, &lost).expect("keep the disk");
-    restore_out_of(
-        &lost.join("archive"),
-        &files,
-        &["--database", "copy", "--at", "1.1"],
-    )
-    .expect("a file");
+    let first = ["--database", "copy", "--at", "1.1"];
+    restore_out_of(&lost.join("archive"), &files, &first).expect("a file");
+    let recovered = home.path().join("recovered");
+    restore_out_of(&lost, &recovered, &[]).expect("a cluster");
+    let inherited = recovered.join("archive").join(super::text(&uuid));
+    let image = inherited.join("00000001-0000000000000001.image");
+    assert!(image.exists(), "the new cell has the branch's first state");
     assert!(
         std::fs::metadata(files.join("copy.db"))
             .expect("the file")
