@@ -20,9 +20,9 @@ const LEADER: &[&str] = &[
     "primary::before_answer",
 ];
 /// Of any voter while others write.
-const VOTER: &[&str] = &[
-    "log::before_append",
-    "log::after_flush",
+const VOTER: &[&str] = &["log::before_append", "log::after_flush"];
+/// Of any voter that writes applied pages. A busy one does so when it stops, at the latest.
+const WAL: &[&str] = &[
     "engine-before-journal",
     "engine-before-inject",
     "engine-after-inject",
@@ -163,6 +163,17 @@ async fn voters_that_die_anywhere_on_the_path_of_a_write_lose_nothing() {
             cell.voters[at].dies_at(name, PATIENCE).await;
             workload.progress(PROGRESS, PATIENCE).await;
             revive(&mut cell.voters[at]).await;
+        }
+        for name in WAL {
+            workload.progress(PROGRESS, PATIENCE).await;
+            let (leader, at) = (cell.leader().await, random.usize(..3));
+            workload.fault((at == leader).then_some(leader));
+            let voter = &mut cell.voters[at];
+            voter.set_point(&Point::Crash { name, nth: 1 }).await;
+            workload.progress(PROGRESS, PATIENCE).await;
+            signal(voter.pid(), "TERM");
+            voter.dies_at(name, PATIENCE).await;
+            revive(voter).await;
         }
         for name in ELECTION {
             workload.progress(PROGRESS, PATIENCE).await;
@@ -394,7 +405,7 @@ fn every_point_has_its_test() {
     found.sort_unstable();
     found.dedup();
     let lists = [
-        LEADER, VOTER, ELECTION, CHECKPOINT, CUT, SEGMENT, INSTALL, REPLICA, RESYNC, MEMBERS,
+        LEADER, VOTER, WAL, ELECTION, CHECKPOINT, CUT, SEGMENT, INSTALL, REPLICA, RESYNC, MEMBERS,
         REMOVAL, BEGIN, BRANCH,
     ];
     let mut known: Vec<_> = lists.concat().into_iter().map(str::to_owned).collect();
