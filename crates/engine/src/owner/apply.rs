@@ -134,13 +134,15 @@ impl Owner {
     pub fn replay(&mut self, transaction: &Transaction) -> Result<Option<Position>, EngineError> {
         self.check_poison()?;
         self.roll_back_open()?;
-        if self.acknowledged.is_some() || transaction.header().database != self.shared.id {
+        // Marked files never get a position, and a few pages of a larger state would keep them from opening.
+        let is_foreign = transaction.header().database != self.shared.id;
+        if self.acknowledged.is_some() || self.is_marked || is_foreign {
             return Ok(self.acknowledged);
         }
         let next = transaction.header().next;
         let change = Change::of(transaction);
         self.tip.advance(&self.shared.known.read().newest, &change);
-        let fits = self.tip.checksum() == next.checksum && !self.is_marked;
+        let fits = self.tip.checksum() == next.checksum;
         let position = fits.then_some(next);
         self.journal_before(&next)?;
         self.lock()?.invalidate();

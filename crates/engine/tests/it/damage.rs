@@ -222,3 +222,16 @@ fn sound_files_raise_no_alarm_under_writes_checkpoints_and_old_snapshots() {
         assert_eq!(written.unwrap().database.damage(), None);
     });
 }
+
+/// At stake: a voter that restarts before the repair could not open the database, and would not start.
+#[test]
+fn marked_copy_still_opens_after_a_replay() {
+    let mut node = Node::new();
+    node.commit("CREATE TABLE t(a); INSERT INTO t VALUES(zeroblob(100000))");
+    let logged = node.commit("INSERT INTO t VALUES(1)");
+    let (path, closed) = (node.path.clone(), node.closed());
+    tidemark_engine::mark_damaged(&path, "a test").unwrap();
+    let mut node = closed.open_again();
+    assert_eq!(node.owner.replay(&logged).unwrap(), None);
+    assert_eq!(node.reopen().owner.position(), None);
+}
