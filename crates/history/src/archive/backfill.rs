@@ -266,7 +266,10 @@ impl Archive {
             Ok((own.clone(), own.missing_ranges(horizon_ms, later)))
         });
         let (own, missing_ranges) = own.await?;
-        if missing_ranges.is_empty() {
+        // A deletion ends an unfinished image, and no later one can follow.
+        let newest = own.stretches().pop().filter(|_| !databases.has(database));
+        let lacks_image = newest.is_some_and(|newest| newest.restorable.is_none());
+        if missing_ranges.is_empty() && !lacks_image {
             return Ok(());
         }
         let listing = peer.listing(database).await?;
@@ -279,7 +282,8 @@ impl Archive {
             })
         };
         let segments: Vec<_> = listing.file_infos().filter(is_wanted).collect();
-        if segments.is_empty() || listing.deleted_ms.is_some_and(|ms| ms <= horizon_ms) {
+        let is_expired = listing.deleted_ms.is_some_and(|ms| ms <= horizon_ms);
+        if (segments.is_empty() && !lacks_image) || is_expired {
             return Ok(());
         }
         let ended = end(&own);
