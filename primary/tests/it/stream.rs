@@ -236,6 +236,36 @@ async fn small_image_and_transactions_pass_a_large_image() {
     primary.stop().await;
 }
 
+/// At stake: no connection lasts for the whole transaction, and the replica never gets past it.
+#[tokio::test(flavor = "multi_thread")]
+async fn replica_that_comes_back_before_a_large_transaction_gets_an_image_if_that_resumes() {
+    let directory = tempfile::tempdir().unwrap();
+    let primary = start(directory.path()).await;
+    let (address, server) = serve(&primary).await;
+    for (node, words, mib, is_image) in [
+        (7, RESUMES, 5, true),
+        (8, RESUMES, 1, false),
+        (9, "", 5, false),
+    ] {
+        let database = create(&primary, &format!("shop{node}")).await;
+        let rows = vec!["SELECT zeroblob(1 << 20) AS v"; mib].join(" UNION ALL ");
+        let sql = format!("CREATE TABLE t AS {rows}");
+        run(&primary, request(database, &sql, &[])).await.unwrap();
+        let mut follower = Follower::connect(address, node, words).await;
+        // The feed has the transaction once a probe is answered.
+        follower.ask(1).await;
+        let position = Some(tidemark_engine::genesis_position());
+        let follow = ReplicaMessage::Follow { database, position };
+        follower.say(follow).await;
+        let sent = follower.ask(2).await;
+        let wish = SourceMessage::NeedHashes { database };
+        assert_eq!(sent.contains(&wish), is_image);
+        assert_eq!(transactions(&sent, database), usize::from(!is_image));
+    }
+    server.abort();
+    primary.stop().await;
+}
+
 /// An image that is packed on another thread, and transactions that change a row of a page that was sent before.
 #[tokio::test(flavor = "multi_thread")]
 async fn packed_stream_says_the_same_in_fewer_bytes() {

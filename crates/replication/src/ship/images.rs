@@ -12,12 +12,15 @@ use tokio::sync::mpsc;
 use tokio::time::{sleep, timeout};
 
 use super::{ImageSender, Shipper};
+use crate::feed::After;
 use crate::stream::SourceMessage;
 
 /// Images that are made at once. A replica asks for no more.
 const IMAGES_MAX: usize = 32;
 /// The most messages of an image that wait for the connection.
 const MESSAGES_AHEAD: usize = 4;
+/// A larger transaction may take longer than a connection lasts.
+const LARGE_TRANSACTION_BYTES: usize = 4 << 20;
 /// How long an image waits for readers to see what is committed, and how often it looks.
 const APPLY_WAIT: Duration = Duration::from_secs(30);
 const APPLY_LOOK_EVERY: Duration = Duration::from_millis(5);
@@ -68,6 +71,16 @@ impl Images {
             waiting: VecDeque::new(),
             running: VecDeque::new(),
         }
+    }
+
+    /// Whether a replica that comes back at this position should get an image instead of the next transaction. A large one may
+    /// have outlasted the last connection. It would begin anew on each, while an image resumes.
+    pub(super) fn is_better_from(&self, database: DatabaseId, position: Position) -> bool {
+        let After::Transactions(next) = self.shipper.feed.after(database, position, 0) else {
+            return false;
+        };
+        let hashes_bytes = next[0].header().pages_after as usize * size_of::<u64>();
+        self.resumes && next[0].encoded().len() > LARGE_TRANSACTION_BYTES.max(hashes_bytes)
     }
 
     /// Prepares for the hashes of a database, in place of any earlier image of it.

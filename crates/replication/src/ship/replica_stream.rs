@@ -376,7 +376,11 @@ impl<'a> ReplicaStream<'a> {
         match position {
             Some(position) => {
                 self.check_lineage(database, position).await?;
-                self.sent.insert(database, Sent::UpTo(position));
+                if self.images.is_better_from(database, position) {
+                    self.ask_for_hashes(database).await?;
+                } else {
+                    self.sent.insert(database, Sent::UpTo(position));
+                }
             }
             None => self.ask_for_hashes(database).await?,
         }
