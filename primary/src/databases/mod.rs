@@ -14,17 +14,19 @@ mod sleep;
 #[cfg(test)]
 mod tests;
 
-use std::collections::{HashMap, HashSet};
+use std::collections::{BTreeSet, HashMap, HashSet};
 use std::hash::{BuildHasher, BuildHasherDefault, DefaultHasher};
 use std::path::{Path, PathBuf};
-use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use parking_lot::RwLock;
 use tidemark_engine::{
-    Database, Options, genesis_position, is_marked, is_open, mark_damaged, opens_quickly,
+    Database, ImageReceiver, Options, genesis_position, is_marked, is_open, mark_damaged,
+    opens_quickly,
 };
+use tidemark_history::Archive;
 use tidemark_host::on_thread;
 use tidemark_protocol::{DatabaseId, Failure, Position, Seq, with_causes};
 use tidemark_replication::read::{EXPORTS_MAX, export_permit};
@@ -73,6 +75,8 @@ pub(crate) struct Databases {
     root: PathBuf,
     options: Options,
     pub(crate) context: Arc<PipelineContext>,
+    /// This is set before the log is replayed, if the voter keeps a history.
+    pub(crate) archive: OnceLock<Arc<Archive>>,
     exports: Arc<Semaphore>,
     slots: RwLock<Slots>,
     /// The number of idle scans so far. Handles record their last use by it.
@@ -83,6 +87,8 @@ pub(crate) struct Databases {
     replacing: RwLock<HashSet<DatabaseId>>,
     /// Databases whose new files are being built or put in place.
     reserved: parking_lot::Mutex<HashSet<DatabaseId>>,
+    /// Databases that may have an unfinished image.
+    unfinished: parking_lot::Mutex<BTreeSet<DatabaseId>>,
     /// Databases that were installed from a peer. The next read of the catalogue checks whether they were deleted.
     installed: parking_lot::Mutex<HashSet<DatabaseId>>,
     /// Databases whose files are being removed.
@@ -106,12 +112,14 @@ impl Databases {
             root,
             options,
             context,
+            archive: OnceLock::new(),
             exports: Arc::new(Semaphore::new(EXPORTS_MAX)),
             slots: RwLock::default(),
             scans: AtomicU64::new(0),
             gone: RwLock::new(gone),
             replacing: RwLock::default(),
             reserved: parking_lot::Mutex::default(),
+            unfinished: parking_lot::Mutex::default(),
             installed: parking_lot::Mutex::default(),
             removing: parking_lot::Mutex::default(),
             changing: std::array::from_fn(|_| Mutex::default()),
@@ -140,6 +148,9 @@ impl Databases {
         for database in self.on_disk()? {
             let at = durable.get(&database).copied();
             self.register(database, at.unwrap_or_else(genesis_position));
+            if ImageReceiver::path_in(&self.directory(database)).exists() {
+                self.unfinished.lock().insert(database);
+            }
             // The catalogue is open already.
             if let (Some(handle), Some(at)) = (self.peek(database), at) {
                 self.check_reached(&handle, at, false);

@@ -67,17 +67,19 @@ impl Databases {
         Ok(reservation)
     }
 
-    /// Removes the unfinished images of open databases, unless they are being fetched.
+    /// Removes the unfinished images, unless they are being fetched.
     pub(super) async fn discard_images(self: &Arc<Self>) {
-        let open: Vec<_> = self.all().iter().map(|handle| handle.id()).collect();
+        let unfinished = std::mem::take(&mut *self.unfinished.lock());
+        if unfinished.is_empty() {
+            return;
+        }
         let databases = Arc::clone(self);
         let discarded = self.on_thread(move || {
-            for database in open {
-                let directory = databases.directory(database);
-                if ImageReceiver::path_in(&directory).exists()
-                    && let Ok(_reservation) = databases.reserve(database)
-                {
-                    ImageReceiver::discard(&directory);
+            for database in unfinished {
+                if let Ok(_reservation) = databases.reserve(database) {
+                    ImageReceiver::discard(&databases.directory(database));
+                } else if !databases.is_gone(database) {
+                    databases.unfinished.lock().insert(database);
                 }
             }
         });

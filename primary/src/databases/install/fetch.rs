@@ -53,6 +53,7 @@ impl<'a> Fetch<'a> {
         let databases = &installer.databases;
         let (reservation, directory) =
             (databases.reserve(database)?, databases.directory(database));
+        databases.unfinished.lock().insert(database);
         let open = move || ImageReceiver::open(&directory, database).map(|it| (it, reservation));
         let files = databases.on_thread(open).await?;
         let mut fetch = Self {

@@ -12,11 +12,11 @@ use axum::http::StatusCode;
 use axum::response::IntoResponse;
 use prometheus_client::registry::Registry;
 use tidemark_consensus::{LogIndex, Manifest, keep_fetched};
-use tidemark_engine::{Options, Prepared, Rebuild};
+use tidemark_engine::{ImageReceiver, Options, Prepared, Rebuild};
 use tidemark_protocol::{DatabaseId, PAGE_SIZE, PageNo, Position, Seq};
 
 use super::serve::DELETED;
-use super::{InstallError, Installer};
+use super::{Fetch, InstallError, Installer};
 use crate::databases::Databases;
 use crate::databases::error::DatabasesError;
 use crate::metrics::Metrics;
@@ -273,4 +273,27 @@ async fn copy_that_is_ahead_of_the_log_still_needs_the_peers_requests() {
     let asked = install(at(2, held)).await;
     assert!(matches!(asked, Err(InstallError::Refused { .. })));
     install(held).await.unwrap();
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn unfinished_images_of_closed_databases_are_removed_unless_they_are_being_fetched() {
+    let directory = tempfile::tempdir().unwrap();
+    let receiver = Receiver::new(directory.path());
+    let databases = &receiver.databases;
+    let begin_image = |database| {
+        std::fs::create_dir_all(databases.directory(database)).unwrap();
+        let path = ImageReceiver::path_in(&databases.directory(database));
+        std::fs::write(&path, [7; PAGE_SIZE]).unwrap();
+        path
+    };
+    let left = begin_image(OTHER);
+    databases.recover(&HashMap::new()).await.unwrap();
+    let fetch = Fetch::begin(&receiver.installer, DATABASE, NOWHERE, None);
+    let fetch = fetch.await.unwrap();
+    let fetched = begin_image(DATABASE);
+    databases.discard_images().await;
+    assert!(!left.exists() && fetched.exists());
+    drop(fetch);
+    databases.discard_images().await;
+    assert!(!fetched.exists());
 }
