@@ -64,7 +64,7 @@ pub enum ConsensusError {
 #[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
 pub enum ConfirmError {
     /// Another node leads.
-    #[error("not the leader; the leader is {leader:?}")]
+    #[error("this node is not the leader")]
     NotLeader {
         /// The leader, if it is known.
         leader: Option<LeaderInfo>,

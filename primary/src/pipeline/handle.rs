@@ -622,7 +622,7 @@ impl DatabaseHandle {
         if self.is_deleted() {
             return no_database(self.id);
         }
-        let text = "this copy is being replaced by another voter's; start again";
+        let text = "this copy is being replaced; start again";
         Failure::new(FailureKind::Unavailable, text).retry_after(Duration::from_secs(1))
     }
 

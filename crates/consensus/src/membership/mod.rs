@@ -42,7 +42,7 @@ pub struct MemberStatus {
 #[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
 pub enum MembershipError {
     /// Nothing was done: this node does not lead.
-    #[error("not the leader; the leader is {leader:?}")]
+    #[error("this node is not the leader")]
     NotLeader {
         /// The leader, if it is known.
         leader: Option<LeaderInfo>,

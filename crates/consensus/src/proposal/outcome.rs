@@ -22,7 +22,7 @@ pub enum Proposed {
 #[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
 pub enum Refusal {
     /// The term is over, or this node never led it.
-    #[error("not the leader of that term; the leader is {leader:?}")]
+    #[error("this node is not the leader of that term")]
     NotLeader {
         /// The leader, if it is known. It may be this node in a newer term.
         leader: Option<LeaderInfo>,
