@@ -142,9 +142,10 @@ impl StateMachine {
     /// Commits the first state of a database, which each voter was to copy by itself. One that has not must fetch it.
     async fn apply_copy(&self, handle: &DatabaseHandle, first: Position) {
         let database = handle.id();
+        // A repair needs the committed position, also if the copy was made and is damaged since.
+        handle.lacks(first);
         if !handle.durable().reached(&first) {
             tracing::warn!(%database, "this voter has not made its copy of a new database");
-            handle.lacks(first);
             handle.mark_damaged();
         }
         if let Some(archive) = &self.archive {

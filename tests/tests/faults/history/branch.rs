@@ -336,6 +336,19 @@ async fn copy_that_a_crash_cut_short_is_removed_and_a_whole_one_is_recovered() {
     .await;
 
     let uuid = branch(node).await["uuid"].clone();
+    // The log has no page of it, so only the history can repair it.
+    node.kill();
+    let file = data.join(format!("databases/{}/main.db", super::text(&uuid)));
+    let mut bytes = std::fs::read(&file).expect("the branch's file");
+    bytes[10_000_000] ^= 1;
+    std::fs::write(&file, bytes).expect("damage it");
+    node.start();
+    node.ready().await;
+    wait::soon("the branch is repaired", async || {
+        let answer = api.query("copy", VALUES).send().await.ok()?;
+        (answer.status == 200).then_some(())
+    })
+    .await;
     api.query("shop", "UPDATE t SET v = 'later'").ok().await;
     api.query("copy", INSERT).ok().await;
     node.kill();
