@@ -1,10 +1,7 @@
-//! What readers see of a branch before its first transaction is committed.
+//! Shows a state that has no database file, such as a past one.
 //!
-//! The files of such a database hold the empty state. Its readers take every page from the branch view instead, and report the
-//! position that the first transaction will lead to. The owner and [`crate::Snapshot`] see the files as they are, so nothing
-//! uncommitted is shipped or written.
-//!
-//! Once a database has had a branch view, no reader sees it empty. While the view's pages are withdrawn, reads fail.
+//! The database's files hold the empty state. Its readers take every page from the view instead, and report the view's
+//! position. The owner and [`crate::Snapshot`] see the files as they are.
 
 use std::fmt::Debug;
 use std::io;
@@ -19,10 +16,9 @@ pub trait StatePages: Debug + Send + Sync {
     fn page(&self, page: PageNo, into: &mut [u8; PAGE_SIZE]) -> io::Result<()>;
 }
 
-/// The first state of a database, before its files have it.
+/// The state that readers see while the files are empty.
 #[derive(Clone, Debug)]
 pub(crate) struct BranchView {
     pub(crate) position: Position,
-    /// `None`: they are withdrawn.
-    pub(crate) pages: Option<Arc<dyn StatePages>>,
+    pub(crate) pages: Arc<dyn StatePages>,
 }

@@ -108,20 +108,7 @@ impl Database {
     /// Sets the branch view: readers see these pages, at this position, while the files are empty. The caller has verified
     /// their checksum.
     pub fn show(&self, position: Position, pages: Arc<dyn StatePages>) {
-        let pages = Some(pages);
         drop(self.shared.show(BranchView { position, pages }));
-    }
-
-    /// Returns the pages of the branch view, unless they were withdrawn.
-    pub fn shown(&self) -> Option<Arc<dyn StatePages>> {
-        self.shared.branch_view()?.pages
-    }
-
-    /// Withdraws the pages of the branch view and returns them. Running reads keep them until they end.
-    pub fn withdraw(&self) -> Option<Arc<dyn StatePages>> {
-        let position = self.shared.branch_view()?.position;
-        let pages = None;
-        self.shared.show(BranchView { position, pages })?.pages
     }
 
     /// Returns the position that reads report: [`Database::position`], or that of the branch view while the files are empty.

@@ -108,7 +108,7 @@ impl VirtualWal for ReaderWal {
                     }
                     Some(BranchView {
                         position,
-                        pages: Some(shown),
+                        pages: shown,
                     }) => {
                         let pages = shown.page_count();
                         self.located = Some(Located {
@@ -120,12 +120,6 @@ impl VirtualWal for ReaderWal {
                         self.shown = Some(shown);
                         return Ok(changed | !std::mem::replace(&mut self.was_shown, true));
                     }
-                    Some(_) if shared.position() == Some(located.position) => {
-                        inner.end_read();
-                        return Err(Code(Code::IOERR));
-                    }
-                    // It was withdrawn because the files have the content by now.
-                    Some(_) => {}
                 }
             }
             inner.end_read();

@@ -3,10 +3,10 @@
 use std::io;
 use std::sync::Arc;
 
-use tidemark_engine::{ReadError, StatePages, genesis_position};
+use tidemark_engine::{StatePages, genesis_position};
 use tidemark_protocol::{PAGE_SIZE, PageNo};
 
-use crate::support::{Node, statement};
+use crate::support::Node;
 
 const TABLES: &str = "SELECT count(*) FROM sqlite_schema";
 
@@ -34,25 +34,16 @@ fn readers_see_the_branch_view_until_the_files_have_a_transaction() {
     let mut node = Node::new();
     assert_eq!(node.read(TABLES).1.integer(), 0);
 
-    for _ in 0..2 {
-        node.database.show(first, pages.clone());
-        let (position, rows) = node.read("SELECT v FROM t");
-        assert_eq!((position, rows.integer()), (first, 7));
-        assert_eq!(node.read("SELECT 1").0, first);
-        let files = node.database.snapshot().unwrap();
-        assert_eq!(
-            (files.position(), files.page_count()),
-            (genesis_position(), 1)
-        );
-
-        assert!(node.database.withdraw().is_some());
-        assert_eq!(Arc::strong_count(&pages), 1, "no reader keeps them");
-        let refused = node.try_read(&[statement(TABLES)]).map(|(at, _)| at);
-        assert!(matches!(refused, Err(ReadError::Storage(_))), "{refused:?}");
-    }
-
     node.database.show(first, pages);
-    assert_eq!(node.read("SELECT v FROM t").1.integer(), 7);
+    let (position, rows) = node.read("SELECT v FROM t");
+    assert_eq!((position, rows.integer()), (first, 7));
+    assert_eq!(node.read("SELECT 1").0, first);
+    let files = node.database.snapshot().unwrap();
+    assert_eq!(
+        (files.position(), files.page_count()),
+        (genesis_position(), 1)
+    );
+
     let own = node.commit("CREATE TABLE t AS SELECT 8 AS v");
     let (position, rows) = node.read("SELECT v FROM t");
     assert_eq!((position, rows.integer()), (own.header().next, 8));
