@@ -1,13 +1,21 @@
 //! Opens connections, with TLS if the address asks for it.
 
 use std::sync::Arc;
+use std::time::Duration;
 use std::{fmt, io};
 
 use rustls::pki_types::ServerName;
+use socket2::{SockRef, TcpKeepalive};
 use tidemark_host::{Address, Connecting, Connector, Io};
 use tokio::net::TcpStream;
 
 use super::{Certificate, Trust, refusal};
+
+/// A forwarded restore may wait hours for its answer. Probes keep a firewall from forgetting its connection, and end one
+/// that is lost.
+const KEEPALIVE: TcpKeepalive = TcpKeepalive::new()
+    .with_time(Duration::from_secs(30))
+    .with_interval(Duration::from_secs(10));
 
 /// TCP, with TLS over it for `https` and `wss`.
 #[derive(Clone)]
@@ -33,6 +41,7 @@ impl Connector for TlsConnector {
         Box::pin(async move {
             let stream = TcpStream::connect((to.host.as_str(), to.port)).await?;
             stream.set_nodelay(true)?;
+            SockRef::from(&stream).set_tcp_keepalive(&KEEPALIVE)?;
             if !to.tls {
                 return Ok(Box::new(stream) as Box<dyn Io>);
             }
