@@ -25,6 +25,9 @@ const KIND: FileKind = FileKind {
     version: 1,
 };
 const BYTES: usize = 68;
+/// A longer chain is taken for a circle. A backup keeps replaced links for a while, so its chains may be longer than
+/// [`Link::ANCESTORS_MAX`].
+const CHAIN_MAX: usize = 64;
 
 /// The first state of a branch, as a state of its parent.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -94,7 +97,7 @@ impl Link {
     pub fn origins(directory: &Path) -> Result<Vec<Origin>, ArchiveError> {
         let (mut origins, mut next) = (Vec::new(), directory.to_owned());
         while let Some(Self { origin, .. }) = Self::read(&next)? {
-            if origins.len() == Self::ANCESTORS_MAX {
+            if origins.len() == CHAIN_MAX {
                 let reason = format!("it leads through more than {} histories", origins.len());
                 return Err(damaged(&directory.join(Self::FILE), reason));
             }
@@ -225,7 +228,7 @@ mod tests {
         let (root, link) = (tempfile::tempdir().unwrap(), Link::decode(GOLDEN).unwrap());
         for (folder, reason) in [
             (link.database, "is not there"),
-            (link.origin.database, "more than 8"),
+            (link.origin.database, "more than 64"),
         ] {
             let path = link.write(&root.path().join(folder.to_string())).unwrap();
             let error = follow(&path).unwrap_err().to_string();

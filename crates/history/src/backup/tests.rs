@@ -3,6 +3,7 @@
 #![allow(clippy::unwrap_used)]
 
 mod faulty_store;
+mod links;
 mod removal;
 mod restore_test;
 mod store;
