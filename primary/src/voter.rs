@@ -105,6 +105,9 @@ impl Primary {
             ManifestFile::load(&config.directory).map_err(PrimaryError::Manifest)?;
         databases.recover(&manifest.positions).await?;
         let archive = open_archive(&config, manifest.index, &environment, registry).await?;
+        if let Some(archive) = &archive {
+            databases.archive.get_or_init(|| Arc::clone(archive));
+        }
 
         let installer = Installer::new(Arc::clone(&databases), &config);
         let machine = StateMachine::new(

@@ -4,9 +4,10 @@
 //! a database in this order:
 //!
 //! 1. It marks the database, so that it is not opened again and no peer's copy is fetched.
-//! 2. It creates the empty directory `UUID.deleted`. If the process ends now, the next start finishes the removal.
-//! 3. It waits for the writer, the readers and a copy that is being fetched.
-//! 4. It renames the database's directory and removes it.
+//! 2. It syncs the database's history. A replay skips a removed database, and an undeletion needs its last transactions.
+//! 3. It creates the empty directory `UUID.deleted`. If the process ends now, the next start finishes the removal.
+//! 4. It waits for the writer, the readers and a copy that is being fetched.
+//! 5. It renames the database's directory and removes it.
 //!
 //! The catalogue's changes name most deleted databases. But after a restart or an install, its copy is ahead of the log, and
 //! no change is read. So the catalogue also checks each database that a manifest or the log brings here.
@@ -97,6 +98,9 @@ impl Databases {
     }
 
     async fn remove_files(&self, database: DatabaseId) -> Result<(), DatabasesError> {
+        if let Some(archive) = self.archive.get() {
+            archive.sync_database(database).await;
+        }
         let directory = self.directory(database);
         let deleted = directory.with_extension(DELETED);
         let noted = deleted.clone();

@@ -7,7 +7,7 @@ use tidemark_protocol::node::{ListDatabases, Undelete};
 use tidemark_protocol::{FailureKind, Leader, Node, Value};
 
 use crate::harness::{create, named, request, rows, run, start};
-use crate::install::{COUNT, ROWS, filled, make_leader};
+use crate::install::{COUNT, ROWS, filled, make_leader, short_log, write_past};
 use crate::voters::{Cell, DEADLINE, eventually};
 
 #[tokio::test(flavor = "multi_thread")]
@@ -109,4 +109,41 @@ async fn follower_removes_a_deleted_database_that_its_log_made_again_and_can_und
     let back = leader.undelete(undelete).await.unwrap();
     let count = cell.run(request(back.uuid, COUNT, &[])).await;
     assert_eq!(rows(&count), serde_json::json!([[ROWS]]));
+}
+
+/// At stake: the last writes wait in memory for the history, and no replay brings them again.
+#[tokio::test(flavor = "multi_thread")]
+async fn undeletion_has_the_last_write_though_a_kill_followed_the_deletion() {
+    let cell = Cell::start_tuned(short_log).await;
+    let db = filled(&cell, "old", 100).await;
+    let other = filled(&cell, "other", 200).await;
+    let logged = cell.counted(cell.leader().await.0, "tidemark_log_appended_index");
+    // Now every manifest lists it.
+    write_past(&cell, other, logged, 1000).await;
+    cell.settled().await;
+    let last = request(db, "DELETE FROM t WHERE n = 1", &[]);
+    cell.run(named(300, last)).await;
+    cell.leader().await.1.delete(db, None).await.unwrap();
+    let nodes = Vec::from_iter(cell.running().into_iter().map(|(node, _)| node));
+    for node in &nodes {
+        let files = cell.home(*node).join("databases").join(db.to_string());
+        eventually("the files are gone", async || {
+            (!files.exists()).then_some(())
+        })
+        .await;
+    }
+    cell.kill_all();
+    for node in nodes {
+        cell.start_voter(node).await;
+    }
+
+    let undelete = Undelete {
+        database: db,
+        new_name: None,
+        request: None,
+        deadline: DEADLINE,
+    };
+    let back = cell.leader().await.1.undelete(undelete).await.unwrap();
+    let count = cell.run(request(back.uuid, COUNT, &[])).await;
+    assert_eq!(rows(&count), serde_json::json!([[ROWS - 1]]));
 }

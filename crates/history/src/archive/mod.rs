@@ -276,6 +276,12 @@ impl Archive {
         let _ = self.ask(move |writer| writer.sync(index)).await;
     }
 
+    /// Makes the recorded transactions of one database durable. What cannot be kept is a gap.
+    pub async fn sync_database(&self, database: DatabaseId) {
+        // A writer that panicked has logged that.
+        let _ = self.ask(move |writer| writer.sync_database(database)).await;
+    }
+
     /// Notes a gap: the voter has installed the databases of a peer at `index`, without the transactions that led there.
     pub async fn skip_to(&self, index: Option<u64>) {
         let now_ms = self.now_ms();

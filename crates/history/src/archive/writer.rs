@@ -185,7 +185,21 @@ impl Writer {
     /// Writes all waiting transactions, and syncs the files.
     pub(super) fn write_and_sync(&mut self) {
         self.write_all();
-        if let Err(error) = self.sync_files() {
+        let unsynced = std::mem::take(&mut self.unsynced);
+        self.sync_or_interrupt(&unsynced);
+    }
+
+    /// Like [`Self::write_and_sync`], for one database.
+    pub(super) fn sync_database(&mut self, database: DatabaseId) {
+        self.write(database);
+        let directory = self.root.join(database.to_string());
+        let is_own = |path: &PathBuf| path.parent() == Some(directory.as_path());
+        let own = self.unsynced.extract_if(is_own).collect();
+        self.sync_or_interrupt(&own);
+    }
+
+    fn sync_or_interrupt(&mut self, unsynced: &HashSet<PathBuf>) {
+        if let Err(error) = self.sync_files(unsynced) {
             tracing::error!(%error, "the history cannot be synced");
             // The content of the files is unknown now. A state that depends on lost bytes fails its checksum.
             self.interrupt_all(self.clock.unix_ms());
@@ -207,8 +221,7 @@ impl Writer {
         }
     }
 
-    fn sync_files(&mut self) -> Result<(), ArchiveError> {
-        let unsynced = std::mem::take(&mut self.unsynced);
+    fn sync_files(&self, unsynced: &HashSet<PathBuf>) -> Result<(), ArchiveError> {
         let failed = |path, error| failed("sync", path, error);
         if unsynced.len() > SYNCED_ALONE_MAX
             && tidemark_host::os::try_sync_file_system(&self.root)
@@ -225,7 +238,7 @@ impl Writer {
             file.sync_all()
         };
         let mut directories = HashSet::new();
-        for path in &unsynced {
+        for path in unsynced {
             match sync(path) {
                 // Retention has removed the file.
                 Err(error) if error.kind() == io::ErrorKind::NotFound => {}
