@@ -9,7 +9,7 @@ use std::collections::VecDeque;
 use std::io;
 
 use super::cursor::{Cursor, Location};
-use super::options::LogOptions;
+use super::options::{LogOptions, SEGMENT_BYTES_MIN};
 use super::record::{ENTRY_FRAME_BYTES, LogState, Record};
 use super::segment;
 use crate::codec::{StoredLogId, StoredPayload, damaged};
@@ -32,6 +32,8 @@ pub(crate) struct Contents {
     end: u64,
     /// Offset up to which the files are durable.
     synced: u64,
+    /// Offset after the last delta, even a truncated one.
+    deltas_end: u64,
     whole: WholeOffsets,
     /// The pages that this process wrote to the open segment.
     encoder: Encoder,
@@ -57,6 +59,8 @@ struct Slot {
     offset: u64,
     bytes: u64,
     whole_offset: u64,
+    /// Offset after the last delta before it.
+    deltas_end: u64,
     is_delta: bool,
 }
 
@@ -96,6 +100,7 @@ impl Contents {
             open: begins,
             end: begins,
             synced: begins,
+            deltas_end: begins,
             whole: WholeOffsets::default(),
             encoder: Encoder::default(),
             changes: Changes::default(),
@@ -125,14 +130,13 @@ impl Contents {
     }
 
     /// Brings the uncommitted entries into memory, as far as they fit. openraft reads them backwards when it starts.
-    pub(super) fn end_replay(&mut self) -> io::Result<()> {
+    pub(super) fn end_replay(&mut self, mut cursor: Cursor) -> io::Result<()> {
         self.whole.first = self
             .entries
             .front()
             .map_or(self.whole.end, |slot| slot.whole_offset);
         let committed = self.place_of(self.state.committed.map_or(0, |id| id.index + 1));
         let first = committed.max(self.places_before(self.options.cache_bytes));
-        let mut cursor = Cursor::default();
         let read = (first..self.uncached()).map(|place| self.read_file(place, &mut cursor));
         for payload in read.collect::<io::Result<Vec<_>>>()?.into_iter().rev() {
             self.cached_bytes += payload.cached_bytes();
@@ -167,16 +171,34 @@ impl Contents {
         if self.end - self.open >= self.options.segment_bytes
             || self.whole.end - self.whole.open >= self.options.segment_whole_bytes()
         {
-            self.close_segment();
-            self.index_record(&Record::State(self.state.clone()), None)?;
-            self.changes.steps.push(Step::Begin(self.state.clone()));
+            self.begin_segment()?;
         }
+        self.drop_purged_segments();
+        Ok(())
+    }
+
+    /// Replaces a large open segment by a new one if all entries are purged, so that the next start need not read it.
+    pub(crate) fn shrink(&mut self) -> io::Result<()> {
+        if self.entries.is_empty() && self.end - self.open >= SEGMENT_BYTES_MIN {
+            self.begin_segment()?;
+            self.drop_purged_segments();
+        }
+        Ok(())
+    }
+
+    fn begin_segment(&mut self) -> io::Result<()> {
+        self.close_segment();
+        self.index_record(&Record::State(self.state.clone()), None)?;
+        self.changes.steps.push(Step::Begin(self.state.clone()));
+        Ok(())
+    }
+
+    fn drop_purged_segments(&mut self) {
         let is_purged = |segment: &Closed| segment.last <= self.state.purged;
         while let Some(segment) = self.closed.front().filter(|segment| is_purged(segment)) {
             self.changes.purged.push(segment.begins);
             self.closed.pop_front();
         }
-        Ok(())
     }
 
     fn close_segment(&mut self) {
@@ -200,13 +222,18 @@ impl Contents {
         };
         self.state.apply(record);
         if let Record::Entry(id, _) | Record::Delta(id, _) = record {
+            let is_delta = matches!(record, Record::Delta(..));
             self.entries.push_back(Slot {
                 id: *id,
                 offset,
                 bytes,
                 whole_offset,
-                is_delta: matches!(record, Record::Delta(..)),
+                deltas_end: self.deltas_end,
+                is_delta,
             });
+            if is_delta {
+                self.deltas_end = self.end;
+            }
             match payload {
                 Some(payload) => {
                     self.cached_bytes += payload.cached_bytes();
@@ -327,9 +354,12 @@ impl Contents {
         read: impl FnOnce(&mut Cursor, &Location<'_>) -> io::Result<T>,
     ) -> io::Result<T> {
         let before = self.closed.partition_point(|full| full.ends <= slot.offset);
+        let closed = self.closed.get(before);
         let at = Location {
             directory: &self.options.directory,
-            segment: self.closed.get(before).map_or(self.open, |at| at.begins),
+            segment: closed.map_or(self.open, |at| at.begins),
+            durable: closed.map_or(self.end, |at| at.ends).min(self.synced),
+            deltas_end: slot.deltas_end,
             offset: slot.offset,
             bytes: slot.bytes,
         };

@@ -18,14 +18,15 @@ use crate::delta::Decoder;
 
 /// Bytes of records that one step passes.
 const STEP_BYTES: u64 = 256 << 10;
+/// Bytes that are read at least, so that small records share a call.
+const AHEAD_BYTES: u64 = 64 << 10;
 /// Bytes of decoded entries that are kept: two messages to a follower.
 const RECENT_BYTES_MAX: u64 = 8 << 20;
 
 /// One reader's place in the files. Its offsets count the bytes of all segments.
 #[derive(Default)]
 pub(crate) struct Cursor {
-    /// The segment that was read last, and its offset.
-    open: Option<(u64, File)>,
+    reader: Reader,
     /// It has taken all deltas in `decoded`, which begins with a segment.
     decoder: Decoder,
     decoded: Range<u64>,
@@ -34,16 +35,42 @@ pub(crate) struct Cursor {
     recent_bytes: u64,
 }
 
+/// Reads ahead in the segments. The durable bytes at an offset never change, so its buffer is never stale.
+#[derive(Default)]
+struct Reader {
+    /// The segment that was read last, and its offset.
+    open: Option<(u64, File)>,
+    /// Bytes of one segment, from the offset `begins` on.
+    buffer: Vec<u8>,
+    begins: u64,
+}
+
 /// Where a durable record lies.
 pub(super) struct Location<'a> {
     pub(super) directory: &'a Path,
     /// The offset of its segment.
     pub(super) segment: u64,
+    /// The offset up to which that segment is durable.
+    pub(super) durable: u64,
+    /// The offset after the last delta before it, which may be in an earlier segment.
+    pub(super) deltas_end: u64,
     pub(super) offset: u64,
     pub(super) bytes: u64,
 }
 
 impl Cursor {
+    /// A cursor that has the bytes of the segment at this offset already.
+    pub(super) fn with_segment(begins: u64, buffer: Vec<u8>) -> Self {
+        Self {
+            reader: Reader {
+                open: None,
+                buffer,
+                begins,
+            },
+            ..Self::default()
+        }
+    }
+
     /// Whether the entry at this offset is decoded already.
     pub(super) fn holds(&self, offset: u64) -> bool {
         self.recent.contains_key(&offset)
@@ -54,7 +81,7 @@ impl Cursor {
         if let Some(entry) = self.recent.get(&at.offset) {
             return Ok(entry.clone());
         }
-        let (record, _) = Record::decode(&self.bytes(at, at.offset, at.bytes)?, &mut None)?;
+        let (record, _) = Record::decode(self.reader.bytes(at, at.offset, at.bytes)?, &mut None)?;
         if let Record::Entry(id, payload) = record {
             return Ok((id, payload));
         }
@@ -84,11 +111,11 @@ impl Cursor {
             self.decoded = to.segment..to.segment;
         }
         let from = self.decoded.end;
-        let (left, mut step) = (to.offset - from, STEP_BYTES);
+        let (left, mut step) = (to.deltas_end.saturating_sub(from), STEP_BYTES);
         while left > 0 && self.decoded.end == from {
-            let bytes = self.bytes(to, from, step.min(left))?;
+            let bytes = self.reader.bytes(to, from, step.min(left))?;
             self.decoded.end += bytes.len() as u64;
-            for (at, record) in segment::records(&bytes) {
+            for (at, record) in segment::records(bytes) {
                 match record {
                     Ok(Record::Delta(_, delta)) => self.decoder.skip(&delta)?,
                     Ok(_) => {}
@@ -106,19 +133,37 @@ impl Cursor {
             // The first record may be longer than a step.
             step *= 5;
         }
+        if self.decoded.end >= to.deltas_end {
+            self.decoded.end = to.offset;
+        }
         Ok(self.decoded.end == to.offset)
     }
+}
 
-    fn bytes(&mut self, of: &Location<'_>, offset: u64, length: u64) -> io::Result<Vec<u8>> {
-        let (_, file) = match &mut self.open {
-            Some(same) if same.0 == of.segment => same,
-            open => open.insert((
-                of.segment,
-                File::open(segment::path(of.directory, of.segment))?,
-            )),
-        };
-        let mut bytes = vec![0; usize::try_from(length).map_err(damaged)?];
-        file.read_exact_at(&mut bytes, offset - of.segment)?;
-        Ok(bytes)
+impl Reader {
+    fn bytes(&mut self, of: &Location<'_>, offset: u64, length: u64) -> io::Result<&[u8]> {
+        let size = |bytes: u64| usize::try_from(bytes).map_err(damaged);
+        let held = self.begins..self.begins + self.buffer.len() as u64;
+        if offset < held.start || offset + length > held.end {
+            let (_, file) = match &mut self.open {
+                Some(same) if same.0 == of.segment => same,
+                open => open.insert((
+                    of.segment,
+                    File::open(segment::path(of.directory, of.segment))?,
+                )),
+            };
+            let ahead = of.durable.saturating_sub(offset).min(AHEAD_BYTES);
+            let mut buffer = vec![0; size(length.max(ahead))?];
+            let kept = if held.contains(&offset) {
+                held.end - offset
+            } else {
+                0
+            };
+            let (old, new) = buffer.split_at_mut(size(kept)?);
+            old.copy_from_slice(&self.buffer[self.buffer.len() - old.len()..]);
+            file.read_exact_at(new, offset + kept - of.segment)?;
+            (self.begins, self.buffer) = (offset, buffer);
+        }
+        Ok(&self.buffer[size(offset - self.begins)?..][..size(length)?])
     }
 }

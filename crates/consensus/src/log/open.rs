@@ -8,6 +8,7 @@ use tidemark_host::sync_directory;
 use tidemark_protocol::NodeId;
 
 use super::contents::Contents;
+use super::cursor::Cursor;
 use super::files::Files;
 use super::options::LogOptions;
 use super::record::{LogState, Record, Salt};
@@ -17,7 +18,7 @@ use crate::codec::{LogIdentity, damaged};
 
 /// Opens or creates the log, and cuts off what a crash left incomplete. All that it holds then is durable.
 ///
-/// Blocks: reads every segment.
+/// Blocks: reads every segment, once.
 pub(crate) fn open_log(options: &LogOptions) -> io::Result<(Contents, Files)> {
     let directory = &options.directory;
     create_directory(directory)?;
@@ -27,24 +28,25 @@ pub(crate) fn open_log(options: &LogOptions) -> io::Result<(Contents, Files)> {
         is_used: options.is_used,
     };
     remove_spares(directory)?;
-    tail::settle(directory, known)?;
-    if segment::list(directory)?.is_empty() {
-        let mut first = Vec::new();
-        Record::State(LogState::default()).encode(Salt::default(), &mut first)?;
-        tidemark_host::replace_file(&segment::path(directory, 0), &first)?;
+    let mut last = tail::settle(directory, known)?;
+    if last.is_empty() {
+        Record::State(LogState::default()).encode(Salt::default(), &mut last)?;
+        tidemark_host::replace_file(&segment::path(directory, 0), &last)?;
     }
-    let segments = segment::list(directory)?;
-    let mut open = segments.first().map_or(0, |(begins, _)| *begins);
-    let mut contents = Contents::new(options.clone(), open);
-    let mut salt = None;
-    for (begins, path) in segments {
-        let bytes = std::fs::read(path)?;
-        contents.replay(begins, &bytes)?;
-        (open, salt) = (begins, segment::salt(&bytes));
+    let mut closed = segment::list(directory)?;
+    let (open, _) = closed
+        .pop()
+        .ok_or_else(|| damaged("its segments are gone"))?;
+    let first = closed.first().map_or(open, |(begins, _)| *begins);
+    let mut contents = Contents::new(options.clone(), first);
+    for (begins, path) in closed {
+        contents.replay(begins, &std::fs::read(path)?)?;
     }
+    contents.replay(open, &last)?;
     begins_where_purged(&contents)?;
-    contents.end_replay()?;
-    let mut files = Files::open(directory, open, salt.unwrap_or_default(), lock)?;
+    let salt = segment::salt(&last).unwrap_or_default();
+    contents.end_replay(Cursor::with_segment(open, last))?;
+    let mut files = Files::open(directory, open, salt, lock)?;
     identify(&mut contents, options.node)?;
     files.write(contents.take())?;
     contents.note_synced(files.end());

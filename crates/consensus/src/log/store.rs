@@ -157,6 +157,12 @@ impl LogStore {
 
     /// Flushes what is left and releases the directory. Blocks.
     pub(crate) fn close(&self) {
+        // After a failure, a recovery may have a use for purged entries.
+        if let Ok(mut state) = self.shared.check().and_then(|()| self.shared.lock_open())
+            && let Err(error) = state.log.shrink()
+        {
+            tracing::warn!(%error, "the log keeps its purged entries");
+        }
         self.shared.close();
     }
 

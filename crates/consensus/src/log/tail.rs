@@ -16,15 +16,15 @@
 //! Everything in the log counts as flushed once it is opened: a follower reports it to the leader, and a leader counts
 //! itself. But the last writes of the previous process may be only in the kernel's memory, because it was killed before
 //! its fsync or the fsync failed. After a failed fsync the kernel marks the pages clean. It still shows them to
-//! readers, and the next fsync succeeds without writing them. So the last segment is overwritten with its own bytes,
-//! which makes every page dirty again, and then synced.
+//! readers, and the next fsync succeeds without writing them. So the last segment is overwritten with its own bytes
+//! from that bound on, which makes those pages dirty again, and then synced. The bound moves only after an fsync has
+//! succeeded. Without it, the whole segment is overwritten.
 //!
 //! The last segment is enough, because a segment is written only after the one before it was synced. If the last has no
 //! whole record, it is removed and the one before it counts as the last: the first 0.1.0 created a segment before it
 //! had synced that one.
 //!
-//! The rewrite is in place, so a crash leaves the same bytes and a full disk is no obstacle. It costs reading and
-//! writing one segment per start.
+//! The rewrite is in place, so a crash leaves the same bytes and a full disk is no obstacle.
 
 use std::fs::OpenOptions;
 use std::io;
@@ -36,7 +36,7 @@ use tidemark_host::sync_directory;
 use super::segment;
 use crate::codec::damaged;
 
-/// Bytes read and written at a time.
+/// Bytes written at a time.
 const STEP_BYTES: usize = 1 << 20;
 
 /// What other files say about a log.
@@ -48,28 +48,32 @@ pub(super) struct Known {
     pub(super) is_used: bool,
 }
 
-/// Cuts off the torn end of the segments in `directory`, and makes the rest durable. Blocks.
-pub(super) fn settle(directory: &Path, known: Known) -> io::Result<()> {
-    let mut is_empty = true;
+/// Cuts off the torn end of the segments in `directory`, and makes the rest durable. Returns the bytes of the last
+/// segment, which are none in a new log. Blocks.
+pub(super) fn settle(directory: &Path, known: Known) -> io::Result<Vec<u8>> {
+    let mut last = Vec::new();
     let mut empty = Vec::new();
     for (begins, segment) in segment::list(directory)?.into_iter().rev() {
-        cut_torn(&segment, begins, known.synced)?;
-        if rewrite(&segment)? > 0 {
-            is_empty = false;
+        last = cut_torn(&segment, begins, known.synced)?;
+        if !last.is_empty() {
+            let synced = known.synced.unwrap_or(0).saturating_sub(begins);
+            rewrite(&segment, &last, synced)?;
             break;
         }
         empty.push(segment);
     }
-    if is_empty && (known.is_used || known.synced.is_some()) {
+    if last.is_empty() && (known.is_used || known.synced.is_some()) {
         return Err(damaged("there is nothing in it, and there was"));
     }
     empty.iter().try_for_each(std::fs::remove_file)?;
-    sync_directory(directory)
+    sync_directory(directory)?;
+    Ok(last)
 }
 
-/// Cuts off what follows the whole records, if it was never synced. Refuses to lose anything that was.
-fn cut_torn(segment: &Path, begins: u64, synced: Option<u64>) -> io::Result<()> {
-    let bytes = std::fs::read(segment)?;
+/// Cuts off what follows the whole records, if it was never synced. Refuses to lose anything that was. Returns what
+/// is left.
+fn cut_torn(segment: &Path, begins: u64, synced: Option<u64>) -> io::Result<Vec<u8>> {
+    let mut bytes = std::fs::read(segment)?;
     let stopped = segment::records(&bytes).find_map(|(at, record)| Some((at, record.err()?)));
     let (sound, stopped) = stopped.map_or((bytes.len(), None), |(at, error)| (at, Some(error)));
     let (path, rest) = (segment.display(), &bytes[sound..]);
@@ -92,30 +96,24 @@ fn cut_torn(segment: &Path, begins: u64, synced: Option<u64>) -> io::Result<()> 
         )));
     }
     if rest.is_empty() {
-        return Ok(());
+        return Ok(bytes);
     }
-    let bytes = bytes.len();
-    tracing::info!(segment = %path, bytes, sound, "the log was not closed: what follows its last record is cut off");
+    tracing::info!(segment = %path, bytes = bytes.len(), sound, "the log was not closed: what follows its last record is cut off");
     let file = OpenOptions::new().write(true).open(segment)?;
     file.set_len(sound as u64)?;
-    file.sync_all()
+    file.sync_all()?;
+    bytes.truncate(sound);
+    Ok(bytes)
 }
 
-/// Writes the file over with its own bytes and syncs it. Returns their number.
-fn rewrite(segment: &Path) -> io::Result<u64> {
-    let file = OpenOptions::new().read(true).write(true).open(segment)?;
-    let mut buffer = vec![0; STEP_BYTES];
-    let mut offset = 0;
-    loop {
-        let read = file.read_at(&mut buffer, offset)?;
-        if read == 0 {
-            break;
-        }
-        file.write_all_at(&buffer[..read], offset)?;
-        offset += read as u64;
+/// Writes the file over with its own `bytes` from `offset` on, and syncs it.
+fn rewrite(segment: &Path, bytes: &[u8], mut offset: u64) -> io::Result<()> {
+    let file = OpenOptions::new().write(true).open(segment)?;
+    for step in bytes[usize::try_from(offset).map_err(damaged)?..].chunks(STEP_BYTES) {
+        file.write_all_at(step, offset)?;
+        offset += step.len() as u64;
     }
-    file.sync_data()?;
-    Ok(offset)
+    file.sync_data()
 }
 
 #[cfg(test)]
@@ -190,7 +188,7 @@ mod tests {
             left
         });
         let left = left.collect();
-        result.map(|()| left)
+        result.map(|_| left)
     }
 
     /// Where the segment begins.

@@ -367,3 +367,115 @@ fn reading_deltas_in_order_passes_a_segment_once_and_bounds_count_whole_pages() 
     }
     assert!(steps(1000) > 0);
 }
+
+/// Writes one segment with small deltas, commit marks and large whole entries. Returns its options and entries.
+fn mixed_log(home: &Path) -> (LogOptions, Vec<(StoredLogId, StoredPayload)>) {
+    let options = LogOptions {
+        directory: home.join("log"),
+        node: NodeId(1),
+        cache_bytes: 100_000,
+        cache_entries: 100,
+        segment_bytes: 64 << 20,
+        is_used: false,
+    };
+    let (mut log, mut files) = open_log(&options).unwrap();
+    log.enable_deltas().unwrap();
+    let mut entries = Vec::new();
+    for index in 0..1000 {
+        let id = StoredLogId { term: 1, index };
+        let entry = match index {
+            50 | 51 => payload(id, 300),
+            _ => update(DatabaseId::CATALOGUE, index, 1),
+        };
+        if let Some(before) = log.state().last {
+            log.write(Record::Committed(before)).unwrap();
+        }
+        log.write(Record::Entry(id, entry.clone())).unwrap();
+        entries.push((id, entry));
+    }
+    files.write(log.take()).unwrap();
+    files.close().unwrap();
+    (options, entries)
+}
+
+/// Returns the result of `work`, the bytes that it read and wrote, and its calls to read.
+fn counted<T>(work: impl FnOnce() -> T) -> (T, [u64; 3]) {
+    let counts = || {
+        let text = std::fs::read_to_string("/proc/thread-self/io").unwrap();
+        ["rchar: ", "wchar: ", "syscr: "].map(|name| {
+            let count = text.lines().find_map(|line| line.strip_prefix(name));
+            count.unwrap().parse::<u64>().unwrap()
+        })
+    };
+    let (before, result, after) = (counts(), work(), counts());
+    (result, [0, 1, 2].map(|at| after[at] - before[at]))
+}
+
+#[test]
+fn opening_and_replaying_each_read_the_log_once() {
+    let home = tempfile::tempdir().unwrap();
+    let (options, entries) = mixed_log(home.path());
+    let ((mut log, _files), [read, ..]) = counted(|| open_log(&options).unwrap());
+    let once = log.bytes() + 10_000;
+    assert!(read < once, "{read} of {once}");
+    let mut cursor = Cursor::default();
+    let ((), [read, _, calls]) = counted(|| {
+        for batch in entries.chunks(64) {
+            let start = batch[0].0.index;
+            while !log.seek(start, start + 64, &mut cursor).unwrap() {}
+            let found = log.read(start, start + 64, &mut cursor).map(Result::unwrap);
+            assert!(found.eq(batch.iter().cloned()));
+        }
+    });
+    assert!(read < once && calls < 30, "{read} of {once}, {calls} calls");
+}
+
+#[test]
+fn a_start_rewrites_exactly_what_is_not_known_to_be_synced() {
+    let home = tempfile::tempdir().unwrap();
+    let log = mixed_log(home.path()).0.directory;
+    let path = segment::path(&log, 5000);
+    std::fs::rename(segment::path(&log, 0), &path).unwrap();
+    let bytes = std::fs::read(&path).unwrap();
+    let all = bytes.len() as u64;
+    for (synced, unsynced) in [
+        (Some(5000 + all), 0),
+        (Some(5100), all - 100),
+        (Some(7), all),
+        (None, all),
+    ] {
+        let known = tail::Known {
+            synced,
+            is_used: true,
+        };
+        let (last, [_, written, _]) = counted(|| tail::settle(&log, known).unwrap());
+        assert_eq!(written, unsynced);
+        assert!(last == bytes && std::fs::read(&path).unwrap() == bytes);
+    }
+}
+
+#[test]
+fn a_stop_leaves_only_the_state_once_all_entries_are_purged() {
+    let home = tempfile::tempdir().unwrap();
+    let (options, entries) = mixed_log(home.path());
+    let first = segment::path(&options.directory, 0);
+    let backup = home.path().join("backup");
+    std::fs::hard_link(&first, &backup).unwrap();
+    for purged in [998, 999] {
+        let (mut log, mut files) = open_log(&options).unwrap();
+        log.write(Record::Purged(entries[purged].0)).unwrap();
+        files.write(log.take()).unwrap();
+        files.close().unwrap();
+        let (fence, failure) = Default::default();
+        store::LogStore::open(&options, None, fence, failure)
+            .unwrap()
+            .close();
+        let (opened, _) = open_log(&options).unwrap();
+        assert_eq!(opened.state(), log.state());
+        assert_eq!(opened.bytes() < 200, purged == 999);
+    }
+    // A crash came before the old segment lost its name.
+    std::fs::rename(backup, first).unwrap();
+    let (log, _) = open_log(&options).unwrap();
+    assert_eq!(log.state().purged, Some(entries[999].0));
+}
