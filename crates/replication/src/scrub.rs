@@ -1,7 +1,7 @@
 //! The scrub rereads all copies of a node, to find damage in pages that nothing else reads.
 //!
 //! One task visits the copies that are due, the least recently checked first. It reads at most [`Scrub::rate`] bytes and
-//! [`COPIES_PER_SECOND_MAX`] copies a second. It needs no other node. It does not see a damaged block while the operating system
+//! `COPIES_PER_SECOND_MAX` copies a second. It needs no other node. It does not see a damaged block while the operating system
 //! caches the good one.
 //!
 //! - An open copy is read in slices, each from a snapshot of its own, so no WAL is held for long. The engine compares each page
