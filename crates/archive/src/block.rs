@@ -535,7 +535,9 @@ pub(crate) fn rebuild(
     let (mut last, mut count) = (points.next()?, 1);
     for next in points.take(TRANSACTIONS_MAX - 1) {
         let later_ms = next.clock_ms.checked_sub(last.clock_ms);
-        let follows = next.position.epoch == base.epoch && next.position.seq > last.position.seq;
+        // The first transaction of a moved database may lead into a later epoch than that of `base`.
+        let follows =
+            next.position.epoch == last.position.epoch && next.position.seq > last.position.seq;
         if !follows || later_ms.is_none_or(|later_ms| later_ms > BLOCK_MS_MAX) {
             break;
         }

@@ -134,6 +134,16 @@ impl TransactionBuilder {
 
     /// Seals the record. `answer` is recorded if it is within [`ANSWER_BYTES_MAX`].
     pub fn finish(
+        self,
+        header: TransactionHeader,
+        answer: &[u8],
+    ) -> Result<Transaction, TransactionError> {
+        let is_short = answer.len() <= ANSWER_BYTES_MAX;
+        self.finish_with(header, if is_short { answer } else { &[] })
+    }
+
+    /// Seals the record with an `answer` of any length.
+    pub fn finish_with(
         mut self,
         header: TransactionHeader,
         answer: &[u8],
@@ -143,11 +153,6 @@ impl TransactionBuilder {
         };
         self.compact(header.pages_after).map_err(no_room)?;
         let page_count = self.image_count();
-        let answer = if answer.len() <= ANSWER_BYTES_MAX {
-            answer
-        } else {
-            &[]
-        };
         self.buffer.extend(answer).map_err(no_room)?;
         let got = self.byte_count();
         if got > RECORD_BYTES_MAX {

@@ -27,6 +27,7 @@ use self::edits::{get_u16, put_u16};
 use crate::Command;
 use crate::codec::{StoredPayload, damaged, get_payload, put_payload, take};
 use crate::entry::Proposal;
+use crate::entry::command::is_moved;
 
 /// The payload kind of a delta. No entry in memory has it.
 pub(crate) const KIND_DELTA: u8 = 20;
@@ -108,7 +109,8 @@ impl Encoder {
         let EntryPayload::Normal(Proposal::Whole(Command::Transaction(record))) = &payload.0 else {
             return None;
         };
-        if record.page_count() == 0 || record.encoded().len() > RECORD_BYTES_MAX {
+        if record.page_count() == 0 || record.encoded().len() > RECORD_BYTES_MAX || is_moved(record)
+        {
             return None;
         }
         let database = record.header().database;

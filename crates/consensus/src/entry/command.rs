@@ -23,7 +23,7 @@ pub enum Command {
 #[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
 pub(crate) enum CommandError {
     /// Written by a newer build, or damaged.
-    #[error("log entry of kind {got}, this build knows {known:?}", known = [KIND_TRANSACTION, KIND_CHUNK, KIND_INTERLEAVED, KIND_COPY])]
+    #[error("log entry of kind {got}, this build knows {known:?}", known = [KIND_TRANSACTION, KIND_CHUNK, KIND_INTERLEAVED, KIND_COPY, KIND_MOVED])]
     Kind { got: u8 },
     /// Not a transaction record.
     #[error("log entry is not a transaction")]
@@ -31,6 +31,9 @@ pub(crate) enum CommandError {
     /// A record of the wrong form for its kind.
     #[error("log entry does not name the origin of a copy")]
     Copy,
+    /// A record of the wrong form for its kind.
+    #[error("log entry does not have the requests of a moved database")]
+    Moved,
     /// Not a valid chunk.
     #[error("log entry is not a part")]
     Chunk(#[from] ChunkError),
@@ -43,6 +46,16 @@ pub(crate) const KIND_CHUNK: u8 = 17;
 pub(crate) const KIND_INTERLEAVED: u8 = 18;
 /// A record for which [`is_copy`] holds. It has its own kind so that older programs refuse it.
 pub(crate) const KIND_COPY: u8 = 19;
+/// A record for which [`is_moved`] holds. Older programs must refuse it, because they would skip its requests.
+const KIND_MOVED: u8 = 21;
+
+/// The first bytes of an encoded request table. No answer to a client begins with them.
+pub(crate) const TABLE_MAGIC: &[u8; 8] = b"TMREQ\0\0\x01";
+
+/// Whether this record brings pages from another cell. It has a request table in place of an answer.
+pub(crate) fn is_moved(transaction: &Transaction) -> bool {
+    transaction.header().request.is_none() && transaction.answer().starts_with(TABLE_MAGIC)
+}
 
 /// Whether this is the record of [`Command::of_copy`]. It cannot be applied, because it lacks its pages.
 pub fn is_copy(transaction: &Transaction) -> bool {
@@ -75,6 +88,7 @@ impl Command {
     pub(crate) fn kind(&self) -> u8 {
         match self {
             Self::Transaction(transaction) if is_copy(transaction) => KIND_COPY,
+            Self::Transaction(transaction) if is_moved(transaction) => KIND_MOVED,
             Self::Transaction(_) => KIND_TRANSACTION,
         }
     }
@@ -92,6 +106,10 @@ impl Command {
             KIND_COPY => match Transaction::decode(body)? {
                 record if is_copy(&record) => Ok(Self::Transaction(record)),
                 _ => Err(CommandError::Copy),
+            },
+            KIND_MOVED => match Transaction::decode(body)? {
+                record if is_moved(&record) => Ok(Self::Transaction(record)),
+                _ => Err(CommandError::Moved),
             },
             got => Err(CommandError::Kind { got }),
         }

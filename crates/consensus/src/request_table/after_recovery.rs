@@ -6,7 +6,7 @@ use std::path::Path;
 
 use tidemark_protocol::{Epoch, Position, RequestId, Seq, Transaction};
 
-use super::{AGE_MAX_MS, CommittedRequest, RequestTable};
+use super::{AGE_MAX_MS, CommittedRequest, RequestTable, moved};
 
 /// The last requests that led to the state of a restored database. They may be added in any order, and more than once.
 #[derive(Debug, Default)]
@@ -30,15 +30,21 @@ impl RestoredRequests {
     pub fn add_transaction(&mut self, transaction: &Transaction) {
         if let Some(request) = transaction.header().request {
             self.insert(request, CommittedRequest::of(transaction));
+        } else if let Some(table) = moved::table_of(transaction) {
+            self.add_all(&table);
         }
     }
 
     /// Adds the request table in a voter's directory of a database.
     pub fn add_table(&mut self, directory: &Path) -> io::Result<()> {
-        for (request, outcome) in RequestTable::load(directory)?.order.iter() {
+        self.add_all(&RequestTable::load(directory)?);
+        Ok(())
+    }
+
+    fn add_all(&mut self, table: &RequestTable) {
+        for (request, outcome) in table.order.iter() {
             self.insert(*request, outcome.clone());
         }
-        Ok(())
     }
 
     fn insert(&mut self, request: RequestId, outcome: CommittedRequest) {

@@ -21,6 +21,7 @@
 //! table alone gives all ages, so every voter forgets the same request at the same log index.
 
 mod after_recovery;
+mod moved;
 mod shared_queue;
 
 use std::collections::BTreeMap;
@@ -34,6 +35,7 @@ use tidemark_protocol::{Epoch, Position, RequestId, Seq, StateChecksum, Transact
 
 pub use self::after_recovery::RestoredRequests;
 use self::shared_queue::SharedQueue;
+use crate::entry::command::TABLE_MAGIC as MAGIC;
 use crate::offline::voter_files::inspect_file;
 
 /// Requests remembered per database. About 130 bytes each.
@@ -45,7 +47,6 @@ const AGE_MAX_MS: u64 = 15 * 60 * 1000;
 /// The most time that counts between two requests. It bounds the effect of a clock that jumps.
 const STEP_MAX_MS: u64 = 1000;
 
-const MAGIC: &[u8; 8] = b"TMREQ\0\0\x01";
 const FILE: &str = "requests";
 /// The file of a peer's table, until it replaces ours.
 const FETCHED: &str = "requests-fetched";
@@ -207,10 +208,14 @@ impl RequestTable {
             .map(|number| &self.order[*number].1)
     }
 
-    /// Adds the request of a committed transaction.
+    /// Adds the request of a committed transaction, or those that it brings from another cell.
     pub fn note(&mut self, transaction: &Transaction) {
         if let Some(request) = transaction.header().request {
             self.add(request, CommittedRequest::of(transaction));
+        } else if let Some(table) = moved::table_of(transaction) {
+            for (request, outcome) in table.order.iter() {
+                self.add(*request, outcome.clone());
+            }
         }
     }
 
@@ -402,6 +407,34 @@ mod tests {
             assert_eq!(own.encode(), peers.encode());
             assert!(own.unsaved().is_some());
         }
+    }
+
+    #[test]
+    fn record_of_a_move_brings_the_requests_between_its_positions() {
+        use crate::entry::command::{Command, CommandError};
+
+        let mut pages = TransactionBuilder::new();
+        pages.push(PageNo(1), &[7; PAGE_SIZE]);
+        let header = TransactionHeader {
+            next: at(5),
+            request: None,
+            ..*transaction(2, 9, b"").header()
+        };
+        let between = table(9).snapshot().encode_between(at(2), at(5));
+        let record = pages.finish_with(header, &between).unwrap();
+        let mut own = table(2);
+        // The second time is the replay after a restart.
+        for _ in 0..2 {
+            own.note(&record);
+            assert_eq!(own.encode(), table(5).encode());
+        }
+
+        let command = Command::Transaction(record);
+        let stored = Bytes::from_static(include_bytes!("../../testdata/entry-21"));
+        assert_eq!((command.kind(), command.body()), (21, &stored));
+        assert_eq!(Command::decode(21, stored), Ok(command));
+        let other = transaction(1, 1, b"[]").encoded().clone();
+        assert_eq!(Command::decode(21, other), Err(CommandError::Moved));
     }
 
     #[test]
