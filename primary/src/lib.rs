@@ -13,6 +13,7 @@
 //! - `pipeline` is the path of a write, and of an interactive transaction.
 
 mod catalogue;
+mod cells;
 mod config;
 mod databases;
 mod error;

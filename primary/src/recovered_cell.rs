@@ -71,7 +71,7 @@ pub fn end_restore(
     let mut positions: HashMap<_, _> = old.iter().map(begins).collect();
     let files_of = |database: DatabaseId| directory.join("databases").join(database.to_string());
     let (_, catalogue) = read_catalogue(&files_of(DatabaseId::CATALOGUE))?;
-    for database in catalogue.finished().map(|entry| entry.uuid) {
+    for database in catalogue.finished().map(|entry| entry.id) {
         // A branch that still lacks its first state must not be read as empty.
         if !old.contains_key(&database) && catalogue.origin(database).is_none() {
             positions.insert(database, begin_empty(&files_of(database), database, epoch)?);

@@ -20,6 +20,7 @@ use prometheus_client::registry::Registry;
 use tidemark_consensus::{
     Consensus, ConsensusCollector, ConsensusConfig, Disk, HttpTransport, ManifestFile, RpcServer,
 };
+use tidemark_directory::Directory;
 use tidemark_host::{Environment, Tasks};
 use tidemark_protocol::DatabaseId;
 use tidemark_replication::{Shipper, ShipperConfig};
@@ -186,6 +187,11 @@ impl Primary {
             stop,
             tasks: Tasks::default(),
         })
+    }
+
+    /// Returns what this node knows of the cells, which it shares with its gateway.
+    pub fn directory(&self) -> Arc<Directory> {
+        Arc::clone(&self.catalogue.directory)
     }
 
     /// Resolves when this node cannot continue. Its process must then exit and recover from its files.

@@ -20,13 +20,18 @@ use crate::id::{ClusterId, DatabaseId};
 use crate::position::{Epoch, Position, Seq, StateChecksum};
 
 /// The key that signs bookmarks. A cluster has one, which is stored and shipped in the catalogue.
-#[derive(Clone, Copy, PartialEq, Eq)]
+#[derive(Clone, Copy, PartialEq, Eq, serde::Serialize, serde::Deserialize)]
 pub struct BookmarkKey([u8; 16]);
 
 impl BookmarkKey {
     /// Wraps sixteen random bytes.
     pub const fn new(bytes: [u8; 16]) -> Self {
         Self(bytes)
+    }
+
+    /// Returns the bytes, for the catalogue of a cell that joins.
+    pub const fn to_bytes(self) -> [u8; 16] {
+        self.0
     }
 
     /// Derives the cluster's identifier. It reveals nothing about the key, and its input differs from that of any bookmark.

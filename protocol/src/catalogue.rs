@@ -6,6 +6,7 @@
 
 mod deletions;
 mod epoch_ends;
+mod hidden;
 mod origin;
 mod reader;
 
@@ -13,10 +14,13 @@ use std::collections::{BTreeMap, HashMap};
 use std::sync::Arc;
 
 use foldhash::fast::FixedState;
+use serde::{Deserialize, Serialize};
 
 pub use self::deletions::{Deletion, DeletionReader};
 use self::epoch_ends::Ends;
 pub use self::epoch_ends::{AncestryQuery, EpochEnd, Fate, lost_bookmark};
+use self::hidden::HIDDEN;
+pub use self::hidden::Hidden;
 pub use self::origin::Origin;
 pub use self::reader::{CatalogueReader, CatalogueReading};
 use crate::bookmark::BookmarkKey;
@@ -24,6 +28,7 @@ use crate::embedded::Generations;
 use crate::error::Failure;
 use crate::id::{ClusterId, DatabaseId, Incarnation, NodeId, Region};
 use crate::node::RevokedToken;
+use crate::placement::Cells;
 use crate::position::Position;
 
 /// Makes the catalogue's tables. Run once, on the empty database of a new cell.
@@ -64,6 +69,12 @@ CREATE TRIGGER note_deleted AFTER DELETE ON databases BEGIN
   INSERT INTO changes(number, uuid) SELECT value + 1, old.uuid FROM settings WHERE key = 'changes';
 END;";
 
+/// Adds [`CatalogueEntry::uuid`] and [`CatalogueEntry::moves`]. Run once, when the cluster gets its second cell. The column
+/// `uuid` has the local id, and `public_uuid` is NULL until the database moves.
+pub const PLACEMENT_SCHEMA: &str = "\
+ALTER TABLE databases ADD COLUMN public_uuid TEXT;
+ALTER TABLE databases ADD COLUMN moves INTEGER NOT NULL DEFAULT 0;";
+
 /// Skips a number of `changes`, so that every node reads the catalogue whole. Run in the transaction that writes an
 /// [`EpochEnd`]: there is one for each database, so a read of the changes leaves them out.
 pub const READ_WHOLE_AGAIN: &str = "UPDATE settings SET value = value + 1 WHERE key = 'changes'";
@@ -86,17 +97,25 @@ pub const FORMER: &str = "former/";
 pub const ORIGIN: &str = "origin/";
 /// What the key of a setting begins with that has the region of a member; the rest is the member's incarnation.
 pub const REGION: &str = "region/";
+/// Setting: the number of this cell, as an integer. A cluster of one cell has none.
+pub const OWN_CELL: &str = "cell";
+/// What the key of a setting begins with that has a [`CellEntry`](crate::placement::CellEntry) as JSON; the rest is its number.
+pub const CELL: &str = "cell/";
 /// Setting: number of the newest row of `changes`. Catalogues that are older than that table have none.
 pub const CHANGES: &str = "changes";
 
-/// What the name of a database begins with that has no content yet. No request can say it, and it sorts before all others.
+/// What the name of a database begins with that has no content yet. No request can say it, and it sorts before all that can.
 const UNFINISHED: char = '/';
 
 /// One database as the catalogue lists it.
-#[derive(Clone, PartialEq, Eq, Debug)]
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct CatalogueEntry {
-    /// The identifier.
+    /// The local id, under which this cell keeps its files, log entries and history. It is the UUID until the first move.
+    pub id: DatabaseId,
+    /// The identifier that clients know. It never changes.
     pub uuid: DatabaseId,
+    /// How often it has moved.
+    pub moves: u32,
     /// Its name, unique.
     pub name: String,
     /// ISO 8601 with milliseconds and `Z`.
@@ -119,6 +138,16 @@ impl CatalogueEntry {
     /// Whether it lacks its content.
     pub fn is_unfinished(&self) -> bool {
         self.name.starts_with(UNFINISHED)
+    }
+
+    /// Why it is hidden, if it is.
+    pub fn hidden(&self) -> Option<Hidden> {
+        Hidden::of_name(&self.name)
+    }
+
+    /// Whether requests find it: it is neither unfinished nor hidden.
+    pub fn is_visible(&self) -> bool {
+        !self.name.starts_with([UNFINISHED, HIDDEN])
     }
 
     /// The name that it has, or is to have.
@@ -148,6 +177,8 @@ pub struct MemberEntry {
 pub struct Catalogue {
     by_id: HashMap<DatabaseId, Arc<CatalogueEntry>, FixedState>,
     by_name: BTreeMap<Arc<str>, Arc<CatalogueEntry>>,
+    /// The local ids of the visible databases that have moved, by UUID.
+    moved: BTreeMap<DatabaseId, DatabaseId>,
     ends: Arc<Ends>,
     /// The number of databases of each jurisdiction that has any.
     jurisdictions: BTreeMap<String, usize>,
@@ -162,6 +193,7 @@ struct Rest {
     members: BTreeMap<NodeId, MemberEntry>,
     regions: BTreeMap<Incarnation, Region>,
     changes: Option<u64>,
+    cells: Option<Arc<Cells>>,
     /// By identifier: when they expire.
     revoked: BTreeMap<String, Option<u64>>,
     /// By the name of the database.
@@ -235,6 +267,7 @@ impl Catalogue {
         let mut catalogue = Self {
             by_id: HashMap::default(),
             by_name: BTreeMap::new(),
+            moved: BTreeMap::new(),
             ends: Arc::new(ends),
             jurisdictions: BTreeMap::new(),
             rest,
@@ -251,7 +284,10 @@ impl Catalogue {
         }
         self.by_name
             .insert(entry.name.as_str().into(), Arc::clone(&entry));
-        self.by_id.insert(entry.uuid, entry);
+        if entry.id != entry.uuid && entry.is_visible() {
+            self.moved.insert(entry.uuid, entry.id);
+        }
+        self.by_id.insert(entry.id, entry);
     }
 
     /// Takes the changes since this one was read.
@@ -261,6 +297,9 @@ impl Catalogue {
             let jurisdiction = old.as_ref().and_then(|old| old.jurisdiction.as_ref());
             if let Some(count) = jurisdiction.and_then(|name| self.jurisdictions.get_mut(name)) {
                 *count -= 1;
+            }
+            if let Some(old) = old.as_ref().filter(|old| self.local(old.uuid) == old.id) {
+                self.moved.remove(&old.uuid);
             }
             // Its name may be another's by now.
             let named = old.filter(|old| self.get_named(&old.name) == Some(*database));
@@ -281,21 +320,52 @@ impl Catalogue {
         self.rest.changes
     }
 
-    /// The entry of a database.
+    /// The entry of a database, by its local id.
     pub fn get(&self, database: DatabaseId) -> Option<&CatalogueEntry> {
         self.by_id.get(&database).map(|entry| &**entry)
     }
 
-    /// The identifier of a database given by UUID or name.
+    /// Like [`Self::get`], but not for a hidden row.
+    pub fn owned(&self, database: DatabaseId) -> Option<&CatalogueEntry> {
+        let entry = self.get(database);
+        entry.filter(|entry| !entry.name.starts_with(HIDDEN))
+    }
+
+    /// The entry of a visible database, by UUID or name.
+    pub fn find(&self, name_or_id: &str) -> Option<&CatalogueEntry> {
+        let by_uuid = |uuid| self.get(self.local(uuid)).filter(|it| it.uuid == uuid);
+        let entry = name_or_id.parse().ok().and_then(by_uuid);
+        let entry = entry.or_else(|| self.by_name.get(name_or_id).map(|entry| &**entry));
+        entry.filter(|entry| entry.is_visible())
+    }
+
+    /// The local id of a visible database, by UUID or name.
     pub fn resolve(&self, name_or_id: &str) -> Option<DatabaseId> {
-        let id = name_or_id.parse().ok();
-        let entry = id.and_then(|id| self.by_id.get(&id));
-        let entry = entry.or_else(|| self.by_name.get(name_or_id))?;
-        (!entry.is_unfinished()).then_some(entry.uuid)
+        Some(self.find(name_or_id)?.id)
+    }
+
+    /// The local id of a visible database. Any other UUID is returned as it is.
+    pub fn local(&self, uuid: DatabaseId) -> DatabaseId {
+        self.moved.get(&uuid).copied().unwrap_or(uuid)
+    }
+
+    /// The UUID of a listed database. Any other local id is returned as it is.
+    pub fn uuid_of(&self, database: DatabaseId) -> DatabaseId {
+        self.get(database).map_or(database, |entry| entry.uuid)
+    }
+
+    /// The cells of the cluster, unless it never had more than one.
+    pub fn cells(&self) -> Option<&Arc<Cells>> {
+        self.rest.cells.as_ref()
+    }
+
+    /// Where the old epochs of a database ended.
+    pub fn epoch_ends(&self, database: DatabaseId) -> Vec<EpochEnd> {
+        self.ends.of_database(database)
     }
 
     fn get_named(&self, name: &str) -> Option<DatabaseId> {
-        self.by_name.get(name).map(|entry| entry.uuid)
+        self.by_name.get(name).map(|entry| entry.id)
     }
 
     /// All entries, by name: what nodes hold.
@@ -305,12 +375,22 @@ impl Catalogue {
 
     /// Those that requests can find, by name.
     pub fn finished(&self) -> impl Iterator<Item = &CatalogueEntry> {
-        self.entries().skip_while(|entry| entry.is_unfinished())
+        self.entries().skip_while(|entry| !entry.is_visible())
     }
 
     /// Those that have no content yet: somebody is at it, or it will never come.
     pub fn unfinished(&self) -> impl Iterator<Item = &CatalogueEntry> {
-        self.entries().take_while(|entry| entry.is_unfinished())
+        self.invisible().filter(|entry| entry.is_unfinished())
+    }
+
+    /// The hidden rows.
+    pub fn hidden(&self) -> impl Iterator<Item = &CatalogueEntry> {
+        self.invisible().filter(|entry| !entry.is_unfinished())
+    }
+
+    /// The hidden and the unfinished rows.
+    pub fn invisible(&self) -> impl Iterator<Item = &CatalogueEntry> {
+        self.entries().take_while(|entry| !entry.is_visible())
     }
 
     /// Number of databases.

@@ -83,14 +83,17 @@ impl Counted<'_> {
     ) -> u64 {
         match self {
             Self::All => {
-                let hidden = catalogue.into_iter().flat_map(Catalogue::unfinished);
-                total.saturating_sub(hidden.filter_map(|entry| seq(entry.uuid)).sum())
+                let hidden = catalogue.into_iter().flat_map(Catalogue::invisible);
+                total.saturating_sub(hidden.filter_map(|entry| seq(entry.id)).sum())
             }
-            Self::Listed(listed) => listed.iter().copied().filter_map(seq).sum(),
+            Self::Listed(listed) => {
+                let local = |&uuid| catalogue.map_or(uuid, |catalogue| catalogue.local(uuid));
+                listed.iter().map(local).filter_map(seq).sum()
+            }
             Self::Matching(matches) => {
                 let entries = catalogue.into_iter().flat_map(Catalogue::finished);
                 let entries = entries.filter(|entry| matches(entry.uuid, &entry.name));
-                entries.filter_map(|entry| seq(entry.uuid)).sum()
+                entries.filter_map(|entry| seq(entry.id)).sum()
             }
         }
     }

@@ -51,3 +51,6 @@ pub const LEADER_NODE: &str = "tidemark-leader-node";
 /// version, in words separated by commas. See `tidemark_replication::stream::TOLD_VOTERS`, `tidemark_replication::stream::PACKED` and
 /// `tidemark_replication::stream::ASKS`.
 pub const STREAM: &str = "tidemark-stream";
+/// On a request between nodes: the cell that it is meant for. On the refusal of a forwarded request: the cell that has the
+/// database, or `unknown`.
+pub const CELL: &str = "tidemark-cell";

@@ -14,6 +14,8 @@ pub struct DatabaseId(Uuid);
 impl DatabaseId {
     /// The catalogue: the cell's own database, which lists all others. The nil UUID.
     pub const CATALOGUE: DatabaseId = DatabaseId(Uuid::nil());
+    /// The home's registry of all names, in a cluster of several cells.
+    pub const REGISTRY: DatabaseId = DatabaseId(Uuid::from_u128(1));
 
     /// Wraps a UUID.
     pub const fn new(uuid: Uuid) -> Self {

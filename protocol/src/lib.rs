@@ -25,6 +25,7 @@ pub mod index_advice;
 pub mod interactive;
 mod moment;
 pub mod node;
+pub mod placement;
 pub mod position;
 pub mod regions;
 pub mod render;
@@ -44,6 +45,7 @@ pub use id::{
 };
 pub use moment::{Moment, MomentError, ShortBookmark};
 pub use node::{Execute, Executed, Exported, Leader, Node, Rules};
+pub use placement::CellId;
 pub use position::{Epoch, PAGE_SIZE, PageNo, Position, Seq, StateChecksum};
 pub use regions::Regions;
 pub use rights::{Right, RightError, Rights};

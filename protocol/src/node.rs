@@ -29,11 +29,14 @@ use crate::dump::{DumpOptions, DumpOutput};
 use crate::error::{Failure, FailureKind};
 use crate::id::{ClusterId, DatabaseId, Region, RequestId};
 pub use crate::moment::Moment;
+use crate::placement::CellId;
 use crate::render::{AnswerBounds, AnswerShape, Renderer, ServedBy, Tally, ValueForm};
 use crate::rights::Rights;
 use crate::value::Statement;
 
 /// What every node does for its gateway.
+///
+/// Here and in [`Leader`], a [`DatabaseId`] is the UUID that clients know, and never a local id.
 ///
 /// The gateway's handlers call a node only through a wrapper that checks the request's rights. A new method here or in
 /// [`Leader`] needs its check there (`crates/gateway/src/access/`).
@@ -56,6 +59,23 @@ pub trait Node: Send + Sync + 'static {
     fn name(&self, database: DatabaseId) -> Option<String> {
         let _ = database;
         None
+    }
+
+    /// Looks up in memory which cell a replica has a database from. `None` means the node's own cell.
+    fn cell_of(&self, database: DatabaseId) -> Option<CellId> {
+        let _ = database;
+        None
+    }
+
+    /// Returns the cell in which a voter's own records place a database: its own, or the other cell of a move. If a move to
+    /// this cell is about to end, it waits for that.
+    async fn locate(
+        &self,
+        name_or_id: &str,
+        deadline: Duration,
+    ) -> Result<Option<CellId>, Failure> {
+        let _ = (name_or_id, deadline);
+        Ok(None)
     }
 
     /// Lists databases by name. It reads only the catalogue, so the sizes are those of an empty database.
@@ -255,6 +275,9 @@ pub struct DatabaseInfo {
     pub primary_region: Region,
     /// Region of the cell's first leader.
     pub first_region: Region,
+    /// The cell that has it, in a cluster of several.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub cell: Option<CellId>,
 }
 
 /// Which databases to list.

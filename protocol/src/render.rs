@@ -12,6 +12,7 @@ mod hrana;
 mod json;
 mod memory_limit;
 mod meta;
+mod rows;
 mod script;
 #[cfg(test)]
 mod tests;
@@ -24,6 +25,7 @@ use bytes::Bytes;
 use self::memory_limit::Reservation;
 pub use self::memory_limit::bound_answer_memory;
 use self::meta::Meta;
+pub use self::rows::RowCollector;
 pub use self::script::ScriptRenderer;
 use crate::value::ValueRef;
 use crate::{ConnectionState, Failure, FailureKind};

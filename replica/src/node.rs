@@ -49,13 +49,13 @@ impl Node for Replica {
         let Some(entry) = entry.cloned() else {
             return Ok(None);
         };
-        if let Some(copy) = self.state.copy(entry.uuid) {
+        if let Some(copy) = self.state.copy(entry.id) {
             if copy.is_unmeasured() {
                 // One that cannot be opened counts as empty.
                 copy.awake(Instant::now() + WAKE_WAIT).await;
             }
             if copy.lacks_first_state(&catalogue).is_some() {
-                return Err(Failure::unfilled(entry.uuid));
+                return Err(Failure::unfilled(entry.id));
             }
         }
         let infos = infos(&self.state, vec![entry]).await?;
@@ -226,7 +226,7 @@ async fn infos(
     let primary_region = state
         .source_region()
         .unwrap_or_else(|| first_region.clone());
-    let copies: Vec<_> = entries.iter().map(|entry| state.copy(entry.uuid)).collect();
+    let copies: Vec<_> = entries.iter().map(|entry| state.copy(entry.id)).collect();
     let sizes = state.on_thread(move || {
         let measured = copies.into_iter().map(|copy| copy?.measure());
         measured.map(Option::unwrap_or_default).collect()
@@ -236,6 +236,7 @@ async fn infos(
         .ok_or_else(|| internal("measuring databases panicked"))?;
     let info = |(entry, (file_size, num_tables)): (CatalogueEntry, (u64, u64))| DatabaseInfo {
         uuid: entry.uuid,
+        cell: None,
         name: entry.name,
         created_at: entry.created_at,
         primary_location_hint: entry.primary_location_hint,

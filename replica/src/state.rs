@@ -160,7 +160,7 @@ impl ReplicaState {
                         place(copies, id, catalogue.get(id));
                     }
                     for entry in catalogue.entries() {
-                        place(copies, entry.uuid, Some(entry));
+                        place(copies, entry.id, Some(entry));
                     }
                 });
                 *self.catalogue.write() = Some(Arc::new(catalogue));

@@ -29,6 +29,7 @@ pub(crate) fn describe(
         file_size: PAGE_SIZE as u64,
         num_tables: 0,
         primary_region: leader_region.unwrap_or_else(|| catalogue.primary_region().clone()),
+        cell: catalogue.cells().map(|cells| cells.own),
         first_region: catalogue.primary_region().clone(),
     }
 }
@@ -40,7 +41,7 @@ impl CatalogueView {
         catalogue: &Catalogue,
         mut info: DatabaseInfo,
     ) -> Result<DatabaseInfo, Failure> {
-        let handle = self.databases.handle(info.uuid).await?;
+        let handle = self.databases.handle(catalogue.local(info.uuid)).await?;
         if is_pending(catalogue, &handle) {
             self.wait_filled(&handle, Deadline::after(SIZE_WAIT))
                 .await?;

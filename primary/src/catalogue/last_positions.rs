@@ -2,13 +2,10 @@
 //!
 //! A voter's history may lack a database's last transactions. Once the files are gone, only this table can tell.
 
-use std::time::Instant;
+use tidemark_engine::{Database, ReadError};
+use tidemark_protocol::{DatabaseId, Position, Statement};
 
-use tidemark_engine::{Control, Database, ReadError};
-use tidemark_protocol::render::{AnswerLimit, ResultSink};
-use tidemark_protocol::{DatabaseId, Position, Statement, Value, ValueRef};
-
-use super::{CATALOGUE_DEADLINE, statement, text};
+use super::{integer, read_rows, statement, text};
 
 const SCHEMA: &str = "\
 CREATE TABLE IF NOT EXISTS last_positions(
@@ -42,33 +39,9 @@ pub(crate) fn went_beyond(
     database: DatabaseId,
     kept: Position,
 ) -> Result<bool, ReadError> {
-    let control = Control::until(Instant::now() + CATALOGUE_DEADLINE);
-    let has_row = |query| {
-        let mut found = AnyRow(false);
-        let read = catalogue.read(&[query], &control, &mut found);
-        read.map(|_| found.0)
-    };
+    let has_row = |query| read_rows(catalogue, query).map(|rows| !rows.is_empty());
     let exists = "SELECT 1 FROM sqlite_schema WHERE name = 'last_positions'";
     let later = "SELECT 1 FROM last_positions WHERE uuid = ? AND (epoch, seq) > (?, ?)";
     let (epoch, seq) = (integer(kept.epoch.0.into()), integer(kept.seq.0));
     Ok(has_row(statement(exists, []))? && has_row(statement(later, [text(database), epoch, seq]))?)
-}
-
-fn integer(number: u64) -> Value {
-    Value::Integer(number.try_into().unwrap_or(i64::MAX))
-}
-
-struct AnyRow(bool);
-
-impl ResultSink for AnyRow {
-    fn cell(&mut self, _index: usize, _value: ValueRef<'_>) {}
-
-    fn end_row(&mut self) -> Result<(), AnswerLimit> {
-        self.0 = true;
-        Ok(())
-    }
-
-    fn reset(&mut self) {
-        self.0 = false;
-    }
 }

@@ -6,22 +6,26 @@
 mod database_info;
 pub(crate) mod last_positions;
 mod pending_branch;
-mod statements;
 
 use std::sync::Arc;
 use std::time::Duration;
 
 use parking_lot::RwLock;
-use tidemark_engine::{Control, Database};
+pub(crate) use tidemark_cells::{
+    SET_SETTING, integer, remove_setting, set_setting, statement, text,
+};
+use tidemark_directory::Directory;
+use tidemark_engine::{Control, Database, ReadError};
 use tidemark_history::Archive;
 use tidemark_host::Deadline;
 use tidemark_protocol::catalogue::{CatalogueReader, CatalogueReading, Deletion, DeletionReader};
-use tidemark_protocol::render::{RowShape, ValueForm};
+use tidemark_protocol::render::{RowCollector, RowShape, ValueForm};
 use tidemark_protocol::{
     Catalogue, DatabaseId, Execute, Failure, FailureKind, Freshness, OnMiss, Position,
-    ReadContract, RequestId, Rights, Rules, Seq, Statement, Term,
+    ReadContract, RequestId, Rights, Rules, Seq, Statement, Term, Value,
 };
 use tidemark_replication::Shipper;
+use tokio::sync::watch;
 
 use crate::databases::{Databases, DatabasesError};
 use crate::error::PrimaryError;
@@ -31,10 +35,9 @@ use crate::pipeline::{DatabaseHandle, WriteResult};
 
 pub(crate) use self::database_info::describe;
 pub(crate) use self::pending_branch::is_pending;
-pub(crate) use self::statements::{SET_SETTING, remove_setting, set_setting, statement, text};
 
 /// Time for one write to the catalogue.
-const CATALOGUE_DEADLINE: Duration = Duration::from_secs(10);
+pub(crate) const CATALOGUE_DEADLINE: Duration = Duration::from_secs(10);
 
 /// The effect of a newer catalogue.
 struct Adopted {
@@ -49,6 +52,9 @@ struct Adopted {
 pub(crate) struct CatalogueView {
     pub(crate) databases: Arc<Databases>,
     pub(crate) tracker: Arc<LeaderTracker>,
+    pub(crate) directory: Arc<Directory>,
+    /// The position of `current`, for those who wait for a change.
+    pub(crate) position: watch::Sender<Option<Position>>,
     shipper: Arc<Shipper>,
     archive: Option<Arc<Archive>>,
     current: RwLock<Option<Arc<Catalogue>>>,
@@ -63,7 +69,10 @@ impl CatalogueView {
         shipper: Arc<Shipper>,
         archive: Option<Arc<Archive>>,
     ) -> Arc<Self> {
+        let (config, connector) = (&tracker.config, &databases.context.environment.connector);
         Arc::new(Self {
+            directory: Directory::new(&config.cluster_secret, connector, config.via.clone()),
+            position: watch::Sender::default(),
             databases,
             tracker,
             shipper,
@@ -83,6 +92,12 @@ impl CatalogueView {
         self.get().ok_or_else(not_leading)
     }
 
+    /// Returns the local id for a UUID.
+    pub(crate) fn local(&self, uuid: DatabaseId) -> DatabaseId {
+        let catalogue = self.directory.has_cells().then(|| self.get()).flatten();
+        catalogue.map_or(uuid, |catalogue| catalogue.local(uuid))
+    }
+
     /// Commits statements to the catalogue, as the leader of `term`.
     pub(crate) async fn write(
         &self,
@@ -90,9 +105,21 @@ impl CatalogueView {
         request: Option<RequestId>,
         term: Term,
     ) -> Result<WriteResult, Failure> {
-        let handle = self.databases.handle(DatabaseId::CATALOGUE).await?;
+        self.write_to(DatabaseId::CATALOGUE, statements, request, term)
+            .await
+    }
+
+    /// Like [`Self::write`], for any internal database.
+    pub(crate) async fn write_to(
+        &self,
+        database: DatabaseId,
+        statements: Vec<Statement>,
+        request: Option<RequestId>,
+        term: Term,
+    ) -> Result<WriteResult, Failure> {
+        let handle = self.databases.handle(database).await?;
         let request = Execute {
-            database: DatabaseId::CATALOGUE,
+            database,
             statements,
             request,
             read: ReadContract::Primary,
@@ -142,6 +169,9 @@ impl CatalogueView {
         };
         let Adopted { new, gone, listed } = self.adopt(reading);
         *read_at = Some(position);
+        if let Some(cells) = new.cells() {
+            self.directory.set_cells(Arc::clone(cells));
+        }
         if let Some(archive) = &self.archive {
             archive.pins.set_branches(new.origins().collect());
         }
@@ -164,6 +194,8 @@ impl CatalogueView {
         for database in listed {
             self.databases.list(database);
         }
+        self.position
+            .send_if_modified(|known| known.replace(position) != Some(position));
         Ok(())
     }
 
@@ -188,10 +220,10 @@ impl CatalogueView {
                 self.shipper.jurisdictions.adopt(&new);
                 let old = current.replace(Arc::clone(&new));
                 let before = old.iter().flat_map(|old| old.entries());
-                let gone = before.filter(|entry| new.get(entry.uuid).is_none());
+                let gone = before.filter(|entry| new.get(entry.id).is_none());
                 Adopted {
-                    gone: gone.map(|entry| entry.uuid).collect(),
-                    listed: new.entries().map(|entry| entry.uuid).collect(),
+                    gone: gone.map(|entry| entry.id).collect(),
+                    listed: new.entries().map(|entry| entry.id).collect(),
                     new,
                 }
             }
@@ -247,6 +279,17 @@ fn read_with(
         .map_err(PrimaryError::catalogue)?;
     let read = reader.finish().map_err(PrimaryError::catalogue)?;
     Ok((position, read))
+}
+
+/// Runs a query on an internal database. Blocks.
+pub(crate) fn read_rows(
+    database: &Database,
+    query: Statement,
+) -> Result<Vec<Vec<Value>>, ReadError> {
+    let control = Control::until(std::time::Instant::now() + CATALOGUE_DEADLINE);
+    let mut collected = RowCollector::default();
+    database.read(&[query], &control, &mut collected)?;
+    Ok(collected.rows)
 }
 
 /// Reads the recorded deletion of one database, or all of them. Blocks.

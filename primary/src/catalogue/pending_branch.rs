@@ -27,7 +27,7 @@ impl CatalogueView {
         database: DatabaseId,
         deadline: Deadline,
     ) -> Result<Arc<DatabaseHandle>, Failure> {
-        if catalogue.get(database).is_none() {
+        if catalogue.owned(database).is_none() {
             return Err(no_database(database));
         }
         let handle = self.databases.handle(database).await?;

@@ -253,7 +253,7 @@ impl<'a> Leader<'a> {
             return;
         };
         for entry in catalogue.unfinished() {
-            let (database, name) = (entry.uuid, entry.final_name());
+            let (database, name) = (entry.id, entry.final_name());
             if self.creating.lock().contains(&database) {
                 continue;
             }

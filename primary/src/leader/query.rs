@@ -35,7 +35,7 @@ impl Leader<'_> {
         deadline: Deadline,
     ) -> Result<Option<Answer>, Failure> {
         let (catalogue, database) = (self.catalogue.require()?, request.database);
-        if catalogue.get(database).is_none() {
+        if catalogue.owned(database).is_none() {
             return Err(no_database(database));
         }
         let handle = self.databases.handle(database).await?;

@@ -4,6 +4,8 @@
 //! 2. Otherwise it answers a session's read from its own copy ([`super::follower_copy`]).
 //! 3. All other requests are forwarded to the leader. During an election they wait for its end. Once an election should
 //!    be over and there is no leader, they fail at once.
+//!
+//! The gateway names databases by UUID. All other modules of this crate name them by local id.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -22,8 +24,8 @@ use tidemark_protocol::node::{
     NodeStatus, Preview, Restore, Restored, RevokedToken, Role, Undelete, Verification,
 };
 use tidemark_protocol::{
-    Bookmark, CatalogueEntry, ClusterId, DatabaseId, Execute, Executed, Exported, Failure,
-    FailureKind, Freshness, Node, ReadContract, RequestId,
+    Bookmark, ClusterId, DatabaseId, Execute, Executed, Exported, Failure, FailureKind, Freshness,
+    Node, ReadContract, RequestId,
 };
 
 use super::Primary;
@@ -36,6 +38,7 @@ use crate::leader_tracker::OUTAGE_WAIT;
 impl Node for Primary {
     async fn execute(&self, mut request: Execute) -> Result<Executed, Failure> {
         let deadline = Deadline::after(request.deadline);
+        request.database = self.catalogue.local(request.database);
         // A follower cannot prove how old its copy is, so it leaves reads with a freshness bound to the leader.
         let in_session = request.freshness == Freshness::Any
             && matches!(
@@ -75,8 +78,7 @@ impl Node for Primary {
 
     async fn database(&self, name_or_id: &str) -> Result<Option<DatabaseInfo>, Failure> {
         let catalogue = self.catalogue.require()?;
-        let id = catalogue.resolve(name_or_id);
-        let Some(entry) = id.and_then(|id| catalogue.get(id)) else {
+        let Some(entry) = catalogue.find(name_or_id) else {
             return Ok(None);
         };
         let info = describe(&catalogue, entry, self.membership.region_of_leader());
@@ -84,11 +86,12 @@ impl Node for Primary {
     }
 
     fn resolve(&self, name_or_id: &str) -> Option<DatabaseId> {
-        self.catalogue.get()?.resolve(name_or_id)
+        Some(self.catalogue.get()?.find(name_or_id)?.uuid)
     }
 
     fn name(&self, database: DatabaseId) -> Option<String> {
-        Some(self.catalogue.get()?.get(database)?.name.clone())
+        let catalogue = self.catalogue.get()?;
+        Some(catalogue.owned(catalogue.local(database))?.name.clone())
     }
 
     async fn databases(&self, list: ListDatabases) -> Result<DatabaseList, Failure> {
@@ -112,7 +115,10 @@ impl Node for Primary {
         if database != DatabaseId::CATALOGUE && self.name(database).is_none() {
             return Err(no_database(database));
         }
-        let handle = self.databases.handle(database).await?;
+        let handle = self
+            .databases
+            .handle(self.catalogue.local(database))
+            .await?;
         let source = Arc::clone(handle.database());
         let verified = self
             .context
@@ -127,37 +133,38 @@ impl Node for Primary {
         limit: Duration,
         output: DumpOutput,
     ) -> Result<Exported, Failure> {
-        self.export_database(database, options, limit, output).await
+        self.export_database(self.catalogue.local(database), options, limit, output)
+            .await
     }
 
     async fn status(&self) -> NodeStatus {
         let catalogue = self.catalogue.get();
-        let name = |database| {
-            let entry = catalogue.as_ref()?.get(database)?;
-            Some(entry.name.clone())
-        };
         let (handles, asleep) = self.databases.all_and_asleep();
         let open = handles.into_iter().map(|handle| {
             let position = handle.database().position();
             DatabaseStatus {
                 uuid: handle.id(),
-                name: name(handle.id()).unwrap_or_default(),
+                name: String::new(),
                 position: position.unwrap_or_else(|| handle.durable()),
                 damaged: handle.damage(),
             }
         });
         let asleep = asleep.into_iter().map(|(uuid, position)| DatabaseStatus {
             uuid,
-            name: name(uuid).unwrap_or_default(),
+            name: String::new(),
             position,
             damaged: None,
         });
-        let unfinished = |database| {
-            let entry = catalogue.as_ref().and_then(|known| known.get(database));
-            entry.is_some_and(CatalogueEntry::is_unfinished)
-        };
-        let databases = open.chain(asleep);
-        let databases = databases.filter(|database| !unfinished(database.uuid));
+        let databases = open.chain(asleep).filter_map(|status| {
+            match catalogue.as_ref().and_then(|known| known.get(status.uuid)) {
+                Some(entry) => entry.is_visible().then(|| DatabaseStatus {
+                    uuid: entry.uuid,
+                    name: entry.name.clone(),
+                    ..status
+                }),
+                None => Some(status),
+            }
+        });
         NodeStatus {
             databases: databases.collect(),
             ..self.summary().await
@@ -227,12 +234,14 @@ impl Node for Primary {
 
 #[async_trait]
 impl tidemark_protocol::Leader for Primary {
-    async fn import(&self, import: Import) -> Result<Answer, Failure> {
+    async fn import(&self, mut import: Import) -> Result<Answer, Failure> {
+        import.database = self.catalogue.local(import.database);
         let (leader, deadline) = self.leader_within(import.deadline).await?;
         leader.import(import, deadline).await
     }
 
-    async fn step(&self, step: Step) -> Result<StepResult, Failure> {
+    async fn step(&self, mut step: Step) -> Result<StepResult, Failure> {
+        step.database = self.catalogue.local(step.database);
         let deadline = Deadline::after(step.deadline);
         match self.leader_soon(Some(deadline)).await {
             Some(leader) => leader.step(step, deadline).await,
@@ -241,7 +250,7 @@ impl tidemark_protocol::Leader for Primary {
     }
 
     fn abandon(&self, database: DatabaseId, transaction: RequestId) {
-        if let Some(handle) = self.databases.get(database) {
+        if let Some(handle) = self.databases.get(self.catalogue.local(database)) {
             handle.abandon(transaction);
         }
     }
@@ -251,14 +260,21 @@ impl tidemark_protocol::Leader for Primary {
     }
 
     async fn delete(&self, id: DatabaseId, request: Option<RequestId>) -> Result<(), Failure> {
-        self.require_leader().await?.delete(id, request).await
+        self.require_leader()
+            .await?
+            .delete(self.catalogue.local(id), request)
+            .await
     }
 
     async fn edit(&self, id: DatabaseId, edit: EditDatabase) -> Result<DatabaseInfo, Failure> {
-        self.require_leader().await?.edit(id, edit).await
+        self.require_leader()
+            .await?
+            .edit(self.catalogue.local(id), edit)
+            .await
     }
 
-    async fn pull(&self, pull: Pull, output: DumpOutput) -> Result<Pulled, Failure> {
+    async fn pull(&self, mut pull: Pull, output: DumpOutput) -> Result<Pulled, Failure> {
+        pull.database = self.catalogue.local(pull.database);
         let deadline = Deadline::after(pull.deadline);
         let pulled = async {
             let leader = self.require_leader().await?;
@@ -275,7 +291,11 @@ impl tidemark_protocol::Leader for Primary {
         limit: Duration,
     ) -> Result<Bookmark, Failure> {
         let (leader, deadline) = self.leader_within(limit).await?;
-        within(deadline, leader.bookmark_at(id, moment, deadline)).await?
+        within(
+            deadline,
+            leader.bookmark_at(self.catalogue.local(id), moment, deadline),
+        )
+        .await?
     }
 
     async fn history(
@@ -285,7 +305,11 @@ impl tidemark_protocol::Leader for Primary {
         limit: Duration,
     ) -> Result<Vec<HistoryEntry>, Failure> {
         let (leader, deadline) = self.leader_within(limit).await?;
-        within(deadline, leader.list_history(id, query, deadline)).await?
+        within(
+            deadline,
+            leader.list_history(self.catalogue.local(id), query, deadline),
+        )
+        .await?
     }
 
     async fn export_past(
@@ -297,7 +321,7 @@ impl tidemark_protocol::Leader for Primary {
         output: DumpOutput,
     ) -> Result<Exported, Failure> {
         let (leader, deadline) = self.leader_within(limit).await?;
-        let export = leader.export_past(id, at, options, deadline, output);
+        let export = leader.export_past(self.catalogue.local(id), at, options, deadline, output);
         within(deadline, export).await?
     }
 
@@ -315,7 +339,8 @@ impl tidemark_protocol::Leader for Primary {
         within(deadline, self.history.list_deleted_as(Some(name))).await?
     }
 
-    async fn restore(&self, restore: Restore) -> Result<Restored, Failure> {
+    async fn restore(&self, mut restore: Restore) -> Result<Restored, Failure> {
+        restore.database = self.catalogue.local(restore.database);
         let (leader, deadline) = self.leader_within(restore.deadline).await?;
         leader.restore(restore, deadline).await
     }
@@ -327,7 +352,11 @@ impl tidemark_protocol::Leader for Primary {
         limit: Duration,
     ) -> Result<IndexAdvice, Failure> {
         let (leader, deadline) = self.leader_within(limit).await?;
-        within(deadline, leader.suggest_indexes(database, sql, deadline)).await?
+        within(
+            deadline,
+            leader.suggest_indexes(self.catalogue.local(database), sql, deadline),
+        )
+        .await?
     }
 
     async fn preview(
@@ -337,7 +366,11 @@ impl tidemark_protocol::Leader for Primary {
         limit: Duration,
     ) -> Result<Preview, Failure> {
         let (leader, deadline) = self.leader_within(limit).await?;
-        within(deadline, leader.preview(id, to, deadline)).await?
+        within(
+            deadline,
+            leader.preview(self.catalogue.local(id), to, deadline),
+        )
+        .await?
     }
 
     async fn undelete(&self, undelete: Undelete) -> Result<DatabaseInfo, Failure> {
@@ -350,7 +383,8 @@ impl tidemark_protocol::Leader for Primary {
         within(deadline, leader.former_name(id)).await?
     }
 
-    async fn branch(&self, branch: Branch) -> Result<DatabaseInfo, Failure> {
+    async fn branch(&self, mut branch: Branch) -> Result<DatabaseInfo, Failure> {
+        branch.source = self.catalogue.local(branch.source);
         let (leader, deadline) = self.leader_within(branch.deadline).await?;
         leader.branch(branch, deadline).await
     }
@@ -360,12 +394,18 @@ impl tidemark_protocol::Leader for Primary {
         if !(tracker.serves() && tracker.contact.is_certainly_fresh(&self.consensus).await) {
             return Err(tracker.no_leader());
         }
-        let handle = self.databases.handle(database).await?;
+        let handle = self
+            .databases
+            .handle(self.catalogue.local(database))
+            .await?;
         let position = handle.database().position().unwrap_or(handle.durable());
         Ok(DatabaseReplicas {
             uuid: database,
             position,
-            replicas: self.context.feed.replicas_of(database, position),
+            replicas: self
+                .context
+                .feed
+                .replicas_of(self.catalogue.local(database), position),
         })
     }
 

@@ -6,12 +6,12 @@ use axum::Router;
 use axum::extract::State;
 use axum::extract::ws::WebSocketUpgrade;
 use axum::extract::ws::rejection::WebSocketUpgradeRejection;
-use axum::http::header::{HeaderName, HeaderValue};
-use axum::http::{HeaderMap, StatusCode};
+use axum::http::HeaderMap;
 use axum::response::{IntoResponse, Response};
 use axum::routing::get;
+use tidemark_cells::Voter;
+use tidemark_directory::not_leader;
 use tidemark_net::{require_certificate, unauthorized};
-use tidemark_protocol::headers::{LEADER, LEADER_NODE};
 use tidemark_replication::stream::STREAM_PATH;
 use tidemark_replication::stream::ancestry::PATH_SUFFIX;
 
@@ -75,18 +75,5 @@ async fn ancestry(
 
 /// Refuses a replica, and names the leader if this node knows it.
 fn refuse_replica(primary: &Primary) -> Response {
-    let mut response = (
-        StatusCode::SERVICE_UNAVAILABLE,
-        "this node does not lead its cell",
-    )
-        .into_response();
-    if let Some(leader) = primary.tracker.other_leader()
-        && let Ok(address) = HeaderValue::try_from(leader.address)
-    {
-        let node = HeaderValue::try_from(leader.node.to_string()).expect("hexadecimal digits");
-        let headers = response.headers_mut();
-        headers.insert(HeaderName::from_static(LEADER), address);
-        headers.insert(HeaderName::from_static(LEADER_NODE), node);
-    }
-    response
+    not_leader(primary.catalogue.other_leader())
 }

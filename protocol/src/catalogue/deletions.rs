@@ -47,7 +47,7 @@ impl Deletion {
             time(self.deleted_ms),
             Value::Integer(self.was_empty.into()),
             origin.unwrap_or(Value::Null),
-            Value::Text(self.entry.uuid.to_string()),
+            Value::Text(self.entry.id.to_string()),
         ];
         let forget = "DELETE FROM deletions WHERE deleted_ms < ?";
         [

@@ -17,7 +17,7 @@ use crate::position::{Epoch, Position, Seq, StateChecksum};
 const ENDED: &str = "ended/";
 
 /// The state with which a restore began a new epoch of one database.
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct EpochEnd {
     /// The database.
     pub database: DatabaseId,
@@ -103,7 +103,7 @@ pub fn lost_bookmark(wanted: Position, end: Position) -> Failure {
 }
 
 /// All ends, by database and by the epoch that followed.
-#[derive(Debug, Default)]
+#[derive(Clone, Debug, Default)]
 pub(super) struct Ends(HashMap<DatabaseId, BTreeMap<Epoch, Position>, FixedState>);
 
 impl Ends {
@@ -114,6 +114,16 @@ impl Ends {
             of_database.insert(end.next, end.position);
         }
         ends
+    }
+
+    pub(super) fn of_database(&self, database: DatabaseId) -> Vec<EpochEnd> {
+        let ends = self.0.get(&database).into_iter().flatten();
+        let end = |(&next, &position)| EpochEnd {
+            database,
+            position,
+            next,
+        };
+        ends.map(end).collect()
     }
 
     pub(super) fn fate(&self, database: DatabaseId, state: Position) -> Fate {

@@ -2,11 +2,13 @@
 
 use std::fmt;
 
+use serde::{Deserialize, Serialize};
+
 use crate::id::DatabaseId;
 use crate::position::{Epoch, Position, Seq, StateChecksum};
 
 /// The state of another database that a branch begins with.
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct Origin {
     /// The UUID under which the history has that state.
     pub database: DatabaseId,

@@ -4,13 +4,14 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use super::{
-    BOOKMARK_KEY, CHANGES, Catalogue, CatalogueChanges, CatalogueEntry, CatalogueError, EMBEDDED,
-    Ends, EpochEnd, FORMER, Former, MemberEntry, ORIGIN, Origin, PRIMARY_REGION, REGION, REVOKED,
-    Rest,
+    BOOKMARK_KEY, CELL, CHANGES, Catalogue, CatalogueChanges, CatalogueEntry, CatalogueError,
+    EMBEDDED, Ends, EpochEnd, FORMER, Former, MemberEntry, ORIGIN, OWN_CELL, Origin,
+    PRIMARY_REGION, REGION, REVOKED, Rest,
 };
 use crate::bookmark::BookmarkKey;
 use crate::embedded::Generations;
 use crate::id::{DatabaseId, Incarnation, NodeId, Region};
+use crate::placement::{CellEntry, CellId, Cells};
 use crate::render::{AnswerLimit, ResultSink};
 use crate::value::{Statement, Value, ValueRef};
 
@@ -19,10 +20,9 @@ const READ_SETTINGS: &str = "SELECT key, value FROM settings";
 const READ_FEW_SETTINGS: &str = "SELECT key, value FROM settings WHERE key < 'ended/' \
                                  UNION ALL SELECT key, value FROM settings WHERE key >= 'ended0'";
 const READ_MEMBERS: &str = "SELECT node, incarnation, url, joined_at, left_at FROM members";
-const READ_DATABASES: &str = "SELECT uuid, name, created_at, primary_location_hint, jurisdiction, \
-                              replicated FROM databases";
-const READ_CHANGED: &str = "SELECT changes.uuid, databases.uuid, name, created_at, \
-                            primary_location_hint, jurisdiction, replicated \
+/// The columns are not named, because a cluster of one cell lacks the last two.
+const READ_DATABASES: &str = "SELECT * FROM databases";
+const READ_CHANGED: &str = "SELECT changes.uuid, databases.* \
                             FROM changes LEFT JOIN databases ON databases.uuid = changes.uuid \
                             WHERE number > ? ORDER BY number";
 
@@ -146,11 +146,34 @@ fn rest(settings: &[Vec<Value>], members: &[Vec<Value>]) -> Result<Rest, Catalog
         members: by_node,
         regions: settings.iter().filter_map(|row| region(row)).collect(),
         changes,
+        cells: find(OWN_CELL).map(|own| cells(own, settings)).transpose()?,
         revoked,
         embedded,
         former: settings.iter().filter_map(|row| former(row)).collect(),
         origins: settings.iter().filter_map(|row| origin(row)).collect(),
     })
+}
+
+fn cells(own: &Value, settings: &[Vec<Value>]) -> Result<Arc<Cells>, CatalogueError> {
+    let own = CellId(number(own).ok_or(CatalogueError::Setting { key: OWN_CELL })?);
+    let mut all = BTreeMap::new();
+    for setting in settings {
+        if let [Value::Text(key), Value::Text(json)] = setting.as_slice()
+            && key.starts_with(CELL)
+        {
+            let entry = serde_json::from_str::<CellEntry>(json);
+            let entry = entry.map_err(|_| CatalogueError::Setting { key: CELL })?;
+            all.insert(entry.id, entry);
+        }
+    }
+    Ok(Arc::new(Cells { own, all }))
+}
+
+fn number(value: &Value) -> Option<u32> {
+    match value {
+        Value::Integer(number) => u32::try_from(*number).ok(),
+        Value::Null | Value::Real(_) | Value::Text(_) | Value::Blob(_) => None,
+    }
 }
 
 fn text(value: &Value) -> Option<String> {
@@ -241,11 +264,14 @@ fn listed(row: &[Value]) -> Result<CatalogueEntry, CatalogueError> {
 }
 
 pub(super) fn entry(row: &[Value]) -> Option<CatalogueEntry> {
-    let [uuid, name, created_at, hint, jurisdiction, replicated] = row else {
-        return None;
-    };
+    let ([id, name, created_at, hint, jurisdiction, replicated], placement) =
+        row.split_first_chunk()?;
+    let id = text(id)?.parse().ok()?;
+    let uuid = placement.first().and_then(text);
     Some(CatalogueEntry {
-        uuid: text(uuid)?.parse().ok()?,
+        id,
+        uuid: uuid.map_or(Some(id), |uuid| uuid.parse().ok())?,
+        moves: placement.get(1).map_or(Some(0), number)?,
         name: text(name)?,
         created_at: text(created_at)?,
         primary_location_hint: text(hint),

@@ -83,8 +83,8 @@ fn check(before: Vec<Vec<Value>>, changes: Vec<Vec<Value>>, after: Vec<Vec<Value
     assert_eq!(catalogue.len(), after.len());
     assert_eq!(catalogue.changes(), Some(number));
     for entry in after.entries() {
-        assert_eq!(catalogue.get(entry.uuid), Some(entry));
-        assert_eq!(catalogue.resolve(&entry.name), Some(entry.uuid));
+        assert_eq!(catalogue.get(entry.id), Some(entry));
+        assert_eq!(catalogue.resolve(&entry.name), Some(entry.id));
     }
 }
 

@@ -89,6 +89,7 @@ impl From<DatabaseInfo> for Database {
             num_tables,
             primary_region,
             first_region,
+            cell: _,
         } = info;
         let mode = if replicated {
             ReplicationMode::Auto

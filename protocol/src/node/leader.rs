@@ -13,10 +13,11 @@ use super::{
 use crate::bookmark::Bookmark;
 use crate::dump::{DumpOptions, DumpOutput};
 use crate::embedded::{Pull, Pulled};
-use crate::error::Failure;
+use crate::error::{Failure, FailureKind};
 use crate::id::{DatabaseId, RequestId};
 use crate::index_advice::IndexAdvice;
 use crate::interactive::{Step, StepResult};
+use crate::placement::{MoveAction, MoveStatus};
 use crate::rights::Rights;
 
 /// What only the leader of a cell does for its gateway. [`Node::leader`](super::Node::leader) returns it.
@@ -116,6 +117,18 @@ pub trait Leader: Send + Sync {
 
     /// Creates a database from a state of another one.
     async fn branch(&self, branch: Branch) -> Result<DatabaseInfo, Failure>;
+
+    /// Starts, reports on or cancels the move of a database of this cell.
+    async fn move_database(
+        &self,
+        database: DatabaseId,
+        action: MoveAction,
+        deadline: Duration,
+    ) -> Result<MoveStatus, Failure> {
+        let _ = (action, deadline);
+        let text = format!("database {database} cannot move: the cluster has one cell");
+        Err(Failure::new(FailureKind::BadRequest, text))
+    }
 
     /// Reports how far each replica has applied a database.
     async fn replicas(&self, database: DatabaseId) -> Result<DatabaseReplicas, Failure>;

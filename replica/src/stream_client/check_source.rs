@@ -117,6 +117,6 @@ fn went_back(ours: &Catalogue, position: Position, theirs: &SourceCatalogue) -> 
         return false; // too many to be on record
     };
     let changed: HashSet<_> = changes.databases().map(|(database, _)| database).collect();
-    let mut databases = ours.entries().map(|entry| entry.uuid);
+    let mut databases = ours.entries().map(|entry| entry.id);
     databases.any(|id| theirs.catalogue.get(id).is_none() && !changed.contains(&id))
 }

@@ -164,7 +164,7 @@ fn find_all(
         (found, None) => return Err(no_catalogue(remains, &found)?),
     };
     // A database that lacked its content then never gets it: the first leader removes it from the catalogue.
-    let listed = catalogue.finished().map(|it| (it.uuid, it.name.as_str()));
+    let listed = catalogue.finished().map(|it| (it.id, it.name.as_str()));
     let all = std::iter::once((DatabaseId::CATALOGUE, "the catalogue")).chain(listed);
     let (mut positions, mut lacking) = (HashMap::new(), Vec::new());
     let mut out = terminal::stdout();

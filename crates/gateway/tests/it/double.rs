@@ -233,6 +233,7 @@ fn info(uuid: &str, name: &str) -> DatabaseInfo {
         num_tables: 2,
         primary_region: region(),
         first_region: region(),
+        cell: None,
     }
 }
 

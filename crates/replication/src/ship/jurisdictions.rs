@@ -16,7 +16,7 @@ impl Jurisdictions {
     /// Replaces the list with that of a newer catalogue.
     pub fn adopt(&self, catalogue: &Catalogue) {
         let entries = catalogue.entries();
-        let entries = entries.map(|entry| (entry.uuid, entry.jurisdiction.clone()));
+        let entries = entries.map(|entry| (entry.id, entry.jurisdiction.clone()));
         let entries = entries.collect();
         *self.0.write() = entries;
     }

@@ -66,7 +66,7 @@ impl PastStates {
         // It must stay open, because opening removes a new file.
         let empty = self.databases.handle(branch).await?;
         let catalogue = self.catalogue.require()?;
-        if !empty.is_empty() || catalogue.unfinished().all(|entry| entry.uuid != branch) {
+        if !empty.is_empty() || catalogue.unfinished().all(|entry| entry.id != branch) {
             return Err(failed(format!("database {branch} is in use already")));
         }
         let reservation = self.databases.reserve(branch)?;

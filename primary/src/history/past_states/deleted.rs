@@ -113,25 +113,25 @@ impl PastStates {
         let mut others: BTreeSet<_> = histories.into_iter().filter(is_gone).collect();
         let (is_fetching, horizon_ms) = (self.is_fetching(), archive.horizon_ms());
         deletions.retain(|it| {
-            others.remove(&it.entry.uuid)
+            others.remove(&it.entry.id)
                 || (it.was_empty || is_fetching) && it.deleted_ms > horizon_ms
         });
         let undeleted: HashSet<_> = catalogue.undeleted().map(|(_, it)| it.uuid).collect();
         let is_meant = |it: &Deletion| name.is_none_or(|name| it.entry.final_name() == name);
-        let is_enough = |it| name.is_some() && is_meant(it) && !undeleted.contains(&it.entry.uuid);
+        let is_enough = |it| name.is_some() && is_meant(it) && !undeleted.contains(&it.entry.id);
         // The unrecorded deletions are older, and each takes a past state of the catalogue.
         if !deletions.iter().any(is_enough) {
             deletions.extend(self.look_up_all(others).await?);
         }
         deletions.retain(is_meant);
-        deletions.sort_by_key(|it| (it.deleted_ms, it.entry.uuid.to_bytes()));
+        deletions.sort_by_key(|it| (it.deleted_ms, it.entry.id.to_bytes()));
 
         let listed = deletions.into_iter().rev().map(|it| DeletedDatabase {
             uuid: it.entry.uuid,
             name: it.entry.final_name().to_owned(),
             created_at: it.entry.created_at,
             deleted_at: timestamp(it.deleted_ms),
-            is_undeleted: undeleted.contains(&it.entry.uuid),
+            is_undeleted: undeleted.contains(&it.entry.id),
         });
         Ok(listed.collect())
     }

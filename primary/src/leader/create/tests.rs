@@ -18,7 +18,7 @@ const LIMIT: Duration = Duration::from_secs(20);
 
 fn unfinished(primary: &Primary) -> Vec<DatabaseId> {
     let catalogue = primary.catalogue.get().unwrap();
-    catalogue.unfinished().map(|entry| entry.uuid).collect()
+    catalogue.unfinished().map(|entry| entry.id).collect()
 }
 
 /// Waits until only `known` is there, in the catalogue and on disk.

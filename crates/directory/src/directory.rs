@@ -1,0 +1,238 @@
+//! The list of cells, and requests to their leaders.
+
+use std::collections::{BTreeMap, HashMap};
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::Duration;
+
+use axum::http::{HeaderMap, Method, StatusCode};
+use bytes::Bytes;
+use parking_lot::{Mutex, RwLock};
+use serde::Serialize;
+use serde::de::DeserializeOwned;
+use tidemark_host::{Backoff, Connector, Deadline};
+use tidemark_net::{Answer, ClusterSecret, PeerClient, read_whole};
+use tidemark_protocol::placement::{CellId, CellState, Cells};
+use tidemark_protocol::{Failure, FailureKind, NodeId, headers, with_causes};
+use tokio::time::sleep;
+
+use crate::reply::to_json;
+
+const IDLE_CONNECTIONS_MAX: usize = 16;
+const PAUSE_MIN: Duration = Duration::from_millis(20);
+const PAUSE_MAX: Duration = Duration::from_millis(200);
+const ANSWER_BYTES_MAX: usize = 64 << 20;
+
+/// What one node knows of the cells of its cluster.
+#[derive(Debug)]
+pub struct Directory {
+    client: PeerClient,
+    via: HashMap<NodeId, String>,
+    has_cells: AtomicBool,
+    cells: RwLock<Option<Arc<Cells>>>,
+    hints: Mutex<BTreeMap<CellId, Hints>>,
+}
+
+#[derive(Debug, Default)]
+struct Hints {
+    /// The voter that is asked next.
+    leader: Option<String>,
+    seeds: Vec<String>,
+}
+
+impl Directory {
+    /// `via` has the URLs under which this node reaches others, where they differ from the advertised ones.
+    pub fn new(
+        secret: &ClusterSecret,
+        connector: &Arc<dyn Connector>,
+        via: HashMap<NodeId, String>,
+    ) -> Arc<Self> {
+        Arc::new(Self {
+            client: PeerClient::new(secret, connector, IDLE_CONNECTIONS_MAX),
+            via,
+            has_cells: AtomicBool::new(false),
+            cells: RwLock::default(),
+            hints: Mutex::default(),
+        })
+    }
+
+    /// Whether [`Self::cells`] has a list. It takes no lock.
+    pub fn has_cells(&self) -> bool {
+        self.has_cells.load(Ordering::Acquire)
+    }
+
+    /// Returns `None` in a cluster of one cell.
+    pub fn cells(&self) -> Option<Arc<Cells>> {
+        self.cells.read().clone()
+    }
+
+    pub fn set_cells(&self, cells: Arc<Cells>) {
+        *self.cells.write() = Some(cells);
+        self.has_cells.store(true, Ordering::Release);
+    }
+
+    /// Sets the URLs that are tried for a cell beside those in the list, such as `--home` or `--upstream`.
+    pub fn seed(&self, cell: CellId, urls: Vec<String>) {
+        self.hints.lock().entry(cell).or_default().seeds = urls;
+    }
+
+    /// Notes the URL under which this node reaches the leader of a cell.
+    pub fn note_leader(&self, cell: CellId, url: String) {
+        self.hints.lock().entry(cell).or_default().leader = Some(url);
+    }
+
+    /// Returns the voter that most likely leads a cell.
+    pub fn leader(&self, cell: CellId) -> Option<String> {
+        let known = self.hints.lock().entry(cell).or_default().leader.clone();
+        known.or_else(|| self.urls(cell).into_iter().next())
+    }
+
+    /// Returns the URLs under which this node reaches the voters of a cell.
+    pub fn urls(&self, cell: CellId) -> Vec<String> {
+        let cells = self.cells();
+        let entry = cells.as_ref().and_then(|cells| cells.all.get(&cell));
+        let voters = entry.iter().flat_map(|entry| &entry.voters);
+        let urls = voters.map(|voter| self.via.get(&voter.node).unwrap_or(&voter.url));
+        let mut urls: Vec<_> = urls.cloned().collect();
+        for seed in &self.hints.lock().entry(cell).or_default().seeds {
+            if !urls.contains(seed) {
+                urls.push(seed.clone());
+            }
+        }
+        urls
+    }
+
+    /// Notes that `url` does not serve. Next comes the leader that its answer names, or else the next voter.
+    pub fn pass_over(&self, cell: CellId, url: &str, answer: Option<&HeaderMap>) {
+        let header = |name| answer?.get(name)?.to_str().ok();
+        let node = header(headers::LEADER_NODE).and_then(|id| u64::from_str_radix(id, 16).ok());
+        let via = node.and_then(|node| self.via.get(&NodeId(node)));
+        let named = via.map(String::as_str).or(header(headers::LEADER));
+        let urls = self.urls(cell);
+        let next = urls.iter().skip_while(|it| *it != url).nth(1);
+        let next = named.or(next.or(urls.first()).map(String::as_str));
+        let mut hints = self.hints.lock();
+        let leader = &mut hints.entry(cell).or_default().leader;
+        // Another request may have found the leader meanwhile.
+        if leader.as_deref().is_none_or(|leader| leader == url) {
+            *leader = next.map(str::to_owned);
+        }
+    }
+
+    /// Sends a request to the leader of a cell, and returns the head of a successful answer.
+    ///
+    /// The request is repeated until a leader answers or the deadline passes, so it must be safe to repeat. After
+    /// [`FailureKind::Unavailable`] it may have run.
+    pub async fn send(
+        &self,
+        cell: CellId,
+        method: Method,
+        path: &str,
+        body: Bytes,
+        deadline: Deadline,
+    ) -> Result<Answer, Failure> {
+        let state = || Some(self.cells()?.all.get(&cell)?.state);
+        if state() == Some(CellState::Removed) {
+            return Err(unreachable(cell, "it was removed from the cluster"));
+        }
+        let mut backoff = Backoff::new(PAUSE_MIN, PAUSE_MAX);
+        let mut tried = Vec::new();
+        let mut reason = "none of its voters is known".to_owned();
+        while let Some(url) = self.leader(cell) {
+            if tried.contains(&url) {
+                tried.clear();
+                sleep(backoff.pause().min(deadline.remaining())).await;
+                if deadline.has_passed() {
+                    break;
+                }
+            }
+            let target = format!("{}{path}", url.trim_end_matches('/'));
+            let request = self.client.request(method.clone(), &target);
+            let request = request.header(headers::CELL, cell.0);
+            let sent = deadline.timeout(self.client.send(request, body.clone()));
+            match sent.await {
+                Ok(Ok(answer)) if answer.status().is_success() => return Ok(answer),
+                Ok(Ok(answer)) if is_not_leader(&answer) => {
+                    self.pass_over(cell, &url, Some(answer.headers()));
+                    reason = format!("{url} does not lead it");
+                }
+                Ok(Ok(answer)) => return Err(failure_of(cell, &url, answer, deadline).await),
+                Ok(Err(error)) => {
+                    self.pass_over(cell, &url, None);
+                    reason = format!("{url}: {error}");
+                }
+                Err(_) => {
+                    self.pass_over(cell, &url, None);
+                    reason = format!("{url} did not answer in time");
+                    break;
+                }
+            }
+            tried.push(url);
+        }
+        Err(unreachable(cell, &reason))
+    }
+
+    /// Like [`Self::send`], for a POST with JSON both ways.
+    pub async fn call<A: DeserializeOwned>(
+        &self,
+        cell: CellId,
+        path: &str,
+        question: &(impl Serialize + Sync),
+        deadline: Deadline,
+    ) -> Result<A, Failure> {
+        let body = to_json(question)?.into();
+        let answer = self.send(cell, Method::POST, path, body, deadline).await?;
+        read_json(cell, answer, deadline).await
+    }
+
+    /// Like [`Self::send`], for a GET of JSON.
+    pub async fn get<A: DeserializeOwned>(
+        &self,
+        cell: CellId,
+        path: &str,
+        deadline: Deadline,
+    ) -> Result<A, Failure> {
+        let answer = self.send(cell, Method::GET, path, Bytes::new(), deadline);
+        read_json(cell, answer.await?, deadline).await
+    }
+}
+
+fn is_not_leader(answer: &Answer) -> bool {
+    answer.status() == StatusCode::SERVICE_UNAVAILABLE
+        && !answer.headers().contains_key(headers::FAILURE)
+}
+
+async fn read_body(cell: CellId, answer: Answer, deadline: Deadline) -> Result<Bytes, Failure> {
+    let body = deadline.timeout(read_whole(answer.into_body(), ANSWER_BYTES_MAX));
+    let late = |_| unreachable(cell, "its answer did not end in time");
+    let body = body.await.map_err(late)?;
+    body.map_err(|error| unreachable(cell, &with_causes(&error)))
+}
+
+async fn read_json<A: DeserializeOwned>(
+    cell: CellId,
+    answer: Answer,
+    deadline: Deadline,
+) -> Result<A, Failure> {
+    let parsed = serde_json::from_slice(&read_body(cell, answer, deadline).await?);
+    parsed.map_err(|error| unreachable(cell, &format!("its answer is malformed: {error}")))
+}
+
+async fn failure_of(cell: CellId, url: &str, answer: Answer, deadline: Deadline) -> Failure {
+    let (status, kind) = (answer.status(), answer.headers().get(headers::FAILURE));
+    let kind = kind.and_then(|kind| FailureKind::from_name(kind.to_str().ok()?));
+    let body = read_body(cell, answer, deadline).await.unwrap_or_default();
+    let text = String::from_utf8_lossy(&body);
+    match kind.filter(|kind| kind.status() == status.as_u16()) {
+        Some(kind) => Failure::new(kind, text),
+        None if status == StatusCode::NOT_FOUND => {
+            unreachable(cell, &format!("{url} runs an older version; upgrade it"))
+        }
+        None => unreachable(cell, &format!("{url} answered {status}: {text}")),
+    }
+}
+
+fn unreachable(cell: CellId, reason: &str) -> Failure {
+    let text = format!("cell {cell} cannot be reached: {reason}");
+    Failure::new(FailureKind::Unavailable, text)
+}

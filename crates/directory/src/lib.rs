@@ -1,0 +1,9 @@
+//! How any node finds the leader of a cell, and the cell of a database. All that a [`Directory`] remembers is only a hint.
+
+mod directory;
+mod messages;
+mod reply;
+
+pub use directory::Directory;
+pub use messages::{ClusterSettings, Listing, NAMES_PATH, SETTINGS_PATH, Whereabouts};
+pub use reply::{not_leader, refusal, reply};

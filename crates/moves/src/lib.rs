@@ -1,0 +1,1 @@
+//! Moves a database to another cell while it is in use.

@@ -1,0 +1,68 @@
+//! Connects this voter to the crates that work between cells.
+
+use std::sync::Arc;
+
+use async_trait::async_trait;
+use tidemark_cells::{Voter, Written};
+use tidemark_host::Deadline;
+use tidemark_protocol::{
+    Catalogue, DatabaseId, Failure, NodeId, Position, RequestId, Statement, Term, Value,
+};
+use tokio::sync::watch;
+
+use crate::catalogue::{CATALOGUE_DEADLINE, CatalogueView, read_rows};
+use crate::failures::read_failure;
+
+#[async_trait]
+impl Voter for CatalogueView {
+    fn term(&self) -> watch::Receiver<Option<Term>> {
+        self.tracker.serving.subscribe()
+    }
+
+    fn other_leader(&self) -> Option<(NodeId, String)> {
+        let leader = self.tracker.other_leader()?;
+        Some((leader.node, leader.address))
+    }
+
+    async fn confirm(&self, term: Term, deadline: Deadline) -> bool {
+        let consensus = &self.tracker.consensus;
+        let confirmed = consensus.confirm_by_lease(deadline.remaining()).await;
+        confirmed.is_ok() && consensus.fence().holds(term)
+    }
+
+    fn catalogue(&self) -> Option<Arc<Catalogue>> {
+        self.get()
+    }
+
+    fn catalogue_position(&self) -> watch::Receiver<Option<Position>> {
+        self.position.subscribe()
+    }
+
+    async fn read(
+        &self,
+        database: DatabaseId,
+        query: Statement,
+    ) -> Result<Vec<Vec<Value>>, Failure> {
+        let handle = self.databases.handle(database).await?;
+        let read = move || read_rows(handle.database(), query);
+        let rows = self.databases.context.on_sql_thread(read).await?;
+        rows.map_err(|error| read_failure(error, CATALOGUE_DEADLINE))
+    }
+
+    async fn write(
+        &self,
+        term: Term,
+        database: DatabaseId,
+        statements: Vec<Statement>,
+        request: Option<RequestId>,
+    ) -> Result<Written, Failure> {
+        let written = self.write_to(database, statements, request, term).await?;
+        if database == DatabaseId::CATALOGUE {
+            self.refresh_after_write().await?;
+        }
+        Ok(Written {
+            wrote: written.wrote,
+            repeated: written.repeated,
+        })
+    }
+}

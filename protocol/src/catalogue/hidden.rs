@@ -1,0 +1,42 @@
+//! Rows of `databases` that only voters hold, and that no request finds.
+
+use crate::id::DatabaseId;
+use crate::placement::CellId;
+
+/// What the name of a hidden row begins with. It sorts before all other names.
+pub(super) const HIDDEN: char = '!';
+
+/// Why a row is hidden. Unlike an unfinished row, it stays when the leader changes.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum Hidden {
+    /// It is the home's registry of names.
+    Registry,
+    /// It is a new database whose name the home has yet to grant.
+    Unregistered,
+    /// It is the target's copy of a database that moves.
+    Arriving,
+    /// It is the source's copy of a database that now belongs to this cell.
+    Given(CellId),
+}
+
+impl Hidden {
+    /// Returns the name of such a row: `!REASON/LOCAL ID/NAME`.
+    pub fn name(self, database: DatabaseId, name: &str) -> String {
+        let reason = match self {
+            Self::Registry => "registry",
+            Self::Unregistered => "unregistered",
+            Self::Arriving => "arriving",
+            Self::Given(cell) => &format!("given-{cell}"),
+        };
+        format!("{HIDDEN}{reason}/{database}/{name}")
+    }
+
+    pub(super) fn of_name(name: &str) -> Option<Self> {
+        Some(match name.strip_prefix(HIDDEN)?.split_once('/')?.0 {
+            "registry" => Self::Registry,
+            "unregistered" => Self::Unregistered,
+            "arriving" => Self::Arriving,
+            other => Self::Given(other.strip_prefix("given-")?.parse().ok()?),
+        })
+    }
+}

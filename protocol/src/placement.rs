@@ -1,0 +1,274 @@
+//! The cells of a cluster, the choice among them, and the requests that move a database.
+
+use std::collections::BTreeMap;
+use std::fmt;
+use std::str::FromStr;
+
+use serde::{Deserialize, Serialize};
+
+use crate::error::{Failure, FailureKind};
+use crate::id::{NodeId, Region};
+use crate::regions::Regions;
+
+/// The number of a cell. It is never used again.
+#[derive(Clone, Copy, PartialEq, Eq, Hash, PartialOrd, Ord, Debug, Serialize, Deserialize)]
+#[serde(transparent)]
+pub struct CellId(pub u32);
+
+impl CellId {
+    /// The first cell of a cluster. It keeps the registry of names and the cluster settings.
+    pub const HOME: Self = Self(0);
+}
+
+impl fmt::Display for CellId {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        self.0.fmt(f)
+    }
+}
+
+impl FromStr for CellId {
+    type Err = std::num::ParseIntError;
+
+    fn from_str(text: &str) -> Result<Self, Self::Err> {
+        text.parse().map(Self)
+    }
+}
+
+/// Whether a cell takes databases.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum CellState {
+    /// It takes new and moved databases.
+    Open,
+    /// It serves the databases that it has, and takes no more.
+    Draining,
+    /// It has left the cluster. Nothing is sent to it.
+    Removed,
+}
+
+/// A member of a cell, as the other cells know it.
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub struct CellVoter {
+    /// Its id, unique in the cluster.
+    pub node: NodeId,
+    /// Its base URL.
+    pub url: String,
+    /// Where its disk is.
+    pub region: Region,
+}
+
+/// One cell in the cluster settings.
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub struct CellEntry {
+    /// Its number.
+    pub id: CellId,
+    /// The region in which it takes writes.
+    pub region: Region,
+    /// Whether it takes databases.
+    pub state: CellState,
+    /// The members that it last reported to the home.
+    pub voters: Vec<CellVoter>,
+}
+
+impl CellEntry {
+    /// Whether all voters lie in the jurisdiction.
+    pub fn allows(&self, jurisdiction: Option<&str>, regions: &Regions) -> bool {
+        let mut voters = self.voters.iter();
+        voters.all(|voter| regions.allow(jurisdiction, &voter.region))
+    }
+}
+
+/// The cells of a cluster that has, or had, more than one.
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub struct Cells {
+    /// The cell whose catalogue has this list: a voter's own, or a replica's upstream.
+    pub own: CellId,
+    /// All cells, the removed ones too.
+    pub all: BTreeMap<CellId, CellEntry>,
+}
+
+/// Where a database should be.
+#[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
+pub struct Destination {
+    /// Any cell in this region will do.
+    #[serde(rename = "to", default, skip_serializing_if = "Option::is_none")]
+    pub region: Option<Region>,
+    /// Only this cell will do. It overrides the region.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub cell: Option<CellId>,
+}
+
+impl Cells {
+    /// The cells that were not removed.
+    pub fn living(&self) -> impl Iterator<Item = &CellEntry> {
+        let all = self.all.values();
+        all.filter(|cell| cell.state != CellState::Removed)
+    }
+
+    /// Chooses among the open cells that the jurisdiction allows. Within a region, a hash of the name decides.
+    ///
+    /// With a `fallback` the wanted region is only a hint: next comes that region, and then that of the lowest cell.
+    pub fn choose(
+        &self,
+        name: &str,
+        jurisdiction: Option<&str>,
+        wanted: &Destination,
+        fallback: Option<&Region>,
+        regions: &Regions,
+    ) -> Result<&CellEntry, Failure> {
+        let fits =
+            |cell: &&CellEntry| cell.state == CellState::Open && cell.allows(jurisdiction, regions);
+        let candidates: Vec<_> = self.all.values().filter(fits).collect();
+        let in_region = |region: &Region| {
+            let mut there = candidates.clone();
+            there.retain(|cell| cell.region == *region);
+            let index = (crc32fast::hash(name.as_bytes()) as usize).checked_rem(there.len())?;
+            Some(there[index])
+        };
+        let chosen = match wanted.cell {
+            Some(id) => candidates.iter().copied().find(|cell| cell.id == id),
+            None => {
+                let lowest = fallback.and(candidates.first()).map(|cell| &cell.region);
+                let order = [wanted.region.as_ref(), fallback, lowest];
+                order.into_iter().flatten().find_map(in_region)
+            }
+        };
+        chosen.ok_or_else(|| no_cell(name, jurisdiction, wanted, &candidates))
+    }
+}
+
+fn no_cell(
+    name: &str,
+    jurisdiction: Option<&str>,
+    wanted: &Destination,
+    candidates: &[&CellEntry],
+) -> Failure {
+    let subject = match (wanted.cell, &wanted.region) {
+        (Some(cell), _) => format!("cell {cell} cannot"),
+        (None, Some(region)) => format!("no cell in {region} can"),
+        (None, None) => "no cell can".to_owned(),
+    };
+    let within = jurisdiction.map_or_else(String::new, |it| format!(" in jurisdiction '{it}'"));
+    let describe = |cell: &&CellEntry| format!("{} ({})", cell.id, cell.region);
+    let mut open: Vec<_> = candidates.iter().map(describe).collect();
+    if open.is_empty() {
+        open.push("none".to_owned());
+    }
+    let open = open.join(", ");
+    let text = format!("{subject} take database '{name}'. Open cells{within}: {open}");
+    Failure::new(FailureKind::BadRequest, text)
+}
+
+/// What a client asks about the move of a database. Each is safe to repeat.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub enum MoveAction {
+    /// Begins a move, unless the database is there or on its way there.
+    Start(Destination),
+    /// Reports on the newest move.
+    Status,
+    /// Ends a move that is not yet decided.
+    Cancel,
+}
+
+/// How far a move has come.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum MoveState {
+    /// No move is on record.
+    None,
+    /// The target is busy with other moves.
+    Queued,
+    /// The target copies the pages. The source still serves.
+    Copying,
+    /// The target serves the database.
+    Done,
+    /// The move was cancelled or refused, and the database stays at the source.
+    Refused,
+}
+
+/// The newest move of a database.
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub struct MoveStatus {
+    /// How far it has come.
+    pub state: MoveState,
+    /// The cell that has the database now.
+    pub cell: CellId,
+    /// The region of that cell.
+    pub region: Region,
+    /// The target of the move.
+    pub to_cell: Option<CellId>,
+    /// The region of the target.
+    pub to_region: Option<Region>,
+    /// The bytes that the target has received.
+    pub copied_bytes: u64,
+    /// The size of the database.
+    pub total_bytes: u64,
+    /// Why the move was refused, or why it makes no progress.
+    pub reason: Option<String>,
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// Cell 3 writes in Europe, but has a voter in America. Cell 4 is draining.
+    fn choose(
+        name: &str,
+        jurisdiction: Option<&str>,
+        wanted: &str,
+        fallback: Option<&str>,
+    ) -> Result<u32, String> {
+        let places = ["ENAM", "WEUR", "WEUR", "EEUR ENAM", "APAC"];
+        let all = (0..).zip(places).map(|(number, places)| {
+            let voter = |region: &str| CellVoter {
+                node: NodeId(1),
+                url: String::new(),
+                region: region.parse().unwrap(),
+            };
+            let voters: Vec<_> = places.split(' ').map(voter).collect();
+            let entry = CellEntry {
+                id: CellId(number),
+                region: voters[0].region.clone(),
+                state: [CellState::Open, CellState::Draining][usize::from(number == 4)],
+                voters,
+            };
+            (entry.id, entry)
+        });
+        let cells = Cells {
+            own: CellId::HOME,
+            all: all.collect(),
+        };
+        let wanted = Destination {
+            region: wanted.parse().ok(),
+            cell: wanted.parse().ok(),
+        };
+        let (fallback, regions) = (fallback.map(|it| it.parse().unwrap()), Regions::default());
+        let chosen = cells.choose(name, jurisdiction, &wanted, fallback.as_ref(), &regions);
+        chosen.map(|cell| cell.id.0).map_err(|it| it.message)
+    }
+
+    #[test]
+    fn a_hint_comes_before_the_own_region_and_that_before_the_lowest_cell() {
+        assert_eq!(choose("a", None, "eeur", Some("enam")), Ok(3));
+        assert_eq!(choose("a", None, "apac", Some("eeur")), Ok(3));
+        assert_eq!(choose("a", None, "", Some("oc")), Ok(0));
+        assert_eq!(choose("a", None, "2", Some("enam")), Ok(2));
+    }
+
+    #[test]
+    fn names_spread_over_the_cells_whose_voters_all_lie_in_the_jurisdiction() {
+        let cell = |n: u32| choose(&n.to_string(), Some("eu"), "eeur", Some("enam")).unwrap();
+        let chosen: std::collections::BTreeSet<_> = (0..20).map(cell).collect();
+        assert_eq!(chosen, [1, 2].into());
+    }
+
+    #[test]
+    fn a_refusal_names_the_cells_that_would_do() {
+        assert_eq!(
+            choose("a", Some("eu"), "enam", None).unwrap_err(),
+            "no cell in ENAM can take database 'a'. Open cells in jurisdiction 'eu': 1 (WEUR), 2 (WEUR)"
+        );
+        let draining = choose("a", None, "4", Some("enam")).unwrap_err();
+        assert!(draining.starts_with("cell 4 cannot take"), "{draining}");
+    }
+}
