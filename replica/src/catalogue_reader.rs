@@ -10,6 +10,7 @@ use tidemark_protocol::Position;
 use tidemark_protocol::catalogue::{CatalogueError, CatalogueReader, CatalogueReading};
 use tokio_util::sync::CancellationToken;
 
+use crate::copy::DatabaseCopy;
 use crate::state::ReplicaState;
 
 /// Time for reading the whole catalogue.
@@ -42,8 +43,12 @@ impl RefreshError {
 }
 
 /// Reads the catalogue whenever it changes, until `stop`.
-pub(crate) async fn keep_catalogue(state: Arc<ReplicaState>, stop: CancellationToken) {
-    let mut status = state.catalogue_copy.watch_status();
+pub(crate) async fn keep_catalogue(
+    state: Arc<ReplicaState>,
+    copy: Arc<DatabaseCopy>,
+    stop: CancellationToken,
+) {
+    let mut status = copy.watch_status();
     let mut read_at = None;
     loop {
         let current = status.borrow_and_update().clone();
@@ -102,12 +107,12 @@ async fn note_cluster(state: &Arc<ReplicaState>, position: Position) {
     let Some(cluster) = state.cluster() else {
         return;
     };
-    let saved = state.cluster_file.get();
+    let saved = state.own.cluster_file.get();
     if saved.is_some_and(|(saved, epoch)| saved == cluster && epoch >= position.epoch) {
         return;
     }
     let shared = Arc::clone(state);
-    let save = move || shared.cluster_file.save(cluster, position.epoch);
+    let save = move || shared.own.cluster_file.save(cluster, position.epoch);
     if let Err(error) = state.on_disk_thread(save).await {
         tracing::warn!(%error, "cannot write down which cluster this node belongs to");
     }
@@ -117,8 +122,8 @@ async fn read(
     state: &Arc<ReplicaState>,
     mut reader: CatalogueReader,
 ) -> Result<(Position, CatalogueReading), RefreshError> {
-    let open = state.catalogue_copy.open().ok_or(RefreshError::Closed)?;
-    let copy = Arc::clone(&state.catalogue_copy);
+    let copy = state.catalogue_copy.clone().ok_or(RefreshError::Closed)?;
+    let open = copy.open().ok_or(RefreshError::Closed)?;
     let read = state.on_thread(move || {
         let control = Control::until(Instant::now() + READ_WAIT);
         let statements = reader.statements();

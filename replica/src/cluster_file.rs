@@ -7,7 +7,7 @@ use std::path::{Path, PathBuf};
 use std::{fs, io};
 
 use parking_lot::Mutex;
-use tidemark_host::replace_file;
+use tidemark_host::{replace_file, sync_directory};
 use tidemark_protocol::{ClusterId, Epoch};
 
 const FILE: &str = "cluster";
@@ -49,6 +49,15 @@ impl ClusterFile {
     /// Makes the file say this, durably. Blocks.
     pub(crate) fn save(&self, cluster: ClusterId, epoch: Epoch) -> io::Result<()> {
         let _writing = self.writing.lock();
+        if let Some(directory) = self.path.parent().filter(|it| !it.exists()) {
+            // This is the first file about another cell.
+            fs::create_dir_all(directory)?;
+            directory
+                .ancestors()
+                .skip(1)
+                .take(2)
+                .try_for_each(sync_directory)?;
+        }
         replace_file(&self.path, format!("{cluster} {epoch}\n").as_bytes())?;
         *self.saved.lock() = Some((cluster, epoch));
         Ok(())

@@ -34,6 +34,7 @@ use tokio::time::{Instant, timeout_at};
 
 use self::applier::{Applier, Intake};
 use self::set_aside::SetAsideJob;
+use crate::cell_stream::CellStream;
 use crate::copy_status::{Condition, Status};
 use crate::freshness::{Behind, CopyFreshness, FreshnessTracker};
 use crate::metrics::DatabaseMeter;
@@ -54,6 +55,7 @@ const STRAND_JOBS_MAX: usize = 4;
 pub(crate) struct DatabaseCopy {
     id: DatabaseId,
     resources: Arc<Resources>,
+    stream: Arc<CellStream>,
     slot: RwLock<Option<Arc<OpenCopy>>>,
     status: watch::Sender<Status>,
     inbox: Mutex<Inbox>,
@@ -138,6 +140,7 @@ impl DatabaseCopy {
     pub(crate) fn new(
         id: DatabaseId,
         resources: Arc<Resources>,
+        stream: Arc<CellStream>,
         outbox: Option<&Arc<Outbox>>,
         former: Vec<watch::Receiver<Status>>,
         is_new: bool,
@@ -158,6 +161,7 @@ impl DatabaseCopy {
             meter: resources.metrics.meter(id),
             used_at: AtomicU64::new(resources.idle_ticks.load(Ordering::Relaxed)),
             resources,
+            stream,
             slot: RwLock::new(None),
             status: watch::Sender::new(status),
             inbox: Mutex::new(Inbox {
@@ -189,6 +193,11 @@ impl DatabaseCopy {
 
     pub(crate) fn id(&self) -> DatabaseId {
         self.id
+    }
+
+    /// Returns the stream that feeds the copy.
+    pub(crate) fn stream(&self) -> &Arc<CellStream> {
+        &self.stream
     }
 
     pub(crate) fn directory(&self) -> PathBuf {
@@ -350,7 +359,7 @@ impl DatabaseCopy {
 
     /// Asks the source for this database by `ask`, and records when. With `gap`, an image must come before any transaction.
     pub(crate) fn ask_to_follow(&self, outbox: &Outbox, gap: bool, ask: impl FnOnce()) {
-        let proof = self.resources.probes.proof();
+        let proof = self.stream.probes.proof();
         let status = self.status();
         self.inbox.lock().tracker.restart(&status, proof, gap);
         ask();
@@ -359,19 +368,19 @@ impl DatabaseCopy {
 
     /// Records that an image is to come, even if the command for it still waits for a permit.
     pub(crate) fn interrupted(&self) {
-        let proof = self.resources.probes.proof();
+        let proof = self.stream.probes.proof();
         self.inbox.lock().tracker.fell_behind(proof);
         self.resources.catching_up.lock().insert(self.id);
     }
 
     pub(crate) fn behind(&self) -> Option<Behind> {
-        let proof = self.resources.probes.proof();
+        let proof = self.stream.probes.proof();
         self.inbox.lock().tracker.behind(proof)
     }
 
     /// Returns what is proved about the copy's freshness.
     pub(crate) fn freshness(&self) -> CopyFreshness {
-        let proof = self.resources.probes.proof(); // before the inbox: see `freshness::tracker`
+        let proof = self.stream.probes.proof(); // before the inbox: see `freshness::tracker`
         let mut inbox = self.inbox.lock();
         self.with_status(|status| inbox.tracker.freshness(status, proof))
     }

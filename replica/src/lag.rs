@@ -24,7 +24,7 @@ use crate::state::ReplicaState;
 /// Fails if clients should go to another node.
 pub(crate) fn keeps_up(state: &ReplicaState) -> Result<(), Failure> {
     // A link that breaks for a moment changes nothing.
-    if state.disconnected_for() > SUCCESSOR_WAIT {
+    if state.own.disconnected_for() > SUCCESSOR_WAIT {
         return Ok(());
     }
     let copies = copies_behind(state);
@@ -53,7 +53,7 @@ fn copies_behind(state: &ReplicaState) -> Vec<Behind> {
 
 fn lag<'a>(state: &ReplicaState, copies: impl Iterator<Item = &'a Behind>) -> Duration {
     let times = copies.map(|copy| copy.since.elapsed());
-    times.fold(state.resources.probes.latest(), Duration::max)
+    times.fold(state.own.probes.latest(), Duration::max)
 }
 
 #[derive(Debug)]

@@ -2,7 +2,8 @@
 //!
 //! | module | what it does |
 //! |---|---|
-//! | `stream_client` | keeps one connection to the source, and sorts its messages into the inboxes of the copies |
+//! | `cell_stream` | has the sources, the term and the connection of one cell |
+//! | `stream_client` | keeps one connection to the source of a cell, and sorts its messages into the inboxes of the copies |
 //! | `copy` | is one database. Its applier verifies and applies transactions, and resynchronises it if it is damaged or too old |
 //! | `catalogue_reader` | keeps the list of databases in memory |
 //! | `freshness` | proves how stale a copy can be at most |
@@ -22,9 +23,11 @@
 //! - No source overwrites a state that it is known to lack, unless that state was set aside.
 
 mod catalogue_reader;
+mod cell_stream;
 mod cluster_file;
 mod config;
 mod copy;
+mod copy_set;
 mod copy_status;
 mod export;
 mod freshness;

@@ -173,7 +173,7 @@ impl Node for Replica {
             role: Role::Replica,
             region: state.config.region.clone(),
             leading: false,
-            term: state.terms.newest(),
+            term: state.own.terms.newest(),
             primary_url: self.upstream(),
             databases: Vec::new(),
             replicas: Vec::new(),
@@ -193,7 +193,7 @@ impl Node for Replica {
     }
 
     fn upstream(&self) -> Option<String> {
-        Some(self.state.sources.current().url)
+        Some(self.state.own.sources.current().url)
     }
 
     fn refused(&self) -> Vec<RefusedSource> {
@@ -201,7 +201,7 @@ impl Node for Replica {
     }
 
     fn election_wait(&self) -> Duration {
-        SUCCESSOR_WAIT.saturating_sub(self.state.disconnected_for())
+        SUCCESSOR_WAIT.saturating_sub(self.state.own.disconnected_for())
     }
 
     fn keeps_up(&self) -> Result<(), Failure> {
@@ -224,6 +224,7 @@ async fn infos(
 ) -> Result<Vec<DatabaseInfo>, Failure> {
     let first_region = first_region(state);
     let primary_region = state
+        .own
         .source_region()
         .unwrap_or_else(|| first_region.clone());
     let copies: Vec<_> = entries.iter().map(|entry| state.copy(entry.id)).collect();
@@ -254,7 +255,7 @@ fn first_region(state: &ReplicaState) -> Region {
     state
         .catalogue()
         .map(|catalogue| catalogue.primary_region().clone())
-        .or_else(|| state.source_region())
+        .or_else(|| state.own.source_region())
         .unwrap_or_else(|| state.config.region.clone())
 }
 

@@ -101,7 +101,7 @@ impl LocalCopy for ReplicaCopy<'_> {
     }
 
     fn has_leader(&self) -> bool {
-        self.state.disconnected_for() < SUCCESSOR_WAIT
+        self.copy.stream().disconnected_for() < SUCCESSOR_WAIT
     }
 
     fn is_empty(&self) -> bool {
@@ -231,7 +231,7 @@ impl LocalCopy for ReplicaCopy<'_> {
 impl ReplicaCopy<'_> {
     /// Decides what the read does now, and records the copy's staleness.
     fn decide(&mut self, request: &Execute, may_wait: bool) -> Decision {
-        let probes = &self.state.resources.probes;
+        let probes = &self.copy.stream().probes;
         let freshness = self.copy.freshness();
         self.staleness = freshness.complete.map(|at| at.elapsed());
         let requirement = Requirement {
@@ -266,7 +266,8 @@ impl ReplicaCopy<'_> {
         let on_miss = request.on_miss;
         let until = self.begun + on_miss.patience(request.deadline);
         let bounded = request.freshness != Freshness::Any;
-        let probes = &self.state.resources.probes;
+        let stream = Arc::clone(self.copy.stream());
+        let probes = &stream.probes;
         let mut answers = probes.answers();
         let mut status = self.copy.watch_status();
         loop {

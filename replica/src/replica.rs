@@ -9,6 +9,7 @@ use std::{fs, io};
 use futures_util::future::BoxFuture;
 use parking_lot::Mutex;
 use prometheus_client::registry::Registry;
+use tidemark_directory::Directory;
 use tidemark_engine::{IdleRule, open_files};
 use tidemark_host::{Environment, TaskFailure, Tasks, on_thread};
 use tidemark_protocol::DatabaseId;
@@ -19,11 +20,10 @@ use tokio::time::{Instant, timeout_at};
 use tokio_util::sync::CancellationToken;
 
 use crate::catalogue_reader::{keep_catalogue, read_catalogue_once};
-use crate::cluster_file::ClusterFile;
+use crate::cell_stream::CellStream;
 use crate::config::{LARGE_RESYNCS_MAX, RESYNCS_MAX, ReplicaConfig};
 use crate::copy::Command;
 use crate::copy_status::{Condition, Status};
-use crate::freshness::FreshnessProbes;
 use crate::lag::LagCollector;
 use crate::metrics::{Age, Metrics, ScrapeCollector};
 use crate::recovery_metrics::RecoveryCollector;
@@ -32,7 +32,6 @@ use crate::scrub::audit;
 use crate::sources::Sources;
 use crate::state::ReplicaState;
 use crate::stream_client::{SCRATCH, StreamClient};
-use crate::term_file::TermFile;
 use crate::upstream::UpstreamError;
 
 /// The time between two checks for idle databases.
@@ -95,19 +94,20 @@ impl Replica {
                 fs::create_dir_all(&databases)?;
                 match fs::remove_dir_all(directory.join(SCRATCH)) {
                     Err(error) if error.kind() != io::ErrorKind::NotFound => Err(error),
-                    _ => Ok((ClusterFile::open(&directory)?, TermFile::open(directory)?)),
+                    _ => Ok(()),
                 }
             }
         };
-        let (cluster_file, terms) = on_thread(&*environment.threads, prepare)
+        let directory = config.directory.clone();
+        let own = on_thread(&*environment.threads, prepare)
             .await
             .ok_or(StartError::Panicked)?
+            .and_then(|()| CellStream::open(&directory, None, true, sources))
             .map_err(|source| StartError::Directory {
                 path: config.directory.clone(),
                 source,
             })?;
 
-        let heartbeat = Arc::new(Age::new());
         let age = Arc::new(Age::new());
         let resources = Arc::new(Resources {
             directory: databases,
@@ -115,7 +115,6 @@ impl Replica {
             threads: Arc::clone(&environment.threads),
             runtime: Handle::current(),
             metrics: Metrics::default(),
-            probes: FreshnessProbes::default(),
             queue_bytes: Arc::new(Semaphore::new(config.queue_bytes_max)),
             commits: 0.into(),
             idle_ticks: AtomicU64::new(0),
@@ -127,38 +126,38 @@ impl Replica {
         });
         resources.metrics.register(registry);
         registry.register_collector(Box::new(ScrapeCollector {
-            heartbeat: Arc::clone(&heartbeat),
+            heartbeat: Arc::clone(&own.heartbeat),
             audit: Arc::clone(&age),
             queue: Arc::clone(&resources.queue_bytes),
             queue_bytes_max: config.queue_bytes_max,
         }));
 
-        let state = Arc::new(ReplicaState::new(
-            config,
-            sources,
-            resources,
-            cluster_file,
-            terms,
-            heartbeat,
-        ));
+        let state = Arc::new(ReplicaState::new(config, environment, resources, own));
         registry.register_collector(Box::new(RecoveryCollector(Arc::downgrade(&state))));
         registry.register_collector(Box::new(LagCollector(Arc::downgrade(&state))));
-        let mut status = state.catalogue_copy.watch_status();
-        let opened = status
-            .wait_for(|status| status.condition != Condition::Opening)
-            .await;
-        drop(opened);
-        read_catalogue_once(&state).await;
+        if let Some(copy) = &state.catalogue_copy {
+            let mut status = copy.watch_status();
+            let opened = status
+                .wait_for(|status| status.condition != Condition::Opening)
+                .await;
+            drop(opened);
+            read_catalogue_once(&state).await;
+        }
 
         let replica = Arc::new(Self {
             state: Arc::clone(&state),
-            stop: CancellationToken::new(),
+            stop: state.stop.clone(),
         });
         let (shared, stop) = (|| Arc::clone(&state), || replica.stop.clone());
-        replica.spawn("follow the catalogue", keep_catalogue(shared(), stop()));
+        if let Some(copy) = state.catalogue_copy.clone() {
+            replica.spawn(
+                "follow the catalogue",
+                keep_catalogue(shared(), copy, stop()),
+            );
+        }
         replica.spawn("close idle databases", close_idle(shared(), stop()));
         replica.spawn("check the copies", audit(shared(), age, stop()));
-        let client = StreamClient::new(shared(), environment);
+        let client = StreamClient::new(shared(), Arc::clone(&state.own));
         replica.spawn("follow the leader", client.run(stop()));
         Ok(replica)
     }
@@ -184,6 +183,11 @@ impl Replica {
                 return;
             }
         }
+    }
+
+    /// Returns what finds other cells and their databases.
+    pub fn directory(&self) -> Arc<Directory> {
+        Arc::clone(&self.state.directory)
     }
 
     /// Resolves with the cause when a part of the node has failed beyond repair. The process must then end.
@@ -224,6 +228,7 @@ async fn close_idle(state: Arc<ReplicaState>, stop: CancellationToken) {
             () = stop.cancelled() => return,
         }
         let now = state.resources.idle_ticks.fetch_add(1, Ordering::Relaxed) + 1;
+        state.copy_set.tidy();
         let copies = state.copies().into_iter();
         let awake = copies.filter(|copy| {
             copy.id() != DatabaseId::CATALOGUE && copy.with_status(Status::readable)

@@ -13,7 +13,6 @@ use tidemark_protocol::DatabaseId;
 use tokio::runtime::Handle;
 use tokio::sync::Semaphore;
 
-use crate::freshness::FreshnessProbes;
 use crate::metrics::Metrics;
 
 pub(crate) struct Resources {
@@ -23,7 +22,6 @@ pub(crate) struct Resources {
     pub(crate) threads: Arc<dyn Threads>,
     pub(crate) runtime: Handle,
     pub(crate) metrics: Metrics,
-    pub(crate) probes: FreshnessProbes,
     /// Bytes that may still be received before something is applied.
     pub(crate) queue_bytes: Arc<Semaphore>,
     /// Each running resynchronisation holds a permit.

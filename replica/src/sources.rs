@@ -112,6 +112,18 @@ impl Sources {
         })
     }
 
+    /// Like [`Self::new`], for a cell that is known only by its voters. Each of them is tried.
+    pub(crate) fn of_voters(
+        voters: Vec<(NodeId, String)>,
+        via: &HashMap<NodeId, String>,
+    ) -> Result<Self, UpstreamError> {
+        let route = |(node, url): &(NodeId, String)| via.get(node).unwrap_or(url).clone();
+        let sources = Self::new(&voters.iter().map(route).collect::<Vec<_>>(), via.clone())?;
+        sources.state.lock().first = Some(HashSet::new());
+        sources.set_voters(voters);
+        Ok(sources)
+    }
+
     /// Takes note of the voters that the source names.
     pub(crate) fn set_voters(&self, voters: Vec<(NodeId, String)>) {
         let route = |(node, url): &(NodeId, String)| self.route(*node, url);

@@ -1,97 +1,86 @@
-//! What the tasks of a replica share: its copies, the catalogue in memory, and the state of the connection.
-//!
-//! Lock order: `outbox`, then `leaving`, then `copies`, then a copy's own locks.
+//! What the tasks of a replica share: its copies, its streams, and the catalogue in memory.
 
-use std::collections::HashMap;
+use std::collections::BTreeMap;
 use std::io;
 use std::sync::Arc;
-use std::time::Duration;
 
 use parking_lot::{Mutex, RwLock};
-use tidemark_host::on_thread;
+use tidemark_directory::Directory;
+use tidemark_host::{Environment, on_thread};
 use tidemark_protocol::catalogue::{Catalogue, CatalogueEntry, CatalogueReading};
 use tidemark_protocol::node::RefusedSource;
+use tidemark_protocol::placement::{CellId, Cells};
 use tidemark_protocol::render::ServedBy;
-use tidemark_protocol::{ClusterId, DatabaseId, Position, Region};
+use tidemark_protocol::{ClusterId, DatabaseId, NodeId, Position, Region};
 use tokio::sync::watch;
-use tokio::time::Instant;
+use tokio_util::sync::CancellationToken;
 
-use crate::cluster_file::ClusterFile;
+use crate::cell_stream::{CellStream, StreamUse};
 use crate::config::ReplicaConfig;
 use crate::copy::{Command, DatabaseCopy};
-use crate::copy_status::Condition;
-use crate::metrics::{Age, Metrics};
+use crate::copy_set::CopySet;
+use crate::metrics::Metrics;
 use crate::outbox::Outbox;
 use crate::resources::Resources;
 use crate::sources::Sources;
-use crate::term_file::TermFile;
-
-type Copies = HashMap<DatabaseId, Arc<DatabaseCopy>>;
+use crate::stream_client::StreamClient;
 
 #[derive(Debug)]
 pub(crate) struct ReplicaState {
     pub(crate) config: ReplicaConfig,
-    pub(crate) sources: Sources,
+    pub(crate) environment: Environment,
+    pub(crate) stop: CancellationToken,
     pub(crate) served_by: ServedBy,
     pub(crate) resources: Arc<Resources>,
-    pub(crate) cluster_file: ClusterFile,
-    pub(crate) terms: TermFile,
-    pub(crate) heartbeat: Arc<Age>,
-    /// The database that lists all others.
-    pub(crate) catalogue_copy: Arc<DatabaseCopy>,
-    copies: RwLock<Copies>,
-    /// Copies that were removed, until their files are gone.
-    leaving: Mutex<Vec<Arc<DatabaseCopy>>>,
+    pub(crate) directory: Arc<Directory>,
+    /// The stream from the cell that `--upstream` names.
+    pub(crate) own: Arc<CellStream>,
+    /// The streams from the other cells that were ever needed.
+    others: Mutex<BTreeMap<CellId, Arc<CellStream>>>,
+    pub(crate) copy_set: CopySet,
+    /// The database that lists all others of the own cell, if this replica holds it.
+    pub(crate) catalogue_copy: Option<Arc<DatabaseCopy>>,
     catalogue: RwLock<Option<Arc<Catalogue>>>,
     /// The position at which `catalogue` was read. It changes after `catalogue` does.
     pub(crate) catalogue_read_at: watch::Sender<Option<Position>>,
-    /// A database of which a source lacked the state here. No source is followed until one has that state.
-    disputed: Mutex<Option<DatabaseId>>,
-    /// The outbox of the current connection.
-    outbox: Mutex<Option<Arc<Outbox>>>,
-    source_region: Mutex<Option<Region>>,
-    /// When the last connection ended. It is `None` while there is one.
-    disconnected_since: Mutex<Option<Instant>>,
+    /// Held while copies are set aside, because all streams use one folder for that.
+    pub(crate) setting_aside: tokio::sync::Mutex<()>,
 }
 
 impl ReplicaState {
     pub(crate) fn new(
         config: ReplicaConfig,
-        sources: Sources,
+        environment: Environment,
         resources: Arc<Resources>,
-        cluster_file: ClusterFile,
-        terms: TermFile,
-        heartbeat: Arc<Age>,
+        own: Arc<CellStream>,
     ) -> Self {
-        let catalogue_copy = DatabaseCopy::new(
-            DatabaseId::CATALOGUE,
-            Arc::clone(&resources),
-            None,
-            Vec::new(),
-            false,
-        );
-        let copies = HashMap::from([(DatabaseId::CATALOGUE, Arc::clone(&catalogue_copy))]);
+        let copy_set = CopySet::new(Arc::clone(&resources));
+        let catalogue_copy = own
+            .holds_catalogue
+            .then(|| copy_set.add(&own, DatabaseId::CATALOGUE, false));
         let served_by = ServedBy {
             region: config.region.to_string(),
             primary: false,
         };
+        let directory = Directory::new(
+            &config.cluster_secret,
+            &environment.connector,
+            config.via.clone(),
+        );
         Self {
             config,
+            environment,
+            stop: CancellationToken::new(),
             served_by,
-            sources,
             resources,
-            cluster_file,
-            terms,
-            heartbeat,
+            directory,
+            own,
+            others: Mutex::default(),
+            copy_set,
             catalogue_copy,
-            copies: RwLock::new(copies),
-            leaving: Mutex::default(),
             catalogue: RwLock::new(None),
             catalogue_read_at: watch::Sender::new(None),
-            disputed: Mutex::new(None),
-            outbox: Mutex::new(None),
-            source_region: Mutex::new(None),
-            disconnected_since: Mutex::new(Some(Instant::now())),
+            setting_aside: tokio::sync::Mutex::default(),
         }
     }
 
@@ -99,170 +88,188 @@ impl ReplicaState {
         &self.resources.metrics
     }
 
+    /// Returns the copy with this local id.
     pub(crate) fn copy(&self, database: DatabaseId) -> Option<Arc<DatabaseCopy>> {
-        self.copies.read().get(&database).cloned()
+        self.copy_set.get(database)
     }
 
     pub(crate) fn copies(&self) -> Vec<Arc<DatabaseCopy>> {
-        self.copies.read().values().cloned().collect()
+        self.copy_set.all()
     }
 
-    /// The catalogue as of the newest state read from its copy.
+    pub(crate) fn copies_of(&self, stream: &CellStream) -> Vec<Arc<DatabaseCopy>> {
+        let mut copies = self.copies();
+        copies.retain(|copy| copy.stream().cell == stream.cell);
+        copies
+    }
+
+    /// Whether the files of this database came by this stream.
+    pub(crate) fn is_from(&self, stream: &CellStream, database: DatabaseId) -> bool {
+        self.copy(database).and_then(|copy| copy.stream().cell) == stream.cell
+    }
+
+    /// Returns the number of a stream's cell.
+    pub(crate) fn cell_of(&self, stream: &CellStream) -> CellId {
+        let own = || {
+            self.directory
+                .cells()
+                .map_or(CellId::HOME, |cells| cells.own)
+        };
+        stream.cell.unwrap_or_else(own)
+    }
+
+    /// Connects to a cell, unless that was done. Returns `None` if the cell is not known here.
+    pub(crate) fn stream(self: &Arc<Self>, cell: CellId) -> Option<StreamUse> {
+        if cell == self.cell_of(&self.own) {
+            return Some(self.own.begin_use());
+        }
+        let mut others = self.others.lock();
+        if let Some(stream) = others.get(&cell) {
+            return Some(stream.begin_use());
+        }
+        let voters = voters_of(&*self.directory.cells()?, cell)?;
+        let sources = Sources::of_voters(voters, &self.config.via).map_err(io::Error::other);
+        // This reads three small files, once for each cell.
+        let open = |sources| CellStream::open(&self.config.directory, Some(cell), false, sources);
+        let stream = sources.and_then(open);
+        let stream = stream
+            .inspect_err(|error| tracing::error!(%cell, %error, "a cell cannot be followed"))
+            .ok()?;
+        let client = StreamClient::new(Arc::clone(self), Arc::clone(&stream));
+        self.resources
+            .tasks
+            .spawn("follow another cell", client.run(self.stop.clone()));
+        Some(others.entry(cell).or_insert(stream).begin_use())
+    }
+
+    /// Takes the newest list of cells.
+    pub(crate) fn set_cells(&self, cells: Option<&Arc<Cells>>) {
+        let Some(cells) = cells.filter(|_| self.directory.cells().as_ref() != cells) else {
+            return;
+        };
+        self.directory.set_cells(Arc::clone(cells));
+        for (cell, stream) in &*self.others.lock() {
+            if let Some(voters) = voters_of(cells, *cell) {
+                stream.sources.set_voters(voters);
+            }
+        }
+    }
+
+    /// The own cell's catalogue as of the newest state read from its copy.
     pub(crate) fn catalogue(&self) -> Option<Arc<Catalogue>> {
         self.catalogue.read().clone()
     }
 
-    /// The newest state of the catalogue that this node knows it had.
-    pub(crate) fn catalogue_position(&self) -> Option<Position> {
+    /// The newest state of a cell's catalogue that this node knows it had.
+    pub(crate) fn catalogue_position(&self, stream: &CellStream) -> Option<Position> {
+        let copy = self
+            .catalogue_copy
+            .as_ref()
+            .filter(|_| stream.holds_catalogue)?;
         let read_at = (*self.catalogue_read_at.borrow())?;
-        let applied = self.catalogue_copy.with_status(|status| status.position);
+        let applied = copy.with_status(|status| status.position);
         applied.filter(|at| at.reached(&read_at)).or(Some(read_at))
     }
 
-    /// The cluster that this node belongs to, if it ever had a catalogue.
+    /// The cluster that this node belongs to, if it ever reached one.
     pub(crate) fn cluster(&self) -> Option<ClusterId> {
         let read = self.catalogue().map(|catalogue| catalogue.cluster());
-        read.or_else(|| Some(self.cluster_file.get()?.0))
+        read.or_else(|| Some(self.own.cluster_file.get()?.0))
     }
 
     /// The database of which a source lacked the state here, and that state.
-    pub(crate) fn disputed(&self) -> Option<(DatabaseId, Position)> {
-        let database = (*self.disputed.lock())?;
+    pub(crate) fn disputed(&self, stream: &CellStream) -> Option<(DatabaseId, Position)> {
+        let database = stream.disputed()?;
         let position = self.copy(database)?.with_status(|status| status.position);
         Some((database, position?))
     }
 
-    /// Notes that a source lacked the state of a database, or with `None` that a source was accepted.
-    pub(crate) fn dispute(&self, database: Option<DatabaseId>) {
-        *self.disputed.lock() = database;
-    }
-
-    /// The sources that are refused, while none is followed.
+    /// The sources that are refused, of the cells of which none is followed.
     pub(crate) fn refused(&self) -> Vec<RefusedSource> {
-        if self.disconnected_since.lock().is_none() {
-            return Vec::new();
-        }
-        self.sources.refused()
+        let mut refused = self.own.refused();
+        refused.extend(
+            self.others
+                .lock()
+                .values()
+                .flat_map(|stream| stream.refused()),
+        );
+        refused
     }
 
-    /// Adopts a newer catalogue, and holds exactly the databases that it lists and that may lie in this region. Returns false if
-    /// the caller must read the whole catalogue.
-    ///
-    /// If a database is listed again while its former copy is still in use, the new copy waits until those files are gone, because
-    /// both have the same directory.
+    /// Whether a database may lie on this replica.
+    pub(crate) fn may_hold(&self, entry: &CatalogueEntry) -> bool {
+        let ReplicaConfig {
+            regions, region, ..
+        } = &self.config;
+        entry.replicated
+            && entry.hidden().is_none()
+            && regions.allow(entry.jurisdiction.as_deref(), region)
+    }
+
+    /// Adopts a newer catalogue, and holds exactly those databases of the own cell that it lists and that may lie here. Returns
+    /// false if the caller must read the whole catalogue.
     pub(crate) fn adopt(&self, reading: CatalogueReading) -> bool {
         match reading {
             CatalogueReading::Whole(catalogue) => {
-                self.hold(|copies, place| {
-                    let others = copies.keys().copied();
-                    let others = others.filter(|id| *id != DatabaseId::CATALOGUE);
-                    for id in others.collect::<Vec<_>>() {
-                        place(copies, id, catalogue.get(id));
+                self.set_cells(catalogue.cells());
+                for copy in self.copies_of(&self.own) {
+                    if copy.id() != DatabaseId::CATALOGUE {
+                        self.place(copy.id(), catalogue.get(copy.id()));
                     }
-                    for entry in catalogue.entries() {
-                        place(copies, entry.id, Some(entry));
-                    }
-                });
+                }
+                for entry in catalogue.entries() {
+                    self.place(entry.id, Some(entry));
+                }
                 *self.catalogue.write() = Some(Arc::new(catalogue));
             }
             CatalogueReading::Changes(changes) => {
-                self.hold(|copies, place| {
-                    for (id, entry) in changes.databases() {
-                        place(copies, id, entry);
-                    }
-                });
+                for (id, entry) in changes.databases() {
+                    self.place(id, entry);
+                }
                 match &mut *self.catalogue.write() {
                     Some(catalogue) => Arc::make_mut(catalogue).apply(&changes),
                     None => return false,
                 }
+                self.set_cells(self.catalogue().as_deref().and_then(Catalogue::cells));
             }
             CatalogueReading::Lost => return false,
         }
         true
     }
 
-    /// Calls `work` with a function that adds or removes one copy, according to its entry in the catalogue.
-    fn hold(
-        &self,
-        work: impl FnOnce(&mut Copies, &mut dyn FnMut(&mut Copies, DatabaseId, Option<&CatalogueEntry>)),
-    ) {
-        let may_hold = |entry: &&CatalogueEntry| {
-            let ReplicaConfig {
-                regions, region, ..
-            } = &self.config;
-            entry.replicated && regions.allow(entry.jurisdiction.as_deref(), region)
-        };
-        let is_new = self.catalogue.read().is_some();
-        let outbox = self.outbox.lock();
-        let mut gone = Vec::new();
-        let mut leaving = self.leaving.lock();
-        leaving.retain(|copy| !copy.with_status(|status| status.condition == Condition::Closed));
-        {
-            let mut copies = self.copies.write();
-            let mut place = |copies: &mut Copies, id, entry: Option<&CatalogueEntry>| {
-                if entry.filter(may_hold).is_none() {
-                    gone.extend(copies.remove(&id));
-                    return;
-                }
-                copies.entry(id).or_insert_with(|| {
-                    let former = leaving.iter().chain(&gone).filter(|copy| copy.id() == id);
-                    let former = former.map(|copy| copy.watch_status()).collect();
-                    DatabaseCopy::new(
-                        id,
-                        Arc::clone(&self.resources),
-                        outbox.as_ref(),
-                        former,
-                        is_new,
-                    )
-                });
-            };
-            work(&mut copies, &mut place);
-            self.metrics()
-                .databases
-                .set(i64::try_from(copies.len()).unwrap_or(i64::MAX));
+    /// Adds or removes one copy, according to its entry in the next catalogue.
+    fn place(&self, id: DatabaseId, entry: Option<&CatalogueEntry>) {
+        if entry.is_some_and(|entry| self.may_hold(entry)) {
+            let is_new = self.catalogue.read().is_some();
+            self.copy_set.add(&self.own, id, is_new);
+        } else {
+            self.copy_set.delete(id);
         }
-        for copy in &gone {
-            copy.send(Command::Delete);
-        }
-        leaving.extend(gone);
     }
 
-    /// Tells all copies of a new connection.
-    pub(crate) fn connected(&self, outbox: &Arc<Outbox>, region: Region) {
-        *self.source_region.lock() = Some(region);
-        *self.disconnected_since.lock() = None;
-        let mut current = self.outbox.lock();
+    /// Tells the copies of a stream of its new connection.
+    pub(crate) fn connected(&self, stream: &CellStream, outbox: &Arc<Outbox>, region: Region) {
+        stream.note_connected(region);
+        let mut current = stream.outbox();
         *current = Some(Arc::clone(outbox));
         // The catalogue goes first, because no request can be answered without it.
-        self.catalogue_copy
-            .send(Command::Connected(Arc::clone(outbox)));
-        for copy in self.copies() {
+        let catalogue = self
+            .catalogue_copy
+            .clone()
+            .filter(|_| stream.holds_catalogue);
+        for copy in catalogue.into_iter().chain(self.copies_of(stream)) {
             copy.send(Command::Connected(Arc::clone(outbox)));
         }
     }
 
-    /// Tells all copies that the connection has ended.
-    pub(crate) fn disconnected(&self, outbox: &Outbox) {
-        let mut current = self.outbox.lock();
+    /// Tells the copies of a stream that its connection has ended.
+    pub(crate) fn disconnected(&self, stream: &CellStream, outbox: &Outbox) {
+        let mut current = stream.outbox();
         *current = None;
-        self.disconnected_since
-            .lock()
-            .get_or_insert_with(Instant::now);
-        for copy in self.copies() {
+        stream.note_disconnected();
+        for copy in self.copies_of(stream) {
             copy.send(Command::Disconnected(outbox.number()));
         }
-    }
-
-    /// For how long there has been no connection.
-    pub(crate) fn disconnected_for(&self) -> Duration {
-        self.disconnected_since
-            .lock()
-            .map_or(Duration::ZERO, |since| since.elapsed())
-    }
-
-    /// Region of the node that this one follows, if it was ever reached.
-    pub(crate) fn source_region(&self) -> Option<Region> {
-        self.source_region.lock().clone()
     }
 
     /// Runs a job that blocks on a SQL thread. Returns `None` if it panicked.
@@ -281,4 +288,13 @@ impl ReplicaState {
         let panicked = || Err(io::Error::other("the thread that did it panicked"));
         self.on_thread(job).await.unwrap_or_else(panicked)
     }
+}
+
+fn voters_of(cells: &Cells, cell: CellId) -> Option<Vec<(NodeId, String)>> {
+    let voters = cells.all.get(&cell)?.voters.iter();
+    Some(
+        voters
+            .map(|voter| (voter.node, voter.url.clone()))
+            .collect(),
+    )
 }

@@ -30,7 +30,7 @@ use futures_util::stream::{SplitSink, SplitStream};
 use futures_util::{SinkExt, StreamExt};
 use tidemark_host::{Backoff, Environment, Io};
 use tidemark_protocol::{DatabaseId, PAGE_SIZE, Term};
-use tidemark_replication::stream::{self, CLOSE_LACKS, SourceMessage};
+use tidemark_replication::stream::{self, CLOSE_LACKS, Introduction, SourceMessage};
 use tokio::sync::{OwnedSemaphorePermit, watch};
 use tokio::time::{Instant, timeout};
 use tokio_tungstenite::WebSocketStream;
@@ -47,8 +47,9 @@ use self::decoder::Decoder;
 use self::error::ConnectionError;
 use self::handshake::OpenStream;
 pub(crate) use self::source_catalogue::SCRATCH;
-use crate::copy::Command;
+use crate::cell_stream::CellStream;
 use crate::copy::set_aside::Restore;
+use crate::copy::{Command, DatabaseCopy};
 use crate::freshness::PROBE_EVERY;
 use crate::outbox::Outbox;
 use crate::sabotage;
@@ -65,6 +66,7 @@ type Socket = WebSocketStream<Box<dyn Io>>;
 
 pub(crate) struct StreamClient {
     state: Arc<ReplicaState>,
+    stream: Arc<CellStream>,
     environment: Environment,
     connections: u64,
 }
@@ -112,18 +114,28 @@ impl Silence {
 }
 
 impl StreamClient {
-    pub(crate) fn new(state: Arc<ReplicaState>, environment: Environment) -> Self {
+    pub(crate) fn new(state: Arc<ReplicaState>, stream: Arc<CellStream>) -> Self {
         Self {
+            environment: state.environment.clone(),
             state,
-            environment,
+            stream,
             connections: 0,
         }
     }
 
+    /// Follows the cell whenever its stream is wanted.
     pub(crate) async fn run(mut self, stop: CancellationToken) {
-        tokio::select! {
-            never = self.follow_forever() => match never {},
-            () = stop.cancelled() => {}
+        let stream = Arc::clone(&self.stream);
+        while stop
+            .run_until_cancelled(stream.wanted(true))
+            .await
+            .is_some()
+        {
+            tokio::select! {
+                never = self.follow_forever() => match never {},
+                () = stream.wanted(false) => {}
+                () = stop.cancelled() => return,
+            }
         }
     }
 
@@ -157,6 +169,7 @@ impl StreamClient {
             region,
             term,
             restore,
+            introduction,
             socket,
             mut decoder,
             heartbeat,
@@ -165,11 +178,11 @@ impl StreamClient {
             read,
             written,
         } = opened;
-        if let Err(error) = self.accept(&source, term, restore).await {
+        if let Err(error) = self.accept(&source, term, restore, introduction).await {
             return Ended::Lost(error);
         }
         if let Some(voters) = decoder.voters.take() {
-            self.state.sources.set_voters(voters);
+            self.stream.sources.set_voters(voters);
         }
         let source = Source {
             node: Some(node),
@@ -184,14 +197,15 @@ impl StreamClient {
         let mut outbox = Outbox::new(self.connections);
         outbox.resumes = resumes;
         let outbox = Arc::new(outbox);
-        self.state.sources.follow(&source);
-        self.state.heartbeat.set(Instant::now());
-        self.state.connected(&outbox, region);
+        self.stream.sources.follow(&source);
+        self.stream.heartbeat.set(Instant::now());
+        self.state.connected(&self.stream, &outbox, region);
         if asks {
-            self.state.resources.probes.begin(&outbox);
+            self.stream.probes.begin(&outbox);
         }
         let _guard = DisconnectGuard {
             state: &self.state,
+            stream: &self.stream,
             outbox: &outbox,
         };
         let (sink, stream) = socket.split();
@@ -215,24 +229,37 @@ impl StreamClient {
         source: &Source,
         term: Term,
         restore: Option<Restore>,
+        introduction: Option<Introduction>,
     ) -> Result<(), ConnectionError> {
-        check_term(&self.state, term)?;
+        check_term(&self.state, &self.stream, term)?;
         if let Some(restore) = restore {
             let ancestry = AncestryClient {
                 connector: &*self.environment.connector,
                 upstream: &source.upstream,
             };
-            let kept = set_aside(&self.state, restore, ancestry).await;
+            let kept = set_aside(&self.state, &self.stream, restore, ancestry).await;
             kept.map_err(ConnectionError::SetAside)?;
         }
-        self.state.dispute(None);
-        observe_term(&self.state, term).await
+        let first = introduction.map(|source| (source.cluster, source.epoch));
+        if let Some((cluster, epoch)) = first
+            && !self.stream.holds_catalogue
+            && self.stream.cluster_file.get() != first
+        {
+            // No catalogue here says which cluster and epoch the copies are of.
+            let stream = Arc::clone(&self.stream);
+            let saved = self
+                .state
+                .on_disk_thread(move || stream.cluster_file.save(cluster, epoch));
+            saved.await.map_err(ConnectionError::Term)?;
+        }
+        self.stream.dispute(None);
+        observe_term(&self.state, &self.stream, term).await
     }
 
     /// Looks for another source whenever this one is quiet, because a successor is elected long before the connection times out.
     /// The source is never its own successor: a new stream would restart what is being sent.
     async fn successor(&self, source: &Source, mut quiet: watch::Receiver<bool>) -> OpenStream {
-        let sources = &self.state.sources;
+        let sources = &self.stream.sources;
         loop {
             if quiet.wait_for(|quiet| *quiet).await.is_err() || !sources.several() {
                 // The connection has ended, or there is no other node.
@@ -250,7 +277,7 @@ impl StreamClient {
     /// Sends freshness probes at a fixed interval.
     async fn ask(&self) -> Infallible {
         loop {
-            self.state.resources.probes.ask();
+            self.stream.probes.ask();
             tokio::time::sleep(PROBE_EVERY).await;
         }
     }
@@ -293,7 +320,7 @@ impl StreamClient {
             .await?;
         match message {
             SourceMessage::Transaction { term, transaction } => {
-                observe_term(&self.state, term).await?;
+                observe_term(&self.state, &self.stream, term).await?;
                 let database = transaction.header().database;
                 let permit = self.reserve(transaction.encoded().len()).await;
                 self.deliver(database, Command::Transaction(transaction, permit));
@@ -305,7 +332,7 @@ impl StreamClient {
                 position,
                 page_count,
             } => {
-                observe_term(&self.state, term).await?;
+                observe_term(&self.state, &self.stream, term).await?;
                 self.deliver(database, Command::ImageBegin(position, page_count));
             }
             SourceMessage::Pages { database, pages } => {
@@ -315,16 +342,16 @@ impl StreamClient {
             SourceMessage::ImageEnd { database } => self.deliver(database, Command::ImageEnd),
             SourceMessage::Dropped { database } => self.deliver(database, Command::Dropped),
             SourceMessage::Heartbeat { stamp, term } => {
-                observe_term(&self.state, term).await?;
-                self.state.heartbeat.set(Instant::now());
+                observe_term(&self.state, &self.stream, term).await?;
+                self.stream.heartbeat.set(Instant::now());
                 outbox.echo(stamp);
                 backoff.reset(); // the connection works
             }
             SourceMessage::Current { stamp, term } => {
-                observe_term(&self.state, term).await?;
-                self.state.resources.probes.answered(stamp);
+                observe_term(&self.state, &self.stream, term).await?;
+                self.stream.probes.answered(stamp);
             }
-            SourceMessage::Voters { voters } => self.state.sources.set_voters(voters),
+            SourceMessage::Voters { voters } => self.stream.sources.set_voters(voters),
             SourceMessage::Welcome { .. } => {
                 return Err(ConnectionError::Protocol("a second welcome".to_owned()));
             }
@@ -337,16 +364,21 @@ impl StreamClient {
         Ok(())
     }
 
+    fn copy(&self, database: DatabaseId) -> Option<Arc<DatabaseCopy>> {
+        let copy = self.state.copy(database);
+        copy.filter(|copy| Arc::ptr_eq(copy.stream(), &self.stream))
+    }
+
     fn deliver(&self, database: DatabaseId, command: Command) {
         // The source may still send a database that this replica has dropped.
-        if let Some(copy) = self.state.copy(database) {
+        if let Some(copy) = self.copy(database) {
             copy.send(command);
         }
     }
 
     /// Waits for a permit to resynchronise. The source sends nothing of this database meanwhile, so no message is overtaken.
     fn need_hashes(&self, database: DatabaseId, outbox: &Arc<Outbox>) {
-        let Some(copy) = self.state.copy(database) else {
+        let Some(copy) = self.copy(database) else {
             return;
         };
         copy.interrupted();
@@ -380,20 +412,25 @@ impl StreamClient {
 /// Tells the copies when the connection is over, however it ends.
 struct DisconnectGuard<'a> {
     state: &'a ReplicaState,
+    stream: &'a CellStream,
     outbox: &'a Outbox,
 }
 
 impl Drop for DisconnectGuard<'_> {
     fn drop(&mut self) {
         self.outbox.end();
-        self.state.resources.probes.end();
-        self.state.disconnected(self.outbox);
+        self.stream.probes.end();
+        self.state.disconnected(self.stream, self.outbox);
     }
 }
 
 /// Refuses a term that is older than one seen before.
-fn check_term(state: &ReplicaState, term: Term) -> Result<(), ConnectionError> {
-    let newest = state.terms.newest();
+fn check_term(
+    state: &ReplicaState,
+    stream: &CellStream,
+    term: Term,
+) -> Result<(), ConnectionError> {
+    let newest = stream.terms.newest();
     if term < newest && !sabotage::takes_old_terms() {
         state.metrics().old_terms.inc();
         return Err(ConnectionError::OldTerm { got: term, newest });
@@ -402,13 +439,17 @@ fn check_term(state: &ReplicaState, term: Term) -> Result<(), ConnectionError> {
 }
 
 /// Refuses a term that is older than the newest seen, and makes a newer one durable.
-async fn observe_term(state: &Arc<ReplicaState>, term: Term) -> Result<(), ConnectionError> {
-    check_term(state, term)?;
-    let newest = state.terms.newest();
+async fn observe_term(
+    state: &ReplicaState,
+    stream: &Arc<CellStream>,
+    term: Term,
+) -> Result<(), ConnectionError> {
+    check_term(state, stream, term)?;
+    let newest = stream.terms.newest();
     if term <= newest {
         return Ok(());
     }
-    let writing = Arc::clone(state);
+    let writing = Arc::clone(stream);
     let written = state
         .on_disk_thread(move || writing.terms.raise(term))
         .await;

@@ -24,6 +24,7 @@ use tidemark_protocol::{DatabaseId, Epoch};
 use tokio::sync::oneshot;
 
 use super::ancestry::AncestryClient;
+use crate::cell_stream::CellStream;
 use crate::copy::Command;
 use crate::copy::set_aside::{Outcome, Restore, SetAsideJob, supersede};
 use crate::state::ReplicaState;
@@ -34,21 +35,25 @@ const UNFINISHED: &str = "set-aside.new";
 /// Sets aside what the recovered cell may lack. No connection may feed the copies meanwhile.
 pub(crate) async fn set_aside(
     state: &Arc<ReplicaState>,
+    stream: &Arc<CellStream>,
     restore: Restore,
     ancestry: AncestryClient<'_>,
 ) -> io::Result<()> {
-    let restore = Arc::new(restore);
+    let _alone = state.setting_aside.lock().await;
+    let (restore, stream) = (Arc::new(restore), Arc::clone(stream));
     let held = blocking(state, |state| {
         match fs::remove_dir_all(state.config.directory.join(UNFINISHED)) {
             Err(error) if error.kind() != io::ErrorKind::NotFound => Err(error),
             _ => state.resources.on_disk(),
         }
     });
-    let copied = copy_unproved(state, held.await?, Some(&restore), ancestry).await?;
+    let mut held = held.await?;
+    held.retain(|database| state.is_from(&stream, *database));
+    let copied = copy_unproved(state, held, Some(&restore), ancestry).await?;
     let only_if_unproved = Some(&restore).filter(|_| copied.is_empty());
-    let catalogue = vec![DatabaseId::CATALOGUE];
+    let catalogue = Vec::from_iter(stream.holds_catalogue.then_some(DatabaseId::CATALOGUE));
     let catalogue = copy_unproved(state, catalogue, only_if_unproved, ancestry).await?;
-    let is_needed = !catalogue.is_empty();
+    let is_needed = !catalogue.is_empty() || !copied.is_empty();
     let (cluster, epoch) = (restore.catalogue.cluster(), restore.epoch);
     blocking(state, move |state| {
         if is_needed {
@@ -63,7 +68,7 @@ pub(crate) async fn set_aside(
         for database in copied {
             supersede(&state.resources.directory_of(database))?;
         }
-        state.cluster_file.save(cluster, epoch)
+        stream.cluster_file.save(cluster, epoch)
     })
     .await
 }
@@ -110,7 +115,7 @@ async fn copy(
     };
     match state.copy(database) {
         Some(copy) => copy.send(Command::SetAside(Box::new(job))),
-        // The catalogue here is damaged, so no copy has these files open.
+        // The database is not followed, so no copy has these files open.
         None => state.resources.threads.run(Box::new(move || {
             let position = claimed_position(&job.from, database);
             job.run(position);

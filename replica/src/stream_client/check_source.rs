@@ -19,6 +19,7 @@ use super::decoder::Decoder;
 use super::error::ConnectionError;
 use super::source_catalogue::{SourceCatalogue, fetch_catalogue};
 use super::{Socket, check_term};
+use crate::cell_stream::CellStream;
 use crate::copy::set_aside::Restore;
 use crate::state::ReplicaState;
 
@@ -26,35 +27,42 @@ use crate::state::ReplicaState;
 /// followed it.
 pub(super) async fn check_source(
     state: &Arc<ReplicaState>,
+    stream: &Arc<CellStream>,
     (socket, decoder): (&mut Socket, &mut Decoder),
     introduction: Option<Introduction>,
     term: Term,
 ) -> Result<Option<Restore>, ConnectionError> {
+    if !stream.holds_catalogue && introduction.is_none() {
+        return Err(ConnectionError::TooOld);
+    }
     let mut unlisted = Vec::new();
     if state.cluster().is_none() {
         let resources = Arc::clone(&state.resources);
         let on_disk = state.on_disk_thread(move || resources.on_disk()).await;
         unlisted = on_disk.map_err(ConnectionError::Catalogue)?;
         if unlisted.is_empty() {
-            return check_term(state, term).map(|()| None);
+            return check_term(state, stream, term).map(|()| None);
         }
     }
-    let disputed = state.disputed();
+    let disputed = state.disputed(stream);
     let lineage = introduction.map_or(Lineage::Unknown, |source| source.catalogue);
     if lineage == Lineage::Lacks {
         return Err(lacks(DatabaseId::CATALOGUE));
     }
     let is_settled = introduction.is_some_and(|source| {
-        let is_comparable = state
-            .catalogue_position()
-            .is_some_and(|at| at.epoch == source.epoch);
-        !is_restored(state, source.epoch) && (lineage == Lineage::Contains || !is_comparable)
+        let is_comparable = stream.holds_catalogue
+            && state
+                .catalogue_position(stream)
+                .is_some_and(|at| at.epoch == source.epoch);
+        !is_restored(state, stream, source.epoch)
+            && (lineage == Lineage::Contains || !is_comparable)
     });
     if is_settled && disputed.is_none() && unlisted.is_empty() {
-        return check_term(state, term).map(|()| None);
+        return check_term(state, stream, term).map(|()| None);
     }
 
-    let (ours, position) = (state.catalogue(), state.catalogue_position());
+    let ours = state.catalogue().filter(|_| stream.holds_catalogue);
+    let position = state.catalogue_position(stream);
     let since = ours.as_ref().and_then(|ours| ours.changes());
     let theirs = fetch_catalogue(state, socket, decoder, since, disputed).await?;
     let cluster = theirs.catalogue.cluster();
@@ -63,9 +71,9 @@ pub(super) async fn check_source(
     if !unlisted.is_empty() && !unlisted.iter().any(is_listed) {
         return Err(ConnectionError::OtherCluster { cluster });
     }
-    check_term(state, term)?;
+    check_term(state, stream, term)?;
     let epoch = theirs.position.epoch;
-    if is_restored(state, epoch) {
+    if is_restored(state, stream, epoch) {
         let catalogue = theirs.catalogue;
         return Ok(Some(Restore { catalogue, epoch }));
     }
@@ -97,11 +105,17 @@ fn lacks(database: DatabaseId) -> ConnectionError {
 }
 
 /// Whether a restore began this epoch, and this replica has not compared its copies with it yet.
-fn is_restored(state: &ReplicaState, epoch: Epoch) -> bool {
-    let followed = state
-        .catalogue_position()
-        .map_or(Epoch::FIRST, |at| at.epoch);
-    let compared = state.cluster_file.get().map(|(_, epoch)| epoch);
+fn is_restored(state: &ReplicaState, stream: &CellStream, epoch: Epoch) -> bool {
+    let followed = if stream.holds_catalogue {
+        state
+            .catalogue_position(stream)
+            .map_or(Epoch::FIRST, |at| at.epoch)
+    } else if stream.terms.newest() == Term(0) {
+        epoch // nothing was ever taken from this cell
+    } else {
+        Epoch::FIRST
+    };
+    let compared = stream.cluster_file.get().map(|(_, epoch)| epoch);
     followed < epoch && compared != Some(epoch)
 }
 

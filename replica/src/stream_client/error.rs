@@ -49,6 +49,10 @@ pub(crate) enum ConnectionError {
     OtherCluster { cluster: ClusterId },
     #[error("the source lacks the state of {} that this replica has: it started from an old copy of its disk", name(*.database))]
     Lacks { database: DatabaseId },
+    #[error(
+        "the source is too old for copies on demand: upgrade the voters, or start this replica with --copies all"
+    )]
+    TooOld,
     #[error("looking at the source's catalogue failed")]
     Catalogue(#[source] io::Error),
     #[error("the cluster was restored, and setting the newer copies of this replica aside failed")]
@@ -68,7 +72,7 @@ impl ConnectionError {
             Self::NotLeading { .. } => "redirect",
             Self::Silent { .. } => "silent",
             Self::Message(_) | Self::Unpack(_) => "message",
-            Self::Protocol { .. } => "protocol",
+            Self::Protocol { .. } | Self::TooOld => "protocol",
             Self::OldTerm { .. } => "term",
             Self::OtherCluster { .. } => "cluster",
             Self::Lacks { .. } => "lacks",

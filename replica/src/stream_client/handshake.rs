@@ -21,6 +21,7 @@ use super::check_source::{check_cluster, check_source};
 use super::decoder::Decoder;
 use super::error::{ConnectionError, within};
 use super::{Socket, check_term, receive};
+use crate::cell_stream::CellStream;
 use crate::config::CONNECT_WAIT;
 use crate::copy::set_aside::Restore;
 use crate::sources::Source;
@@ -37,6 +38,7 @@ pub(super) struct OpenStream {
     pub(super) term: Term,
     /// What its cell began with, if this replica has yet to compare its copies with that.
     pub(super) restore: Option<Restore>,
+    pub(super) introduction: Option<Introduction>,
     pub(super) socket: Socket,
     pub(super) decoder: Decoder,
     /// Time between its heartbeats.
@@ -52,6 +54,7 @@ pub(super) struct OpenStream {
 /// Connects to `source`. Changes nothing here.
 pub(super) async fn open_stream(
     state: &Arc<ReplicaState>,
+    stream: &Arc<CellStream>,
     connector: &dyn Connector,
     source: Source,
 ) -> Result<OpenStream, ConnectionError> {
@@ -74,7 +77,7 @@ pub(super) async fn open_stream(
     };
     let words = HeaderValue::try_from(words.join(", ")).expect("words are ASCII");
     request.headers_mut().insert(headers::STREAM, words);
-    if let Some(catalogue) = state.catalogue_position() {
+    if let Some(catalogue) = state.catalogue_position(stream) {
         let holds = HeaderValue::try_from(Holds { catalogue }.text()).expect("plain ASCII");
         request.headers_mut().insert(headers::HOLDS, holds);
     }
@@ -98,12 +101,12 @@ pub(super) async fn open_stream(
     let hello = ReplicaMessage::Hello {
         node: state.config.node,
         // A source hangs up on a newer term. One that has not introduced itself would then never show who it is.
-        term: introduction.map_or(Term(0), |_| state.terms.newest()),
+        term: introduction.map_or(Term(0), |_| stream.terms.newest()),
         region: state.config.region.clone(),
     };
     socket.send(Message::Binary(hello.encode())).await?;
     if let Some(introduction) = introduction {
-        check_term(state, introduction.term)?;
+        check_term(state, stream, introduction.term)?;
     }
     let first = within(CONNECT_WAIT, "the welcome", receive(&mut socket)).await??;
     let SourceMessage::Welcome {
@@ -118,7 +121,14 @@ pub(super) async fn open_stream(
         ));
     };
     let mut decoder = Decoder::default();
-    let restore = check_source(state, (&mut socket, &mut decoder), introduction, term).await?;
+    let restore = check_source(
+        state,
+        stream,
+        (&mut socket, &mut decoder),
+        introduction,
+        term,
+    )
+    .await?;
 
     let heartbeat = Duration::from_millis(u64::from(heartbeat_ms));
     let heartbeat = heartbeat.clamp(HEARTBEAT_BOUNDS.0, HEARTBEAT_BOUNDS.1);
@@ -129,6 +139,7 @@ pub(super) async fn open_stream(
         region,
         term,
         restore,
+        introduction,
         socket,
         decoder,
         heartbeat,

@@ -36,7 +36,7 @@ impl StreamClient {
         except: Option<&Source>,
         backoff: &mut Backoff,
     ) -> OpenStream {
-        let state = &self.state;
+        let (state, stream) = (&self.state, &self.stream);
         let connector = &*self.environment.connector;
         let mut tried = FuturesUnordered::new();
         let mut busy: Vec<_> = except
@@ -49,11 +49,11 @@ impl StreamClient {
             tokio::select! {
                 () = &mut due => {
                     if busy.len() < TRIED_MAX
-                        && let Some(source) = state.sources.next(named.take(), &busy)
+                        && let Some(source) = stream.sources.next(named.take(), &busy)
                     {
                         busy.push(source.upstream.clone());
                         tried.push(async move {
-                            (source.clone(), open_stream(state, connector, source).await)
+                            (source.clone(), open_stream(state, stream, connector, source).await)
                         });
                     }
                     pause = ALONE_WAIT;
@@ -67,7 +67,7 @@ impl StreamClient {
                     };
                     busy.retain(|upstream| *upstream != source.upstream);
                     pause = self.record_failure(&source.url, &error, backoff);
-                    named = error.leader().and_then(|leader| state.sources.route_to(leader, &source));
+                    named = error.leader().and_then(|leader| stream.sources.route_to(leader, &source));
                     named.take_if(|named| except.is_some_and(|except| except.is(named)));
                 }
             }
@@ -82,9 +82,9 @@ impl StreamClient {
         error: &ConnectionError,
         backoff: &mut Backoff,
     ) -> Duration {
-        let state = &self.state;
+        let (state, stream) = (&self.state, &self.stream);
         state.metrics().disconnect(error.reason());
-        let several = state.sources.several();
+        let several = stream.sources.several();
         let pause_max = if several {
             state.config.backoff_max.min(SEARCH_PAUSE_MAX)
         } else {
@@ -92,18 +92,18 @@ impl StreamClient {
         };
         let mut pause =
             tidemark_host::jitter(backoff.pause().min(pause_max), &*self.environment.random);
-        if several && state.disconnected_for() < SUCCESSOR_WAIT {
+        if several && stream.disconnected_for() < SUCCESSOR_WAIT {
             pause = pause.min(SUCCESSOR_PAUSE_MAX);
         }
         if let ConnectionError::Lacks { database } = error
             && *database != DatabaseId::CATALOGUE
         {
-            state.dispute(Some(*database));
+            stream.dispute(Some(*database));
         }
         if error.has_no_leader() {
-            state.sources.forget_refusal(upstream);
+            stream.sources.forget_refusal(upstream);
         } else if let Some(reason) = error.refusal()
-            && state.sources.refuse(upstream, reason.clone())
+            && stream.sources.refuse(upstream, reason.clone())
         {
             tracing::warn!(upstream, reason, "a source is refused");
         }

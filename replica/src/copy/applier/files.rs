@@ -276,14 +276,16 @@ impl Applier {
         copy.publish(None, Condition::Closed); // a later copy may have the directory
     }
 
-    /// Closes the files when the node stops. The last checkpoint makes the next start quick.
+    /// Closes the files when the node stops, or no longer follows the database. The last checkpoint makes the next start quick.
     pub(super) fn on_close(&mut self, copy: &Arc<DatabaseCopy>, done: oneshot::Sender<()>) {
         if let (Some((owner, _)), None) = (&mut self.files, &self.damaged)
             && let Err(error) = owner.checkpoint(CheckpointMode::Truncate)
         {
             tracing::warn!(db = %self.id, %error, "the last checkpoint of a database failed");
         }
-        self.outbox = None;
+        if let Some(outbox) = self.outbox.take() {
+            outbox.control(ReplicaMessage::Unfollow { database: self.id });
+        }
         self.release(copy, AfterRelease::Close(done), Duration::ZERO);
     }
 }

@@ -1,0 +1,168 @@
+//! A replica's stream from one cell: where its leader is, its term, the connection and the freshness probes.
+//!
+//! The replica's *own* cell is the one that `--upstream` names. Its stream is always connected. The stream from another cell is
+//! connected while a [`StreamUse`] of it exists. Terms, epochs, connection numbers and proofs of two cells are never compared.
+//! Copies, queues and threads are shared.
+
+use std::io;
+use std::ops::Deref;
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+use std::time::Duration;
+
+use parking_lot::{Mutex, MutexGuard};
+use tidemark_protocol::node::RefusedSource;
+use tidemark_protocol::placement::CellId;
+use tidemark_protocol::{DatabaseId, Region};
+use tokio::sync::watch;
+use tokio::time::Instant;
+
+use crate::cluster_file::ClusterFile;
+use crate::freshness::FreshnessProbes;
+use crate::metrics::Age;
+use crate::outbox::Outbox;
+use crate::sources::Sources;
+use crate::term_file::TermFile;
+
+/// The folder that has a folder for each other cell, with its term and its epoch.
+pub(crate) const CELLS: &str = "cells";
+
+#[derive(Debug)]
+pub(crate) struct CellStream {
+    /// It is `None` for the replica's own cell.
+    pub(crate) cell: Option<CellId>,
+    /// Whether the replica holds this cell's catalogue, and all that it lists.
+    pub(crate) holds_catalogue: bool,
+    pub(crate) sources: Sources,
+    pub(crate) cluster_file: ClusterFile,
+    pub(crate) terms: TermFile,
+    pub(crate) probes: FreshnessProbes,
+    pub(crate) heartbeat: Arc<Age>,
+    /// The number of [`StreamUse`]s.
+    uses: watch::Sender<usize>,
+    /// A database of which a source lacked the state here. No source is followed until one has that state.
+    disputed: Mutex<Option<DatabaseId>>,
+    /// The outbox of the current connection.
+    outbox: Mutex<Option<Arc<Outbox>>>,
+    source_region: Mutex<Option<Region>>,
+    /// Since when a connection is wanted and missing. It is `None` while there is one.
+    disconnected_since: Mutex<Option<Instant>>,
+}
+
+/// Keeps a stream connected.
+#[derive(Debug)]
+pub(crate) struct StreamUse(Arc<CellStream>);
+
+impl CellStream {
+    /// Reads what the node in `data` has on disk about the cell.
+    pub(crate) fn open(
+        data: &Path,
+        cell: Option<CellId>,
+        holds_catalogue: bool,
+        sources: Sources,
+    ) -> io::Result<Arc<Self>> {
+        let directory: PathBuf = match cell {
+            Some(cell) => data.join(CELLS).join(cell.0.to_string()),
+            None => data.to_owned(),
+        };
+        Ok(Arc::new(Self {
+            cell,
+            holds_catalogue,
+            sources,
+            cluster_file: ClusterFile::open(&directory)?,
+            terms: TermFile::open(directory)?,
+            probes: FreshnessProbes::default(),
+            heartbeat: Arc::new(Age::new()),
+            uses: watch::Sender::new(0),
+            disputed: Mutex::new(None),
+            outbox: Mutex::new(None),
+            source_region: Mutex::new(None),
+            disconnected_since: Mutex::new(Some(Instant::now())),
+        }))
+    }
+
+    pub(crate) fn begin_use(self: &Arc<Self>) -> StreamUse {
+        self.uses.send_modify(|uses| {
+            if !self.is_wanted(*uses)
+                && let Some(since) = &mut *self.disconnected_since.lock()
+            {
+                *since = Instant::now();
+            }
+            *uses += 1;
+        });
+        StreamUse(Arc::clone(self))
+    }
+
+    /// Resolves when a connection is wanted, or with `false` when none is.
+    pub(crate) async fn wanted(&self, wanted: bool) {
+        let mut uses = self.uses.subscribe();
+        drop(uses.wait_for(|uses| self.is_wanted(*uses) == wanted).await);
+    }
+
+    fn is_wanted(&self, uses: usize) -> bool {
+        self.cell.is_none() || uses > 0
+    }
+
+    /// Locks the outbox of the current connection. No connection begins or ends meanwhile.
+    pub(crate) fn outbox(&self) -> MutexGuard<'_, Option<Arc<Outbox>>> {
+        self.outbox.lock()
+    }
+
+    pub(crate) fn note_connected(&self, region: Region) {
+        *self.source_region.lock() = Some(region);
+        *self.disconnected_since.lock() = None;
+    }
+
+    pub(crate) fn note_disconnected(&self) {
+        let mut since = self.disconnected_since.lock();
+        since.get_or_insert_with(Instant::now);
+    }
+
+    /// Whether a source was accepted, and is followed now.
+    pub(crate) fn is_connected(&self) -> bool {
+        self.disconnected_since.lock().is_none()
+    }
+
+    /// For how long there has been no connection.
+    pub(crate) fn disconnected_for(&self) -> Duration {
+        let since = *self.disconnected_since.lock();
+        since.map_or(Duration::ZERO, |since| since.elapsed())
+    }
+
+    /// Region of the node that this one follows, if it was ever reached.
+    pub(crate) fn source_region(&self) -> Option<Region> {
+        self.source_region.lock().clone()
+    }
+
+    /// The database of which a source lacked the state here.
+    pub(crate) fn disputed(&self) -> Option<DatabaseId> {
+        *self.disputed.lock()
+    }
+
+    /// Notes that a source lacked the state of a database, or with `None` that a source was accepted.
+    pub(crate) fn dispute(&self, database: Option<DatabaseId>) {
+        *self.disputed.lock() = database;
+    }
+
+    /// The sources that are refused, while one is wanted and none is followed.
+    pub(crate) fn refused(&self) -> Vec<RefusedSource> {
+        if self.is_connected() || !self.is_wanted(*self.uses.borrow()) {
+            return Vec::new();
+        }
+        self.sources.refused()
+    }
+}
+
+impl Deref for StreamUse {
+    type Target = Arc<CellStream>;
+
+    fn deref(&self) -> &Self::Target {
+        &self.0
+    }
+}
+
+impl Drop for StreamUse {
+    fn drop(&mut self) {
+        self.0.uses.send_modify(|uses| *uses -= 1);
+    }
+}
