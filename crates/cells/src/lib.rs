@@ -1,5 +1,6 @@
 //! What the cells of a cluster do together. This crate reaches the voter on which it runs through [`Voter`].
 
+pub mod moves_table;
 mod statements;
 mod voter;
 

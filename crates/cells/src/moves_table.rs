@@ -1,0 +1,209 @@
+//! The catalogue's table `moves`. Both cells have a row for each attempt to move a database.
+//!
+//! ```text
+//! source:  leaving ──> given           target:  copying ──> open ──> done
+//!                 └──> refused                         └──> dropped
+//! ```
+//!
+//! Every statement names the state that it changes. So one that runs twice or late changes nothing.
+
+use tidemark_protocol::catalogue::Hidden;
+use tidemark_protocol::placement::CellId;
+use tidemark_protocol::{DatabaseId, Failure, FailureKind, Position, Statement, Value};
+
+use crate::statements::{integer, statement, text};
+use crate::voter::Voter;
+
+/// Run once, when the cell becomes one of several. The rowid orders the attempts.
+pub const SCHEMA: &str = "\
+CREATE TABLE moves(
+    target TEXT NOT NULL UNIQUE,
+    source TEXT NOT NULL,
+    uuid TEXT NOT NULL,
+    name TEXT NOT NULL,
+    number INTEGER NOT NULL,
+    cell INTEGER NOT NULL,
+    state TEXT NOT NULL,
+    position TEXT,
+    reason TEXT,
+    at_ms INTEGER NOT NULL
+) STRICT;
+CREATE INDEX moves_by_source ON moves(source);
+CREATE INDEX moves_by_uuid ON moves(uuid);
+CREATE INDEX moves_by_name ON moves(name);
+CREATE INDEX moves_by_state ON moves(state);";
+
+/// How far an attempt has come in this cell.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum RowState {
+    /// At the source: the move was asked for, and is not decided.
+    Leaving,
+    /// At the source: the database belongs to the target. The state stays when the hidden copy is deleted.
+    Given,
+    /// At the source: the database stays.
+    Refused,
+    /// At the target: the copy is hidden.
+    Copying,
+    /// At the target: the database is served, and the source has yet to hear that.
+    Open,
+    /// At the target: the source has deleted its copy.
+    Done,
+    /// At the target: the copy is deleted.
+    Dropped,
+}
+
+impl RowState {
+    fn parse(name: &str) -> Option<Self> {
+        Some(match name {
+            "leaving" => Self::Leaving,
+            "given" => Self::Given,
+            "refused" => Self::Refused,
+            "copying" => Self::Copying,
+            "open" => Self::Open,
+            "done" => Self::Done,
+            "dropped" => Self::Dropped,
+            _ => return None,
+        })
+    }
+}
+
+/// One attempt to move a database.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub struct MoveRow {
+    /// The local id at the target. It names the attempt.
+    pub target: DatabaseId,
+    /// The local id at the source.
+    pub source: DatabaseId,
+    pub uuid: DatabaseId,
+    pub name: String,
+    /// How often the database has moved if this attempt succeeds.
+    pub number: u32,
+    /// The other cell.
+    pub cell: CellId,
+    pub state: RowState,
+    /// The state in which the database was given.
+    pub position: Option<Position>,
+    /// Why the attempt was refused or dropped.
+    pub reason: Option<String>,
+    /// When the row got its state, in milliseconds since 1970. A row that is done keeps the time at which it became open.
+    pub at_ms: u64,
+}
+
+impl MoveRow {
+    fn parse(row: &[Value]) -> Option<Self> {
+        let text = |column: usize| match row.get(column)? {
+            Value::Text(text) => Some(text.as_str()),
+            Value::Null | Value::Integer(_) | Value::Real(_) | Value::Blob(_) => None,
+        };
+        let integer = |column: usize| match row.get(column)? {
+            Value::Integer(number) => Some(*number),
+            Value::Null | Value::Text(_) | Value::Real(_) | Value::Blob(_) => None,
+        };
+        Some(Self {
+            target: text(0)?.parse().ok()?,
+            source: text(1)?.parse().ok()?,
+            uuid: text(2)?.parse().ok()?,
+            name: text(3)?.to_owned(),
+            number: integer(4)?.try_into().ok()?,
+            cell: CellId(integer(5)?.try_into().ok()?),
+            state: RowState::parse(text(6)?)?,
+            position: text(7).map(serde_json::from_str).transpose().ok()?,
+            reason: text(8).map(str::to_owned),
+            at_ms: integer(9)?.try_into().ok()?,
+        })
+    }
+}
+
+/// Returns the rows that meet an SQL condition, newest first. A cluster of one cell has none.
+pub async fn select<const N: usize>(
+    voter: &dyn Voter,
+    condition: &str,
+    params: [Value; N],
+) -> Result<Vec<MoveRow>, Failure> {
+    if voter.catalogue().is_some_and(|it| it.cells().is_none()) {
+        return Ok(Vec::new());
+    }
+    let sql = format!("SELECT * FROM moves WHERE {condition} ORDER BY rowid DESC");
+    let rows = voter
+        .read(DatabaseId::CATALOGUE, statement(&sql, params))
+        .await?;
+    let parse = |row: &Vec<Value>| {
+        let bad = || format!("the catalogue lists a move badly: {row:?}");
+        MoveRow::parse(row).ok_or_else(|| Failure::new(FailureKind::Internal, bad()))
+    };
+    rows.iter().map(parse).collect()
+}
+
+/// Returns the newest row that meets an SQL condition on `?1`.
+pub async fn newest(
+    voter: &dyn Voter,
+    condition: &str,
+    key: Value,
+) -> Result<Option<MoveRow>, Failure> {
+    let condition = format!("rowid = (SELECT max(rowid) FROM moves WHERE {condition})");
+    Ok(select(voter, &condition, [key]).await?.pop())
+}
+
+/// Returns this cell's row of an attempt.
+pub async fn attempt(voter: &dyn Voter, target: DatabaseId) -> Result<Option<MoveRow>, Failure> {
+    newest(voter, "target = ?1", text(target)).await
+}
+
+/// Returns the move that brought the database of this local id here.
+pub async fn arrival(voter: &dyn Voter, local: DatabaseId) -> Result<Option<MoveRow>, Failure> {
+    newest(
+        voter,
+        "target = ?1 AND +state IN ('open', 'done')",
+        text(local),
+    )
+    .await
+}
+
+/// Returns the move that took the database of this local id away.
+pub async fn departure(voter: &dyn Voter, local: DatabaseId) -> Result<Option<MoveRow>, Failure> {
+    newest(voter, "source = ?1 AND +state = 'given'", text(local)).await
+}
+
+/// Returns all attempts of a UUID or a name, newest first.
+pub async fn of_database(voter: &dyn Voter, name_or_id: &str) -> Result<Vec<MoveRow>, Failure> {
+    select(voter, "uuid = ?1 OR name = ?1", [text(name_or_id)]).await
+}
+
+/// Returns the attempts that leave work for this cell. Those that are given count while their hidden copy exists.
+pub async fn unfinished(voter: &dyn Voter) -> Result<Vec<MoveRow>, Failure> {
+    let condition = "state IN ('leaving', 'copying', 'open') OR (+state = 'given' AND source IN \
+        (SELECT uuid FROM databases WHERE name >= '!given-' AND name < '!given.'))";
+    select(voter, condition, []).await
+}
+
+/// At the source: decides that the database stays, unless the attempt is decided.
+pub fn refuse(target: DatabaseId, reason: &str, now_ms: u64) -> Vec<Statement> {
+    let sql = "UPDATE moves SET state = 'refused', reason = ?, at_ms = ? WHERE target = ? AND state = 'leaving'";
+    vec![statement(
+        sql,
+        [text(reason), integer(now_ms), text(target)],
+    )]
+}
+
+/// At the target: deletes the copy, unless it is open.
+pub fn drop_copy(target: DatabaseId, reason: &str, now_ms: u64) -> Vec<Statement> {
+    let delete = "DELETE FROM databases WHERE uuid = (SELECT target FROM moves WHERE target = ? AND state = 'copying')";
+    let note = "UPDATE moves SET state = 'dropped', reason = ?, at_ms = ? WHERE target = ? AND state = 'copying'";
+    vec![
+        statement(delete, [text(target)]),
+        statement(note, [text(reason), integer(now_ms), text(target)]),
+    ]
+}
+
+/// At the source: gives the hidden copy its name again, if it still exists. The target must be known never to open its own.
+pub fn take_back(row: &MoveRow, reason: &str, now_ms: u64) -> Vec<Statement> {
+    let hidden = Hidden::Given(row.cell).name(row.source, &row.name);
+    let rename = "UPDATE databases SET name = ? WHERE name = ? \
+        AND EXISTS (SELECT 1 FROM moves WHERE target = ? AND state = 'given')";
+    let note = "UPDATE moves SET state = 'refused', reason = ?, at_ms = ? WHERE target = ? AND state = 'given' \
+        AND EXISTS (SELECT 1 FROM databases WHERE uuid = moves.source AND name = moves.name)";
+    vec![
+        statement(rename, [text(&row.name), text(hidden), text(row.target)]),
+        statement(note, [text(reason), integer(now_ms), text(row.target)]),
+    ]
+}
