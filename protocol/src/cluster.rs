@@ -1,7 +1,8 @@
 //! The map of a cluster: each node with its region, role, lag and URL. Clients choose a node by it, and operators read it.
 //!
 //! It is JSON under [`CLUSTER_PATH`], for every client of the API. The leader builds it, and other nodes fetch it from there.
-//! Without a leader, a node returns the part that it knows.
+//! Without a leader, a node returns the part that it knows. With several cells, the leader of the asked node's cell adds the
+//! maps of the other leaders. Released clients ignore the fields about cells, and choose by distance alone.
 //!
 //! Trap: identifiers of nodes are texts here, unlike in [`NodeStatus`]: programs that read every number as a
 //! float would round them.
@@ -14,9 +15,12 @@ use crate::catalogue::Catalogue;
 use crate::cell::CellMember;
 use crate::id::{ClusterId, DatabaseId, NodeId, Region, Term};
 use crate::node::{NodeStatus, ReplicaStatus, Role};
+use crate::placement::{CellId, CellState};
 
 /// Where nodes tell the map.
 pub const CLUSTER_PATH: &str = "/tidemark/v1/cluster";
+/// Where a leader gives other nodes the map of its own cell.
+pub const CELL_MAP_PATH: &str = "/tidemark/v1/cell/map";
 
 /// The nodes of a cluster as one of them sees it.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
@@ -33,8 +37,25 @@ pub struct ClusterMap {
     pub term: Term,
     /// Transactions committed there since the first, over all databases on which the request has a right.
     pub commits: u64,
-    /// The nodes: voters by id, then replicas by region and id.
+    /// The nodes: voters by id, then replicas by region and id, then children. With several cells or many nodes,
+    /// the asked node's region is first.
     pub nodes: Vec<ClusterNode>,
+    /// The cells by number. This is empty in a cluster that never had a second one.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub cells: Vec<ClusterCell>,
+}
+
+/// A cell on the map.
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub struct ClusterCell {
+    /// Its number.
+    pub id: CellId,
+    /// The region in which it takes writes.
+    pub region: Region,
+    /// Whether it takes databases.
+    pub state: CellState,
+    /// Whether its leader failed to answer. The map then has the nodes that were last known.
+    pub away: bool,
 }
 
 /// A node on the map.
@@ -59,7 +80,17 @@ pub struct ClusterNode {
     /// has not confirmed, and at least the time that the newest message to it took to be answered. Of a voter:
     /// since it last answered.
     pub lag_ms: Option<u64>,
+    /// With several cells: the cell of a voter, or those that a replica follows.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub cells: Vec<CellId>,
+    /// The replica that feeds this one. The lag is then that behind the parent.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub parent: Option<ParentId>,
 }
+
+/// The identifier of a parent, as text.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub struct ParentId(#[serde(with = "as_text")] pub NodeId);
 
 /// The databases whose transactions count in [`ClusterMap::commits`].
 #[derive(Clone, Copy)]
@@ -118,10 +149,14 @@ impl ClusterMap {
                 voter: status.role == Role::Primary,
                 behind: status.leading.then_some(0),
                 lag_ms: status.leading.then_some(0),
+                cells: Vec::new(),
+                parent: None,
             });
         }
         nodes.sort_by_key(|known| known.node);
-        let mut replicas: Vec<_> = status.replicas.iter().map(replica).collect();
+        let parent = (status.role == Role::Replica).then_some(status.node);
+        let followers = status.replicas.iter().map(|known| replica(known, parent));
+        let mut replicas: Vec<_> = followers.collect();
         replicas.sort_by(|a, b| (&a.region.as_str(), a.node).cmp(&(&b.region.as_str(), b.node)));
         // One that has just connected anew may still be listed under its old connection.
         replicas.dedup_by_key(|known| known.node);
@@ -133,7 +168,19 @@ impl ClusterMap {
             term: status.term,
             commits,
             nodes,
+            cells: Vec::new(),
         }
+    }
+
+    /// Adds the replicas behind parents, each given with its parent. One that has just changed its source is listed once.
+    #[must_use]
+    pub fn with_children(mut self, children: &[(NodeId, ReplicaStatus)]) -> Self {
+        for (parent, child) in children {
+            if !self.nodes.iter().any(|known| known.node == child.node) {
+                self.nodes.push(replica(child, Some(*parent)));
+            }
+        }
+        self
     }
 }
 
@@ -165,12 +212,14 @@ fn voters(status: &NodeStatus) -> Vec<ClusterNode> {
             } else {
                 member.silent_ms
             },
+            cells: Vec::new(),
+            parent: None,
         }
     };
     cell.members.iter().map(drawn).collect()
 }
 
-fn replica(known: &ReplicaStatus) -> ClusterNode {
+fn replica(known: &ReplicaStatus, parent: Option<NodeId>) -> ClusterNode {
     let answered = Duration::from_micros(known.round_trip_us.unwrap_or(0));
     let answered_ms = u64::try_from(answered.as_millis()).unwrap_or(u64::MAX);
     ClusterNode {
@@ -182,6 +231,8 @@ fn replica(known: &ReplicaStatus) -> ClusterNode {
         voter: false,
         behind: Some(known.behind),
         lag_ms: Some(known.confirm_lag_ms.max(answered_ms)),
+        cells: Vec::new(),
+        parent: parent.map(ParentId),
     }
 }
 
@@ -316,9 +367,13 @@ mod tests {
 
     #[test]
     fn identifiers_keep_all_their_digits() {
-        let map = ClusterMap::drawn(&leader(), 0, Some(ClusterId(0xfeed)), None);
+        let mut status = leader();
+        let child = (NodeId(9), status.replicas.remove(1));
+        let map =
+            ClusterMap::drawn(&status, 0, Some(ClusterId(0xfeed)), None).with_children(&[child]);
         let text = serde_json::to_string(&map).expect("plain data");
         assert!(text.contains("\"node\":\"ffffffffffffffff\""), "{text}");
+        assert!(text.contains("\"parent\":\"0000000000000009\""), "{text}");
         assert!(text.contains("\"cluster\":\"000000000000feed\""), "{text}");
         assert_eq!(serde_json::from_str::<ClusterMap>(&text).ok(), Some(map));
         for wrong in ["\"f\"", "\"+00000000000000f\"", "7"] {

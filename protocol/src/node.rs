@@ -27,7 +27,7 @@ use crate::contract::{Delivered, Freshness, OnMiss, ReadContract, Why};
 use crate::d1::parsed;
 use crate::dump::{DumpOptions, DumpOutput};
 use crate::error::{Failure, FailureKind};
-use crate::id::{ClusterId, DatabaseId, Region, RequestId};
+use crate::id::{ClusterId, DatabaseId, NodeId, Region, RequestId};
 pub use crate::moment::Moment;
 use crate::placement::CellId;
 use crate::render::{AnswerBounds, AnswerShape, Renderer, ServedBy, Tally, ValueForm};
@@ -133,6 +133,16 @@ pub trait Node: Send + Sync + 'static {
 
     /// Returns the base URL of the leader. It is `None` if this node leads or knows of no leader.
     fn upstream(&self) -> Option<String>;
+
+    /// Returns the base URL of the parent that feeds this replica now.
+    fn parent(&self) -> Option<String> {
+        None
+    }
+
+    /// Returns the children that a leader's replicas report, each with its parent.
+    fn children(&self) -> Vec<(NodeId, ReplicaStatus)> {
+        Vec::new()
+    }
 
     /// Returns the nodes that a replica refuses. There are none while it follows a source.
     fn refused(&self) -> Vec<RefusedSource> {

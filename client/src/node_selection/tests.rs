@@ -38,6 +38,8 @@ fn map(nodes: &[(u64, &str)]) -> ClusterMap {
         voter: false,
         behind: None,
         lag_ms: None,
+        cells: Vec::new(),
+        parent: None,
     };
     ClusterMap {
         drawn_by: NodeId(1),
@@ -45,6 +47,7 @@ fn map(nodes: &[(u64, &str)]) -> ClusterMap {
         complete: true,
         term: Term(1),
         commits: 0,
+        cells: Vec::new(),
         nodes: nodes.iter().map(node).collect(),
     }
 }

@@ -7,6 +7,7 @@ use serde::{Deserialize, Serialize};
 use crate::error::{Failure, FailureKind};
 use crate::id::{DatabaseId, Region};
 use crate::node::{CreateDatabase, DatabaseInfo, EditDatabase};
+use crate::placement::CellId;
 use crate::regions::is_jurisdiction;
 
 /// Longest name of a database, in bytes. D1 states none; this one fits a file name.
@@ -57,6 +58,9 @@ pub struct Database {
     pub created_in_region: String,
     /// The hint given at creation.
     pub primary_location_hint: Option<String>,
+    /// Its cell, in a cluster of several.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub cell: Option<CellId>,
 }
 
 /// A database, as `list` answers it.
@@ -72,6 +76,12 @@ pub struct DatabaseSummary {
     pub created_at: String,
     /// Where data may lie, if that was limited.
     pub jurisdiction: Option<String>,
+    /// The region in which it takes writes, in a cluster of several cells.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub running_in_region: Option<String>,
+    /// Its cell, in a cluster of several.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub cell: Option<CellId>,
 }
 
 const VERSION: &str = "production";
@@ -89,7 +99,7 @@ impl From<DatabaseInfo> for Database {
             num_tables,
             primary_region,
             first_region,
-            cell: _,
+            cell,
         } = info;
         let mode = if replicated {
             ReplicationMode::Auto
@@ -108,6 +118,7 @@ impl From<DatabaseInfo> for Database {
             running_in_region: primary_region.to_string(),
             created_in_region: first_region.into(),
             primary_location_hint,
+            cell,
         }
     }
 }
@@ -119,6 +130,8 @@ impl From<DatabaseInfo> for DatabaseSummary {
             name,
             created_at,
             jurisdiction,
+            primary_region,
+            cell,
             ..
         } = info;
         Self {
@@ -127,6 +140,8 @@ impl From<DatabaseInfo> for DatabaseSummary {
             version: VERSION.to_owned(),
             created_at,
             jurisdiction,
+            running_in_region: cell.map(|_| primary_region.into()),
+            cell,
         }
     }
 }
@@ -140,6 +155,9 @@ pub struct CreateBody {
     /// Where the primary should be, lowercase.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub primary_location_hint: Option<String>,
+    /// The cell that must take the database. It overrides the hint.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub cell: Option<CellId>,
     /// Where data may lie.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub jurisdiction: Option<String>,
@@ -267,6 +285,7 @@ impl CreateBody {
         let Self {
             name,
             primary_location_hint,
+            cell: _,
             jurisdiction,
             read_replication,
         } = self;
