@@ -55,6 +55,11 @@ pub trait Node: Send + Sync + 'static {
     /// Looks up the identifier of a database by UUID or name, in memory.
     fn resolve(&self, name_or_id: &str) -> Option<DatabaseId>;
 
+    /// Notes that a read is forwarded because [`Node::resolve`] did not find its database. A replica may then fetch a copy.
+    fn missed(&self, name_or_id: &str) {
+        let _ = name_or_id;
+    }
+
     /// Looks up the name of a database, in memory. If there is none, a token that names databases has no right to it.
     fn name(&self, database: DatabaseId) -> Option<String> {
         let _ = database;

@@ -4,7 +4,7 @@ use serde::{Deserialize, Serialize};
 use tidemark_protocol::catalogue::{EpochEnd, Origin};
 use tidemark_protocol::node::RevokedToken;
 use tidemark_protocol::placement::{CellId, Cells};
-use tidemark_protocol::{BookmarkKey, CatalogueEntry, Position, Region};
+use tidemark_protocol::{BookmarkKey, CatalogueEntry, ClusterId, Position, Region};
 
 /// `GET` gives the [`ClusterSettings`]. With `?after=VERSION` it first waits a while for another version.
 pub const SETTINGS_PATH: &str = "/tidemark/v1/settings";
@@ -34,6 +34,11 @@ pub struct Listing {
     pub origin: Option<Origin>,
     pub epoch_ends: Vec<EpochEnd>,
     pub file_size: u64,
+    pub cluster: ClusterId,
+    /// The newest committed state of the database.
+    pub position: Position,
+    /// A committed state of the cell's catalogue that has the entry.
+    pub catalogue: Position,
 }
 
 /// What one cell knows of a name or UUID.
