@@ -1,5 +1,8 @@
 //! The list of cells, and requests to their leaders.
 
+pub(crate) mod lookup;
+pub(crate) mod probe;
+
 use std::collections::{BTreeMap, HashMap};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -14,8 +17,11 @@ use tidemark_host::{Backoff, Connector, Deadline};
 use tidemark_net::{Answer, ClusterSecret, PeerClient, read_whole};
 use tidemark_protocol::placement::{CellId, CellState, Cells};
 use tidemark_protocol::{Failure, FailureKind, NodeId, headers, with_causes};
-use tokio::time::sleep;
+use tokio::sync::Semaphore;
+use tokio::time::{Instant, sleep};
 
+use crate::cache::Cache;
+use crate::messages::SETTINGS_PATH;
 use crate::reply::to_json;
 
 const IDLE_CONNECTIONS_MAX: usize = 16;
@@ -29,8 +35,11 @@ pub struct Directory {
     client: PeerClient,
     via: HashMap<NodeId, String>,
     has_cells: AtomicBool,
+    is_needed: AtomicBool,
     cells: RwLock<Option<Arc<Cells>>>,
     hints: Mutex<BTreeMap<CellId, Hints>>,
+    cache: Mutex<Cache>,
+    lookups: Semaphore,
 }
 
 #[derive(Debug, Default)]
@@ -38,6 +47,9 @@ struct Hints {
     /// The voter that is asked next.
     leader: Option<String>,
     seeds: Vec<String>,
+    missed: Option<probe::Missed>,
+    /// When the last probe ended. A running probe holds the lock.
+    probed: Arc<tokio::sync::Mutex<Option<Instant>>>,
 }
 
 impl Directory {
@@ -53,6 +65,9 @@ impl Directory {
             has_cells: AtomicBool::new(false),
             cells: RwLock::default(),
             hints: Mutex::default(),
+            is_needed: AtomicBool::new(false),
+            cache: Mutex::default(),
+            lookups: Semaphore::new(lookup::LOOKUPS_MAX),
         })
     }
 
@@ -69,6 +84,30 @@ impl Directory {
     pub fn set_cells(&self, cells: Arc<Cells>) {
         *self.cells.write() = Some(cells);
         self.has_cells.store(true, Ordering::Release);
+        self.is_needed.store(true, Ordering::Release);
+    }
+
+    /// Notes that this node has no catalogue, and so looks up databases even in a cluster of one cell.
+    pub fn set_without_catalogue(&self) {
+        self.is_needed.store(true, Ordering::Release);
+    }
+
+    /// Whether the cluster may have databases that this node's catalogue never lists. It takes no lock.
+    pub fn is_needed(&self) -> bool {
+        self.is_needed.load(Ordering::Acquire)
+    }
+
+    /// Returns a voter's cell, or that of a replica's upstream.
+    pub fn own(&self) -> CellId {
+        self.cells
+            .read()
+            .as_ref()
+            .map_or(CellId::HOME, |cells| cells.own)
+    }
+
+    pub fn is_removed(&self, cell: CellId) -> bool {
+        let state = || Some(self.cells()?.all.get(&cell)?.state);
+        state() == Some(CellState::Removed)
     }
 
     /// Sets the URLs that are tried for a cell beside those in the list, such as `--home` or `--upstream`.
@@ -78,7 +117,9 @@ impl Directory {
 
     /// Notes the URL under which this node reaches the leader of a cell.
     pub fn note_leader(&self, cell: CellId, url: String) {
-        self.hints.lock().entry(cell).or_default().leader = Some(url);
+        let mut hints = self.hints.lock();
+        let hints = hints.entry(cell).or_default();
+        (hints.leader, hints.missed) = (Some(url), None);
     }
 
     /// Returns the voter that most likely leads a cell.
@@ -104,19 +145,35 @@ impl Directory {
 
     /// Notes that `url` does not serve. Next comes the leader that its answer names, or else the next voter.
     pub fn pass_over(&self, cell: CellId, url: &str, answer: Option<&HeaderMap>) {
-        let header = |name| answer?.get(name)?.to_str().ok();
-        let node = header(headers::LEADER_NODE).and_then(|id| u64::from_str_radix(id, 16).ok());
-        let via = node.and_then(|node| self.via.get(&NodeId(node)));
-        let named = via.map(String::as_str).or(header(headers::LEADER));
+        let named = answer.and_then(|answer| self.named_leader(cell, answer));
         let urls = self.urls(cell);
         let next = urls.iter().skip_while(|it| *it != url).nth(1);
-        let next = named.or(next.or(urls.first()).map(String::as_str));
+        let next = named
+            .as_deref()
+            .or(next.or(urls.first()).map(String::as_str));
         let mut hints = self.hints.lock();
         let leader = &mut hints.entry(cell).or_default().leader;
         // Another request may have found the leader meanwhile.
         if leader.as_deref().is_none_or(|leader| leader == url) {
             *leader = next.map(str::to_owned);
         }
+    }
+
+    /// Returns the URL under which this node reaches the leader that an answer names.
+    fn named_leader(&self, cell: CellId, answer: &HeaderMap) -> Option<String> {
+        let header = |name| answer.get(name)?.to_str().ok();
+        let url = header(headers::LEADER)?;
+        let listed = || {
+            let cells = self.cells()?;
+            let mut voters = cells.all.get(&cell)?.voters.iter();
+            Some(voters.find(|voter| voter.url == url)?.node)
+        };
+        let node = header(headers::LEADER_NODE).and_then(|id| u64::from_str_radix(id, 16).ok());
+        let via = node
+            .map(NodeId)
+            .or_else(listed)
+            .and_then(|node| self.via.get(&node));
+        Some(via.map_or(url, String::as_str).to_owned())
     }
 
     /// Sends a request to the leader of a cell, and returns the head of a successful answer.
@@ -131,8 +188,7 @@ impl Directory {
         body: Bytes,
         deadline: Deadline,
     ) -> Result<Answer, Failure> {
-        let state = || Some(self.cells()?.all.get(&cell)?.state);
-        if state() == Some(CellState::Removed) {
+        if self.is_removed(cell) {
             return Err(unreachable(cell, "it was removed from the cluster"));
         }
         let mut backoff = Backoff::new(PAUSE_MIN, PAUSE_MAX);
@@ -150,8 +206,17 @@ impl Directory {
             let request = self.client.request(method.clone(), &target);
             let request = request.header(headers::CELL, cell.0);
             let sent = deadline.timeout(self.client.send(request, body.clone()));
-            match sent.await {
-                Ok(Ok(answer)) if answer.status().is_success() => return Ok(answer),
+            let sent = tokio::select! {
+                biased;
+                sent = sent => sent,
+                // The answer to a long poll is meant to be late.
+                () = Box::pin(self.replaced(cell, &url)), if !path.starts_with(SETTINGS_PATH) => continue,
+            };
+            match sent {
+                Ok(Ok(answer)) if answer.status().is_success() => {
+                    self.note_leader(cell, url);
+                    return Ok(answer);
+                }
                 Ok(Ok(answer)) if is_not_leader(&answer) => {
                     self.pass_over(cell, &url, Some(answer.headers()));
                     reason = format!("{url} does not lead it");

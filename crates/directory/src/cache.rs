@@ -1,0 +1,79 @@
+//! What a node remembers of the databases that it was asked for.
+
+use std::collections::HashMap;
+
+use tidemark_protocol::DatabaseId;
+use tidemark_protocol::placement::CellId;
+
+/// Entries of one generation, up to about 250 bytes each.
+const GENERATION_MAX: usize = 16 << 10;
+
+/// The two texts by which a token can grant rights on a database.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub struct Names {
+    pub uuid: DatabaseId,
+    pub name: String,
+}
+
+#[derive(Debug)]
+pub(crate) struct Place {
+    pub(crate) cell: CellId,
+    pub(crate) names: Option<Box<Names>>,
+}
+
+/// Places by name or UUID, in two generations. An entry that is used joins the young one. When that is full, the old one goes.
+#[derive(Debug, Default)]
+pub(crate) struct Cache {
+    young: HashMap<Box<str>, Place>,
+    old: HashMap<Box<str>, Place>,
+}
+
+impl Cache {
+    pub(crate) fn get(&mut self, key: &str) -> Option<&mut Place> {
+        if let Some((key, place)) = self.old.remove_entry(key) {
+            self.insert(key, place);
+        }
+        self.young.get_mut(key)
+    }
+
+    /// Keeps the names on record unless there are new ones.
+    pub(crate) fn note(&mut self, key: &str, cell: CellId, names: Option<Names>) {
+        let names = names.map(Box::new);
+        match self.get(key) {
+            Some(place) => (place.cell, place.names) = (cell, names.or(place.names.take())),
+            None => self.insert(key.into(), Place { cell, names }),
+        }
+    }
+
+    pub(crate) fn forget(&mut self, key: &str) {
+        self.young.remove(key);
+        self.old.remove(key);
+    }
+
+    fn insert(&mut self, key: Box<str>, place: Place) {
+        if self.young.len() >= GENERATION_MAX {
+            self.old = std::mem::take(&mut self.young);
+        }
+        self.young.insert(key, place);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_flood_of_names_is_bounded_and_spares_those_in_use() {
+        let mut cache = Cache::default();
+        cache.note("busy", CellId(2), None);
+        cache.note("idle", CellId(2), None);
+        for number in 0..3 * GENERATION_MAX {
+            cache.note(&number.to_string(), CellId(1), None);
+            if number % 1000 == 0 {
+                assert_eq!(cache.get("busy").map(|it| it.cell), Some(CellId(2)));
+            }
+        }
+        assert!(cache.get("idle").is_none());
+        assert!(cache.young.len() + cache.old.len() <= 2 * GENERATION_MAX);
+    }
+}

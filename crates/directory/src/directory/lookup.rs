@@ -1,0 +1,211 @@
+//! Finds the cell of a database.
+//!
+//! The home is asked. If its answer is late, all other cells are asked too, and one that has the database ends the wait. A
+//! database does not exist only if the home says so, or the cell to which the home's answer leads. That is never cached,
+//! because the database may be created a moment later.
+
+use std::pin::pin;
+use std::time::Duration;
+
+use futures_util::StreamExt;
+use futures_util::stream::FuturesUnordered;
+use tidemark_host::{Backoff, Deadline};
+use tidemark_protocol::placement::CellId;
+use tidemark_protocol::{DatabaseId, Failure, FailureKind};
+use tokio::sync::SemaphorePermit;
+use tokio::time::{sleep, timeout};
+
+use super::{Directory, PAUSE_MAX, PAUSE_MIN, unreachable};
+use crate::cache::Names;
+use crate::messages::{Listing, NAMES_PATH, Whereabouts};
+
+/// Look-ups at a time. Further ones wait until their deadlines.
+pub(super) const LOOKUPS_MAX: usize = 128;
+/// An answer is late after a round trip around the world.
+const LATE: Duration = Duration::from_millis(300);
+/// So many pointers are followed without a pause. The cells of a move name each other while the target elects a leader.
+pub const HOPS_UNPAUSED: usize = 6;
+
+impl Directory {
+    /// Returns the cell in which a database was last seen.
+    pub fn cached(&self, name_or_id: &str) -> Option<CellId> {
+        Some(self.cache.lock().get(name_or_id)?.cell)
+    }
+
+    /// Returns the name and UUID that a database was last seen with.
+    pub fn cached_names(&self, name_or_id: &str) -> Option<Names> {
+        self.cache.lock().get(name_or_id)?.names.as_deref().cloned()
+    }
+
+    pub fn remember(&self, name_or_id: &str, cell: CellId, names: Option<Names>) {
+        self.cache.lock().note(name_or_id, cell, names);
+    }
+
+    pub fn forget(&self, name_or_id: &str) {
+        self.cache.lock().forget(name_or_id);
+    }
+
+    /// Asks in which cell to look for a database. It may have moved on from there.
+    pub async fn locate(
+        &self,
+        name_or_id: &str,
+        deadline: Deadline,
+    ) -> Result<Option<CellId>, Failure> {
+        let _permit = self.admit(deadline).await?;
+        let path = format!("{NAMES_PATH}/{name_or_id}");
+        let found = self.ask_around(CellId::HOME, &path, deadline).await?;
+        Ok(cell_in(&found))
+    }
+
+    /// Asks the home in which cell a database was deleted.
+    pub async fn locate_deleted(
+        &self,
+        database: DatabaseId,
+        deadline: Deadline,
+    ) -> Result<Option<CellId>, Failure> {
+        let _permit = self.admit(deadline).await?;
+        let path = format!("{NAMES_PATH}/{database}?deleted=true");
+        Ok(cell_in(&self.ask(CellId::HOME, &path, deadline).await?))
+    }
+
+    /// Returns a database as its cell lists it now.
+    pub async fn find(
+        &self,
+        name_or_id: &str,
+        deadline: Deadline,
+    ) -> Result<Option<Listing>, Failure> {
+        let _permit = self.admit(deadline).await?;
+        let path = format!("{NAMES_PATH}/{name_or_id}");
+        let mut cell = self.cached(name_or_id).unwrap_or(CellId::HOME);
+        let mut backoff = Backoff::new(PAUSE_MIN, PAUSE_MAX);
+        let (mut asked_home, mut hops) = (false, 0);
+        while !deadline.has_passed() {
+            asked_home |= cell == CellId::HOME;
+            cell = match self.ask_around(cell, &path, deadline).await {
+                Ok(Whereabouts::Here(listing)) => {
+                    self.remember(name_or_id, listing.cell, Some(Names::from(&*listing)));
+                    return Ok(Some(*listing));
+                }
+                Ok(Whereabouts::Elsewhere(next)) if asked_home || hops < HOPS_UNPAUSED => next,
+                Ok(Whereabouts::Unknown) if asked_home => {
+                    self.forget(name_or_id);
+                    return Ok(None);
+                }
+                Err(failure) if asked_home => return Err(failure),
+                Ok(_) | Err(_) => CellId::HOME,
+            };
+            hops += 1;
+            if hops > HOPS_UNPAUSED {
+                sleep(backoff.pause().min(deadline.remaining())).await;
+            }
+        }
+        let text = format!("no cell answered for database {name_or_id} in time; try again");
+        Err(Failure::new(FailureKind::Unavailable, text))
+    }
+
+    async fn admit(&self, deadline: Deadline) -> Result<SemaphorePermit<'_>, Failure> {
+        let permit = deadline.timeout(self.lookups.acquire()).await;
+        permit.ok().and_then(Result::ok).ok_or_else(|| {
+            let text = format!("this node is looking up {LOOKUPS_MAX} databases, its limit");
+            Failure::new(FailureKind::Overloaded, text)
+        })
+    }
+
+    /// Returns the answer of `first`, or that of another cell which has the database.
+    async fn ask_around(
+        &self,
+        first: CellId,
+        path: &str,
+        deadline: Deadline,
+    ) -> Result<Whereabouts, Failure> {
+        let mut asked = pin!(self.ask(first, path, deadline));
+        let mut others = pin!(self.ask_others(first, path, deadline));
+        let mut answer = None;
+        if !self.is_missed(first) {
+            answer = timeout(LATE, &mut asked).await.ok();
+            if answer.is_none() {
+                self.note_missed(first);
+            }
+        }
+        let answer = match answer {
+            Some(answer) => answer,
+            None => tokio::select! {
+                biased;
+                answer = &mut asked => answer,
+                found = &mut others => return match found {
+                    Some(here @ Whereabouts::Here(_)) => Ok(here),
+                    pointer => asked.await.or_else(|failure| pointer.ok_or(failure)),
+                },
+            },
+        };
+        match answer {
+            Ok(found) => Ok(found),
+            Err(failure) => others.await.ok_or(failure),
+        }
+    }
+
+    /// Returns the answer of the cell that has the database. If it is just moving, that is a pointer.
+    async fn ask_others(
+        &self,
+        first: CellId,
+        path: &str,
+        deadline: Deadline,
+    ) -> Option<Whereabouts> {
+        let cells = self.cells()?;
+        let others = cells.living().filter(|cell| cell.id != first);
+        let mut answers: FuturesUnordered<_> = others
+            .map(|cell| self.ask(cell.id, path, deadline))
+            .collect();
+        let mut pointer = None;
+        while let Some(answer) = answers.next().await {
+            match answer {
+                Ok(here @ Whereabouts::Here(_)) => return Some(here),
+                Ok(Whereabouts::Elsewhere(cell)) if first == CellId::HOME && cell != first => {
+                    pointer = Some(Whereabouts::Elsewhere(cell));
+                }
+                Ok(_) | Err(_) => {}
+            }
+        }
+        pointer
+    }
+
+    /// Asks one cell. It waits for an election there, but not for the end of an outage.
+    async fn ask(
+        &self,
+        cell: CellId,
+        path: &str,
+        deadline: Deadline,
+    ) -> Result<Whereabouts, Failure> {
+        let outage = async {
+            loop {
+                if !self.election_wait(cell).is_zero() {
+                    sleep(LATE).await;
+                }
+                self.probe(cell, PAUSE_MIN).await;
+                if self.election_wait(cell).is_zero() {
+                    return unreachable(cell, "none of its voters answers as its leader");
+                }
+            }
+        };
+        tokio::select! {
+            biased;
+            found = self.get(cell, path, deadline) => found,
+            failure = outage => Err(failure),
+        }
+    }
+}
+
+impl From<&Listing> for Names {
+    fn from(listing: &Listing) -> Self {
+        let (uuid, name) = (listing.entry.uuid, listing.entry.name.clone());
+        Self { uuid, name }
+    }
+}
+
+fn cell_in(found: &Whereabouts) -> Option<CellId> {
+    match found {
+        Whereabouts::Here(listing) => Some(listing.cell),
+        Whereabouts::Elsewhere(cell) => Some(*cell),
+        Whereabouts::Unknown => None,
+    }
+}

@@ -1,0 +1,136 @@
+//! Finds out which voter leads another cell.
+//!
+//! Nothing tells a node of an election there. So when an answer is late or a voter does not serve, the node asks all voters
+//! at once. The requests that wait for a cell share one probe. A cell for which none waits is not probed.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use axum::http::Method;
+use bytes::Bytes;
+use futures_util::StreamExt;
+use futures_util::stream::FuturesUnordered;
+use tidemark_protocol::placement::CellId;
+use tidemark_protocol::{DatabaseId, headers};
+use tokio::time::{Instant, sleep};
+
+use super::Directory;
+use crate::messages::NAMES_PATH;
+
+/// A cell that has shown no leader for this long has an outage.
+const ELECTION_MAX: Duration = Duration::from_secs(4);
+/// After this long without a probe, nothing is known about a cell that had no leader.
+const REMEMBERED: Duration = Duration::from_secs(10);
+/// Time for a connection with TLS and a round trip, around the world.
+const PROBE_WAIT: Duration = Duration::from_millis(1500);
+/// While one voter is silent, the others are asked again at this interval.
+const REPEAT: Duration = Duration::from_millis(100);
+/// How often a cell is probed while an answer is late.
+pub const PROBE_INTERVAL: Duration = Duration::from_millis(500);
+const ANSWER_BYTES_MAX: usize = 64 << 10;
+
+/// The time in which a cell has shown no leader.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Missed {
+    since: Instant,
+    last: Instant,
+}
+
+impl Directory {
+    /// Returns how much longer a request should wait for a cell's leader. It is zero during an outage.
+    pub fn election_wait(&self, cell: CellId) -> Duration {
+        let missed = self.missed(cell).map(|missed| missed.since.elapsed());
+        ELECTION_MAX.saturating_sub(missed.unwrap_or_default())
+    }
+
+    /// Whether the last search for a cell's leader was in vain.
+    pub fn is_missed(&self, cell: CellId) -> bool {
+        self.missed(cell).is_some()
+    }
+
+    fn missed(&self, cell: CellId) -> Option<Missed> {
+        let missed = self.hints.lock().get(&cell)?.missed;
+        missed.filter(|missed| missed.last.elapsed() < REMEMBERED)
+    }
+
+    pub(super) fn note_missed(&self, cell: CellId) {
+        let last = Instant::now();
+        let since = self.missed(cell).map_or(last, |missed| missed.since);
+        self.hints.lock().entry(cell).or_default().missed = Some(Missed { since, last });
+    }
+
+    /// Returns the voter that answers as a cell's leader. A probe that ended less than `age_max` ago is not repeated.
+    pub async fn probe(&self, cell: CellId, age_max: Duration) -> Option<String> {
+        let asked = Instant::now();
+        let probed = Arc::clone(&self.hints.lock().entry(cell).or_default().probed);
+        let mut ended = probed.lock().await;
+        if ended.is_none_or(|ended| ended + age_max <= asked) {
+            match self.ask_voters(cell).await {
+                Some(url) => self.note_leader(cell, url),
+                None => self.note_missed(cell),
+            }
+            *ended = Some(Instant::now());
+        }
+        self.leader(cell).filter(|_| !self.is_missed(cell))
+    }
+
+    /// Resolves once another voter than `url` leads the cell.
+    pub(super) async fn replaced(&self, cell: CellId, url: &str) {
+        loop {
+            sleep(PROBE_INTERVAL).await;
+            if self.urls(cell).len() > 1
+                && let Some(leader) = self.probe(cell, PROBE_INTERVAL).await
+                && leader != url
+                && !self.ask_voter(cell, url).await.0
+            {
+                return;
+            }
+        }
+    }
+
+    /// Asks until a voter leads, or each has had its time to answer.
+    async fn ask_voters(&self, cell: CellId) -> Option<String> {
+        let mut urls = self.urls(cell);
+        urls.extend(self.leader(cell).filter(|url| !urls.contains(url)));
+        let ask = |url: String, is_first: bool| async move {
+            if !is_first {
+                sleep(REPEAT).await;
+            }
+            (self.ask_voter(cell, &url).await, url, is_first)
+        };
+        let mut answers: FuturesUnordered<_> =
+            urls.iter().map(|it| ask(it.clone(), true)).collect();
+        let mut answered = 0;
+        while answered < urls.len() {
+            let ((leads, named), url, is_first) = answers.next().await?;
+            if leads {
+                return Some(url);
+            }
+            answered += usize::from(is_first);
+            answers.push(ask(url, false));
+            // The leader may have joined its cell after the list was made.
+            if let Some(named) = named.filter(|named| !urls.contains(named)) {
+                urls.push(named.clone());
+                answers.push(ask(named, true));
+            }
+        }
+        None
+    }
+
+    /// Returns whether a voter leads, and otherwise the leader that it names.
+    async fn ask_voter(&self, cell: CellId, url: &str) -> (bool, Option<String>) {
+        let (url, id) = (url.trim_end_matches('/'), DatabaseId::CATALOGUE);
+        let target = format!("{url}{NAMES_PATH}/{id}?local=true");
+        let request = self.client.request(Method::GET, &target);
+        let request = request.header(headers::CELL, cell.0);
+        let sent = self
+            .client
+            .exchange(request, Bytes::new(), PROBE_WAIT, ANSWER_BYTES_MAX);
+        sent.await.map_or((false, None), |answer| {
+            (
+                answer.status().is_success(),
+                self.named_leader(cell, answer.headers()),
+            )
+        })
+    }
+}
