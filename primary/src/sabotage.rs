@@ -33,3 +33,9 @@ pub(crate) fn writes_on_old_states() -> bool {
     fail_point!("sabotage::snapshot", |_| true);
     false
 }
+
+/// Writes that waited for a move run although the database is given away.
+pub(crate) fn writes_after_a_move() -> bool {
+    fail_point!("sabotage::move_writer", |_| true);
+    false
+}

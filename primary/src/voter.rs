@@ -22,11 +22,13 @@ use tidemark_consensus::{
 };
 use tidemark_directory::Directory;
 use tidemark_host::{Environment, Tasks};
+use tidemark_moves::Moves;
 use tidemark_protocol::DatabaseId;
 use tidemark_replication::{Shipper, ShipperConfig};
 use tokio_util::sync::CancellationToken;
 
 use crate::catalogue::CatalogueView;
+use crate::cells::moves::VoterCopies;
 use crate::config::PrimaryConfig;
 use crate::databases::{Databases, Installer};
 use crate::error::PrimaryError;
@@ -54,6 +56,7 @@ pub struct Primary {
     pub(crate) catalogue: Arc<CatalogueView>,
     pub(crate) history: Arc<PastStates>,
     pub(crate) resources: LeaderResources,
+    pub(crate) moves: Arc<Moves>,
     membership: Arc<Membership>,
     shipper: Arc<Shipper>,
     /// Whether this voter has caught up since it started. It stays true, or one large transaction would make all voters unready.
@@ -172,6 +175,13 @@ impl Primary {
             Arc::clone(&membership),
             Arc::clone(&shipper),
         );
+        let copies = Arc::new(VoterCopies {
+            history: Arc::clone(&history),
+            membership: Arc::clone(&membership),
+        });
+        let (voter, directory) = (Arc::clone(&catalogue), Arc::clone(&catalogue.directory));
+        let regions = config.regions.clone();
+        let moves = Moves::new(voter, copies, directory, environment, regions, registry);
         Ok(Self {
             config,
             consensus,
@@ -181,6 +191,7 @@ impl Primary {
             catalogue,
             history,
             resources,
+            moves,
             membership,
             shipper,
             caught_up: AtomicBool::new(false),

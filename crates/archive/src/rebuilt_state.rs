@@ -62,6 +62,16 @@ impl State {
         })
     }
 
+    /// Takes a file whose pages the caller has compared with `hashes`, and those with the checksum of `position`.
+    pub fn of_file(path: PathBuf, file: File, position: Position, hashes: Vec<u64>) -> Self {
+        Self {
+            path,
+            file,
+            position,
+            hashes,
+        }
+    }
+
     /// Returns the position of the state.
     pub fn position(&self) -> Position {
         self.position

@@ -4,6 +4,7 @@ use std::sync::Arc;
 
 use async_trait::async_trait;
 use tidemark_engine::Database;
+use tidemark_protocol::placement::CellId;
 use tidemark_protocol::{DatabaseId, Failure, Position};
 
 /// The databases of a voter, open or asleep.
@@ -23,6 +24,16 @@ pub trait Databases: Send + Sync + 'static {
 
     /// Returns the jurisdiction of a database, even of a deleted one. It decides which store gets the backup.
     async fn jurisdiction(&self, database: DatabaseId) -> Result<Option<String>, Failure>;
+
+    /// Waits until the voter knows its cell. Returns `None` in a cluster of one cell.
+    async fn cell(&self) -> Option<CellId> {
+        None
+    }
+
+    /// Whether this was the copy for a move that was cancelled. No request can reach its history.
+    async fn is_cancelled_copy(&self, _database: DatabaseId) -> bool {
+        false
+    }
 }
 
 /// A database whose files stay open while this handle exists.

@@ -171,6 +171,7 @@ impl CatalogueView {
         *read_at = Some(position);
         if let Some(cells) = new.cells() {
             self.directory.set_cells(Arc::clone(cells));
+            self.databases.close_given(&new);
         }
         if let Some(archive) = &self.archive {
             archive.pins.set_branches(new.origins().collect());

@@ -1,5 +1,7 @@
 //! Connects this voter to the crates that work between cells.
 
+pub(crate) mod moves;
+
 use std::sync::Arc;
 
 use async_trait::async_trait;

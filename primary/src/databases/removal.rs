@@ -20,6 +20,7 @@ use std::sync::Arc;
 use tidemark_consensus::Manifest;
 use tidemark_engine::{genesis_position, is_open};
 use tidemark_protocol::DatabaseId;
+use tidemark_protocol::catalogue::{Catalogue, Hidden};
 use tokio::task::JoinHandle;
 
 use super::error::{DatabasesError, io_error};
@@ -68,6 +69,20 @@ impl Databases {
             }
             databases.removing.lock().remove(&database);
         })
+    }
+
+    /// Closes the databases to clients that the catalogue shows as given to another cell. Their files stay.
+    pub(crate) fn close_given(&self, catalogue: &Catalogue) {
+        let given = || {
+            let given = catalogue
+                .hidden()
+                .filter(|it| matches!(it.hidden(), Some(Hidden::Given(_))));
+            given.map(|entry| entry.id)
+        };
+        self.context.departures.set_given(given().collect());
+        for handle in given().filter_map(|database| self.peek(database)) {
+            handle.dismiss_readers();
+        }
     }
 
     /// Notes that the log continues after this manifest, and has the catalogue check its databases. Others that have files

@@ -10,11 +10,14 @@ use async_trait::async_trait;
 use axum::Router;
 use axum::http::HeaderMap;
 use prometheus_client::registry::Registry;
+use tidemark_cells::Voter as _;
+use tidemark_cells::moves_table::{self, RowState};
 use tidemark_consensus::{LogIndex, MemberStatus};
 use tidemark_engine::Database;
 use tidemark_history::{Archive, ArchiveConfig, Databases, OpenDatabase, Peer, backup};
 use tidemark_host::{Environment, Tasks};
 use tidemark_net::PeerClient;
+use tidemark_protocol::placement::CellId;
 use tidemark_protocol::{DatabaseId, Failure, Position};
 use tokio_util::sync::CancellationToken;
 
@@ -88,12 +91,15 @@ fn peers(history: &PastStates) -> Option<Vec<Peer>> {
     Some(members.iter().map(peer).collect())
 }
 
-/// Returns the routes by which other members read this voter's history.
+/// Returns the routes by which other members and other cells read this voter's history.
 pub(crate) fn history_routes(history: &Arc<PastStates>) -> Router {
     let voter = Arc::clone(history);
     let refuse = move |headers: &HeaderMap| voter.rpc.refuse(headers);
     let routes = tidemark_history::routes(history.archive.clone(), Box::new(refuse));
+    let threads = Arc::clone(&history.databases.context.environment.threads);
+    let (own, secret) = (Arc::clone(history), history.config.cluster_secret.clone());
     routes
+        .merge(tidemark_moves::past::routes(own, secret, threads))
         .merge(copy_routes(Arc::clone(history)))
         .merge(origin_routes(Arc::clone(history)))
 }
@@ -122,6 +128,21 @@ impl Databases for PastStates {
 
     async fn jurisdiction(&self, database: DatabaseId) -> Result<Option<String>, Failure> {
         PastStates::jurisdiction(self, database).await
+    }
+
+    async fn cell(&self) -> Option<CellId> {
+        // This cannot fail, because `self` holds the sender.
+        let _ = self
+            .catalogue
+            .catalogue_position()
+            .wait_for(Option::is_some)
+            .await;
+        Some(self.catalogue.get()?.cells()?.own)
+    }
+
+    async fn is_cancelled_copy(&self, database: DatabaseId) -> bool {
+        let attempt = moves_table::attempt(&*self.catalogue, database).await;
+        matches!(attempt, Ok(Some(row)) if row.state == RowState::Dropped)
     }
 }
 

@@ -1,5 +1,6 @@
 //! Finds and builds past states of databases, and explains to clients why one is missing.
 
+mod cell_history;
 mod copies;
 mod deleted;
 mod origins;
@@ -11,19 +12,20 @@ use std::time::Duration;
 use tidemark_archive::{ArchiveError, History, State};
 use tidemark_consensus::{Consensus, RpcServer};
 use tidemark_history::{Archive, Gap, HistoryError, PastPages, PastState};
-use tidemark_host::{Deadline, timestamp};
+use tidemark_host::Deadline;
+use tidemark_moves::past::{FoundState, Search};
 use tidemark_protocol::catalogue::Deletion;
 use tidemark_protocol::contract::LONG_WORK_MAX;
 use tidemark_protocol::node::{HistoryEntry, HistoryQuery, Moment};
 use tidemark_protocol::{
-    Bookmark, BookmarkKey, Catalogue, DatabaseId, Failure, FailureKind, Position, Seq,
+    Bookmark, BookmarkKey, Catalogue, CatalogueEntry, DatabaseId, Failure, FailureKind, Position,
     ShortBookmark,
 };
 
 use crate::catalogue::CatalogueView;
 use crate::config::PrimaryConfig;
 use crate::databases::Databases;
-use crate::failures::shut_down;
+use crate::failures::{no_database, shut_down};
 use crate::pipeline::DatabaseHandle;
 use crate::standstill::while_moving;
 
@@ -36,14 +38,15 @@ const BUSY_WAIT: Duration = Duration::from_secs(1);
 const CLOSING_CHECK: Duration = Duration::from_secs(1);
 
 /// Words the failures of a database's history. It names states by their bookmarks.
-struct FailureContext<'c> {
-    key: &'c BookmarkKey,
+struct FailureContext {
+    key: BookmarkKey,
+    /// The UUID, never a local id.
     database: DatabaseId,
     /// This voter may still fetch missing history from the others.
     is_fetching: bool,
 }
 
-impl FailureContext<'_> {
+impl FailureContext {
     /// Why the state at a position cannot be had.
     fn of_position(&self, position: Position, error: HistoryError) -> Failure {
         let what = format!("the state of bookmark {}", self.bookmark(position));
@@ -51,7 +54,7 @@ impl FailureContext<'_> {
     }
 
     fn bookmark(&self, position: Position) -> Bookmark {
-        Bookmark::issue(self.key, self.database, position)
+        Bookmark::issue(&self.key, self.database, position)
     }
 
     /// Reports that `what` is not in the history, and which states are.
@@ -87,6 +90,7 @@ impl FailureContext<'_> {
                 self.not_kept(what, &Gap::default())
             }
             HistoryError::Stopped => shut_down(),
+            HistoryError::Remote(failure) => failure,
             error @ (HistoryError::Archive(_)
             | HistoryError::Engine(_)
             | HistoryError::Open(_)
@@ -124,10 +128,10 @@ pub(crate) struct PastStates {
 }
 
 impl PastStates {
-    fn failures<'c>(&self, catalogue: &'c Catalogue, database: DatabaseId) -> FailureContext<'c> {
+    fn failures(&self, catalogue: &Catalogue, database: DatabaseId) -> FailureContext {
         FailureContext {
-            key: catalogue.bookmark_key(),
-            database,
+            key: *catalogue.bookmark_key(),
+            database: catalogue.uuid_of(database),
             is_fetching: self.is_fetching(),
         }
     }
@@ -145,99 +149,71 @@ impl PastStates {
         })
     }
 
-    /// Finds a past state. Returns its position, and the UUID under which it is kept: a former one if the database was
-    /// undeleted since.
+    /// Finds a past state. It may be in another cell, or under a former UUID.
     pub(crate) async fn find(
         &self,
         catalogue: &Catalogue,
         handle: &DatabaseHandle,
         past: Moment,
-    ) -> Result<(DatabaseId, Position), Failure> {
+        deadline: Deadline,
+    ) -> Result<FoundState, Failure> {
+        let (entry, mut search) = (entry_of(catalogue, handle)?, Search::new(self, deadline));
         match past {
             Moment::Time(_) | Moment::Ago(_) => {
                 let time_ms = past.time_ms(self.archive()?.now_ms()).expect("a time");
-                self.position_at(catalogue, handle, time_ms).await
+                search.at_time(entry, time_ms).await
             }
-            Moment::Short(short) => Ok((
-                handle.id(),
-                self.find_short(catalogue, handle, short).await?,
-            )),
+            Moment::Short(short) => {
+                let present = self.present(catalogue, handle, deadline).await?;
+                match ShortBookmark::from(present.position) {
+                    newest if short == newest => Ok(present),
+                    newest if short < newest => search.at_short(entry, short).await,
+                    newest => {
+                        let text = format!(
+                            "the state {short} does not exist: the database is at {newest}"
+                        );
+                        Err(Failure::new(FailureKind::BadRequest, text))
+                    }
+                }
+            }
             Moment::Bookmark(bookmark) => {
-                let of = |uuid| {
-                    bookmark
-                        .verify(catalogue.bookmark_key(), uuid)
-                        .map(|position| (uuid, position))
-                };
-                of(handle.id()).or_else(|error| {
-                    let found = catalogue
-                        .former(handle.id())
-                        .find_map(|former| of(former.uuid).ok());
-                    found.ok_or_else(|| Failure::new(FailureKind::BadBookmark, error.to_string()))
-                })
+                search
+                    .at_bookmark(entry, bookmark, catalogue.bookmark_key())
+                    .await
             }
         }
     }
 
-    /// Former UUIDs are not searched, because each of them counted its transactions from 1.
-    async fn find_short(
+    /// Returns the newest state that was acknowledged.
+    pub(crate) async fn present(
         &self,
         catalogue: &Catalogue,
         handle: &DatabaseHandle,
-        short: ShortBookmark,
-    ) -> Result<Position, Failure> {
+        deadline: Deadline,
+    ) -> Result<FoundState, Failure> {
+        let stay = Search::new(self, deadline)
+            .present(entry_of(catalogue, handle)?)
+            .await?;
         handle.caught_up().await?;
-        let present = present_position(handle)?;
-        let newest = ShortBookmark::from(present);
-        if short == newest {
-            return Ok(present);
-        }
-        let what = format!("the state {short}");
-        if short > newest {
-            let text = format!("{what} does not exist: the database is at {newest}");
-            return Err(Failure::new(FailureKind::BadRequest, text));
-        }
-        let failures = self.failures(catalogue, handle.id());
-        let found = self
-            .archive()?
-            .read(handle.id(), move |history| history.find_short(short));
-        let found = found
-            .await
-            .map_err(|error| failures.failure(&what, error))?;
-        found.ok_or_else(|| failures.not_kept(&what, &Gap::default()))
+        present_position(handle).map(|position| FoundState { stay, position })
     }
 
-    /// Lists the transactions of a database, newest first, also those under its former UUIDs.
+    /// Lists the transactions of a database, newest first, also those from before moves and undeletions.
     pub(crate) async fn list(
         &self,
         catalogue: &Catalogue,
         handle: &DatabaseHandle,
-        mut query: HistoryQuery,
+        query: HistoryQuery,
+        deadline: Deadline,
     ) -> Result<Vec<HistoryEntry>, Failure> {
-        handle.caught_up().await?;
-        let (newest, until) = match query.until {
-            Some(moment) => self.find(catalogue, handle, moment).await?,
-            None => (handle.id(), present_position(handle)?),
+        let until = match query.until {
+            Some(moment) => self.find(catalogue, handle, moment, deadline).await?,
+            None => self.present(catalogue, handle, deadline).await?,
         };
-        let former = catalogue.former(newest).map(|former| (former.uuid, None));
-        let mut entries = Vec::new();
-        for (uuid, until) in Vec::from_iter([(newest, Some(until))].into_iter().chain(former)) {
-            if query.limit == 0 {
-                break;
-            }
-            let failures = self.failures(catalogue, uuid);
-            let commits = self.archive()?.commits(uuid, until, query).await;
-            let commits = commits.map_err(|error| failures.failure("the transactions", error))?;
-            query.limit -= commits.len();
-            entries.extend(commits.into_iter().map(|commit| HistoryEntry {
-                time: timestamp(commit.point.clock_ms),
-                bookmark: failures.bookmark(commit.point.position),
-                previous_bookmark: failures.bookmark(commit.base),
-                pages: commit.pages.len().try_into().unwrap_or(u32::MAX),
-                before_undelete: uuid != handle.id(),
-                schema: commit.schema,
-            }));
-        }
-        Ok(entries)
+        let (entry, horizon_ms) = (entry_of(catalogue, handle)?, self.archive()?.horizon_ms());
+        Search::new(self, deadline)
+            .transactions(entry, until, query, horizon_ms)
+            .await
     }
 
     /// Makes sure that the history has the present state of a database.
@@ -282,118 +258,97 @@ impl PastStates {
         position: Position,
     ) -> Result<State, Failure> {
         let built = self.archive()?.build_state(database, position);
-        self.watch(catalogue, None, (database, position), built)
-            .await
+        let failures = self.failures(catalogue, database);
+        self.watch(built)
+            .await?
+            .map_err(|error| failures.of_position(position, error))
     }
 
     /// Returns the pages of a past state that [`Self::find`] has found.
     pub(crate) async fn pages(
         &self,
-        catalogue: &Catalogue,
         handle: &DatabaseHandle,
-        found @ (kept_as, position): (DatabaseId, Position),
+        found: &FoundState,
+        deadline: Deadline,
     ) -> Result<PastPages, Failure> {
-        let present = Some(Arc::clone(handle.database()));
-        let pages = self.archive()?.past_pages(kept_as, position, present);
-        self.watch(catalogue, Some(handle), found, pages).await
+        let (archive, present) = (self.archive()?, handle.database());
+        let pages = async {
+            if let Some(remote) = Search::new(self, deadline).elsewhere(found)? {
+                return Ok(archive
+                    .remote_pages(&*remote, Arc::downgrade(present))
+                    .await);
+            }
+            let present = Some(Arc::clone(present));
+            self.watch(archive.past_pages(found.stay.id, found.position, present))
+                .await
+        };
+        self.explained(found, while_open(handle, pages).await?)
     }
 
     /// Opens a past state that [`Self::find`] has found, for reading.
     pub(crate) async fn open(
         &self,
-        catalogue: &Catalogue,
         handle: &DatabaseHandle,
-        found @ (kept_as, position): (DatabaseId, Position),
+        found: &FoundState,
+        deadline: Deadline,
     ) -> Result<PastState, Failure> {
-        let (present, options) = (Arc::clone(handle.database()), self.config.engine.clone());
-        let state = self
-            .archive()?
-            .past_state(kept_as, position, Some(present), options);
-        self.watch(catalogue, Some(handle), found, state).await
+        let (archive, present, options) = (
+            self.archive()?,
+            handle.database(),
+            self.config.engine.clone(),
+        );
+        let state = async {
+            if let Some(remote) = Search::new(self, deadline).elsewhere(found)? {
+                return Ok(archive
+                    .remote_state(remote, Arc::downgrade(present), options)
+                    .await);
+            }
+            let present = Some(Arc::clone(present));
+            self.watch(archive.past_state(found.stay.id, found.position, present, options))
+                .await
+        };
+        self.explained(found, while_open(handle, state).await?)
     }
 
-    /// Waits for a past state while the archive makes progress, and the voter does not wait for `handle` to be dropped.
-    async fn watch<T>(
+    /// Waits for a past state while the archive makes progress.
+    async fn watch<F: Future>(&self, work: F) -> Result<F::Output, Failure> {
+        let (archive, deadline) = (self.archive()?, Deadline::after(LONG_WORK_MAX));
+        while_moving(deadline, || archive.progress(), Box::pin(work)).await
+    }
+
+    fn explained<T>(
         &self,
-        catalogue: &Catalogue,
-        handle: Option<&DatabaseHandle>,
-        (database, position): (DatabaseId, Position),
-        work: impl Future<Output = Result<T, HistoryError>>,
+        found: &FoundState,
+        made: Result<T, HistoryError>,
     ) -> Result<T, Failure> {
-        let (archive, failures) = (self.archive()?, self.failures(catalogue, database));
-        let deadline = Deadline::after(LONG_WORK_MAX);
-        let mut work = Box::pin(while_moving(
-            deadline,
-            || archive.progress(),
-            Box::pin(work),
-        ));
-        loop {
-            if let Ok(made) = tokio::time::timeout(CLOSING_CHECK, &mut work).await {
-                return made?.map_err(|error| failures.of_position(position, error));
-            }
-            if let Some(handle) = handle.filter(|handle| handle.is_closing()) {
-                return Err(handle.closing_failure());
-            }
-        }
+        let failures = self.failures_of(&found.stay)?;
+        made.map_err(|error| failures.of_position(found.position, error))
     }
+}
 
-    /// The newest state at this time.
-    async fn position_at(
-        &self,
-        catalogue: &Catalogue,
-        handle: &DatabaseHandle,
-        time_ms: u64,
-    ) -> Result<(DatabaseId, Position), Failure> {
-        let archive = self.archive()?;
-        let what = format!("the state at {}", timestamp(time_ms));
-        let database = uuid_at(catalogue, handle.id(), time_ms).map_err(|created| {
-            let text = format!(
-                "{what} does not exist: database {} was made at {created}",
-                handle.id()
-            );
-            Failure::new(FailureKind::BadRequest, text)
-        })?;
-        let failures = self.failures(catalogue, database);
-        let since_ms = archive.since_ms();
-        handle.caught_up().await?;
-        let present = (database == handle.id()).then_some(present_position(handle)?);
-        match archive
-            .position_at(database, time_ms, since_ms, present)
-            .await
-        {
-            Ok(Ok(position)) => match catalogue.origin(database) {
-                // A branch had its first state from the moment it was made, though the transaction came later.
-                Some(origin) if position.seq == Seq::ZERO => Ok((database, origin.first())),
-                Some(_) | None => Ok((database, position)),
-            },
-            Ok(Err(kept)) => Err(failures.not_kept(&what, &kept)),
-            Err(error) => Err(failures.failure(&what, error)),
+/// Waits for `work` until the voter waits for `handle` to be dropped.
+async fn while_open<T>(
+    handle: &DatabaseHandle,
+    work: impl Future<Output = Result<T, Failure>>,
+) -> Result<T, Failure> {
+    let mut work = Box::pin(work);
+    loop {
+        if let Ok(made) = tokio::time::timeout(CLOSING_CHECK, &mut work).await {
+            return made;
+        }
+        if handle.is_closing() {
+            return Err(handle.closing_failure());
         }
     }
 }
 
-/// The UUID that a database had at this time. Fails with the time at which it was first made, if that was later.
-fn uuid_at(
-    catalogue: &Catalogue,
-    database: DatabaseId,
-    time_ms: u64,
-) -> Result<DatabaseId, jiff::Timestamp> {
-    let own = catalogue
-        .get(database)
-        .map(|entry| (database, &entry.created_at));
-    let former = catalogue
-        .former(database)
-        .map(|former| (former.uuid, &former.created_at));
-    let mut found = Ok(database);
-    for (uuid, created) in own.into_iter().chain(former) {
-        match created.parse::<jiff::Timestamp>() {
-            Ok(created) if i128::from(time_ms) < i128::from(created.as_millisecond()) => {
-                found = Err(created)
-            }
-            _ => return Ok(uuid),
-        }
-    }
-    found
+fn entry_of<'c>(
+    catalogue: &'c Catalogue,
+    handle: &DatabaseHandle,
+) -> Result<&'c CatalogueEntry, Failure> {
+    catalogue
+        .get(handle.id())
+        .ok_or_else(|| no_database(handle.id()))
 }
 
 /// The newest state that readers see.

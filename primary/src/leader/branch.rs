@@ -16,7 +16,6 @@ use tidemark_protocol::{Failure, Seq};
 use super::Leader;
 use super::create::{NewDatabase, Plan, with_settings_of};
 use crate::failures::{no_database, within};
-use crate::history::present_position;
 use crate::sabotage;
 use crate::standstill::one_step;
 
@@ -51,13 +50,15 @@ impl Leader<'_> {
         let (catalogue, handle) = self.open(source, deadline).await?;
         let entry = catalogue.get(source);
         let entry = entry.ok_or_else(|| no_database(source))?;
-        let (database, position) = match branch.at {
-            Some(past) => self.history.find(&catalogue, &handle, past).await?,
-            None => {
-                handle.caught_up().await?;
-                (source, present_position(&handle)?)
+        let found = match branch.at {
+            Some(past) => {
+                self.history
+                    .find(&catalogue, &handle, past, deadline)
+                    .await?
             }
+            None => self.history.present(&catalogue, &handle, deadline).await?,
         };
+        let (database, position) = (found.stay.id, found.position);
         Ok(Plan::Create(NewDatabase {
             create: with_settings_of(entry, branch.name, request),
             origin: (position.seq != Seq::ZERO).then_some(Origin { database, position }),

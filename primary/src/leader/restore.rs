@@ -5,13 +5,12 @@ use std::sync::atomic::{AtomicU64, Ordering};
 
 use tidemark_engine::{Control, ReadError, genesis_position};
 use tidemark_host::Deadline;
+use tidemark_moves::past::FoundState;
 use tidemark_protocol::dump::{DumpOptions, DumpOutput};
 use tidemark_protocol::node::{
     Answer, HistoryEntry, HistoryQuery, Moment, Preview, Restore, Restored,
 };
-use tidemark_protocol::{
-    Bookmark, Catalogue, DatabaseId, Execute, Exported, Failure, FailureKind, Position,
-};
+use tidemark_protocol::{Bookmark, Catalogue, DatabaseId, Execute, Exported, Failure, FailureKind};
 use tidemark_replication::read::export_failure;
 
 use super::Leader;
@@ -29,9 +28,8 @@ impl Leader<'_> {
         deadline: Deadline,
     ) -> Result<Bookmark, Failure> {
         let (catalogue, handle) = self.open(database, deadline).await?;
-        let found = self.history.find(&catalogue, &handle, moment);
-        let (kept_as, position) = found.await?;
-        Ok(Bookmark::issue(catalogue.bookmark_key(), kept_as, position))
+        let found = self.history.find(&catalogue, &handle, moment, deadline);
+        Ok(found.await?.bookmark(catalogue.bookmark_key()))
     }
 
     pub(crate) async fn list_history(
@@ -41,7 +39,9 @@ impl Leader<'_> {
         deadline: Deadline,
     ) -> Result<Vec<HistoryEntry>, Failure> {
         let (catalogue, handle) = self.open(database, deadline).await?;
-        self.history.list(&catalogue, &handle, query).await
+        self.history
+            .list(&catalogue, &handle, query, deadline)
+            .await
     }
 
     pub(crate) async fn export_past(
@@ -53,9 +53,8 @@ impl Leader<'_> {
         mut output: DumpOutput,
     ) -> Result<Exported, Failure> {
         let (catalogue, handle, found) = self.find_past(database, at, deadline).await?;
-        let (kept_as, position) = found;
         let permit = self.databases.begin_export()?;
-        let state = self.history.open(&catalogue, &handle, found).await?;
+        let state = self.history.open(&handle, &found, deadline).await?;
         // The thread stops when this future is dropped.
         let progress = Arc::new(AtomicU64::new(0));
         let advance = counter(&progress);
@@ -68,7 +67,7 @@ impl Leader<'_> {
         let failure = |error| export_failure(error, |error| read_failure(error, deadline.limit));
         let exported = while_moving(deadline, || progress.load(Ordering::Relaxed), exported);
         exported.await??.map_err(failure)?;
-        let bookmark = Bookmark::issue(catalogue.bookmark_key(), kept_as, position);
+        let bookmark = found.bookmark(catalogue.bookmark_key());
         Ok(Exported { bookmark })
     }
 
@@ -81,8 +80,8 @@ impl Leader<'_> {
     ) -> Result<Answer, Failure> {
         let (database, limit) = (request.database, request.time_max());
         let (catalogue, handle, found) = self.find_past(database, past, deadline).await?;
-        let (kept_as, _) = found;
-        let state = self.history.open(&catalogue, &handle, found).await?;
+        let database = catalogue.uuid_of(database);
+        let state = self.history.open(&handle, &found, deadline).await?;
         let (answer, served_by) = (self.context.answer, self.context.served_by.clone());
         let read = self.context.on_sql_thread(move || {
             let mut sink = request.renderer(answer, &served_by);
@@ -101,7 +100,7 @@ impl Leader<'_> {
             }
             read_failure(error, limit)
         })?;
-        if kept_as != database {
+        if found.stay.uuid != database {
             // A session may continue with this bookmark. A state from before an undeletion is older than any that it can ask for.
             position = genesis_position();
         }
@@ -119,10 +118,10 @@ impl Leader<'_> {
         deadline: Deadline,
     ) -> Result<Preview, Failure> {
         let (catalogue, handle, found) = self.find_past(database, to, deadline).await?;
-        let (kept_as, position) = found;
+        let position = found.position;
         let key = catalogue.bookmark_key();
         let preview = |(present, differences)| Preview {
-            past: Bookmark::issue(key, kept_as, position),
+            past: found.bookmark(key),
             present: Bookmark::issue(key, database, present),
             differences,
         };
@@ -131,7 +130,7 @@ impl Leader<'_> {
             return Ok(preview((position, Vec::new())));
         }
         let permit = self.databases.begin_export()?;
-        let state = self.history.open(&catalogue, &handle, found).await?;
+        let state = self.history.open(&handle, &found, deadline).await?;
         // The thread stops when this future is dropped.
         let progress = Arc::new(AtomicU64::new(0));
         let advance = counter(&progress);
@@ -157,10 +156,10 @@ impl Leader<'_> {
     ) -> Result<Restored, Failure> {
         let database = restore.database;
         let (catalogue, handle, found) = self.find_past(database, restore.to, deadline).await?;
-        let (key, (kept_as, position)) = (*catalogue.bookmark_key(), found);
+        let (key, position) = (*catalogue.bookmark_key(), found.position);
         let name = move |position| Bookmark::issue(&key, database, position);
         let restored = |now, previous| Restored {
-            past: Bookmark::issue(&key, kept_as, position),
+            past: found.bookmark(&key),
             bookmark: name(now),
             previous,
         };
@@ -169,7 +168,7 @@ impl Leader<'_> {
             return Ok(restored(position, name(position)));
         }
         // The writer compares the hashes with its tip, so writes that arrive meanwhile are undone too.
-        let state = within(deadline, self.history.pages(&catalogue, &handle, found)).await??;
+        let state = within(deadline, self.history.pages(&handle, &found, deadline)).await??;
         let deadline = for_commit(deadline, state.fetched_count());
         let previous = move |position| name(position).text().to_vec();
         let written = handle.restore(state, previous, restore.request, self.term, deadline);
@@ -184,17 +183,20 @@ impl Leader<'_> {
         Ok(restored(written.position, previous))
     }
 
-    /// Opens a database and finds a past state of it: the UUID under which that is kept, and its position.
+    /// Opens a database and finds a past state of it.
     async fn find_past(
         &self,
         database: DatabaseId,
         moment: Moment,
         deadline: Deadline,
-    ) -> Result<(Arc<Catalogue>, Arc<DatabaseHandle>, (DatabaseId, Position)), Failure> {
+    ) -> Result<(Arc<Catalogue>, Arc<DatabaseHandle>, FoundState), Failure> {
         let deadline = one_step(deadline);
         let found = async {
             let (catalogue, handle) = self.open(database, deadline).await?;
-            let found = self.history.find(&catalogue, &handle, moment).await?;
+            let found = self
+                .history
+                .find(&catalogue, &handle, moment, deadline)
+                .await?;
             Ok((catalogue, handle, found))
         };
         within(deadline, found).await?

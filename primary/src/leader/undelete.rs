@@ -1,25 +1,22 @@
 //! Brings a deleted database back from its history.
 //!
 //! It gets a new UUID. Each node learns of a deletion in its own time, and log entries of the old database must not pass
-//! for those of the new one. The catalogue records the former UUID, under which the older history stays. Each undeletion
+//! for those of the new one. The catalogue records the former local id, under which the older history stays. Each undeletion
 //! removes the records whose history has expired.
 
 use std::sync::Arc;
-use std::time::Duration;
 
 use tidemark_host::Deadline;
-use tidemark_protocol::catalogue::{Deletion, FORMER, Former, ORIGIN, Origin};
-use tidemark_protocol::node::{DatabaseInfo, DeletedDatabase, Undelete};
-use tidemark_protocol::{Catalogue, DatabaseId, Failure, FailureKind, Seq, Statement};
+use tidemark_protocol::catalogue::{FORMER, Former, ORIGIN, Origin};
+use tidemark_protocol::node::{DatabaseInfo, Undelete};
+use tidemark_protocol::{Catalogue, DatabaseId, Failure, FailureKind, Statement};
 
 use super::Leader;
 use super::create::{NewDatabase, Plan, with_settings_of};
-use crate::catalogue::{last_positions, remove_setting, set_setting};
+use crate::catalogue::{remove_setting, set_setting};
 use crate::failures::{no_database, within};
 use crate::standstill::one_step;
 
-/// How much longer than its history a former UUID stays on record. Voters remove old files in their own time.
-const FORMER_MARGIN: Duration = Duration::from_secs(24 * 3600);
 /// Former UUIDs that one undeletion takes off the record, at most.
 const FORGOTTEN_MAX: usize = 100;
 
@@ -34,11 +31,10 @@ impl Leader<'_> {
     }
 
     async fn plan_undelete(&self, undelete: Undelete) -> Result<Plan, Failure> {
-        let (database, request) = (undelete.database, undelete.request);
-        let catalogue = self.catalogue_without(database)?;
-        self.history.check_fetched(database).await?;
-        let deleted = self.history.deleted(database).await?;
-        let entry = deleted.entry;
+        let (uuid, request) = (undelete.database, undelete.request);
+        let catalogue = self.catalogue_without(uuid)?;
+        let deleted = self.history.deleted_as(uuid).await?;
+        let (database, entry) = (deleted.entry.id, deleted.entry);
         let name = undelete.new_name;
         let name = name.unwrap_or_else(|| entry.final_name().to_owned());
         if let Some(created) = self.created_before(&name, request).await? {
@@ -47,11 +43,11 @@ impl Leader<'_> {
         let content = match self.history.last_stretch(database).await? {
             Some(kept) => {
                 let position = kept.last;
-                self.history.check_is_last(database, position).await?;
+                self.history.check_is_last(&entry, position).await?;
                 Some(Origin { database, position })
             }
             None if deleted.was_empty => None,
-            None => return Err(no_database(database)),
+            None => return Err(no_database(uuid)),
         };
         let create = with_settings_of(&entry, name, request);
         let former = Former {
@@ -71,22 +67,17 @@ impl Leader<'_> {
         }))
     }
 
-    pub(crate) async fn list_deleted(&self) -> Result<Vec<DeletedDatabase>, Failure> {
-        self.history.list_deleted().await
-    }
-
     /// The name that a deleted database had.
     pub(crate) async fn former_name(&self, database: DatabaseId) -> Result<String, Failure> {
         self.catalogue_without(database)?;
-        self.history.check_fetched(database).await?;
-        let deleted = self.history.deleted(database).await?;
+        let deleted = self.history.deleted_as(database).await?;
         Ok(deleted.entry.final_name().to_owned())
     }
 
     /// Returns the catalogue. Fails if it still lists the database.
     fn catalogue_without(&self, database: DatabaseId) -> Result<Arc<Catalogue>, Failure> {
         let catalogue = self.catalogue.require()?;
-        if let Some(entry) = catalogue.get(database) {
+        if let Some(entry) = catalogue.owned(catalogue.local(database)) {
             let text = format!(
                 "database {database} is not deleted: its name is '{}'",
                 entry.name
@@ -96,40 +87,13 @@ impl Leader<'_> {
         Ok(catalogue)
     }
 
-    /// Returns the statements that record a deletion, if the database is listed and history is kept.
     pub(super) fn record_deletion(&self, database: DatabaseId) -> Option<Vec<Statement>> {
-        self.history.archive.as_ref()?;
-        let catalogue = self.catalogue.get()?;
-        let origin = catalogue.origin(database);
-        let last = self.databases.position(database);
-        let is_unwritten = match last {
-            Some(position) => position.seq == Seq::ZERO,
-            None => !self.databases.has(database),
-        };
-        let deletion = Deletion {
-            entry: catalogue.get(database)?.clone(),
-            origin,
-            deleted_ms: self.now_ms(),
-            was_empty: is_unwritten && origin.is_none(),
-        };
-        let (now_ms, horizon_ms) = (deletion.deleted_ms, self.records_horizon_ms());
-        let mut statements = Vec::from(deletion.record(horizon_ms));
-        if let Some(last) = last.filter(|_| !is_unwritten) {
-            statements.extend(last_positions::record(database, last, now_ms, horizon_ms));
-        }
-        Some(statements)
-    }
-
-    /// Deletions and undeletions before this time are forgotten.
-    fn records_horizon_ms(&self) -> u64 {
-        let kept = self.config.history.saturating_add(FORMER_MARGIN);
-        self.now_ms()
-            .saturating_sub(kept.as_millis().try_into().unwrap_or(u64::MAX))
+        self.history.record_deletion(database)
     }
 
     /// The statements that remove the records of former UUIDs whose history has expired.
     fn forget_former(&self, catalogue: &Catalogue) -> Vec<Statement> {
-        let horizon_ms = self.records_horizon_ms();
+        let horizon_ms = self.history.records_horizon_ms();
         let all = catalogue.undeleted();
         let old = all.filter(|(_, former)| former.undeleted_ms < horizon_ms);
         let removals = old.take(FORGOTTEN_MAX).flat_map(|(database, former)| {
@@ -145,6 +109,8 @@ impl Leader<'_> {
 #[cfg(test)]
 mod tests {
     #![allow(clippy::unwrap_used)]
+
+    use std::time::Duration;
 
     use tidemark_protocol::{Leader as _, Term};
 
@@ -191,7 +157,11 @@ mod tests {
         let mut uuids = vec![handle.id()];
         drop(handle);
         let kept = primary.config.history;
-        for (later, known) in [(Duration::ZERO, 1), (kept, 2), (2 * FORMER_MARGIN, 2)] {
+        for (later, known) in [
+            (Duration::ZERO, 1),
+            (kept, 2),
+            (Duration::from_secs(48 * 3600), 2),
+        ] {
             clock.pass(later);
             let database = *uuids.last().unwrap();
             primary.delete(database, None).await.unwrap();

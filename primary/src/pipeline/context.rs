@@ -11,6 +11,7 @@ use tidemark_replication::Feed;
 use tidemark_replication::read::Readers;
 use tokio::sync::{Notify, watch};
 
+use super::departure::Departures;
 use super::interactive::OpenTransactions;
 use super::memory_budget::MemoryBudget;
 use crate::config::PrimaryConfig;
@@ -39,6 +40,7 @@ pub(crate) struct PipelineContext {
     pub(crate) memory: MemoryBudget,
     pub(crate) dirty: Arc<DirtyBudget>,
     pub(crate) open: Arc<OpenTransactions>,
+    pub(crate) departures: Departures,
     pub(crate) metrics: Metrics,
 }
 
@@ -64,6 +66,7 @@ impl PipelineContext {
             memory: MemoryBudget::new(config.committed_bytes_max),
             dirty: DirtyBudget::new(DIRTY_BYTES_MAX),
             open: Arc::default(),
+            departures: Departures::default(),
             metrics,
         })
     }

@@ -24,6 +24,7 @@
 
 mod claim;
 mod context;
+mod departure;
 mod handle;
 mod highest_proposed;
 mod interactive;
@@ -36,6 +37,7 @@ mod tests;
 mod writer;
 
 pub(crate) use self::context::PipelineContext;
+pub(crate) use self::departure::WriterHold;
 pub(crate) use self::handle::{DatabaseHandle, WriteResult};
 pub(crate) use self::highest_proposed::HighestProposed;
 pub(crate) use self::interactive::{StepOutcome, StepRunner};

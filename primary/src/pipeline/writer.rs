@@ -280,6 +280,7 @@ impl Writer {
             // That term is over, and what the leader checked in it may no longer hold.
             return Err(not_leading());
         }
+        self.context.departures.check(self.database.id(), term)?;
         if self.stalled {
             return Err(Failure::new(
                 FailureKind::Unavailable,

@@ -46,7 +46,7 @@ impl Primary {
         let Some(catalogue) = self.catalogue.get() else {
             return Ok(None);
         };
-        if read::needs_leader(request).is_some() || catalogue.get(request.database).is_none() {
+        if read::needs_leader(request).is_some() || catalogue.owned(request.database).is_none() {
             return Ok(None);
         }
         let Some(handle) = self.databases.wake(request.database).await else {
@@ -124,6 +124,7 @@ impl LocalCopy for FollowerCopy<'_> {
                 metrics.waited(outcome.is_ok(), begun.elapsed());
                 match (outcome, request.on_miss) {
                     (Ok(()), _) => {}
+                    (Err(_), _) if self.has_left() => return Err(Declined::Forward(Why::Behind)),
                     (Err(_), OnMiss::Forward) => return Err(Declined::Forward(Why::Behind)),
                     (Err(_), OnMiss::Stale) if !target.is_pending_branch => {}
                     (Err(reached), OnMiss::Error | OnMiss::Stale) => {
@@ -182,6 +183,12 @@ impl LocalCopy for FollowerCopy<'_> {
 }
 
 impl FollowerCopy<'_> {
+    /// Whether the database has left this cell since the request came. The bookmark may be of its next cell.
+    fn has_left(&self) -> bool {
+        let catalogue = self.primary.catalogue.get();
+        catalogue.is_some_and(|it| it.cells().is_some() && it.owned(self.handle.id()).is_none())
+    }
+
     /// Waits until readers see `wanted`. Otherwise fails with the position that they see.
     async fn reach(&self, request: &Execute, wanted: Position) -> Result<(), Option<Position>> {
         let primary = self.primary;
@@ -199,7 +206,7 @@ impl FollowerCopy<'_> {
             let hopeless =
                 request.on_miss == OnMiss::Forward && !primary.tracker.contact.is_fresh();
             let now = Instant::now();
-            if hopeless || now >= until {
+            if hopeless || self.has_left() || now >= until {
                 return Err(position);
             }
             // The next round decides, whether this wait timed out or not.

@@ -13,6 +13,7 @@ use std::time::Duration;
 
 use async_trait::async_trait;
 use tidemark_host::Deadline;
+use tidemark_moves::past::Search;
 use tidemark_protocol::cluster::Counted;
 use tidemark_protocol::dump::{DumpOptions, DumpOutput};
 use tidemark_protocol::embedded::{Pull, Pulled};
@@ -23,6 +24,7 @@ use tidemark_protocol::node::{
     DeletedDatabase, EditDatabase, HistoryEntry, HistoryQuery, Import, ListDatabases, Moment,
     NodeStatus, Preview, Restore, Restored, RevokedToken, Role, Undelete, Verification,
 };
+use tidemark_protocol::placement::{CellId, MoveAction, MoveStatus};
 use tidemark_protocol::{
     Bookmark, ClusterId, DatabaseId, Execute, Executed, Exported, Failure, FailureKind, Freshness,
     Node, ReadContract, RequestId,
@@ -92,6 +94,10 @@ impl Node for Primary {
     fn name(&self, database: DatabaseId) -> Option<String> {
         let catalogue = self.catalogue.get()?;
         Some(catalogue.owned(catalogue.local(database))?.name.clone())
+    }
+
+    async fn locate(&self, name_or_id: &str, limit: Duration) -> Result<Option<CellId>, Failure> {
+        self.moves.locate(name_or_id, Deadline::after(limit)).await
     }
 
     async fn databases(&self, list: ListDatabases) -> Result<DatabaseList, Failure> {
@@ -326,8 +332,12 @@ impl tidemark_protocol::Leader for Primary {
     }
 
     async fn deleted(&self, limit: Duration) -> Result<Vec<DeletedDatabase>, Failure> {
-        let (leader, deadline) = self.leader_within(limit).await?;
-        within(deadline, leader.list_deleted()).await?
+        let (_leader, deadline) = self.leader_within(limit).await?;
+        within(
+            deadline,
+            Search::new(&*self.history, deadline).deleted(None),
+        )
+        .await?
     }
 
     async fn deleted_named(
@@ -336,7 +346,11 @@ impl tidemark_protocol::Leader for Primary {
         limit: Duration,
     ) -> Result<Vec<DeletedDatabase>, Failure> {
         let (_leader, deadline) = self.leader_within(limit).await?;
-        within(deadline, self.history.list_deleted_as(Some(name))).await?
+        within(
+            deadline,
+            Search::new(&*self.history, deadline).deleted(Some(name)),
+        )
+        .await?
     }
 
     async fn restore(&self, mut restore: Restore) -> Result<Restored, Failure> {
@@ -407,6 +421,16 @@ impl tidemark_protocol::Leader for Primary {
                 .feed
                 .replicas_of(self.catalogue.local(database), position),
         })
+    }
+
+    async fn move_database(
+        &self,
+        uuid: DatabaseId,
+        action: MoveAction,
+        limit: Duration,
+    ) -> Result<MoveStatus, Failure> {
+        let (_leader, deadline) = self.leader_within(limit).await?;
+        self.moves.act(uuid, action, deadline).await
     }
 
     async fn revoke(&self, token: RevokedToken) -> Result<(), Failure> {

@@ -35,6 +35,7 @@ impl Primary {
             .merge(self.history.rpc.routes())
             .merge(self.membership.node_routes())
             .merge(history_routes(&self.history))
+            .merge(self.moves.routes(self.config.cluster_secret.clone()))
             .merge(images);
         if self.config.node_certificates {
             of_nodes = require_certificate(of_nodes);

@@ -31,6 +31,7 @@ impl Primary {
         let voter = this();
         let fill = async move { voter.resources.fill_branches().await };
         tasks.spawn("fill branches", fill);
+        tasks.spawn("move databases", Arc::clone(&self.moves).run());
         tasks.spawn("purge the log", this().persist_as_the_log_grows());
         let repairer = Repairer {
             node: config.node,

@@ -25,7 +25,7 @@ const ENTRY: &str = "uuid, name, created_at, primary_location_hint, jurisdiction
 /// A database as it was listed when it was deleted.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Deletion {
-    /// Its last entry in the catalogue.
+    /// Its last entry in the catalogue. A hidden one is the copy that a move left: no client lists or undeletes it.
     pub entry: CatalogueEntry,
     /// The state that it began with, if it was a large branch.
     pub origin: Option<Origin>,
@@ -36,24 +36,36 @@ pub struct Deletion {
 }
 
 impl Deletion {
-    /// Returns the statements that record this deletion, and forget those before `horizon_ms`. They must run while the
-    /// database is still listed.
+    /// Returns the statements that record this deletion, and forget those before `horizon_ms`. They record nothing
+    /// unless the database is still listed under the name in its entry.
     pub fn record(&self, horizon_ms: u64) -> [Statement; 3] {
         let time = |ms: u64| Value::Integer(ms.try_into().unwrap_or(i64::MAX));
         let origin = self.origin.map(|origin| Value::Text(origin.to_string()));
-        let insert =
-            format!("INSERT INTO deletions SELECT ?, ?, ?, {ENTRY} FROM databases WHERE uuid = ?");
+        let insert = format!(
+            "INSERT INTO deletions SELECT ?, ?, ?, {ENTRY} FROM databases WHERE uuid = ? AND name = ?"
+        );
         let row = vec![
             time(self.deleted_ms),
             Value::Integer(self.was_empty.into()),
             origin.unwrap_or(Value::Null),
             Value::Text(self.entry.id.to_string()),
+            Value::Text(self.entry.name.clone()),
         ];
         let forget = "DELETE FROM deletions WHERE deleted_ms < ?";
         [
             statement(SCHEMA, Vec::new()),
             statement(forget, vec![time(horizon_ms)]),
             statement(&insert, row),
+        ]
+    }
+
+    /// Returns the statements that let clients undelete a copy that was given to another cell, which has lost it.
+    pub fn reveal(local: DatabaseId) -> [Statement; 2] {
+        let sql = "UPDATE deletions SET name = substr(name, instr(name, uuid) + length(uuid) + 1) \
+                   WHERE uuid = ? AND name LIKE '!given-%'";
+        [
+            statement(SCHEMA, Vec::new()),
+            statement(sql, vec![Value::Text(local.to_string())]),
         ]
     }
 
@@ -87,17 +99,29 @@ pub struct DeletionReader {
 }
 
 impl DeletionReader {
-    /// Reads the deletion of one database, or all of them. `run` runs a statement on the catalogue.
+    /// Reads the deletions of one local id or UUID, or all of them. `run` runs a statement on the catalogue.
     pub fn read<E>(
         only: Option<DatabaseId>,
         run: impl Fn(Statement, &mut Self) -> Result<(), E>,
     ) -> Result<Self, E> {
         let mut reader = Self::default();
-        let exists = "SELECT 1 FROM sqlite_schema WHERE name = 'deletions'";
-        run(statement(exists, Vec::new()), &mut reader)?;
-        if reader.rows.pop().is_some() {
+        let mut has = |table: &str| {
+            let exists = "SELECT 1 FROM sqlite_schema WHERE name = ?";
+            run(
+                statement(exists, vec![Value::Text(table.to_owned())]),
+                &mut reader,
+            )?;
+            Ok(reader.rows.pop().is_some())
+        };
+        if has("deletions")? {
+            // The move that brought a database here has its UUID.
+            let moves = match has("moves")? {
+                true => "SELECT target, uuid AS public, number FROM moves",
+                false => "SELECT NULL AS target, NULL AS public, NULL AS number",
+            };
             let sql = format!(
-                "SELECT deleted_ms, was_empty, origin, {ENTRY} FROM deletions WHERE uuid = coalesce(?, uuid)"
+                "SELECT deleted_ms, was_empty, origin, {ENTRY}, public, coalesce(number, 0) FROM deletions \
+                 LEFT JOIN ({moves}) ON target = uuid WHERE coalesce(?, uuid) IN (uuid, public)"
             );
             let only = only.map_or(Value::Null, |uuid| Value::Text(uuid.to_string()));
             run(statement(&sql, vec![only]), &mut reader)?;

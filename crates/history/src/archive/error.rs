@@ -24,6 +24,9 @@ pub enum HistoryError {
     /// This database is too large for an image.
     #[error("no room for an image")]
     Large(#[source] ArchiveError),
+    /// Another cell did not send the state.
+    #[error(transparent)]
+    Remote(tidemark_protocol::Failure),
     /// The thread that did the work has ended.
     #[error("the node is shutting down")]
     Stopped,

@@ -56,6 +56,21 @@ impl Archive {
         }
     }
 
+    /// Makes the history of a database durable up to its last state. Call it before the files go: that breaks off an image.
+    pub async fn keep_last(
+        &self,
+        databases: &dyn Databases,
+        database: DatabaseId,
+        last: Position,
+    ) -> Result<(), HistoryError> {
+        if last.seq != Seq::ZERO {
+            self.ensure_recorded(databases, database, last).await?;
+            self.image_written(database).await;
+            self.sync_database(database).await;
+        }
+        Ok(())
+    }
+
     /// Whether the history on disk leads to this state.
     async fn is_recorded(&self, database: DatabaseId, at: Position) -> Result<bool, HistoryError> {
         let _alone = self.beginning.lock().await;

@@ -44,13 +44,16 @@ impl Archive {
         found.await
     }
 
-    /// Lists the transactions up to `until` that the query asks for, newest first. The caller sets the deadline.
+    /// Lists the transactions between `from` and `until` that the query asks for, newest first. The caller sets the deadline.
     pub async fn commits(
         &self,
         database: DatabaseId,
-        until: Option<Position>,
+        (from, until): (Option<Position>, Option<Position>),
         query: HistoryQuery,
     ) -> Result<Vec<Commit>, HistoryError> {
+        if from.is_some() && from == until {
+            return Ok(Vec::new());
+        }
         // The thread stops when this future is dropped.
         let caller = Arc::new(());
         let waits = Arc::downgrade(&caller);
@@ -59,10 +62,15 @@ impl Archive {
             let _permit = permit;
             let mut commits = Vec::new();
             history.walk_back(until, PAGES, |commit| {
+                if from.is_some_and(|from| !commit.base.reached(&from)) {
+                    return ControlFlow::Break(());
+                }
+                // The transaction before it may hold a whole database.
+                let is_first = Some(commit.base) == from;
                 if !query.schema_only || !commit.schema.is_empty() {
                     commits.push(commit);
                 }
-                match commits.len() < query.limit && waits.strong_count() > 0 {
+                match !is_first && commits.len() < query.limit && waits.strong_count() > 0 {
                     true => ControlFlow::Continue(()),
                     false => ControlFlow::Break(()),
                 }

@@ -66,7 +66,7 @@ pub(crate) use self::files::{ScratchFolder, remove_if_present};
 pub use self::inherit::{RestoredCell, inherit_history};
 pub use self::lookup::Gap;
 use self::past_states::PastStates;
-pub use self::past_states::{PastPages, PastState};
+pub use self::past_states::{PastPages, PastState, REMOTE_PAGES_MAX, RemoteState};
 pub use self::peer::Peer;
 pub use self::pins::RetentionPins;
 use self::restore_test::RestoreTestMetrics;

@@ -3,6 +3,7 @@
 //! A state that is queried is an empty database that shows these pages. It stays in a cache while it is used.
 
 mod pages;
+mod remote;
 #[cfg(test)]
 mod tests;
 
@@ -21,6 +22,7 @@ use tokio::time::Instant;
 
 pub use self::pages::PastPages;
 use self::pages::{Content, Fetcher, snapshot_of};
+pub use self::remote::{REMOTE_PAGES_MAX, RemoteState};
 use super::files::ScratchFolder;
 use super::{Archive, HistoryError, PAGES, disk_space};
 
@@ -40,6 +42,10 @@ pub struct PastState {
 }
 
 impl PastState {
+    pub fn pages(&self) -> &PastPages {
+        &self.pages
+    }
+
     /// Returns the database that shows this state, for as long as this value lives.
     pub fn database(&self) -> &Arc<Database> {
         &self.open.database
@@ -69,6 +75,7 @@ struct CachedState {
 pub(super) struct PastStates {
     cached: Mutex<Vec<CachedState>>,
     fetches: Arc<Semaphore>,
+    downloads: Arc<Semaphore>,
     progress: Arc<AtomicU64>,
 }
 
@@ -77,6 +84,7 @@ impl Default for PastStates {
         Self {
             cached: Mutex::default(),
             fetches: Arc::new(Semaphore::new(FETCHES_MAX)),
+            downloads: Arc::new(Semaphore::new(remote::DOWNLOADS_MAX)),
             progress: Arc::default(),
         }
     }

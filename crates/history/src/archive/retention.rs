@@ -78,6 +78,12 @@ impl Archive {
                 // A writer that panicked has logged that.
                 let _ = self.ask(move |writer| writer.close(database)).await;
             }
+            let is_cancelled = !is_listed && databases.is_cancelled_copy(database).await;
+            let kept_for = if is_cancelled {
+                Duration::ZERO
+            } else {
+                kept_for
+            };
             let swept = self
                 .sweep_one(databases, database, is_listed, kept_for)
                 .await;

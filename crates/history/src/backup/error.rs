@@ -62,6 +62,16 @@ pub enum BackupError {
         /// The name of the object.
         name: String,
     },
+    /// Another cell uses this prefix.
+    #[error(
+        "{store} has the backups of cell {cell}: give each cell a prefix of its own, in --archive and --archive-jurisdiction"
+    )]
+    OtherCell {
+        /// The address of the store.
+        store: String,
+        /// The number of that cell.
+        cell: String,
+    },
     /// An object does not hold what it should.
     #[error("'{name}' in the store is damaged: {reason}")]
     Damaged {
@@ -126,6 +136,7 @@ impl BackupError {
             Self::Refused { .. }
                 | Self::Overwrites { .. }
                 | Self::Conflict { .. }
+                | Self::OtherCell { .. }
                 | Self::Key { .. }
         )
     }

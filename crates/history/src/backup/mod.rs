@@ -13,6 +13,7 @@
 //! - `uploader` writes the objects. It creates them and never overwrites one; [`BackupStore::check`] tests that the store
 //!   agrees.
 //! - `bucket` and `http_client` make the client of an S3 store. `refusal` distinguishes its refusals from passing failures.
+//! - `claim` keeps two cells from sharing a prefix.
 //! - `download` rebuilds the files, for `tidemark restore`. `gaps` finds the batches that are damaged or missing.
 //! - `restore_test` regularly restores databases from the backup, and compares their checksums.
 //! - `encryption` encrypts the objects, if there is a key. An encrypted object is named `<object>.<key>`, and `keys/<key>`
@@ -20,6 +21,7 @@
 
 mod batch;
 mod bucket;
+mod claim;
 mod download;
 mod encryption;
 mod error;
@@ -73,6 +75,18 @@ pub fn admit<'a>(
                 Ok(())
             }
         })
+    })
+}
+
+/// Fails if the voter of a new cell was given the store of the home. A store that does not answer passes: the uploader asks
+/// it again.
+#[inline(never)]
+pub fn admit_new_cell(store: &BackupStore) -> BoxFuture<'_, Result<(), BackupError>> {
+    Box::pin(async move {
+        match tokio::time::timeout(store::ADMIT_WAIT, store.check_not_of_home()).await {
+            Ok(Err(error @ BackupError::OtherCell { .. })) => Err(error),
+            Ok(_) | Err(_) => Ok(()),
+        }
     })
 }
 

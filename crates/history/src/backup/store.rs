@@ -23,7 +23,7 @@ use super::refusal::{Reason, Refusal, WRITABLE, is_not_writable};
 use super::{BackupError, OBJECT_WAIT, blocking};
 
 /// A start waits at most this long for the store.
-const ADMIT_WAIT: Duration = Duration::from_secs(5);
+pub(super) const ADMIT_WAIT: Duration = Duration::from_secs(5);
 /// A check waits at most this long for the removal of its probe.
 const PROBE_REMOVAL_WAIT: Duration = Duration::from_secs(1);
 /// Errors call an upload by this word.
@@ -202,7 +202,7 @@ impl BackupStore {
     }
 
     /// This store, and those of jurisdictions.
-    fn all(&self) -> impl Iterator<Item = &Self> {
+    pub(super) fn all(&self) -> impl Iterator<Item = &Self> {
         std::iter::once(self).chain(self.jurisdictions.values())
     }
 
@@ -319,7 +319,7 @@ impl BackupStore {
     /// A store without conditions is asked for the object first. That leaves a gap between the two requests, but only for two
     /// writers of one name. Each history folder draws the name of its backup, so it is the only writer there, and a repeated
     /// upload has the same content.
-    async fn put(&self, path: &Path, content: Bytes) -> Result<(), BackupError> {
+    pub(super) async fn put(&self, path: &Path, content: Bytes) -> Result<(), BackupError> {
         let lacks_conditions = &self.uploads.lacks_conditions;
         if !lacks_conditions.load(Ordering::Relaxed) {
             match self.upload(path, content.clone(), PutMode::Create).await {
@@ -492,7 +492,7 @@ impl BackupStore {
         Remaining { error, ..left }
     }
 
-    async fn with_timeout<T>(
+    pub(super) async fn with_timeout<T>(
         &self,
         doing: &'static str,
         name: &str,

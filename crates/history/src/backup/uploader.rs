@@ -170,6 +170,11 @@ impl Uploader {
         while let Err(error) = self.store.check(self.archive.random_bytes()).await {
             retry.wait(error).await?;
         }
+        if let Some(cell) = self.databases.cell().await {
+            while let Err(error) = self.store.claim(cell).await {
+                retry.wait(error).await?;
+            }
+        }
         retry.end();
         loop {
             self.pass().await?;

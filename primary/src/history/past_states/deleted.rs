@@ -1,16 +1,20 @@
 //! What a voter knows about deleted databases.
 //!
 //! The catalogue records each deletion. Earlier versions did not, so their deletions are looked up in the catalogue's history.
+//! The copies that moves leave are deleted too, but clients neither list nor undelete them.
 
 use std::collections::{BTreeSet, HashSet};
 use std::time::Duration;
 
 use tidemark_archive::{ArchiveError, Found, Stretch};
+use tidemark_cells::{moves_table, text};
 use tidemark_history::HistoryError;
 use tidemark_host::timestamp;
-use tidemark_protocol::catalogue::Deletion;
+use tidemark_protocol::catalogue::{Deletion, Origin};
 use tidemark_protocol::node::DeletedDatabase;
-use tidemark_protocol::{DatabaseId, Failure, FailureKind, Position};
+use tidemark_protocol::{
+    CatalogueEntry, DatabaseId, Failure, FailureKind, Position, Seq, Statement,
+};
 use tokio::time::{sleep, timeout};
 
 use super::{PastStates, still_fetching};
@@ -26,10 +30,65 @@ const CHECK_EVERY: Duration = Duration::from_millis(20);
 /// A database that begins with content gets its name within this many writes to the catalogue, or is assumed to.
 const NAMING_WRITES_MAX: usize = 16;
 
+/// How much longer than its history a deletion stays on record. Voters remove old files in their own time.
+const RECORDS_MARGIN: Duration = Duration::from_secs(24 * 3600);
+
 impl PastStates {
+    /// Prepares the deletion of the copy that a move left. Its history is durable afterwards, unless the disk fails.
+    pub(crate) async fn record_removal(
+        &self,
+        database: DatabaseId,
+    ) -> Result<Vec<Statement>, Failure> {
+        if let Some((archive, last)) = self.archive.as_ref().zip(self.databases.position(database))
+        {
+            match archive.keep_last(self, database, last).await {
+                Ok(()) => {}
+                Err(error @ (HistoryError::Busy | HistoryError::Stopped)) => {
+                    return Err(Failure::new(FailureKind::Unavailable, error.to_string()));
+                }
+                // Databases must be able to leave a full disk.
+                Err(error) => {
+                    tracing::warn!(%database, %error, "the history lacks the last state before a move")
+                }
+            }
+        }
+        Ok(self.record_deletion(database).unwrap_or_default())
+    }
+
+    /// Returns the statements that record a deletion, if the database is listed and history is kept.
+    pub(crate) fn record_deletion(&self, database: DatabaseId) -> Option<Vec<Statement>> {
+        let archive = self.archive.as_ref()?;
+        let catalogue = self.catalogue.get()?;
+        let origin = catalogue.origin(database);
+        let last = self.databases.position(database);
+        let is_unwritten = match last {
+            Some(position) => position.seq == Seq::ZERO,
+            None => !self.databases.has(database),
+        };
+        let deletion = Deletion {
+            entry: catalogue.get(database)?.clone(),
+            origin,
+            deleted_ms: archive.now_ms(),
+            was_empty: is_unwritten && origin.is_none(),
+        };
+        let (now_ms, horizon_ms) = (deletion.deleted_ms, self.records_horizon_ms());
+        let mut statements = Vec::from(deletion.record(horizon_ms));
+        if let Some(last) = last.filter(|_| !is_unwritten) {
+            statements.extend(last_positions::record(database, last, now_ms, horizon_ms));
+        }
+        Some(statements)
+    }
+
+    /// Deletions and undeletions before this time are forgotten.
+    pub(crate) fn records_horizon_ms(&self) -> u64 {
+        let kept = self.config.history.saturating_add(RECORDS_MARGIN);
+        let now_ms = self.databases.context.environment.clock.unix_ms();
+        now_ms.saturating_sub(kept.as_millis().try_into().unwrap_or(u64::MAX))
+    }
+
     /// Fails while this voter fetches history, unless it saw the last write to the database itself. Otherwise its history
     /// may end before the last state.
-    pub(crate) async fn check_fetched(&self, database: DatabaseId) -> Result<(), Failure> {
+    async fn check_fetched(&self, database: DatabaseId, uuid: DatabaseId) -> Result<(), Failure> {
         if !self.is_fetching() {
             return Ok(());
         }
@@ -37,7 +96,7 @@ impl PastStates {
         match self.last_stretch(database).await {
             Ok(Some(newest)) if newest.last_ms >= archive.since_ms() => Ok(()),
             Ok(_) | Err(_) => Err(still_fetching(&format!(
-                "the last state of database {database}"
+                "the last state of database {uuid}"
             ))),
         }
     }
@@ -45,9 +104,10 @@ impl PastStates {
     /// Fails if a deleted database had a later state than `kept`, with which its history ends here.
     pub(crate) async fn check_is_last(
         &self,
-        database: DatabaseId,
+        entry: &CatalogueEntry,
         kept: Position,
     ) -> Result<(), Failure> {
+        let (database, uuid) = (entry.id, entry.uuid);
         let handle = self.databases.handle(DatabaseId::CATALOGUE).await?;
         let ask = move || last_positions::went_beyond(handle.database(), database, kept);
         let went_beyond = self.databases.context.on_sql_thread(ask).await?;
@@ -55,8 +115,8 @@ impl PastStates {
             return Ok(());
         }
         let text = format!(
-            "the leader's history lacks the last writes to database {database}: it ends at {kept}. Try again when another \
-             voter leads, or get what is kept as a file with `tidemark restore --database {database}`"
+            "the leader's history lacks the last writes to database {uuid}: it ends at {kept}. Try again when another \
+             voter leads, or get what is kept as a file with `tidemark restore --database {uuid}`"
         );
         Err(Failure::new(FailureKind::BadRequest, text))
     }
@@ -91,12 +151,9 @@ impl PastStates {
     }
 
     /// Lists the deleted databases whose last state is kept, the last deletion first.
-    pub(crate) async fn list_deleted(&self) -> Result<Vec<DeletedDatabase>, Failure> {
-        self.list_deleted_as(None).await
-    }
-
+    ///
     /// With a name, the list has only that name, and may end after the first database that is not undeleted.
-    pub(crate) async fn list_deleted_as(
+    pub(super) async fn list_deleted_as(
         &self,
         name: Option<&str>,
     ) -> Result<Vec<DeletedDatabase>, Failure> {
@@ -117,7 +174,9 @@ impl PastStates {
                 || (it.was_empty || is_fetching) && it.deleted_ms > horizon_ms
         });
         let undeleted: HashSet<_> = catalogue.undeleted().map(|(_, it)| it.uuid).collect();
-        let is_meant = |it: &Deletion| name.is_none_or(|name| it.entry.final_name() == name);
+        let is_meant = |it: &Deletion| {
+            it.entry.hidden().is_none() && name.is_none_or(|name| it.entry.final_name() == name)
+        };
         let is_enough = |it| name.is_some() && is_meant(it) && !undeleted.contains(&it.entry.id);
         // The unrecorded deletions are older, and each takes a past state of the catalogue.
         if !deletions.iter().any(is_enough) {
@@ -141,6 +200,10 @@ impl PastStates {
         let mut cache = self.unrecorded.lock().await;
         cache.retain(|database, _| gone.remove(database));
         for database in gone {
+            if self.is_left_by_move(database).await? {
+                cache.insert(database, None);
+                continue;
+            }
             match self.look_up(database).await {
                 Ok((deletion, was_named)) => {
                     drop(cache.insert(database, was_named.then_some(deletion)))
@@ -158,12 +221,49 @@ impl PastStates {
         Ok(cache.values().flatten().cloned().collect())
     }
 
-    /// Looks up a database that the catalogue no longer lists.
-    pub(crate) async fn deleted(&self, database: DatabaseId) -> Result<Deletion, Failure> {
-        match self.recorded(Some(database)).await?.pop() {
+    /// Looks up a database that a client deleted in this cell.
+    pub(crate) async fn deleted_as(&self, uuid: DatabaseId) -> Result<Deletion, Failure> {
+        let is_meant = |it: &Deletion| it.entry.uuid == uuid && it.entry.hidden().is_none();
+        let recorded = self.recorded(Some(uuid)).await?;
+        let found = recorded.iter().rfind(|it| is_meant(it)).cloned();
+        if found.is_none() && (!recorded.is_empty() || self.is_left_by_move(uuid).await?) {
+            return Err(no_database(uuid));
+        }
+        self.check_fetched(found.as_ref().map_or(uuid, |it| it.entry.id), uuid)
+            .await?;
+        let found = match found {
+            None => Some(self.look_up(uuid).await?.0).filter(is_meant),
+            found => found,
+        };
+        found.ok_or_else(|| no_database(uuid))
+    }
+
+    /// Looks up a local id that the catalogue no longer lists.
+    async fn deleted(&self, database: DatabaseId) -> Result<Deletion, Failure> {
+        match self.record_of(database).await? {
             Some(deletion) => Ok(deletion),
             None => Ok(self.look_up(database).await?.0),
         }
+    }
+
+    /// The origin of a branch, whether or not it is still here.
+    pub(super) async fn origin(&self, database: DatabaseId) -> Result<Option<Origin>, Failure> {
+        let origin = self.catalogue.require()?.origin(database);
+        if origin.is_some() || self.databases.has(database) {
+            return Ok(origin);
+        }
+        Ok(self.record_of(database).await?.and_then(|it| it.origin))
+    }
+
+    async fn record_of(&self, database: DatabaseId) -> Result<Option<Deletion>, Failure> {
+        let mut recorded = self.recorded(Some(database)).await?.into_iter();
+        Ok(recorded.rfind(|it| it.entry.id == database))
+    }
+
+    async fn is_left_by_move(&self, database: DatabaseId) -> Result<bool, Failure> {
+        let left = "source = ?1 AND +state = 'given' OR target = ?1 AND +state = 'dropped'";
+        let row = moves_table::newest(&*self.catalogue, left, text(database));
+        Ok(row.await?.is_some())
     }
 
     /// Returns the end of a database's history, if it has one.

@@ -251,7 +251,7 @@ async fn copies_stay_out_of_log_and_history_and_their_past_outlives_the_parent()
     };
     let archive = primary.history.archive().unwrap();
     assert_eq!(
-        archive.commits(back, None, query).await.unwrap()[0]
+        archive.commits(back, (None, None), query).await.unwrap()[0]
             .schema
             .len(),
         1

@@ -25,6 +25,7 @@ use super::open_transactions::Registration;
 use crate::failures::not_leading;
 use crate::metrics::Stage;
 use crate::pipeline::claim::Claim;
+use crate::pipeline::departure::HoldRequest;
 use crate::pipeline::handle::WriteResult;
 use crate::pipeline::spans::Spans;
 use crate::pipeline::writer::{InFlight, NOT_KEPT, PendingWrite, Waiter, Writer};
@@ -113,6 +114,8 @@ enum Holder {
     /// The large record that leads to this position has no outcome yet. Those of other databases may overtake it, but not those
     /// of this one.
     Large(Position),
+    /// The database is about to move to another cell.
+    Move(HoldRequest),
 }
 
 /// The holder of the lock and its queues.
@@ -173,6 +176,11 @@ impl WriteLock<'_> {
         self.writer.lock.holder = Holder::Large(up_to);
     }
 
+    /// Gives the free lock to a move. [`Self::advance`] grants it.
+    pub(crate) fn hold_for_move(&mut self, request: HoldRequest) {
+        self.writer.lock.holder = Holder::Move(request);
+    }
+
     /// Queues a transaction for the lock. [`Self::advance`] grants it.
     pub(crate) fn request(&mut self, begin: LockRequest) {
         // If this is a retry, no client can continue what the first try began.
@@ -202,6 +210,12 @@ impl WriteLock<'_> {
                 holder @ Holder::Transaction(_) => {
                     self.writer.lock.holder = holder;
                     return;
+                }
+                Holder::Move(mut request) => {
+                    if request.advance(self.writer) {
+                        self.writer.lock.holder = Holder::Move(request);
+                        return;
+                    }
                 }
                 Holder::Large(up_to) => {
                     let is_open = |entry: &InFlight| entry.proposed && entry.up_to == up_to;
@@ -472,7 +486,7 @@ impl WriteLock<'_> {
                 self.writer.lock.due.append(&mut self.writer.lock.writes);
                 Some(holder)
             }
-            other @ (Holder::None | Holder::Next(_) | Holder::Large(_)) => {
+            other @ (Holder::None | Holder::Next(_) | Holder::Large(_) | Holder::Move(_)) => {
                 self.writer.lock.holder = other;
                 None
             }

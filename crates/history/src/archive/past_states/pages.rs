@@ -31,7 +31,7 @@ const NEAR_PAGES_MIN: usize = 64;
 const LATE_PAGES_MAX: usize = 16_384;
 
 /// The verified pages of a past state. It may hold a snapshot of the present, so drop it soon.
-#[derive(Debug)]
+#[derive(Clone, Debug)]
 pub struct PastPages {
     pub(super) content: Arc<Content>,
     _base: Option<Arc<Mutex<Base>>>,
@@ -109,6 +109,15 @@ impl PastPages {
     /// Reads a page, and fails unless it has its hash.
     pub fn page(&self, page: PageNo, into: &mut [u8; PAGE_SIZE]) -> io::Result<()> {
         self.content.page(page, into)
+    }
+
+    /// Reads these pages, one after the other.
+    pub fn read_all(&self, pages: &[PageNo]) -> io::Result<Vec<u8>> {
+        let mut content = vec![[0; PAGE_SIZE]; pages.len()];
+        for (page, into) in pages.iter().zip(&mut content) {
+            self.page(*page, into)?;
+        }
+        Ok(content.into_flattened())
     }
 
     /// How many of its pages came from the history.

@@ -1,0 +1,247 @@
+//! Downloads a past state that another cell's history has.
+//!
+//! Only the pages that differ from the present travel. The hashes must give the checksum of the position, and each page must
+//! have its hash. So neither the other cell nor the network can yield another state.
+
+use std::fs::File;
+use std::os::unix::fs::FileExt;
+use std::path::{Path, PathBuf};
+use std::sync::atomic::Ordering;
+use std::sync::{Arc, Weak};
+
+use async_trait::async_trait;
+use bytes::Bytes;
+use tidemark_archive::State;
+use tidemark_engine::{Database, Options, page_hash};
+use tidemark_protocol::{DatabaseId, Failure, FailureKind, PAGE_SIZE, PageNo, Position};
+
+use super::pages::snapshot_of;
+use super::{PastPages, PastState, Wanted};
+use crate::archive::files::failed;
+use crate::archive::{Archive, HistoryError, disk_space};
+
+/// The most pages that a [`RemoteState`] is asked for at once: 4 MiB.
+pub const REMOTE_PAGES_MAX: usize = 1024;
+/// At most this many states are downloaded at a time. They do not take the permit to rebuild: two cells that ask each other
+/// would wait for each other.
+pub(super) const DOWNLOADS_MAX: usize = 2;
+
+/// A past state in the history of another cell. Each call has a deadline of its own.
+#[async_trait]
+pub trait RemoteState: Send + Sync + 'static {
+    /// Returns the local id under which that cell keeps the state, and its position.
+    fn key(&self) -> (DatabaseId, Position);
+
+    /// Returns the hash of each page, page 1 first.
+    async fn hashes(&self) -> Result<Vec<u64>, Failure>;
+
+    /// Returns the content of these pages, one after the other.
+    async fn pages(&self, pages: &[PageNo]) -> Result<Bytes, Failure>;
+}
+
+impl Archive {
+    /// Like [`Archive::past_pages`], for a state in another cell.
+    pub async fn remote_pages(
+        &self,
+        remote: &dyn RemoteState,
+        present: Weak<Database>,
+    ) -> Result<PastPages, HistoryError> {
+        let _permit = self.past_states.downloads.acquire().await;
+        self.download_state(remote, present).await
+    }
+
+    /// Like [`Archive::past_state`], for a state in another cell.
+    pub async fn remote_state(
+        self: &Arc<Self>,
+        remote: Box<dyn RemoteState>,
+        present: Weak<Database>,
+        options: Options,
+    ) -> Result<PastState, HistoryError> {
+        let (database, position) = remote.key();
+        let wanted = Wanted::new(database, position, None);
+        if let Some(state) = self.cached_state(&wanted).await {
+            return Ok(state);
+        }
+        let permit = Arc::clone(&self.past_states.downloads)
+            .acquire_owned()
+            .await;
+        // The last holder of the permit may have downloaded the same state.
+        if let Some(state) = self.cached_state(&wanted).await {
+            return Ok(state);
+        }
+        let archive = Arc::clone(self);
+        let downloading = tokio::spawn(async move {
+            let _permit = permit;
+            let pages = archive.download_state(&*remote, present).await?;
+            archive.open_past_state(database, pages, options).await
+        });
+        downloading.await.map_err(|_| HistoryError::Stopped)?
+    }
+
+    async fn download_state(
+        &self,
+        remote: &dyn RemoteState,
+        present: Weak<Database>,
+    ) -> Result<PastPages, HistoryError> {
+        let (database, position) = remote.key();
+        let hashes = remote.hashes().await.map_err(HistoryError::Remote)?;
+        if hashes.iter().fold(0, |sum, hash| sum ^ hash) != position.checksum.0 {
+            return Err(arrived_damaged("the table of hashes"));
+        }
+        let (root, path) = (self.root.clone(), self.scratch(database));
+        let begun = self.on_thread(move || {
+            let draft = Draft::create(&root, path, hashes)?;
+            draft.take_from(&present).map(|missing| (draft, missing))
+        });
+        let (mut draft, missing) = begun.await??;
+        for pages in missing.chunks(REMOTE_PAGES_MAX).map(<[_]>::to_vec) {
+            let content = remote.pages(&pages).await.map_err(HistoryError::Remote)?;
+            self.past_states
+                .progress
+                .fetch_add(pages.len() as u64, Ordering::Relaxed);
+            let added = self.on_thread(move || draft.add(&pages, &content).map(|()| draft));
+            draft = added.await??;
+        }
+        Ok(State::of_file(draft.path, draft.file, position, draft.hashes).into())
+    }
+}
+
+/// The file of a state that is being downloaded. It has no name.
+struct Draft {
+    path: PathBuf,
+    file: File,
+    hashes: Vec<u64>,
+}
+
+impl Draft {
+    fn create(root: &Path, path: PathBuf, hashes: Vec<u64>) -> Result<Self, HistoryError> {
+        disk_space::check(root, hashes.len() as u64 * PAGE_SIZE as u64)?;
+        let file = File::create_new(&path).map_err(|error| failed("create", &path, error))?;
+        std::fs::remove_file(&path).map_err(|error| failed("remove", &path, error))?;
+        Ok(Self { path, file, hashes })
+    }
+
+    /// Copies the pages that are the same in the present. Returns the others.
+    fn take_from(&self, present: &Weak<Database>) -> Result<Vec<PageNo>, HistoryError> {
+        let mut present = snapshot_of(present);
+        let known = present.as_ref().map(|(_, now)| now.known_hashes());
+        let known = known.into_iter().flatten().chain(std::iter::repeat(0));
+        let (mut missing, mut content) = (Vec::new(), [0; PAGE_SIZE]);
+        for (page, (then, now)) in (1..).map(PageNo).zip(self.hashes.iter().zip(known)) {
+            // This is the page with SQLite's lock bytes, which is never written.
+            if *then == 0 {
+                continue;
+            }
+            let same = present.as_mut().filter(|_| *then == now);
+            if same.is_some_and(|(_, now)| now.page(page, &mut content).is_ok()) {
+                self.write(page, &content)?;
+            } else {
+                missing.push(page);
+            }
+        }
+        Ok(missing)
+    }
+
+    fn add(&self, pages: &[PageNo], content: &[u8]) -> Result<(), HistoryError> {
+        let mut contents = content.as_chunks().0.iter();
+        for page in pages {
+            let hash = self.hashes[page.0 as usize - 1];
+            let content = contents.next().filter(|it| page_hash(*page, it) == hash);
+            self.write(
+                *page,
+                content.ok_or_else(|| arrived_damaged(&format!("page {page}")))?,
+            )?;
+        }
+        Ok(())
+    }
+
+    fn write(&self, page: PageNo, content: &[u8; PAGE_SIZE]) -> Result<(), HistoryError> {
+        let offset = (u64::from(page.0) - 1) * PAGE_SIZE as u64;
+        let written = self.file.write_all_at(content, offset);
+        Ok(written.map_err(|error| failed("write", &self.path, error))?)
+    }
+}
+
+fn arrived_damaged(what: &str) -> HistoryError {
+    let text = format!("{what} of the past state arrived damaged from another cell: try again");
+    HistoryError::Remote(Failure::new(FailureKind::Unavailable, text))
+}
+
+#[cfg(test)]
+mod tests {
+    #![allow(clippy::unwrap_used)]
+
+    use parking_lot::Mutex;
+
+    use super::*;
+    use crate::OpenDatabase;
+    use crate::test_voter::{INSERT, TABLE, Voter};
+
+    #[derive(Clone, Copy, PartialEq, Debug)]
+    enum Fault {
+        Hash,
+        Page,
+        Short,
+    }
+
+    struct OtherCell {
+        state: PastPages,
+        fault: Option<Fault>,
+        sent: Mutex<Vec<PageNo>>,
+    }
+
+    #[async_trait]
+    impl RemoteState for OtherCell {
+        fn key(&self) -> (DatabaseId, Position) {
+            (DatabaseId::from_bytes([7; 16]), self.state.position())
+        }
+
+        async fn hashes(&self) -> Result<Vec<u64>, Failure> {
+            let mut hashes = self.state.hashes().to_vec();
+            hashes[1] ^= u64::from(self.fault == Some(Fault::Hash));
+            Ok(hashes)
+        }
+
+        async fn pages(&self, pages: &[PageNo]) -> Result<Bytes, Failure> {
+            self.sent.lock().extend(pages);
+            let mut content = self.state.read_all(pages).unwrap();
+            content[200] ^= u8::from(self.fault == Some(Fault::Page));
+            content.truncate(content.len() - usize::from(self.fault == Some(Fault::Short)));
+            Ok(content.into())
+        }
+    }
+
+    #[tokio::test(flavor = "multi_thread")]
+    async fn only_pages_that_differ_travel_and_damage_is_refused() {
+        let home = tempfile::tempdir().unwrap();
+        let voter = Voter::start(home.path()).await;
+        let (archive, open) = (&voter.archive, voter.create(None).await);
+        voter.write(&open, TABLE).await;
+        let past = voter
+            .write(&open, "CREATE TABLE u AS SELECT zeroblob(100000)")
+            .await;
+        voter.write(&open, INSERT).await;
+        let mut other = OtherCell {
+            state: archive.past_pages(open.id(), past, None).await.unwrap(),
+            fault: None,
+            sent: Mutex::default(),
+        };
+        let all = Vec::from_iter((1..).map(PageNo).take(other.state.hashes().len()));
+        for (present, sent_max) in [
+            (Arc::downgrade(open.database()), 2),
+            (Weak::new(), all.len()),
+        ] {
+            let got = archive.remote_pages(&other, present).await.unwrap();
+            assert!(got.read_all(&all).unwrap() == other.state.read_all(&all).unwrap());
+            assert!(other.sent.lock().drain(..).count() <= sent_max);
+        }
+        for fault in [Fault::Hash, Fault::Page, Fault::Short] {
+            other.fault = Some(fault);
+            let error = archive.remote_pages(&other, Weak::new()).await.unwrap_err();
+            assert!(
+                error.to_string().contains("arrived damaged"),
+                "{fault:?}: {error}"
+            );
+        }
+    }
+}

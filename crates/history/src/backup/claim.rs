@@ -1,0 +1,135 @@
+//! Keeps two cells from sharing a prefix. A recovery reads all backups below a prefix as those of one cell.
+//!
+//! Each cell but the home writes its number into its stores before its first upload. Backups without a number are the home's,
+//! so a cluster of one cell writes and reads nothing here.
+
+use futures_util::{FutureExt, StreamExt};
+use object_store::ObjectStoreExt;
+use tidemark_protocol::placement::CellId;
+
+use super::object_names::{is_batch, part_of, says_complete};
+use super::{BackupError, BackupStore};
+
+/// This object has the number of the cell, in decimal digits. It is never encrypted.
+const CELL: &str = "cell-number";
+
+impl BackupStore {
+    /// Claims this store and those of jurisdictions for a cell. Fails if one of them is another cell's.
+    pub(super) async fn claim(&self, cell: CellId) -> Result<(), BackupError> {
+        let own = cell.to_string();
+        for store in self.all() {
+            let mut owner = store.owner().await?;
+            if owner.is_none() && cell != CellId::HOME {
+                match store
+                    .put(&store.root.clone().join(CELL), own.clone().into())
+                    .await
+                {
+                    Err(error) if error.already_exists() => owner = store.owner().await?,
+                    put => put?,
+                }
+            }
+            if let Some(cell) = owner.filter(|owner| *owner != own) {
+                return Err(store.taken_by(cell));
+            }
+        }
+        Ok(())
+    }
+
+    /// Fails if one of the stores has backups of the home. A new cell can ask this before it has a number.
+    pub(super) async fn check_not_of_home(&self) -> Result<(), BackupError> {
+        for store in self.all() {
+            let home = CellId::HOME.to_string();
+            if store.owner().await?.as_ref() == Some(&home) {
+                return Err(store.taken_by(home));
+            }
+        }
+        Ok(())
+    }
+
+    fn taken_by(&self, cell: String) -> BackupError {
+        let store = self.address.clone();
+        BackupError::OtherCell { store, cell }
+    }
+
+    async fn owner(&self) -> Result<Option<String>, BackupError> {
+        // This comes first, because another voter may write the number and begin its backup meanwhile.
+        let has_backup = self.has_backup().await?;
+        let path = self.root.clone().join(CELL);
+        let read = async {
+            match self.client.get(&path).await {
+                Err(object_store::Error::NotFound { .. }) => Ok(None),
+                found => found?.bytes().await.map(Some),
+            }
+        };
+        Ok(match self.with_timeout("read", CELL, read).await? {
+            Some(number) => Some(String::from_utf8_lossy(&number).into_owned()),
+            None => has_backup.then(|| CellId::HOME.to_string()),
+        })
+    }
+
+    /// Backups below a longer prefix do not count.
+    async fn has_backup(&self) -> Result<bool, BackupError> {
+        let mut listed = self.client.list(Some(&self.root));
+        loop {
+            let next = listed.next().map(Option::transpose);
+            let Some(object) = self.with_timeout("list", "", next).await? else {
+                return Ok(false);
+            };
+            let parts = object
+                .location
+                .prefix_match(&self.root)
+                .into_iter()
+                .flatten();
+            let name = Vec::from_iter(parts.skip(1).map(|part| part.as_ref().to_owned())).join("/");
+            if part_of(&name).is_some() || is_batch(&name) || says_complete(&name) {
+                return Ok(true);
+            }
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    #![allow(clippy::unwrap_used)]
+
+    use std::sync::Arc;
+
+    use object_store::memory::InMemory;
+
+    use super::*;
+
+    #[tokio::test]
+    async fn prefix_belongs_to_one_cell() {
+        let memory = Arc::new(InMemory::new());
+        let store = |prefix: &str| BackupStore::of(Arc::<InMemory>::clone(&memory), prefix.into());
+        let back_up = async |store: &BackupStore, cell| {
+            let own = store.within("voter");
+            own.claim(CellId(cell))
+                .await
+                .map_err(|error| error.to_string())?;
+            own.create("complete", "".into()).await.unwrap();
+            Ok::<_, String>(())
+        };
+        let (outer, inner) = (store("all"), store("all/weur"));
+        for _restart in 0..2 {
+            back_up(&inner, 1).await.unwrap();
+            back_up(&outer, 0).await.unwrap();
+        }
+        inner.check_not_of_home().await.unwrap();
+        outer.check_not_of_home().await.unwrap_err();
+        let mut with_eu = store("third");
+        with_eu.jurisdictions.insert("eu".to_owned(), inner.clone());
+        for (store, cell, owner) in [
+            (&outer, 1, 0),
+            (&inner, 0, 1),
+            (&inner, 2, 1),
+            (&with_eu, 2, 1),
+        ] {
+            let refused = back_up(store, cell).await.unwrap_err();
+            assert!(
+                refused.contains(&format!("backups of cell {owner}")),
+                "{refused}"
+            );
+        }
+    }
+}

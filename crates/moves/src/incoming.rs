@@ -1,0 +1,142 @@
+//! Collects the pages of one round at the target, and makes the record that leads to the source's position.
+
+use std::path::PathBuf;
+
+use bytes::Bytes;
+use tidemark_consensus::RequestTable;
+use tidemark_engine::{Database, Spill, page_hash};
+use tidemark_protocol::transaction::RECORD_BYTES_MAX;
+use tidemark_protocol::{
+    DatabaseId, Failure, FailureKind, PAGE_SIZE, PageNo, Position, Transaction, TransactionBuilder,
+    TransactionHeader,
+};
+use tidemark_replication::stream::SourceMessage;
+
+use crate::copies::unreadable;
+use crate::frame::malformed;
+
+/// The most pages that a database can have and still move. Its first round is one record.
+pub(crate) const PAGES_MAX: usize = RECORD_BYTES_MAX / (4 + PAGE_SIZE);
+/// A larger record is kept in a file.
+const IN_MEMORY_MAX: usize = 4 << 20;
+
+/// The pages that have come since the last commit. They outlast a broken answer, so the next one continues. All methods
+/// that change it block.
+#[derive(Debug)]
+pub(crate) struct Incoming {
+    database: DatabaseId,
+    directory: PathBuf,
+    /// The committed state of the copy.
+    pub(crate) base: Position,
+    /// The hashes of that state, with the pages that have come.
+    pub(crate) hashes: Vec<u64>,
+    pages: TransactionBuilder,
+    /// The position and the page count of the newest image.
+    image: Option<(Position, u32)>,
+}
+
+impl Incoming {
+    pub(crate) fn new(copy: &Database, directory: PathBuf) -> Result<Self, Failure> {
+        let mut snapshot = copy.snapshot().map_err(unreadable)?;
+        // A record needs a page, even if only the position has advanced.
+        let (mut pages, mut first) = (TransactionBuilder::new(), [0; PAGE_SIZE]);
+        snapshot.page(PageNo(1), &mut first).map_err(unreadable)?;
+        pages.push(PageNo(1), &first);
+        Ok(Self {
+            database: copy.id(),
+            directory,
+            base: snapshot.position(),
+            hashes: snapshot.known_hashes(),
+            pages,
+            image: None,
+        })
+    }
+
+    /// Takes one message of an image.
+    pub(crate) fn take(&mut self, message: &Bytes) -> Result<(), Failure> {
+        let message = SourceMessage::decode(message).map_err(malformed)?;
+        if let SourceMessage::ImageBegin {
+            position,
+            page_count,
+            ..
+        } = message
+        {
+            check_size(page_count)?;
+            self.image = Some((position, page_count));
+        } else if let SourceMessage::Pages { pages, .. } = message {
+            pages
+                .iter()
+                .try_for_each(|(page, image)| self.add(page, image))?;
+        }
+        Ok(())
+    }
+
+    fn add(&mut self, page: PageNo, image: &[u8; PAGE_SIZE]) -> Result<(), Failure> {
+        check_size(page.0)?;
+        if self.pages.is_in_memory() && self.pages.byte_count() > IN_MEMORY_MAX {
+            let file = Spill::new(&self.directory).map_err(no_room)?;
+            self.pages.keep_in(Box::new(file)).map_err(no_room)?;
+        }
+        match page {
+            PageNo(1) => self.pages.replace(0, image),
+            _ => self.pages.try_push(page, image).map_err(no_room)?,
+        }
+        let number = page.0 as usize;
+        self.hashes.resize(self.hashes.len().max(number), 0);
+        self.hashes[number - 1] = page_hash(page, image);
+        Ok(())
+    }
+
+    /// Returns the record, or `None` if the copy is at the image's position already.
+    ///
+    /// It checks what every voter checks after the commit. A record that failed there would damage all their copies.
+    pub(crate) fn finish(
+        self,
+        requests: &[u8],
+        now_ms: u64,
+    ) -> Result<Option<Transaction>, Failure> {
+        let (next, pages_after) = self.image.ok_or_else(|| malformed("it has no image"))?;
+        let hashes = self.hashes.iter().take(pages_after as usize);
+        if hashes.fold(0, |sum, hash| sum ^ hash) != next.checksum.0 {
+            return Err(malformed(format!("its pages are not those of {next}")));
+        }
+        if next == self.base {
+            return Ok(None);
+        }
+        if self.base.reached(&next) {
+            return Err(malformed(format!(
+                "it leads from {} back to {next}",
+                self.base
+            )));
+        }
+        RequestTable::decode(requests).ok_or_else(|| malformed("it has no request table"))?;
+        let header = TransactionHeader {
+            database: self.database,
+            base: self.base,
+            next,
+            request: None,
+            proposed_at_ms: now_ms,
+            pages_after,
+        };
+        self.pages
+            .finish_with(header, requests)
+            .map(Some)
+            .map_err(no_room)
+    }
+}
+
+pub(crate) fn check_size(pages: u32) -> Result<(), Failure> {
+    if pages as usize <= PAGES_MAX {
+        return Ok(());
+    }
+    let text = format!(
+        "the database has more than {} bytes, which is the most that can move: export it and import it in parts",
+        PAGES_MAX * PAGE_SIZE
+    );
+    Err(Failure::new(FailureKind::TooLarge, text))
+}
+
+fn no_room(error: impl std::fmt::Display) -> Failure {
+    let text = format!("the target cannot keep the pages: {error}");
+    Failure::new(FailureKind::TooLarge, text)
+}

@@ -1,0 +1,158 @@
+//! Carries a question to the leader of another cell, and its answer back.
+
+use std::fmt::Debug;
+use std::sync::Arc;
+use std::time::Duration;
+
+use async_trait::async_trait;
+use axum::Router;
+use axum::extract::Request;
+use axum::http::Method;
+use axum::response::{IntoResponse, Response};
+use axum::routing::post;
+use bytes::Bytes;
+use futures_util::{StreamExt, TryStreamExt, stream};
+use tidemark_cells::moves_table::MoveRow;
+use tidemark_directory::{Directory, not_leader, refusal};
+use tidemark_host::Deadline;
+use tidemark_net::{ClusterSecret, unauthorized};
+use tidemark_protocol::{CellId, Failure};
+use tokio::sync::mpsc;
+use tokio::time::timeout;
+
+use crate::frame::{self, ALIVE_EVERY, Body, Frames, Kind, SILENCE_MAX, malformed};
+use crate::incoming::PAGES_MAX;
+use crate::message::{Answer, Ask, Question, from_frame, to_frame};
+use crate::moves::{Leader, Moves, unavailable};
+
+const PATH: &str = "/tidemark/v1/cell/moves";
+const QUESTION_BYTES_MAX: usize = PAGES_MAX * 8 + (64 << 10);
+/// The slowest link on which a question arrives in time.
+const BYTES_PER_MS_MIN: u64 = 100;
+/// How many frames of an answer wait in memory.
+const FRAMES_MAX: usize = 4;
+/// How long a frame waits for a cell that does not read.
+const SEND_WAIT: Duration = Duration::from_secs(60);
+
+/// The way to the other cells.
+#[async_trait]
+pub(crate) trait Link: Debug + Send + Sync {
+    async fn ask(&self, cell: CellId, question: Bytes) -> Result<Body, Failure>;
+}
+
+#[async_trait]
+impl Link for Directory {
+    async fn ask(&self, cell: CellId, question: Bytes) -> Result<Body, Failure> {
+        let deadline = time_for(question.len());
+        let answer = self
+            .send(cell, Method::POST, PATH, question, deadline)
+            .await?;
+        let pieces = axum::body::Body::new(answer.into_body()).into_data_stream();
+        Ok(pieces.map_err(malformed).boxed())
+    }
+}
+
+fn time_for(bytes: usize) -> Deadline {
+    Deadline::after(SILENCE_MAX + Duration::from_millis(bytes as u64 / BYTES_PER_MS_MIN))
+}
+
+/// Where the frames of an answer go.
+pub(crate) struct Output(pub(crate) mpsc::Sender<Bytes>);
+
+impl Output {
+    pub(crate) async fn send(&self, frame: Bytes) -> Result<(), Failure> {
+        let sent = self.0.send_timeout(frame, SEND_WAIT).await;
+        sent.map_err(|_| unavailable("the other cell does not take the answer"))
+    }
+
+    pub(crate) async fn answer(&self, answer: &Answer) -> Result<(), Failure> {
+        self.send(to_frame(answer)).await
+    }
+}
+
+impl Moves {
+    /// Returns the route at which other cells ask.
+    pub fn routes(self: &Arc<Self>, secret: ClusterSecret) -> Router {
+        let moves = Arc::clone(self);
+        let serve = move |request: Request| async move {
+            if secret.admit(request.headers()).is_none() {
+                return unauthorized();
+            }
+            moves.serve(request).await.unwrap_or_else(refusal)
+        };
+        Router::new().route(PATH, post(serve))
+    }
+
+    async fn serve(self: Arc<Self>, request: Request) -> Result<Response, Failure> {
+        let body = axum::body::to_bytes(request.into_body(), QUESTION_BYTES_MAX);
+        let body = time_for(QUESTION_BYTES_MAX).timeout(body).await;
+        let question = Question::decode(&body.map_err(malformed)?.map_err(malformed)?)?;
+        Ok(match self.answer(question).await {
+            Some(body) => axum::body::Body::from_stream(body).into_response(),
+            None => not_leader(self.voter.other_leader()),
+        })
+    }
+
+    /// Returns `None` unless this node leads the cell that is asked.
+    pub(crate) async fn answer(self: &Arc<Self>, question: Question) -> Option<Body> {
+        let leader = self.leader()?;
+        self.cells().ok().filter(|cells| cells.own == question.to)?;
+        // A leader that is cut off from its voters must make the other cell look for the next one.
+        leader.confirm().await.ok()?;
+        let (frames, receiver) = mpsc::channel(FRAMES_MAX);
+        // A task of its own, because a decision must reach its outcome even if the connection breaks.
+        tokio::spawn(async move {
+            let output = Output(frames);
+            let answered = leader.while_leading(leader.dispatch(question, &output));
+            if let Some(Err(Failure {
+                message: reason, ..
+            })) = answered.await
+            {
+                // The other cell asks again, whether or not it gets this.
+                let _ = output.answer(&Answer::Failed { reason }).await;
+            }
+        });
+        let frames = stream::unfold(receiver, |mut receiver| async move {
+            let next = timeout(ALIVE_EVERY, receiver.recv()).await;
+            let frame = next.unwrap_or_else(|_| Some(frame::encode(Kind::Alive, &[])))?;
+            Some((Ok(frame), receiver))
+        });
+        Some(frames.boxed())
+    }
+
+    /// Returns the answer, and the frames that follow it.
+    pub(crate) async fn ask(&self, question: &Question) -> Result<(Answer, Frames), Failure> {
+        let mut frames = Frames::new(self.link.ask(question.to, question.encode()).await?);
+        Ok((from_frame(&frames.next().await?)?, frames))
+    }
+
+    /// Asks a question whose answer has no pages.
+    pub(crate) async fn ask_briefly(&self, row: &MoveRow, ask: Ask) -> Result<Answer, Failure> {
+        let question = Question {
+            to: row.cell,
+            attempt: row.target,
+            ask,
+            hashes: Vec::new(),
+        };
+        let (answer, frames) = self.ask(&question).await?;
+        frames.end().await;
+        Ok(answer)
+    }
+}
+
+impl Leader {
+    async fn dispatch(&self, question: Question, output: &Output) -> Result<(), Failure> {
+        let Question {
+            attempt, hashes, ..
+        } = question;
+        let answer = match question.ask {
+            Ask::Offer { from, entry } => self.on_offer(attempt, from, &entry).await?,
+            Ask::State => self.verdict(attempt).await?,
+            Ask::Pages { base, wish } => {
+                return self.on_pages(attempt, base, hashes, wish, output).await;
+            }
+            Ask::Done { position } => self.on_done(attempt, position).await?,
+        };
+        output.answer(&answer).await
+    }
+}

@@ -1,0 +1,124 @@
+//! What the leaders of two cells ask and answer about a move. Every question is safe to repeat.
+
+use bytes::{Bytes, BytesMut};
+use serde::de::DeserializeOwned;
+use serde::{Deserialize, Serialize};
+use tidemark_protocol::catalogue::EpochEnd;
+use tidemark_protocol::{CatalogueEntry, CellId, DatabaseId, Failure, FailureKind, Position};
+
+use crate::frame::{self, Kind, malformed};
+
+/// A question about one attempt.
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub struct Question {
+    /// The cell that must answer. Another one would not know the attempt, and refuse it.
+    pub(crate) to: CellId,
+    /// The local id at the target.
+    pub(crate) attempt: DatabaseId,
+    pub(crate) ask: Ask,
+    /// The hashes of the target's pages, with [`Ask::Pages`].
+    #[serde(skip)]
+    pub(crate) hashes: Vec<u64>,
+}
+
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub(crate) enum Ask {
+    /// The source offers a database. All other questions are the target's.
+    Offer { from: CellId, entry: CatalogueEntry },
+    /// Is the attempt decided?
+    State,
+    /// The copy is committed at `base`.
+    Pages { base: Position, wish: Wish },
+    /// The target serves the database, from this state on.
+    Done { position: Position },
+}
+
+/// What the target wants of an attempt that is not decided.
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub(crate) enum Wish {
+    More,
+    Finish,
+    Cancel { reason: String },
+}
+
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub(crate) enum Answer {
+    /// The target has the attempt on record. `problem` is why it makes no progress.
+    Accepted {
+        problem: Option<String>,
+    },
+    /// The source still owns the database. Pages follow if they were asked for.
+    Undecided,
+    /// The last pages follow if they were asked for.
+    Given(Belongings),
+    Refused {
+        reason: String,
+    },
+    /// The source has no copy any more.
+    Deleted,
+    /// Nothing is known. It may also come in place of pages.
+    Failed {
+        reason: String,
+    },
+}
+
+/// What the source's catalogue has about a database, and the offer may have lacked.
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub(crate) struct Belongings {
+    pub(crate) replicated: bool,
+    pub(crate) epoch_ends: Vec<EpochEnd>,
+}
+
+impl Question {
+    pub fn encode(&self) -> Bytes {
+        let hashes: Vec<u8> = self.hashes.iter().flat_map(|it| it.to_le_bytes()).collect();
+        [to_frame(self), frame::encode(Kind::Hashes, &hashes)]
+            .concat()
+            .into()
+    }
+
+    pub fn decode(bytes: &[u8]) -> Result<Self, Failure> {
+        let mut rest = BytesMut::from(bytes);
+        let frames = (frame::decode(&mut rest)?, frame::decode(&mut rest)?);
+        let (Some(message), Some((Kind::Hashes, hashes))) = frames else {
+            return Err(malformed("it lacks a frame"));
+        };
+        let (hashes, odd) = hashes.as_chunks();
+        if !(odd.is_empty() && rest.is_empty()) {
+            return Err(malformed("it has bytes left over"));
+        }
+        let hashes = hashes.iter().copied().map(u64::from_le_bytes).collect();
+        Ok(Self {
+            hashes,
+            ..from_frame(&message)?
+        })
+    }
+}
+
+pub(crate) fn to_frame(message: &impl Serialize) -> Bytes {
+    let json = serde_json::to_vec(message).expect("it has no map, and no float");
+    frame::encode(Kind::Message, &json)
+}
+
+pub(crate) fn from_frame<T: DeserializeOwned>((kind, json): &(Kind, Bytes)) -> Result<T, Failure> {
+    if *kind != Kind::Message {
+        return Err(malformed(format!(
+            "it has a frame of kind {} out of place",
+            *kind as u8
+        )));
+    }
+    serde_json::from_slice(json).map_err(malformed)
+}
+
+impl Answer {
+    /// Returns the failure of a question that cannot use this answer.
+    pub(crate) fn into_failure(self) -> Failure {
+        let Self::Failed { reason } = self else {
+            return malformed("it does not fit the question");
+        };
+        Failure::new(FailureKind::Unavailable, reason)
+    }
+}

@@ -1,0 +1,248 @@
+//! The history of a database across moves and undeletions.
+//!
+//! History does not travel. A [`Stay`] is the part that one cell recorded under one local id. The owner follows the stays
+//! backwards until it finds the one that has a moment, and then asks that cell.
+//!
+//! - A move hands over at one position. The target answers for that state and all later ones. Its earlier states are steps of
+//!   the copy, at the wrong times, and are never used.
+//! - A stay that has ended never changes. So a question may be lost, repeated, or answered by a deposed leader.
+//! - Pages from another cell must give the checksum of the position. A time is resolved only from recorded transactions: a
+//!   history that has expired, or ends before the handover, gives an error.
+//!
+//! In a cluster of one cell, only undeletions end a stay, and nothing is sent.
+
+mod deleted;
+mod remote;
+mod stays;
+
+use async_trait::async_trait;
+use tidemark_cells::Voter;
+use tidemark_directory::Directory;
+use tidemark_history::{PastState, RemoteState};
+use tidemark_host::{Deadline, timestamp};
+use tidemark_protocol::node::{DeletedDatabase, HistoryEntry, HistoryQuery};
+use tidemark_protocol::placement::CellId;
+use tidemark_protocol::{
+    Bookmark, BookmarkKey, CatalogueEntry, Failure, FailureKind, Position, ShortBookmark,
+};
+
+pub use self::remote::routes;
+use self::remote::{Question, StateElsewhere};
+pub use self::stays::{Arrival, End, Stay};
+use self::stays::{Before, Records};
+
+/// What one voter's history answers, for itself and for other cells.
+#[async_trait]
+pub trait CellHistory: Send + Sync + 'static {
+    /// Returns the voter that keeps it.
+    fn voter(&self) -> &dyn Voter;
+
+    /// Returns what that voter knows of the cells.
+    fn directory(&self) -> &std::sync::Arc<Directory>;
+
+    /// Returns the state that was the newest at a time.
+    async fn position_at(&self, stay: &Stay, time_ms: u64) -> Result<Position, Failure>;
+
+    /// Returns the state with this epoch and sequence number.
+    async fn position_of(&self, stay: &Stay, short: ShortBookmark) -> Result<Position, Failure>;
+
+    /// Lists the transactions from the stay's arrival up to `until`, newest first. It ignores the moment in `query`.
+    async fn transactions(
+        &self,
+        stay: &Stay,
+        until: Option<Position>,
+        query: HistoryQuery,
+    ) -> Result<Vec<HistoryEntry>, Failure>;
+
+    /// Returns the number of a state's pages, without rebuilding it.
+    async fn size(&self, state: &FoundState) -> Result<u32, Failure>;
+
+    /// Rebuilds a state, or takes it from the cache.
+    async fn rebuild(&self, state: &FoundState) -> Result<PastState, Failure>;
+
+    /// Lists the databases that were deleted in this cell, or those of one name.
+    async fn deleted_here(&self, name: Option<&str>) -> Result<Vec<DeletedDatabase>, Failure>;
+}
+
+/// A state of a database, and where it is kept.
+#[derive(Clone, PartialEq, Eq, Debug, serde::Serialize, serde::Deserialize)]
+pub struct FoundState {
+    pub stay: Stay,
+    pub position: Position,
+}
+
+impl FoundState {
+    pub fn bookmark(&self, key: &BookmarkKey) -> Bookmark {
+        Bookmark::issue(key, self.stay.uuid, self.position)
+    }
+}
+
+/// One request's search through the histories of all cells.
+pub struct Search<'h> {
+    history: &'h dyn CellHistory,
+    own: CellId,
+    deadline: Deadline,
+    records: Records,
+}
+
+impl std::fmt::Debug for Search<'_> {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.debug_struct("Search")
+            .field("own", &self.own)
+            .finish_non_exhaustive()
+    }
+}
+
+impl<'h> Search<'h> {
+    pub fn new(history: &'h dyn CellHistory, deadline: Deadline) -> Self {
+        let cells = history.directory().cells();
+        Self {
+            history,
+            own: cells.map_or(CellId::HOME, |cells| cells.own),
+            deadline,
+            records: Records::default(),
+        }
+    }
+
+    /// Finds the state that was the newest at a time.
+    pub async fn at_time(
+        &mut self,
+        entry: &CatalogueEntry,
+        time_ms: u64,
+    ) -> Result<FoundState, Failure> {
+        let mut stay = self.present(entry).await?;
+        let mut last = stay.clone();
+        while time_ms < stay.began_ms() {
+            stay = match self.before(&stay).await? {
+                Before::Stay(earlier) => earlier,
+                Before::Lost(failure) => return Err(failure),
+                Before::Nothing => {
+                    let (time, uuid, created) = (timestamp(time_ms), entry.uuid, stay.created_at);
+                    let text = format!(
+                        "the state at {time} does not exist: database {uuid} was made at {created}"
+                    );
+                    return Err(Failure::new(FailureKind::BadRequest, text));
+                }
+            };
+            if stay.end == End::Deleted {
+                last = stay.clone();
+            }
+        }
+        let position = match stay.only_state() {
+            Some(only) => only,
+            None if stay.cell == self.own => self.history.position_at(&stay, time_ms).await?,
+            None => {
+                self.ask(&stay, Question::Time(stay.clone(), time_ms))
+                    .await?
+            }
+        };
+        self.locate(last, stay.within(position)).await
+    }
+
+    /// Finds the state of a bookmark, which may be of a former UUID.
+    pub async fn at_bookmark(
+        &mut self,
+        entry: &CatalogueEntry,
+        bookmark: Bookmark,
+        key: &BookmarkKey,
+    ) -> Result<FoundState, Failure> {
+        let mut stay = self.present(entry).await?;
+        let error = match bookmark.verify(key, entry.uuid) {
+            Ok(position) => return self.locate(stay, position).await,
+            Err(error) => error,
+        };
+        while let Before::Stay(earlier) = self.before(&stay).await? {
+            if let Ok(position) = bookmark.verify(key, earlier.uuid) {
+                return self.locate(earlier, position).await;
+            }
+            stay = earlier;
+        }
+        Err(Failure::new(FailureKind::BadBookmark, error.to_string()))
+    }
+
+    /// Finds the state of a short bookmark. Former UUIDs are not searched, because each counted its transactions from 1.
+    pub async fn at_short(
+        &mut self,
+        entry: &CatalogueEntry,
+        short: ShortBookmark,
+    ) -> Result<FoundState, Failure> {
+        let present = self.present(entry).await?;
+        let stay = self.stay_with(present, short).await?;
+        let position = match stay.first().filter(|first| short == (*first).into()) {
+            Some(first) => first,
+            None if stay.cell == self.own => self.history.position_of(&stay, short).await?,
+            None => {
+                self.ask(&stay, Question::Short(stay.clone(), short.epoch, short.seq))
+                    .await?
+            }
+        };
+        Ok(FoundState { stay, position })
+    }
+
+    /// Lists the transactions that led to a state, newest first. The list leaves out what no cell keeps any more, and follows
+    /// no move from before `horizon_ms`. It fails if a cell is away.
+    pub async fn transactions(
+        &mut self,
+        entry: &CatalogueEntry,
+        until: FoundState,
+        mut query: HistoryQuery,
+        horizon_ms: u64,
+    ) -> Result<Vec<HistoryEntry>, Failure> {
+        let (mut stay, mut until) = (until.stay, Some(until.position));
+        let mut all = Vec::new();
+        while query.limit > 0 {
+            let mut listed = if stay.only_state().is_some() || self.is_removed(stay.cell) {
+                Vec::new()
+            } else if stay.cell == self.own {
+                self.history.transactions(&stay, until, query).await?
+            } else {
+                let question = Question::Transactions {
+                    stay: stay.clone(),
+                    until,
+                    schema_only: query.schema_only,
+                    limit: query.limit,
+                };
+                self.ask(&stay, question).await?
+            };
+            for transaction in &mut listed {
+                transaction.before_undelete = stay.uuid != entry.uuid;
+            }
+            query.limit = query.limit.saturating_sub(listed.len());
+            all.append(&mut listed);
+            if query.limit == 0 || stay.arrival.is_some_and(|it| it.at_ms < horizon_ms) {
+                break;
+            }
+            match self.before(&stay).await? {
+                Before::Stay(earlier) => (until, stay) = (earlier.last(), earlier),
+                Before::Lost(_) | Before::Nothing => break,
+            }
+        }
+        Ok(all)
+    }
+
+    /// Returns the source of a state's pages, unless this cell has them.
+    pub fn elsewhere(&self, state: &FoundState) -> Result<Option<Box<dyn RemoteState>>, Failure> {
+        if state.stay.cell == self.own {
+            return Ok(None);
+        }
+        self.check_not_removed(&state.stay)?;
+        Ok(Some(Box::new(StateElsewhere::new(self, state.clone()))))
+    }
+
+    /// Finds the newest stay that has a position, from `last` backwards.
+    async fn locate(&mut self, last: Stay, position: Position) -> Result<FoundState, Failure> {
+        let stay = self.stay_with(last, position.into()).await?;
+        Ok(FoundState { stay, position })
+    }
+
+    async fn stay_with(&mut self, mut stay: Stay, state: ShortBookmark) -> Result<Stay, Failure> {
+        while stay.first().is_some_and(|first| state < first.into()) {
+            stay = match self.before(&stay).await? {
+                Before::Stay(earlier) => earlier,
+                Before::Lost(failure) => return Err(failure),
+                Before::Nothing => unreachable!("a stay that began with a move is not the first"),
+            };
+        }
+        Ok(stay)
+    }
+}

@@ -1,0 +1,239 @@
+//! Follows a database back through the cells, by their records of moves and undeletions.
+//!
+//! Both cells of a move have its row. A cell gives all its rows of a UUID at once, so a search asks each cell once however
+//! often the database was there.
+
+use std::collections::BTreeMap;
+
+use serde::{Deserialize, Serialize};
+use tidemark_cells::moves_table::{self, RowState};
+use tidemark_cells::{Voter, text};
+use tidemark_protocol::placement::{CellId, CellState};
+use tidemark_protocol::{CatalogueEntry, DatabaseId, Failure, FailureKind, Moment, Position};
+
+use super::Search;
+use super::remote::Question;
+
+/// The time that a database spent in one cell under one local id.
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub struct Stay {
+    pub cell: CellId,
+    /// The local id, under which that cell keeps this part of the history.
+    pub id: DatabaseId,
+    /// The UUID that the database had.
+    pub uuid: DatabaseId,
+    /// When it got that UUID, in ISO 8601.
+    pub created_at: String,
+    /// This is `None` for the first stay of a UUID.
+    pub arrival: Option<Arrival>,
+    pub end: End,
+}
+
+/// The move with which a stay began.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub struct Arrival {
+    /// The source cell.
+    pub from: CellId,
+    /// The local id there.
+    pub source: DatabaseId,
+    /// The state that was handed over.
+    pub position: Position,
+    /// A time between the last write at the source and the first at the target, in milliseconds since 1970.
+    pub at_ms: u64,
+}
+
+/// How a stay ended.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum End {
+    /// The database is still there.
+    Open,
+    /// It moved away in this state.
+    Moved(Position),
+    /// It was deleted, and later undeleted under a new UUID.
+    Deleted,
+}
+
+impl Stay {
+    /// The state in which the database arrived.
+    pub fn first(&self) -> Option<Position> {
+        self.arrival.map(|arrival| arrival.position)
+    }
+
+    /// The state in which it moved away.
+    pub fn last(&self) -> Option<Position> {
+        match self.end {
+            End::Moved(last) => Some(last),
+            End::Open | End::Deleted => None,
+        }
+    }
+
+    /// The state of a database that left as it came.
+    pub(super) fn only_state(&self) -> Option<Position> {
+        self.first().filter(|first| self.last() == Some(*first))
+    }
+
+    /// Replaces a step of the copy by the state that was handed over. The clocks of two leaders may differ.
+    pub(super) fn within(&self, found: Position) -> Position {
+        self.first()
+            .filter(|first| !found.reached(first))
+            .unwrap_or(found)
+    }
+
+    pub(super) fn began_ms(&self) -> u64 {
+        let created_ms = || self.created_at.parse::<Moment>().ok()?.time_ms(0);
+        self.arrival
+            .map(|it| it.at_ms)
+            .or_else(created_ms)
+            .unwrap_or(0)
+    }
+}
+
+/// What came before a stay.
+pub(super) enum Before {
+    Stay(Stay),
+    /// The database was created.
+    Nothing,
+    /// No cell knows any more. The failure says why.
+    Lost(Failure),
+}
+
+/// What cells have on record about some UUIDs.
+#[derive(Debug, Default, Serialize, Deserialize)]
+pub(super) struct Records {
+    /// By the local id at the target.
+    arrivals: BTreeMap<DatabaseId, Arrival>,
+    /// The stay that ended with a deletion, without its arrival, by the UUID under which the database came back.
+    deleted: BTreeMap<DatabaseId, Stay>,
+}
+
+impl Records {
+    /// Reads what the voter's own cell knows.
+    pub(super) async fn read(voter: &dyn Voter, uuid: DatabaseId) -> Result<Self, Failure> {
+        let (own, former) = {
+            let unread = || Failure::new(FailureKind::Unavailable, "the catalogue is not read yet");
+            let catalogue = voter.catalogue().ok_or_else(unread)?;
+            let former = catalogue.former(uuid).next().cloned();
+            (catalogue.cells().map(|cells| cells.own), former)
+        };
+        let mut records = Self::default();
+        if let Some(former) = former {
+            let moved = moves_table::arrival(voter, former.uuid).await?;
+            let stay = Stay {
+                cell: own.unwrap_or(CellId::HOME),
+                id: former.uuid,
+                uuid: moved.map_or(former.uuid, |row| row.uuid),
+                created_at: former.created_at,
+                arrival: None,
+                end: End::Deleted,
+            };
+            records.deleted.insert(uuid, stay);
+        }
+        let Some(own) = own else {
+            return Ok(records);
+        };
+        let decided = "uuid = ? AND +state IN ('given', 'open', 'done')";
+        for row in moves_table::select(voter, decided, [text(uuid)]).await? {
+            let arrival = row.position.map(|position| Arrival {
+                from: if row.state == RowState::Given {
+                    own
+                } else {
+                    row.cell
+                },
+                source: row.source,
+                position,
+                at_ms: row.at_ms,
+            });
+            records.arrivals.extend(arrival.map(|it| (row.target, it)));
+        }
+        Ok(records)
+    }
+}
+
+impl Search<'_> {
+    /// Returns the stay of a database that this cell owns.
+    pub async fn present(&mut self, entry: &CatalogueEntry) -> Result<Stay, Failure> {
+        let stay = Stay {
+            cell: self.own,
+            id: entry.id,
+            uuid: entry.uuid,
+            created_at: entry.created_at.clone(),
+            arrival: None,
+            end: End::Open,
+        };
+        self.with_arrival(stay).await?
+    }
+
+    pub(super) async fn before(&mut self, stay: &Stay) -> Result<Before, Failure> {
+        let earlier = if let Some(arrival) = stay.arrival {
+            Stay {
+                cell: arrival.from,
+                id: arrival.source,
+                arrival: None,
+                end: End::Moved(arrival.position),
+                ..stay.clone()
+            }
+        } else {
+            if let Err(removed) = self.check_not_removed(stay) {
+                return Ok(Before::Lost(removed));
+            }
+            self.fetch_records(stay).await?;
+            match self.records.deleted.get(&stay.uuid) {
+                Some(deleted) => deleted.clone(),
+                None => return Ok(Before::Nothing),
+            }
+        };
+        Ok(self
+            .with_arrival(earlier)
+            .await?
+            .map_or_else(Before::Lost, Before::Stay))
+    }
+
+    /// The inner failure says that the arrival is no longer on record. Without it the stay's history must not be used.
+    async fn with_arrival(&mut self, stay: Stay) -> Result<Result<Stay, Failure>, Failure> {
+        if stay.id == stay.uuid {
+            return Ok(Ok(stay));
+        }
+        if !self.records.arrivals.contains_key(&stay.id) {
+            if let Err(removed) = self.check_not_removed(&stay) {
+                return Ok(Err(removed));
+            }
+            self.fetch_records(&stay).await?;
+        }
+        Ok(match self.records.arrivals.get(&stay.id).copied() {
+            None => Err(not_kept(&stay, "which no longer keeps that history")),
+            arrival => Ok(Stay { arrival, ..stay }),
+        })
+    }
+
+    async fn fetch_records(&mut self, stay: &Stay) -> Result<(), Failure> {
+        let fetched = match stay.cell == self.own {
+            true => Records::read(self.history.voter(), stay.uuid).await?,
+            false => self.ask(stay, Question::Records(stay.uuid)).await?,
+        };
+        self.records.arrivals.extend(fetched.arrivals);
+        self.records.deleted.extend(fetched.deleted);
+        Ok(())
+    }
+
+    pub(super) fn is_removed(&self, cell: CellId) -> bool {
+        let state = || Some(self.history.directory().cells()?.all.get(&cell)?.state);
+        state() == Some(CellState::Removed)
+    }
+
+    pub(super) fn check_not_removed(&self, stay: &Stay) -> Result<(), Failure> {
+        match self.is_removed(stay.cell) {
+            true => Err(not_kept(stay, "which was removed from the cluster")),
+            false => Ok(()),
+        }
+    }
+}
+
+fn not_kept(stay: &Stay, reason: &str) -> Failure {
+    let Stay { uuid, cell, .. } = stay;
+    let text = format!(
+        "that state of database {uuid} is from before its move out of cell {cell}, {reason}. Choose a later state, or get it \
+         from a backup with `tidemark restore --database {uuid}`"
+    );
+    Failure::new(FailureKind::BadRequest, text)
+}

@@ -1,0 +1,303 @@
+//! The source's side of a move: it offers the database, answers the target's questions, and decides.
+
+use std::time::Duration;
+
+use fail::fail_point;
+use tidemark_cells::moves_table::{self, MoveRow, RowState};
+use tidemark_protocol::placement::CellState;
+use tidemark_protocol::{DatabaseId, Failure, FailureKind, PAGE_SIZE, Position, Seq};
+use tidemark_replication::ImageSender;
+use tidemark_replication::stream::SourceMessage;
+use tokio::time::{Instant, sleep, timeout};
+
+use crate::copies::{Held, unreadable};
+use crate::frame::{self, Kind};
+use crate::incoming::PAGES_MAX;
+use crate::link::Output;
+use crate::message::{Answer, Ask, Belongings, Wish};
+use crate::moves::{ASK_EVERY, Leader, Stage, not_leading, pauses, unavailable};
+use crate::{sabotage, statements};
+
+/// The most pages that the target may lack at the decision. Writers wait until it has them.
+pub(crate) const LAST_PAGES_MAX: usize = (8 << 20) / PAGE_SIZE;
+/// How long one question waits for the writer. It is longer than an open transaction may keep others waiting.
+const WRITER_WAIT: Duration = Duration::from_secs(60);
+
+impl Leader {
+    /// Step 1. It repeats while the attempt is undecided, which also tells the source of the target's problems.
+    pub(crate) async fn offer(&self, row: &MoveRow) -> Result<(), Failure> {
+        let Some(entry) = self.entry(row.source).filter(|it| it.is_visible()) else {
+            return self.refuse(row.target, statements::DELETED).await;
+        };
+        if self.state_of(row.cell) == Some(CellState::Removed) {
+            let reason = format!("cell {} was removed", row.cell);
+            return self.refuse(row.target, &reason).await;
+        }
+        let from = self.cells()?.own;
+        match self.ask_briefly(row, Ask::Offer { from, entry }).await? {
+            Answer::Accepted { problem } => self.note(row.target, |progress| {
+                progress.stage = progress.stage.max(Stage::Accepted);
+                progress.problem = problem;
+            }),
+            Answer::Refused { reason } => return self.refuse(row.target, &reason).await,
+            other @ (Answer::Undecided
+            | Answer::Given(_)
+            | Answer::Deleted
+            | Answer::Failed { .. }) => {
+                return Err(other.into_failure());
+            }
+        }
+        sleep(ASK_EVERY).await;
+        Ok(())
+    }
+
+    /// Decides that the database stays, unless the attempt is decided.
+    pub(crate) async fn refuse(&self, attempt: DatabaseId, reason: &str) -> Result<(), Failure> {
+        fail_point!("moves::before_refuse");
+        self.write(moves_table::refuse(attempt, reason, self.now_ms()))
+            .await?;
+        fail_point!("moves::after_refuse");
+        Ok(())
+    }
+
+    /// Returns what is committed about an attempt.
+    pub(crate) async fn verdict(&self, attempt: DatabaseId) -> Result<Answer, Failure> {
+        let row = self.row(attempt).await?;
+        // A later leader may know an attempt that this one does not.
+        self.confirm().await?;
+        match row {
+            Some(row) if row.state == RowState::Leaving => Ok(Answer::Undecided),
+            Some(row) if row.state == RowState::Given => {
+                if self.entry(row.source).is_some_and(|it| it.is_visible()) {
+                    // Until the catalogue in memory hides it, this node answers strong reads and freshness probes.
+                    self.refresh().await?;
+                }
+                self.belongings(&row).map(Answer::Given)
+            }
+            // An attempt without a row can never be given, because it is offered only after that row is committed.
+            row => {
+                let unknown = || "the source has no record of the move".to_owned();
+                let reason = row.and_then(|row| row.reason).unwrap_or_else(unknown);
+                Ok(Answer::Refused { reason })
+            }
+        }
+    }
+
+    fn belongings(&self, row: &MoveRow) -> Result<Belongings, Failure> {
+        let catalogue = self.voter.catalogue().ok_or_else(not_leading)?;
+        let entry = catalogue.get(row.source);
+        let entry = entry.ok_or_else(|| {
+            unavailable("the source has deleted its copy, because the move was done")
+        })?;
+        Ok(Belongings {
+            replicated: entry.replicated,
+            epoch_ends: catalogue.epoch_ends(row.source),
+        })
+    }
+
+    /// Steps 2 to 5. The target's copy is committed at `base`, and has pages with the hashes `theirs`.
+    pub(crate) async fn on_pages(
+        &self,
+        attempt: DatabaseId,
+        base: Position,
+        theirs: Vec<u64>,
+        wish: Wish,
+        output: &Output,
+    ) -> Result<(), Failure> {
+        let Some(row) = self.row(attempt).await? else {
+            return output.answer(&self.verdict(attempt).await?).await;
+        };
+        if row.state == RowState::Leaving {
+            if let Wish::Cancel { reason } = &wish {
+                self.refuse(attempt, reason).await?;
+            } else if let Some(reason) = self.obstacle(&row, base).await? {
+                self.refuse(attempt, &reason).await?;
+            } else if wish == Wish::Finish {
+                self.finish(&row, base, &theirs, output).await?;
+            }
+        }
+        let verdict = self.verdict(attempt).await?;
+        output.answer(&verdict).await?;
+        if matches!(verdict, Answer::Refused { .. }) {
+            return Ok(());
+        }
+        let is_last = verdict != Answer::Undecided;
+        self.send_pages(&row, base, theirs, is_last, output).await
+    }
+
+    /// Returns why an undecided attempt cannot succeed.
+    async fn obstacle(&self, row: &MoveRow, base: Position) -> Result<Option<String>, Failure> {
+        let (Some(entry), cell) = (self.entry(row.source), row.cell) else {
+            return Ok(Some(statements::DELETED.to_owned()));
+        };
+        if let Some(name) = &entry.jurisdiction {
+            let cells = self.cells()?;
+            if !cells
+                .all
+                .get(&cell)
+                .is_some_and(|it| it.allows(Some(name), &self.regions))
+            {
+                return Ok(Some(format!(
+                    "cell {cell} has a voter outside jurisdiction '{name}'"
+                )));
+            }
+        }
+        // The copy may then have requests of lost writes, or be in a later epoch than the pages that it needs.
+        let now = self.copies.open(row.source).await?.position();
+        let is_recovered = base.seq != Seq::ZERO && now.is_some_and(|now| now.epoch != base.epoch);
+        Ok(is_recovered
+            .then(|| "one of the cells was recovered during the move: ask for it again".to_owned()))
+    }
+
+    /// Steps 3 and 4. It decides nothing if the target lacks too much.
+    async fn finish(
+        &self,
+        row: &MoveRow,
+        base: Position,
+        theirs: &[u64],
+        output: &Output,
+    ) -> Result<(), Failure> {
+        let busy = || unavailable("a long write, such as an import, has yet to end");
+        let held = tokio::select! {
+            biased;
+            // Without a target that listens, the database would have no owner for a while.
+            _ = timeout(WRITER_WAIT, output.0.closed()) => return Err(busy()),
+            held = self.copies.hold(self.term, row.source) => held?,
+        };
+        let same = held
+            .hashes
+            .iter()
+            .zip(theirs)
+            .filter(|(a, b)| a == b)
+            .count();
+        if held.hashes.len() - same > LAST_PAGES_MAX {
+            return Ok(());
+        }
+        if held.hashes.len() > PAGES_MAX {
+            // The target cancels when it sees the size.
+            return Ok(());
+        }
+        if sabotage::answers_early() || sabotage::releases_in_doubt() {
+            return self.finish_wrongly(row, held, base, theirs, output).await;
+        }
+        let since = Instant::now();
+        let decided = self.decide(row, &held).await;
+        self.metrics
+            .hold_seconds
+            .observe(since.elapsed().as_secs_f64());
+        decided
+    }
+
+    /// Step 4. It returns only when the outcome is known, and the catalogue in memory has it.
+    async fn decide(&self, row: &MoveRow, held: &Held) -> Result<(), Failure> {
+        let (mut backoff, mut may_be_proposed) = (pauses(), false);
+        held.hold.set_in_doubt(true);
+        fail_point!("moves::before_give");
+        let decided = loop {
+            match self
+                .write(statements::give(row, held.position, self.now_ms()))
+                .await
+            {
+                Err(error) if may_be_proposed || error.kind == FailureKind::Unknown => {
+                    tracing::warn!(database = %row.uuid, %error, "writes wait for the decision of a move");
+                    may_be_proposed = true;
+                    sleep(backoff.pause()).await;
+                }
+                decided => break decided,
+            }
+        };
+        fail_point!("moves::after_give");
+        held.hold.set_in_doubt(false);
+        decided
+    }
+
+    /// For [`sabotage`]: sends the last pages, and continues to serve for a while.
+    async fn finish_wrongly(
+        &self,
+        row: &MoveRow,
+        held: Held,
+        base: Position,
+        theirs: &[u64],
+        output: &Output,
+    ) -> Result<(), Failure> {
+        output.answer(&Answer::Given(self.belongings(row)?)).await?;
+        self.send_pages(row, base, theirs.to_vec(), true, output)
+            .await?;
+        let _hold = Some(held.hold).filter(|_| !sabotage::releases_in_doubt());
+        sleep(ASK_EVERY).await;
+        self.write(statements::give(row, held.position, self.now_ms()))
+            .await
+    }
+
+    /// Sends the pages of the newest state that the target lacks, and then the requests that led there.
+    async fn send_pages(
+        &self,
+        row: &MoveRow,
+        base: Position,
+        theirs: Vec<u64>,
+        is_last: bool,
+        output: &Output,
+    ) -> Result<(), Failure> {
+        self.note(row.target, |progress| {
+            progress.stage = Stage::Copying;
+            progress.bytes = (theirs.len() * PAGE_SIZE) as u64;
+        });
+        let (mut sender, mut next) = (ImageSender::new(self.term, theirs, !is_last), base);
+        loop {
+            // The files are held for one step only, so that a slow target delays no deletion or repair.
+            let copy = self.copies.open(row.source).await?;
+            let stepped;
+            (stepped, sender) = self.blocking(move || (sender.step(&copy), sender)).await?;
+            let messages = stepped.map_err(unreadable)?.unwrap_or_default();
+            for message in &messages {
+                output
+                    .send(frame::encode(Kind::Image, &message.encode()))
+                    .await?;
+                if let SourceMessage::ImageBegin { position, .. } = message {
+                    next = *position;
+                } else if let SourceMessage::Pages { pages, .. } = message {
+                    self.metrics.sent_bytes.inc_by(pages.bytes() as u64);
+                    self.note(row.target, |progress| {
+                        progress.bytes += pages.bytes() as u64
+                    });
+                }
+            }
+            if let Some(SourceMessage::ImageEnd { .. }) = messages.last() {
+                break;
+            }
+            if !is_last && self.verdict(row.target).await? != Answer::Undecided {
+                return Err(unavailable("the move was decided meanwhile"));
+            }
+        }
+        // The table is read after the image, so it has every request of the image.
+        let table = self.copies.requests(row.source).await?;
+        let from = if sabotage::leaves_requests() {
+            next
+        } else {
+            base
+        };
+        let encode = move || frame::encode(Kind::Requests, &table.encode_between(from, next));
+        output.send(self.blocking(encode).await?).await
+    }
+
+    /// Step 7.
+    pub(crate) async fn on_done(
+        &self,
+        attempt: DatabaseId,
+        opened: Position,
+    ) -> Result<Answer, Failure> {
+        let row = self.row(attempt).await?;
+        if let Some(row) = row.filter(|row| row.state == RowState::Given)
+            && self.entry(row.source).is_some()
+        {
+            let mut statements = self.copies.record_removal(row.source).await?;
+            statements.extend(statements::delete_given(&row, opened));
+            fail_point!("moves::before_delete");
+            self.write(statements).await?;
+            fail_point!("moves::after_delete");
+            tracing::info!(database = %row.uuid, name = row.name, to = %row.cell, "a database has left");
+        }
+        self.confirm().await?;
+        Ok(Answer::Deleted)
+    }
+}

@@ -1,0 +1,273 @@
+//! The target's side of a move: it asks, and commits what the source answers. It never decides.
+
+use fail::fail_point;
+use tidemark_cells::moves_table::{self, MoveRow, RowState};
+use tidemark_protocol::placement::CellState;
+use tidemark_protocol::{CatalogueEntry, CellId, DatabaseId, Failure, FailureKind, Position};
+use tokio::sync::SemaphorePermit;
+use tokio::time::sleep;
+
+use crate::frame::{Frames, Kind};
+use crate::incoming::Incoming;
+use crate::message::{Answer, Ask, Belongings, Question, Wish, from_frame};
+use crate::moves::{ASK_EVERY, Leader, Stage, unavailable};
+use crate::{sabotage, statements};
+
+/// After a round of at most this size, another one would not shorten the wait of the writers.
+const SHORT_BYTES_MAX: usize = 128 << 10;
+/// How often the source may find that too much is left, before the move is cancelled.
+const FINISHES_MAX: u32 = 10;
+
+impl Leader {
+    /// Step 1.
+    pub(crate) async fn on_offer(
+        &self,
+        attempt: DatabaseId,
+        from: CellId,
+        entry: &CatalogueEntry,
+    ) -> Result<Answer, Failure> {
+        let own = self.cells()?.own;
+        let refused = |why: &str| {
+            let reason = format!("cell {own} does not take database '{}': {why}", entry.name);
+            Ok(Answer::Refused { reason })
+        };
+        match self.row(attempt).await? {
+            Some(row) if row.state == RowState::Dropped => {
+                return refused(&row.reason.unwrap_or_default());
+            }
+            Some(_) => {
+                let problem = self.progress_of(attempt).problem;
+                return Ok(Answer::Accepted { problem });
+            }
+            None => {}
+        }
+        if self
+            .state_of(own)
+            .is_some_and(|state| state != CellState::Open)
+        {
+            return refused("it is closed to new databases");
+        }
+        if self
+            .voter
+            .catalogue()
+            .is_some_and(|it| it.find(&entry.name).is_some())
+        {
+            return refused("it has a database of that name");
+        }
+        let statements = statements::accept(attempt, from, entry, self.now_ms());
+        fail_point!("moves::before_accept");
+        let written = match &entry.jurisdiction {
+            Some(name) => self.copies.write_within(self.term, name, statements).await,
+            None => self.write(statements).await,
+        };
+        fail_point!("moves::after_accept");
+        match written {
+            Err(failure) if failure.kind == FailureKind::BadRequest => refused(&failure.message),
+            written => written.map(|()| Answer::Accepted { problem: None }),
+        }
+    }
+
+    /// Step 6.
+    async fn open(
+        &self,
+        row: &MoveRow,
+        at: Position,
+        belongings: &Belongings,
+    ) -> Result<(), Failure> {
+        fail_point!("moves::before_open");
+        self.write(statements::open(row, at, belongings, self.now_ms()))
+            .await?;
+        fail_point!("moves::after_open");
+        self.metrics.arrived.inc();
+        tracing::info!(database = %row.uuid, name = row.name, from = %row.cell, %at, "a database has arrived");
+        Ok(())
+    }
+
+    /// Step 7.
+    pub(crate) async fn say_done(&self, row: &MoveRow) -> Result<(), Failure> {
+        let has_source = self.state_of(row.cell) != Some(CellState::Removed);
+        if let Some(position) = row.position.filter(|_| has_source) {
+            let answer = self.ask_briefly(row, Ask::Done { position }).await?;
+            if answer != Answer::Deleted {
+                return Err(answer.into_failure());
+            }
+        }
+        fail_point!("moves::before_done");
+        self.write(statements::done(row.target)).await
+    }
+
+    async fn drop_copy(&self, row: &MoveRow, reason: &str) -> Result<(), Failure> {
+        let mut statements = self.copies.record_removal(row.target).await?;
+        statements.extend(moves_table::drop_copy(row.target, reason, self.now_ms()));
+        fail_point!("moves::before_drop");
+        self.write(statements).await?;
+        fail_point!("moves::after_drop");
+        tracing::info!(database = %row.uuid, name = row.name, reason, "a move has ended without effect");
+        Ok(())
+    }
+}
+
+/// What one leader remembers of an attempt that it copies. Its successor begins with a new one.
+pub(crate) struct Arrival<'a> {
+    leader: &'a Leader,
+    turn: Option<SemaphorePermit<'a>>,
+    incoming: Option<Incoming>,
+    wish: Wish,
+    last_round_bytes: usize,
+    finishes: u32,
+}
+
+impl<'a> Arrival<'a> {
+    pub(crate) fn new(leader: &'a Leader) -> Self {
+        Self {
+            leader,
+            turn: None,
+            incoming: None,
+            wish: Wish::More,
+            last_round_bytes: usize::MAX,
+            finishes: 0,
+        }
+    }
+
+    /// Asks the source once, and acts on its answer.
+    pub(crate) async fn step(&mut self, row: &MoveRow) -> Result<(), Failure> {
+        if self.turn.is_none() {
+            self.wait_for_turn(row).await?;
+        }
+        let Err(failure) = self.round(row).await else {
+            return Ok(());
+        };
+        // A source that is away must not block the moves from other cells.
+        self.turn = None;
+        if failure.kind == FailureKind::TooLarge {
+            let reason = failure.message.clone();
+            (self.wish, self.incoming) = (Wish::Cancel { reason }, None);
+        }
+        Err(failure)
+    }
+
+    /// A decided attempt needs no turn. If it is given, its writers are waiting.
+    async fn wait_for_turn(&mut self, row: &MoveRow) -> Result<(), Failure> {
+        let leader = self.leader;
+        let decided = async {
+            while leader.ask_briefly(row, Ask::State).await? == Answer::Undecided {
+                sleep(ASK_EVERY).await;
+            }
+            Ok(())
+        };
+        tokio::select! {
+            biased;
+            turn = leader.copying.acquire() => self.turn = turn.ok(),
+            decided = decided => return decided,
+        }
+        Ok(())
+    }
+
+    /// Step 2, or steps 3 and 6.
+    async fn round(&mut self, row: &MoveRow) -> Result<(), Failure> {
+        let (leader, attempt) = (self.leader, row.target);
+        let question = self.question(row).await?;
+        if self.wish == Wish::Finish {
+            leader.note(attempt, |progress| {
+                progress.stage = progress.stage.max(Stage::Finishing)
+            });
+        }
+        let (answer, frames) = leader.ask(&question).await?;
+        if self.wish == Wish::Finish && sabotage::drops_unrefused() {
+            return leader.drop_copy(row, "the source did not answer").await;
+        }
+        let (stage, given) = match answer {
+            Answer::Undecided if self.turn.is_none() => return Ok(()),
+            Answer::Undecided => (Stage::Copying, None),
+            Answer::Given(belongings) => (Stage::Given, Some(belongings)),
+            Answer::Refused { reason } => return leader.drop_copy(row, &reason).await,
+            other @ (Answer::Accepted { .. } | Answer::Deleted | Answer::Failed { .. }) => {
+                return Err(other.into_failure());
+            }
+        };
+        leader.note(attempt, |progress| progress.stage = stage);
+        let (at, bytes) = self.commit_pages(attempt, frames).await?;
+        leader.note(attempt, |progress| progress.problem = None);
+        match given {
+            Some(belongings) => leader.open(row, at, &belongings).await?,
+            None => self.choose_wish(bytes),
+        }
+        Ok(())
+    }
+
+    async fn question(&mut self, row: &MoveRow) -> Result<Question, Failure> {
+        let incoming = self.take_incoming(row.target).await?;
+        let Incoming { base, hashes, .. } = self.incoming.insert(incoming);
+        Ok(Question {
+            to: row.cell,
+            attempt: row.target,
+            ask: Ask::Pages {
+                base: *base,
+                wish: self.wish.clone(),
+            },
+            hashes: hashes.clone(),
+        })
+    }
+
+    async fn take_incoming(&mut self, attempt: DatabaseId) -> Result<Incoming, Failure> {
+        if let Some(incoming) = self.incoming.take() {
+            return Ok(incoming);
+        }
+        let copies = &self.leader.copies;
+        let (copy, directory) = (copies.open(attempt).await?, copies.directory(attempt));
+        self.leader
+            .blocking(move || Incoming::new(&copy, directory))
+            .await?
+    }
+
+    /// Receives the pages and the requests, and commits them. Returns the position of the copy, and the size of the record.
+    async fn commit_pages(
+        &mut self,
+        attempt: DatabaseId,
+        mut frames: Frames,
+    ) -> Result<(Position, usize), Failure> {
+        let leader = self.leader;
+        let requests = loop {
+            let message = match frames.next().await? {
+                (Kind::Image, message) => message,
+                (Kind::Requests, requests) => break requests,
+                other => return Err(from_frame::<Answer>(&other)?.into_failure()),
+            };
+            let mut incoming = self.take_incoming(attempt).await?;
+            let take = move || incoming.take(&message).map(|()| incoming);
+            self.incoming = Some(leader.blocking(take).await??);
+        };
+        frames.end().await;
+        let (incoming, now_ms) = (self.take_incoming(attempt).await?, leader.now_ms());
+        let (mut next, mut bytes) = (incoming.base, 0);
+        if let Some(record) = leader
+            .blocking(move || incoming.finish(&requests, now_ms))
+            .await??
+        {
+            (next, bytes) = (record.header().next, record.encoded().len());
+            fail_point!("moves::before_pages");
+            leader.copies.commit(leader.term, record).await?;
+            fail_point!("moves::after_pages");
+        }
+        // An earlier record whose outcome was unknown may have come first.
+        if leader.copies.open(attempt).await?.position() != Some(next) {
+            return Err(unavailable(format!("the copy has not reached {next}")));
+        }
+        Ok((next, bytes))
+    }
+
+    fn choose_wish(&mut self, round_bytes: usize) {
+        self.finishes += u32::from(self.wish == Wish::Finish);
+        let before = std::mem::replace(&mut self.last_round_bytes, round_bytes);
+        self.wish = if self.finishes >= FINISHES_MAX {
+            let reason = "the database changes faster than the target copies it: move it when it is less busy";
+            Wish::Cancel {
+                reason: reason.to_owned(),
+            }
+        } else if round_bytes <= SHORT_BYTES_MAX || round_bytes > before - before / 4 {
+            Wish::Finish
+        } else {
+            Wish::More
+        };
+    }
+}

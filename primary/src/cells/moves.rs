@@ -1,0 +1,97 @@
+//! This voter's databases, as a move sees them.
+
+use std::path::PathBuf;
+use std::sync::Arc;
+
+use async_trait::async_trait;
+use tidemark_consensus::{Command, Proposed, TableSnapshot};
+use tidemark_engine::Database;
+use tidemark_moves::{Copies, Held};
+use tidemark_protocol::{DatabaseId, Failure, FailureKind, Statement, Term, Transaction};
+use tokio::sync::oneshot;
+
+use crate::catalogue::is_pending;
+use crate::failures::{no_database, shut_down, unknown};
+use crate::history::PastStates;
+use crate::membership::Membership;
+use crate::pipeline::{DatabaseHandle, WriterHold};
+
+#[derive(Debug)]
+pub(crate) struct VoterCopies {
+    pub(crate) history: Arc<PastStates>,
+    pub(crate) membership: Arc<Membership>,
+}
+
+impl VoterCopies {
+    async fn handle(&self, database: DatabaseId) -> Result<Arc<DatabaseHandle>, Failure> {
+        let catalogue = || self.history.catalogue.require();
+        catalogue()?
+            .get(database)
+            .ok_or_else(|| no_database(database))?;
+        let handle = self.history.databases.handle(database).await?;
+        handle.caught_up().await?;
+        match is_pending(&*catalogue()?, &handle) {
+            true => Err(Failure::unfilled(database)),
+            false => Ok(handle),
+        }
+    }
+}
+
+#[async_trait]
+impl Copies for VoterCopies {
+    async fn open(&self, database: DatabaseId) -> Result<Arc<Database>, Failure> {
+        Ok(Arc::clone(self.handle(database).await?.database()))
+    }
+
+    fn directory(&self, database: DatabaseId) -> PathBuf {
+        self.history.databases.directory(database)
+    }
+
+    async fn requests(&self, database: DatabaseId) -> Result<TableSnapshot, Failure> {
+        let handle = self.handle(database).await?;
+        handle
+            .with_requests(|table| table.snapshot())
+            .await
+            .ok_or_else(shut_down)
+    }
+
+    async fn hold(&self, term: Term, database: DatabaseId) -> Result<Held, Failure> {
+        WriterHold::take(self.handle(database).await?, term).await
+    }
+
+    /// The writer gets the record like that of another leader.
+    async fn commit(&self, term: Term, record: Transaction) -> Result<(), Failure> {
+        let (done, outcome) = oneshot::channel();
+        // The caller may be gone.
+        let done = |outcome| drop(done.send(outcome));
+        self.history
+            .consensus
+            .propose(term, Command::Transaction(record), done);
+        match outcome.await.unwrap_or(Proposed::Unknown) {
+            Proposed::Committed { .. } => Ok(()),
+            Proposed::Refused(why) => Err(Failure::new(FailureKind::Unavailable, why.to_string())),
+            Proposed::Unknown => Err(unknown(None, "contact with the log was lost")),
+        }
+    }
+
+    async fn write_within(
+        &self,
+        term: Term,
+        jurisdiction: &str,
+        statements: Vec<Statement>,
+    ) -> Result<(), Failure> {
+        let _placement = self
+            .membership
+            .check_jurisdiction(jurisdiction, term)
+            .await?;
+        self.history.catalogue.write(statements, None, term).await?;
+        self.history.catalogue.refresh_after_write().await
+    }
+
+    async fn record_removal(&self, database: DatabaseId) -> Result<Vec<Statement>, Failure> {
+        if let Some(archive) = &self.history.archive {
+            archive.sync_database(database).await;
+        }
+        Ok(Vec::new())
+    }
+}

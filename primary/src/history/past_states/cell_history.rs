@@ -1,0 +1,103 @@
+//! Answers from this voter's archive for one stay of a database. [`tidemark_moves::past`] chooses the stay.
+
+use std::sync::Arc;
+
+use async_trait::async_trait;
+use tidemark_cells::Voter;
+use tidemark_directory::Directory;
+use tidemark_history::{Gap, PastState};
+use tidemark_host::timestamp;
+use tidemark_moves::past::{CellHistory, End, FoundState, Stay};
+use tidemark_protocol::node::{DeletedDatabase, HistoryEntry, HistoryQuery};
+use tidemark_protocol::{Failure, Position, Seq, ShortBookmark};
+
+use super::{FailureContext, PastStates, present_position};
+
+impl PastStates {
+    pub(super) fn failures_of(&self, stay: &Stay) -> Result<FailureContext, Failure> {
+        Ok(self.failures(&*self.catalogue.require()?, stay.uuid))
+    }
+}
+
+#[async_trait]
+impl CellHistory for PastStates {
+    fn voter(&self) -> &dyn Voter {
+        &*self.catalogue
+    }
+
+    fn directory(&self) -> &Arc<Directory> {
+        &self.catalogue.directory
+    }
+
+    async fn position_at(&self, stay: &Stay, time_ms: u64) -> Result<Position, Failure> {
+        let (archive, failures) = (self.archive()?, self.failures_of(stay)?);
+        let (since_ms, last) = if stay.end == End::Open {
+            let (since_ms, handle) = (archive.since_ms(), self.databases.handle(stay.id).await?);
+            handle.caught_up().await?;
+            (since_ms, Some(present_position(&handle)?))
+        } else {
+            // A history that has expired must not pass for that of an idle database.
+            (u64::MAX, stay.last())
+        };
+        let what = format!("the state at {}", timestamp(time_ms));
+        let found = archive.position_at(stay.id, time_ms, since_ms, last).await;
+        let found = found.map_err(|error| failures.failure(&what, error))?;
+        let position = found.map_err(|kept| failures.not_kept(&what, &kept))?;
+        if position.seq != Seq::ZERO {
+            return Ok(position);
+        }
+        // A branch had its first state from the moment it was made, though the transaction came later.
+        let origin = self.origin(stay.id).await?;
+        Ok(origin.map_or(position, |origin| origin.first()))
+    }
+
+    async fn position_of(&self, stay: &Stay, short: ShortBookmark) -> Result<Position, Failure> {
+        let (failures, what) = (self.failures_of(stay)?, format!("the state {short}"));
+        let found = self
+            .archive()?
+            .read(stay.id, move |it| it.find_short(short));
+        let found = found
+            .await
+            .map_err(|error| failures.failure(&what, error))?;
+        found.ok_or_else(|| failures.not_kept(&what, &Gap::default()))
+    }
+
+    async fn transactions(
+        &self,
+        stay: &Stay,
+        until: Option<Position>,
+        query: HistoryQuery,
+    ) -> Result<Vec<HistoryEntry>, Failure> {
+        let Some(archive) = &self.archive else {
+            return Ok(Vec::new());
+        };
+        let failures = self.failures_of(stay)?;
+        let commits = archive.commits(stay.id, (stay.first(), until), query).await;
+        let commits = commits.map_err(|error| failures.failure("the transactions", error))?;
+        let entries = commits.into_iter().map(|commit| HistoryEntry {
+            time: timestamp(commit.point.clock_ms),
+            bookmark: failures.bookmark(commit.point.position),
+            previous_bookmark: failures.bookmark(commit.base),
+            pages: commit.pages.len().try_into().unwrap_or(u32::MAX),
+            before_undelete: false,
+            schema: commit.schema,
+        });
+        Ok(entries.collect())
+    }
+
+    async fn size(&self, state: &FoundState) -> Result<u32, Failure> {
+        let (archive, position) = (self.archive()?, state.position);
+        let count = archive.read(state.stay.id, move |it| it.page_count(position));
+        self.explained(state, count.await)
+    }
+
+    async fn rebuild(&self, state: &FoundState) -> Result<PastState, Failure> {
+        let (archive, options) = (self.archive()?, self.config.engine.clone());
+        let rebuilt = archive.past_state(state.stay.id, state.position, None, options);
+        self.explained(state, self.watch(rebuilt).await?)
+    }
+
+    async fn deleted_here(&self, name: Option<&str>) -> Result<Vec<DeletedDatabase>, Failure> {
+        self.list_deleted_as(name).await
+    }
+}

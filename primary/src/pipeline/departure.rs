@@ -1,0 +1,154 @@
+//! Stops the writes of a database that moves to another cell.
+//!
+//! 1. The move takes the write lock, once all earlier writes are committed. Later writes wait.
+//! 2. From the proposal of the decision to its outcome, the database is *in doubt*. If the move ends without that outcome,
+//!    no write runs for the rest of the term.
+//! 3. Once the catalogue shows the database as given, the waiting writes fail as if it were deleted.
+//!
+//! The marks of 2 and 3 are not in the writer, because a database that sleeps or is repaired gets a new one.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+
+use parking_lot::Mutex;
+use tidemark_moves::{Held, Hold};
+use tidemark_protocol::{DatabaseId, Failure, Position, Term};
+use tokio::sync::oneshot;
+
+use super::handle::DatabaseHandle;
+use super::writer::Writer;
+use crate::failures::{no_database, not_leading, shut_down};
+use crate::sabotage;
+
+/// The databases of this node that are given to another cell, or may be.
+#[derive(Debug, Default)]
+pub(crate) struct Departures {
+    /// Whether `marks` has any. Every write reads this.
+    any: AtomicBool,
+    marks: Mutex<Marks>,
+}
+
+#[derive(Debug, Default)]
+struct Marks {
+    given: BTreeSet<DatabaseId>,
+    in_doubt: BTreeMap<DatabaseId, Term>,
+}
+
+impl Departures {
+    pub(crate) fn set_given(&self, given: BTreeSet<DatabaseId>) {
+        self.change(|marks| marks.given = given);
+    }
+
+    /// Fails if a write that was admitted in `term` must not run.
+    pub(super) fn check(&self, database: DatabaseId, term: Term) -> Result<(), Failure> {
+        if !self.any.load(Ordering::Acquire) {
+            return Ok(());
+        }
+        let marks = self.marks.lock();
+        if marks.given.contains(&database) && !sabotage::writes_after_a_move() {
+            return Err(no_database(database));
+        }
+        match marks.in_doubt.get(&database) == Some(&term) {
+            true => Err(not_leading()),
+            false => Ok(()),
+        }
+    }
+
+    fn change(&self, change: impl FnOnce(&mut Marks)) {
+        let mut marks = self.marks.lock();
+        change(&mut marks);
+        let any = !(marks.given.is_empty() && marks.in_doubt.is_empty());
+        self.any.store(any, Ordering::Release);
+    }
+}
+
+/// The writer's side of a [`WriterHold`].
+#[derive(Debug)]
+pub(crate) struct HoldRequest {
+    term: Term,
+    granted: Option<oneshot::Sender<Result<State, Failure>>>,
+    /// It closes when the hold ends.
+    wanted: oneshot::Sender<()>,
+}
+
+/// The position at which a writer is held, and the hashes of its pages.
+type State = (Position, Vec<u64>);
+
+impl HoldRequest {
+    /// Grants the hold once no proposal is in flight. Returns whether it keeps the lock.
+    pub(super) fn advance(&mut self, writer: &mut Writer) -> bool {
+        writer.propose_batch();
+        let is_settled = !writer.stalled && writer.in_flight.is_empty();
+        if let Some(granted) = self.granted.take_if(|_| is_settled) {
+            let position = writer.owner.position().ok_or_else(not_leading);
+            let held = writer.may_run(self.term).and(position);
+            // The caller may be gone.
+            let _ = granted.send(held.map(|at| (at, writer.owner.page_hashes())));
+        }
+        !self.wanted.is_closed()
+    }
+}
+
+/// Keeps writes waiting until it is dropped. It has no time limit of its own.
+#[derive(Debug)]
+pub(crate) struct WriterHold {
+    handle: Arc<DatabaseHandle>,
+    term: Term,
+    wanted: oneshot::Receiver<()>,
+}
+
+impl WriterHold {
+    /// Step 1. It queues like a write, so an open transaction or an import ends first. The caller sets the deadline.
+    pub(crate) async fn take(handle: Arc<DatabaseHandle>, term: Term) -> Result<Held, Failure> {
+        let ((granted, held), (sender, wanted)) = (oneshot::channel(), oneshot::channel());
+        let request = HoldRequest {
+            term,
+            granted: Some(granted),
+            wanted: sender,
+        };
+        let job = move |writer: &mut Writer| writer.write_lock().hold_for_move(request);
+        handle.post(move |writer| writer.write_lock().when_free(job));
+        let hold = Box::new(Self {
+            handle,
+            term,
+            wanted,
+        });
+        let (position, hashes) = held.await.map_err(|_| shut_down())??;
+        Ok(Held {
+            hold,
+            position,
+            hashes,
+        })
+    }
+}
+
+impl Hold for WriterHold {
+    /// Step 2.
+    fn set_in_doubt(&self, is_in_doubt: bool) {
+        let (database, term) = (self.handle.id(), self.term);
+        self.handle.context.departures.change(|marks| {
+            let stays = |id, since| since > term || (since == term && id != database);
+            marks.in_doubt.retain(|id, since| stays(*id, *since));
+            if is_in_doubt {
+                marks.in_doubt.entry(database).or_insert(term);
+            }
+        });
+    }
+}
+
+impl Drop for WriterHold {
+    fn drop(&mut self) {
+        self.wanted.close();
+        // The lock advances after every job.
+        self.handle.post(|_| {});
+    }
+}
+
+impl DatabaseHandle {
+    /// Ends what clients have open on a database that was given away, and wakes the reads that wait for a newer state.
+    pub(crate) fn dismiss_readers(&self) {
+        self.read_transactions.end_all();
+        self.notify_readers();
+    }
+}
