@@ -4,11 +4,13 @@ use std::time::Duration;
 
 use reqwest::Method;
 use reqwest::header::HeaderMap;
+use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 use tidemark_protocol::FailureKind;
 use tidemark_protocol::contract::{DEADLINE_MAX, LONG_WORK_MAX, Past};
 use tidemark_protocol::d1::{BranchBody, CreateBody, Envelope, ReadReplication, ReplicationMode};
 use tidemark_protocol::node::{NodeStatus, Verification};
+use tidemark_protocol::placement::CellId;
 
 use crate::client::{Client, path_segment};
 use crate::error::Error;
@@ -34,9 +36,12 @@ pub struct DatabaseInfo {
     /// Its tables. A list leaves it out.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub num_tables: Option<u64>,
-    /// Region of its primary. A list leaves it out.
+    /// The region in which it takes writes. A list has it only in a cluster of several cells.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub running_in_region: Option<String>,
+    /// Its cell, in a cluster of several.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub cell: Option<CellId>,
     /// Whether replicas hold it. A list leaves it out.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub read_replication: Option<ReadReplication>,
@@ -64,10 +69,17 @@ impl NewDatabase {
         })
     }
 
-    /// Where the primary would best be.
+    /// The region in which it should take writes. Without a cell there, the cluster chooses another, and the answer names it.
     #[must_use]
     pub fn location_hint(mut self, hint: impl Into<String>) -> Self {
         self.0.primary_location_hint = Some(hint.into());
+        self
+    }
+
+    /// The cell that must take it. This overrides the location hint.
+    #[must_use]
+    pub fn cell(mut self, cell: CellId) -> Self {
+        self.0.cell = Some(cell);
         self
     }
 
@@ -161,13 +173,13 @@ impl Client {
         self.make(path, &body, LONG_WORK_MAX).await
     }
 
-    async fn make(
+    pub(crate) async fn make<T: DeserializeOwned>(
         &self,
         path: String,
-        database: &impl Serialize,
+        body: &impl Serialize,
         deadline: Duration,
-    ) -> Result<DatabaseInfo, Error> {
-        let body = serde_json::to_vec(database)
+    ) -> Result<T, Error> {
+        let body = serde_json::to_vec(body)
             .map_err(|error| Error::config(format!("write request: {error}")))?;
         let mut call = self.plain(Method::POST, path, Effect::Possible);
         call.body = Some(body.into());

@@ -82,6 +82,11 @@
 //! Sessions keep what they promise meanwhile, as their bookmark goes along. An address that leads nowhere, or to a different
 //! node, is not used and gets no token.
 //!
+//! # Placement
+//!
+//! In a cluster of several cells, [`NewDatabase`] chooses where a database takes its writes, and [`Client::move_database`]
+//! changes that while it is in use.
+//!
 //! # Operating a cluster
 //!
 //! A [`NodeClient`] checks health, reads the audit trail, revokes tokens, changes the cell, and runs imports and exports.
@@ -106,6 +111,7 @@ mod error;
 mod exact_json;
 mod hrana;
 mod liveness;
+mod moves;
 mod node_client;
 mod node_selection;
 mod nodes;
@@ -132,6 +138,7 @@ pub use tidemark_protocol::node::{
     DatabaseStatus, Difference, HistoryEntry, HistoryQuery, NodeStatus, ReplicaStatus,
     RevokedToken, Role, SchemaChange, SchemaEdit, SchemaEditKind, Verification,
 };
+pub use tidemark_protocol::placement::{CellId, MoveState, MoveStatus};
 pub use tidemark_protocol::{
     Bookmark, Delivered, FailureKind, Moment, MomentError, OnMiss, RequestId, ShortBookmark,
     Statement, Value, Why,
@@ -149,6 +156,7 @@ pub use crate::connection::{Connection, Progress, TransactionState};
 pub use crate::database::Database;
 pub use crate::error::Error;
 pub use crate::exact_json::ExactJson;
+pub use crate::moves::MoveTo;
 pub use crate::node_client::{AuditQuery, NodeClient, NodeError, Rejection};
 pub use crate::nodes::KnownNode;
 pub use crate::query::{Batch, Query};

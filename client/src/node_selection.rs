@@ -9,9 +9,16 @@
 //! - A *round* of discovery is due at regular times, and when an avoided node may be tried again. It probes a bounded number of
 //!   nodes: the current one, the nearest, and the others in rotation. An address that has never answered is probed once per map.
 //!
+//! In a cluster of several cells the nearest node is still the best, since it forwards straight to the database's leader. But:
+//!
+//! - Among equally near nodes a replica wins. It can hold the databases of far cells, and a voter cannot.
+//! - A node that answers with a failure is avoided for that database only. The cause may be a far cell that is away, and the
+//!   writes of the cell next door must not take a detour for that.
+//!
 //! An address on the cluster's map may be valid only in another network. The client sends a request there only after a probe has
 //! confirmed the node and its cluster, and stops as soon as a probe finds a different one.
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -31,6 +38,8 @@ const SMOOTHING: u32 = 3;
 /// A node is left for one whose round trip is shorter by this part, and by this time.
 const NEARER_PART: u32 = 5;
 const NEARER_BY: Duration = Duration::from_millis(1);
+/// A node is avoided for this many single databases at most.
+const DATABASES_AVOIDED_MAX: usize = 256;
 /// The rounds from one map to the next. While a node is missing from the map, every round fetches it.
 const ROUNDS_PER_MAP: u32 = 6;
 /// A failed node is avoided for this fraction of the time between rounds. That doubles, up to `PENALTY_MAX_ROUNDS` rounds.
@@ -52,6 +61,7 @@ pub(crate) struct NodeSelection {
     /// Index of the one to ask.
     current: usize,
     cluster: Option<ClusterId>,
+    has_cells: bool,
     /// The newest round of discovery began at this time.
     round_began: Option<Instant>,
     round_due: Option<Instant>,
@@ -75,8 +85,36 @@ pub(crate) struct Candidate {
     /// Whether the leader has it on its map: a replica that lost its primary goes stale.
     pub(crate) listed: bool,
     probed: Option<Instant>,
+    penalty: Penalty,
+    /// The penalties that concern only one database, by its name or UUID.
+    database_penalties: BTreeMap<String, Penalty>,
+}
+
+/// The failures in a row, and the time until which they keep a node from being asked.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
+struct Penalty {
     failures: u32,
-    avoid_until: Option<Instant>,
+    until: Option<Instant>,
+}
+
+impl Penalty {
+    /// Returns the end of the penalty, unless that has passed.
+    fn end(self, now: Instant) -> Option<Instant> {
+        self.until.filter(|until| now < *until)
+    }
+
+    /// Counts a failure, and returns the end of the penalty. `every` is the time between two rounds.
+    fn add_failure(&mut self, now: Instant, every: Duration, jitter: f64) -> Instant {
+        // Concurrent requests fail together, and count as one failure.
+        if let Some(end) = self.end(now) {
+            return end;
+        }
+        let doubled = (every / FIRST_PENALTY_PART)
+            .saturating_mul(1_u32.checked_shl(self.failures).unwrap_or(u32::MAX));
+        let time = jittered(doubled.min(every * PENALTY_MAX_ROUNDS), jitter);
+        self.failures += 1;
+        *self.until.insert(now + time)
+    }
 }
 
 /// What a probe found.
@@ -101,13 +139,22 @@ impl Candidate {
             answers: given,
             listed: true,
             probed: None,
-            failures: 0,
-            avoid_until: None,
+            penalty: Penalty::default(),
+            database_penalties: BTreeMap::new(),
         }
     }
 
     fn is_avoided(&self, now: Instant) -> bool {
-        self.avoid_until.is_some_and(|until| now < until)
+        self.penalty.end(now).is_some()
+    }
+
+    fn is_avoided_for(&self, database: &str, now: Instant) -> bool {
+        let penalty = self.database_penalties.get(database);
+        penalty.is_some_and(|penalty| penalty.end(now).is_some())
+    }
+
+    fn is_replica(&self) -> bool {
+        self.role == Some(Role::Replica)
     }
 
     /// Whether it was given, or is known to be the node that the map says it is.
@@ -128,7 +175,7 @@ impl Candidate {
     /// Ranks the node; lower is better. Fit nodes come first, then those that may soon be fit again. Near comes before far, and
     /// far before unknown.
     fn rank(&self, now: Instant) -> impl Ord + use<> {
-        let left = self.avoid_until.filter(|until| now < *until);
+        let left = self.penalty.end(now);
         let far = self.round_trip.unwrap_or(Duration::MAX);
         (!self.answers, left, !self.listed, far)
     }
@@ -147,6 +194,7 @@ impl NodeSelection {
             candidates,
             current: 0,
             cluster: None,
+            has_cells: false,
             round_began: None,
             round_due: None,
             rounds_until_map: 0,
@@ -162,20 +210,60 @@ impl NodeSelection {
         &self.candidates[self.current].url
     }
 
+    /// Returns the node to ask about a database: the current one, unless that has just failed at it and another has not.
+    pub(crate) fn current_for(&self, database: &str, now: Instant) -> &NodeUrl {
+        let current = &self.candidates[self.current];
+        if !current.is_avoided_for(database, now) {
+            return &current.url;
+        }
+        let others = self.candidates.iter();
+        let others =
+            others.filter(|other| other.is_fit(now) && !other.is_avoided_for(database, now));
+        &others
+            .min_by_key(|other| other.rank(now))
+            .unwrap_or(current)
+            .url
+    }
+
     /// Counts the nodes that answered their last probe, but returns at least one.
     pub(crate) fn reachable_count(&self) -> usize {
         let reachable_count = self.candidates.iter().filter(|candidate| candidate.answers);
         reachable_count.count().max(1)
     }
 
-    /// Records that a node answered a request.
-    pub(crate) fn record_success(&mut self, url: &NodeUrl) {
-        if let Some(candidate) = self.candidate(url)
-            && candidate.failures > 0
-        {
-            candidate.failures = 0;
-            candidate.avoid_until = None;
+    /// Records that a node answered a request about a database.
+    pub(crate) fn record_success(&mut self, url: &NodeUrl, database: &str) {
+        if let Some(candidate) = self.candidate(url) {
+            candidate.penalty = Penalty::default();
+            candidate.database_penalties.remove(database);
         }
+    }
+
+    /// Records that a node answered a request about a database with a failure. `jitter` is from 0 to 1.
+    pub(crate) fn record_refusal(
+        &mut self,
+        url: &NodeUrl,
+        database: &str,
+        now: Instant,
+        jitter: f64,
+    ) {
+        if !self.has_cells {
+            return self.record_failure(url, now, jitter);
+        }
+        let every = self.every;
+        let Some(candidate) = self.candidate(url) else {
+            return;
+        };
+        let penalties = &mut candidate.database_penalties;
+        let mut penalty = penalties.remove(database).unwrap_or_default();
+        let until = penalty.add_failure(now, every, jitter);
+        if penalties.len() >= DATABASES_AVOIDED_MAX {
+            let first_end = penalties.values().map(|other| other.until).min();
+            penalties.retain(|_, other| Some(other.until) != first_end);
+        }
+        penalties.insert(database.to_owned(), penalty);
+        // The next round shows whether the node itself is at fault.
+        self.round_due = self.round_due.map(|due| due.min(until));
     }
 
     /// Records that a node failed, and avoids it for a time. `jitter` is from 0 to 1.
@@ -184,16 +272,8 @@ impl NodeSelection {
         let Some(candidate) = self.candidate(url) else {
             return;
         };
-        // Concurrent requests fail together, and count as one failure.
-        if !candidate.is_avoided(now) {
-            let doubled = (every / FIRST_PENALTY_PART)
-                .saturating_mul(1_u32.checked_shl(candidate.failures).unwrap_or(u32::MAX));
-            let penalty = jittered(doubled.min(every * PENALTY_MAX_ROUNDS), jitter);
-            candidate.failures += 1;
-            let until = now + penalty;
-            candidate.avoid_until = Some(until);
-            self.round_due = self.round_due.map(|due| due.min(until));
-        }
+        let until = candidate.penalty.add_failure(now, every, jitter);
+        self.round_due = self.round_due.map(|due| due.min(until));
         if self.current() == url {
             self.current = self.best(now).unwrap_or(self.current);
         }
@@ -257,9 +337,10 @@ impl NodeSelection {
         url_of: impl Fn(&str) -> Option<NodeUrl>,
     ) -> bool {
         self.cluster = map.cluster.or(self.cluster);
+        self.has_cells = map.cells.len() > 1;
         self.rounds_until_map = ROUNDS_PER_MAP;
         let mut news = false;
-        for known in &map.nodes {
+        for known in map.nodes.iter().take(CANDIDATES_MAX) {
             let Some(url) = known.url.as_deref().and_then(&url_of) else {
                 continue;
             };
@@ -306,18 +387,26 @@ impl NodeSelection {
         }
     }
 
-    /// If there are too many candidates, forgets one that does not answer and is not on the map.
+    /// If there are too many candidates, forgets one that is not among the first on the map: a silent one, or the farthest.
     fn make_room(&mut self, map: &ClusterMap) {
         if self.candidates.len() < CANDIDATES_MAX {
             return;
         }
-        let on_map = |node: NodeId| map.nodes.iter().any(|known| known.node == node);
-        let gone = self.candidates.iter().position(|candidate| {
-            !candidate.given && !candidate.answers && !candidate.node.is_some_and(on_map)
-        });
-        if let Some(at) = gone
-            && at != self.current
-        {
+        let is_first = |node: NodeId| {
+            map.nodes
+                .iter()
+                .take(CANDIDATES_MAX)
+                .any(|known| known.node == node)
+        };
+        let spare = self
+            .candidates
+            .iter()
+            .enumerate()
+            .filter(|(at, candidate)| {
+                *at != self.current && !candidate.given && !candidate.node.is_some_and(is_first)
+            });
+        let worst = spare.max_by_key(|(_, candidate)| (!candidate.answers, candidate.round_trip));
+        if let Some((at, _)) = worst {
             self.candidates.remove(at);
             self.current -= usize::from(at < self.current);
         }
@@ -360,8 +449,8 @@ impl NodeSelection {
         let back = self
             .candidates
             .iter()
-            .filter_map(|candidate| candidate.avoid_until);
-        let back = back.filter(|until| now < *until).min();
+            .filter_map(|candidate| candidate.penalty.end(now))
+            .min();
         self.round_due = Some(back.map_or(next, |back| back.min(next)));
         let Some(best) = self.best(now) else {
             return;
@@ -373,6 +462,7 @@ impl NodeSelection {
         let far = held.round_trip.unwrap_or(Duration::MAX);
         let near = found.round_trip.unwrap_or(Duration::MAX);
         if !held.is_fit(now)
+            || (self.has_cells && found.is_replica() && !held.is_replica())
             || (near.saturating_add(NEARER_BY) <= far && near <= far - far / NEARER_PART)
         {
             self.current = best;
@@ -382,7 +472,23 @@ impl NodeSelection {
     /// Index of the node that would be best to ask.
     fn best(&self, now: Instant) -> Option<usize> {
         let known = (0..self.candidates.len()).filter(|at| self.candidates[*at].is_known());
-        known.min_by_key(|at| self.candidates[*at].rank(now))
+        let rank = |at: &usize| self.candidates[*at].rank(now);
+        let nearest = known.clone().min_by_key(rank)?;
+        let Some(near) = self.candidates[nearest]
+            .round_trip
+            .filter(|_| self.has_cells)
+        else {
+            return Some(nearest);
+        };
+        // This is half the margin at which the replica is left again, so the two do not alternate.
+        let as_near = near + NEARER_BY.max(near / NEARER_PART) / 2;
+        let replicas = known.filter(|at| {
+            let other = &self.candidates[*at];
+            other.is_replica()
+                && other.is_fit(now)
+                && other.round_trip.is_some_and(|far| far <= as_near)
+        });
+        replicas.min_by_key(rank).or(Some(nearest))
     }
 
     fn candidate(&mut self, url: &NodeUrl) -> Option<&mut Candidate> {

@@ -34,6 +34,17 @@ pub(crate) struct Nearest {
     pub(crate) plain: bool,
 }
 
+/// How a node failed.
+#[derive(Clone, Copy, Debug)]
+pub(crate) enum Fault<'a> {
+    /// The node, or the leader behind it, has too much to do.
+    Overloaded,
+    /// The node answered a request about this database with another failure.
+    Refused(&'a str),
+    /// No answer came.
+    Silent,
+}
+
 /// A node that a client knows of, as it sees it.
 #[derive(Clone, PartialEq, Eq, Debug)]
 #[non_exhaustive]
@@ -81,6 +92,16 @@ impl Nodes {
         }
     }
 
+    /// The node to ask about a database.
+    pub(crate) fn preferred_for(&self, database: &str) -> NodeUrl {
+        match self {
+            Self::InOrder { .. } => self.preferred(),
+            Self::Nearest(nearest) => {
+                Arc::clone(nearest.selection().current_for(database, Instant::now()))
+            }
+        }
+    }
+
     /// Counts the nodes that a request can try, including the preferred one.
     pub(crate) fn count(&self) -> usize {
         match self {
@@ -89,9 +110,8 @@ impl Nodes {
         }
     }
 
-    /// Switches away from `node`, unless another request has done so. `is_overloaded` means that the node, or the primary behind
-    /// it, has too much to do. `jitter` is from 0 to 1.
-    pub(crate) fn record_failure(&self, node: &NodeUrl, is_overloaded: bool, jitter: f64) {
+    /// Switches away from `node`, unless another request has done so. `jitter` is from 0 to 1.
+    pub(crate) fn record_failure(&self, node: &NodeUrl, fault: Fault<'_>, jitter: f64) {
         match self {
             Self::InOrder { urls, preferred } => {
                 let Some(at) = urls.iter().position(|url| url == node) else {
@@ -100,21 +120,25 @@ impl Nodes {
                 let next = (at + 1) % urls.len();
                 let _ = preferred.compare_exchange(at, next, Ordering::Relaxed, Ordering::Relaxed);
             }
-            // All nodes forward to the same primary, so another node would only be slower.
-            Self::Nearest(_) if is_overloaded => {}
             Self::Nearest(nearest) => {
-                nearest
-                    .selection()
-                    .record_failure(node, Instant::now(), jitter)
+                let (mut selection, now) = (nearest.selection(), Instant::now());
+                match fault {
+                    // All nodes forward to the same primary, so another node would only be slower.
+                    Fault::Overloaded => {}
+                    Fault::Refused(database) => {
+                        selection.record_refusal(node, database, now, jitter)
+                    }
+                    Fault::Silent => selection.record_failure(node, now, jitter),
+                }
             }
         }
     }
 
     /// Records that `node` answered a request.
-    pub(crate) fn record_success(&self, node: &NodeUrl) {
+    pub(crate) fn record_success(&self, node: &NodeUrl, database: &str) {
         match self {
             Self::InOrder { .. } => {}
-            Self::Nearest(nearest) => nearest.selection().record_success(node),
+            Self::Nearest(nearest) => nearest.selection().record_success(node, database),
         }
     }
 

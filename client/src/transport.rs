@@ -37,6 +37,7 @@ use crate::answer_body::{AnswerBody, ENCODING};
 use crate::client::Client;
 use crate::error::Error;
 use crate::node_selection::NodeUrl;
+use crate::nodes::Fault;
 use crate::request_body::RequestBody;
 use crate::session::SessionState;
 
@@ -81,6 +82,14 @@ impl Call {
     /// time, but none begins after [`DEADLINE_MAX`].
     fn is_open_ended(&self) -> bool {
         self.deadline > DEADLINE_MAX
+    }
+
+    /// Returns the name or UUID in the path. It is empty if the call concerns no single database.
+    fn database(&self) -> &str {
+        let of_d1 = || Some(self.path.split_once("/d1/database/")?.1);
+        let rest = self.path.strip_prefix("/db/").or_else(of_d1);
+        rest.and_then(|rest| rest.split('/').next())
+            .unwrap_or_default()
     }
 }
 
@@ -205,9 +214,13 @@ impl Client {
             if untrusted >= self.nodes().count() {
                 break failed.error;
             }
-            let is_overloaded = failed.error.kind() == Some(FailureKind::Overloaded);
+            let fault = match (failed.error.kind(), failed.delivery) {
+                (Some(FailureKind::Overloaded), _) => Fault::Overloaded,
+                (_, Delivery::Answered) => Fault::Refused(call.database()),
+                _ => Fault::Silent,
+            };
             self.nodes()
-                .record_failure(&failed.node, is_overloaded, self.jitter());
+                .record_failure(&failed.node, fault, self.jitter());
             retry_after_max = retry_after_max.max(retry_after(&failed.error));
             let grown = waits.next().unwrap_or(wait_max);
             let wait = if failed.may_try_next_node() && hops + 1 < self.nodes().count() {
@@ -243,7 +256,7 @@ impl Client {
         until: Instant,
         attempts: u32,
     ) -> Result<Reply, FailedAttempt> {
-        let node = self.nodes().preferred();
+        let node = self.nodes().preferred_for(call.database());
         let left = match call.is_open_ended() {
             true => call.deadline,
             false => until.saturating_duration_since(Instant::now()),
@@ -307,7 +320,7 @@ impl Client {
             let mut response = AnswerBody::new(response);
             match self.read_until(&mut response, enough).await {
                 Ok((body, has_ended)) if status.is_success() => {
-                    self.nodes().record_success(&node);
+                    self.nodes().record_success(&node, call.database());
                     Ok(Reply {
                         attempts,
                         rest: (!has_ended).then_some(response),

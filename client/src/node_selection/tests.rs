@@ -1,7 +1,8 @@
 //! At stake: that the nearest node is asked which can answer, and that looking for it costs next to nothing.
 
 use tidemark_protocol::Term;
-use tidemark_protocol::cluster::ClusterNode;
+use tidemark_protocol::cluster::{ClusterCell, ClusterNode};
+use tidemark_protocol::placement::{CellId, CellState};
 
 use super::*;
 
@@ -180,7 +181,7 @@ fn penalty_doubles_with_each_failure_in_a_row_and_counts_a_crowd_once() {
     let seconds: Vec<_> = times.iter().map(Duration::as_secs).collect();
     assert_eq!(seconds, [1, 2, 4, 8, 16, 32, 60, 60, 60]);
     // An answer as it should be, and all is forgotten.
-    world.selection.record_success(&url("a"));
+    world.selection.record_success(&url("a"), "shop");
     assert_eq!(left_for(&mut world).as_secs(), 1);
 }
 
@@ -346,4 +347,70 @@ fn jitter_stays_within_a_quarter() {
     ] {
         assert_eq!(jittered(ms(1000), jitter), expected);
     }
+}
+
+/// A cluster of so many cells, with a voter and a replica at these distances, and a far replica.
+fn world_of_cells(cells: u8, voter: Duration, replica: Duration) -> World {
+    let mut told = map(&[(1, "voter"), (2, "replica"), (3, "far")]);
+    told.nodes[0].role = Role::Primary;
+    told.cells.extend((0..cells).map(|id| ClusterCell {
+        id: CellId(id.into()),
+        region: "WEUR".parse().expect("a region"),
+        state: CellState::Open,
+        away: false,
+    }));
+    let mut world = World::of(&["voter"]);
+    world.apply_map(&told);
+    world.begin_round(&[
+        ("voter", 1, voter),
+        ("replica", 2, replica),
+        ("far", 3, ms(90)),
+    ]);
+    world
+}
+
+#[test]
+fn with_cells_a_replica_wins_only_among_equally_near_nodes() {
+    world_of_cells(2, ms(20), ms(21)).asks("replica");
+    world_of_cells(2, ms(1), Duration::from_micros(1400)).asks("replica");
+    world_of_cells(2, ms(20), ms(24)).asks("voter");
+    world_of_cells(0, ms(20), ms(21)).asks("voter");
+
+    let mut world = world_of_cells(2, ms(20), ms(21));
+    world.record_failure("replica");
+    world.asks("voter");
+}
+
+#[test]
+fn failures_of_a_far_cell_send_no_other_database_on_a_detour() {
+    let World { mut selection, now } = world_of_cells(2, ms(1), ms(30));
+    for name in ["voter", "replica", "far", "voter"] {
+        assert_eq!(*selection.current_for("abroad", now), url(name));
+        selection.record_refusal(&url(name), "abroad", now, MIDDLE);
+        assert_eq!(*selection.current_for("next-door", now), url("voter"));
+    }
+    selection.record_success(&url("far"), "abroad");
+    assert_eq!(*selection.current_for("abroad", now), url("far"));
+    assert_eq!(*selection.current_for("abroad", now + EVERY), url("voter"));
+
+    for number in 0..1000 {
+        selection.record_refusal(&url("voter"), &number.to_string(), now + ms(number), MIDDLE);
+    }
+    assert_eq!(
+        selection.candidates[0].database_penalties.len(),
+        DATABASES_AVOIDED_MAX
+    );
+}
+
+#[test]
+fn neighbours_on_a_later_map_replace_far_nodes() {
+    let names: Vec<String> = (0..100).map(|number| format!("n{number}")).collect();
+    let mut nodes: Vec<_> = (0..).zip(names.iter().map(String::as_str)).collect();
+    let mut world = World::of(&["n0"]);
+    world.apply_map(&map(&nodes));
+    assert!(world.selection.candidate(&url("n99")).is_none());
+    nodes.reverse();
+    world.apply_map(&map(&nodes));
+    assert!(world.selection.candidate(&url("n99")).is_some());
+    assert_eq!(world.selection.candidates.len(), CANDIDATES_MAX);
 }

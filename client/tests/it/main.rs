@@ -6,6 +6,7 @@ mod admin;
 mod answers;
 mod failures;
 mod mock_server;
+mod moves;
 mod nearest;
 mod proxies;
 mod sessions;

@@ -172,3 +172,19 @@ async fn looks_closer_than_a_flood_are_refused() {
     let text = error.unwrap_err().to_string();
     assert!(text.contains("1ms"), "{text}");
 }
+
+#[tokio::test]
+async fn write_next_door_stays_there_after_another_cell_failed() {
+    let away = Reply::failure(503, "unavailable", 7903, "cell 1 cannot be reached");
+    let near = node(1, Duration::ZERO, [away, fine()]).await;
+    let far = node(2, FAR, [fine()]).await;
+    let cell = |id| format!(r#"{{"id":{id},"region":"WEUR","state":"open","away":false}}"#);
+    let cells = format!(r#""cells":[{},{}],"nodes""#, cell(0), cell(1));
+    near.set_map(map(&[(1, &near.url()), (2, &far.url())]).replace(r#""nodes""#, &cells));
+    let client = nearest(&near);
+    client.look_around().await;
+
+    client.database("abroad").exec("INSERT").await.unwrap();
+    client.database("next-door").exec("INSERT").await.unwrap();
+    assert_eq!((near.requests().len(), far.requests().len()), (2, 1));
+}

@@ -1,0 +1,132 @@
+//! Moves a database to another cell.
+
+use std::time::Duration;
+
+use reqwest::Method;
+use tidemark_protocol::FailureKind;
+use tidemark_protocol::placement::{CellId, Destination, MoveState, MoveStatus};
+use tokio::time::{sleep, timeout};
+
+use crate::client::Client;
+use crate::error::Error;
+use crate::transport::Effect;
+
+/// The pause between two questions about a move doubles from the first to the second.
+const POLL_MIN: Duration = Duration::from_millis(20);
+const POLL_MAX: Duration = Duration::from_millis(500);
+
+/// Where a database should move. A plain text is a region.
+#[derive(Clone, PartialEq, Eq, Debug)]
+#[non_exhaustive]
+pub enum MoveTo {
+    /// Any cell in this region, such as `weur`.
+    Region(String),
+    /// The cell of this number.
+    Cell(CellId),
+}
+
+impl<R: Into<String>> From<R> for MoveTo {
+    fn from(region: R) -> Self {
+        Self::Region(region.into())
+    }
+}
+
+impl Client {
+    /// Begins to move a database, unless it is there or on its way there. The cluster finishes the move without the client.
+    /// The database stays in use, and keeps its name, UUID and bookmarks.
+    ///
+    /// ```no_run
+    /// # async fn example(client: tidemark_client::Client) -> Result<(), tidemark_client::Error> {
+    /// client.move_database("shop", "weur").await?;
+    /// let limit = std::time::Duration::from_secs(600);
+    /// client.wait_for_move("shop", limit, |status| println!("{} bytes", status.copied_bytes)).await?;
+    /// # Ok(())
+    /// # }
+    /// ```
+    pub async fn move_database(
+        &self,
+        name_or_uuid: &str,
+        to: impl Into<MoveTo>,
+    ) -> Result<MoveStatus, Error> {
+        let mut destination = Destination::default();
+        match to.into() {
+            MoveTo::Region(region) => {
+                let region = region
+                    .parse()
+                    .map_err(|error| Error::config(format!("{error}")))?;
+                destination.region = Some(region);
+            }
+            MoveTo::Cell(cell) => destination.cell = Some(cell),
+        }
+        let path = self.database_path(name_or_uuid, Some("move"))?;
+        self.make(path, &destination, self.deadline()).await
+    }
+
+    /// Reports where a database is, and how far its newest move has come.
+    pub async fn move_status(&self, name_or_uuid: &str) -> Result<MoveStatus, Error> {
+        let path = self.database_path(name_or_uuid, Some("move"))?;
+        self.call(&self.plain(Method::GET, path, Effect::None))
+            .await?
+            .result()
+    }
+
+    /// Cancels a move. The state is [`MoveState::Refused`] if the database stays, and [`MoveState::Done`] if it was too late.
+    pub async fn cancel_move(&self, name_or_uuid: &str) -> Result<MoveStatus, Error> {
+        let path = self.database_path(name_or_uuid, Some("move"))?;
+        self.call(&self.plain(Method::DELETE, path, Effect::Possible))
+            .await?
+            .result()
+    }
+
+    /// Waits until a database is no longer moving, and reports to `progress` meanwhile.
+    ///
+    /// If the newest move was refused or cancelled, this fails with the reason. After `limit` it fails with
+    /// [`FailureKind::Deadline`], and the move continues.
+    pub async fn wait_for_move(
+        &self,
+        name_or_uuid: &str,
+        limit: Duration,
+        mut progress: impl FnMut(&MoveStatus),
+    ) -> Result<MoveStatus, Error> {
+        let mut obstacle = None;
+        let polling = async {
+            let mut pause = POLL_MIN;
+            loop {
+                match self.move_status(name_or_uuid).await {
+                    Ok(status) => match status.state {
+                        MoveState::None | MoveState::Done => return Ok(status),
+                        MoveState::Refused => {
+                            let text =
+                                format!("database {name_or_uuid} stays in {}", status.region);
+                            return Err(failure(FailureKind::BadRequest, text, status.reason));
+                        }
+                        MoveState::Queued | MoveState::Copying => {
+                            progress(&status);
+                            obstacle = status.reason;
+                        }
+                    },
+                    // A move outlasts the outage of a cell.
+                    Err(error) if error.kind().is_some_and(FailureKind::retryable) => {
+                        obstacle = Some(error.to_string());
+                    }
+                    Err(error) => return Err(error),
+                }
+                sleep(pause).await;
+                pause = POLL_MAX.min(pause * 2);
+            }
+        };
+        timeout(limit, polling).await.unwrap_or_else(|_| {
+            let text = format!(
+                "the move of database {name_or_uuid} has not ended within {limit:?}, and continues"
+            );
+            Err(failure(FailureKind::Deadline, text, obstacle))
+        })
+    }
+}
+
+fn failure(kind: FailureKind, text: String, reason: Option<String>) -> Error {
+    match reason {
+        Some(reason) => Error::failed(kind, format!("{text}: {reason}")),
+        None => Error::failed(kind, text),
+    }
+}
