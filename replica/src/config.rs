@@ -37,6 +37,8 @@ pub(crate) const SUCCESSOR_WAIT: Duration = Duration::from_secs(3);
 pub const IDLE_WAIT: Duration = Duration::from_secs(30);
 /// The most idle databases that stay open. Beyond that, the least recently used are closed first.
 pub const OPEN_MAX: usize = 1024;
+/// Time without a read after which a copy on demand is no longer followed.
+pub const COPIES_IDLE: Duration = Duration::from_secs(3600);
 
 /// The settings of a replica.
 #[derive(Clone)]
@@ -78,6 +80,14 @@ pub struct ReplicaConfig {
     /// Whether the source is asked to compress the stream. What that costs is in
     /// `docs/internals/decisions/0007-stream-compression.md`.
     pub compress: bool,
+    /// Whether it holds the catalogue and all databases of its upstream's cell. It holds any other database on demand.
+    pub holds_all: bool,
+    /// The most bytes of copies on demand. Those that were read within `idle_wait` make no room for new ones.
+    pub copies_disk: Option<u64>,
+    /// See [`COPIES_IDLE`].
+    pub copies_idle: Duration,
+    /// The databases that it always holds: names, UUIDs, or beginnings of names with `*`.
+    pub pins: Vec<String>,
 }
 
 impl ReplicaConfig {
@@ -103,6 +113,10 @@ impl ReplicaConfig {
             audit_every: AUDIT_EVERY,
             audit_rate: AUDIT_RATE,
             compress: true,
+            holds_all: true,
+            copies_disk: None,
+            copies_idle: COPIES_IDLE,
+            pins: Vec::new(),
         }
     }
 }

@@ -5,11 +5,14 @@
 //! Lock order: a stream's outbox, then `leaving`, then `copies`, then a copy's own locks.
 
 use std::collections::HashMap;
+use std::io;
+use std::path::PathBuf;
 use std::sync::Arc;
 
 use parking_lot::{Mutex, RwLock};
+use tidemark_host::on_thread;
 use tidemark_protocol::DatabaseId;
-use tokio::sync::watch;
+use tokio::sync::{oneshot, watch};
 
 use crate::cell_stream::CellStream;
 use crate::copy::{Command, DatabaseCopy};
@@ -63,6 +66,41 @@ impl CopySet {
     /// Stops following a database, and deletes its files.
     pub(crate) fn delete(&self, id: DatabaseId) {
         self.remove(id, Command::Delete);
+    }
+
+    /// Stops following a database, and keeps its files. Returns whether there was a copy.
+    pub(crate) fn close(&self, id: DatabaseId) -> bool {
+        self.remove(id, Command::Close(oneshot::channel().0))
+    }
+
+    /// Queues blocking work on the directories of databases, behind their other users. Does nothing if one of them has a copy.
+    pub(crate) fn on_files<const N: usize>(
+        &self,
+        ids: [DatabaseId; N],
+        work: impl FnOnce([PathBuf; N]) -> io::Result<()> + Send + 'static,
+    ) {
+        let mut leaving = self.leaving.lock();
+        if ids.iter().any(|id| self.get(*id).is_some()) {
+            return;
+        }
+        let busy = watch::Sender::new(Status {
+            position: None,
+            condition: Condition::Opening,
+        });
+        let former = ids.map(|id| leaving.insert(id, busy.subscribe()));
+        let resources = Arc::clone(&self.resources);
+        self.resources.runtime.spawn(async move {
+            for mut user in former.into_iter().flatten() {
+                // Every read of a former copy has a deadline.
+                drop(user.wait_for(|it| it.condition == Condition::Closed).await);
+            }
+            let directories = ids.map(|id| resources.directory_of(id));
+            if let Some(Err(error)) = on_thread(&*resources.threads, || work(directories)).await {
+                resources.metrics.storage_failures.inc();
+                tracing::error!(databases = ?ids, %error, "the files of a copy cannot be changed");
+            }
+            drop(busy);
+        });
     }
 
     /// Returns whether there was a copy.

@@ -11,6 +11,7 @@ use tokio::time::{Instant, timeout_at};
 
 use crate::config::WAKE_WAIT;
 use crate::copy::{DatabaseCopy, OpenCopy};
+use crate::demand::Serving;
 use crate::state::ReplicaState;
 
 /// Writes a database to `output`, as far as this replica has come.
@@ -22,10 +23,10 @@ pub(crate) async fn export(
     output: DumpOutput,
 ) -> Result<Exported, Failure> {
     let until = Instant::now() + limit;
-    let copy = state
-        .copy(database)
-        .filter(|copy| copy.id() != DatabaseId::CATALOGUE);
-    let (Some(copy), Some(catalogue)) = (copy, state.catalogue()) else {
+    let Some(Serving {
+        copy, catalogue, ..
+    }) = state.serving(database)
+    else {
         let text = format!("database {database} is not on this replica");
         return Err(Failure::new(FailureKind::NoDatabase, text));
     };

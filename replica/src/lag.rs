@@ -3,10 +3,11 @@
 //! A copy is behind from when it needs an image until it has received all that was committed. The whole stream is behind by the
 //! time that its last probe took.
 //!
-//! `/ready` should fail only if another replica may do better. So two things do not count for it:
+//! `/ready` should fail only if another replica may do better. So three things do not count for it:
 //!
 //! - The first image of a database that is new, or that was current until then. An import or a restore causes that at all
 //!   replicas at once.
+//! - A copy on demand. Another replica may not have it at all.
 //! - Anything while there is no source. The cell may be down, and replicas are then all that serves.
 
 use std::sync::Weak;
@@ -43,7 +44,11 @@ pub(crate) fn keeps_up(state: &ReplicaState) -> Result<(), Failure> {
 fn copies_behind(state: &ReplicaState) -> Vec<Behind> {
     let mut all = Vec::new();
     let is_behind = |database: &DatabaseId| {
-        let behind = state.copy(*database).and_then(|copy| copy.behind());
+        let behind = state.copy(*database).and_then(|copy| {
+            let mut behind = copy.behind()?;
+            behind.is_shared |= !copy.stream().holds_catalogue;
+            Some(behind)
+        });
         all.extend(behind);
         behind.is_some()
     };

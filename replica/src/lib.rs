@@ -6,6 +6,7 @@
 //! | `stream_client` | keeps one connection to the source of a cell, and sorts its messages into the inboxes of the copies |
 //! | `copy` | is one database. Its applier verifies and applies transactions, and resynchronises it if it is damaged or too old |
 //! | `catalogue_reader` | keeps the list of databases in memory |
+//! | `demand` | holds the databases that are read here, without their catalogue and under a budget |
 //! | `freshness` | proves how stale a copy can be at most |
 //! | `lag` | decides whether the replica is too far behind to be ready |
 //! | `read` | waits for bookmarks, and forwards what only the primary can answer |
@@ -29,8 +30,10 @@ mod config;
 mod copy;
 mod copy_set;
 mod copy_status;
+mod demand;
 mod export;
 mod freshness;
+mod inspect;
 mod lag;
 mod metrics;
 mod node;
@@ -48,9 +51,10 @@ mod term_file;
 mod upstream;
 
 pub use config::{
-    AUDIT_EVERY, AUDIT_RATE, BACKOFF_MAX, BEHIND_MAX, CONNECT_WAIT, IDLE_WAIT, OPEN_MAX,
-    QUEUE_BYTES_MAX, ReplicaConfig, SILENCE_SLACK,
+    AUDIT_EVERY, AUDIT_RATE, BACKOFF_MAX, BEHIND_MAX, CONNECT_WAIT, COPIES_IDLE, IDLE_WAIT,
+    OPEN_MAX, QUEUE_BYTES_MAX, ReplicaConfig, SILENCE_SLACK,
 };
+pub use demand::files::{is_stored_file, stored_listing};
+pub use inspect::inspect;
 pub use replica::{Replica, StartError};
-pub use term_file::inspect;
 pub use upstream::{Upstream, UpstreamError};

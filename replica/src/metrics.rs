@@ -21,6 +21,7 @@ use tidemark_protocol::{DatabaseId, Position};
 use tokio::sync::Semaphore;
 
 pub(crate) use self::age::Age;
+use crate::demand::metrics::DemandCounters;
 
 /// Databases with an `applied_seq` gauge of their own.
 pub(crate) const METERED_DATABASES_MAX: usize = 64;
@@ -53,6 +54,7 @@ pub(crate) struct Metrics {
     pub(crate) audits: Counter,
     pub(crate) audited_bytes: Counter,
     pub(crate) audit_violations: Counter,
+    pub(crate) demand: DemandCounters,
     resyncs: Family<Label, Counter>,
     disconnects: Family<Label, Counter>,
     waits: Family<Label, Counter>,

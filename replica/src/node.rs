@@ -1,5 +1,7 @@
 //! What the gateway asks of a replica.
 
+use std::collections::HashMap;
+use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
@@ -11,6 +13,7 @@ use tidemark_protocol::node::{
     DatabaseInfo, DatabaseList, DatabaseStatus, Leader, ListDatabases, NodeStatus, RefusedSource,
     RevokedToken, Role, Verification,
 };
+use tidemark_protocol::placement::CellId;
 use tidemark_protocol::{
     ClusterId, DatabaseId, Epoch, Execute, Executed, Exported, Failure, FailureKind, Node,
     Position, Region, Seq, StateChecksum,
@@ -19,6 +22,8 @@ use tidemark_replication::read::verify;
 use tokio::time::Instant;
 
 use crate::config::{SUCCESSOR_WAIT, WAKE_WAIT};
+use crate::copy::DatabaseCopy;
+use crate::demand::Serving;
 use crate::replica::Replica;
 use crate::state::ReplicaState;
 use crate::{export, lag, read};
@@ -40,22 +45,19 @@ impl Node for Replica {
     }
 
     async fn database(&self, name_or_id: &str) -> Result<Option<DatabaseInfo>, Failure> {
-        let Some(catalogue) = self.state.catalogue() else {
+        let Some(entry) = find(&self.state, name_or_id, CatalogueEntry::clone) else {
             return Ok(None);
         };
-        let entry = catalogue
-            .resolve(name_or_id)
-            .and_then(|id| catalogue.get(id));
-        let Some(entry) = entry.cloned() else {
-            return Ok(None);
-        };
-        if let Some(copy) = self.state.copy(entry.id) {
+        if let Some(Serving {
+            copy, catalogue, ..
+        }) = self.state.serving(entry.uuid)
+        {
             if copy.is_unmeasured() {
                 // One that cannot be opened counts as empty.
                 copy.awake(Instant::now() + WAKE_WAIT).await;
             }
             if copy.lacks_first_state(&catalogue).is_some() {
-                return Err(Failure::unfilled(entry.id));
+                return Err(Failure::unfilled(entry.uuid));
             }
         }
         let infos = infos(&self.state, vec![entry]).await?;
@@ -63,15 +65,29 @@ impl Node for Replica {
     }
 
     fn resolve(&self, name_or_id: &str) -> Option<DatabaseId> {
-        self.state.catalogue()?.resolve(name_or_id)
+        find(&self.state, name_or_id, |entry| entry.uuid)
+    }
+
+    fn missed(&self, name_or_id: &str) {
+        self.state.demand.missed(name_or_id);
     }
 
     fn name(&self, database: DatabaseId) -> Option<String> {
-        let catalogue = self.state.catalogue()?;
-        catalogue.get(database).map(|entry| entry.name.clone())
+        let name = |entry: &CatalogueEntry| entry.name.clone();
+        listed(&self.state, database, name).or_else(|| self.state.demand.entry(database, name))
+    }
+
+    fn cell_of(&self, database: DatabaseId) -> Option<CellId> {
+        let state = &*self.state;
+        listed(state, database, |_| state.cell_of(&state.own))
+            .or_else(|| state.demand.owner(database))
     }
 
     async fn databases(&self, list: ListDatabases) -> Result<DatabaseList, Failure> {
+        if !self.state.own.holds_catalogue || self.state.directory.has_cells() {
+            let message = "this replica does not know all databases, and the leader that lists them cannot be reached";
+            return Err(Failure::new(FailureKind::Unavailable, message));
+        }
         let Some(catalogue) = self.state.catalogue() else {
             return Err(no_catalogue(&self.state));
         };
@@ -97,7 +113,7 @@ impl Node for Replica {
     }
 
     async fn verify(&self, database: DatabaseId) -> Result<Verification, Failure> {
-        let Some(copy) = self.state.copy(database) else {
+        let Some(copy) = self.state.copy_by_uuid(database) else {
             let message = format!("database {database} is not on this replica");
             return Err(Failure::new(FailureKind::NoDatabase, message));
         };
@@ -126,19 +142,31 @@ impl Node for Replica {
     }
 
     fn is_revoked(&self, token: &str) -> bool {
-        let catalogue = self.state.catalogue();
-        catalogue.is_some_and(|catalogue| catalogue.is_revoked(token))
+        match self.state.catalogue() {
+            Some(catalogue) => catalogue.is_revoked(token),
+            None => self.state.demand.settings.is_revoked(token),
+        }
     }
 
     fn revoked(&self) -> Vec<RevokedToken> {
         let catalogue = self.state.catalogue();
-        catalogue.map_or_else(Vec::new, |catalogue| catalogue.revoked().collect())
+        let listed = catalogue.map(|catalogue| catalogue.revoked().collect());
+        listed
+            .or_else(|| Some(self.state.demand.settings.get()?.revoked.clone()))
+            .unwrap_or_default()
     }
 
     async fn status(&self) -> NodeStatus {
         let state = &*self.state;
         let catalogue = state.catalogue();
-        let entry = |id| catalogue.as_ref()?.get(id);
+        let followed = state.demand.followed();
+        let followed: HashMap<_, _> = followed.iter().map(|entry| (entry.id, entry)).collect();
+        let entry = |id| {
+            followed
+                .get(&id)
+                .copied()
+                .or_else(|| catalogue.as_ref()?.get(id))
+        };
         let name_of = |id| entry(id).map(|entry| entry.name.clone());
         let is_unfinished = |id| entry(id).is_some_and(CatalogueEntry::is_unfinished);
         let mut databases: Vec<_> = state
@@ -152,7 +180,7 @@ impl Node for Replica {
                     .and_then(|open| open.database.damage().map(str::to_owned));
                 let status = copy.status();
                 DatabaseStatus {
-                    uuid: copy.id(),
+                    uuid: entry(copy.id()).map_or(copy.id(), |entry| entry.uuid),
                     name: name_of(copy.id()).unwrap_or_default(),
                     position: status.position.unwrap_or(NO_POSITION),
                     damaged: found.or_else(|| status.damage().map(str::to_owned)),
@@ -184,8 +212,25 @@ impl Node for Replica {
     async fn commits(&self, counted: Counted<'_>) -> u64 {
         let state = &*self.state;
         let total = state.resources.commits.load(Ordering::Relaxed);
-        let seq = |id| Some(state.copy(id)?.with_status(|status| status.position)?.seq.0);
-        counted.sum(state.catalogue().as_deref(), total, seq)
+        let seq = |copy: Arc<DatabaseCopy>| Some(copy.with_status(|status| status.position)?.seq.0);
+        let of_id = |id| state.copy(id).and_then(seq);
+        let on_demand = match counted {
+            Counted::All => 0,
+            Counted::Listed(all) => {
+                return all
+                    .iter()
+                    .filter_map(|uuid| state.copy_by_uuid(*uuid).and_then(seq))
+                    .sum();
+            }
+            Counted::Matching(matches) => {
+                let followed = state.demand.followed().into_iter();
+                followed
+                    .filter(|entry| matches(entry.uuid, &entry.name))
+                    .filter_map(|entry| of_id(entry.id))
+                    .sum()
+            }
+        };
+        on_demand + counted.sum(state.catalogue().as_deref(), total, of_id)
     }
 
     fn cluster(&self) -> Option<ClusterId> {
@@ -210,11 +255,31 @@ impl Node for Replica {
 
     fn ready(&self) -> Result<(), Failure> {
         let state = &*self.state;
-        state
-            .catalogue()
-            .map(drop)
-            .ok_or_else(|| no_catalogue(state))
+        let is_ready = state.catalogue().is_some() || state.demand.is_loaded();
+        is_ready.then_some(()).ok_or_else(|| no_catalogue(state))
     }
+}
+
+/// Calls `look` with the entry of a database that the catalogue lists, or whose copy on demand serves.
+fn find<R>(
+    state: &ReplicaState,
+    name_or_id: &str,
+    look: impl Fn(&CatalogueEntry) -> R,
+) -> Option<R> {
+    let listed = state
+        .catalogue()
+        .and_then(|catalogue| catalogue.find(name_or_id).map(&look));
+    listed.or_else(|| state.demand.find(name_or_id, look))
+}
+
+/// Calls `look` with the catalogue's entry for a UUID.
+fn listed<R>(
+    state: &ReplicaState,
+    uuid: DatabaseId,
+    look: impl FnOnce(&CatalogueEntry) -> R,
+) -> Option<R> {
+    let catalogue = state.catalogue()?;
+    catalogue.owned(catalogue.local(uuid)).map(look)
 }
 
 /// What the catalogue and the copies say of databases. Those that were never open here count as empty.
@@ -235,9 +300,23 @@ async fn infos(
     let sizes: Vec<(u64, u64)> = sizes
         .await
         .ok_or_else(|| internal("measuring databases panicked"))?;
+    let cells = state.directory.cells();
+    let cell = |id| {
+        let cells = cells.as_ref()?;
+        cells
+            .all
+            .get(&state.demand.cell_of(id).unwrap_or(cells.own))
+    };
+    let far = |id| {
+        Some(
+            &cell(id)
+                .filter(|cell| cell.id != state.cell_of(&state.own))?
+                .region,
+        )
+    };
     let info = |(entry, (file_size, num_tables)): (CatalogueEntry, (u64, u64))| DatabaseInfo {
         uuid: entry.uuid,
-        cell: None,
+        cell: cell(entry.id).map(|cell| cell.id),
         name: entry.name,
         created_at: entry.created_at,
         primary_location_hint: entry.primary_location_hint,
@@ -245,16 +324,16 @@ async fn infos(
         replicated: entry.replicated,
         file_size,
         num_tables,
-        primary_region: primary_region.clone(),
-        first_region: first_region.clone(),
+        primary_region: far(entry.id).unwrap_or(&primary_region).clone(),
+        first_region: far(entry.id).unwrap_or(&first_region).clone(),
     };
     Ok(entries.into_iter().zip(sizes).map(info).collect())
 }
 
 fn first_region(state: &ReplicaState) -> Region {
     state
-        .catalogue()
-        .map(|catalogue| catalogue.primary_region().clone())
+        .key_and_region()
+        .map(|(_, region)| region)
         .or_else(|| state.own.source_region())
         .unwrap_or_else(|| state.config.region.clone())
 }
@@ -263,6 +342,13 @@ fn no_catalogue(state: &ReplicaState) -> Failure {
     let message = match state.refused().first() {
         Some(RefusedSource { url, reason }) => {
             format!("this replica has no catalogue, and refuses {url}: {reason}")
+        }
+        None if !state.own.holds_catalogue => {
+            let reason = state.demand.settings.failure();
+            let reason = reason.as_deref().unwrap_or("no leader has answered");
+            format!(
+                "this replica has no cluster settings yet ({reason}). If the voters are of an older version, upgrade them or use --copies all"
+            )
         }
         None => "this replica has no catalogue yet: it never reached its source".to_owned(),
     };

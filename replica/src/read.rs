@@ -14,7 +14,7 @@ use std::time::{Duration, Instant};
 use tidemark_engine::ReadError;
 use tidemark_protocol::node::Answer;
 use tidemark_protocol::{
-    Bookmark, BookmarkError, Catalogue, DatabaseId, Delivered, Execute, Executed, Failure,
+    Bookmark, BookmarkError, Catalogue, DatabaseId, Delivered, Epoch, Execute, Executed, Failure,
     FailureKind, Freshness, OnMiss, Position, Seq, Why,
 };
 use tidemark_replication::read::{self, Declined, LocalCopy, Readers, Ready, Target};
@@ -24,6 +24,7 @@ use tracing::Instrument;
 use self::decision::{Decision, Miss, Requirement, decide, shortfall};
 use crate::config::{INLINE_STEPS_MAX, SUCCESSOR_WAIT};
 use crate::copy::{Command, DatabaseCopy, OpenCopy};
+use crate::demand::Serving;
 use crate::freshness::Forecast;
 use crate::sabotage;
 use crate::state::ReplicaState;
@@ -35,6 +36,10 @@ const RECHECK_EVERY: Duration = Duration::from_millis(10);
 struct ReplicaCopy<'a> {
     state: &'a ReplicaState,
     copy: Arc<DatabaseCopy>,
+    /// What clients call the database. The request has the local id.
+    uuid: DatabaseId,
+    /// See [`Serving::listed_in`].
+    listed_in: Option<Epoch>,
     /// The oldest state that the read accepts.
     wanted: Option<Position>,
     begun: Instant,
@@ -65,15 +70,21 @@ async fn answer(state: &ReplicaState, request: &mut Execute) -> Result<Answer, D
     if let Some(why) = read::needs_leader(request) {
         return Err(Declined::Forward(why));
     }
-    let copy = state
-        .copy(request.database)
-        .filter(|copy| copy.id() != DatabaseId::CATALOGUE);
-    let (Some(copy), Some(catalogue)) = (copy, state.catalogue()) else {
+    let uuid = request.database;
+    let Some(Serving {
+        copy,
+        catalogue,
+        listed_in,
+    }) = state.serving(uuid)
+    else {
         return Err(Declined::Forward(Why::UnknownDatabase));
     };
+    request.database = copy.id();
     let mut copy = ReplicaCopy {
         state,
         copy,
+        uuid,
+        listed_in,
         wanted: None,
         begun,
         staleness: None,
@@ -217,6 +228,15 @@ impl LocalCopy for ReplicaCopy<'_> {
         }
         // The recovery of a lost cell begins a new epoch, and may have lost the bookmark's state.
         if let Some(wanted) = self.wanted.filter(|wanted| wanted.epoch < position.epoch) {
+            match self.listed_in {
+                // The bookmark was compared with these recoveries before the read.
+                Some(epoch) if epoch >= position.epoch => return Ok(()),
+                Some(_) => {
+                    self.state.demand.refresh(self.copy.id());
+                    return Err(Declined::Forward(Why::Bookmark));
+                }
+                None => {}
+            }
             let Some(catalogue) = Box::pin(self.catalogue_for(request, position)).await else {
                 return Err(self.refused(request, Miss::Behind { reached: position }));
             };
@@ -316,7 +336,7 @@ impl ReplicaCopy<'_> {
 
     /// Forwards or fails a read that missed its contract.
     fn refused(&self, request: &Execute, miss: Miss) -> Declined {
-        let database = request.database;
+        let database = self.uuid;
         if miss == Miss::Gone {
             return Declined::Forward(Why::UnknownDatabase);
         }

@@ -24,6 +24,7 @@ use crate::cell_stream::CellStream;
 use crate::config::{LARGE_RESYNCS_MAX, RESYNCS_MAX, ReplicaConfig};
 use crate::copy::Command;
 use crate::copy_status::{Condition, Status};
+use crate::demand::{self, metrics::DemandCollector};
 use crate::lag::LagCollector;
 use crate::metrics::{Age, Metrics, ScrapeCollector};
 use crate::recovery_metrics::RecoveryCollector;
@@ -68,7 +69,7 @@ pub enum StartError {
 impl Replica {
     /// Opens what is on disk and starts to follow, even if no source can be reached.
     ///
-    /// Returns once the catalogue was read. With a usable catalogue the node is ready. The other databases open in the background,
+    /// Returns once the catalogue was read. With a usable catalogue, or stored settings, the node is ready. The other databases open in the background,
     /// and their reads wait.
     // Boxed: an `async fn`, with all tasks that it spawns, would be compiled again in each crate that awaits it.
     #[inline(never)]
@@ -102,7 +103,7 @@ impl Replica {
         let own = on_thread(&*environment.threads, prepare)
             .await
             .ok_or(StartError::Panicked)?
-            .and_then(|()| CellStream::open(&directory, None, true, sources))
+            .and_then(|()| CellStream::open(&directory, None, config.holds_all, sources))
             .map_err(|source| StartError::Directory {
                 path: config.directory.clone(),
                 source,
@@ -144,6 +145,13 @@ impl Replica {
             read_catalogue_once(&state).await;
         }
 
+        registry.register_collector(Box::new(DemandCollector(Arc::downgrade(&state))));
+        let unusable = |source| StartError::Directory {
+            path: directory,
+            source,
+        };
+        demand::prepare(&state).await.map_err(unusable)?;
+
         let replica = Arc::new(Self {
             state: Arc::clone(&state),
             stop: state.stop.clone(),
@@ -155,6 +163,7 @@ impl Replica {
                 keep_catalogue(shared(), copy, stop()),
             );
         }
+        replica.spawn("keep copies on demand", demand::run(shared()));
         replica.spawn("close idle databases", close_idle(shared(), stop()));
         replica.spawn("check the copies", audit(shared(), age, stop()));
         let client = StreamClient::new(shared(), Arc::clone(&state.own));

@@ -11,7 +11,7 @@ use tidemark_protocol::catalogue::{Catalogue, CatalogueEntry, CatalogueReading};
 use tidemark_protocol::node::RefusedSource;
 use tidemark_protocol::placement::{CellId, Cells};
 use tidemark_protocol::render::ServedBy;
-use tidemark_protocol::{ClusterId, DatabaseId, NodeId, Position, Region};
+use tidemark_protocol::{BookmarkKey, ClusterId, DatabaseId, NodeId, Position, Region};
 use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
 
@@ -19,6 +19,7 @@ use crate::cell_stream::{CellStream, StreamUse};
 use crate::config::ReplicaConfig;
 use crate::copy::{Command, DatabaseCopy};
 use crate::copy_set::CopySet;
+use crate::demand::{self, Demand, Serving};
 use crate::metrics::Metrics;
 use crate::outbox::Outbox;
 use crate::resources::Resources;
@@ -38,6 +39,7 @@ pub(crate) struct ReplicaState {
     /// The streams from the other cells that were ever needed.
     others: Mutex<BTreeMap<CellId, Arc<CellStream>>>,
     pub(crate) copy_set: CopySet,
+    pub(crate) demand: Demand,
     /// The database that lists all others of the own cell, if this replica holds it.
     pub(crate) catalogue_copy: Option<Arc<DatabaseCopy>>,
     catalogue: RwLock<Option<Arc<Catalogue>>>,
@@ -67,6 +69,9 @@ impl ReplicaState {
             &environment.connector,
             config.via.clone(),
         );
+        if !own.holds_catalogue {
+            directory.set_without_catalogue();
+        }
         Self {
             config,
             environment,
@@ -77,6 +82,7 @@ impl ReplicaState {
             own,
             others: Mutex::default(),
             copy_set,
+            demand: Demand::default(),
             catalogue_copy,
             catalogue: RwLock::new(None),
             catalogue_read_at: watch::Sender::new(None),
@@ -105,7 +111,58 @@ impl ReplicaState {
 
     /// Whether the files of this database came by this stream.
     pub(crate) fn is_from(&self, stream: &CellStream, database: DatabaseId) -> bool {
-        self.copy(database).and_then(|copy| copy.stream().cell) == stream.cell
+        let cell = self.demand.cell_of(database);
+        cell.map_or(stream.cell.is_none(), |cell| cell == self.cell_of(stream))
+    }
+
+    /// Returns the copy that answers the reads of a UUID.
+    pub(crate) fn serving(&self, uuid: DatabaseId) -> Option<Serving> {
+        let listed = self.catalogue().and_then(|catalogue| {
+            let copy = self.copy(catalogue.local(uuid))?;
+            let is_listed = copy.stream().holds_catalogue && uuid != DatabaseId::CATALOGUE;
+            is_listed.then_some(Serving {
+                copy,
+                catalogue,
+                listed_in: None,
+            })
+        });
+        listed.or_else(|| self.demand.read(uuid))
+    }
+
+    /// Returns the copy of a UUID, whether or not it serves.
+    pub(crate) fn copy_by_uuid(&self, uuid: DatabaseId) -> Option<Arc<DatabaseCopy>> {
+        let listed = self
+            .catalogue()
+            .map_or(uuid, |catalogue| catalogue.local(uuid));
+        self.copy(listed)
+            .or_else(|| self.copy(self.demand.entry(uuid, |entry| entry.id)?))
+    }
+
+    /// Returns the key of bookmarks, and the region of the own cell's first leader.
+    pub(crate) fn key_and_region(&self) -> Option<(BookmarkKey, Region)> {
+        if let Some(catalogue) = self.catalogue() {
+            return Some((
+                *catalogue.bookmark_key(),
+                catalogue.primary_region().clone(),
+            ));
+        }
+        let settings = self.demand.settings.get()?;
+        Some((settings.bookmark_key, settings.first_region.clone()))
+    }
+
+    /// Whether the cluster has this cell, as far as is known here.
+    pub(crate) fn has_cell(&self, cell: CellId) -> bool {
+        let cells = self.directory.cells();
+        cells.map_or(cell == CellId::HOME, |cells| {
+            cells.living().any(|it| it.id == cell)
+        })
+    }
+
+    /// Whether the stream from this cell refuses its leader.
+    pub(crate) fn refuses(&self, cell: CellId) -> bool {
+        let own = (cell == self.cell_of(&self.own)).then(|| Arc::clone(&self.own));
+        let stream = own.or_else(|| self.others.lock().get(&cell).cloned());
+        stream.is_some_and(|stream| !stream.refused().is_empty())
     }
 
     /// Returns the number of a stream's cell.
@@ -165,8 +222,16 @@ impl ReplicaState {
         let copy = self
             .catalogue_copy
             .as_ref()
-            .filter(|_| stream.holds_catalogue)?;
-        let read_at = (*self.catalogue_read_at.borrow())?;
+            .filter(|_| stream.holds_catalogue);
+        let read_at = *self.catalogue_read_at.borrow();
+        let Some((copy, read_at)) = copy.zip(read_at) else {
+            let known = self
+                .demand
+                .settings
+                .position()
+                .filter(|_| stream.cell.is_none());
+            return self.demand.catalogue_position(self.cell_of(stream), known);
+        };
         let applied = copy.with_status(|status| status.position);
         applied.filter(|at| at.reached(&read_at)).or(Some(read_at))
     }
@@ -174,7 +239,8 @@ impl ReplicaState {
     /// The cluster that this node belongs to, if it ever reached one.
     pub(crate) fn cluster(&self) -> Option<ClusterId> {
         let read = self.catalogue().map(|catalogue| catalogue.cluster());
-        read.or_else(|| Some(self.own.cluster_file.get()?.0))
+        read.or_else(|| Some(self.demand.settings.get()?.bookmark_key.cluster()))
+            .or_else(|| Some(self.own.cluster_file.get()?.0))
     }
 
     /// The database of which a source lacked the state here, and that state.
@@ -234,14 +300,22 @@ impl ReplicaState {
             }
             CatalogueReading::Lost => return false,
         }
+        self.demand.work.notify_one();
         true
     }
 
     /// Adds or removes one copy, according to its entry in the next catalogue.
     fn place(&self, id: DatabaseId, entry: Option<&CatalogueEntry>) {
-        if entry.is_some_and(|entry| self.may_hold(entry)) {
+        let has_cells = self.directory.has_cells();
+        if let Some(entry) = entry.filter(|entry| self.may_hold(entry)) {
+            if entry.moves > 0 || has_cells {
+                demand::arriving(self, entry);
+            }
             let is_new = self.catalogue.read().is_some();
             self.copy_set.add(&self.own, id, is_new);
+        } else if has_cells && entry.is_none_or(|entry| entry.hidden().is_some()) {
+            let uuid = self.catalogue().map_or(id, |before| before.uuid_of(id));
+            demand::departed(self, id, uuid);
         } else {
             self.copy_set.delete(id);
         }

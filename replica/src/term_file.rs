@@ -73,7 +73,7 @@ impl TermFile {
 }
 
 /// Looks at the file in the directory of a replica that does not run.
-pub fn inspect(directory: &std::path::Path) -> Vec<tidemark_engine::Finding> {
+pub(crate) fn inspect(directory: &std::path::Path) -> Vec<tidemark_engine::Finding> {
     let path = directory.join(FILE);
     match TermFile::open(directory.to_owned()) {
         Ok(_) => Vec::new(),

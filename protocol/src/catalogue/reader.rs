@@ -101,6 +101,31 @@ impl CatalogueReader {
     }
 }
 
+impl Catalogue {
+    /// Returns as much of a catalogue as the reads of one database need: the key, its origin and the ends of its epochs. It
+    /// lists nothing.
+    pub fn for_reads(
+        bookmark_key: BookmarkKey,
+        primary_region: Region,
+        origin: Option<(DatabaseId, Origin)>,
+        ends: &[EpochEnd],
+    ) -> Self {
+        let rest = Rest {
+            bookmark_key,
+            primary_region,
+            members: BTreeMap::new(),
+            regions: BTreeMap::new(),
+            changes: None,
+            cells: None,
+            revoked: BTreeMap::new(),
+            embedded: BTreeMap::new(),
+            former: BTreeMap::new(),
+            origins: origin.into_iter().collect(),
+        };
+        Self::new(Vec::new(), Ends::of(ends.iter().copied()), rest)
+    }
+}
+
 fn rest(settings: &[Vec<Value>], members: &[Vec<Value>]) -> Result<Rest, CatalogueError> {
     let find = |key: &str| {
         let row = settings

@@ -9,7 +9,7 @@ use tidemark_engine::{OldPages, PageError, PageSource, page_hash};
 use tidemark_protocol::{PAGE_SIZE, PageNo};
 
 /// The engine's name for a database's main file.
-const MAIN_FILE: &str = "main.db";
+pub(crate) const MAIN_FILE: &str = "main.db";
 
 /// The pages of the closed database in `directory`. Those that only its WAL holds will be sent again.
 pub(crate) fn of_file(directory: &Path) -> Result<OldPages, PageError> {

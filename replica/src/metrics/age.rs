@@ -13,6 +13,12 @@ pub(crate) struct Age {
     event_ms: AtomicU64,
 }
 
+impl Default for Age {
+    fn default() -> Self {
+        Self::new()
+    }
+}
+
 impl Age {
     pub(crate) fn new() -> Self {
         Self {

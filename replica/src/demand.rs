@@ -1,0 +1,190 @@
+//! Copies on demand: the databases that a replica holds without their cell's catalogue.
+//!
+//! With `--copies asked` these are all of its copies. With `--copies all` they are those of other cells.
+//!
+//! 1. A read without a copy is forwarded, and counted ([`misses`]).
+//! 2. The replica asks the database's cell for its [`Listing`](tidemark_directory::Listing) ([`lookup`]).
+//! 3. If there were enough reads for its size, and there is room, the replica stores the listing ([`files`]) and follows the
+//!    database ([`placing`]). A [pin](pins) or a child needs neither.
+//! 4. The copy *serves* once it has reached the position in its listing. Until then its name is not known here.
+//! 5. A copy that is not read for a long time is *paused*: it keeps its files, is not followed and does not serve. Its next read
+//!    begins at step 1, so a name that has gone to another database is noticed. Above the budget, copies are removed ([`upkeep`]).
+//!
+//! # What can go wrong
+//!
+//! - **A listing is late.** The source answers *dropped* for a local id that is deleted, moved or not allowed, before it proves
+//!   anything about freshness. The copy stops serving, and is looked up by its UUID. The applier asks the source again every second,
+//!   so a late answer to that does no lasting harm.
+//! - **The cell is another, or has lost data.** "Unknown" alone deletes nothing. The stream must say *dropped* too, and it accepts
+//!   only a source of this cluster that has the catalogue of the listings. After a recovery it first sets copies aside.
+//! - **The replica is killed, or `--copies` changes.** Files without a usable listing are *leftovers*. They are looked up once the
+//!   own cell is accepted, and become paused copies or are removed.
+//!
+//! Lock order: `table`, then `misses` or the locks of the [`CopySet`](crate::copy_set::CopySet).
+
+pub(crate) mod files;
+mod lookup;
+pub(crate) mod metrics;
+mod misses;
+mod pins;
+mod placing;
+mod settings;
+mod table;
+mod upkeep;
+
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+
+use parking_lot::{Mutex, RwLock};
+use tidemark_protocol::placement::CellId;
+use tidemark_protocol::{Catalogue, CatalogueEntry, DatabaseId, Epoch, Position};
+use tokio::sync::Notify;
+use tokio::time::Instant;
+
+pub(crate) use self::lookup::{Kept, keep};
+use self::misses::Misses;
+pub(crate) use self::placing::{arriving, departed};
+use self::settings::Settings;
+use self::table::{Held, Table};
+pub(crate) use self::upkeep::{prepare, run};
+use crate::copy::DatabaseCopy;
+
+#[derive(Debug, Default)]
+pub(crate) struct Demand {
+    pub(crate) settings: Settings,
+    table: RwLock<Table>,
+    misses: Mutex<Misses>,
+    /// Whether the table has what is on disk. That is never so with `--copies all` and one cell.
+    is_loaded: AtomicBool,
+    /// Notified when cells or settings become known, and when there is something to look up.
+    pub(crate) work: Notify,
+}
+
+/// A copy that may be read.
+pub(crate) struct Serving {
+    pub(crate) copy: Arc<DatabaseCopy>,
+    /// The catalogue, or as much of it as reads need.
+    pub(crate) catalogue: Arc<Catalogue>,
+    /// For a copy on demand: `catalogue` has the recoveries up to this epoch.
+    pub(crate) listed_in: Option<Epoch>,
+}
+
+impl Demand {
+    pub(crate) fn is_loaded(&self) -> bool {
+        self.is_loaded.load(Ordering::Acquire)
+    }
+
+    /// Calls `look` with the entry of a copy that serves.
+    pub(crate) fn find<R>(
+        &self,
+        name_or_id: &str,
+        look: impl FnOnce(&CatalogueEntry) -> R,
+    ) -> Option<R> {
+        let table = self.table.read();
+        let held = table.find(name_or_id).filter(|held| held.serves())?;
+        Some(look(&held.listing.entry))
+    }
+
+    /// Returns the copy with this UUID if it serves, and counts that as a read.
+    pub(crate) fn read(&self, uuid: DatabaseId) -> Option<Serving> {
+        let table = self.table.read();
+        let held = table.of_uuid(uuid).filter(|held| held.serves())?;
+        let followed = held.followed.as_ref()?;
+        held.read.set(Instant::now());
+        Some(Serving {
+            copy: Arc::clone(&followed.copy),
+            catalogue: Arc::clone(&followed.catalogue),
+            listed_in: Some(held.listing.position.epoch),
+        })
+    }
+
+    /// Calls `look` with the entry that has this UUID.
+    pub(crate) fn entry<R>(
+        &self,
+        uuid: DatabaseId,
+        look: impl FnOnce(&CatalogueEntry) -> R,
+    ) -> Option<R> {
+        Some(look(&self.table.read().of_uuid(uuid)?.listing.entry))
+    }
+
+    /// Returns the entries of the copies that are followed.
+    pub(crate) fn followed(&self) -> Vec<CatalogueEntry> {
+        let table = self.table.read();
+        let followed = table.all().filter(|held| held.followed.is_some());
+        followed.map(|held| held.listing.entry.clone()).collect()
+    }
+
+    /// Returns the cell of the copy with this UUID, if it serves.
+    pub(crate) fn owner(&self, uuid: DatabaseId) -> Option<CellId> {
+        let table = self.table.read();
+        Some(
+            table
+                .of_uuid(uuid)
+                .filter(|held| held.serves())?
+                .listing
+                .cell,
+        )
+    }
+
+    /// Returns the cell that the files with this local id came from.
+    pub(crate) fn cell_of(&self, id: DatabaseId) -> Option<CellId> {
+        Some(self.table.read().get(id)?.listing.cell)
+    }
+
+    /// Returns the newest of `known` and the states of a cell's catalogue that listings name.
+    pub(crate) fn catalogue_position(
+        &self,
+        cell: CellId,
+        known: Option<Position>,
+    ) -> Option<Position> {
+        let table = self.table.read();
+        let listings = table
+            .all()
+            .map(|held| &held.listing)
+            .filter(|it| it.cell == cell);
+        listings
+            .map(|it| it.catalogue)
+            .chain(known)
+            .max_by(Position::age)
+    }
+
+    /// Counts a read that was forwarded for lack of a copy.
+    pub(crate) fn missed(&self, name_or_id: &str) {
+        if !self.is_loaded() {
+            return;
+        }
+        if let Some(held) = self
+            .table
+            .read()
+            .find(name_or_id)
+            .filter(|held| held.is_expected())
+        {
+            return held.read.set(Instant::now());
+        }
+        if self.misses.lock().count(name_or_id, Instant::now()) {
+            self.work.notify_one();
+        }
+    }
+
+    /// Notes that an accepted source does not ship this local id.
+    pub(crate) fn dropped(&self, id: DatabaseId) {
+        self.check(id, |held| {
+            (held.is_doubted, held.was_dropped) = (true, true)
+        });
+    }
+
+    /// Has the listing of this local id fetched again.
+    pub(crate) fn refresh(&self, id: DatabaseId) {
+        self.check(id, |_| ());
+    }
+
+    fn check(&self, id: DatabaseId, note: impl FnOnce(&mut Held)) {
+        let mut table = self.table.write();
+        if let Some(held) = table.get_mut(id) {
+            note(held);
+            let uuid = held.listing.entry.uuid;
+            table.checks.urgently(uuid);
+            self.work.notify_one();
+        }
+    }
+}

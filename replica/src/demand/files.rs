@@ -1,0 +1,205 @@
+//! The files of copies on demand: `settings` in the data directory, and `listing` beside each copy.
+//!
+//! Both have a magic with a version, JSON, and a CRC. A damaged one counts as none, and is fetched again.
+
+use std::os::unix::fs::MetadataExt;
+use std::path::Path;
+use std::{fs, io};
+
+use serde::de::DeserializeOwned;
+use serde::{Deserialize, Serialize};
+use tidemark_directory::{ClusterSettings, Listing};
+use tidemark_engine::{Finding, ImageReceiver};
+use tidemark_host::replace_file;
+use tidemark_protocol::{DatabaseId, PAGE_SIZE};
+
+use crate::copy::old_pages::MAIN_FILE;
+use crate::copy::set_aside::supersede;
+use crate::state::ReplicaState;
+
+const SETTINGS: &str = "settings";
+const LISTING: &str = "listing";
+const MAGIC: &[u8; 8] = b"TMCPY\0\0\x01";
+/// The extension of a directory that is being removed.
+const DELETED: &str = "deleted";
+
+#[derive(PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub(super) struct StoredListing {
+    pub(super) listing: Listing,
+    /// Since when the copy is not followed, in milliseconds since 1970.
+    pub(super) paused_ms: Option<u64>,
+}
+
+/// Returns the listing of the copy on demand in this directory, if it has an intact one. Blocks.
+pub fn stored_listing(directory: &Path) -> io::Result<Option<Listing>> {
+    Ok(load::<StoredListing>(&directory.join(LISTING))?.map(|it| it.listing))
+}
+
+pub(super) fn load_settings(data: &Path) -> io::Result<Option<ClusterSettings>> {
+    load(&data.join(SETTINGS))
+}
+
+pub(super) fn store_settings(data: &Path, settings: &ClusterSettings) -> io::Result<()> {
+    replace_file(&data.join(SETTINGS), &encode(settings))
+}
+
+/// Lists the databases that have files and no copy, with their listings. Removes what a kill or `--copies asked` has left. Blocks.
+pub(super) fn load_all(
+    state: &ReplicaState,
+) -> io::Result<Vec<(DatabaseId, Option<StoredListing>)>> {
+    let whole_cell = state.own.holds_catalogue.then(|| state.cell_of(&state.own));
+    let mut found = Vec::new();
+    for id in state.resources.on_disk()? {
+        let path = state.resources.directory_of(id).join(LISTING);
+        let mut stored = load::<StoredListing>(&path)?;
+        let is_unusable = |it: &mut StoredListing| {
+            let listing = &it.listing;
+            Some(listing.cell) == whole_cell
+                || listing.entry.id != id
+                || Some(listing.cluster) != state.cluster()
+        };
+        if stored.take_if(is_unusable).is_some() {
+            if_there(fs::remove_file(&path))?;
+        }
+        if state.copy(id).is_none() {
+            found.push((id, stored));
+        }
+    }
+    for entry in fs::read_dir(&state.resources.directory)? {
+        let path = entry?.path();
+        if path.extension().is_some_and(|it| it == DELETED) {
+            if_there(fs::remove_dir_all(path))?;
+        }
+    }
+    if whole_cell.is_some() {
+        if_there(fs::remove_file(state.config.directory.join(SETTINGS)))?;
+    }
+    Ok(found)
+}
+
+/// Queues the writing of a listing.
+pub(super) fn store(state: &ReplicaState, stored: StoredListing) {
+    state
+        .copy_set
+        .on_files([stored.listing.entry.id], move |[directory]| {
+            fs::create_dir_all(&directory)?;
+            replace_file(&directory.join(LISTING), &encode(&stored))
+        });
+}
+
+/// Queues the removal of a database's files, unless a copy has them.
+pub(super) fn remove(state: &ReplicaState, id: DatabaseId) {
+    state.copy_set.on_files([id], |[directory]| {
+        // The directory is renamed first, so that a crash cannot leave half a copy.
+        let deleted = directory.with_extension(DELETED);
+        if_there(fs::remove_dir_all(&deleted))?;
+        if_there(fs::rename(directory, &deleted))?;
+        if_there(fs::remove_dir_all(deleted)).map(drop)
+    });
+}
+
+/// Makes the pages of a moved database the beginning of its image under the new local id, and removes the rest.
+///
+/// They claim no position there: the new cell's history lacks the states before the move.
+pub(super) fn pass_on(state: &ReplicaState, from: DatabaseId, to: DatabaseId) {
+    state.copy_set.on_files([from, to], |[from, to]| {
+        let has_pages = |path: &_| fs::metadata(path).is_ok_and(|it| it.len() > PAGE_SIZE as u64);
+        let pages = [from.join(MAIN_FILE), ImageReceiver::path_in(&from)];
+        let Some(pages) = pages
+            .iter()
+            .find(|path| has_pages(*path))
+            .filter(|_| !to.exists())
+        else {
+            return Ok(());
+        };
+        fs::create_dir(&to)?;
+        fs::rename(pages, ImageReceiver::path_in(&to))?;
+        // The copy then asks for an image, and not for the transaction that brought all pages to the new cell.
+        supersede(&to)
+    });
+    remove(state, from);
+}
+
+/// Returns the bytes in a database's directory, without the holes of an unfinished image. Blocks.
+pub(super) fn size(directory: &Path) -> Option<u64> {
+    let partial = ImageReceiver::path_in(directory);
+    let bytes = |file: fs::DirEntry| {
+        let seen = file.metadata().ok()?;
+        let filled = if file.path() == partial {
+            seen.blocks() * 512
+        } else {
+            u64::MAX
+        };
+        Some(seen.len().min(filled))
+    };
+    Some(
+        fs::read_dir(directory)
+            .ok()?
+            .flatten()
+            .filter_map(bytes)
+            .sum(),
+    )
+}
+
+/// Looks at these files in the directory of a replica that does not run.
+pub(crate) fn inspect(data: &Path) -> Vec<Finding> {
+    let copies = fs::read_dir(data.join("databases"))
+        .into_iter()
+        .flatten()
+        .flatten();
+    let paths = copies
+        .map(|copy| copy.path().join(LISTING))
+        .chain([data.join(SETTINGS)]);
+    let look = |path: &Path| match fs::read(path) {
+        Ok(bytes) if is_stored_file(&bytes) => None,
+        Ok(_) => Some(Finding::damage(
+            path,
+            0,
+            "other bytes; the replica fetches the file again",
+            "JSON and its CRC",
+        )),
+        Err(error) => Some(Finding::unread(path, &error)),
+    };
+    paths
+        .filter(|path| path.exists())
+        .filter_map(|path| look(&path))
+        .collect()
+}
+
+/// Whether the bytes are an intact file `settings` or `listing`.
+pub fn is_stored_file(bytes: &[u8]) -> bool {
+    decode::<StoredListing>(bytes).is_some() || decode::<ClusterSettings>(bytes).is_some()
+}
+
+fn load<T: DeserializeOwned>(path: &Path) -> io::Result<Option<T>> {
+    let Some(bytes) = if_there(fs::read(path))? else {
+        return Ok(None);
+    };
+    let decoded = decode(&bytes);
+    if decoded.is_none() {
+        tracing::warn!(path = %path.display(), "a damaged file is ignored");
+    }
+    Ok(decoded)
+}
+
+fn encode(value: &impl Serialize) -> Vec<u8> {
+    let mut bytes = MAGIC.to_vec();
+    serde_json::to_writer(&mut bytes, value).expect("it came as JSON");
+    bytes.extend(crc32fast::hash(&bytes).to_le_bytes());
+    bytes
+}
+
+fn decode<T: DeserializeOwned>(bytes: &[u8]) -> Option<T> {
+    let (body, crc) = bytes.split_last_chunk()?;
+    let json = body
+        .strip_prefix(MAGIC)
+        .filter(|_| crc32fast::hash(body).to_le_bytes() == *crc)?;
+    serde_json::from_slice(json).ok()
+}
+
+fn if_there<T>(outcome: io::Result<T>) -> io::Result<Option<T>> {
+    match outcome {
+        Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(None),
+        outcome => outcome.map(Some),
+    }
+}

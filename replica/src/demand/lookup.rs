@@ -1,0 +1,228 @@
+//! Fetches listings: for reads, for pins, for children, and to check what is here.
+
+use std::convert::Infallible;
+use std::sync::Arc;
+use std::time::Duration;
+
+use futures_util::StreamExt;
+use futures_util::stream::FuturesUnordered;
+use tidemark_directory::{Directory, Listing, NAMES_PATH, Whereabouts};
+use tidemark_host::Deadline;
+use tidemark_protocol::placement::CellId;
+use tidemark_protocol::{DatabaseId, Failure, FailureKind};
+use tokio::time::{Instant, timeout};
+
+use super::files;
+use super::misses::reads_for;
+use super::placing::{self, Want, place};
+use super::table::{Held, Table};
+use crate::copy::DatabaseCopy;
+use crate::state::ReplicaState;
+
+pub(super) const LOOKUP_WAIT: Duration = Duration::from_secs(5);
+/// The pause after a look-up that brought no copy.
+pub(super) const RETRY_PAUSE: Duration = Duration::from_secs(1);
+/// Look-ups at a time for reads. As many run for checks, and for pins.
+pub(super) const LOOKUPS_MAX: usize = 16;
+
+/// A copy that stays while this exists, unless its database is deleted, moved or recovered.
+#[derive(Debug)]
+pub(crate) struct Kept {
+    pub(crate) copy: Arc<DatabaseCopy>,
+    pub(crate) jurisdiction: Option<String>,
+    _keeper: Option<Arc<()>>,
+}
+
+/// Runs the look-ups that reads and checks have queued.
+pub(super) async fn serve(state: &Arc<ReplicaState>) -> Infallible {
+    let demand = &state.demand;
+    let (mut reads, mut checks) = (FuturesUnordered::new(), FuturesUnordered::new());
+    loop {
+        while reads.len() < LOOKUPS_MAX
+            && let Some(name) = demand.misses.lock().next()
+        {
+            reads.push(for_reads(state, name));
+        }
+        while let Some(uuid) = demand.table.write().checks.begin(LOOKUPS_MAX) {
+            checks.push(check(state, uuid));
+        }
+        tokio::select! {
+            biased;
+            Some(()) = checks.next() => {}
+            Some(()) = reads.next() => {}
+            () = demand.work.notified() => {}
+        }
+    }
+}
+
+async fn for_reads(state: &Arc<ReplicaState>, name: String) {
+    let misses = &state.demand.misses;
+    let (mut needed, mut pause) = (1, RETRY_PAUSE);
+    let fetched = fetch(state, &name, |listing| {
+        needed = reads_for(listing.file_size);
+        if misses.lock().reads(&name) >= needed {
+            return Want::IfRoom;
+        }
+        pause = Duration::ZERO;
+        Want::IfCheap
+    });
+    match fetched.await {
+        Ok(true) => misses.lock().forget(&name),
+        Ok(false) | Err(_) => misses.lock().postpone(&name, needed, Instant::now(), pause),
+    }
+}
+
+/// Looks a name up, and acts on the answer. Returns whether its database is followed.
+pub(super) async fn fetch(
+    state: &Arc<ReplicaState>,
+    name: &str,
+    want: impl FnOnce(&Listing) -> Want,
+) -> Result<bool, Failure> {
+    let listing = find(state, name).await?;
+    let copy = {
+        let table = &mut *state.demand.table.write();
+        let uuid = listing.as_ref().map(|listing| listing.entry.uuid);
+        if let Some(other) = table
+            .find(name)
+            .filter(|held| Some(held.listing.entry.uuid) != uuid)
+        {
+            table.doubt(other.id());
+        }
+        listing.and_then(|listing| {
+            let (id, want) = (listing.entry.id, want(&listing));
+            place(state, table, listing, want);
+            state.copy(id)
+        })
+    };
+    let Some(copy) = copy else { return Ok(false) };
+    // Copies must not be added faster than the disk makes their files.
+    let mut status = copy.watch_status();
+    drop(
+        timeout(
+            LOOKUP_WAIT,
+            status.wait_for(|status| status.position.is_some()),
+        )
+        .await,
+    );
+    Ok(true)
+}
+
+/// Finds out what became of a database that has files here. After a failure, the upkeep queues it again.
+async fn check(state: &Arc<ReplicaState>, uuid: DatabaseId) {
+    let was_connected = state.own.is_connected();
+    let found = find(state, &uuid.to_string()).await;
+    let table = &mut *state.demand.table.write();
+    table.checks.end(uuid);
+    match found {
+        Ok(Some(listing)) => place(state, table, listing, Want::No),
+        Ok(None) => {
+            if was_connected
+                && state.own.is_connected()
+                && let Some(leftover) = table.leftovers.remove(&uuid)
+                && table.get(leftover.id).is_none()
+            {
+                files::remove(state, leftover.id);
+            }
+            on_unknown(state, table, uuid);
+        }
+        Err(_) => {}
+    }
+}
+
+/// Removes a copy that the cluster does not know, once its own stream has said so too.
+fn on_unknown(state: &Arc<ReplicaState>, table: &mut Table, uuid: DatabaseId) {
+    let id = table.of_uuid(uuid).map(Held::id);
+    let Some((id, held)) = id.and_then(|id| Some((id, table.get_mut(id)?))) else {
+        return;
+    };
+    if held.was_dropped || !state.has_cell(held.listing.cell) {
+        placing::remove(state, table, id);
+    } else if held.followed.is_none() {
+        held.is_doubted = true;
+        placing::follow(state, held);
+    }
+}
+
+/// Fetches and keeps the database with this local id, for a child. Returns `None` if this replica will not hold it.
+pub(crate) async fn keep(
+    state: &Arc<ReplicaState>,
+    cell: CellId,
+    id: DatabaseId,
+) -> Result<Option<Kept>, Failure> {
+    if state.own.holds_catalogue && cell == state.cell_of(&state.own) {
+        let catalogue = state.catalogue().ok_or_else(starting)?;
+        let entry = catalogue.get(id);
+        let copy = state
+            .copy(id)
+            .filter(|_| entry.is_some() || id == DatabaseId::CATALOGUE);
+        let jurisdiction = entry.and_then(|entry| entry.jurisdiction.clone());
+        return Ok(copy.map(|copy| Kept {
+            copy,
+            jurisdiction,
+            _keeper: None,
+        }));
+    }
+    if !state.demand.is_loaded() {
+        return Err(starting());
+    }
+    let kept = |table: &Table| {
+        let held = table
+            .get(id)
+            .filter(|held| held.listing.cell == cell && held.is_expected())?;
+        Some(Kept {
+            copy: Arc::clone(&held.followed.as_ref()?.copy),
+            jurisdiction: held.listing.entry.jurisdiction.clone(),
+            _keeper: Some(Arc::clone(&held.keepers)),
+        })
+    };
+    if let Some(kept) = kept(&state.demand.table.read()) {
+        return Ok(Some(kept));
+    }
+    let path = format!("{NAMES_PATH}/{id}?local=true");
+    let found = directory(state).get(cell, &path, Deadline::after(LOOKUP_WAIT));
+    let Whereabouts::Here(listing) = found.await? else {
+        return Ok(None);
+    };
+    let listing = accepted(state, *listing)?;
+    let table = &mut *state.demand.table.write();
+    place(state, table, listing, Want::Always);
+    Ok(kept(table))
+}
+
+async fn find(state: &ReplicaState, name_or_id: &str) -> Result<Option<Listing>, Failure> {
+    let found = directory(state)
+        .find(name_or_id, Deadline::after(LOOKUP_WAIT))
+        .await;
+    let found = found.and_then(|found| found.map(|listing| accepted(state, listing)).transpose());
+    found.inspect_err(|failure| {
+        state.metrics().demand.failed_lookups.inc();
+        tracing::debug!(database = name_or_id, %failure, "a database cannot be looked up");
+    })
+}
+
+/// Returns the directory, after telling it which leader the own stream has found.
+pub(super) fn directory(state: &ReplicaState) -> &Directory {
+    if state.own.is_connected() || !state.directory.has_cells() {
+        state
+            .directory
+            .note_leader(state.cell_of(&state.own), state.own.sources.current().url);
+    }
+    &state.directory
+}
+
+/// Fails if the listing is of a cell that this replica would not follow.
+fn accepted(state: &ReplicaState, listing: Listing) -> Result<Listing, Failure> {
+    let Listing { cluster, cell, .. } = listing;
+    if state.cluster() == Some(cluster) && state.has_cell(cell) && !state.refuses(cell) {
+        return Ok(listing);
+    }
+    let text = format!("this replica does not follow cell {cell} of cluster {cluster}");
+    Err(Failure::new(FailureKind::Unavailable, text))
+}
+
+fn starting() -> Failure {
+    Failure::new(
+        FailureKind::Unavailable,
+        "this replica has not reached its cell yet",
+    )
+}

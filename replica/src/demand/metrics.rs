@@ -1,0 +1,64 @@
+//! The metrics of copies on demand. A replica shows them once it can have such copies.
+
+use std::sync::Weak;
+
+use prometheus_client::collector::Collector;
+use prometheus_client::encoding::{DescriptorEncoder, EncodeMetric};
+use prometheus_client::metrics::counter::Counter;
+use prometheus_client::metrics::gauge::ConstGauge;
+
+use super::table::Held;
+use crate::state::ReplicaState;
+
+#[derive(Debug, Default)]
+pub(crate) struct DemandCounters {
+    pub(super) fetched: Counter,
+    pub(super) evicted: Counter,
+    pub(super) no_room: Counter,
+    pub(super) failed_lookups: Counter,
+}
+
+#[derive(Debug)]
+pub(crate) struct DemandCollector(pub(crate) Weak<ReplicaState>);
+
+impl Collector for DemandCollector {
+    fn encode(&self, mut encoder: DescriptorEncoder) -> std::fmt::Result {
+        let Some(state) = self.0.upgrade().filter(|state| state.demand.is_loaded()) else {
+            return Ok(());
+        };
+        let mut show = |name: &str, help: &str, metric: &dyn EncodeMetric| {
+            let name = format!("tidemark_replica_{name}");
+            metric.encode(encoder.encode_descriptor(&name, help, None, metric.metric_type())?)
+        };
+        let counters = &state.metrics().demand;
+        #[rustfmt::skip]
+        let counters = [
+            ("copies_fetched", "Copies that were fetched on demand, or followed again", &counters.fetched),
+            ("copies_evicted", "Copies that were removed for room", &counters.evicted),
+            ("copies_without_room", "Times that the budget had no room for a copy", &counters.no_room),
+            ("lookup_failures", "Look-ups of a database that got no usable answer", &counters.failed_lookups),
+        ];
+        for (name, help, counter) in counters {
+            show(name, help, counter)?;
+        }
+        let table = state.demand.table.read();
+        let count = |test: fn(&&Held) -> bool| Some(table.all().filter(test).count() as u64);
+        let pinned = table.all().filter(|held| held.must_stay()).map(Held::bytes);
+        let age = (!state.own.holds_catalogue).then(|| state.demand.settings.age.get().as_secs());
+        #[rustfmt::skip]
+        let gauges = [
+            ("copies_serving", "Copies on demand that answer reads", count(|held| held.serves())),
+            ("copies_paused", "Copies on demand that are not followed", count(|held| held.followed.is_none())),
+            ("copies_bytes", "Bytes of the copies on demand", Some(table.bytes())),
+            ("copies_pinned_bytes", "Bytes of the copies that pins and children keep", Some(pinned.sum())),
+            ("copies_budget_bytes", "The most bytes for copies on demand", state.config.copies_disk),
+            ("settings_age_seconds", "Time since the leader confirmed the cluster settings", age),
+        ];
+        for (name, help, value) in gauges {
+            if let Some(value) = value {
+                show(name, help, &ConstGauge::new(value as f64))?;
+            }
+        }
+        Ok(())
+    }
+}

@@ -1,0 +1,133 @@
+//! Counts the reads that were forwarded for lack of a copy, and decides which names to look up.
+
+use std::collections::{BTreeMap, VecDeque};
+use std::time::Duration;
+
+use tokio::time::Instant;
+
+/// One read fetches a database up to this size.
+const SMALL_BYTES: u64 = 16 << 20;
+/// A larger one needs one read for so many bytes.
+const BYTES_PER_READ: u64 = 4 << 20;
+/// The count of a name starts over after this time.
+const WINDOW: Duration = Duration::from_secs(600);
+/// Names that are counted. Beyond that, the half with the fewest reads is forgotten.
+const NAMES_MAX: usize = 4096;
+/// Names that wait for their look-up. Beyond that, a name waits for its next read.
+const QUEUED_MAX: usize = 256;
+
+#[derive(Debug, Default)]
+pub(super) struct Misses {
+    counts: BTreeMap<String, Count>,
+    queue: VecDeque<String>,
+}
+
+#[derive(Debug)]
+struct Count {
+    since: Instant,
+    reads: u64,
+    /// The next look-up needs so many reads, and this time.
+    next: (u64, Instant),
+    is_asked: bool,
+}
+
+/// Returns how many reads make a database of this size worth fetching.
+pub(super) fn reads_for(bytes: u64) -> u64 {
+    if bytes <= SMALL_BYTES {
+        1
+    } else {
+        bytes.div_ceil(BYTES_PER_READ)
+    }
+}
+
+impl Misses {
+    /// Counts a read. Returns whether that has queued the name.
+    pub(super) fn count(&mut self, name: &str, now: Instant) -> bool {
+        let has_room = self.queue.len() < QUEUED_MAX;
+        let count = self.of(name, now);
+        if now - count.since > WINDOW {
+            (count.since, count.reads, count.next.0) = (now, 0, 1);
+        }
+        count.reads += 1;
+        let is_due =
+            has_room && !count.is_asked && count.reads >= count.next.0 && now >= count.next.1;
+        if is_due {
+            count.is_asked = true;
+            self.queue.push_back(name.to_owned());
+        }
+        is_due
+    }
+
+    /// Takes a name to look up. The caller ends that with [`Self::postpone`] or [`Self::forget`].
+    pub(super) fn next(&mut self) -> Option<String> {
+        self.queue.pop_front()
+    }
+
+    pub(super) fn reads(&self, name: &str) -> u64 {
+        self.counts.get(name).map_or(1, |count| count.reads)
+    }
+
+    /// Looks the name up again when it has had so many reads, and not before the pause is over.
+    pub(super) fn postpone(&mut self, name: &str, reads: u64, now: Instant, pause: Duration) {
+        let count = self.of(name, now);
+        (count.next, count.is_asked) = ((reads, now + pause), false);
+    }
+
+    pub(super) fn forget(&mut self, name: &str) {
+        self.counts.remove(name);
+    }
+
+    fn of(&mut self, name: &str, now: Instant) -> &mut Count {
+        if self.counts.len() >= NAMES_MAX && !self.counts.contains_key(name) {
+            let mut all: Vec<_> = std::mem::take(&mut self.counts).into_iter().collect();
+            all.sort_by_key(|(_, count)| (now - count.since <= WINDOW, count.reads, count.since));
+            self.counts.extend(all.drain(NAMES_MAX / 2..));
+        }
+        self.counts.entry(name.to_owned()).or_insert(Count {
+            since: now,
+            reads: 0,
+            next: (1, now),
+            is_asked: false,
+        })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn large_database_needs_its_reads_within_the_window() {
+        assert_eq!(
+            [0, 10_000_000, 20 << 20, 10 << 30].map(reads_for),
+            [1, 1, 5, 2560]
+        );
+        let (mut misses, now) = (Misses::default(), Instant::now());
+        assert_eq!([(); 2].map(|()| misses.count("large", now)), [true, false]);
+        assert_eq!(
+            (misses.next().as_deref(), misses.next()),
+            (Some("large"), None)
+        );
+        misses.postpone("large", 5, now, Duration::ZERO);
+        assert_eq!(
+            [(); 3].map(|()| misses.count("large", now)),
+            [false, false, true]
+        );
+        misses.postpone("large", 1, now, WINDOW);
+        assert!(!misses.count("large", now));
+        assert!(misses.count("large", now + WINDOW * 2));
+        assert_eq!(misses.reads("large"), 1);
+    }
+
+    #[test]
+    fn many_names_stay_within_the_bounds_and_displace_no_busy_one() {
+        let (mut misses, now) = (Misses::default(), Instant::now());
+        misses.count("busy", now);
+        misses.count("busy", now);
+        for number in 0..3 * NAMES_MAX {
+            misses.count(&number.to_string(), now);
+            assert!(misses.counts.len() <= NAMES_MAX);
+        }
+        assert_eq!((misses.queue.len(), misses.reads("busy")), (QUEUED_MAX, 2));
+    }
+}

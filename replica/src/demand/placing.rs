@@ -1,0 +1,268 @@
+//! Acts on a listing: follows, pauses or removes a copy. The caller has locked the table, and work on files is only queued.
+
+use std::sync::Arc;
+
+use tidemark_directory::Listing;
+use tidemark_protocol::{Catalogue, CatalogueEntry, DatabaseId};
+use tokio::time::Instant;
+
+use super::files::{self, StoredListing};
+use super::table::{Followed, Held, Leftover, Table};
+use crate::state::ReplicaState;
+
+/// How much a database is wanted here.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
+pub(super) enum Want {
+    /// What is here stays as it is.
+    No,
+    /// It is followed if files of it are here, and there is room.
+    IfCheap,
+    IfRoom,
+    Always,
+}
+
+/// Brings this replica in line with a fresh listing.
+pub(super) fn place(
+    state: &Arc<ReplicaState>,
+    table: &mut Table,
+    listing: Listing,
+    mut want: Want,
+) {
+    let CatalogueEntry {
+        id, uuid, moves, ..
+    } = listing.entry;
+    // Only the recovery of a cell takes a move back, and then the later local id is dropped.
+    if table
+        .of_uuid(uuid)
+        .is_some_and(|held| held.listing.entry.moves > moves && !held.was_dropped)
+    {
+        return;
+    }
+    let before = take_former(state, table, &listing.entry);
+    let is_leftover = [uuid, id]
+        .map(|key| table.leftovers.remove(&key))
+        .iter()
+        .any(Option::is_some);
+    let known = table.remove(id);
+    let has_files = known.is_some() || is_leftover;
+    let discard_former = || before.inspect(|before| files::remove(state, before.id));
+
+    if state.own.holds_catalogue && listing.cell == state.cell_of(&state.own) {
+        // The catalogue will list it in a moment.
+        if !state.may_hold(&listing.entry) {
+            discard_former();
+            return files::remove(state, id);
+        }
+        if let Some(before) = before {
+            files::pass_on(state, before.id, id);
+        }
+        if has_files || before.is_some() {
+            table.leftovers.insert(
+                uuid,
+                Leftover {
+                    id,
+                    was_followed: true,
+                },
+            );
+        }
+        return;
+    }
+    if !state.may_hold(&listing.entry) {
+        discard_former();
+        if has_files {
+            remove(state, table, id);
+        }
+        return;
+    }
+
+    let was_followed = known.as_ref().is_some_and(|held| held.followed.is_some());
+    let (mut held, is_changed) = match known {
+        Some(mut held) => {
+            let is_changed = renew(&mut held, listing);
+            (held, is_changed)
+        }
+        None => (Held::new(listing, &state.config.pins), true),
+    };
+    let is_cheap = has_files || before.is_some();
+    if held.must_stay() {
+        want = Want::Always;
+    } else if before.is_some_and(|it| it.was_followed) || (is_cheap && want == Want::IfCheap) {
+        want = want.max(Want::IfRoom);
+    }
+    let bytes = held.bytes().max(held.listing.file_size);
+    let follows = was_followed
+        || (want >= Want::IfRoom && (make_room(state, table, bytes) || want == Want::Always));
+    match before {
+        Some(before) if follows => files::pass_on(state, before.id, id),
+        Some(_) | None => _ = discard_former(),
+    }
+    if follows && !was_followed {
+        state.metrics().demand.fetched.inc();
+        held.read.set(Instant::now());
+    }
+    if follows && (is_changed || !was_followed) {
+        store(state, &held, None);
+        follow(state, &mut held);
+    } else if has_files && is_changed {
+        store(state, &held, Some(held.paused_ms));
+    }
+    if follows || has_files {
+        held.measured = None;
+        table.insert(held);
+        table.set_bytes(id, bytes);
+    }
+}
+
+/// Gives a copy its newer listing. Returns whether reads would notice the difference.
+fn renew(held: &mut Held, mut listing: Listing) -> bool {
+    let old = &held.listing;
+    let is_changed = (&old.entry, old.origin, &old.epoch_ends, old.position.epoch)
+        != (
+            &listing.entry,
+            listing.origin,
+            &listing.epoch_ends,
+            listing.position.epoch,
+        );
+    if old.catalogue.epoch >= listing.catalogue.epoch {
+        // The stream may have yet to check that the cell still has the old state.
+        listing.catalogue = old.catalogue;
+    }
+    if let Some(followed) = held.followed.as_mut().filter(|_| held.is_doubted) {
+        followed.has_arrived = false.into();
+    }
+    (held.is_doubted, held.was_dropped) = (false, false);
+    (held.listing, held.checked) = (listing, Instant::now());
+    is_changed
+}
+
+/// Takes out what is here of a database under another local id, and closes it.
+fn take_former(
+    state: &ReplicaState,
+    table: &mut Table,
+    entry: &CatalogueEntry,
+) -> Option<Leftover> {
+    let leftover = table
+        .leftovers
+        .get(&entry.uuid)
+        .copied()
+        .filter(|it| it.id != entry.id);
+    if leftover.is_some() {
+        table.leftovers.remove(&entry.uuid);
+    }
+    let Some(id) = table
+        .of_uuid(entry.uuid)
+        .map(Held::id)
+        .filter(|id| *id != entry.id)
+    else {
+        return leftover;
+    };
+    if let Some(leftover) = leftover {
+        files::remove(state, leftover.id);
+    }
+    table.remove(id);
+    Some(Leftover {
+        id,
+        was_followed: state.copy_set.close(id),
+    })
+}
+
+/// Removes unused copies until so many more bytes fit. Removes none and returns false if that would not be enough.
+fn make_room(state: &ReplicaState, table: &mut Table, bytes: u64) -> bool {
+    let budget = state.config.copies_disk.unwrap_or(u64::MAX);
+    let mut lacking = table.bytes().saturating_add(bytes).saturating_sub(budget);
+    let (mut going, mut seen) = (Vec::new(), 0);
+    while lacking > 0 {
+        let Some(id) = table.unused.get(seen) else {
+            state.metrics().demand.no_room.inc();
+            return false;
+        };
+        seen += 1;
+        if let Some(held) = table
+            .get(*id)
+            .filter(|held| !held.is_used(state.config.idle_wait))
+        {
+            lacking = lacking.saturating_sub(held.bytes());
+            going.push(*id);
+        }
+    }
+    table.unused.drain(..seen);
+    for id in going {
+        state.metrics().demand.evicted.inc();
+        remove(state, table, id);
+    }
+    true
+}
+
+/// Follows a copy. It stays paused if its cell is not known here.
+pub(super) fn follow(state: &Arc<ReplicaState>, held: &mut Held) {
+    let (id, listing) = (held.id(), &held.listing);
+    let known = state.key_and_region().zip(state.stream(listing.cell));
+    held.followed = known.map(|((key, region), stream)| {
+        let origin = listing.origin.map(|origin| (id, origin));
+        Followed {
+            copy: state.copy_set.add(&stream, id, true),
+            catalogue: Arc::new(Catalogue::for_reads(
+                key,
+                region,
+                origin,
+                &listing.epoch_ends,
+            )),
+            stream,
+            has_arrived: false.into(),
+        }
+    });
+}
+
+pub(super) fn pause(state: &ReplicaState, held: &mut Held) {
+    (held.paused_ms, held.checked) = (state.environment.clock.unix_ms(), Instant::now());
+    store(state, held, Some(held.paused_ms));
+    held.followed = None;
+}
+
+/// Closes a copy, and writes its listing.
+fn store(state: &ReplicaState, held: &Held, paused_ms: Option<u64>) {
+    state.copy_set.close(held.id());
+    files::store(
+        state,
+        StoredListing {
+            listing: held.listing.clone(),
+            paused_ms,
+        },
+    );
+}
+
+/// Forgets a copy on demand, and deletes its files.
+pub(super) fn remove(state: &ReplicaState, table: &mut Table, id: DatabaseId) {
+    state.copy_set.delete(id);
+    files::remove(state, id);
+    table.remove(id);
+}
+
+/// Prepares for a database that the own catalogue now lists. If it was here under another local id, those pages are its base.
+pub(crate) fn arriving(state: &ReplicaState, entry: &CatalogueEntry) {
+    let table = &mut *state.demand.table.write();
+    if let Some(before) = take_former(state, table, entry) {
+        files::pass_on(state, before.id, entry.id);
+    }
+    table.leftovers.remove(&entry.uuid);
+}
+
+/// Takes over a copy that the own catalogue no longer lists. It was deleted, or has moved.
+pub(crate) fn departed(state: &ReplicaState, id: DatabaseId, uuid: DatabaseId) {
+    let table = &mut *state.demand.table.write();
+    if !state.copy_set.close(id) {
+        return;
+    }
+    let older = table.leftovers.insert(
+        uuid,
+        Leftover {
+            id,
+            was_followed: true,
+        },
+    );
+    if let Some(older) = older.filter(|older| older.id != id) {
+        files::remove(state, older.id);
+    }
+    table.checks.urgently(uuid);
+    state.demand.work.notify_one();
+}

@@ -1,0 +1,241 @@
+//! The copies on demand in memory: their listings, their sizes, and which of them must be looked up.
+
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::Duration;
+
+use tidemark_directory::Listing;
+use tidemark_protocol::{Catalogue, DatabaseId};
+use tokio::time::Instant;
+
+use super::pins;
+use crate::cell_stream::StreamUse;
+use crate::copy::DatabaseCopy;
+use crate::copy_status::Status;
+use crate::metrics::Age;
+
+#[derive(Debug, Default)]
+pub(super) struct Table {
+    /// By local id.
+    held: BTreeMap<DatabaseId, Box<Held>>,
+    by_uuid: BTreeMap<DatabaseId, DatabaseId>,
+    by_name: BTreeMap<String, DatabaseId>,
+    /// The sum over `held`.
+    bytes: u64,
+    /// The copies that were not in use a moment ago, the least recently read first.
+    pub(super) unused: VecDeque<DatabaseId>,
+    /// By UUID. If that is not known, the local id stands for it.
+    pub(super) leftovers: BTreeMap<DatabaseId, Leftover>,
+    pub(super) checks: Checks,
+}
+
+/// A copy on demand.
+#[derive(Debug)]
+pub(super) struct Held {
+    pub(super) listing: Listing,
+    /// It is `None` while the copy is paused.
+    pub(super) followed: Option<Followed>,
+    /// When it was last paused, in milliseconds since 1970.
+    pub(super) paused_ms: u64,
+    pub(super) read: Age,
+    /// When it was last looked up, or queued for that.
+    pub(super) checked: Instant,
+    pub(super) is_pinned: bool,
+    /// Each child that follows the copy has a clone.
+    pub(super) keepers: Arc<()>,
+    /// Whether the listing seems to be out of date.
+    pub(super) is_doubted: bool,
+    /// Whether an accepted source has said *dropped* since the listing was fetched.
+    pub(super) was_dropped: bool,
+    /// The status of the copy when its files were last measured. The inner `None` stands for a paused one.
+    pub(super) measured: Option<Option<Status>>,
+    bytes: u64,
+}
+
+#[derive(Debug)]
+pub(super) struct Followed {
+    pub(super) copy: Arc<DatabaseCopy>,
+    pub(super) catalogue: Arc<Catalogue>,
+    pub(super) stream: StreamUse,
+    /// Whether the copy has reached the position in its listing.
+    pub(super) has_arrived: AtomicBool,
+}
+
+/// Files that neither a listing nor the catalogue accounts for.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Leftover {
+    pub(super) id: DatabaseId,
+    /// Whether the database is fetched at once if it has moved.
+    pub(super) was_followed: bool,
+}
+
+/// The UUIDs that wait to be looked up. Each is there at most twice, so the copies on disk bound them.
+#[derive(Debug, Default)]
+pub(super) struct Checks {
+    urgent: BTreeSet<DatabaseId>,
+    routine: BTreeSet<DatabaseId>,
+    running: BTreeSet<DatabaseId>,
+    /// The turns go round from here, so that a cell which is away holds up no other for ever.
+    last: Option<DatabaseId>,
+}
+
+impl Held {
+    /// Returns a paused copy.
+    pub(super) fn new(listing: Listing, pins: &[String]) -> Self {
+        Self {
+            is_pinned: pins::is_pinned(pins, &listing.entry),
+            bytes: listing.file_size,
+            listing,
+            followed: None,
+            paused_ms: 0,
+            read: Age::new(),
+            checked: Instant::now(),
+            keepers: Arc::default(),
+            is_doubted: false,
+            was_dropped: false,
+            measured: None,
+        }
+    }
+
+    pub(super) fn id(&self) -> DatabaseId {
+        self.listing.entry.id
+    }
+
+    pub(super) fn bytes(&self) -> u64 {
+        self.bytes
+    }
+
+    /// Whether it serves, or will as soon as it has arrived.
+    pub(super) fn is_expected(&self) -> bool {
+        self.followed.is_some() && !self.is_doubted
+    }
+
+    pub(super) fn serves(&self) -> bool {
+        let Some(followed) = self.followed.as_ref().filter(|_| !self.is_doubted) else {
+            return false;
+        };
+        if followed.has_arrived.load(Ordering::Relaxed) {
+            return true;
+        }
+        let position = followed.copy.with_status(|status| status.position);
+        let has_arrived = position.is_some_and(|at| at.reached(&self.listing.position));
+        followed
+            .has_arrived
+            .fetch_or(has_arrived, Ordering::Relaxed);
+        has_arrived
+    }
+
+    /// Whether a pin or a child needs it, whatever the budget.
+    pub(super) fn must_stay(&self) -> bool {
+        self.is_pinned || Arc::strong_count(&self.keepers) > 1
+    }
+
+    /// Whether it must stay, or was read within this time.
+    pub(super) fn is_used(&self, within: Duration) -> bool {
+        self.must_stay() || (self.followed.is_some() && self.read.get() < within)
+    }
+}
+
+impl Table {
+    pub(super) fn get(&self, id: DatabaseId) -> Option<&Held> {
+        self.held.get(&id).map(|held| &**held)
+    }
+
+    pub(super) fn get_mut(&mut self, id: DatabaseId) -> Option<&mut Held> {
+        self.held.get_mut(&id).map(|held| &mut **held)
+    }
+
+    pub(super) fn of_uuid(&self, uuid: DatabaseId) -> Option<&Held> {
+        self.get(*self.by_uuid.get(&uuid)?)
+    }
+
+    pub(super) fn find(&self, name_or_id: &str) -> Option<&Held> {
+        let by_uuid = name_or_id.parse().ok().and_then(|uuid| self.of_uuid(uuid));
+        by_uuid.or_else(|| self.get(*self.by_name.get(name_or_id)?))
+    }
+
+    pub(super) fn all(&self) -> impl Iterator<Item = &Held> {
+        self.held.values().map(|held| &**held)
+    }
+
+    pub(super) fn bytes(&self) -> u64 {
+        self.bytes
+    }
+
+    /// Adds a copy whose local id and UUID no other has. It takes over the name.
+    pub(super) fn insert(&mut self, held: Held) {
+        let entry = &held.listing.entry;
+        self.by_uuid.insert(entry.uuid, entry.id);
+        if let Some(former) = self.by_name.insert(entry.name.clone(), entry.id) {
+            self.doubt(former);
+        }
+        self.bytes += held.bytes;
+        self.held.insert(entry.id, Box::new(held));
+    }
+
+    pub(super) fn remove(&mut self, id: DatabaseId) -> Option<Held> {
+        let held = self.held.remove(&id)?;
+        let entry = &held.listing.entry;
+        self.by_uuid.remove(&entry.uuid);
+        if self.by_name.get(&entry.name) == Some(&id) {
+            self.by_name.remove(&entry.name);
+        }
+        self.bytes -= held.bytes;
+        Some(*held)
+    }
+
+    /// Stops a copy from serving until it has been looked up.
+    pub(super) fn doubt(&mut self, id: DatabaseId) {
+        if let Some(held) = self.held.get_mut(&id) {
+            held.is_doubted = true;
+            self.checks.routinely(held.listing.entry.uuid);
+        }
+    }
+
+    /// Records the size of a copy's files. One that has yet to arrive keeps the room that it will need.
+    pub(super) fn set_bytes(&mut self, id: DatabaseId, mut bytes: u64) {
+        let Some(held) = self.held.get_mut(&id) else {
+            return;
+        };
+        if held.is_expected() && !held.serves() {
+            bytes = bytes.max(held.listing.file_size);
+        }
+        self.bytes = self.bytes - held.bytes + bytes;
+        held.bytes = bytes;
+    }
+}
+
+impl Checks {
+    pub(super) fn urgently(&mut self, uuid: DatabaseId) {
+        self.urgent.insert(uuid);
+    }
+
+    pub(super) fn routinely(&mut self, uuid: DatabaseId) {
+        if !self.running.contains(&uuid) {
+            self.routine.insert(uuid);
+        }
+    }
+
+    /// Takes the next UUID, unless `max` are running. Routine checks leave half of that to urgent ones.
+    pub(super) fn begin(&mut self, max: usize) -> Option<DatabaseId> {
+        let next = |of: &BTreeSet<DatabaseId>, max| {
+            let later = self
+                .last
+                .into_iter()
+                .flat_map(|last| of.range(last..).skip_while(move |it| **it == last));
+            let next = later.chain(of).find(|uuid| !self.running.contains(uuid));
+            next.copied().filter(|_| self.running.len() < max)
+        };
+        let uuid = next(&self.urgent, max).or_else(|| next(&self.routine, max / 2))?;
+        self.urgent.remove(&uuid);
+        self.routine.remove(&uuid);
+        self.running.insert(uuid);
+        self.last = Some(uuid);
+        Some(uuid)
+    }
+
+    pub(super) fn end(&mut self, uuid: DatabaseId) {
+        self.running.remove(&uuid);
+    }
+}

@@ -1,0 +1,270 @@
+//! Loads the copies on demand, and then measures, pauses, checks and removes them. One timer serves all.
+
+use std::cmp::Reverse;
+use std::convert::Infallible;
+use std::io;
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+use std::time::Duration;
+
+use tidemark_engine::claimed_position;
+use tidemark_protocol::{DatabaseId, Seq};
+use tokio::time::{Instant, sleep};
+
+use super::files::{self, StoredListing};
+use super::table::{Held, Leftover, Table};
+use super::{lookup, pins, placing, settings};
+use crate::config::SUCCESSOR_WAIT;
+use crate::copy_status::{Condition, Status};
+use crate::state::ReplicaState;
+
+const TICK: Duration = Duration::from_secs(1);
+/// How often pins are looked up, and the copies of a cell that is away.
+const LOOKUP_EVERY: Duration = Duration::from_secs(60);
+
+pub(super) fn lookup_interval(state: &ReplicaState) -> Duration {
+    LOOKUP_EVERY.min(state.config.copies_idle)
+}
+
+/// Reads the stored settings, and loads the copies if they or the catalogue allow that.
+pub(crate) async fn prepare(state: &Arc<ReplicaState>) -> io::Result<()> {
+    let (directory, is_all) = (state.config.directory.clone(), state.own.holds_catalogue);
+    let catalogue = state.resources.directory_of(DatabaseId::CATALOGUE);
+    let read = state.on_disk_thread(move || {
+        let stored = files::load_settings(&directory)?;
+        let former = if is_all {
+            stored.as_ref().map(|it| it.position)
+        } else {
+            claimed_position(&catalogue, DatabaseId::CATALOGUE).filter(|at| at.seq != Seq::ZERO)
+        };
+        Ok((stored, former))
+    });
+    let (stored, former) = read.await?;
+    *state.demand.settings.former_position.lock() = former;
+    if let Some(stored) = stored.filter(|_| !is_all) {
+        settings::adopt(state, stored);
+    }
+    if can_load(state) {
+        load(state).await?;
+    }
+    Ok(())
+}
+
+fn can_load(state: &ReplicaState) -> bool {
+    let is_needed = state.directory.has_cells() || state.demand.settings.position().is_some();
+    is_needed && state.key_and_region().is_some()
+}
+
+/// Does all the work for copies on demand, until the node stops. It only waits while none can be needed.
+pub(crate) async fn run(state: Arc<ReplicaState>) {
+    let state = &state;
+    let copies = async {
+        while !state.demand.is_loaded() {
+            if !can_load(state) {
+                state.demand.work.notified().await;
+            } else if let Err(error) = load(state).await {
+                tracing::error!(%error, "the copies on demand cannot be listed");
+                sleep(TICK).await;
+            }
+        }
+        tokio::select! {
+            biased;
+            never = keep_up(state) => never,
+            never = lookup::serve(state) => never,
+            never = pins::keep_pins(state) => never,
+        }
+    };
+    tokio::select! {
+        biased;
+        () = state.stop.cancelled() => {}
+        never = settings::keep_settings(state), if !state.own.holds_catalogue => match never {},
+        never = copies => match never {},
+    }
+}
+
+async fn load(state: &Arc<ReplicaState>) -> io::Result<()> {
+    let shared = Arc::clone(state);
+    let mut found = state
+        .on_disk_thread(move || files::load_all(&shared))
+        .await?;
+    // A kill may leave two copies of one UUID, or of one name. The later one wins.
+    found.sort_by_cached_key(|(_, stored)| {
+        stored
+            .as_ref()
+            .map(|it| (it.listing.entry.created_at.clone(), it.listing.entry.moves))
+    });
+    let table = &mut *state.demand.table.write();
+    for (id, stored) in found {
+        let Some(StoredListing { listing, paused_ms }) = stored else {
+            table.leftovers.entry(id).or_insert(Leftover {
+                id,
+                was_followed: false,
+            });
+            continue;
+        };
+        if let Some(earlier) = table.of_uuid(listing.entry.uuid).map(Held::id) {
+            placing::remove(state, table, earlier);
+        }
+        if !state.may_hold(&listing.entry) {
+            files::remove(state, id);
+            continue;
+        }
+        let mut held = Held::new(listing, &state.config.pins);
+        match paused_ms {
+            Some(paused_ms) => held.paused_ms = paused_ms,
+            None => placing::follow(state, &mut held),
+        }
+        table.insert(held);
+    }
+    state
+        .directory
+        .seed(state.cell_of(&state.own), state.config.upstreams.clone());
+    state.demand.is_loaded.store(true, Ordering::Release);
+    Ok(())
+}
+
+async fn keep_up(state: &Arc<ReplicaState>) -> Infallible {
+    let (mut was_accepted, mut was_over) = (false, false);
+    loop {
+        if !was_accepted && state.own.is_connected() {
+            was_accepted = true;
+            *state.demand.settings.former_position.lock() = None;
+            // With `--copies all` it has a copy, and stays.
+            files::remove(state, DatabaseId::CATALOGUE);
+        }
+        measure(state).await;
+        {
+            let table = &mut *state.demand.table.write();
+            pause_and_check(state, table);
+            let is_over = !keep_budget(state, table);
+            if is_over && !was_over {
+                tracing::warn!(
+                    bytes = table.bytes(),
+                    budget = state.config.copies_disk,
+                    "the copies that are pinned or that children follow exceed --copies-disk: raise it, or pin fewer"
+                );
+            }
+            was_over = is_over;
+        }
+        state.demand.work.notify_one();
+        sleep(TICK.min(state.config.idle_wait)).await;
+    }
+}
+
+/// Measures the files that may have changed.
+async fn measure(state: &ReplicaState) {
+    let changed = |held: &Held| {
+        let status = held.followed.as_ref().map(|it| it.copy.status());
+        let receives = |it: &Status| it.condition == Condition::Resyncing || it.position.is_none();
+        let is_changed =
+            held.measured.as_ref() != Some(&status) || status.as_ref().is_some_and(receives);
+        is_changed.then(|| (held.id(), status))
+    };
+    let changed: Vec<_> = state
+        .demand
+        .table
+        .read()
+        .all()
+        .filter_map(changed)
+        .collect();
+    if changed.is_empty() {
+        return;
+    }
+    let resources = Arc::clone(&state.resources);
+    let size = move |(id, status)| Some((id, status, files::size(&resources.directory_of(id))?));
+    let sizes = state
+        .on_thread(move || changed.into_iter().filter_map(size).collect::<Vec<_>>())
+        .await;
+    let mut table = state.demand.table.write();
+    for (id, status, bytes) in sizes.unwrap_or_default() {
+        table.set_bytes(id, bytes);
+        if let Some(held) = table.get_mut(id) {
+            held.measured = Some(status);
+        }
+    }
+}
+
+/// Pauses the copies that nobody reads, and queues a look-up of those about which no stream would tell.
+fn pause_and_check(state: &ReplicaState, table: &mut Table) {
+    let (now, idle) = (Instant::now(), state.config.copies_idle);
+    for id in table.all().map(Held::id).collect::<Vec<_>>() {
+        let Some(held) = table.get_mut(id) else {
+            continue;
+        };
+        if held.must_stay() {
+            held.read.set(now);
+        }
+        let every = match &held.followed {
+            None => idle,
+            Some(_) if !state.has_cell(held.listing.cell) => TICK,
+            // While its cell is away, a copy is all that can answer.
+            Some(it) if it.stream.disconnected_for() > SUCCESSOR_WAIT => lookup_interval(state),
+            Some(it) if it.stream.is_connected() && !held.is_used(idle) => {
+                placing::pause(state, held);
+                continue;
+            }
+            Some(it) => {
+                let position = it.copy.with_status(|status| status.position);
+                let was_recovered =
+                    position.is_some_and(|at| at.epoch > held.listing.position.epoch);
+                if held.is_doubted || was_recovered {
+                    TICK
+                } else {
+                    continue;
+                }
+            }
+        };
+        if now - held.checked >= every {
+            held.checked = now;
+            let uuid = held.listing.entry.uuid;
+            table.checks.routinely(uuid);
+        }
+    }
+    table.leftovers.retain(|_, it| state.copy(it.id).is_none());
+    if state.own.is_connected() {
+        table
+            .leftovers
+            .keys()
+            .for_each(|uuid| table.checks.routinely(*uuid));
+    }
+}
+
+/// Removes the least recently read copies while all are above the budget. Returns whether they fit now.
+fn keep_budget(state: &ReplicaState, table: &mut Table) -> bool {
+    let Some(budget) = state.config.copies_disk else {
+        return true;
+    };
+    let (now, in_use) = (Instant::now(), state.config.idle_wait);
+    let rank = |held: &Held| {
+        let paused_ms = held.followed.as_ref().map_or(held.paused_ms, |_| u64::MAX);
+        (
+            paused_ms,
+            Reverse(held.read.get()),
+            held.id(),
+            held.is_used(in_use),
+        )
+    };
+    let mut order: Vec<_> = table
+        .all()
+        .filter(|held| !held.must_stay())
+        .map(rank)
+        .collect();
+    order.sort_unstable();
+    table.unused.clear();
+    for (_, _, id, is_used) in order {
+        if table.bytes() <= budget {
+            table.unused.extend((!is_used).then_some(id));
+            continue;
+        }
+        if let Some(held) = table.get(id).filter(|_| is_used) {
+            // Copies have grown. The next read must not fetch this one straight back.
+            let entry = &held.listing.entry;
+            for name in [&entry.name, &entry.uuid.to_string()] {
+                state.demand.misses.lock().postpone(name, 1, now, in_use);
+            }
+        }
+        state.metrics().demand.evicted.inc();
+        placing::remove(state, table, id);
+    }
+    table.bytes() <= budget
+}
