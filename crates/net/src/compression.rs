@@ -39,9 +39,18 @@ pub enum UnpackError {
 impl Packer {
     /// Starts a stream. It fails only if memory is short.
     pub fn new() -> io::Result<Self> {
+        Self::with_logs(WINDOW_LOG, HASH_LOG)
+    }
+
+    /// Like [`Packer::new`] with an eighth of the window, for a node that has hundreds of streams.
+    pub fn small() -> io::Result<Self> {
+        Self::with_logs(WINDOW_LOG - 3, HASH_LOG - 2)
+    }
+
+    fn with_logs(window: u32, hash: u32) -> io::Result<Self> {
         let mut encoder = Encoder::new(LEVEL)?;
-        encoder.set_parameter(CParameter::WindowLog(WINDOW_LOG))?;
-        encoder.set_parameter(CParameter::HashLog(HASH_LOG))?;
+        encoder.set_parameter(CParameter::WindowLog(window))?;
+        encoder.set_parameter(CParameter::HashLog(hash))?;
         Ok(Self(encoder))
     }
 

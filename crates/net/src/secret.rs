@@ -1,4 +1,7 @@
-//! The secret with which the nodes of a cluster authenticate: every request carries `authorization: Bearer SECRET`.
+//! The secrets with which the nodes of a cluster authenticate: every request carries `authorization: Bearer SECRET`.
+//!
+//! The cluster secret opens every route between nodes. The replica secret opens only those that ask for it
+//! ([`ClusterSecret::admit_replica`]).
 
 use std::sync::Arc;
 
@@ -7,81 +10,125 @@ use hyper::http::{HeaderMap, HeaderValue};
 use subtle::ConstantTimeEq;
 use tokio::sync::watch;
 
-/// The cluster secret. During a rotation there are several: a node sends the first and accepts each. Clones share the list.
+/// The cluster secret and the replica secret. During a rotation there are several of a kind: a node sends the first and accepts
+/// each. Clones share the lists.
 #[derive(Clone, Debug, Default)]
 pub struct ClusterSecret(Arc<watch::Sender<Secrets>>);
 
 /// As they are in the header.
 #[derive(Clone, Debug, Default)]
-struct Secrets(Vec<HeaderValue>);
+struct Secrets {
+    cluster: Vec<HeaderValue>,
+    replica: Vec<HeaderValue>,
+}
 
-/// A secret cannot be sent in a header.
+/// A secret cannot be used.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, thiserror::Error)]
-#[error("a cluster secret is not of visible ASCII")]
-pub struct ClusterSecretError;
+pub enum ClusterSecretError {
+    #[error("a secret is not of visible ASCII")]
+    NotAscii,
+    #[error(
+        "a replica secret is also a cluster secret, and would open the voters' routes: choose another"
+    )]
+    Shared,
+}
 
-/// A node that has shown the secret.
+/// Who may use a route.
+#[derive(Clone, Copy, Debug)]
+enum OpenTo {
+    Voters,
+    Replicas,
+}
+
+/// A node that has shown a secret.
 #[derive(Debug)]
 pub struct Admitted {
     secrets: watch::Receiver<Secrets>,
     shown: HeaderMap,
+    route: OpenTo,
 }
 
 impl ClusterSecret {
     /// With an empty list, no secret is sent or required, as on nodes that listen only on loopback.
     pub fn new<S: AsRef<str>>(secrets: &[S]) -> Result<Self, ClusterSecretError> {
-        let secrets = Secrets::new(secrets)?;
-        Ok(Self(Arc::new(watch::Sender::new(secrets))))
+        let new = Self::default();
+        new.change(secrets).map(|()| new)
     }
 
-    /// Replaces the list of secrets.
+    /// Replaces the list of cluster secrets.
     pub fn change<S: AsRef<str>>(&self, secrets: &[S]) -> Result<(), ClusterSecretError> {
-        self.0.send_replace(Secrets::new(secrets)?);
+        let cluster = bearers(secrets, &self.0.borrow().replica)?;
+        self.0.send_modify(|secrets| secrets.cluster = cluster);
         Ok(())
     }
 
-    /// The header that shows the secret, if there is one.
-    pub fn shown(&self) -> HeaderMap {
-        let secrets = self.0.borrow();
-        let first = secrets.0.first();
-        first
-            .map(|first| (AUTHORIZATION, first.clone()))
-            .into_iter()
-            .collect()
+    /// Replaces the list of replica secrets.
+    pub fn change_replica<S: AsRef<str>>(&self, secrets: &[S]) -> Result<(), ClusterSecretError> {
+        let replica = bearers(secrets, &self.0.borrow().cluster)?;
+        self.0.send_modify(|secrets| secrets.replica = replica);
+        Ok(())
     }
 
-    /// Admits a request whose headers carry a valid secret.
+    /// The header that shows the cluster secret, or else the replica secret, if there is one.
+    pub fn shown(&self) -> HeaderMap {
+        let secrets = self.0.borrow();
+        let first = secrets.cluster.iter().chain(&secrets.replica).take(1);
+        first.map(|first| (AUTHORIZATION, first.clone())).collect()
+    }
+
+    /// Admits a request whose headers carry the cluster secret.
     pub fn admit(&self, headers: &HeaderMap) -> Option<Admitted> {
-        let known = self.0.borrow().know(headers);
+        self.admit_to(OpenTo::Voters, headers)
+    }
+
+    /// Admits a request whose headers carry either secret. It is only for routes that replicas need, and that change nothing.
+    pub fn admit_replica(&self, headers: &HeaderMap) -> Option<Admitted> {
+        self.admit_to(OpenTo::Replicas, headers)
+    }
+
+    fn admit_to(&self, route: OpenTo, headers: &HeaderMap) -> Option<Admitted> {
+        let known = self.0.borrow().know(route, headers);
         known.then(|| Admitted {
             secrets: self.0.subscribe(),
             shown: headers.clone(),
+            route,
         })
     }
 }
 
-impl Secrets {
-    fn new<S: AsRef<str>>(secrets: &[S]) -> Result<Self, ClusterSecretError> {
-        let secrets = secrets.iter().map(|secret| {
-            let bearer = HeaderValue::try_from(format!("Bearer {}", secret.as_ref()));
-            let mut bearer = bearer.map_err(|_| ClusterSecretError)?;
-            bearer.set_sensitive(true);
-            Ok(bearer)
-        });
-        secrets.collect::<Result<_, _>>().map(Self)
-    }
+/// Turns secrets into the values of the header. None may be among those of the `other` kind.
+fn bearers<S: AsRef<str>>(
+    secrets: &[S],
+    other: &[HeaderValue],
+) -> Result<Vec<HeaderValue>, ClusterSecretError> {
+    let secrets = secrets.iter().map(|secret| {
+        let bearer = HeaderValue::try_from(format!("Bearer {}", secret.as_ref()));
+        let mut bearer = bearer.map_err(|_| ClusterSecretError::NotAscii)?;
+        if other.contains(&bearer) {
+            return Err(ClusterSecretError::Shared);
+        }
+        bearer.set_sensitive(true);
+        Ok(bearer)
+    });
+    secrets.collect()
+}
 
+impl Secrets {
     /// Without a secret, any web page could send requests through a browser. Browsers set `Origin` on WebSockets and on all
     /// requests that may change something, and nodes never do.
-    fn know(&self, headers: &HeaderMap) -> bool {
-        if self.0.is_empty() {
+    fn know(&self, route: OpenTo, headers: &HeaderMap) -> bool {
+        if self.cluster.is_empty() && self.replica.is_empty() {
             return !headers.contains_key(ORIGIN);
         }
         let Some(given) = headers.get(AUTHORIZATION) else {
             return false;
         };
+        let replica = match route {
+            OpenTo::Voters => &[],
+            OpenTo::Replicas => self.replica.as_slice(),
+        };
         // Compare all secrets, even after a match, so that the time does not reveal which one matched.
-        let known = self.0.iter();
+        let known = self.cluster.iter().chain(replica);
         known.fold(false, |known, secret| {
             known | bool::from(secret.as_bytes().ct_eq(given.as_bytes()))
         })
@@ -91,8 +138,12 @@ impl Secrets {
 impl Admitted {
     /// Resolves when the secret that the node sent is no longer valid.
     pub async fn expelled(&mut self) {
-        let Self { secrets, shown } = self;
-        let expelled = secrets.wait_for(|secrets| !secrets.know(shown));
+        let Self {
+            secrets,
+            shown,
+            route,
+        } = self;
+        let expelled = secrets.wait_for(|secrets| !secrets.know(*route, shown));
         if expelled.await.is_err() {
             // Nobody can change the secret any more.
             std::future::pending().await
@@ -122,6 +173,29 @@ mod tests {
             assert!(secret.admit(&headers).is_some(), "{origin}");
         }
         assert!(ClusterSecret::new(&["line\nbreak"]).is_err());
+    }
+
+    #[test]
+    fn replica_secret_opens_only_the_routes_of_replicas_until_it_is_taken_out() {
+        let voter = ClusterSecret::new(&["cluster"]).unwrap();
+        let replica = ClusterSecret::default();
+        voter.change_replica(&["new", "former"]).unwrap();
+        replica.change_replica(&["former"]).unwrap();
+        for node in [&voter, &replica] {
+            assert!(node.admit(&replica.shown()).is_none());
+            assert!(node.admit_replica(&HeaderMap::new()).is_none());
+            assert!(node.admit_replica(&node.shown()).is_some());
+        }
+        assert!(voter.admit(&voter.shown()).is_some());
+        let mut admitted = voter.admit_replica(&replica.shown()).unwrap();
+        assert_eq!(voter.change(&["former"]), Err(ClusterSecretError::Shared));
+        assert_eq!(
+            voter.change_replica(&["cluster"]),
+            Err(ClusterSecretError::Shared)
+        );
+        assert_eq!(admitted.expelled().now_or_never(), None);
+        voter.change_replica(&["new"]).unwrap();
+        assert_eq!(admitted.expelled().now_or_never(), Some(()));
     }
 
     #[test]
