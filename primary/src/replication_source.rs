@@ -4,15 +4,19 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use async_trait::async_trait;
+use futures_util::future::BoxFuture;
 use tidemark_consensus::Consensus;
 use tidemark_engine::Database;
 use tidemark_history::Archive;
-use tidemark_protocol::{DatabaseId, NodeId, Position, Term};
-use tidemark_replication::{OpenDatabase, Source};
+use tidemark_protocol::{DatabaseId, NodeId, Position, Region, Term};
+use tidemark_replication::{OpenDatabase, Source, Withheld};
 use tokio::sync::watch;
 
 use crate::databases::Databases;
 use crate::pipeline::DatabaseHandle;
+
+/// The time for confirming that this node leads.
+const CONFIRM_WAIT: Duration = Duration::from_secs(1);
 
 /// The parts of a voter that shipping needs.
 #[derive(Debug)]
@@ -30,9 +34,11 @@ impl Source for VoterSource {
         self.serving.clone()
     }
 
-    async fn confirm(&self, term: Term, within: Duration) -> bool {
-        let confirmed = self.consensus.confirm_by_lease(within).await;
-        confirmed.is_ok() && self.consensus.fence().holds(term)
+    fn confirm(&self, term: Term, _is_urgent: bool) -> BoxFuture<'_, bool> {
+        Box::pin(async move {
+            let confirmed = self.consensus.confirm_by_lease(CONFIRM_WAIT).await;
+            confirmed.is_ok() && self.consensus.fence().holds(term)
+        })
     }
 
     fn voters(&self) -> Vec<(NodeId, String)> {
@@ -41,8 +47,14 @@ impl Source for VoterSource {
         voters.map(|voter| (voter.node, voter.address)).collect()
     }
 
-    fn has(&self, database: DatabaseId) -> bool {
-        self.databases.has(database)
+    fn follow(
+        &self,
+        database: DatabaseId,
+        _: Option<Position>,
+        _: &Region,
+    ) -> Result<(), Withheld> {
+        let is_here = self.databases.has(database);
+        is_here.then_some(()).ok_or(Withheld::Dropped)
     }
 
     async fn open(&self, database: DatabaseId) -> Option<Arc<dyn OpenDatabase>> {

@@ -230,6 +230,11 @@ pub struct CatalogueChanges {
 }
 
 impl CatalogueChanges {
+    /// The cells as the newer catalogue lists them.
+    pub fn cells(&self) -> Option<&Arc<Cells>> {
+        self.rest.cells.as_ref()
+    }
+
     /// Databases that were made, edited or deleted, with what is listed of them now. One may be named twice.
     pub fn databases(&self) -> impl Iterator<Item = (DatabaseId, Option<&CatalogueEntry>)> {
         self.databases

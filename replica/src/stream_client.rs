@@ -341,6 +341,7 @@ impl StreamClient {
             }
             SourceMessage::ImageEnd { database } => self.deliver(database, Command::ImageEnd),
             SourceMessage::Dropped { database } => self.deliver(database, Command::Dropped),
+            SourceMessage::NotYet { database } => self.deliver(database, Command::Dropped),
             SourceMessage::Heartbeat { stamp, term } => {
                 observe_term(&self.state, &self.stream, term).await?;
                 self.stream.heartbeat.set(Instant::now());

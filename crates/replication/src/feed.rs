@@ -17,6 +17,7 @@ use tidemark_protocol::node::{DatabaseReplica, ReplicaStatus};
 use tidemark_protocol::{DatabaseId, NodeId, Position, Region, Transaction};
 use tokio::time::Instant;
 
+use crate::source::Withheld;
 use crate::stream::{Lineage, TRANSACTION_SENT_BYTES_MAX};
 
 pub(crate) use self::subscriber::Subscriber;
@@ -193,7 +194,7 @@ impl Feed {
     }
 
     /// Whether a database went through a state, as far as the transactions in memory tell.
-    pub(crate) fn lineage(&self, database: DatabaseId, state: Position) -> Lineage {
+    pub fn lineage(&self, database: DatabaseId, state: Position) -> Lineage {
         let recent = self.recent.lock();
         let Some(tail) = recent.databases.get(&database) else {
             return Lineage::Unknown;
@@ -242,8 +243,9 @@ impl Feed {
         node: NodeId,
         region: Region,
         url: Option<String>,
+        knows_cells: bool,
     ) -> Arc<Subscriber> {
-        let subscriber = Arc::new(Subscriber::new(node, region, url));
+        let subscriber = Arc::new(Subscriber::new(node, region, url, knows_cells));
         let mut subscribers = self.subscribers.lock();
         subscribers.retain(|known| known.strong_count() > 0);
         subscribers.push(Arc::downgrade(&subscriber));
@@ -252,9 +254,28 @@ impl Feed {
 
     /// Tells the subscribers of a database that it was deleted.
     pub fn announce_deletion(&self, database: DatabaseId) {
+        self.withhold(database, Withheld::Dropped);
+    }
+
+    /// Ends all subscriptions to a database. Each subscriber hears of it before the answer to any probe that is confirmed later.
+    pub fn withhold(&self, database: DatabaseId, why: Withheld) {
         for subscriber in self.subscribers() {
-            subscriber.mark_deleted(database);
+            subscriber.withhold(database, why);
         }
+    }
+
+    /// Returns the connected replicas whose version knows only one cell.
+    pub fn replicas_without_cells(&self) -> Vec<ReplicaStatus> {
+        let now = Instant::now();
+        let all = self.subscribers();
+        let old = all.iter().filter(|one| !one.knows_cells);
+        old.map(|one| one.status(now)).collect()
+    }
+
+    /// Returns the children that the connected replicas last reported, each with its parent.
+    pub fn children(&self) -> Vec<(NodeId, ReplicaStatus)> {
+        let all = self.subscribers();
+        all.iter().flat_map(|one| one.children()).collect()
     }
 
     /// Returns the status of each connected replica.
@@ -322,7 +343,9 @@ impl Recent {
             self.commits -= tail.newest.seq.0;
             let bytes: usize = tail.transactions.iter().map(|t| t.encoded().len()).sum();
             self.bytes -= bytes;
-            self.order.retain(|id| *id != database);
+            if bytes > 0 {
+                self.order.retain(|id| *id != database);
+            }
         }
     }
 }

@@ -5,7 +5,7 @@
 //! | [`Feed`] | keeps the newest committed transactions in memory, and wakes its subscribers |
 //! | [`Shipper`] | sends them to replicas, over one WebSocket each |
 //! | [`ImageSender`] | reads the pages that a replica or voter lacks |
-//! | [`Source`] | is what the shipper needs from its node |
+//! | [`Source`] | is what the shipper needs from its node, a leader or a parent |
 //! | [`stream`] | defines the messages on that WebSocket |
 //! | [`read`] | answers a read by bookmark from a copy |
 //! | [`scrub`] | rereads all copies of a node, to find damage |
@@ -22,5 +22,5 @@ mod source;
 pub mod stream;
 
 pub use feed::{After, Feed};
-pub use ship::{ImageError, ImageSender, Jurisdictions, Shipper, ShipperConfig};
-pub use source::{OpenDatabase, Source};
+pub use ship::{ImageError, ImageSender, Jurisdictions, Shipper, ShipperConfig, ShipperMetrics};
+pub use source::{OpenDatabase, Source, Withheld};

@@ -2,11 +2,11 @@
 
 use std::fmt::Debug;
 use std::sync::Arc;
-use std::time::Duration;
 
 use async_trait::async_trait;
+use futures_util::future::BoxFuture;
 use tidemark_engine::Database;
-use tidemark_protocol::{DatabaseId, NodeId, Position, Term};
+use tidemark_protocol::{DatabaseId, NodeId, Position, Region, Term};
 use tokio::sync::watch;
 
 /// A node that replicas can follow. It pushes its committed transactions into a [`Feed`](crate::Feed).
@@ -16,13 +16,24 @@ pub trait Source: Debug + Send + Sync {
     fn term(&self) -> watch::Receiver<Option<Term>>;
 
     /// Confirms that `term` still lasts, and that the feed has every transaction that was committed before this call.
-    async fn confirm(&self, term: Term, within: Duration) -> bool;
+    ///
+    /// The future has its own deadline. It may be polled late, or never. `is_urgent` says that a child's read waits for it.
+    fn confirm(&self, term: Term, is_urgent: bool) -> BoxFuture<'_, bool>;
 
     /// Returns the voters of the cell, each with its base URL.
     fn voters(&self) -> Vec<(NodeId, String)>;
 
-    /// Whether this node has a copy of the database, open or closed.
-    fn has(&self, database: DatabaseId) -> bool;
+    /// Decides whether a replica in `region` can follow the database from `position`. If that changes later, the node must call
+    /// [`Feed::withhold`](crate::Feed::withhold) before it confirms anything more.
+    fn follow(
+        &self,
+        database: DatabaseId,
+        position: Option<Position>,
+        region: &Region,
+    ) -> Result<(), Withheld>;
+
+    /// Notes that the replica wants no more of the database.
+    fn unfollow(&self, _database: DatabaseId) {}
 
     /// Opens this node's copy of the database, so that the caller can take a snapshot.
     async fn open(&self, database: DatabaseId) -> Option<Arc<dyn OpenDatabase>>;
@@ -36,6 +47,15 @@ pub trait Source: Debug + Send + Sync {
         state: Position,
         end: Option<Position>,
     ) -> Option<bool>;
+}
+
+/// Why a source sends nothing of a database.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum Withheld {
+    /// The source does not have it, or the replica may not.
+    Dropped,
+    /// The source is a parent, and must catch up first.
+    NotYet,
 }
 
 /// A copy whose files stay open while this handle exists.

@@ -1,6 +1,6 @@
 //! The messages of the stream, by which committed transactions reach a replica.
 //!
-//! A replica has one connection to its source, for all databases. Every message is one binary WebSocket message: an envelope with
+//! A replica has one connection to its source, for all databases of a cell. Every message is one binary WebSocket message: an envelope with
 //! magic, version, kind, length and CRC-32, then the payload. Numbers are little-endian. The byte tables are in
 //! `docs/internals/formats/stream.md`.
 //!
@@ -22,6 +22,7 @@
 //! ```
 
 pub mod ancestry;
+mod children;
 mod error;
 mod handshake;
 mod pages;
@@ -29,6 +30,7 @@ mod pages;
 use std::ops::Range;
 
 use bytes::{Buf, BufMut, Bytes, BytesMut};
+use tidemark_protocol::node::ReplicaStatus;
 use tidemark_protocol::transaction::{
     POSITION_BYTES, TRANSACTION_BYTES_MAX, Transaction, get_position, put_position,
 };
@@ -36,8 +38,12 @@ use tidemark_protocol::{DatabaseId, NodeId, PageNo, Position, Region, Term};
 
 use self::pages::ENTRY_BYTES;
 
+pub use self::children::CHILDREN_MAX;
 pub use self::error::StreamError;
-pub use self::handshake::{CLOSE_LACKS, Holds, Introduction, Lineage};
+pub use self::handshake::{
+    ASKS, CELLS, CHILD, CHILDREN, CLOSE_LACKS, Holds, Introduction, Lineage, PACKED, Parent,
+    RESUMES, TOLD_VOTERS, says,
+};
 pub use self::pages::{Pages, PagesBuilder};
 
 /// The path at which replicas connect.
@@ -45,16 +51,6 @@ pub const STREAM_PATH: &str = "/tidemark/v1/stream";
 const MAGIC: [u8; 4] = *b"TMST";
 /// Version of the stream protocol spoken by this build.
 pub const STREAM_VERSION: u8 = 1;
-/// With this word in the header `tidemark-stream`, a source says that it understands [`ReplicaMessage::Ask`]. Any other source
-/// would end the connection on that message.
-pub const ASKS: &str = "asks";
-/// With this word in the header `tidemark-stream`, a replica says that it understands [`SourceMessage::Voters`].
-pub const TOLD_VOTERS: &str = "voters";
-/// With this word in the header `tidemark-stream`, a replica asks for large messages as [`SourceMessage::Packed`].
-pub const PACKED: &str = "zstd";
-/// With this word in the header `tidemark-stream`, a replica says that it keeps pages that come before an image's beginning. A
-/// source says that such pages belong to that image, and not to one that was given up.
-pub const RESUMES: &str = "resumes";
 /// Most voters in one [`SourceMessage::Voters`].
 pub const VOTERS_PER_MESSAGE_MAX: usize = 64;
 /// The longest URL of a voter, in bytes.
@@ -115,9 +111,11 @@ pub enum ReplicaMessage {
     /// The replica sends a freshness probe. The source must send everything that is committed when it gets this, of the databases
     /// that the replica followed before, and then answer with [`SourceMessage::Current`].
     Ask {
-        /// It rises with each probe, and is opaque to the source.
+        /// It rises with each probe. A child makes it odd if a read waits for the answer.
         stamp: u64,
     },
+    /// A parent lists its children, for the map of the cluster.
+    Children { children: Vec<ReplicaStatus> },
 }
 
 /// A message from a source to a replica.
@@ -150,8 +148,10 @@ pub enum SourceMessage {
     Pages { database: DatabaseId, pages: Pages },
     /// The image is complete. The pages that were not sent are those of the replica's copy.
     ImageEnd { database: DatabaseId },
-    /// The database was deleted.
+    /// The source sends no more of the database: it was deleted or moved, or this replica may not have it.
     Dropped { database: DatabaseId },
+    /// A parent sends nothing of the database until the child asks again: its own copy is incomplete, or behind the child's.
+    NotYet { database: DatabaseId },
     /// The source is alive.
     Heartbeat {
         /// It is the source's own clock, and is opaque to the replica.
@@ -161,7 +161,7 @@ pub enum SourceMessage {
     /// The source answers a probe: it led at a moment after the probe was sent, and has sent everything that was committed by
     /// then.
     ///
-    /// A [`SourceMessage::NeedHashes`] or [`SourceMessage::Dropped`] may stand for the transactions of a database. The answer does
+    /// A `NeedHashes`, `Dropped` or `NotYet` may stand for the transactions of a database. The answer does
     /// not cover a database that awaits an image, because what was committed after the image began follows its
     /// [`SourceMessage::ImageEnd`].
     Current {
@@ -191,6 +191,7 @@ impl ReplicaMessage {
     const APPLIED: u8 = 5;
     const ECHO: u8 = 6;
     const ASK: u8 = 7;
+    const CHILDREN: u8 = 8;
 
     pub fn encode(&self) -> Bytes {
         let mut to = start();
@@ -240,6 +241,10 @@ impl ReplicaMessage {
             Self::Ask { stamp } => {
                 to.put_u64_le(*stamp);
                 Self::ASK
+            }
+            Self::Children { children } => {
+                children::put(&mut to, children);
+                Self::CHILDREN
             }
         };
         seal(to, kind)
@@ -311,6 +316,9 @@ impl ReplicaMessage {
                     stamp: from.get_u64_le(),
                 }
             }
+            Self::CHILDREN => Self::Children {
+                children: children::get(&mut from)?,
+            },
             got => return Err(StreamError::Kind { got }),
         };
         end(&from, bytes)?;
@@ -330,6 +338,7 @@ impl SourceMessage {
     const CURRENT: u8 = 73;
     const VOTERS: u8 = 74;
     const PACKED: u8 = 75;
+    const NOT_YET: u8 = 76;
 
     pub fn encode(&self) -> Bytes {
         let mut to = start();
@@ -382,6 +391,10 @@ impl SourceMessage {
                 to.put_slice(&database.to_bytes());
                 Self::DROPPED
             }
+            Self::NotYet { database } => {
+                to.put_slice(&database.to_bytes());
+                Self::NOT_YET
+            }
             Self::Heartbeat { stamp, term } => {
                 to.put_u64_le(*stamp);
                 to.put_u64_le(term.0);
@@ -394,10 +407,8 @@ impl SourceMessage {
             }
             Self::Voters { voters } => {
                 for (node, url) in voters {
-                    let length = u16::try_from(url.len()).expect("a URL is bounded");
                     to.put_u64_le(node.0);
-                    to.put_u16_le(length);
-                    to.put_slice(url.as_bytes());
+                    put_url(&mut to, url);
                 }
                 Self::VOTERS
             }
@@ -459,6 +470,9 @@ impl SourceMessage {
             Self::DROPPED => Self::Dropped {
                 database: get_database(&mut from)?,
             },
+            Self::NOT_YET => Self::NotYet {
+                database: get_database(&mut from)?,
+            },
             Self::HEARTBEAT => {
                 want(&from, 16)?;
                 Self::Heartbeat {
@@ -490,11 +504,6 @@ impl SourceMessage {
         end(&from, bytes)?;
         Ok(message)
     }
-}
-
-/// Whether the header `tidemark-stream`, a list with commas, has this word.
-pub fn says(header: &str, word: &str) -> bool {
-    header.split(',').any(|said| said.trim() == word)
 }
 
 /// Whether `bytes` begin as a message does. This tells a proxy's ping from a message whose frame type was damaged.
@@ -641,20 +650,27 @@ fn get_voters(from: &mut Bytes) -> Result<Vec<(NodeId, String)>, StreamError> {
     while !from.is_empty() {
         at_most(voters.len() + 1, VOTERS_PER_MESSAGE_MAX)?;
         want(from, 10)?;
-        let node = NodeId(from.get_u64_le());
-        let length = usize::from(from.get_u16_le());
-        if length > VOTER_URL_BYTES_MAX {
-            let reason = format!("it has {length} bytes, at most {VOTER_URL_BYTES_MAX}");
-            return Err(StreamError::Url { reason });
-        }
-        want(from, length)?;
-        let url = String::from_utf8(from.split_to(length).into());
-        let bad = |error: std::string::FromUtf8Error| StreamError::Url {
-            reason: error.to_string(),
-        };
-        voters.push((node, url.map_err(bad)?));
+        voters.push((NodeId(from.get_u64_le()), get_url(from)?));
     }
     Ok(voters)
+}
+
+fn put_url(to: &mut BytesMut, url: &str) {
+    to.put_u16_le(u16::try_from(url.len()).expect("a URL is bounded"));
+    to.put_slice(url.as_bytes());
+}
+
+fn get_url(from: &mut Bytes) -> Result<String, StreamError> {
+    want(from, 2)?;
+    let length = usize::from(from.get_u16_le());
+    if length > VOTER_URL_BYTES_MAX {
+        let reason = format!("it has {length} bytes, at most {VOTER_URL_BYTES_MAX}");
+        return Err(StreamError::Url { reason });
+    }
+    want(from, length)?;
+    String::from_utf8(from.split_to(length).into()).map_err(|error| StreamError::Url {
+        reason: error.to_string(),
+    })
 }
 
 fn put_region(to: &mut BytesMut, region: &Region) {

@@ -8,8 +8,8 @@ use tidemark_host::Connector;
 use tidemark_protocol::headers::{self, ADVERTISED};
 use tidemark_protocol::{NodeId, Region, Term};
 use tidemark_replication::stream::{
-    ASKS, ENVELOPE_BYTES, Holds, Introduction, PACKED, PAYLOAD_BYTES_MAX, RESUMES, ReplicaMessage,
-    SourceMessage, TOLD_VOTERS, says,
+    ASKS, CELLS, ENVELOPE_BYTES, Holds, Introduction, PACKED, PAYLOAD_BYTES_MAX, RESUMES,
+    ReplicaMessage, SourceMessage, TOLD_VOTERS, says,
 };
 use tokio_tungstenite::tungstenite::client::IntoClientRequest;
 use tokio_tungstenite::tungstenite::http::HeaderValue;
@@ -71,9 +71,9 @@ pub(super) async fn open_stream(
         request.headers_mut().insert(ADVERTISED, url);
     }
     let words: &[&str] = if state.config.compress {
-        &[TOLD_VOTERS, RESUMES, PACKED]
+        &[TOLD_VOTERS, RESUMES, CELLS, PACKED]
     } else {
-        &[TOLD_VOTERS, RESUMES]
+        &[TOLD_VOTERS, RESUMES, CELLS]
     };
     let words = HeaderValue::try_from(words.join(", ")).expect("words are ASCII");
     request.headers_mut().insert(headers::STREAM, words);

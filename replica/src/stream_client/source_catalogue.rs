@@ -95,10 +95,14 @@ async fn fetch(
                 };
                 send(socket, none).await?;
             }
-            SourceMessage::Dropped { database } if database == CATALOGUE => {
+            SourceMessage::Dropped { database } | SourceMessage::NotYet { database }
+                if database == CATALOGUE =>
+            {
                 return Err(broken("it does not send its catalogue"));
             }
-            SourceMessage::NeedHashes { .. } | SourceMessage::Dropped { .. } => continues = false,
+            SourceMessage::NeedHashes { .. }
+            | SourceMessage::Dropped { .. }
+            | SourceMessage::NotYet { .. } => continues = false,
             SourceMessage::ImageBegin {
                 position,
                 page_count,

@@ -15,6 +15,7 @@ use tidemark_engine::{
 use tidemark_net::Packer;
 use tidemark_protocol::catalogue::{self, BOOKMARK_KEY, CatalogueReader, PRIMARY_REGION};
 use tidemark_protocol::headers::{HOLDS, SOURCE, STREAM};
+use tidemark_protocol::placement::CellId;
 use tidemark_protocol::{
     Bookmark, BookmarkKey, DatabaseId, NodeId, PAGE_SIZE, PageNo, Position, Seq, Statement, Term,
     Transaction, Value,
@@ -397,6 +398,8 @@ impl State {
             term: self.term,
             epoch: catalogue.owner.position().unwrap().epoch,
             catalogue: next.map_or(Lineage::Unknown, |_| Lineage::Contains),
+            cell: CellId::HOME,
+            parent: None,
         })
     }
 
@@ -484,6 +487,7 @@ impl State {
             }
             ReplicaMessage::Applied { confirmations } => self.seen.applied.extend(confirmations),
             ReplicaMessage::Echo { .. } => self.seen.echoes += 1,
+            ReplicaMessage::Children { .. } => panic!("this source takes no list of children"),
             ReplicaMessage::Ask { stamp } => {
                 assert!(self.asks, "asked without being told that it may");
                 connection.asked = Some(stamp);

@@ -1,6 +1,6 @@
 //! One connected replica: the databases that it follows, which of them changed, and how far it is behind.
 
-use std::collections::{HashMap, HashSet, VecDeque};
+use std::collections::{BTreeMap, HashMap, HashSet, VecDeque};
 use std::time::Duration;
 
 use parking_lot::Mutex;
@@ -8,6 +8,8 @@ use tidemark_protocol::node::{DatabaseReplica, ReplicaStatus};
 use tidemark_protocol::{DatabaseId, NodeId, Position, Region};
 use tokio::sync::Notify;
 use tokio::time::Instant;
+
+use crate::source::Withheld;
 
 /// The most unconfirmed transactions that are recorded per replica, for its lag. Beyond this, the reported age is that of a later
 /// one.
@@ -19,6 +21,7 @@ pub(crate) struct Subscriber {
     node: NodeId,
     region: Region,
     url: Option<String>,
+    pub(crate) knows_cells: bool,
     wake: Notify,
     state: Mutex<State>,
 }
@@ -28,32 +31,40 @@ struct State {
     followed: HashSet<DatabaseId>,
     /// The databases that changed since the stream last looked.
     changed: HashSet<DatabaseId>,
-    dropped: Vec<DatabaseId>,
+    /// The subscriptions that ended since then.
+    withheld: BTreeMap<DatabaseId, Withheld>,
     unconfirmed: HashMap<DatabaseId, VecDeque<(Position, Instant)>>,
     unconfirmed_count: usize,
     /// The positions that its readers see, as it reported them.
     applied: HashMap<DatabaseId, Position>,
     /// The round trip of the newest message that it answered.
     round_trip: Option<Duration>,
+    children: Vec<ReplicaStatus>,
 }
 
 impl Subscriber {
-    pub(super) fn new(node: NodeId, region: Region, url: Option<String>) -> Self {
+    pub(super) fn new(
+        node: NodeId,
+        region: Region,
+        url: Option<String>,
+        knows_cells: bool,
+    ) -> Self {
         Self {
             node,
             region,
             url,
+            knows_cells,
             wake: Notify::new(),
             state: Mutex::default(),
         }
     }
 
-    /// Reports the deletion of a database, if the subscriber follows it.
-    pub(super) fn mark_deleted(&self, database: DatabaseId) {
+    /// Ends the subscription to a database, if there is one.
+    pub(super) fn withhold(&self, database: DatabaseId, why: Withheld) {
         let mut state = self.state.lock();
         if state.followed.remove(&database) {
             state.forget(database);
-            state.dropped.push(database);
+            state.withheld.insert(database, why);
             drop(state);
             self.wake.notify_one();
         }
@@ -76,6 +87,7 @@ impl Subscriber {
     pub(crate) fn follow(&self, database: DatabaseId, applied: Option<Position>) {
         let mut state = self.state.lock();
         state.followed.insert(database);
+        state.withheld.remove(&database);
         match applied {
             Some(position) => state.applied.insert(database, position),
             None => state.applied.remove(&database),
@@ -90,12 +102,12 @@ impl Subscriber {
         state.forget(database);
     }
 
-    /// Takes the databases that changed, and those that were deleted.
-    pub(crate) fn take_changes(&self) -> (HashSet<DatabaseId>, Vec<DatabaseId>) {
+    /// Takes the databases that changed, and those that are withheld.
+    pub(crate) fn take_changes(&self) -> (HashSet<DatabaseId>, BTreeMap<DatabaseId, Withheld>) {
         let mut state = self.state.lock();
         (
             std::mem::take(&mut state.changed),
-            std::mem::take(&mut state.dropped),
+            std::mem::take(&mut state.withheld),
         )
     }
 
@@ -153,6 +165,15 @@ impl Subscriber {
     /// Records the round trip of a heartbeat.
     pub(crate) fn echoed(&self, round_trip: Duration) {
         self.state.lock().round_trip = Some(round_trip);
+    }
+
+    pub(crate) fn set_children(&self, children: Vec<ReplicaStatus>) {
+        self.state.lock().children = children;
+    }
+
+    pub(super) fn children(&self) -> Vec<(NodeId, ReplicaStatus)> {
+        let children = self.state.lock().children.clone().into_iter();
+        children.map(|child| (self.node, child)).collect()
     }
 
     pub(super) fn status_of(

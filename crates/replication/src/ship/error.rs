@@ -32,10 +32,14 @@ pub(crate) enum ShipError {
         database: DatabaseId,
         position: Position,
     },
-    #[error("this node leads no more")]
+    #[error("this node no longer leads, or has lost its own source")]
     SteppedDown,
-    #[error("the cluster secret that the replica has shown counts no more")]
+    #[error("the secret that the replica has shown counts no more")]
     Expelled,
+    #[error(
+        "the cluster has several cells, and the replica's version knows only one: upgrade the replica"
+    )]
+    OneCell,
     #[error("the replica did not {what} within {limit:?}")]
     Silent { what: &'static str, limit: Duration },
     #[error("the thread that made a message panicked")]

@@ -1,35 +1,73 @@
-//! Which databases may be shipped to which regions.
+//! Which databases a leader may ship to which regions, according to its catalogue.
 
 use std::collections::HashMap;
+use std::sync::{Arc, OnceLock};
 
 use parking_lot::RwLock;
 use tidemark_protocol::catalogue::CatalogueChanges;
-use tidemark_protocol::{Catalogue, DatabaseId, Region, Regions};
+use tidemark_protocol::placement::{CellId, Cells};
+use tidemark_protocol::{Catalogue, CatalogueEntry, DatabaseId, Region, Regions};
 
-/// The jurisdiction of each database in the newest catalogue.
+use crate::feed::Feed;
+use crate::source::Withheld;
+
+/// The jurisdiction of each database that replicas may hold: those that are replicated and not hidden.
 ///
 /// A database that is not listed is shipped nowhere, because it may have a jurisdiction that this node does not know yet.
-#[derive(Debug, Default)]
-pub struct Jurisdictions(RwLock<HashMap<DatabaseId, Option<String>>>);
+///
+/// When a database leaves the list, its subscriptions end before the call returns. So no later answer to a freshness probe
+/// vouches for a database that another cell may write by then.
+#[derive(Debug)]
+pub struct Jurisdictions {
+    shipped: RwLock<HashMap<DatabaseId, Option<String>>>,
+    cell: OnceLock<CellId>,
+    feed: Arc<Feed>,
+}
 
 impl Jurisdictions {
+    pub(super) fn new(feed: Arc<Feed>) -> Self {
+        Self {
+            shipped: RwLock::default(),
+            cell: OnceLock::new(),
+            feed,
+        }
+    }
+
     /// Replaces the list with that of a newer catalogue.
     pub fn adopt(&self, catalogue: &Catalogue) {
-        let entries = catalogue.entries();
+        self.note_cells(catalogue.cells());
+        let entries = catalogue.entries().filter(is_shipped);
         let entries = entries.map(|entry| (entry.id, entry.jurisdiction.clone()));
         let entries = entries.collect();
-        *self.0.write() = entries;
+        let mut shipped = self.shipped.write();
+        let before = std::mem::replace(&mut *shipped, entries);
+        for database in before.into_keys().filter(|id| !shipped.contains_key(id)) {
+            self.feed.withhold(database, Withheld::Dropped);
+        }
     }
 
     /// Applies the changes of a newer catalogue.
     pub fn change(&self, changes: &CatalogueChanges) {
-        let mut known = self.0.write();
+        self.note_cells(changes.cells());
+        let mut shipped = self.shipped.write();
         for (database, entry) in changes.databases() {
-            match entry {
-                Some(entry) => known.insert(database, entry.jurisdiction.clone()),
-                None => known.remove(&database),
-            };
+            if let Some(entry) = entry.filter(is_shipped) {
+                shipped.insert(database, entry.jurisdiction.clone());
+            } else if shipped.remove(&database).is_some() {
+                self.feed.withhold(database, Withheld::Dropped);
+            }
         }
+    }
+
+    fn note_cells(&self, cells: Option<&Arc<Cells>>) {
+        if let Some(cells) = cells {
+            self.cell.get_or_init(|| cells.own);
+        }
+    }
+
+    /// Returns this cell's number, once the cluster has several.
+    pub(super) fn cell(&self) -> Option<CellId> {
+        self.cell.get().copied()
     }
 
     /// Whether a node in `region` may hold this database. Every node may hold the catalogue.
@@ -39,10 +77,14 @@ impl Jurisdictions {
         region: &Region,
         regions: &Regions,
     ) -> bool {
-        let known = self.0.read();
+        let known = self.shipped.read();
         let jurisdiction = known.get(&database);
         database == DatabaseId::CATALOGUE
             || jurisdiction
                 .is_some_and(|jurisdiction| regions.allow(jurisdiction.as_deref(), region))
     }
+}
+
+fn is_shipped(entry: &&CatalogueEntry) -> bool {
+    entry.replicated && entry.hidden().is_none()
 }

@@ -1,4 +1,4 @@
-//! The metrics of shipping. Their names start with `tidemark_primary_`.
+//! The metrics of shipping. Their names start with `tidemark_primary_` at a leader, and `tidemark_replica_` at a parent.
 
 use std::sync::Arc;
 use std::sync::atomic::AtomicU64;
@@ -19,7 +19,7 @@ type ReplicaLabels = [(&'static str, String); 2];
 
 /// What a shipper counts. Clones share the counters.
 #[derive(Clone, Debug, Default)]
-pub(super) struct Metrics {
+pub struct Metrics {
     pub(super) replicas: Gauge,
     pub(super) shipped: Counter,
     pub(super) shipped_bytes: Counter,
@@ -28,6 +28,19 @@ pub(super) struct Metrics {
 }
 
 impl Metrics {
+    /// Registers the metrics of a replica that may have children.
+    pub fn of_parent(registry: &mut Registry) -> Self {
+        let metrics = Self::default();
+        let registry = registry.sub_registry_with_prefix("tidemark_replica");
+        registry.register("children", "Streams to children", metrics.replicas.clone());
+        registry.register(
+            "sent_bytes",
+            "Bytes of messages sent to children, packed as they go out",
+            metrics.sent_bytes.clone(),
+        );
+        metrics
+    }
+
     pub(super) fn new(registry: &mut Registry) -> Self {
         let metrics = Self::default();
         let registry = registry.sub_registry_with_prefix("tidemark_primary");

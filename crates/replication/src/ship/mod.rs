@@ -3,6 +3,8 @@
 //! Each replica has one WebSocket for all databases. Nothing is queued per replica. A commit only marks its database as changed
 //! ([`Feed::push`]). Each [`replica_stream`] then pulls what follows the position that it sent last, as fast as its connection
 //! allows. So a slow replica costs no memory. If the feed no longer has its position, it gets an [image](image_sender): the pages that differ.
+//!
+//! A leader has one shipper for all replicas. A parent makes one for each child's stream, and they share the feed of their cell.
 
 mod ancestry;
 mod error;
@@ -20,28 +22,32 @@ use std::time::Duration;
 
 use axum::extract::ws::WebSocketUpgrade;
 use axum::extract::ws::rejection::WebSocketUpgradeRejection;
-use axum::http::HeaderMap;
 use axum::http::header::{HeaderName, HeaderValue};
+use axum::http::{HeaderMap, StatusCode};
 use axum::response::{IntoResponse, Response};
 use parking_lot::Mutex;
 use prometheus_client::registry::Registry;
 use tidemark_host::Threads;
 use tidemark_net::Admitted;
 use tidemark_protocol::catalogue::AncestryQuery;
-use tidemark_protocol::headers::{ADVERTISED, HOLDS, SOURCE, STREAM};
+use tidemark_protocol::headers::{ADVERTISED, CELL, HOLDS, SOURCE, STREAM};
+use tidemark_protocol::placement::CellId;
 use tidemark_protocol::{ClusterId, DatabaseId, NodeId, Region, Regions};
+use tokio::sync::Semaphore;
 use tokio::time::timeout;
 use tokio_util::sync::CancellationToken;
 
+use self::error::ShipError;
 pub use self::image_sender::{ImageError, ImageSender};
 pub use self::jurisdictions::Jurisdictions;
+pub use self::metrics::Metrics as ShipperMetrics;
 use self::metrics::{Metrics, ReplicaCollector};
 use self::replica_stream::Request;
 use crate::feed::Feed;
 use crate::source::Source;
 use crate::stream::{
-    ASKS, ENVELOPE_BYTES, Holds, Introduction, Lineage, PACKED, PAYLOAD_BYTES_MAX, RESUMES,
-    TOLD_VOTERS, says,
+    ASKS, CELLS, CHILD, CHILDREN, ENVELOPE_BYTES, Holds, Introduction, Lineage, PACKED,
+    PAYLOAD_BYTES_MAX, RESUMES, TOLD_VOTERS, says,
 };
 
 /// The largest message of a replica, which is one with page hashes.
@@ -49,11 +55,14 @@ const REPLICA_MESSAGE_BYTES_MAX: usize = 2 << 20;
 const _: () = assert!(REPLICA_MESSAGE_BYTES_MAX < ENVELOPE_BYTES + PAYLOAD_BYTES_MAX);
 /// The time for looking up a replica's catalogue in the history. The replica waits longer than this for the handshake.
 const LINEAGE_WAIT: Duration = Duration::from_secs(2);
+/// The most children that a leader feeds while their parents are away. Hundreds would take its uplink.
+const ORPHANS_MAX: usize = 32;
 
 /// The settings of a [`Shipper`].
 #[derive(Debug)]
 pub struct ShipperConfig {
     pub node: NodeId,
+    /// The region of the leader.
     pub region: Region,
     /// The regions that each jurisdiction allows.
     pub regions: Regions,
@@ -63,7 +72,7 @@ pub struct ShipperConfig {
 
 /// Serves the streams of all replicas that follow this node.
 pub struct Shipper {
-    /// The node keeps this up to date with its catalogue.
+    /// A voter keeps this up to date with its catalogue.
     pub jurisdictions: Jurisdictions,
     config: ShipperConfig,
     source: Box<dyn Source>,
@@ -72,10 +81,13 @@ pub struct Shipper {
     threads: Arc<dyn Threads>,
     stop: CancellationToken,
     metrics: Metrics,
+    /// At a parent, the source alone decides what is shipped.
+    is_parent: bool,
+    orphans: Arc<Semaphore>,
 }
 
 impl Shipper {
-    /// Creates a shipper, whose streams end when `stop` is cancelled.
+    /// Creates the shipper of a voter, whose streams end when `stop` is cancelled.
     pub fn new(
         config: ShipperConfig,
         source: Box<dyn Source>,
@@ -85,19 +97,37 @@ impl Shipper {
         registry: &mut Registry,
     ) -> Arc<Self> {
         registry.register_collector(Box::new(ReplicaCollector(Arc::clone(&feed))));
+        let metrics = Metrics::new(registry);
         Arc::new(Self {
-            jurisdictions: Jurisdictions::default(),
+            is_parent: false,
+            ..Self::of_parent(config, source, feed, threads, stop, metrics)
+        })
+    }
+
+    /// Creates the shipper with which a parent serves one child.
+    pub fn of_parent(
+        config: ShipperConfig,
+        source: Box<dyn Source>,
+        feed: Arc<Feed>,
+        threads: Arc<dyn Threads>,
+        stop: CancellationToken,
+        metrics: Metrics,
+    ) -> Self {
+        Self {
+            jurisdictions: Jurisdictions::new(Arc::clone(&feed)),
             config,
             source,
             feed,
             ancestry_cache: Mutex::default(),
             threads,
             stop,
-            metrics: Metrics::new(registry),
-        })
+            metrics,
+            is_parent: true,
+            orphans: Arc::new(Semaphore::new(ORPHANS_MAX)),
+        }
     }
 
-    /// Answers a replica's request for the stream. Returns `None` if this node must not ship now.
+    /// Answers a replica's request for a voter's stream. Returns `None` if this node must not ship now.
     pub async fn accept_stream(
         self: Arc<Self>,
         cluster: ClusterId,
@@ -108,29 +138,60 @@ impl Shipper {
         let holds = headers.get(HOLDS);
         let holds = holds.and_then(|holds| Holds::parse(holds.as_bytes()));
         let introduction = self.introduce(cluster, holds).await?;
-        let upgrade = match upgrade {
-            Ok(upgrade) => upgrade,
-            Err(rejection) => return Some(rejection.into_response()),
-        };
+        Some(match upgrade {
+            Ok(upgrade) => self.upgrade(introduction, admitted, headers, upgrade),
+            Err(rejection) => rejection.into_response(),
+        })
+    }
+
+    /// Begins the stream under this introduction, or says why the replica cannot have it.
+    pub fn upgrade(
+        self: Arc<Self>,
+        introduction: Introduction,
+        admitted: Admitted,
+        headers: &HeaderMap,
+        upgrade: WebSocketUpgrade,
+    ) -> Response {
         let text = |name: &str| headers.get(name).and_then(|value| value.to_str().ok());
         let features = text(STREAM).unwrap_or_default();
+        let cell = introduction.cell;
+        if let Some(wanted) = text(CELL).filter(|wanted| wanted.parse() != Ok(cell)) {
+            let text = format!(
+                "this node is of cell {cell}, and the replica follows cell {wanted}: check its upstream"
+            );
+            return (StatusCode::CONFLICT, text).into_response();
+        }
+        let knows_cells = says(features, CELLS);
+        if !knows_cells && self.jurisdictions.cell().is_some() {
+            return (StatusCode::CONFLICT, ShipError::OneCell.to_string()).into_response();
+        }
+        let orphan = says(features, CHILD).then(|| Arc::clone(&self.orphans).try_acquire_owned());
+        let Ok(orphan) = orphan.transpose() else {
+            let text = format!(
+                "this leader already feeds {ORPHANS_MAX} replicas whose parents are away: start a parent"
+            );
+            return (StatusCode::TOO_MANY_REQUESTS, text).into_response();
+        };
         let request = Request {
             admitted,
             url: text(ADVERTISED).map(str::to_owned),
             wants_voters: says(features, TOLD_VOTERS),
             packed: says(features, PACKED),
             resumes: says(features, RESUMES),
+            knows_cells,
+            _orphan: orphan,
         };
         let mut response = upgrade
             .max_message_size(REPLICA_MESSAGE_BYTES_MAX)
             .max_frame_size(REPLICA_MESSAGE_BYTES_MAX)
             .on_upgrade(move |socket| replica_stream::serve(self, request, socket));
         let introduction = HeaderValue::try_from(introduction.text()).expect("plain ASCII");
-        let features = HeaderValue::try_from(format!("{ASKS}, {RESUMES}")).expect("plain ASCII");
+        let features = [ASKS, RESUMES, CHILDREN].join(", ");
+        let features = HeaderValue::try_from(features).expect("plain ASCII");
         let headers = response.headers_mut();
         headers.insert(HeaderName::from_static(STREAM), features);
         headers.insert(HeaderName::from_static(SOURCE), introduction);
-        Some(response)
+        response
     }
 
     /// Counts an image that this node sends to another voter, outside the streams.
@@ -153,6 +214,8 @@ impl Shipper {
             term,
             epoch: self.feed.newest(DatabaseId::CATALOGUE)?.epoch,
             catalogue: catalogue.unwrap_or(Lineage::Unknown),
+            cell: self.jurisdictions.cell().unwrap_or(CellId::HOME),
+            parent: None,
         })
     }
 }

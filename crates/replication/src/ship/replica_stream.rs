@@ -9,7 +9,8 @@
 //!
 //! A replica's freshness [`Probe`] is answered in three steps:
 //!
-//! 1. The source confirms that it leads. Everything that was committed before is then in the feed and marked as changed.
+//! 1. The source confirms that it leads, or a parent has that confirmed. Everything that was committed before is then in the
+//!    feed and marked as changed, unless its database is marked as withheld.
 //! 2. The stream sends whatever of that it has not sent yet.
 //! 3. The stream sends the answer.
 //!
@@ -26,9 +27,9 @@ use axum::extract::ws::{CloseFrame, Message, WebSocket};
 use futures_util::StreamExt;
 use futures_util::future::BoxFuture;
 use futures_util::stream::{SplitSink, SplitStream};
-use tidemark_net::Admitted;
+use tidemark_net::{Admitted, Packer};
 use tidemark_protocol::{DatabaseId, NodeId, Position, Term};
-use tokio::sync::mpsc;
+use tokio::sync::{OwnedSemaphorePermit, mpsc};
 use tokio::time::timeout;
 
 use super::Shipper;
@@ -36,6 +37,7 @@ use super::error::{REPLICA_WAIT, ShipError};
 use super::images::{Images, Piece};
 use super::sender::{Heartbeats, Sender};
 use crate::feed::{After, Hold, Subscriber};
+use crate::source::Withheld;
 use crate::stream::{
     CLOSE_LACKS, Lineage, ReplicaMessage, SourceMessage, VOTER_URL_BYTES_MAX,
     VOTERS_PER_MESSAGE_MAX, begins_message,
@@ -45,8 +47,6 @@ use crate::stream::{
 const BATCH_BYTES_MAX: usize = 1 << 20;
 /// The most messages of a replica that wait to be handled.
 const MESSAGES_AHEAD: usize = 64;
-/// The time for the source to confirm that it leads.
-const CONFIRM_WAIT: Duration = Duration::from_secs(1);
 /// Time for a replica to close its side of a stream.
 const CLOSE_WAIT: Duration = Duration::from_secs(2);
 /// After this many heartbeats without a message, the replica counts as gone. Any message counts, not only echoes: a replica with a
@@ -56,7 +56,7 @@ const UNANSWERED_MAX: u32 = 20;
 /// What a replica said in its request for the stream.
 #[derive(Debug)]
 pub(crate) struct Request {
-    /// The proof that it knows the cluster secret.
+    /// The proof that it knows a secret.
     pub(crate) admitted: Admitted,
     pub(crate) url: Option<String>,
     pub(crate) wants_voters: bool,
@@ -64,6 +64,9 @@ pub(crate) struct Request {
     pub(crate) packed: bool,
     /// Whether it takes pages before the beginning of their image.
     pub(crate) resumes: bool,
+    pub(crate) knows_cells: bool,
+    /// A child holds this while it is connected.
+    pub(crate) _orphan: Option<OwnedSemaphorePermit>,
 }
 
 /// Serves one replica until either side ends the stream.
@@ -139,8 +142,8 @@ struct ReplicaStream<'a> {
     images: Images,
     /// The databases that got or get an image, until all that follows it is sent.
     holds: HashMap<DatabaseId, Hold>,
-    /// The stamp of the newest probe that waits to be handled.
-    next_probe: Option<u64>,
+    /// The newest probe that waits to be handled.
+    next_probe: Option<Probe<'a>>,
     probe: Option<Probe<'a>>,
     /// The voters that were last sent. It is `None` if the replica does not want them.
     voters_sent: Option<Vec<(NodeId, String)>>,
@@ -180,11 +183,19 @@ impl<'a> ReplicaStream<'a> {
         let threads = Arc::clone(&shipper.threads);
         let metrics = shipper.metrics.clone();
         let heartbeats = Heartbeats::new(term, shipper.config.heartbeat);
+        let packer = if shipper.is_parent {
+            Packer::small
+        } else {
+            Packer::new
+        };
+        let packer = request.packed.then(packer).transpose();
+        let packer = packer.map_err(ShipError::Pack)?;
+        let (url, knows_cells) = (request.url.clone(), request.knows_cells);
         let mut stream = Self {
             shipper,
-            sender: Sender::new(Box::pin(sink), request.packed, heartbeats, threads, metrics)?,
+            sender: Sender::new(Box::pin(sink), packer, heartbeats, threads, metrics),
             inbox,
-            subscriber: shipper.feed.subscribe(node, region, request.url.clone()),
+            subscriber: shipper.feed.subscribe(node, region, url, knows_cells),
             term,
             sent: HashMap::new(),
             images: Images::new(Arc::clone(shipper), term, request.resumes),
@@ -258,6 +269,9 @@ impl<'a> ReplicaStream<'a> {
                     }
                 }
             }
+            if !subscriber.knows_cells && self.shipper.jurisdictions.cell().is_some() {
+                return Err(ShipError::OneCell);
+            }
             self.send_changes().await?;
             self.answer_probe().await?;
         }
@@ -313,11 +327,8 @@ impl<'a> ReplicaStream<'a> {
                     .await?;
             }
         }
-        if self.probe.is_none()
-            && let Some(stamp) = self.next_probe.take()
-        {
-            let confirm = self.shipper.source.confirm(self.term, CONFIRM_WAIT);
-            self.probe = Some(Probe::Confirming(stamp, confirm));
+        if self.probe.is_none() {
+            self.probe = self.next_probe.take();
         }
         Ok(())
     }
@@ -332,6 +343,7 @@ impl<'a> ReplicaStream<'a> {
             ReplicaMessage::Unfollow { database } => {
                 self.forget(database);
                 self.subscriber.unfollow(database);
+                self.shipper.source.unfollow(database);
             }
             ReplicaMessage::Hashes {
                 database,
@@ -350,7 +362,11 @@ impl<'a> ReplicaStream<'a> {
                     self.subscriber.confirmed(database, position);
                 }
             }
-            ReplicaMessage::Ask { stamp } => self.next_probe = Some(stamp),
+            ReplicaMessage::Ask { stamp } => {
+                let confirm = self.shipper.source.confirm(self.term, stamp % 2 == 1);
+                self.next_probe = Some(Probe::Confirming(stamp, confirm));
+            }
+            ReplicaMessage::Children { children } => self.subscriber.set_children(children),
             ReplicaMessage::Echo { stamp } => {
                 if let Some(round_trip) = self.sender.heartbeats.age_of(stamp) {
                     self.subscriber.echoed(round_trip);
@@ -365,17 +381,23 @@ impl<'a> ReplicaStream<'a> {
         database: DatabaseId,
         position: Option<Position>,
     ) -> Result<(), ShipError> {
+        // From now on commits mark the database; earlier ones are found by the position. This comes before the checks, so that
+        // the stream hears of a database that is withheld just after them.
+        self.subscriber.follow(database, position);
         let (shipper, region) = (self.shipper, self.subscriber.region());
-        let may_leave = shipper
-            .jurisdictions
-            .may_lie_in(database, region, &shipper.config.regions);
-        if !shipper.source.has(database) || !may_leave {
-            return self.sender.send(SourceMessage::Dropped { database }).await;
+        let regions = &shipper.config.regions;
+        if !shipper.is_parent && !shipper.jurisdictions.may_lie_in(database, region, regions) {
+            return self.withhold(database, Withheld::Dropped).await;
+        }
+        if let Err(why) = shipper.source.follow(database, position, region) {
+            return self.withhold(database, why).await;
         }
         self.forget(database);
         match position {
             Some(position) => {
-                self.check_lineage(database, position).await?;
+                if !shipper.is_parent {
+                    self.check_lineage(database, position).await?;
+                }
                 if self.images.is_better_from(database, position) {
                     self.ask_for_hashes(database).await?;
                 } else {
@@ -384,9 +406,18 @@ impl<'a> ReplicaStream<'a> {
             }
             None => self.ask_for_hashes(database).await?,
         }
-        // From now on commits mark the database. Earlier ones are found by the position.
-        self.subscriber.follow(database, position);
         Ok(())
+    }
+
+    /// Sends no more of a database, and says why.
+    async fn withhold(&mut self, database: DatabaseId, why: Withheld) -> Result<(), ShipError> {
+        self.forget(database);
+        self.subscriber.unfollow(database);
+        let message = match why {
+            Withheld::Dropped => SourceMessage::Dropped { database },
+            Withheld::NotYet => SourceMessage::NotYet { database },
+        };
+        self.sender.send(message).await
     }
 
     /// Sends no more of a database.
@@ -423,14 +454,11 @@ impl<'a> ReplicaStream<'a> {
         }
     }
 
-    /// Reports deleted databases, and sends one batch of each changed database.
+    /// Reports withheld databases, and sends one batch of each changed database.
     async fn send_changes(&mut self) -> Result<(), ShipError> {
-        let (changed, dropped) = self.subscriber.take_changes();
-        for database in dropped {
-            self.forget(database);
-            self.sender
-                .send(SourceMessage::Dropped { database })
-                .await?;
+        let (changed, withheld) = self.subscriber.take_changes();
+        for (database, why) in withheld {
+            self.withhold(database, why).await?;
         }
         let mut again = HashSet::new();
         for database in changed {
@@ -491,9 +519,12 @@ impl<'a> ReplicaStream<'a> {
             Piece::Failed(database) => {
                 // Other databases go on. The replica asks again if its catalogue still lists this one.
                 tracing::warn!(%database, "no whole state could be read for a replica");
-                self.forget(database);
-                self.subscriber.unfollow(database);
-                SourceMessage::Dropped { database }
+                let why = if self.shipper.is_parent {
+                    Withheld::NotYet
+                } else {
+                    Withheld::Dropped
+                };
+                return self.withhold(database, why).await;
             }
         };
         self.sender.send(message).await

@@ -115,24 +115,23 @@ pub(crate) struct Sender {
 }
 
 impl Sender {
-    /// With `packed` the other side understands [`SourceMessage::Packed`].
+    /// With a `packer`, large messages are sent as [`SourceMessage::Packed`].
     pub(crate) fn new(
         sink: Connection,
-        packed: bool,
+        packer: Option<Packer>,
         heartbeats: Heartbeats,
         threads: Arc<dyn Threads>,
         metrics: Metrics,
-    ) -> Result<Self, ShipError> {
-        let packer = packed.then(Packer::new).transpose();
-        Ok(Self {
+    ) -> Self {
+        Self {
             heartbeats,
             sink,
-            packer: packer.map_err(ShipError::Pack)?,
+            packer,
             link: LinkSpeed::default(),
             fed_bytes: 0,
             threads,
             metrics,
-        })
+        }
     }
 
     /// Sends a message, and waits until the connection has taken it.
@@ -297,7 +296,7 @@ mod tests {
         let heartbeats = Heartbeats::new(Term(1), REPLICA_WAIT);
         let threads = Arc::new(AtOnce);
         let metrics = Metrics::default();
-        let mut sender = Sender::new(Box::pin(link), false, heartbeats, threads, metrics)?;
+        let mut sender = Sender::new(Box::pin(link), None, heartbeats, threads, metrics);
         let (term, transaction) = (Term(1), transaction(DatabaseId::CATALOGUE, 1, 2048));
         sender
             .send(SourceMessage::Transaction { term, transaction })

@@ -1,6 +1,7 @@
 //! One message of each kind. Every build must read and write it as its file in `testdata/` has it.
 
 use bytes::Bytes;
+use tidemark_protocol::node::ReplicaStatus;
 use tidemark_protocol::{NodeId, PageNo, Region, Term};
 use tidemark_replication::stream::{Pages, PagesBuilder, ReplicaMessage, SourceMessage};
 
@@ -11,6 +12,18 @@ pub(crate) fn pages() -> Pages {
     pages.push(PageNo(1), &page(1));
     pages.push(PageNo(4), &page(4));
     pages.take()
+}
+
+pub(crate) fn child(node: u64, url: Option<String>, round_trip_us: Option<u64>) -> ReplicaStatus {
+    ReplicaStatus {
+        node: NodeId(node),
+        region: "WEUR".parse().unwrap(),
+        databases: 3,
+        behind: 2,
+        confirm_lag_ms: 1,
+        url,
+        round_trip_us,
+    }
 }
 
 /// Every message of a follower, by the name of its file.
@@ -58,6 +71,15 @@ pub(crate) fn replica_messages() -> Vec<(&'static str, ReplicaMessage)> {
         ),
         ("echo", ReplicaMessage::Echo { stamp: 77 }),
         ("ask", ReplicaMessage::Ask { stamp: 77 }),
+        (
+            "children",
+            ReplicaMessage::Children {
+                children: vec![
+                    child(7, Some("https://lisbon.example".to_owned()), Some(9000)),
+                    child(8, None, None),
+                ],
+            },
+        ),
     ]
 }
 
@@ -102,6 +124,7 @@ pub(crate) fn source_messages() -> Vec<(&'static str, SourceMessage)> {
         ),
         ("image-end", SourceMessage::ImageEnd { database }),
         ("dropped", SourceMessage::Dropped { database }),
+        ("not-yet", SourceMessage::NotYet { database }),
         ("heartbeat", SourceMessage::Heartbeat { stamp: 77, term }),
         ("current", SourceMessage::Current { stamp: 77, term }),
         (

@@ -308,6 +308,16 @@ fn any_replica_message() -> impl Strategy<Value = ReplicaMessage> {
         (any_database(), prop::option::of(any_position()))
             .prop_map(|(database, position)| ReplicaMessage::Follow { database, position }),
         any_database().prop_map(|database| ReplicaMessage::Unfollow { database }),
+        proptest::collection::vec(
+            (
+                any::<u64>(),
+                proptest::option::of(".{1,40}"),
+                proptest::option::of(0..u64::MAX)
+            )
+                .prop_map(|(node, url, trip)| crate::golden::child(node, url, trip)),
+            0..4
+        )
+        .prop_map(|children| ReplicaMessage::Children { children }),
         (any_database(), 1..u32::MAX / 2, any::<bool>(), hashes).prop_map(
             |(database, first, last, hashes)| {
                 ReplicaMessage::Hashes {
@@ -367,6 +377,7 @@ fn any_source_message() -> impl Strategy<Value = SourceMessage> {
         }),
         any_database().prop_map(|database| SourceMessage::ImageEnd { database }),
         any_database().prop_map(|database| SourceMessage::Dropped { database }),
+        any_database().prop_map(|database| SourceMessage::NotYet { database }),
         (any::<u64>(), any::<u64>()).prop_map(|(stamp, term)| SourceMessage::Heartbeat {
             stamp,
             term: Term(term)
