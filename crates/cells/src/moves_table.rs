@@ -90,7 +90,8 @@ pub struct MoveRow {
 }
 
 impl MoveRow {
-    fn parse(row: &[Value]) -> Option<Self> {
+    /// Reads a row of `SELECT *`.
+    pub fn parse(row: &[Value]) -> Option<Self> {
         let text = |column: usize| match row.get(column)? {
             Value::Text(text) => Some(text.as_str()),
             Value::Null | Value::Integer(_) | Value::Real(_) | Value::Blob(_) => None,

@@ -89,9 +89,6 @@ impl Copies for VoterCopies {
     }
 
     async fn record_removal(&self, database: DatabaseId) -> Result<Vec<Statement>, Failure> {
-        if let Some(archive) = &self.history.archive {
-            archive.sync_database(database).await;
-        }
-        Ok(Vec::new())
+        self.history.record_removal(database).await
     }
 }
