@@ -24,9 +24,14 @@ use tokio::time::timeout_at;
 
 use crate::database::Database;
 use crate::error::ReadError;
+use crate::ffi::thread_time;
 
 /// How long a read may run with a brief permit.
 const BRIEF: Duration = Duration::from_millis(100);
+/// A try that got less processor time than this says nothing about the read: the machine was busy.
+const WORK_MIN: Duration = Duration::from_millis(10);
+/// The most tries with one brief permit. Each gets [`BRIEF`] more than the one before.
+const TRIES_MAX: u32 = 4;
 /// One in this many readers of a database serves brief permits.
 const READERS_PER_BRIEF: usize = 4;
 
@@ -88,8 +93,27 @@ async fn acquire(of_database: &Arc<Semaphore>, of_process: &'static Semaphore) -
     }
 }
 
+/// Runs a read with a brief permit, which comes with the request's deadline.
+fn read_briefly<T>(
+    mut permit: ReadPermit,
+    read: &mut impl FnMut(&ReadPermit) -> Result<T, ReadError>,
+) -> Result<T, ReadError> {
+    let deadline = permit.until;
+    for tries in 1..=TRIES_MAX {
+        let enough = thread_time().map(|begun| begun + WORK_MIN);
+        permit.until = deadline.min(Instant::now() + tries * BRIEF);
+        match read(&permit) {
+            Err(ReadError::Deadline)
+                if (permit.until..deadline).contains(&Instant::now()) && thread_time() < enough => {
+            }
+            outcome => return outcome,
+        }
+    }
+    Err(ReadError::Deadline)
+}
+
 impl Database {
-    /// Waits for a permit and runs `read`, which calls [`Database::read_in`], on one of `threads`. It may run twice. The read
+    /// Waits for a permit and runs `read`, which calls [`Database::read_in`], on one of `threads`. It may run again. The read
     /// stops at the deadline, or when the future is dropped. Returns `None` if it panicked or the threads have shut down.
     pub async fn queue_read<T, R>(
         &self,
@@ -115,10 +139,9 @@ impl Database {
             biased;
             found = &mut lasting => found,
             permit = acquire(brief, &BRIEFS) => {
-                let until = deadline.min(Instant::now() + BRIEF);
-                let permit = grant(until, true, permit);
+                let permit = grant(deadline, true, permit);
                 let run = on_thread(threads, move || {
-                    let outcome = read(&permit);
+                    let outcome = read_briefly(permit, &mut read);
                     (outcome, read)
                 });
                 let Ok(ran) = timeout_at(deadline.into(), run).await else {

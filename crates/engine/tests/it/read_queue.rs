@@ -13,12 +13,23 @@ const PATIENCE: Duration = Duration::from_secs(30);
 
 /// Counts to `last` when it is its turn.
 async fn count(database: Arc<Database>, last: u64, deadline: Duration) -> Result<i64, ReadError> {
+    count_after(Duration::ZERO, database, last, deadline).await
+}
+
+/// Like [`count`], but the thread of the first try stands still for a while, as on a busy machine.
+async fn count_after(
+    mut stall: Duration,
+    database: Arc<Database>,
+    last: u64,
+    deadline: Duration,
+) -> Result<i64, ReadError> {
     let sql = format!(
         "WITH RECURSIVE n(i) AS (SELECT 1 UNION ALL SELECT i + 1 FROM n WHERE i < {last}) \
          SELECT count(*) FROM n"
     );
     let source = Arc::clone(&database);
     let read = move |turn: &ReadPermit| {
+        std::thread::sleep(std::mem::take(&mut stall));
         let mut rows = Rows::default();
         source.read_in(turn, None, &[statement(&sql)], &mut rows)?;
         Ok(rows.integer())
@@ -52,6 +63,9 @@ async fn endless_reads_leave_room_for_others_until_their_callers_go() {
         timeout(PATIENCE, refused).await.unwrap();
         let short = count(Arc::clone(&node.database), 1000, PATIENCE).await;
         assert_eq!(short.unwrap(), 1000, "{readers_max} readers");
+        let stall = Duration::from_millis(150);
+        let starved = count_after(stall, Arc::clone(&node.database), 1000, PATIENCE).await;
+        assert_eq!(starved.unwrap(), 1000, "{readers_max} readers");
 
         drop(endless);
         let all_ended = async {
