@@ -72,6 +72,8 @@ pub struct PrimaryConfig {
     pub voters: Vec<Voter>,
     /// The cell to join, instead of beginning one. It counts until this node votes.
     pub join: Option<Join>,
+    /// The URL of a voter of the home, if this node's cell is another cell of that cluster.
+    pub home: Option<String>,
     /// URLs that replace the addresses of some members, for tunnels or address translation.
     pub via: HashMap<NodeId, String>,
     /// The regions of each jurisdiction.
@@ -141,6 +143,7 @@ impl PrimaryConfig {
             advertise,
             voters: Vec::new(),
             join: None,
+            home: None,
             via: HashMap::new(),
             regions: Regions::default(),
             cluster_secret: ClusterSecret::default(),

@@ -115,7 +115,7 @@ impl Primary {
 
         let installer = Installer::new(Arc::clone(&databases), &config);
         let machine = StateMachine::new(
-            (file, manifest),
+            (file.clone(), manifest),
             Arc::clone(&databases),
             archive.clone(),
             installer,
@@ -149,6 +149,7 @@ impl Primary {
             Arc::clone(&tracker),
             Arc::clone(&shipper),
             archive.clone(),
+            file,
         );
         let membership = Membership::new(
             Arc::clone(&config),
@@ -174,6 +175,7 @@ impl Primary {
             Arc::clone(&history),
             Arc::clone(&membership),
             Arc::clone(&shipper),
+            crate::cells::cluster(&catalogue, membership.clone(), registry),
         );
         let copies = Arc::new(VoterCopies {
             history: Arc::clone(&history),
@@ -205,6 +207,11 @@ impl Primary {
         Arc::clone(&self.catalogue.directory)
     }
 
+    /// Reads this voter's copy of the registry, and counts what it has yet to tell the home.
+    pub async fn names(&self) -> Result<tidemark_cells::Names, tidemark_protocol::Failure> {
+        self.resources.cluster.names().await
+    }
+
     /// Resolves when this node cannot continue. Its process must then exit and recover from its files.
     pub async fn failed(&self) -> PrimaryError {
         let mut fatal = self.context.fatal.subscribe();
@@ -230,6 +237,7 @@ impl Primary {
     /// serves requests, so that it can forward those that come meanwhile.
     pub async fn retire(&self) {
         self.membership.retire().await;
+        self.resources.cluster.retire();
     }
 
     /// Hands over, finishes the admitted requests, makes everything durable, and closes the files.

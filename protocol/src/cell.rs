@@ -113,6 +113,9 @@ pub struct CellIntroduction {
     /// Where it is. Versions 0.1.0 do not say.
     #[serde(default)]
     pub location: Option<CellLocation>,
+    /// Whether its version can be part of a cluster of several cells.
+    #[serde(default)]
+    pub knows_cells: bool,
 }
 
 /// What a member tells the others about regions.
@@ -144,6 +147,9 @@ pub struct JoinRequest {
     /// The region. Versions 0.1.0 do not say.
     #[serde(default)]
     pub region: Option<Region>,
+    /// Whether its version can be part of a cluster of several cells.
+    #[serde(default)]
+    pub knows_cells: bool,
 }
 
 /// How far a joining node is.

@@ -105,6 +105,12 @@ impl Cells {
         all.filter(|cell| cell.state != CellState::Removed)
     }
 
+    /// The cell that has this voter, or had it when the cell was removed.
+    pub fn with_voter(&self, node: NodeId) -> Option<CellId> {
+        let has = |cell: &&CellEntry| cell.voters.iter().any(|voter| voter.node == node);
+        self.all.values().find(has).map(|cell| cell.id)
+    }
+
     /// Chooses among the open cells that the jurisdiction allows. Within a region, a hash of the name decides.
     ///
     /// With a `fallback` the wanted region is only a hint: next comes that region, and then that of the lowest cell.

@@ -1,8 +1,25 @@
 //! What the cells of a cluster do together. This crate reaches the voter on which it runs through [`Voter`].
 
+mod claims;
+mod cluster;
+mod generations;
+mod home;
+mod join;
+mod metrics;
 pub mod moves_table;
+mod names;
+mod registry;
+mod routes;
+mod settings;
 mod statements;
+mod untold;
 mod voter;
 
+pub use claims::{Claimed, deleted_since, name_exists};
+pub use cluster::{Cluster, ClusterConfig, OwnCell};
+pub use generations::GenerationRange;
+pub use names::Names;
+pub use settings::set_revoked;
 pub use statements::{SET_SETTING, integer, remove_setting, set_setting, statement, text};
+pub use untold::note_deleted_by;
 pub use voter::{Voter, Written};

@@ -74,6 +74,8 @@ pub struct Config {
     pub voters: Vec<Voter>,
     /// The URL of a member of the cell to join. It is ignored once this node votes.
     pub join: Option<String>,
+    /// The URL of a voter of the home, if this node's cell is another cell of that cluster.
+    pub home: Option<String>,
     /// The voter that this node replaces when it joins.
     pub replace: Option<NodeId>,
     /// The region in which the cell's leader should be.
@@ -207,6 +209,7 @@ impl Default for Config {
             node_id: None,
             voters: Vec::new(),
             join: None,
+            home: None,
             replace: None,
             lead_in: None,
             via: Vec::new(),

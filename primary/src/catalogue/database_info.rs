@@ -2,13 +2,15 @@
 
 use std::time::Duration;
 
+use tidemark_directory::Listing;
 use tidemark_host::Deadline;
 use tidemark_protocol::node::DatabaseInfo;
-use tidemark_protocol::{Catalogue, CatalogueEntry, Failure, PAGE_SIZE, Region};
+use tidemark_protocol::placement::CellId;
+use tidemark_protocol::{Catalogue, CatalogueEntry, DatabaseId, Failure, PAGE_SIZE, Region};
 
 use super::CatalogueView;
 use super::pending_branch::is_pending;
-use crate::failures::read_failure;
+use crate::failures::{no_database, not_leading, read_failure};
 
 /// How long a request waits until a pending branch can be read, and so measured.
 const SIZE_WAIT: Duration = Duration::from_secs(10);
@@ -35,6 +37,27 @@ pub(crate) fn describe(
 }
 
 impl CatalogueView {
+    /// Describes a visible database for nodes that lack this catalogue.
+    pub(crate) async fn listing(&self, database: DatabaseId) -> Result<Listing, Failure> {
+        let visible = |catalogue: &Catalogue| {
+            let entry = catalogue.get(database).filter(|entry| entry.is_visible());
+            entry.cloned().ok_or_else(|| no_database(database))
+        };
+        visible(&*self.require()?)?;
+        let handle = self.databases.handle(database).await?;
+        let (catalogue, feed) = (self.require()?, &self.databases.context.feed);
+        Ok(Listing {
+            cluster: catalogue.cluster(),
+            cell: catalogue.cells().map_or(CellId::HOME, |cells| cells.own),
+            entry: visible(&catalogue)?,
+            origin: catalogue.origin(database),
+            epoch_ends: catalogue.epoch_ends(database),
+            file_size: handle.database().file_size(),
+            position: feed.newest(database).unwrap_or_else(|| handle.durable()),
+            catalogue: feed.newest(DatabaseId::CATALOGUE).ok_or_else(not_leading)?,
+        })
+    }
+
     /// Adds the size of this node's copy to a description.
     pub(crate) async fn measure(
         &self,

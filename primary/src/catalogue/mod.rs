@@ -11,9 +11,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use parking_lot::RwLock;
-pub(crate) use tidemark_cells::{
-    SET_SETTING, integer, remove_setting, set_setting, statement, text,
-};
+pub(crate) use tidemark_cells::{integer, remove_setting, set_setting, statement, text};
+use tidemark_consensus::ManifestFile;
 use tidemark_directory::Directory;
 use tidemark_engine::{Control, Database, ReadError};
 use tidemark_history::Archive;
@@ -25,7 +24,7 @@ use tidemark_protocol::{
     ReadContract, RequestId, Rights, Rules, Seq, Statement, Term, Value,
 };
 use tidemark_replication::Shipper;
-use tokio::sync::watch;
+use tokio::sync::{OnceCell, watch};
 
 use crate::databases::{Databases, DatabasesError};
 use crate::error::PrimaryError;
@@ -57,6 +56,9 @@ pub(crate) struct CatalogueView {
     pub(crate) position: watch::Sender<Option<Position>>,
     shipper: Arc<Shipper>,
     archive: Option<Arc<Archive>>,
+    manifest: ManifestFile,
+    /// Set once the manifest says that the cluster has cells.
+    marked: OnceCell<()>,
     current: RwLock<Option<Arc<Catalogue>>>,
     /// The position of `current`. The lock is held during a refresh, so that an older state never replaces a newer one.
     refreshing: tokio::sync::Mutex<Option<Position>>,
@@ -68,6 +70,7 @@ impl CatalogueView {
         tracker: Arc<LeaderTracker>,
         shipper: Arc<Shipper>,
         archive: Option<Arc<Archive>>,
+        manifest: ManifestFile,
     ) -> Arc<Self> {
         let (config, connector) = (&tracker.config, &databases.context.environment.connector);
         Arc::new(Self {
@@ -77,6 +80,8 @@ impl CatalogueView {
             tracker,
             shipper,
             archive,
+            manifest,
+            marked: OnceCell::new(),
             current: RwLock::default(),
             refreshing: tokio::sync::Mutex::default(),
         })
@@ -197,7 +202,19 @@ impl CatalogueView {
         }
         self.position
             .send_if_modified(|known| known.replace(position) != Some(position));
+        if new.cells().is_some() {
+            self.marked.get_or_try_init(|| self.require_cells()).await?;
+        }
         Ok(())
+    }
+
+    /// Keeps older programs out of the data directory.
+    async fn require_cells(&self) -> Result<(), PrimaryError> {
+        let (file, context) = (self.manifest.clone(), &self.databases.context);
+        let marked = context.on_sql_thread(move || file.require_cells()).await;
+        marked
+            .map_err(PrimaryError::catalogue)?
+            .map_err(PrimaryError::Manifest)
     }
 
     /// Publishes a newer state of the catalogue.

@@ -5,8 +5,10 @@ pub(crate) mod moves;
 use std::sync::Arc;
 
 use async_trait::async_trait;
-use tidemark_cells::{Voter, Written};
+use prometheus_client::registry::Registry;
+use tidemark_cells::{Cluster, ClusterConfig, OwnCell, Voter, Written};
 use tidemark_host::Deadline;
+use tidemark_protocol::placement::CellId;
 use tidemark_protocol::{
     Catalogue, DatabaseId, Failure, NodeId, Position, RequestId, Statement, Term, Value,
 };
@@ -14,6 +16,26 @@ use tokio::sync::watch;
 
 use crate::catalogue::{CATALOGUE_DEADLINE, CatalogueView, read_rows};
 use crate::failures::read_failure;
+
+/// Makes this voter's part in its cluster.
+pub(crate) fn cluster(
+    catalogue: &Arc<CatalogueView>,
+    cell: Arc<dyn OwnCell>,
+    registry: &mut Registry,
+) -> Arc<Cluster> {
+    let (config, directory) = (&catalogue.tracker.config, Arc::clone(&catalogue.directory));
+    directory.seed(CellId::HOME, Vec::from_iter(config.home.clone()));
+    let config = ClusterConfig {
+        region: config.region.clone(),
+        lead_in: config.lead_in.clone(),
+        history: config.history,
+        secret: config.cluster_secret.clone(),
+    };
+    let clock = Arc::clone(&catalogue.databases.context.environment.clock);
+    let cluster = Cluster::new(config, catalogue.clone(), cell, directory, clock);
+    cluster.register_metrics(registry);
+    cluster
+}
 
 #[async_trait]
 impl Voter for CatalogueView {

@@ -70,6 +70,15 @@ pub enum MembershipError {
         region: Region,
         jurisdiction: String,
     },
+    /// The home has not admitted this new cell.
+    #[error("this cell cannot join the cluster of its home: {0}")]
+    NotAdmitted(String),
+    /// The node was given a home, and its cell is the home of a cluster itself.
+    #[error(
+        "this node's cell began a cluster of its own, which cannot merge with the one at {home}: start the node without \
+         --home, or begin a new cell on empty directories, with --home for every voter"
+    )]
+    OwnCluster { home: String },
     /// This node's consensus has failed.
     #[error("the cell cannot begin: {reason}")]
     Consensus { reason: String },

@@ -1,16 +1,22 @@
 //! Deletes and edits databases, and revokes tokens. Each is a write to the catalogue, and is retried like any write.
 
+use tidemark_cells::{note_deleted_by, set_revoked};
 use tidemark_protocol::catalogue::{ORIGIN, REVOKED};
 use tidemark_protocol::node::{DatabaseInfo, EditDatabase, RevokedToken};
-use tidemark_protocol::{DatabaseId, Failure, FailureKind, RequestId, Value};
+use tidemark_protocol::{DatabaseId, Failure, FailureKind, RequestId, Statement, Value};
 
 use super::Leader;
-use crate::catalogue::{SET_SETTING, describe, remove_setting, statement, text};
+use crate::catalogue::{describe, integer, remove_setting, statement, text};
 use crate::failures::no_database;
+use crate::pipeline::WriteResult;
 
 /// Expired tokens are refused without a record.
 const FORGET_EXPIRED: &str =
     "DELETE FROM settings WHERE substr(key, 1, ?) = ? AND value BETWEEN 1 AND ?";
+/// Fails its transaction with [`NOT_OWNED`] unless the database has its name. So the request's id is not remembered either.
+const REQUIRE_OWNED: &str = "INSERT INTO settings(key, value) SELECT NULL, 0 \
+    WHERE NOT EXISTS (SELECT 1 FROM databases WHERE uuid = ? AND name GLOB '[^!/]*')";
+const NOT_OWNED: &str = "NOT NULL constraint failed: settings.key";
 
 impl Leader<'_> {
     pub(crate) async fn delete(
@@ -19,7 +25,7 @@ impl Leader<'_> {
         request: Option<RequestId>,
     ) -> Result<(), Failure> {
         let catalogue = self.catalogue.get();
-        let listed = catalogue.is_some_and(|catalogue| catalogue.get(database).is_some());
+        let listed = catalogue.is_some_and(|catalogue| catalogue.owned(database).is_some());
         if !listed && !self.tracker.contact.is_fresh() {
             // Another leader may have created it.
             return Err(self.tracker.no_leader());
@@ -32,12 +38,16 @@ impl Leader<'_> {
         let mut statements = self.record_deletion(database).unwrap_or_default();
         statements.push(delete);
         statements.extend(listed.then(|| remove_setting(ORIGIN, database)));
+        let noted = request.filter(|_| self.cluster.uses_registry());
+        statements.extend(noted.map(|request| note_deleted_by(database, request)));
         // A retry that names a newer database of the same name deletes nothing, because its first try counts.
-        let deleted = self.write_catalogue(statements, request).await?;
+        let deleted = self.write_if_owned(database, statements, request).await?;
         if !listed && !deleted.wrote {
             return Err(no_database(database));
         }
-        self.catalogue.refresh_after_write().await
+        self.catalogue.refresh_after_write().await?;
+        self.cluster.let_home_hear().await;
+        Ok(())
     }
 
     pub(crate) async fn edit(
@@ -45,19 +55,46 @@ impl Leader<'_> {
         database: DatabaseId,
         edit: EditDatabase,
     ) -> Result<DatabaseInfo, Failure> {
+        let mut info = {
+            let catalogue = self.catalogue.require()?;
+            let entry = catalogue.owned(database);
+            let entry = entry.ok_or_else(|| no_database(database))?;
+            describe(&catalogue, entry, self.membership.region_of_leader())
+        };
         if let Some(replicated) = edit.replicated {
             let sql = "UPDATE databases SET replicated = ? WHERE uuid = ?";
             let update = statement(sql, [Value::Integer(replicated.into()), text(database)]);
-            self.write_catalogue(vec![update], edit.request).await?;
+            self.write_if_owned(database, vec![update], edit.request)
+                .await?;
             self.catalogue.refresh_after_write().await?;
+            self.cluster.let_home_hear().await;
+            // A retry changes nothing, and another edit may have come since.
+            let catalogue = self.catalogue.require()?;
+            info.replicated = catalogue
+                .get(database)
+                .map_or(replicated, |it| it.replicated);
         }
-        let (catalogue, region) = (
-            self.catalogue.require()?,
-            self.membership.region_of_leader(),
-        );
-        let entry = catalogue.get(database);
-        let entry = entry.ok_or_else(|| no_database(database))?;
-        Ok(describe(&catalogue, entry, region))
+        Ok(info)
+    }
+
+    /// Writes to the catalogue, unless a move has given the database away by the time that the statements run.
+    pub(super) async fn write_if_owned(
+        &self,
+        database: DatabaseId,
+        mut statements: Vec<Statement>,
+        request: Option<RequestId>,
+    ) -> Result<WriteResult, Failure> {
+        if self.catalogue.directory.has_cells() {
+            statements.insert(0, statement(REQUIRE_OWNED, [text(database)]));
+        }
+        match self.write_catalogue(statements, request).await {
+            Err(failure) if failure.message.starts_with(NOT_OWNED) => {
+                // The gateway now looks for the database, and must not find it here.
+                self.catalogue.refresh_after_write().await?;
+                Err(no_database(self.catalogue.require()?.uuid_of(database)))
+            }
+            written => written,
+        }
     }
 
     /// Revokes a signed token. Doing so again changes nothing.
@@ -73,12 +110,10 @@ impl Leader<'_> {
             );
             return Err(Failure::new(FailureKind::BadRequest, text));
         }
-        let seconds = |seconds: u64| Value::Integer(i64::try_from(seconds).unwrap_or(i64::MAX));
         let length = Value::Integer(i64::try_from(REVOKED.len()).expect("a few bytes"));
-        let forget = statement(FORGET_EXPIRED, [length, text(REVOKED), seconds(now)]);
-        let key = text(format!("{REVOKED}{}", token.id));
-        let revoke = statement(SET_SETTING, [key, seconds(token.expires.unwrap_or(0))]);
-        self.write_catalogue(vec![forget, revoke], None).await?;
+        let forget = statement(FORGET_EXPIRED, [length, text(REVOKED), integer(now)]);
+        self.write_catalogue(vec![forget, set_revoked(&token)], None)
+            .await?;
         self.catalogue.refresh_after_write().await
     }
 }

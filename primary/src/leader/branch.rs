@@ -62,6 +62,7 @@ impl Leader<'_> {
         Ok(Plan::Create(NewDatabase {
             create: with_settings_of(entry, branch.name, request),
             origin: (position.seq != Seq::ZERO).then_some(Origin { database, position }),
+            content: None,
             former: None,
             settings: Vec::new(),
         }))

@@ -11,10 +11,15 @@
 //! 3. The catalogue gives it its name, under the client's request id. All clients see it from now on.
 //!
 //! This leader or the next one removes a database that does not reach step 3.
+//!
+//! With several cells, an empty database goes this way too, and step 3 needs the home's consent
+//! ([`tidemark_cells::Cluster::claim`]).
 
 mod copies;
 
 use tidemark_archive::Link;
+use tidemark_cells::{Claimed, deleted_since, name_exists};
+use tidemark_history::PastPages;
 use tidemark_host::{Deadline, timestamp};
 use tidemark_protocol::catalogue::{FORMER, Former, ORIGIN, Origin};
 use tidemark_protocol::node::{CreateDatabase, DatabaseInfo};
@@ -41,6 +46,8 @@ pub(crate) struct NewDatabase {
     pub(super) create: CreateDatabase,
     /// This is `None` for an empty database.
     pub(super) origin: Option<Origin>,
+    /// The pages of the origin, if they came from another cell.
+    pub(super) content: Option<PastPages>,
     /// What an undeleted database was before.
     pub(super) former: Option<Former>,
     /// Further statements that are committed when the database gets its name.
@@ -74,10 +81,21 @@ impl Drop for Creation<'_> {
 impl<'a> Leader<'a> {
     /// Creates an empty database.
     pub(crate) async fn create(&self, create: CreateDatabase) -> Result<DatabaseInfo, Failure> {
-        let name = create.name.clone();
-        self.list(self.new_database_id(), create, None).await?;
-        // This uses the catalogue alone, because nothing may fail after the commit.
-        self.created(&name)
+        let (name, request) = (create.name.clone(), create.request);
+        if let Some(_alone) = self.cluster.alone().await {
+            self.list(self.new_database_id(), create, None).await?;
+            // This uses the catalogue alone, because nothing may fail after the commit.
+            return self.created(&name);
+        }
+        // Requests that fail while the home is away must not fill the table of what it has yet to hear.
+        if (self.cluster.home_is_away() || self.was_written(&name, request).await?)
+            && let Some(created) = self.created_before(&name, request).await?
+        {
+            return Ok(created);
+        }
+        let creation = self.list_unfinished(&create).await.map_err(not_created)?;
+        let before = self.give_name(creation, &create, Vec::new()).await?;
+        before.map_or_else(|| self.created(&name), Ok)
     }
 
     pub(super) fn new_database_id(&self) -> DatabaseId {
@@ -121,15 +139,33 @@ impl<'a> Leader<'a> {
         name: &str,
         request: Option<RequestId>,
     ) -> Result<Option<DatabaseInfo>, Failure> {
+        let was_written = self.was_written(name, request).await?;
+        // The database may have been created in another cell, or have moved there.
+        if self.cluster.uses_registry()
+            && !(was_written && self.created(name).is_ok())
+            && let Some(created) = self.cluster.check_name(self.term, name, request).await?
+        {
+            return Ok(Some(created));
+        }
+        match was_written {
+            true => self.measured(name).await.map(Some),
+            false => Ok(None),
+        }
+    }
+
+    /// Whether this cell has committed an earlier try of the request. Fails if another of its databases has the name.
+    async fn was_written(&self, name: &str, request: Option<RequestId>) -> Result<bool, Failure> {
+        let holder = self.catalogue.require()?.find(name).map(|it| it.moves);
         // This writes nothing. So if the result says that it wrote, that was the earlier try.
         let probe = vec![statement("SELECT 1", [])];
         if request.is_some() && self.write_catalogue(probe, request).await?.wrote {
             self.catalogue.refresh_after_write().await?;
-            return self.measured(name).await.map(Some);
+            return Ok(true);
         }
-        match self.catalogue.require()?.resolve(name) {
-            Some(_) => Err(exists(name)),
-            None => Ok(None),
+        // Only the home knows which request created a database that has moved here.
+        match holder {
+            Some(0) => Err(name_exists(name)),
+            Some(_) | None => Ok(false),
         }
     }
 
@@ -149,24 +185,47 @@ impl<'a> Leader<'a> {
         new: NewDatabase,
         deadline: Deadline,
     ) -> Result<DatabaseInfo, Failure> {
-        let (name, request) = (new.create.name.clone(), new.create.request);
         let filled = self.fill(&new, deadline).await;
         let (creation, origin) = filled.map_err(not_created)?;
         let database = creation.database;
-        let sql = "UPDATE databases SET name = ?, created_at = ? WHERE uuid = ?";
-        let now = text(timestamp(self.now_ms()));
-        let mut statements = vec![statement(sql, [text(&name), now, text(database)])];
+        let mut statements = Vec::new();
         statements.extend(origin.map(|origin| set_setting(ORIGIN, database, origin)));
         statements.extend(
             new.former
                 .map(|former| set_setting(FORMER, database, former)),
         );
         statements.extend(new.settings);
-        let named = self.write_catalogue(statements, request).await;
-        named.map_err(|failure| name_taken(failure, &name))?;
+        match self.give_name(creation, &new.create, statements).await? {
+            Some(before) => Ok(before),
+            None => self.measured(&new.create.name).await,
+        }
+    }
+
+    /// Step 3, with further statements. Returns another database if the home knows that an earlier try created it.
+    async fn give_name(
+        &self,
+        creation: Creation<'_>,
+        CreateDatabase { name, request, .. }: &CreateDatabase,
+        mut statements: Vec<Statement>,
+    ) -> Result<Option<DatabaseInfo>, Failure> {
+        let (database, now) = (creation.database, timestamp(self.now_ms()));
+        let alone = self.cluster.alone().await;
+        if alone.is_none() {
+            match self
+                .cluster
+                .claim(self.term, database, &now, *request)
+                .await?
+            {
+                Claimed::Granted(inherited) => statements.extend(inherited),
+                Claimed::Before(created) => return Ok(Some(created)),
+            }
+        }
+        let sql = "UPDATE databases SET name = ?, created_at = ? WHERE uuid = ?";
+        statements.insert(0, statement(sql, [text(name), text(now), text(database)]));
+        let named = self.write_catalogue(statements, *request).await;
+        named.map_err(|failure| name_taken(failure, name))?;
         self.catalogue.refresh_after_write().await?;
-        drop(creation);
-        self.measured(&name).await
+        Ok(None)
     }
 
     /// Steps 1 and 2. Also returns the origin of large content, which tells a replica that its empty copy is no state of the
@@ -180,11 +239,16 @@ impl<'a> Leader<'a> {
             return Ok((self.list_unfinished(&new.create).await?, None));
         };
         let (catalogue, archive) = (self.catalogue.require()?, self.history.archive()?);
-        let kept = self.history.keep_origin(&catalogue, origin);
-        let pages = while_moving(deadline, || archive.progress(), kept).await??;
+        let pages = match &new.content {
+            Some(content) => content.hashes().len().try_into().unwrap_or(u32::MAX),
+            None => {
+                let kept = self.history.keep_origin(&catalogue, origin);
+                while_moving(deadline, || archive.progress(), kept).await??
+            }
+        };
         let bytes = pages as usize * (PAGE_SIZE + 4);
         let is_large = self.consensus.is_interleaved(bytes);
-        if is_large && self.consensus.all_read_copies().await {
+        if is_large && new.content.is_none() && self.consensus.all_read_copies().await {
             let creation = self.list_unfinished(&new.create).await?;
             let link = Link {
                 database: creation.database,
@@ -199,7 +263,10 @@ impl<'a> Leader<'a> {
         let content = self
             .history
             .build(&catalogue, origin.database, origin.position);
-        let content = within(deadline, content).await??;
+        let content = match new.content.clone() {
+            Some(fetched) => fetched,
+            None => within(deadline, content).await??.into(),
+        };
         let creation = self.list_unfinished(&new.create).await?;
         let handle = self.databases.handle(creation.database).await?;
         let deadline = for_commit(deadline, pages as usize);
@@ -231,10 +298,7 @@ impl<'a> Leader<'a> {
             let entry = catalogue.get(catalogue.resolve(name)?)?;
             Some(describe(&catalogue, entry, region))
         });
-        created.ok_or_else(|| {
-            let text = format!("database '{name}' was created, and deleted since");
-            Failure::new(FailureKind::Unknown, text)
-        })
+        created.ok_or_else(|| deleted_since(name))
     }
 
     /// Like [`Self::created`], with the database's size if that can be read.
@@ -300,14 +364,9 @@ fn check_size(database: DatabaseId, bytes: usize) -> Result<(), Failure> {
 fn name_taken(failure: Failure, name: &str) -> Failure {
     let taken = "UNIQUE constraint failed: databases.name";
     match failure.message.starts_with(taken) {
-        true => exists(name),
+        true => name_exists(name),
         false => failure,
     }
-}
-
-fn exists(name: &str) -> Failure {
-    let text = format!("Database with name '{name}' already exists");
-    Failure::new(FailureKind::DatabaseExists, text)
 }
 
 /// The outcome is known even if that of the content is not: the database never gets its name.

@@ -13,14 +13,14 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use tidemark_archive::History;
+use tidemark_cells::GenerationRange;
 use tidemark_engine::{EngineError, Snapshot};
 use tidemark_host::Deadline;
 use tidemark_protocol::catalogue::EMBEDDED;
 use tidemark_protocol::dump::DumpOutput;
 use tidemark_protocol::embedded::{Generations, Pull, Pulled, Wanted};
 use tidemark_protocol::{
-    Catalogue, DatabaseId, Epoch, Failure, FailureKind, PAGE_SIZE, PageNo, Position, Term,
-    Transaction,
+    DatabaseId, Failure, FailureKind, PAGE_SIZE, PageNo, Position, Term, Transaction,
 };
 use tidemark_replication::After;
 use tidemark_replication::embedded::{PageLog, Reply, first_generation};
@@ -37,10 +37,6 @@ const FRAME_HEADER_BYTES: usize = 24;
 const PIECE_BYTES: usize = 256 << 10;
 /// Bytes of history that are read at most to find out what was written. A database of that size is sent as fast.
 const HISTORY_BYTES_MAX: u64 = 64 << 20;
-/// The suffix of the setting that says where a database's range of generations begins. The value has the form of
-/// [`Generations`], with the first number twice and the catalogue's position. Its epoch shows whether the cell was
-/// restored since.
-const BEGINNING: &str = "/first";
 
 /// A database under the name by which clients know it.
 struct NamedDatabase {
@@ -152,9 +148,9 @@ impl Leader<'_> {
                 let now = now.ok_or_else(not_leading)?;
                 let catalogue = self.catalogue.require()?;
                 let known = catalogue.generations(&named.name);
-                let first = first_of(&catalogue, &named.name, now.epoch);
+                let range = GenerationRange::of(&catalogue, &named.name, now.epoch);
                 drop(catalogue);
-                let (first, known) = match first {
+                let (first, known) = match range.and_then(|range| range.first) {
                     Some(first) => (first, known),
                     None => {
                         let random = self.context.environment.random.bytes16();
@@ -223,27 +219,15 @@ impl Leader<'_> {
         let setting =
             |suffix, value| set_setting(EMBEDDED, format!("{}{suffix}", named.name), value);
         let mut settings = vec![setting("", generations)];
-        settings.extend(beginning.map(|beginning| setting(BEGINNING, beginning)));
-        self.write_catalogue(settings, None).await?;
+        settings.extend(beginning.map(|beginning| setting(GenerationRange::BEGINNING, beginning)));
+        // A move or a deletion passes the newest generation on. None may follow it here.
+        self.write_if_owned(named.handle.id(), settings, None)
+            .await?;
         let refreshed = self.catalogue.refresh().await;
         refreshed.map_err(|error| Failure::new(FailureKind::Unavailable, error.to_string()))?;
         tracing::info!(name = named.name, %generations, "new generations for embedded replicas");
         Ok(())
     }
-}
-
-/// The first generation of a name in the cell of this `epoch`, or `None` if the cell has issued none.
-fn first_of(catalogue: &Catalogue, name: &str, epoch: Epoch) -> Option<u32> {
-    let known = catalogue.generations(name)?;
-    if let Some(beginning) = catalogue.generations(&format!("{name}{BEGINNING}")) {
-        return (beginning.since.epoch == epoch).then_some(beginning.full);
-    }
-    // An earlier version wrote the record, and counted from 1. A database that is younger than the restore is in the first epoch;
-    // the epoch of the cell is the time of that restore.
-    let created = catalogue.get(known.database);
-    let created = created.and_then(|entry| entry.created_at.parse::<jiff::Timestamp>().ok());
-    let is_younger = created.is_some_and(|created| created.as_second() >= i64::from(epoch.0));
-    (known.since.epoch == epoch || is_younger).then_some(1)
 }
 
 /// Writes a reply from a snapshot. Returns false if the client is gone.

@@ -25,6 +25,7 @@ use std::ops::Deref;
 use std::sync::Arc;
 
 use parking_lot::Mutex;
+use tidemark_cells::Cluster;
 use tidemark_consensus::{ConfirmError, Consensus};
 use tidemark_host::Deadline;
 use tidemark_protocol::{Catalogue, DatabaseId, Failure, RequestId, Statement, Term};
@@ -56,6 +57,7 @@ pub(crate) struct LeaderResources {
     membership: Arc<Membership>,
     history: Arc<PastStates>,
     shipper: Arc<Shipper>,
+    pub(crate) cluster: Arc<Cluster>,
     /// The databases that requests are creating now.
     creating: Mutex<HashSet<DatabaseId>>,
     copying: Semaphore,
@@ -69,6 +71,7 @@ impl LeaderResources {
         history: Arc<PastStates>,
         membership: Arc<Membership>,
         shipper: Arc<Shipper>,
+        cluster: Arc<Cluster>,
     ) -> Self {
         Self {
             config: Arc::clone(&history.config),
@@ -80,6 +83,7 @@ impl LeaderResources {
             membership,
             history,
             shipper,
+            cluster,
             creating: Mutex::default(),
             copying: Semaphore::new(COPIES_MAX),
             refreshed: Notify::new(),

@@ -1,13 +1,13 @@
 //! What a new leader does before it serves.
 //!
 //! 1. It waits until every writer has applied what earlier leaders committed. A read before that could miss a write.
-//! 2. It writes the catalogue if the cell is new, and reads it.
+//! 2. It writes the catalogue if the cell is new, and reads it. A new cell with a home joins that cluster first.
 //! 3. If the cell was restored, it records that ([`crate::recovered_cell`]).
 //! 4. It removes the files of databases that were deleted while it was down.
 
 use futures_util::future::join_all;
 use tidemark_protocol::catalogue::{BOOKMARK_KEY, CHANGES_SCHEMA, PRIMARY_REGION, SCHEMA};
-use tidemark_protocol::{DatabaseId, Seq, Statement, Term, Value};
+use tidemark_protocol::{BookmarkKey, DatabaseId, Seq, Statement, Term, Value};
 
 use super::{Leader, LeaderResources};
 use crate::catalogue::{statement, text};
@@ -45,6 +45,7 @@ impl Leader<'_> {
             self.write_first_catalogue().await?;
         }
         self.catalogue.refresh().await?;
+        self.membership.check_home()?;
         let Some(changes) = self.catalogue.get().map(|known| known.changes()) else {
             let reason = "its content is at no known position";
             return Err(PrimaryError::catalogue(reason));
@@ -63,12 +64,20 @@ impl Leader<'_> {
     }
 
     async fn write_first_catalogue(&self) -> Result<(), PrimaryError> {
-        let key = Value::Blob(self.context.environment.random.bytes16().to_vec());
+        let (key, of_cells) = match self.config.home {
+            Some(_) => self.membership.join_home(&self.cluster).await?,
+            None => (
+                BookmarkKey::new(self.context.environment.random.bytes16()),
+                Vec::new(),
+            ),
+        };
+        let key = Value::Blob(key.to_bytes().to_vec());
         let insert = "INSERT INTO settings(key, value) VALUES (?, ?), (?, ?)";
         let region = text(&self.config.region);
         let settings = [text(BOOKMARK_KEY), key, text(PRIMARY_REGION), region];
         let mut statements = vec![statement(SCHEMA, []), statement(insert, settings)];
         statements.extend(self.membership.first_record().await);
+        statements.extend(of_cells);
         self.record(statements).await
     }
 

@@ -62,6 +62,7 @@ impl Leader<'_> {
         Ok(Plan::Create(NewDatabase {
             create,
             origin: content,
+            content: None,
             former: Some(former),
             settings,
         }))

@@ -32,6 +32,7 @@ impl Membership {
             url: self.config.advertise.clone(),
             replace: join.replace,
             region: Some(self.config.region.clone()),
+            knows_cells: true,
         };
         let mut targets = Targets::new(&join.url);
         let mut ticks = interval(ASK_EVERY);

@@ -37,6 +37,9 @@ impl Membership {
         let mut warned = BTreeSet::new();
         loop {
             let answers = self.probe_members().await;
+            if self.check_home().is_err() {
+                return;
+            }
             let serving = self.tracker.term();
             let of_leader = match serving {
                 Some(_) => Some(self.location()),
@@ -102,6 +105,7 @@ impl Membership {
 
     /// Refuses a node that must not hold all databases of the cell.
     pub(super) fn check_joiner(&self, request: &JoinRequest) -> Result<(), CellRefusal> {
+        self.check_joiner_among_cells(request)?;
         let (node, jurisdictions) = (request.node, self.jurisdictions());
         let Some(region) = &request.region else {
             let Some(jurisdiction) = jurisdictions.first() else {

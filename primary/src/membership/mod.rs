@@ -16,6 +16,7 @@
 //!   next one repeats the change, and no id is forgotten.
 
 mod bootstrap;
+mod cells;
 mod changes;
 mod join;
 mod jurisdictions;
@@ -119,6 +120,7 @@ impl Membership {
         }
         let moved = self.check_move_at_start().await;
         moved.map_err(|error| PrimaryError::Members(Arc::new(error)))?;
+        self.check_home()?;
         let this = || Arc::clone(self);
         tasks.spawn("watch the members' regions", this().watch_regions());
         tasks.spawn("lead in the wanted region", this().follow_lead_in());

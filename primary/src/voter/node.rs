@@ -101,6 +101,9 @@ impl Node for Primary {
     }
 
     async fn databases(&self, list: ListDatabases) -> Result<DatabaseList, Failure> {
+        if self.resources.cluster.uses_registry() {
+            return self.resources.cluster.list(&list).await;
+        }
         let (catalogue, region) = (
             self.catalogue.require()?,
             self.membership.region_of_leader(),

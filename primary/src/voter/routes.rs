@@ -34,6 +34,7 @@ impl Primary {
             .with_state(Arc::clone(self))
             .merge(self.history.rpc.routes())
             .merge(self.membership.node_routes())
+            .merge(self.resources.cluster.routes(self.clone()))
             .merge(history_routes(&self.history))
             .merge(self.moves.routes(self.config.cluster_secret.clone()))
             .merge(images);

@@ -32,6 +32,8 @@ impl Primary {
         let fill = async move { voter.resources.fill_branches().await };
         tasks.spawn("fill branches", fill);
         tasks.spawn("move databases", Arc::clone(&self.moves).run());
+        let cluster = Arc::clone(&self.resources.cluster);
+        tasks.spawn("work with the other cells", cluster.run());
         tasks.spawn("purge the log", this().persist_as_the_log_grows());
         let repairer = Repairer {
             node: config.node,

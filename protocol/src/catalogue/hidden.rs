@@ -11,8 +11,6 @@ pub(super) const HIDDEN: char = '!';
 pub enum Hidden {
     /// It is the home's registry of names.
     Registry,
-    /// It is a new database whose name the home has yet to grant.
-    Unregistered,
     /// It is the target's copy of a database that moves.
     Arriving,
     /// It is the source's copy of a database that now belongs to this cell.
@@ -24,7 +22,6 @@ impl Hidden {
     pub fn name(self, database: DatabaseId, name: &str) -> String {
         let reason = match self {
             Self::Registry => "registry",
-            Self::Unregistered => "unregistered",
             Self::Arriving => "arriving",
             Self::Given(cell) => &format!("given-{cell}"),
         };
@@ -34,7 +31,6 @@ impl Hidden {
     pub(super) fn of_name(name: &str) -> Option<Self> {
         Some(match name.strip_prefix(HIDDEN)?.split_once('/')?.0 {
             "registry" => Self::Registry,
-            "unregistered" => Self::Unregistered,
             "arriving" => Self::Arriving,
             other => Self::Given(other.strip_prefix("given-")?.parse().ok()?),
         })

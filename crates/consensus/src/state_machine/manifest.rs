@@ -17,6 +17,7 @@
 use std::collections::HashMap;
 use std::io;
 use std::path::{Path, PathBuf};
+use std::sync::Arc;
 
 use bytes::{Buf, BufMut};
 use parking_lot::Mutex;
@@ -26,6 +27,8 @@ use crate::LogIndex;
 
 const FILE: &str = "chain";
 const MAGIC: &[u8; 8] = b"TMCHN\0\0\x02";
+/// Version 3 differs in nothing else. Only the file has it, and never a snapshot.
+const MAGIC_WITH_CELLS: &[u8] = b"TMCHN\0\0\x03";
 const ENTRY_BYTES: usize = 16 + 4 + 8 + 8;
 
 /// The position of each database after one entry of the log.
@@ -45,38 +48,71 @@ pub struct ManifestError {
 }
 
 /// The file `chain`. It never goes back, although a persist may end after a later snapshot was installed.
-#[derive(Debug)]
+#[derive(Clone, Debug)]
 pub struct ManifestFile {
     path: PathBuf,
-    /// The index in the file. The lock is held while the file is replaced.
-    saved: Mutex<Option<LogIndex>>,
+    /// The lock is held while the file is replaced.
+    saved: Arc<Mutex<Saved>>,
+}
+
+#[derive(Clone, Copy, Debug)]
+struct Saved {
+    index: Option<LogIndex>,
+    /// Whether the file has version 3.
+    needs_cells: bool,
 }
 
 impl ManifestFile {
     /// Reads the manifest in a node's directory. Before the first persist it is empty.
     pub fn load(directory: &Path) -> io::Result<(Self, Manifest)> {
         let path = directory.join(FILE);
-        let manifest = match std::fs::read(&path) {
-            Ok(bytes) => Manifest::decode(&bytes).map_err(|error| {
-                let text = format!("{}: {error}", path.display());
-                io::Error::new(io::ErrorKind::InvalidData, text)
-            })?,
-            Err(error) if error.kind() == io::ErrorKind::NotFound => Manifest::default(),
-            Err(error) => return Err(error),
-        };
-        let saved = Mutex::new(manifest.index);
+        let (bytes, manifest) = read(&path)?;
+        let saved = Arc::new(Mutex::new(Saved {
+            index: manifest.index,
+            needs_cells: bytes.starts_with(MAGIC_WITH_CELLS),
+        }));
         Ok((Self { path, saved }, manifest))
     }
 
     /// Makes `bytes`, the manifest after `index`, durable, unless the file is newer.
     pub fn save(&self, index: Option<LogIndex>, bytes: &[u8]) -> io::Result<()> {
         let mut saved = self.saved.lock();
-        if *saved <= index {
-            tidemark_host::replace_file(&self.path, bytes)?;
-            *saved = index;
+        if saved.index <= index {
+            let marked = saved.needs_cells.then(|| with_cells(bytes));
+            tidemark_host::replace_file(&self.path, marked.as_deref().unwrap_or(bytes))?;
+            saved.index = index;
         }
         Ok(())
     }
+
+    /// Gives the file version 3 for good, so that a program that does not know cells refuses the directory.
+    pub fn require_cells(&self) -> io::Result<()> {
+        let mut saved = self.saved.lock();
+        if !saved.needs_cells {
+            tidemark_host::replace_file(&self.path, &with_cells(&read(&self.path)?.0))?;
+            saved.needs_cells = true;
+        }
+        Ok(())
+    }
+}
+
+fn read(path: &Path) -> io::Result<(Vec<u8>, Manifest)> {
+    let bytes = match std::fs::read(path) {
+        Err(error) if error.kind() == io::ErrorKind::NotFound => Manifest::default().encode(),
+        read => read?,
+    };
+    let manifest = Manifest::decode(&bytes).map_err(|error| {
+        let text = format!("{}: {error}", path.display());
+        io::Error::new(io::ErrorKind::InvalidData, text)
+    })?;
+    Ok((bytes, manifest))
+}
+
+/// Returns the bytes of a sound manifest as version 3.
+fn with_cells(bytes: &[u8]) -> Vec<u8> {
+    let mut marked = [MAGIC_WITH_CELLS, &bytes[MAGIC.len()..bytes.len() - 4]].concat();
+    marked.put_u32_le(crc32fast::hash(&marked));
+    marked
 }
 
 impl Manifest {
@@ -110,7 +146,9 @@ fn decode(bytes: &[u8]) -> Option<Manifest> {
     if crc.get_u32_le() != crc32fast::hash(from) {
         return None;
     }
-    from = from.strip_prefix(MAGIC)?;
+    from = from
+        .strip_prefix(MAGIC)
+        .or(from.strip_prefix(MAGIC_WITH_CELLS))?;
     let index = from.try_get_u64_le().ok()?.checked_sub(1).map(LogIndex);
     let count = from.try_get_u32_le().ok()? as usize;
     if from.len() != count.checked_mul(ENTRY_BYTES)? {
@@ -147,6 +185,27 @@ mod tests {
         });
         let positions = positions.collect();
         Manifest { index, positions }
+    }
+
+    #[test]
+    fn the_file_has_version_3_from_when_cells_begin() {
+        let directory = tempfile::tempdir().unwrap();
+        let load = || ManifestFile::load(directory.path()).unwrap();
+        let bytes = || std::fs::read(directory.path().join(FILE)).unwrap();
+        let at = |index| Manifest {
+            index: Some(LogIndex(index)),
+            ..Manifest::default()
+        };
+        load().0.save(at(6).index, &at(6).encode()).unwrap();
+        assert!(bytes().starts_with(MAGIC));
+        load().0.require_cells().unwrap();
+        assert_eq!(
+            bytes(),
+            b"TMCHN\0\0\x03\x07\0\0\0\0\0\0\0\0\0\0\0\x88\x05\xd6\xc2"
+        );
+        load().0.save(at(9).index, &at(9).encode()).unwrap();
+        assert!(bytes().starts_with(MAGIC_WITH_CELLS));
+        assert_eq!(load().1, at(9));
     }
 
     #[test]

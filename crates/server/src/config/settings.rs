@@ -104,6 +104,12 @@ pub struct Settings {
     #[arg(long, env = "TIDEMARK_REPLACE", value_name = "ID")]
     pub(crate) replace: Option<HexNodeId>,
 
+    /// Begin another cell of the cluster whose first cell has this voter
+    ///
+    /// Give it to every voter of the new cell. They need empty directories, unused ids and the cluster's secret.
+    #[arg(long, env = "TIDEMARK_HOME", value_name = "URL")]
+    pub(crate) home: Option<String>,
+
     /// Preferred region of the leader
     ///
     /// A leader elsewhere hands over to a voter there that has kept up for 30 s. Give all voters the same region.
@@ -375,7 +381,7 @@ impl Settings {
         }
         apply! {
             data, listen, advertise, credentials, tls_cert, tls_key, tls_ca, plain_http,
-            node_certificates, node_id, join, replace, lead_in, via, region, regions, cluster,
+            node_certificates, node_id, join, replace, home, lead_in, via, region, regions, cluster,
             token, token_file, token_key_file, cluster_secret, cluster_secret_file, log, log_format,
             otlp_endpoint, otlp_ratio, stop_delay, stop_deadline, statements_deadline, requests,
             token_requests, token_rows, database_rows, readers, idle_wait, audit_every,

@@ -328,12 +328,14 @@ impl Config {
             let given = [
                 ("join", self.join.is_some()),
                 ("replace", self.replace.is_some()),
+                ("home", self.home.is_some()),
                 ("lead-in", self.lead_in.is_some()),
             ];
             let given = given.into_iter().filter(|(_, given)| *given);
             problems.extend(given.map(|(setting, _)| Problem::CellOfReplica { setting }));
         }
         let urls = self.join.iter().map(|url| ("join", url));
+        let urls = urls.chain(self.home.iter().map(|url| ("home", url)));
         let urls = urls.chain(self.via.iter().map(|voter| ("via", &voter.url)));
         for (setting, url) in urls.filter(|(_, url)| !is_base_url(url)) {
             problems.push(Problem::Url {

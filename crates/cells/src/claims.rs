@@ -1,0 +1,255 @@
+//! How a new database gets its name in a cluster of several cells.
+//!
+//! 1. Its cell lists it as unfinished, and gives it its content if it has any.
+//! 2. The cell's leader claims the name at the home.
+//! 3. If the home grants it, the leader names the row, under the client's request id. That commit alone decides.
+//!
+//! After any failure, this leader or the next removes the unfinished row. Naming and removing both reach the home through
+//! [`crate::untold`], so every claim ends as named or withdrawn, even one whose answer was lost or that arrives late.
+//!
+//! Another claim of the name waits for that end. If it has the same request id, it is a retry that went to another cell or
+//! leader, and it is answered with the first database.
+
+use fail::fail_point;
+use serde::{Deserialize, Serialize};
+use tidemark_host::{Backoff, Deadline};
+use tidemark_protocol::node::DatabaseInfo;
+use tidemark_protocol::placement::{CellId, CellState};
+use tidemark_protocol::{
+    CatalogueEntry, DatabaseId, Epoch, Failure, FailureKind, RequestId, Statement, Term,
+};
+use tokio::sync::RwLockReadGuard;
+use tokio::time::sleep;
+
+use crate::cluster::{Cluster, HOME_WAIT, PAUSE_MAX, PAUSE_MIN, not_serving};
+use crate::generations::GenerationRange;
+use crate::home::Question;
+use crate::registry::{Claim, NameState, Row};
+use crate::statements::{statement, text};
+
+/// The outcome of [`Cluster::claim`].
+#[derive(Debug)]
+pub enum Claimed {
+    /// The name is granted. These statements belong in the transaction that gives it.
+    Granted(Vec<Statement>),
+    /// An earlier try of the request created this database.
+    Before(DatabaseInfo),
+}
+
+/// The home's answer to a claim.
+#[derive(Debug, Serialize, Deserialize)]
+pub(crate) struct Verdict {
+    /// The claim's own row, if it is granted.
+    holder: Option<Row>,
+    generations: Option<GenerationRange>,
+    /// The request that deleted the last database of this name.
+    deleted_by: Option<RequestId>,
+}
+
+impl Cluster {
+    /// Returns a guard if the cluster has one cell. While it is held, a name may be given without a claim.
+    pub async fn alone(&self) -> Option<RwLockReadGuard<'_, ()>> {
+        let guard = self.naming.read().await;
+        (!self.uses_registry()).then_some(guard)
+    }
+
+    /// Fails early if a claim would: before the content is copied, and without a write. Returns the database that an earlier
+    /// try of the request created.
+    pub async fn check_name(
+        &self,
+        term: Term,
+        name: &str,
+        request: Option<RequestId>,
+    ) -> Result<Option<DatabaseInfo>, Failure> {
+        let deadline = Deadline::after(HOME_WAIT);
+        let asked = async {
+            self.wait_told(deadline).await?;
+            let name = name.to_owned();
+            self.ask_home(term, Question::Rival { name, request }, deadline)
+                .await
+        };
+        let rival: Option<Row> = asked.await.map_err(|it| not_granted(name, &it))?;
+        match rival.filter(|rival| rival.state != NameState::Claimed) {
+            Some(rival) => self.created_by(rival, request).map(Some),
+            None => self.check_open(self.own()).map(|()| None),
+        }
+    }
+
+    /// Claims the final name of an unfinished database.
+    pub async fn claim(
+        &self,
+        term: Term,
+        database: DatabaseId,
+        created_at: &str,
+        request: Option<RequestId>,
+    ) -> Result<Claimed, Failure> {
+        if gives_names_alone() {
+            return Ok(Claimed::Granted(Vec::new()));
+        }
+        let claim = self.claim_of(database, created_at, request)?;
+        let (name, deadline) = (&claim.entry.name, Deadline::after(HOME_WAIT));
+        let failed = |failure| not_granted(name, &failure);
+        let mut backoff = Backoff::new(PAUSE_MIN, PAUSE_MAX);
+        let mut has_told = false;
+        loop {
+            fail_point!("cells::before_claim");
+            let asked = self.ask_home(term, Question::Claim(claim.clone()), deadline);
+            let verdict: Verdict = asked.await.map_err(failed)?;
+            match verdict.holder {
+                Some(ref holder) if holder.entry.uuid == database => {
+                    fail_point!("cells::after_claim");
+                    let inherited = self.inherit(term, &claim.entry, &verdict).await;
+                    return inherited.map(Claimed::Granted).map_err(failed);
+                }
+                // This cell may know more of the holder than the home does.
+                Some(holder) if holder.cell == self.own() && !has_told => {
+                    self.wait_told(deadline).await.map_err(failed)?;
+                    has_told = true;
+                }
+                Some(holder) if holder.state != NameState::Claimed => {
+                    return self.created_by(holder, request).map(Claimed::Before);
+                }
+                holder if deadline.remaining() < 2 * PAUSE_MAX => {
+                    return Err(undecided(name, holder.as_ref(), request));
+                }
+                Some(_) | None => sleep(backoff.pause()).await,
+            }
+        }
+    }
+
+    fn claim_of(
+        &self,
+        database: DatabaseId,
+        created_at: &str,
+        request: Option<RequestId>,
+    ) -> Result<Claim, Failure> {
+        let catalogue = self.catalogue()?;
+        let unfinished = catalogue.get(database).ok_or_else(not_serving)?;
+        Ok(Claim {
+            entry: CatalogueEntry {
+                name: unfinished.final_name().to_owned(),
+                created_at: created_at.to_owned(),
+                ..unfinished.clone()
+            },
+            change: catalogue.changes().unwrap_or(0),
+            request,
+        })
+    }
+
+    /// Takes over what belongs to the name from the database that had it before, perhaps in another cell.
+    async fn inherit(
+        &self,
+        term: Term,
+        entry: &CatalogueEntry,
+        verdict: &Verdict,
+    ) -> Result<Vec<Statement>, Failure> {
+        if verdict.deleted_by.is_some() {
+            // A retry of that deletion must not delete the new database. Any write under its id makes it a repeated one.
+            let sql = "UPDATE databases SET name = name WHERE uuid = ?";
+            let touch = vec![statement(sql, [text(entry.id)])];
+            self.voter
+                .write(term, DatabaseId::CATALOGUE, touch, verdict.deleted_by)
+                .await?;
+        }
+        let own = self.catalogue()?.generations(&entry.name);
+        let is_newer = |range: &GenerationRange| own.is_none_or(|own| own.newest < range.newest);
+        Ok(match verdict.generations.filter(is_newer) {
+            Some(range) => range.record(&entry.name, self.position()?).into(),
+            None => Vec::new(),
+        })
+    }
+
+    /// Describes the rival for a name if this request created it, and fails otherwise.
+    fn created_by(&self, rival: Row, request: Option<RequestId>) -> Result<DatabaseInfo, Failure> {
+        if request.is_none() || rival.created_by != request {
+            return Err(name_exists(&rival.entry.name));
+        }
+        if rival.state == NameState::Deleted {
+            return Err(deleted_since(&rival.entry.name));
+        }
+        self.describe(rival)
+    }
+
+    /// Decides on a claim, at the home.
+    pub(crate) async fn decide_claim(
+        &self,
+        term: Term,
+        sender: (CellId, Epoch),
+        claim: &Claim,
+    ) -> Result<Verdict, Failure> {
+        let (registry, name) = (self.registry(), &claim.entry.name);
+        let open = self.check_open(sender.0);
+        if open.is_ok() {
+            fail_point!("cells::before_grant");
+            registry.claim(term, sender, claim).await?;
+            fail_point!("cells::after_grant");
+        }
+        let holder = registry.rival(name, claim.request).await?;
+        if holder.is_none() {
+            open?;
+        }
+        // Only the home's catalogue has the generations of databases that were deleted before cells began.
+        let own = GenerationRange::of(&*self.catalogue()?, name, self.position()?.epoch);
+        let ranges = own.into_iter().chain(registry.generations(name).await?);
+        let predecessor = registry.predecessor(name).await?;
+        let elsewhere = predecessor.filter(|row| row.cell != sender.0);
+        Ok(Verdict {
+            holder,
+            generations: ranges.max_by_key(|range| range.newest),
+            deleted_by: elsewhere.and_then(|row| row.deleted_by),
+        })
+    }
+
+    fn check_open(&self, cell: CellId) -> Result<(), Failure> {
+        let reason = match self.cells()?.all.get(&cell).map(|entry| entry.state) {
+            Some(CellState::Open) => return Ok(()),
+            Some(CellState::Draining) => "is being drained",
+            Some(CellState::Removed) | None => "is not part of the cluster",
+        };
+        let text = format!("cell {cell} {reason}, and takes no new database");
+        Err(Failure::new(FailureKind::BadRequest, text))
+    }
+}
+
+/// D1's failure for a name that another database has.
+pub fn name_exists(name: &str) -> Failure {
+    let text = format!("Database with name '{name}' already exists");
+    Failure::new(FailureKind::DatabaseExists, text)
+}
+
+/// The failure for a retry whose database no longer exists.
+pub fn deleted_since(name: &str) -> Failure {
+    let text = format!("database '{name}' was created, and deleted since");
+    Failure::new(FailureKind::Unknown, text)
+}
+
+/// The outcome is known even if that of the claim is not: the database never gets its name.
+fn not_granted(name: &str, failure: &Failure) -> Failure {
+    let text = format!(
+        "database '{name}' was not created, because the home cell did not grant its name: {failure}"
+    );
+    Failure::new(FailureKind::Unavailable, text).retry_after(2 * PAUSE_MAX)
+}
+
+fn undecided(name: &str, holder: Option<&Row>, request: Option<RequestId>) -> Failure {
+    let Some(Row {
+        cell, created_by, ..
+    }) = holder
+    else {
+        return not_serving();
+    };
+    let kind = match request.is_some() && *created_by == request {
+        true => FailureKind::Unknown,
+        false => FailureKind::Unavailable,
+    };
+    let text = format!(
+        "cell {cell} began to create a database '{name}', and has not reported the outcome: try again when that cell is back"
+    );
+    Failure::new(kind, text).retry_after(2 * PAUSE_MAX)
+}
+
+/// A deliberate bug, which the tests must find: a cell gives a name without asking the home.
+fn gives_names_alone() -> bool {
+    fail_point!("sabotage::name", |_| true);
+    false
+}

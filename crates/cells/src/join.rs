@@ -1,0 +1,176 @@
+//! How a new cell joins a cluster. Its first leader asks the home before it writes its catalogue, and asks until it is
+//! answered. The home goes through these steps, and skips those that an earlier try has done:
+//!
+//! 1. It refuses node ids that are taken.
+//! 2. For the second cell of the cluster, it checks that its voters and replicas know cells, and commits the new tables.
+//!    Up to here no byte has changed.
+//! 3. It copies its names into the registry, in batches. Meanwhile it works as a cluster of one cell.
+//! 4. It commits the new cell's number with its founder. From now on names need a claim.
+//! 5. It waits until the registry has the last names that were given without one, and answers.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use fail::fail_point;
+use serde::{Deserialize, Serialize};
+use tidemark_directory::ClusterSettings;
+use tidemark_host::{Deadline, timestamp};
+use tidemark_protocol::catalogue::{Hidden, OWN_CELL, PLACEMENT_SCHEMA};
+use tidemark_protocol::placement::{CellEntry, CellId, CellState, CellVoter};
+use tidemark_protocol::{
+    BookmarkKey, DatabaseId, Failure, FailureKind, Incarnation, Region, Statement, Term,
+};
+
+use crate::cluster::{Cluster, HOME_WAIT};
+use crate::registry::read_json;
+use crate::settings::{set_cell, set_revoked};
+use crate::statements::{SET_SETTING, set_setting, statement, text};
+use crate::{moves_table, untold};
+
+pub(crate) const JOIN_PATH: &str = "/tidemark/v1/home/join";
+/// The time for one try. The home continues when it has passed.
+const JOIN_WAIT: Duration = Duration::from_secs(10);
+/// The prefix of the home's settings that have the number of a cell. The rest is its founder.
+const FOUNDER: &str = "founder/";
+
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub(crate) struct JoinCell {
+    founder: Incarnation,
+    region: Region,
+    voters: Vec<CellVoter>,
+}
+
+#[derive(Debug, Serialize, Deserialize)]
+pub(crate) struct Joined {
+    cell: CellId,
+    settings: ClusterSettings,
+}
+
+impl Cluster {
+    /// Asks the home to admit this cell. All its leaders must name the same `founder`.
+    ///
+    /// Returns the cluster's key, and the statements that complete the first catalogue. After [`FailureKind::BadRequest`],
+    /// asking again does not help.
+    pub async fn join(
+        &self,
+        founder: Incarnation,
+    ) -> Result<(BookmarkKey, Vec<Statement>), Failure> {
+        let CellEntry { region, voters, .. } = self.own_entry()?;
+        let request = JoinCell {
+            founder,
+            region,
+            voters,
+        };
+        let deadline = Deadline::after(JOIN_WAIT);
+        let asked = self
+            .directory
+            .call(CellId::HOME, JOIN_PATH, &request, deadline);
+        let Joined { cell, settings } = asked.await?;
+        fail_point!("cells::after_join");
+        tracing::info!(%cell, "the home has admitted this cell");
+        let mut statements = cell_schema(cell);
+        let cells = settings.cells.iter().flat_map(|cells| cells.all.values());
+        statements.extend(cells.map(set_cell));
+        statements.extend(settings.revoked.iter().map(set_revoked));
+        Ok((settings.bookmark_key, statements))
+    }
+
+    /// Admits a cell, at the home. The work continues if the asker leaves, since step 3 may take longer than it waits.
+    pub(crate) async fn admit(
+        self: Arc<Self>,
+        term: Term,
+        join: JoinCell,
+    ) -> Result<Joined, Failure> {
+        let work = tokio::spawn(async move {
+            let _changing = self.lock_cells(term).await?;
+            let key = text(format!("{FOUNDER}{}", join.founder));
+            let known = statement("SELECT value FROM settings WHERE key = ?", [key]);
+            let cell = match read_json(&*self.voter, DatabaseId::CATALOGUE, known)
+                .await?
+                .pop()
+            {
+                Some(cell) => cell,
+                None => self.add_cell(term, join).await?,
+            };
+            drop(self.naming.write().await);
+            self.await_writes(term).await?;
+            self.wait_told(Deadline::after(HOME_WAIT)).await?;
+            let settings = self.settings()?;
+            Ok(Joined { cell, settings })
+        });
+        let broke_off = |error| {
+            Failure::new(
+                FailureKind::Internal,
+                format!("the join broke off: {error}"),
+            )
+        };
+        work.await.map_err(broke_off)?
+    }
+
+    async fn add_cell(&self, term: Term, join: JoinCell) -> Result<CellId, Failure> {
+        self.check_voters(&join.voters)?;
+        if !self.directory.has_cells() {
+            fail_point!("cells::before_begin");
+            self.cell.begin_cells(term, self.home_schema()?).await?;
+            fail_point!("cells::after_begin");
+        }
+        if !self.uses_registry() {
+            tracing::info!("the home enters its databases in the registry of names");
+            self.registry().create(term).await?;
+            self.tell_all(term).await?;
+            self.wait_told(Deadline::after(HOME_WAIT)).await?;
+        }
+        let id = CellId(self.cells()?.all.keys().last().map_or(0, |id| id.0) + 1);
+        let entry = CellEntry {
+            id,
+            region: join.region,
+            state: CellState::Open,
+            voters: join.voters,
+        };
+        let statements = vec![set_cell(&entry), set_setting(FOUNDER, join.founder, id)];
+        fail_point!("cells::before_admit");
+        self.write_catalogue(term, statements).await?;
+        fail_point!("cells::after_admit");
+        tracing::info!(cell = %id, region = %entry.region, "a cell has joined");
+        Ok(id)
+    }
+
+    fn check_voters(&self, voters: &[CellVoter]) -> Result<(), Failure> {
+        let refuse = |text: &str| Err(Failure::new(FailureKind::BadRequest, text));
+        if self.own() != CellId::HOME || voters.is_empty() {
+            return refuse("a cell needs voters, and joins at the home");
+        }
+        let catalogue = self.catalogue()?;
+        for CellVoter { node, .. } in voters {
+            let listed = catalogue.cells().and_then(|cells| cells.with_voter(*node));
+            if let Some(cell) = listed.or(catalogue.member(*node).map(|_| CellId::HOME)) {
+                return refuse(&format!(
+                    "node id {node} is taken in cell {cell}: begin the new cell again, with unused ids and empty directories"
+                ));
+            }
+        }
+        Ok(())
+    }
+
+    fn home_schema(&self) -> Result<Vec<Statement>, Failure> {
+        let sql = "INSERT INTO databases(uuid, name, created_at, replicated) VALUES (?, ?, ?, 0)";
+        let registry = [
+            text(DatabaseId::REGISTRY),
+            text(Hidden::Registry.name(DatabaseId::REGISTRY, "registry")),
+            text(timestamp(self.clock.unix_ms())),
+        ];
+        let mut statements = cell_schema(CellId::HOME);
+        statements.extend([statement(sql, registry), set_cell(&self.own_entry()?)]);
+        Ok(statements)
+    }
+}
+
+/// Returns the statements that make a catalogue that of one cell among several.
+fn cell_schema(own: CellId) -> Vec<Statement> {
+    vec![
+        statement(PLACEMENT_SCHEMA, []),
+        statement(moves_table::SCHEMA, []),
+        statement(&untold::schema(), []),
+        statement(SET_SETTING, [text(OWN_CELL), own.0.into()]),
+    ]
+}

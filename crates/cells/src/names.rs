@@ -1,0 +1,167 @@
+//! Looks up and lists names: in this cell's catalogue, in its records of moves, and at the home in the registry.
+
+use tidemark_directory::Whereabouts;
+use tidemark_protocol::node::{DatabaseInfo, DatabaseList, ListDatabases};
+use tidemark_protocol::placement::CellId;
+use tidemark_protocol::{CatalogueEntry, DatabaseId, Failure, FailureKind, Node, PAGE_SIZE};
+
+use crate::cluster::{Cluster, HOME_WAIT};
+use crate::registry::{Row, read_json};
+use crate::statements::{statement, text};
+
+/// The most names in one answer about a prefix.
+const PAGE: usize = 1000;
+
+/// What one voter has on record about names. Tests compare it with the catalogues.
+#[derive(Clone, PartialEq, Eq, Debug, Default)]
+pub struct Names {
+    /// The name, UUID and cell of each database, by name. Only the home has them.
+    pub registry: Vec<(String, DatabaseId, CellId)>,
+    /// The number of databases of which the home has yet to hear.
+    pub untold: u64,
+    /// The number of hidden and unfinished rows, without the registry.
+    pub invisible: usize,
+}
+
+impl Cluster {
+    /// Finds a database by name or UUID.
+    pub(crate) async fn whereabouts(
+        &self,
+        node: &dyn Node,
+        name_or_id: &str,
+    ) -> Result<Whereabouts, Failure> {
+        let (own, local) = (self.own(), self.catalogue()?.resolve(name_or_id));
+        let found = self.here(local).await?;
+        if found != Whereabouts::Unknown || !self.uses_registry() {
+            return Ok(found);
+        }
+        // The registry comes before the record of a move: another database may have the name by now.
+        if own == CellId::HOME {
+            match self.registry().cell_of(name_or_id).await? {
+                None => return Ok(Whereabouts::Unknown),
+                Some(CellId::HOME) => {}
+                Some(cell) => return Ok(Whereabouts::Elsewhere(cell)),
+            }
+        }
+        let located = node.locate(name_or_id, HOME_WAIT).await?;
+        let local = self.catalogue()?.resolve(name_or_id);
+        Ok(match (self.here(local).await?, located) {
+            (Whereabouts::Unknown, Some(cell)) => Whereabouts::Elsewhere(cell),
+            (found, _) => found,
+        })
+    }
+
+    /// Finds a database of this cell by its local id.
+    pub(crate) async fn here(&self, database: Option<DatabaseId>) -> Result<Whereabouts, Failure> {
+        let Some(database) = database else {
+            return Ok(Whereabouts::Unknown);
+        };
+        match self.cell.listing(database).await {
+            Ok(listing) => Ok(Whereabouts::Here(Box::new(listing))),
+            Err(failure) if failure.kind == FailureKind::NoDatabase => Ok(Whereabouts::Unknown),
+            Err(failure) => Err(failure),
+        }
+    }
+
+    /// Names the cell that may undelete a database. Only the home knows. It has those that were deleted before cells began.
+    pub(crate) async fn last_whereabouts(
+        &self,
+        uuid: Option<DatabaseId>,
+    ) -> Result<Whereabouts, Failure> {
+        let Some(uuid) = uuid.filter(|_| self.own() == CellId::HOME) else {
+            return Ok(Whereabouts::Unknown);
+        };
+        let cell = match self.uses_registry() {
+            true => self.registry().last_cell_of(uuid).await?,
+            false => None,
+        };
+        Ok(Whereabouts::Elsewhere(cell.unwrap_or(CellId::HOME)))
+    }
+
+    /// Returns the next names that begin with `prefix`, in order.
+    pub(crate) async fn names_after(
+        &self,
+        prefix: &str,
+        after: &str,
+    ) -> Result<Vec<String>, Failure> {
+        self.require_home()?;
+        let (database, visible) = match self.uses_registry() {
+            true => (DatabaseId::REGISTRY, "names WHERE forget_ms IS NULL"),
+            false => (DatabaseId::CATALOGUE, "databases WHERE name GLOB '[^!/]*'"),
+        };
+        let sql = format!(
+            "SELECT json_quote(name) FROM {visible} AND name >= ? AND name < ? AND name <> ? ORDER BY name LIMIT {PAGE}"
+        );
+        let end = format!("{prefix}{}", char::MAX);
+        let query = statement(&sql, [prefix.max(after), &end, after].map(text));
+        read_json(&*self.voter, database, query).await
+    }
+
+    /// Lists the databases of all cells from the registry. One that is being created is listed from its claim on.
+    pub async fn list(&self, list: &ListDatabases) -> Result<DatabaseList, Failure> {
+        self.require_home()?;
+        let (rows, total) = self.registry().list(list).await?;
+        let databases = rows.into_iter().map(|row| self.describe(row));
+        let databases = databases.collect::<Result<_, _>>()?;
+        Ok(DatabaseList { databases, total })
+    }
+
+    /// Reads all that this voter has on record about names.
+    pub async fn names(&self) -> Result<Names, Failure> {
+        let is_database = |entry: &&CatalogueEntry| entry.id != DatabaseId::REGISTRY;
+        let mut names = Names {
+            invisible: self.catalogue()?.invisible().filter(is_database).count(),
+            ..Names::default()
+        };
+        if !self.uses_registry() {
+            return Ok(names);
+        }
+        let count = statement("SELECT json(count(*)) FROM untold", []);
+        let count = read_json(&*self.voter, DatabaseId::CATALOGUE, count);
+        names.untold = count.await?.pop().unwrap_or(0);
+        if self.own() == CellId::HOME {
+            let all = ListDatabases {
+                limit: u64::MAX,
+                ..ListDatabases::default()
+            };
+            let rows = self.registry().list(&all).await?.0.into_iter();
+            names.registry = rows
+                .map(|it| (it.entry.name, it.entry.uuid, it.cell))
+                .collect();
+        }
+        Ok(names)
+    }
+
+    /// Describes a database from its row alone, as if it were empty.
+    pub(crate) fn describe(&self, Row { cell, entry, .. }: Row) -> Result<DatabaseInfo, Failure> {
+        let region = self.cells()?.all.get(&cell).map(|it| it.region.clone());
+        let region = region.ok_or_else(|| {
+            let text = format!(
+                "database '{}' is in cell {cell}, of which this node has yet to hear",
+                entry.name
+            );
+            Failure::new(FailureKind::Unavailable, text)
+        })?;
+        Ok(DatabaseInfo {
+            uuid: entry.uuid,
+            name: entry.name,
+            created_at: entry.created_at,
+            primary_location_hint: entry.primary_location_hint,
+            jurisdiction: entry.jurisdiction,
+            replicated: entry.replicated,
+            file_size: PAGE_SIZE as u64,
+            num_tables: 0,
+            primary_region: region.clone(),
+            first_region: region,
+            cell: Some(cell),
+        })
+    }
+
+    fn require_home(&self) -> Result<(), Failure> {
+        let text = "only the home cell lists databases, and it was not reached";
+        match self.own() {
+            CellId::HOME => Ok(()),
+            _ => Err(Failure::new(FailureKind::Unavailable, text)),
+        }
+    }
+}

@@ -1,0 +1,182 @@
+//! The routes for other cells and for replicas. Only the leader answers, after it has confirmed its term.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use axum::Router;
+use axum::body::to_bytes;
+use axum::extract::{Path, Query, Request, State};
+use axum::http::HeaderMap;
+use axum::response::Response;
+use axum::routing::{get, post};
+use serde::de::DeserializeOwned;
+use serde::{Deserialize, Serialize};
+use tidemark_directory::{NAMES_PATH, SETTINGS_PATH, not_leader, refusal, reply};
+use tidemark_host::Deadline;
+use tidemark_net::unauthorized;
+use tidemark_protocol::placement::CellId;
+use tidemark_protocol::{Failure, FailureKind, Node, Term, headers};
+use tokio::time::timeout;
+
+use crate::cluster::Cluster;
+use crate::home::HOME_PATH;
+use crate::join::JOIN_PATH;
+
+const REQUEST_BYTES_MAX: usize = 16 << 20;
+/// The time for a request to arrive whole.
+const REQUEST_WAIT: Duration = Duration::from_secs(10);
+/// The time to confirm the term. After it the asker tries another voter.
+const CONFIRM_WAIT: Duration = Duration::from_secs(1);
+
+type Shared = State<(Arc<Cluster>, Arc<dyn Node>)>;
+
+#[derive(Default, Deserialize)]
+#[serde(default)]
+struct Parameters {
+    after: String,
+    prefix: String,
+    local: bool,
+    deleted: bool,
+}
+
+impl Cluster {
+    /// Returns the routes for settings, names and the home. `node` is this voter.
+    pub fn routes(self: &Arc<Self>, node: Arc<dyn Node>) -> Router {
+        Router::new()
+            .route(SETTINGS_PATH, get(settings))
+            .route(NAMES_PATH, get(names))
+            .route(&format!("{NAMES_PATH}/{{name}}"), get(name))
+            .route(HOME_PATH, post(home))
+            .route(JOIN_PATH, post(join))
+            .with_state((Arc::clone(self), node))
+    }
+
+    /// Answers a question in JSON, if it has the cluster secret and this node leads the cell that it is meant for.
+    pub async fn serve<Q, A, F>(
+        &self,
+        request: Request,
+        work: impl FnOnce(Term, Q) -> F,
+    ) -> Response
+    where
+        Q: DeserializeOwned,
+        A: Serialize,
+        F: Future<Output = Result<A, Failure>>,
+    {
+        let (head, body) = request.into_parts();
+        if self.config.secret.admit(&head.headers).is_none() {
+            return unauthorized();
+        }
+        let Ok(Ok(body)) = timeout(REQUEST_WAIT, to_bytes(body, REQUEST_BYTES_MAX)).await else {
+            let text = "the request did not arrive whole";
+            return refusal(Failure::new(FailureKind::Unavailable, text));
+        };
+        let work = |term| async move {
+            let bad = |error| {
+                Failure::new(
+                    FailureKind::BadRequest,
+                    format!("malformed request: {error}"),
+                )
+            };
+            let question = serde_json::from_slice(&body).map_err(bad)?;
+            work(term, question).await
+        };
+        self.as_leader(meant_for(&head.headers), work).await
+    }
+
+    /// Like [`Self::serve`], for a read that a replica may ask for too.
+    async fn serve_read<A: Serialize>(
+        &self,
+        headers: &HeaderMap,
+        read: impl Future<Output = Result<A, Failure>>,
+    ) -> Response {
+        if self.config.secret.admit_replica(headers).is_none() {
+            return unauthorized();
+        }
+        self.as_leader(meant_for(headers), |_| read).await
+    }
+
+    async fn as_leader<A: Serialize, F: Future<Output = Result<A, Failure>>>(
+        &self,
+        cell: Option<CellId>,
+        work: impl FnOnce(Term) -> F,
+    ) -> Response {
+        let serving = || *self.voter.term().borrow();
+        let elsewhere = || not_leader(self.voter.other_leader());
+        let Some(term) = serving() else {
+            return elsewhere();
+        };
+        if let Some(cell) = cell.filter(|cell| *cell != self.own()) {
+            let cells = self.directory.cells();
+            let voter = cells.and_then(|cells| cells.all.get(&cell)?.voters.first().cloned());
+            return not_leader(voter.map(|voter| (voter.node, voter.url)));
+        }
+        if !self
+            .voter
+            .confirm(term, Deadline::after(CONFIRM_WAIT))
+            .await
+        {
+            return elsewhere();
+        }
+        match work(term).await {
+            Err(_) if serving() != Some(term) => elsewhere(),
+            result => reply(result),
+        }
+    }
+}
+
+fn meant_for(headers: &HeaderMap) -> Option<CellId> {
+    headers.get(headers::CELL)?.to_str().ok()?.parse().ok()
+}
+
+/// Any cell answers, because a new replica learns from the answer which cell its upstream belongs to.
+async fn settings(
+    State((cluster, _)): Shared,
+    Query(asked): Query<Parameters>,
+    headers: HeaderMap,
+) -> Response {
+    if cluster.config.secret.admit_replica(&headers).is_none() {
+        return unauthorized();
+    }
+    if !cluster.wait_for_settings(&asked.after).await {
+        return not_leader(cluster.voter.other_leader());
+    }
+    cluster
+        .as_leader(None, |_| async { cluster.settings() })
+        .await
+}
+
+async fn names(
+    State((cluster, _)): Shared,
+    Query(asked): Query<Parameters>,
+    headers: HeaderMap,
+) -> Response {
+    let page = cluster.names_after(&asked.prefix, &asked.after);
+    cluster.serve_read(&headers, page).await
+}
+
+async fn name(
+    State((cluster, node)): Shared,
+    Path(name): Path<String>,
+    Query(asked): Query<Parameters>,
+    headers: HeaderMap,
+) -> Response {
+    let id = name.parse().ok();
+    let found = async {
+        match (asked.local, asked.deleted) {
+            (true, _) => cluster.here(id).await,
+            (false, true) => cluster.last_whereabouts(id).await,
+            (false, false) => cluster.whereabouts(&*node, &name).await,
+        }
+    };
+    cluster.serve_read(&headers, found).await
+}
+
+async fn home(State((cluster, _)): Shared, request: Request) -> Response {
+    let answer = |term, message| cluster.answer(term, message);
+    cluster.serve(request, answer).await
+}
+
+async fn join(State((cluster, _)): Shared, request: Request) -> Response {
+    let admit = |term, join| Arc::clone(&cluster).admit(term, join);
+    cluster.serve(request, admit).await
+}

@@ -1,0 +1,271 @@
+//! The cluster settings: the list of cells and the revoked tokens.
+//!
+//! The home's catalogue has the original. Each other cell's leader polls the home, one question at a time, and copies what
+//! differs into its own catalogue. Its voters and replicas get it from there.
+//!
+//! A leader reports its voters whenever the list has other ones. So a late report is corrected by the next. A copy never
+//! drops a cell or a revocation that still counts: a restored home gets them back with the reports.
+
+use std::time::Duration;
+
+use serde::{Deserialize, Serialize};
+use tidemark_directory::{ClusterSettings, SETTINGS_PATH};
+use tidemark_host::Deadline;
+use tidemark_protocol::catalogue::{CELL, REVOKED};
+use tidemark_protocol::node::RevokedToken;
+use tidemark_protocol::placement::{CellEntry, CellId, CellState};
+use tidemark_protocol::{DatabaseId, Epoch, Failure, FailureKind, Statement, Term};
+use tokio::time::{Instant, sleep, timeout};
+use xxhash_rust::xxh3::xxh3_64;
+
+use crate::cluster::{Cluster, HOME_WAIT};
+use crate::home::Question;
+use crate::registry::{Sweep, json};
+use crate::statements::{SET_SETTING, integer, remove_setting, statement, text};
+
+/// How long a long poll waits for another version.
+const POLL_WAIT: Duration = Duration::from_secs(5);
+/// The time between two comparisons of this cell's members with the list.
+const COMPARE_EVERY: Duration = Duration::from_millis(500);
+/// The prefix of the home's settings that have the epoch of a cell's last report.
+const REPORTED: &str = "reported/";
+
+/// What a cell says of itself.
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub(crate) struct Report {
+    entry: CellEntry,
+    revoked: Vec<RevokedToken>,
+}
+
+impl Cluster {
+    /// Returns the settings as this voter's catalogue has them.
+    pub(crate) fn settings(&self) -> Result<ClusterSettings, Failure> {
+        let (position, catalogue) = (self.position()?, self.catalogue()?);
+        let revoked: Vec<_> = catalogue.revoked().collect();
+        let cells = catalogue.cells().map(|cells| (**cells).clone());
+        let content = (catalogue.cluster(), position.epoch, &revoked, &cells);
+        let content = serde_json::to_vec(&content).expect("plain fields");
+        Ok(ClusterSettings {
+            version: format!("{:016x}", xxh3_64(&content)),
+            position,
+            bookmark_key: *catalogue.bookmark_key(),
+            first_region: catalogue.primary_region().clone(),
+            revoked,
+            cells,
+        })
+    }
+
+    /// Waits a while for another version of the settings. Returns false if this node stops or its term ends.
+    pub(crate) async fn wait_for_settings(&self, version: &str) -> bool {
+        let (mut positions, mut term) = (self.voter.catalogue_position(), self.voter.term());
+        let mut stopping = self.stopping.subscribe();
+        let changed = async {
+            while self.settings().is_ok_and(|now| now.version == version)
+                && positions.changed().await.is_ok()
+            {}
+        };
+        tokio::select! {
+            biased;
+            _ = stopping.wait_for(|stops| *stops) => false,
+            _ = term.wait_for(Option::is_none) => false,
+            _ = timeout(POLL_WAIT, changed) => true,
+        }
+    }
+
+    /// Copies the home's settings until a question fails. That counts as a failure only if it was the first.
+    pub(crate) async fn follow_home(&self, term: Term) -> Result<(), Failure> {
+        if self.own() == CellId::HOME {
+            return std::future::pending().await;
+        }
+        self.settings_at.lock().get_or_insert_with(Instant::now);
+        let mut version = self.copy_settings(term, "").await?;
+        while let Ok(next) = self.copy_settings(term, &version).await {
+            version = next;
+        }
+        Ok(())
+    }
+
+    /// Copies the settings that follow the version `after`, and returns their version.
+    async fn copy_settings(&self, term: Term, after: &str) -> Result<String, Failure> {
+        let path = format!("{SETTINGS_PATH}?after={after}");
+        let deadline = Deadline::after(POLL_WAIT + HOME_WAIT);
+        let home: ClusterSettings = self.directory.get(CellId::HOME, &path, deadline).await?;
+        let (own, known) = (self.settings()?, self.cells()?);
+        let is_ours = home.bookmark_key == own.bookmark_key;
+        let Some(cells) = home.cells.filter(|it| is_ours && it.own == CellId::HOME) else {
+            let url = self.directory.leader(CellId::HOME).unwrap_or_default();
+            self.directory.pass_over(CellId::HOME, &url, None);
+            let text = format!("{url} is not the home of this cell's cluster: check --home");
+            return Err(Failure::new(FailureKind::Unavailable, text));
+        };
+        let changed = cells
+            .all
+            .values()
+            .filter(|cell| known.all.get(&cell.id) != Some(cell));
+        let mut statements: Vec<_> = changed.map(set_cell).collect();
+        let mut home_lacks = !cells.all.contains_key(&known.own);
+        for token in &own.revoked {
+            if home.revoked.iter().all(|it| it.id != token.id) {
+                match self.counts(token) {
+                    true => home_lacks = true,
+                    false => statements.push(remove_setting(REVOKED, &token.id)),
+                }
+            }
+        }
+        let new = home.revoked.iter().filter(|it| !own.revoked.contains(it));
+        statements.extend(new.map(set_revoked));
+        if !statements.is_empty() {
+            self.write_catalogue(term, statements).await?;
+        }
+        *self.settings_at.lock() = Some(Instant::now());
+        if home_lacks {
+            self.report(term).await?;
+        }
+        Ok(home.version)
+    }
+
+    fn counts(&self, token: &RevokedToken) -> bool {
+        token
+            .expires
+            .is_none_or(|at| at > self.clock.unix_ms() / 1000)
+    }
+
+    /// Reports this cell's voters if the list has others, and then pauses.
+    pub(crate) async fn keep_reported(&self, term: Term) -> Result<(), Failure> {
+        let entry = self.own_entry()?;
+        if self.cells()?.all.get(&entry.id) != Some(&entry) {
+            self.report(term).await?;
+        }
+        sleep(COMPARE_EVERY).await;
+        Ok(())
+    }
+
+    /// Tells the home this cell's voters, and the revoked tokens that it knows.
+    pub async fn report(&self, term: Term) -> Result<(), Failure> {
+        let report = Question::Report(Report {
+            entry: self.own_entry()?,
+            revoked: self.catalogue()?.revoked().collect(),
+        });
+        self.ask_home(term, report, Deadline::after(HOME_WAIT))
+            .await
+    }
+
+    /// Describes this cell. Its region stays as long as a voter is there, so that an election does not change placement.
+    pub(crate) fn own_entry(&self) -> Result<CellEntry, Failure> {
+        let (id, cells, voters) = (self.own(), self.directory.cells(), self.cell.voters()?);
+        let listed = cells.as_ref().and_then(|cells| cells.all.get(&id));
+        let mut regions = self
+            .config
+            .lead_in
+            .iter()
+            .chain(listed.map(|it| &it.region));
+        let region = regions.find(|region| voters.iter().any(|voter| voter.region == **region));
+        Ok(CellEntry {
+            id,
+            region: region.unwrap_or(&self.config.region).clone(),
+            state: listed.map_or(CellState::Open, |entry| entry.state),
+            voters,
+        })
+    }
+
+    /// Records a report, at the home.
+    pub(crate) async fn take_report(
+        &self,
+        term: Term,
+        (cell, epoch): (CellId, Epoch),
+        Report { mut entry, revoked }: Report,
+    ) -> Result<(), Failure> {
+        let _changing = self.lock_cells(term).await?;
+        let reported = [text(format!("{REPORTED}{cell}")), epoch.0.into()];
+        let later = "SELECT 1 FROM settings WHERE key = ? AND value > ?";
+        let later = self
+            .voter
+            .read(DatabaseId::CATALOGUE, statement(later, reported.clone()));
+        if !later.await?.is_empty() {
+            let text = format!("cell {cell} was recovered on other nodes: stop this one");
+            return Err(Failure::new(FailureKind::BadRequest, text));
+        }
+        entry.id = cell;
+        entry.state = self.cells()?.all.get(&cell).unwrap_or(&entry).state;
+        let mut statements = vec![set_cell(&entry), statement(SET_SETTING, reported)];
+        let catalogue = self.catalogue()?;
+        let is_new = |token: &&RevokedToken| self.counts(token) && !catalogue.is_revoked(&token.id);
+        statements.extend(revoked.iter().filter(is_new).map(set_revoked));
+        drop(catalogue);
+        self.write_catalogue(term, statements).await
+    }
+
+    /// Changes the state of a cell at the home. A removal is final, and frees the names that the cell still has.
+    pub async fn set_state(
+        &self,
+        term: Term,
+        cell: CellId,
+        state: CellState,
+    ) -> Result<(), Failure> {
+        let question = Question::SetState { cell, state };
+        self.ask_home(term, question, Deadline::after(HOME_WAIT))
+            .await
+    }
+
+    pub(crate) async fn take_state(
+        &self,
+        term: Term,
+        cell: CellId,
+        state: CellState,
+    ) -> Result<(), Failure> {
+        let _changing = self.lock_cells(term).await?;
+        let refuse = |why| Failure::new(FailureKind::BadRequest, format!("cell {cell} {why}"));
+        let entry = self.cells()?.all.get(&cell).cloned();
+        let entry = entry.ok_or_else(|| refuse("does not exist"))?;
+        let removes = state == CellState::Removed;
+        if removes && cell == CellId::HOME {
+            return Err(refuse("is the home, which cannot be removed"));
+        }
+        if !removes && entry.state == CellState::Removed {
+            return Err(refuse("was removed, and cannot return"));
+        }
+        let entry = CellEntry { state, ..entry };
+        self.write_catalogue(term, vec![set_cell(&entry)]).await?;
+        if removes {
+            let all = Sweep {
+                change: u64::MAX,
+                except: Vec::new(),
+            };
+            let (sender, now_ms) = ((cell, Epoch(u32::MAX)), self.clock.unix_ms());
+            self.registry().sweep(term, sender, &all, now_ms).await?;
+        }
+        Ok(())
+    }
+
+    /// Takes the right to change the list of cells. The list in memory is then the newest.
+    pub(crate) async fn lock_cells(
+        &self,
+        term: Term,
+    ) -> Result<tokio::sync::MutexGuard<'_, ()>, Failure> {
+        let busy = "the home is busy with a cell that joins";
+        let guard = timeout(HOME_WAIT, self.changing.lock()).await;
+        let guard = guard.map_err(|_| Failure::new(FailureKind::Unavailable, busy))?;
+        // An earlier holder may have left while its write was in flight.
+        self.await_writes(term).await?;
+        Ok(guard)
+    }
+
+    /// Waits until the catalogue in memory has all writes that were begun.
+    pub(crate) async fn await_writes(&self, term: Term) -> Result<(), Failure> {
+        self.write_catalogue(term, vec![statement("SELECT 1", [])])
+            .await
+    }
+}
+
+pub(crate) fn set_cell(entry: &CellEntry) -> Statement {
+    statement(
+        SET_SETTING,
+        [text(format!("{CELL}{}", entry.id)), json(entry)],
+    )
+}
+
+/// Returns the statement that records a revoked token.
+pub fn set_revoked(token: &RevokedToken) -> Statement {
+    let key = text(format!("{REVOKED}{}", token.id));
+    statement(SET_SETTING, [key, integer(token.expires.unwrap_or(0))])
+}

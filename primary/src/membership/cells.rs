@@ -1,0 +1,139 @@
+//! This cell among others: its members as the home lists them, and the checks before a cell or a voter joins.
+
+use async_trait::async_trait;
+use tidemark_cells::{Cluster, OwnCell};
+use tidemark_directory::Listing;
+use tidemark_protocol::catalogue::Deletion;
+use tidemark_protocol::cell::{CellMember, CellRefusal, CellRefusalCode, JoinRequest};
+use tidemark_protocol::placement::{CellId, CellVoter};
+use tidemark_protocol::{BookmarkKey, DatabaseId, Failure, FailureKind, Statement, Term};
+
+use super::Membership;
+use crate::catalogue::read_deletions;
+use crate::error::{MembershipError, PrimaryError};
+use crate::failures::not_leading;
+
+impl Membership {
+    /// Asks the home to admit this new cell. If it refuses for good, this node stops.
+    pub(crate) async fn join_home(
+        &self,
+        cluster: &Cluster,
+    ) -> Result<(BookmarkKey, Vec<Statement>), PrimaryError> {
+        let joined = async {
+            self.check_versions().await?;
+            // The members cannot change before the cell serves.
+            let founder = self.cell_members().first().map(|first| first.incarnation);
+            cluster.join(founder.ok_or_else(not_leading)?).await
+        };
+        joined.await.map_err(|failure: Failure| {
+            let is_final = failure.kind == FailureKind::BadRequest;
+            let error = MembershipError::NotAdmitted(failure.message);
+            if is_final {
+                self.fail(error.clone());
+            }
+            PrimaryError::Members(error.into())
+        })
+    }
+
+    /// Stops a node that is given a home, although its cell began a cluster of its own.
+    pub(crate) fn check_home(&self) -> Result<(), PrimaryError> {
+        let (Some(home), Some(catalogue)) = (&self.config.home, self.catalogue.get()) else {
+            return Ok(());
+        };
+        if catalogue.cells().is_some_and(|it| it.own != CellId::HOME) {
+            return Ok(());
+        }
+        let error = MembershipError::OwnCluster { home: home.clone() };
+        self.fail(error.clone());
+        Err(PrimaryError::Members(error.into()))
+    }
+
+    /// In a cluster with cells, refuses an older voter, and one whose id another cell has.
+    pub(super) fn check_joiner_among_cells(&self, join: &JoinRequest) -> Result<(), CellRefusal> {
+        let (Some(cells), node) = (self.catalogue.directory.cells(), join.node) else {
+            return Ok(());
+        };
+        if !join.knows_cells {
+            let text = format!(
+                "the cluster has several cells, which node {node} does not know: upgrade it"
+            );
+            return Err(CellRefusal::new(CellRefusalCode::BadRequest, text));
+        }
+        let Some(cell) = cells.with_voter(node).filter(|cell| *cell != cells.own) else {
+            return Ok(());
+        };
+        let text = format!("id {node} is taken in cell {cell}: take a new id");
+        Err(CellRefusal::new(CellRefusalCode::IdUsed, text))
+    }
+
+    /// Fails unless all members say now that they know cells, and all connected replicas have said so.
+    async fn check_versions(&self) -> Result<(), Failure> {
+        let answers = self.probe_members().await;
+        let (mut older, mut silent) = (Vec::new(), Vec::new());
+        for CellMember { node, url, .. } in self.cell_members() {
+            let voter = format!("voter {node} ({url})");
+            match answers.iter().find(|answer| answer.node == node) {
+                Some(answer) if !answer.knows_cells => older.push(voter),
+                None if node != self.config.node => silent.push(voter),
+                Some(_) | None => {}
+            }
+        }
+        for replica in self.databases.context.feed.replicas_without_cells() {
+            let place = replica.url.unwrap_or_else(|| replica.region.to_string());
+            older.push(format!("replica {} ({place})", replica.node));
+        }
+        if !older.is_empty() {
+            let text = format!(
+                "upgrade these nodes first, which do not know cells: {}",
+                older.join(", ")
+            );
+            return Err(Failure::new(FailureKind::BadRequest, text));
+        }
+        if !silent.is_empty() {
+            let text = format!(
+                "start or remove these nodes, whose version is not known: {}",
+                silent.join(", ")
+            );
+            return Err(Failure::new(FailureKind::Unavailable, text));
+        }
+        Ok(())
+    }
+}
+
+#[async_trait]
+impl OwnCell for Membership {
+    fn voters(&self) -> Result<Vec<CellVoter>, Failure> {
+        let mut members = self.cell_members();
+        if let [alone] = members.as_mut_slice() {
+            // The log has the address of its first start, which a lone voter is free to change.
+            alone.url = self.config.this_member().1.address;
+        }
+        let voter = |CellMember {
+                         node, url, region, ..
+                     }| {
+            let text = format!("node {node} has not named its region yet");
+            let region = region.ok_or(Failure::new(FailureKind::Unavailable, text))?;
+            Ok(CellVoter { node, url, region })
+        };
+        members.into_iter().map(voter).collect()
+    }
+
+    async fn begin_cells(&self, term: Term, statements: Vec<Statement>) -> Result<(), Failure> {
+        // No voter joins between the check and the commit.
+        let _placement = self.placement.read().await;
+        self.check_versions().await?;
+        self.catalogue.write(statements, None, term).await?;
+        self.catalogue.refresh_after_write().await
+    }
+
+    async fn listing(&self, database: DatabaseId) -> Result<Listing, Failure> {
+        self.catalogue.listing(database).await
+    }
+
+    async fn deletions(&self) -> Result<Vec<Deletion>, Failure> {
+        let handle = self.databases.handle(DatabaseId::CATALOGUE).await?;
+        let read = move || read_deletions(handle.database(), None);
+        let read = self.databases.context.on_sql_thread(read).await?;
+        read.map_err(|error| Failure::new(FailureKind::Internal, error.to_string()))
+    }
+}
